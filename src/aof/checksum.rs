@@ -1,27 +1,30 @@
-//! Sums beside an append only file: what was written, group by group, so that a changed bit is told.
+//! AOF checksum files, which detect corruption of the AOF.
 //!
-//! *Duty:* make the records ([`Chain`], [`ChecksumWriter`]), read them ([`Checksums`]), and hold the bytes of the AOF against them
-//! ([`Verifier`]). *Does not know:* files, when a group is flushed, what becomes of a start that finds damage.
-//! *Invariants:* a bit that differs before the end of the last sound record is told, always; bytes behind it are not
-//! judged. A record that is itself damaged is known as such and accuses nobody: the next one covers its bytes too.
-//! *Counterpart in C Redis:* none; 7.0.15 does not look at these files, and the AOF is byte for byte its own.
+//! `RunningChecksum` and `ChecksumWriter` produce the records, `Checksums` parses them, and `Verifier` checks AOF data
+//! against them. The caller performs the I/O and decides how to handle corruption.
 //!
-//! Beside `X.incr.aof`, and a base that holds commands, lies `X.incr.aof.sum`:
+//! Invariants: a flipped bit before the end of the last valid record is always detected; later bytes are not verified.
+//! A corrupt record is recognized and skipped without causing a false mismatch, because the next record covers its
+//! bytes too.
+//!
+//! Counterpart in C Redis: none. Redis 7.0 ignores these files, and the AOF format itself is unchanged.
+//!
+//! An INCR file, or a base file in AOF format, has a checksum file with the suffix `.sum`, such as `X.incr.aof.sum`:
 //!
 //! ```text
 //! header   "RSAOFSUM"   version u32   zero u32                       16 bytes
-//! record   end u48   check u16   chain u64                           16 bytes each, all little endian
+//! record   end u48   check u16   crc u64                             16 bytes each, all little endian
 //!
 //! AOF      0 ........ 71 ............... 205 ... 233 ...... 260      (the last group has no record yet)
 //! records       end = 71      end = 205      end = 233
 //!
-//! chain    CRC-64 of the AOF from its byte 0 to `end`: damage before `end` shows in this and all later records
-//! check    CRC-64 of `end` and `chain`, folded to 16 bits: tells damage of the record from damage of the AOF
+//! crc      CRC-64 of the AOF from byte 0 to `end`: corruption before `end` affects this and all later records
+//! check    CRC-64 of `end` and `crc`, folded to 16 bits: distinguishes a corrupt record from a corrupt AOF
 //! ```
 //!
-//! What a difference means: the first sound record whose chain differs has `end` behind the damage, and the sound one
-//! before it has its `end` before. A record that ends behind the end of the AOF says that bytes of the AOF were lost:
-//! a torn tail that somebody may want cut off. A record that was not written whole is one that is not there.
+//! On a mismatch, the corruption lies between the `end` of the last matching record and that of the first mismatching
+//! one. A record that ends past the end of the AOF means that the AOF has lost its tail. A partially written record is
+//! ignored.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -29,21 +32,21 @@ use std::io::{self, Read, Write};
 use crate::base::crc64;
 
 pub const RECORD_BYTES: usize = 16;
-/// What the file begins with.
+/// Header of a checksum file.
 pub const HEADER: [u8; RECORD_BYTES] = *b"RSAOFSUM\x01\0\0\0\0\0\0\0";
 
 const MAGIC: &[u8] = b"RSAOFSUM";
 /// The end offset takes the low 48 bits of a record's first half.
 const MAX_END: u64 = (1 << 48) - 1;
-/// Where the sum of a record begins, so that zeros are not a sound record.
+/// Initial CRC value for a record's check field, chosen so that an all-zero record is invalid.
 const CHECK_SEED: u64 = 0x5253_4153_554d_3031;
 
-/// The sum of an AOF's bytes from its first on, as they are written or read.
+/// Running CRC of an AOF file from its first byte, updated as the file is written or read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RunningChecksum {
     end: u64,
     crc: u64,
-    /// The end of the last record made.
+    /// End offset of the most recent record.
     recorded: u64,
 }
 
@@ -52,8 +55,8 @@ impl RunningChecksum {
         RunningChecksum::default()
     }
 
-    /// The sum of the first bytes of a file that is there already; an error if there are fewer. As nothing says which
-    /// of them have records, all count as having none.
+    /// Computes the checksum of the first `bytes` bytes of an existing file, and fails if the file is shorter. All of
+    /// those bytes count as unrecorded.
     pub fn from_reader(source: impl Read, bytes: u64) -> io::Result<RunningChecksum> {
         let (mut checksum, mut source, mut piece) = (RunningChecksum::new(), source.take(bytes), vec![0; 64 * 1024]);
         while checksum.end < bytes {
@@ -72,34 +75,35 @@ impl RunningChecksum {
         self.end += bytes.len() as u64;
     }
 
-    /// The same sum, where a record of the bytes up to `end` is there already.
+    /// Returns the same checksum, with the bytes up to `end` marked as already recorded.
     pub fn recorded_to(self, end: u64) -> RunningChecksum {
-        debug_assert!(end <= self.end, "a record of bytes that were not summed up");
+        debug_assert!(end <= self.end, "the record extends past the checksummed bytes");
         RunningChecksum { recorded: end, ..self }
     }
 
-    /// Bytes summed up so far.
+    /// Returns the number of bytes checksummed so far.
     pub fn offset(&self) -> u64 {
         self.end
     }
 
-    /// Bytes that no record covers yet.
+    /// Returns the number of bytes that no record covers yet.
     pub fn unrecorded(&self) -> u64 {
         self.end - self.recorded
     }
 
-    /// The record for all bytes so far.
+    /// Returns a record for all bytes so far, and marks them as recorded.
     pub fn record(&mut self) -> [u8; RECORD_BYTES] {
         self.recorded = self.end;
         Record { end: self.end, crc: self.crc }.to_bytes()
     }
 }
 
-/// A sink that is summed up on the way: for a file that is written in one go, such as a base.
+/// A writer that checksums the data passing through it. Used for files that are written in one pass, such as a base
+/// file.
 pub struct ChecksumWriter<W> {
     sink: W,
     checksum: RunningChecksum,
-    /// A record is made whenever so many bytes have none.
+    /// Number of unrecorded bytes after which a record is emitted.
     every: u64,
     file: Vec<u8>,
 }
@@ -109,7 +113,7 @@ impl<W: Write> ChecksumWriter<W> {
         ChecksumWriter { sink, checksum: RunningChecksum::new(), every, file: HEADER.to_vec() }
     }
 
-    /// Gives the sink back, with what is to lie beside it.
+    /// Returns the sink and the contents of the checksum file.
     pub fn finish(mut self) -> (W, Vec<u8>) {
         if self.checksum.unrecorded() > 0 {
             self.file.extend(self.checksum.record());
@@ -153,21 +157,21 @@ impl Record {
         bytes
     }
 
-    /// None: the record is damaged.
+    /// Parses a record. Returns `None` if the record is corrupt.
     fn from_bytes(bytes: &[u8]) -> Option<Record> {
-        let half = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("half of a record"));
+        let half = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("the slice has 8 bytes"));
         let (head, crc) = (half(0), half(8));
         let record = Record { end: head & MAX_END, crc };
         (record.check() == (head >> 48) as u16).then_some(record)
     }
 }
 
-/// Why a file is not one of sums.
+/// Error from parsing a checksum file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChecksumFileError {
     NoHeader,
     UnknownVersion(u32),
-    /// A sound record that does not end behind the one before it; counted from zero.
+    /// The valid record at this zero-based index does not end after its predecessor.
     OutOfOrder {
         record: usize,
     },
@@ -176,11 +180,11 @@ pub enum ChecksumFileError {
 impl fmt::Display for ChecksumFileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ChecksumFileError::NoHeader => write!(f, "it does not begin as a file of checksums does"),
-            ChecksumFileError::UnknownVersion(version) => write!(f, "its version {version} is not known here"),
+            ChecksumFileError::NoHeader => write!(f, "the checksum file header is missing or invalid"),
+            ChecksumFileError::UnknownVersion(version) => write!(f, "unsupported checksum file version {version}"),
             ChecksumFileError::OutOfOrder { record } => {
                 let at = (record + 1) * RECORD_BYTES;
-                write!(f, "its record at byte {at} ends before the one ahead of it does")
+                write!(f, "the checksum record at byte {at} is out of order")
             }
         }
     }
@@ -188,18 +192,18 @@ impl fmt::Display for ChecksumFileError {
 
 impl std::error::Error for ChecksumFileError {}
 
-/// The records of one AOF.
+/// The parsed checksum records of one AOF file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checksums {
-    /// In the order of the file; none where a record is damaged.
+    /// The records in file order, with `None` for a corrupt record.
     records: Vec<Option<Record>>,
-    /// The header has reached the disk.
+    /// True if the file has a complete header.
     has_header: bool,
 }
 
 impl Checksums {
-    /// Reads the file. A record that was not written whole is left out. As nobody waits for these bytes to reach the
-    /// disk, a power failure may leave the file empty, or full of zeros: then there are no records.
+    /// Parses a checksum file, ignoring a partial last record. The file is never fsynced, so a power failure may leave
+    /// it empty or zero-filled; such a file has no records.
     pub fn parse(file: &[u8]) -> Result<Checksums, ChecksumFileError> {
         let (header, records) = file.split_at(file.len().min(RECORD_BYTES));
         if header.iter().all(|b| *b == 0) || header.len() < RECORD_BYTES && HEADER.starts_with(header) {
@@ -225,9 +229,11 @@ impl Checksums {
         Ok(Checksums { records, has_header: true })
     }
 
-    /// Whether what was written is still there behind `damage`, but for the bytes that differ; `rest` reads the file from
-    /// `damage.from` on. If not, another program has cut the file there and gone on in its own way, or put another one
-    /// in its place: no later group of bytes fits its record, taken by itself.
+    /// Returns true if the original data continues after `damage`, which indicates local corruption. `rest` must read
+    /// the AOF from `damage.from` on.
+    ///
+    /// Returns false if no later group of bytes matches its own record. In that case another program has replaced the
+    /// file, or has truncated it and appended other data.
     pub fn matches_after(&self, damage: Damage, mut rest: impl Read) -> io::Result<bool> {
         let mut before = Record { end: 0, crc: 0 };
         let mut piece = vec![0; 64 * 1024];
@@ -262,23 +268,24 @@ impl Checksums {
         self.records.is_empty()
     }
 
-    /// How many records are damaged. It does not matter unless there is no sound one behind them.
+    /// Returns the number of corrupt records. A corrupt record is harmless if a valid one follows.
     pub fn damaged(&self) -> usize {
         self.records.iter().filter(|record| record.is_none()).count()
     }
 
-    /// Up to where there are sums.
+    /// Returns the AOF offset up to which there are checksums.
     pub fn end(&self) -> u64 {
         self.records.iter().rev().flatten().next().map_or(0, |record| record.end)
     }
 
-    /// Where the last sound record ends that ends at `offset` or before.
+    /// Returns the end of the last valid record that ends at or before `offset`.
     pub fn end_up_to(&self, offset: u64) -> u64 {
         self.records.iter().rev().flatten().map(|record| record.end).find(|end| *end <= offset).unwrap_or(0)
     }
 
-    /// How many bytes of the file to keep when the AOF is cut at `offset`, or to append behind: those up to the last
-    /// sound record that ends there or before. Zero: it is to be begun anew, with its header.
+    /// Returns how many bytes of the checksum file to keep if the AOF is truncated at, or continued from, `offset`.
+    /// This includes the last valid record that ends at or before `offset`. Zero means that the header must be written
+    /// again.
     pub fn bytes_up_to(&self, offset: u64) -> u64 {
         if !self.has_header {
             return 0;
@@ -289,8 +296,8 @@ impl Checksums {
     }
 }
 
-/// Whether two texts of this length whose sums differ so may differ in four bytes in a row, or fewer. The sum is linear: a
-/// difference that came from so few bytes is again as small when the bytes behind them are taken back.
+/// Returns true if the CRC `difference` between two strings of `length` bytes can be explained by a change of at most
+/// four consecutive bytes. CRC is linear, so undoing the bytes after such a change reduces the difference to 32 bits.
 fn is_short_burst_error(mut difference: u64, length: u64) -> bool {
     (0..length).any(|_| {
         difference = crc64::undo_zero_byte(difference);
@@ -298,7 +305,7 @@ fn is_short_burst_error(mut difference: u64, length: u64) -> bool {
     })
 }
 
-/// Where the AOF is not what was written: not before `from`, and before `to`.
+/// The byte range `from..to` of the AOF in which a checksum mismatch lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damage {
     pub from: u64,
@@ -307,22 +314,22 @@ pub struct Damage {
 
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "bytes {} to {} are not those that were written: their checksum differs", self.from, self.to)
+        write!(f, "checksum mismatch in bytes {} to {}", self.from, self.to)
     }
 }
 
-/// How an AOF that ended stands to its sums.
+/// How much of a completely read AOF file its checksums cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Coverage {
-    /// All bytes are those that were written.
+    /// All bytes are verified.
     Complete,
-    /// Those before this offset are. There is no record of the others.
+    /// The bytes before this offset are verified. No record covers the rest.
     UpTo(u64),
-    /// The file was longer once: it was written up to `written`, and is known to be sound up to `sound`.
+    /// The file is shorter than its checksums: it was written up to `written` and is verified up to `verified`.
     Truncated { verified: u64, written: u64 },
 }
 
-/// Holds the bytes of an AOF, in order, against its sums.
+/// Verifies the bytes of an AOF file sequentially against its checksums.
 #[derive(Clone, Debug)]
 pub struct Verifier {
     checksums: Checksums,
@@ -331,12 +338,13 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Without records it judges nothing, but its chain can be carried on from the end.
+    /// Creates a verifier. Without records it verifies nothing, but still computes the running checksum for later
+    /// appends.
     pub fn new(checksums: Checksums) -> Verifier {
         Verifier { checksums, next: 0, checksum: RunningChecksum::new() }
     }
 
-    /// Takes the next bytes. After damage was told there is nothing more to learn.
+    /// Verifies the next bytes. Further calls after a mismatch give no useful result.
     pub fn feed(&mut self, mut bytes: &[u8]) -> Result<(), Damage> {
         while let Some(record) = self.expected() {
             let left = record.end - self.checksum.end;
@@ -364,22 +372,22 @@ impl Verifier {
         }
     }
 
-    /// Bytes taken so far.
+    /// Returns the number of bytes consumed so far.
     pub fn offset(&self) -> u64 {
         self.checksum.end
     }
 
-    /// Up to where the bytes are known to be sound.
+    /// Returns the offset up to which the bytes are verified.
     pub fn verified_offset(&self) -> u64 {
         self.checksum.recorded
     }
 
-    /// Is there a record that has not been reached?
+    /// Returns true if a valid record ends beyond the bytes consumed so far.
     pub fn has_pending_record(&mut self) -> bool {
         self.expected().is_some()
     }
 
-    /// What is known if the file ends here.
+    /// Returns the coverage, assuming that the file ends at the current offset.
     pub fn coverage(&self) -> Coverage {
         let (verified, written) = (self.verified_offset(), self.checksums.end());
         if written > self.checksum.end {
@@ -391,7 +399,7 @@ impl Verifier {
         }
     }
 
-    /// The sum of all bytes taken, to be carried on by whoever appends to the file.
+    /// Returns the running checksum of all consumed bytes, which the caller can continue when it appends to the file.
     pub fn running_checksum(&self) -> RunningChecksum {
         self.checksum
     }

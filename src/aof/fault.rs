@@ -1,53 +1,56 @@
-//! [`Fault`]: where an append only file stops being commands, and why.
+//! Diagnosis of AOF parse errors.
 //!
-//! *Duty:* walk the one command at which the parser stopped, or the input ended, and say what is wrong with it.
-//! *Does not know:* commands before and after it, what becomes of the file. Speed does not matter here: it runs once.
-//! *Invariants:* bytes that are the beginning of a command, as far as they go, are a truncation; all others are not.
-//! *Counterpart in C Redis:* the errors of `redis-check-aof.c`, whose words these are.
+//! Rescans the command at which the parser stopped or the input ended, and describes the problem as a `Fault`. This
+//! runs only once, so speed does not matter.
+//!
+//! Invariants: input is classified as truncated if and only if it is a valid prefix of a command.
+//!
+//! Counterpart in C Redis: the errors of `redis-check-aof.c`, whose wording is reused.
 
 use std::fmt;
 
 use crate::resp::request::STRICT_MAX;
 
-/// The longest line that begins with `#`, its end included.
+/// Maximum length of an annotation (a line that starts with `#`), including the line terminator.
 pub const MAX_ANNOTATION: usize = 1023;
 
-/// What is wrong, and where.
+/// The location and cause of an AOF parse error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// The first byte of the command or line that is not whole: up to here the file is good.
+    /// Offset of the incomplete or invalid command or line. The file is valid up to this offset.
     pub offset: u64,
-    /// The first byte of the part of it that is wrong.
+    /// Offset of the invalid part within that command or line.
     pub at: u64,
     pub kind: FaultKind,
-    /// Line ends passed, from the file's beginning, as `redis-check-aof` counts them: none within arguments.
+    /// Number of line terminators since the start of the file. As in `redis-check-aof`, those inside arguments do not
+    /// count.
     pub lines: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultKind {
-    /// The file ends where a line had to begin or go on.
+    /// The file ends before or in the middle of a line.
     EndOfFile,
-    /// The file ends within an argument and its line end.
+    /// The file ends inside an argument or its trailing CRLF.
     ShortArgument { expected: u64, got: u64 },
-    /// Neither a command nor an annotation begins with this byte.
+    /// A byte that starts neither a command nor an annotation.
     NotACommand(u8),
-    /// A line of a count or length begins with another byte.
+    /// A count or length line starts with the wrong byte.
     Prefix { expected: u8, got: u8 },
-    /// Two other bytes stand where a line had to end.
+    /// The two bytes found where CRLF was expected.
     LineEnd([u8; 2]),
     /// A command without arguments.
     NoArguments,
-    /// More arguments than can be, or a longer one.
+    /// The argument count or an argument length exceeds the limit.
     TooLarge(u64),
-    /// A line that begins with `#` and does not end.
+    /// An annotation is not terminated within `MAX_ANNOTATION` bytes.
     LongAnnotation,
-    /// The commands take more than 4 GiB to be whole.
+    /// The command is longer than 4 GiB.
     TooLong,
 }
 
 impl Fault {
-    /// The bytes end too early; as far as they go they are good.
+    /// Returns true if the input ends prematurely but is valid up to its end.
     pub fn is_truncation(&self) -> bool {
         matches!(self.kind, FaultKind::EndOfFile | FaultKind::ShortArgument { .. })
     }
@@ -74,8 +77,8 @@ impl fmt::Display for FaultKind {
     }
 }
 
-/// Says what is wrong with the command at `offset`, which begins `bytes` and is not whole in them, or wrong. `lines`
-/// were passed before it.
+/// Diagnoses the incomplete or invalid command at the start of `bytes`. `offset` is its position in the file, and
+/// `lines` is the number of lines before it.
 pub(super) fn diagnose(bytes: &[u8], offset: u64, lines: u64) -> Fault {
     let mut scanner = Scanner { bytes, at: 0, lines };
     let kind = match bytes.first() {
@@ -109,7 +112,7 @@ impl Scanner<'_> {
                 return kind;
             }
         }
-        // A whole command: what was wrong with it can only be that it is one too many for the buffer.
+        // The command is complete and valid, so the parser can only have stopped because it does not fit in the buffer.
         FaultKind::TooLong
     }
 
@@ -135,13 +138,13 @@ impl Scanner<'_> {
         self.lines += 1;
     }
 
-    /// The number of the line at hand, and where the line ends.
+    /// Parses the count or length line at the current position. Returns its value and the end of the line.
     fn line(&self, prefix: u8) -> Result<(u64, usize), FaultKind> {
         let rest = &self.bytes[self.at..];
         let digits = match rest {
             [] => return Err(FaultKind::EndOfFile),
             [got, ..] if *got != prefix => return Err(FaultKind::Prefix { expected: prefix, got: *got }),
-            // A zero is a number of its own.
+            // Leading zeros are not allowed, so a zero is the whole number.
             [_, b'0', ..] => 1,
             [_, digits @ ..] => digits.iter().take_while(|b| b.is_ascii_digit()).count(),
         };

@@ -1,26 +1,29 @@
-//! [`Journal`]: what the append only file has taken in, in which file it is, and up to where a start would find it.
+//! The AOF state machine: tracks which file holds each change and up to which offset the log is durable.
 //!
-//! *Duty:* switching on and off, beginning and ending a rewrite, moving to another folder, what becomes of changes that
-//! the disk refuses. *Does not know:* files, clocks, children: it is told what has come of a write, a sync or a child,
-//! and asks a [`Folder`] for the rest, whose every answer may be an error.
-//! *Invariants:* whatever the order of events, what the manifest on disk names is the history from its beginning to
-//! some point, without a gap and nothing twice; and [`Journal::holds`] says yes only of points before that one, whose
-//! bytes are synced. What belongs to one increment goes with it, and a point of the history never means another one.
-//! *Counterpart in C Redis:* `server.aof_state`, `aof_buf`, `aof_manifest`; `rewriteAppendOnlyFileBackground`,
+//! `Journal` handles enabling and disabling the AOF, starting and finishing a rewrite, moving to another directory, and
+//! failed writes. It performs no I/O itself. The caller reports the results of writes, fsyncs and child processes, and
+//! file operations go through `AofDir`, where any of them may fail.
+//!
+//! Invariants: for any order of events, the files in the on-disk manifest hold a prefix of the log, without gaps or
+//! duplicates. `Journal::is_durable` returns true only for fsynced offsets within that prefix. Per-file state is
+//! dropped together with its INCR file, and offsets are never reused.
+//!
+//! Counterpart in C Redis: `server.aof_state`, `aof_buf`, `aof_manifest`; `rewriteAppendOnlyFileBackground`,
 //! `backgroundRewriteDoneHandler`.
 //!
 //! ```text
-//!  history    0 ─────────── covered ──────── begins ─── written ────── fed
-//!             │ in the base │ older increments │  growing  │   buffer   │
+//!  log   0 ──────── base_end ──────────── start ─────── written ── end_offset
+//!        │ base file   │ older INCR files   │ current INCR │  buffer  │
 //!
-//!  Off ──switch_on──> WaitRewrite ──the first base is whole──> On ──switch_off──> Off
+//!  Off ──switch_on──> WaitRewrite ──first base complete──> On ──switch_off──> Off
 //! ```
 
 use std::io;
 
 use super::manifest::{Manifest, temp_incr_name};
 
-/// "Up to here" in the history of changes: what a reply, a WAITAOF or a replica's acknowledgement waits for.
+/// A logical offset in the AOF stream. Replies, WAITAOF and replica acknowledgements wait for an offset to become
+/// durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AofOffset(pub u64);
 
@@ -29,33 +32,35 @@ pub enum State {
     #[default]
     Off,
     On,
-    /// Switched on while the server runs: the file counts once the first rewrite is done.
+    /// Enabled at runtime. The AOF becomes valid when the first rewrite completes.
     WaitRewrite,
 }
 
-/// Where the files are. A name is one of the manifest's.
+/// File operations on the AOF directory. Names are file names as they appear in the manifest.
 pub trait AofDir {
     type File;
 
-    /// Makes an empty file to be appended to. Whatever has its name is in no manifest.
+    /// Creates an empty file for appending. An existing file of that name is not in any manifest and may be replaced.
     fn create(&mut self, name: &[u8]) -> io::Result<Self::File>;
-    /// Gives a file that was made here another name.
+    /// Renames a file that was created in this directory.
     fn rename(&mut self, file: &mut Self::File, name: &[u8]) -> io::Result<()>;
-    /// Puts a file of another folder into this one too, synced as far as that one is. Both can be appended to.
+    /// Links or copies a file from another directory into this one. The new file is fsynced at least as far as the
+    /// original, and both can be appended to.
     fn link_or_copy(&mut self, file: &mut Self::File, name: &[u8]) -> io::Result<Self::File>;
-    /// Gives the base that a rewrite has made its name.
+    /// Renames the temporary base file of a rewrite to `name`.
     fn rename_base(&mut self, name: &[u8]) -> io::Result<()>;
-    /// Puts a whole manifest in the place of the old one. An error: the old one is still there.
+    /// Atomically replaces the manifest. On error, the old manifest remains in place.
     fn write_manifest(&mut self, manifest: &Manifest) -> io::Result<()>;
-    /// Brings all names to disk, the manifest's too.
+    /// Fsyncs the directory, which makes all file names durable, including that of the manifest.
     fn sync_dir(&mut self) -> io::Result<()>;
-    /// Syncs and closes a file that grows no more, and has [`Journal::on_background_synced`] or [`Journal::refused`] called.
+    /// Fsyncs and closes a finished file. The result must be reported later through `Journal::on_background_synced` or
+    /// `Journal::on_sync_failed`.
     fn close(&mut self, file: Self::File, upto: AofOffset);
-    /// Removes a file that no manifest names.
+    /// Removes a file that is not in any manifest.
     fn discard(&mut self, file: Self::File);
 }
 
-/// What could not be done, and to which file.
+/// A failed file operation and the name of the affected file.
 #[derive(Debug)]
 pub struct JournalError {
     pub step: Step,
@@ -76,11 +81,11 @@ fn failed(step: Step, name: &[u8]) -> impl FnOnce(io::Error) -> JournalError {
     move |error| JournalError { step, name: name.to_vec(), error }
 }
 
-/// An increment, and what is owed to it.
+/// An open INCR file and its fsync progress.
 #[derive(Debug)]
 struct IncrState<F> {
     file: F,
-    /// Where in the history it begins, and up to where it is synced.
+    /// Log offset at which the file starts. `synced` is the log offset up to which the file is fsynced.
     start: u64,
     synced: u64,
 }
@@ -95,25 +100,27 @@ impl<F> IncrState<F> {
 pub struct Journal<F> {
     state: State,
     manifest: Manifest,
-    /// The increment that grows.
+    /// The INCR file that receives new writes.
     current: Option<IncrState<F>>,
-    /// The one before it, while the disk refuses what it still lacks. The buffer begins with that.
+    /// The previous INCR file, kept open while writing its last bytes fails. Those bytes are at the front of `buffer`.
     previous: Option<IncrState<F>>,
-    /// Changes that are in no file yet.
+    /// Changes that have not been written to a file yet.
     buffer: Vec<u8>,
-    /// Where in the history the buffer ends. It goes on while there is no file, and never back.
+    /// Log offset of the end of `buffer`. It never decreases, and also advances when the AOF is disabled.
     end_offset: u64,
-    /// The base on disk holds all up to here.
+    /// Log offset up to which the on-disk base file holds all changes.
     base_end: u64,
-    /// All up to here is in files that are synced, one behind the other.
+    /// Log offset up to which all changes are in fsynced files, without gaps.
     synced: u64,
-    /// The kernel could not sync what was written up to here, and may have forgotten it: only a base helps.
+    /// Highest log offset of a failed fsync. The kernel may have dropped the dirty pages, so only a new base file can
+    /// make these changes durable.
     sync_failed_upto: u64,
-    /// The base that a child writes holds the history up to here.
+    /// Log offset at which the base file of the running rewrite ends.
     rewrite_offset: Option<u64>,
-    /// The manifest was replaced, but the folder is not synced. When it is, the base counts up to here.
+    /// Set if the manifest was replaced but the directory is not fsynced yet. Holds the value that `base_end` takes
+    /// after that fsync.
     pending_dir_sync: Option<u64>,
-    /// Whoever reads on here knows nothing of what stands before it, not even which database is selected.
+    /// The next write may be the first one that a loader reads in a file, so it must start with SELECT.
     needs_select: bool,
 }
 
@@ -136,7 +143,7 @@ impl<F> Default for Journal<F> {
     }
 }
 
-/// What there is, and what is promised.
+/// Accessors and durability queries.
 impl<F> Journal<F> {
     pub fn state(&self) -> State {
         self.state
@@ -158,32 +165,33 @@ impl<F> Journal<F> {
         &self.buffer
     }
 
-    /// The end of the history: who waits for this waits for all that has happened.
+    /// Returns the end of the log. When this offset is durable, so are all changes made so far.
     pub fn end_offset(&self) -> AofOffset {
         AofOffset(self.end_offset)
     }
 
-    /// Up to where the files hold the history, as far as the buffer is concerned.
+    /// Returns the log offset at which the buffer starts. Everything before it has been written or handed to the
+    /// writer.
     pub fn written_offset(&self) -> AofOffset {
         AofOffset(self.end_offset - self.buffer.len() as u64)
     }
 
-    /// Whether a start from the disk, even after a power failure, has all up to this point.
+    /// Returns true if all changes up to `offset` would survive a restart, even after a power failure.
     pub fn is_durable(&self, offset: AofOffset) -> bool {
         self.state == State::On && offset <= self.durable_offset()
     }
 
-    /// The last point that is held while the file is on.
+    /// Returns the highest durable offset. Meaningful only in `State::On`.
     fn durable_offset(&self) -> AofOffset {
         AofOffset(if self.needs_rewrite() { self.base_end } else { self.synced.max(self.base_end) })
     }
 
-    /// A part of what was written may be gone: everything is to be written anew.
+    /// Returns true if a failed fsync may have lost written data, so that the AOF must be rewritten.
     pub fn needs_rewrite(&self) -> bool {
         self.state == State::On && self.sync_failed_upto > self.base_end
     }
 
-    /// The files before the one that grows are on disk as a whole, as far as they count.
+    /// Returns true if all needed files before the current INCR file are completely fsynced.
     pub fn earlier_files_synced(&self) -> bool {
         self.state == State::WaitRewrite || self.is_synced_to_current_incr()
     }
@@ -192,15 +200,15 @@ impl<F> Journal<F> {
         self.current.as_ref().is_none_or(|incr| self.synced.max(self.base_end) >= incr.start)
     }
 
-    /// The folder must be synced before anything in it counts.
+    /// Returns true if the directory must be fsynced before further writes can count as durable.
     pub fn needs_dir_sync(&self) -> bool {
         self.pending_dir_sync.is_some()
     }
 }
 
-/// Changes on their way to the disk.
+/// Buffering, writing and fsyncing of changes.
 impl<F> Journal<F> {
-    /// Takes changes in: `write` adds them to the buffer.
+    /// Appends changes to the log by letting `write` extend the buffer.
     #[inline]
     pub fn append(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let before = self.buffer.len();
@@ -208,14 +216,14 @@ impl<F> Journal<F> {
         self.end_offset += (self.buffer.len() - before) as u64;
     }
 
-    /// Whether what is taken in next must say which database it is about. True once.
+    /// Returns true if the next append must start with SELECT, and clears the flag.
     #[inline]
     pub fn take_needs_select(&mut self) -> bool {
         std::mem::take(&mut self.needs_select)
     }
 
-    /// The increment before the one that grows, and what it lacks. Nothing may be appended to the other before that is
-    /// written: there would be a gap.
+    /// Returns the previous INCR file and the bytes that still have to be written to it. These must be written before
+    /// anything is appended to the current file, or the log would have a gap.
     pub fn previous_tail(&mut self) -> Option<(&mut F, &[u8])> {
         let start = self.current.as_ref()?.start;
         let tail_len = start.saturating_sub(self.written_offset().0) as usize;
@@ -226,7 +234,8 @@ impl<F> Journal<F> {
         self.previous.is_some()
     }
 
-    /// So many bytes of [`Journal::rest`] have been appended, fewer than all after an error.
+    /// Records that `bytes` bytes of `previous_tail` were written (only a part of it after an error). Closes the
+    /// previous file once it is complete.
     pub fn on_previous_tail_written(&mut self, bytes: usize, dir: &mut impl AofDir<File = F>) {
         let Some(start) = self.current.as_ref().map(|incr| incr.start) else { return };
         self.buffer.drain(..bytes);
@@ -237,27 +246,28 @@ impl<F> Journal<F> {
         }
     }
 
-    /// Takes all changes out, to be appended to the file that grows; `spare` is the next buffer.
+    /// Takes the buffered changes for writing to the current INCR file. `spare` becomes the new buffer.
     pub fn take_buffer(&mut self, spare: Vec<u8>) -> Vec<u8> {
         debug_assert!(spare.is_empty() && !self.has_previous_tail());
         std::mem::replace(&mut self.buffer, spare)
     }
 
-    /// An empty buffer to be used again, if there is nothing in the one that there is.
+    /// Reuses the empty `spare` as the buffer, unless the current buffer holds data.
     pub fn reuse(&mut self, spare: Vec<u8>) {
         if self.buffer.is_empty() {
             self.buffer = spare;
         }
     }
 
-    /// Of what was taken out, so many bytes are in the file; what is missing comes before what was taken in since.
+    /// Records that the first `bytes` bytes of `taken` were written. Puts the remainder back at the front of the
+    /// buffer.
     pub fn on_appended(&mut self, taken: &[u8], bytes: usize) {
         if bytes < taken.len() {
             self.buffer.splice(..0, taken[bytes..].iter().copied());
         }
     }
 
-    /// The increment that grows is synced up to here.
+    /// Records that the current INCR file is fsynced up to `upto`.
     pub fn on_synced(&mut self, upto: AofOffset) {
         if let Some(incr) = &mut self.current {
             incr.synced = incr.synced.max(upto.0);
@@ -265,7 +275,7 @@ impl<F> Journal<F> {
         self.advance_synced();
     }
 
-    /// The other thread has synced what it was given: an increment that was closed, or the one that grows.
+    /// Records that the background thread has fsynced a closed INCR file or the current one up to `upto`.
     pub fn on_background_synced(&mut self, upto: AofOffset) {
         if self.current.as_ref().is_some_and(|incr| upto.0 > incr.start) {
             return self.on_synced(upto);
@@ -274,7 +284,7 @@ impl<F> Journal<F> {
         self.advance_synced();
     }
 
-    /// What is synced in the file that grows counts when nothing is missing before it.
+    /// Extends `synced` into the current INCR file, provided that everything before that file is durable.
     fn advance_synced(&mut self) {
         let incr = self.current.as_ref().map_or(0, |incr| incr.synced);
         if self.pending_dir_sync.is_none() && self.is_synced_to_current_incr() {
@@ -282,7 +292,7 @@ impl<F> Journal<F> {
         }
     }
 
-    /// A sync of what was written up to here has failed. `false`: that was in a file which no longer matters.
+    /// Records a failed fsync of the data up to `upto`. Returns false if the affected file is no longer needed.
     pub fn on_sync_failed(&mut self, upto: AofOffset) -> bool {
         self.sync_failed_upto = self.sync_failed_upto.max(upto.0);
         match self.state {
@@ -292,11 +302,11 @@ impl<F> Journal<F> {
         }
     }
 
-    /// The folder has been synced.
+    /// Records that the directory has been fsynced.
     pub fn on_dir_synced(&mut self, dir: &mut impl AofDir<File = F>) {
         let Some(base_end) = self.pending_dir_sync.take() else { return };
         self.base_end = self.base_end.max(base_end);
-        // The base has what the older increment lacks.
+        // The new base contains the unwritten tail of the previous INCR file, so the tail can be dropped.
         if let Some(start) = self.current.as_ref().map(|incr| incr.start).filter(|start| *start <= self.base_end)
             && let Some(previous) = self.previous.take()
         {
@@ -306,12 +316,12 @@ impl<F> Journal<F> {
         self.advance_synced();
     }
 
-    /// Puts another manifest in the place of the one that there is; both name the same history.
+    /// Replaces the manifest with one that describes the same log contents.
     pub fn write_manifest(&mut self, manifest: Manifest, dir: &mut impl AofDir<File = F>) -> Result<(), JournalError> {
         self.commit_manifest(manifest, self.base_end, dir)
     }
 
-    /// The manifest's base holds all up to `covered`.
+    /// Writes `manifest`, whose base file holds all changes up to `base_end`, and fsyncs the directory.
     fn commit_manifest(
         &mut self,
         manifest: Manifest,
@@ -320,7 +330,7 @@ impl<F> Journal<F> {
     ) -> Result<(), JournalError> {
         dir.write_manifest(&manifest).map_err(failed(Step::Manifest, b""))?;
         self.manifest = manifest;
-        // From here on the new one is what a start reads, unless the power fails. There is no way back.
+        // From here on a restart reads the new manifest (barring a power failure), so the change cannot be rolled back.
         self.pending_dir_sync = Some(self.pending_dir_sync.unwrap_or(0).max(base_end));
         if dir.sync_dir().is_ok() {
             self.on_dir_synced(dir);
@@ -329,21 +339,21 @@ impl<F> Journal<F> {
     }
 }
 
-/// The steps between the states.
+/// State transitions.
 impl<F> Journal<F> {
-    /// What was found in the folder. Nothing of it is written to until it is opened.
+    /// Sets the in-memory manifest to the one found on disk. No file is written until `open` is called.
     pub fn set_manifest(&mut self, manifest: Manifest) {
         self.manifest = manifest;
     }
 
-    /// The data are loaded from elsewhere, where they went on: no start reads these files any more.
+    /// Marks all files as history, because the dataset is loaded from a newer snapshot that supersedes them.
     pub fn mark_superseded(&mut self) {
         self.manifest.retire_all();
     }
 
-    /// A start: all that is in memory is in the files that `manifest` names, of which `file` is the last.
+    /// Opens the AOF at startup. The files in `manifest` must hold the whole dataset, and `file` is the last of them.
     pub fn open(&mut self, manifest: Manifest, file: F, dir: &mut impl AofDir<File = F>) -> Result<(), JournalError> {
-        // A full disk is no reason not to start: what is there can be read, and takes up no more.
+        // Skip the write if the manifest is unchanged, so that the server can start on a full disk.
         if manifest != self.manifest {
             self.commit_manifest(manifest, self.end_offset, dir)?;
         }
@@ -354,15 +364,15 @@ impl<F> Journal<F> {
         Ok(())
     }
 
-    /// From now on a file is wanted, and there is none before a rewrite has made it.
+    /// Enables the AOF. It is not valid until a rewrite has produced the first base file.
     pub fn switch_on(&mut self) {
         debug_assert!(self.state == State::Off && self.current.is_none());
         self.state = State::WaitRewrite;
         self.rewrite_offset = None;
     }
 
-    /// The end of the file. What the disk did not take is given up with it, and so is a base under way: what is there
-    /// stays a whole history up to here.
+    /// Disables the AOF, dropping unwritten changes and any rewrite in progress. The files on disk remain a valid
+    /// prefix of the log.
     pub fn switch_off(&mut self, dir: &mut impl AofDir<File = F>) {
         if self.state == State::WaitRewrite {
             self.discard_temp_incr(dir);
@@ -373,11 +383,11 @@ impl<F> Journal<F> {
         }
         self.rewrite_offset = None;
         self.state = State::Off;
-        // What happens without it is on no disk, so it is no point of what was.
+        // Later changes are not logged, so they must not share an offset with durable ones.
         self.end_offset += 1;
     }
 
-    /// What happens from here on is in another increment, and a child may be born that writes the base before it.
+    /// Directs further changes to a new INCR file, so that the caller can fork a child to write the base file.
     /// `filename` is `appendfilename`.
     pub fn begin_rewrite(&mut self, filename: &str, dir: &mut impl AofDir<File = F>) -> Result<(), JournalError> {
         match self.state {
@@ -388,7 +398,7 @@ impl<F> Journal<F> {
                 let file = dir.create(&name).map_err(failed(Step::Create, &name))?;
                 self.current = Some(IncrState::new(file, self.end_offset));
             }
-            // The file that grows is empty still: it begins here, and the one before it takes the rest.
+            // The current file is still empty, so reuse it. Everything buffered so far goes to the previous file.
             State::On if self.has_previous_tail() => {
                 if let Some(incr) = &mut self.current {
                     incr.start = self.end_offset;
@@ -399,7 +409,7 @@ impl<F> Journal<F> {
         self.needs_select = true;
         self.rewrite_offset = Some(self.end_offset);
         if self.state == State::Off {
-            // What comes now is not in the base, and nobody takes it in.
+            // Later changes are neither in the base nor logged, so they need a higher offset.
             self.end_offset += 1;
         }
         Ok(())
@@ -421,9 +431,10 @@ impl<F> Journal<F> {
         Ok(())
     }
 
-    /// The child has written a base; it and the increments behind it become what a start reads. `rdb`: it is a
-    /// snapshot. `moves`: `folder` is another one than that in which the increment was begun.
-    /// `false`: nobody waits for it any more.
+    /// Installs the base file that the child has written, so that a restart loads it and the INCR files after it. `rdb`
+    /// is true if the base is in RDB format. `moves` is true if `dir` is not the directory of the current INCR file.
+    ///
+    /// Returns false if the rewrite was abandoned in the meantime.
     pub fn finish_rewrite(
         &mut self,
         (filename, rdb, moves): (&str, bool, bool),
@@ -446,7 +457,8 @@ impl<F> Journal<F> {
         }
         manifest.retire_incrs(self.current.is_some());
         if moves {
-            // What is left behind there is whole, and somebody may start with it.
+            // Do not delete the files in the old directory. They form a complete AOF that a server may still start
+            // from.
             manifest.take_history();
         }
         if let Err(failure) = self.commit_manifest(manifest, from, dir) {
@@ -466,7 +478,7 @@ impl<F> Journal<F> {
         Ok(true)
     }
 
-    /// There will be no base. The files that are there are the history still, if there were any.
+    /// Abandons the rewrite. The existing files, if any, remain the valid AOF.
     pub fn abort_rewrite(&mut self, dir: &mut impl AofDir<File = F>) {
         self.rewrite_offset = None;
         if self.state == State::WaitRewrite {
@@ -474,7 +486,7 @@ impl<F> Journal<F> {
         }
     }
 
-    /// An increment without a base before it is worth nothing.
+    /// Discards the temporary INCR file and the buffer, which are useless without a base file.
     fn discard_temp_incr(&mut self, dir: &mut impl AofDir<File = F>) {
         self.buffer.clear();
         if let Some(incr) = self.current.take() {
@@ -482,7 +494,8 @@ impl<F> Journal<F> {
         }
     }
 
-    /// Takes what no start reads out of the manifest. The files may be removed when that is on disk.
+    /// Removes the history files from the manifest. Returns the files that may now be deleted, which requires the new
+    /// manifest to be durable.
     pub fn take_history(&mut self, dir: &mut impl AofDir<File = F>) -> Result<Vec<super::File>, JournalError> {
         let mut manifest = self.manifest.clone();
         let history = manifest.take_history();
@@ -490,7 +503,7 @@ impl<F> Journal<F> {
             return Ok(Vec::new());
         }
         self.write_manifest(manifest, dir)?;
-        // Else they are left behind, which costs room and nothing else.
+        // If the directory fsync failed, the files are leaked. This only wastes disk space.
         Ok(if self.needs_dir_sync() { Vec::new() } else { history })
     }
 }

@@ -1,17 +1,20 @@
-//! [`Manifest`]: which files make up the append only file, and in which order.
+//! The AOF manifest: the files that make up the AOF, and their order.
 //!
-//! *Duty:* read and write the manifest's text, and the steps it goes through: a new base, a new increment, files that
-//! become history. *Does not know:* files; a step here changes nothing on disk, so a caller works on a copy, does its
-//! part, writes the copy's text and keeps it.
-//! *Invariants:* there is one base at most; the increments' numbers ascend; no new name is one that the manifest has.
-//! *Counterpart in C Redis:* `aofManifest`, `aofInfo`, `aofLoadManifestFromFile`.
+//! Parses and serializes the manifest, and implements its transitions: adding a base file, adding an INCR file, and
+//! marking files as history. Nothing here touches the disk. The caller modifies a copy, performs the file operations,
+//! writes the copy and then adopts it.
+//!
+//! Invariants: there is at most one base file, INCR sequence numbers ascend, and a new file name never equals one
+//! already in the manifest.
+//!
+//! Counterpart in C Redis: `aofManifest`, `aofInfo`, `aofLoadManifestFromFile`.
 //!
 //! ```text
-//! file appendonly.aof.2.base.rdb seq 2 type b       the base: at most one, first
-//! file appendonly.aof.1.incr.aof seq 1 type h       history: to be deleted
-//! file appendonly.aof.2.incr.aof seq 2 type i       increments, replayed in this order
-//! #newer-snapshot 0123456789abcdef                  the data went on without these files, and were saved there
-//! #equal-snapshot 0123456789abcdef                  or: a snapshot holds what these files do
+//! file appendonly.aof.2.base.rdb seq 2 type b       base file: at most one, listed first
+//! file appendonly.aof.1.incr.aof seq 1 type h       history file: to be deleted
+//! file appendonly.aof.2.incr.aof seq 2 type i       INCR files, replayed in this order
+//! #newer-snapshot 0123456789abcdef                  this snapshot supersedes the files
+//! #equal-snapshot 0123456789abcdef                  or: this snapshot holds the same data as the files
 //! ```
 
 mod recover;
@@ -20,18 +23,19 @@ use std::fmt;
 
 use crate::base::{num, quote};
 
-/// The longest line, its end included.
+/// Maximum line length, including the terminator.
 const MAX_LINE: usize = 1024;
-/// To 7.0.15 it is a comment.
+/// Redis 7.0 treats this line as a comment.
 const NEWER: &[u8] = b"#newer-snapshot ";
 const EQUAL: &[u8] = b"#equal-snapshot ";
-/// A text without any line is refused, by 7.0.15 too.
+/// Contents of a manifest without files. An empty manifest is rejected, both here and by Redis 7.0.
 const NO_FILES: &[u8] = b"#no files yet\n";
-/// No server starts with this: it shows the line, and stops.
+/// Placeholder manifest for an unfinished move. It is deliberately invalid, so that any server prints the line and
+/// refuses to start.
 pub const MOVE_IN_PROGRESS: &[u8] =
     b"These files were being moved here. They are whole in the folder where they were before.\n";
 
-/// Whether a manifest with this text stands for no data: who begins a file beside it writes over nothing.
+/// Returns true if `text` is a placeholder manifest, so that a new AOF in its directory overwrites no data.
 pub fn is_placeholder(text: &[u8]) -> bool {
     text == NO_FILES || text == MOVE_IN_PROGRESS
 }
@@ -56,7 +60,7 @@ impl FileKind {
 /// One line of the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
-    /// A plain name, without a folder.
+    /// File name without a directory.
     pub name: Vec<u8>,
     pub seq: i64,
     pub kind: FileKind,
@@ -65,24 +69,24 @@ pub struct File {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
     pub base: Option<File>,
-    /// To be deleted; nothing is read from them any more.
+    /// Obsolete files that are no longer loaded and are waiting to be deleted.
     pub history: Vec<File>,
     pub incr: Vec<File>,
-    /// The mark of a snapshot that goes on from these files: it has all that they have, and what came later.
+    /// Fingerprint of a snapshot that supersedes these files: it holds all their data plus later changes.
     pub newer_snapshot: Option<u64>,
-    /// That snapshot has nothing that came later: these files are as good.
+    /// True if that snapshot has no later changes, so these files are equally current.
     pub is_snapshot_equal: bool,
-    /// The numbers given out last.
+    /// The most recently assigned sequence numbers.
     base_seq: i64,
     incr_seq: i64,
 }
 
-/// Why a text is no manifest, in the words of 7.0.15.
+/// A manifest parse error, worded as in Redis 7.0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManifestError {
-    /// Counted from one, comments included.
+    /// One-based line number, counting comment lines.
     pub line_number: usize,
-    /// The line itself; none where 7.0.15 shows none.
+    /// The offending line, or `None` for errors where Redis 7.0 does not print it.
     pub line: Option<Vec<u8>>,
     pub message: &'static str,
 }
@@ -135,7 +139,7 @@ impl Manifest {
                 self.base = Some(file);
             }
             FileKind::History => self.history.push(file),
-            // Before the first increment this is zero, so that numbers below one are refused too.
+            // `incr_seq` starts at zero, so this also rejects sequence numbers below one.
             FileKind::Incr if file.seq <= self.incr_seq => return Err("Found a non-monotonic sequence number"),
             FileKind::Incr => {
                 self.incr_seq = file.seq;
@@ -145,7 +149,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// The text of the manifest's file.
+    /// Serializes the manifest.
     pub fn to_text(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for file in self.base.iter().chain(&self.history).chain(&self.incr) {
@@ -167,12 +171,12 @@ impl Manifest {
         if out.is_empty() { NO_FILES.to_vec() } else { out }
     }
 
-    /// What is read at a start, in this order.
+    /// Returns the files to load at startup, in order.
     pub fn to_load(&self) -> impl Iterator<Item = &File> {
         self.base.iter().chain(&self.incr)
     }
 
-    /// Neither a base nor an increment: there is nothing to load.
+    /// Returns true if there is neither a base file nor an INCR file to load.
     pub fn is_empty(&self) -> bool {
         self.base.is_none() && self.incr.is_empty()
     }
@@ -181,7 +185,8 @@ impl Manifest {
         self.incr.last()
     }
 
-    /// Adds a new base, which is an RDB or commands; the one before becomes history. `filename` is `appendfilename`.
+    /// Adds a new base file in RDB or AOF format, and marks the previous one as history. `filename` is
+    /// `appendfilename`.
     pub fn new_base(&mut self, filename: &str, rdb: bool) -> &File {
         self.forget_snapshot();
         if let Some(before) = self.base.take() {
@@ -193,16 +198,16 @@ impl Manifest {
         self.base.insert(File { name, seq, kind: FileKind::Base })
     }
 
-    /// Adds a new increment behind the others.
+    /// Adds a new INCR file at the end.
     pub fn new_incr(&mut self, filename: &str) -> &File {
         let (name, seq) = self.free_name(self.incr_seq, |seq| format!("{filename}.{seq}.incr.aof"));
         self.incr_seq = seq;
         self.incr.push(File { name, seq, kind: FileKind::Incr });
-        self.incr.last().expect("it was just pushed")
+        self.incr.last().expect("an entry was just pushed")
     }
 
-    /// The name with the first number behind `last` that no file of the manifest has: a file of the same name that is
-    /// history would take the new one with it when it is deleted.
+    /// Returns the first name after sequence number `last` that is not in the manifest, and its number. Reusing the
+    /// name of a history file would get the new file deleted.
     fn free_name(&self, last: i64, name: impl Fn(i64) -> String) -> (Vec<u8>, i64) {
         let mut seq = last;
         loop {
@@ -215,15 +220,15 @@ impl Manifest {
         }
     }
 
-    /// Makes the increments history, as a new base holds what they did; all but the last one when that is still being
-    /// written.
+    /// Marks the INCR files as history after a new base has replaced them. `keep_last` exempts the last one, which is
+    /// still being written.
     pub fn retire_incrs(&mut self, keep_last: bool) {
         let retired = self.incr.len() - usize::from(keep_last && !self.incr.is_empty());
         let retired = self.incr.drain(..retired).map(|file| File { kind: FileKind::History, ..file });
         self.history.splice(0..0, retired);
     }
 
-    /// Makes everything history: a snapshot holds what it did.
+    /// Marks all files as history, because a snapshot supersedes them.
     pub fn retire_all(&mut self) {
         self.retire_incrs(false);
         self.history.extend(self.base.take().map(|base| File { kind: FileKind::History, ..base }));
@@ -234,12 +239,12 @@ impl Manifest {
         (self.newer_snapshot, self.is_snapshot_equal) = (None, false);
     }
 
-    /// Takes out what is to be deleted.
+    /// Removes and returns the history files.
     pub fn take_history(&mut self) -> Vec<File> {
         std::mem::take(&mut self.history)
     }
 
-    /// Makes the single file of versions before 7.0 the base; its name has no number.
+    /// Makes a single-file AOF from before Redis 7.0 the base file. Its name has no sequence number.
     pub fn adopt_single_file(&mut self, filename: &str) -> &File {
         self.base_seq = 1;
         self.base.insert(File { name: filename.as_bytes().to_vec(), seq: 1, kind: FileKind::Base })
@@ -250,23 +255,23 @@ pub fn manifest_name(filename: &str) -> String {
     format!("{filename}.manifest")
 }
 
-/// What the manifest is called until it is whole.
+/// Returns the temporary name under which the manifest is written.
 pub fn temp_manifest_name(filename: &str) -> String {
     format!("temp-{filename}.manifest")
 }
 
-/// What the base that a start begins with is called until it is whole.
+/// Returns the temporary name of a base file that is written at startup.
 pub fn temp_base_name(filename: &str) -> String {
     format!("temp-{filename}.base")
 }
 
-/// What an increment is called until it stands in the manifest.
+/// Returns the temporary name of an INCR file that is not in the manifest yet.
 pub fn temp_incr_name(filename: &str) -> String {
     format!("temp-{filename}.incr")
 }
 
-/// The lines with their ends. One that is too long is given out in pieces, as 7.0.15 reads them: behind a comment the
-/// second piece is taken for a line of its own.
+/// Iterator over lines, including their terminators. As in Redis 7.0, an overlong line is split into pieces, so the
+/// excess of an overlong comment is parsed as a separate line.
 struct Lines<'a> {
     rest: &'a [u8],
 }
@@ -286,7 +291,7 @@ impl<'a> Iterator for Lines<'a> {
     }
 }
 
-/// Quirk: 7.0.15 sees the texts as C strings, which a zero byte ends.
+/// Truncates `text` at the first NUL byte, because Redis 7.0 treats it as a C string.
 fn until_nul(text: &[u8]) -> &[u8] {
     &text[..text.iter().position(|&b| b == 0).unwrap_or(text.len())]
 }
@@ -306,7 +311,7 @@ fn trim(mut line: &[u8]) -> &[u8] {
     line
 }
 
-/// One line: pairs of a word and its value, of which unknown ones are skipped and the last one of a kind holds.
+/// Parses a line of key-value pairs. Unknown keys are ignored, and the last value of a repeated key wins.
 fn parse_line(line: &[u8]) -> Result<File, &'static str> {
     let args = quote::split_args(line).ok_or(INVALID)?;
     if args.len() < 6 || args.len() % 2 == 1 {
@@ -338,7 +343,7 @@ fn parse_line(line: &[u8]) -> Result<File, &'static str> {
     Ok(File { name, seq, kind })
 }
 
-/// The number that `text` begins with, as C's `atoll` has it: zero if there is none.
+/// Parses the leading integer of `text` like C's `atoll`. Returns zero if there is none.
 fn leading_number(text: &[u8]) -> i64 {
     let blanks = text.iter().take_while(|b| **b == b' ' || (9..=13).contains(*b)).count();
     let (negative, digits) = match &text[blanks..] {
@@ -355,7 +360,8 @@ fn leading_number(text: &[u8]) -> i64 {
     value
 }
 
-/// More than 7.0.15 quotes: it writes a single quote as it is, and cannot read that line again.
+/// Returns true if `name` must be quoted. This includes names with a single quote, which Redis 7.0 writes unquoted and
+/// then cannot parse.
 fn needs_quotes(name: &[u8]) -> bool {
     name.is_empty() || name.iter().any(|b| !b.is_ascii_graphic() || matches!(b, b'\\' | b'"' | b'\''))
 }

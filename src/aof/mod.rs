@@ -1,13 +1,13 @@
-//! The append only file: its course through files and failures, its manifest, its commands, the sums beside it, and
-//! values as commands.
+//! The multi-part AOF format: manifest, command parser, checksum files, rewrite output and the journal state machine.
 //!
-//! *Duty:* turn the bytes of a multi-part AOF into commands and back, and tell sound bytes from damaged ones.
-//! *Does not know:* files, folders, clocks, what a command does. Whoever opens the files decides what becomes of a
-//! torn tail, when to flush and when to rewrite.
-//! *Invariants:* whatever bytes come in, the answer is commands or an error that says where and what; nothing is
-//! reserved for what a length promises. 7.0.15 reads what is written here, and the other way round.
-//! *Reading order:* `manifest`, `journal`, `reader` with its `fault`, `sums`, `rewrite`. *Counterpart in C Redis:*
-//! `aof.c`, the parsing half of `redis-check-aof.c`.
+//! This module converts between AOF bytes and commands, and detects corruption. The caller performs the I/O and decides
+//! when to flush, when to rewrite and how to handle a truncated tail. Suggested reading order: `manifest`, `journal`,
+//! `reader`, `fault`, `checksum`, `rewrite`.
+//!
+//! Invariants: any input yields either commands or an error with an offset and a cause. No memory is reserved based on
+//! a declared length. Files are compatible with Redis 7.0 in both directions.
+//!
+//! Counterpart in C Redis: `aof.c`, the parsing half of `redis-check-aof.c`.
 
 pub mod checksum;
 mod fault;
@@ -21,5 +21,5 @@ pub use fault::{Fault, FaultKind};
 pub use manifest::{File, FileKind, Manifest, ManifestError};
 pub use reader::{Annotation, Chunk, Commands, ReadError, Reader};
 
-/// What the name of a file of sums adds to that of the file that it stands beside.
+/// Suffix that is appended to an AOF file's name to form the name of its checksum file.
 pub const CHECKSUM_SUFFIX: &str = ".sum";

@@ -1,11 +1,13 @@
-//! [`Reader`]: the commands of an append only file, many at a time.
+//! Batched parser for the commands of an AOF file.
 //!
-//! *Duty:* read in large chunks, cut whole commands out of them where they lie, and say where each begins and ends in
-//! the file. With a [`Verifier`] it holds all it reads against the sums, and gives out nothing known to be damaged.
-//! *Does not know:* files, what commands do, transactions: where an open MULTI began is for whoever runs them.
-//! *Invariants:* only multibulk commands, byte for byte as a server writes them. A length reserves nothing: the buffer
-//! doubles only when it is full of one command. After an error the answer stays an error.
-//! *Counterpart in C Redis:* the parsing half of `loadSingleAppendOnlyFile`.
+//! `Reader` reads large chunks, parses complete commands in place, and reports the file offsets of each. With a
+//! `Verifier`, it checks all input against the checksums and never returns data known to be corrupt. The caller tracks
+//! open MULTI blocks.
+//!
+//! Invariants: only multibulk commands in the exact form that a server writes are accepted. A declared length reserves
+//! no memory; the buffer doubles only when a single command fills it. After an error, later calls also return an error.
+//!
+//! Counterpart in C Redis: the parsing half of `loadSingleAppendOnlyFile`.
 //!
 //! ```text
 //!  *3 $3 SET ...   *2 $4 INCR ...   #TS:1700000000   *3 $3 SET ...   *3 $3 SE
@@ -22,52 +24,52 @@ use crate::base::num;
 use crate::resp::request::{StrictEnd, parse_strict};
 use crate::resp::{Batch, Partial, Span};
 
-/// Bytes asked for at once.
+/// Number of bytes requested per read.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
 pub struct Reader<R> {
     source: R,
-    /// As long as it is allocated; `filled` of it holds bytes.
+    /// Read buffer. Only the first `filled` bytes hold data.
     buf: Vec<u8>,
     filled: usize,
-    /// The first byte that has not been given out.
+    /// Index in `buf` of the first byte that has not been returned yet.
     at: usize,
-    /// Where `buf` begins in the file.
+    /// File offset of the start of `buf`.
     base: u64,
     eof: bool,
     partial: Option<Box<Partial>>,
     batch: Batch,
-    /// Line ends in what was given out.
+    /// Number of line terminators in the commands returned so far.
     lines: u64,
     verifier: Option<Verifier>,
     damage: Option<Damage>,
     fault: Option<Fault>,
 }
 
-/// What comes next in the file.
+/// The next item in the file.
 pub enum Chunk<'a> {
     Commands(Commands<'a>),
     Annotation(Annotation<'a>),
-    /// The file ends behind a whole command.
+    /// The file ends after a complete command.
     End,
 }
 
-/// Some commands in a row, at least one.
+/// A non-empty batch of consecutive commands.
 #[derive(Clone, Copy)]
 pub struct Commands<'a> {
     buf: &'a [u8],
     batch: &'a Batch,
-    /// Where `buf` begins in the file.
+    /// File offset of the start of `buf`.
     base: u64,
-    /// Where the first command begins in `buf`.
+    /// Index in `buf` of the first command.
     first: usize,
 }
 
-/// A line that begins with `#`, for readers and not for the data.
+/// A metadata line that starts with `#` and does not affect the dataset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Annotation<'a> {
     pub offset: u64,
-    /// Without its end.
+    /// The line without its terminator.
     pub line: &'a [u8],
 }
 
@@ -76,9 +78,9 @@ pub enum ReadError {
     Io(io::Error),
     /// The file ends within a command.
     Truncated(Fault),
-    /// There are bytes that belong to no command.
+    /// The file contains bytes that are not a valid command.
     Format(Fault),
-    /// Bytes are not those that were written.
+    /// The data does not match its checksum.
     Damaged(Damage),
 }
 
@@ -104,7 +106,7 @@ impl<'a> Commands<'a> {
         self.batch.is_empty()
     }
 
-    /// The bytes that the spans lie in.
+    /// Returns the buffer that the spans refer to.
     pub fn buf(&self) -> &'a [u8] {
         self.buf
     }
@@ -118,19 +120,19 @@ impl<'a> Commands<'a> {
         self.batch.spans(self.batch.command(i))
     }
 
-    /// An argument; the name of the command is the first. None: there are fewer.
+    /// Returns argument `arg` of command `i`, if it exists. Argument 0 is the command name.
     #[inline]
     pub fn arg(&self, i: usize, arg: usize) -> Option<&'a [u8]> {
         self.spans(i).get(arg).map(|span| span.of(self.buf))
     }
 
-    /// Where a command begins in the file.
+    /// Returns the file offset at which command `i` starts.
     #[inline]
     pub fn start(&self, i: usize) -> u64 {
         self.base + if i == 0 { self.first as u64 } else { u64::from(self.batch.command(i - 1).end) }
     }
 
-    /// Where a command ends in the file.
+    /// Returns the file offset at which command `i` ends.
     #[inline]
     pub fn end(&self, i: usize) -> u64 {
         self.base + u64::from(self.batch.command(i).end)
@@ -138,15 +140,15 @@ impl<'a> Commands<'a> {
 }
 
 impl Annotation<'_> {
-    /// The Unix time from which on the commands behind it were run; none if it says something else.
+    /// Returns the Unix time of a `#TS:` annotation, which applies to the commands after it. Returns `None` for other
+    /// annotations.
     pub fn timestamp(&self) -> Option<i64> {
         num::parse_i64(self.line.strip_prefix(b"#TS:")?)
     }
 }
 
 impl<R: Read> Reader<R> {
-    /// Reads the commands that `source` holds from here on: it stands at byte `offset` of the file, behind an RDB
-    /// preamble if there is one.
+    /// Creates a reader for `source`, which must be positioned at byte `offset` of the file, after any RDB preamble.
     pub fn new(source: R, offset: u64) -> Reader<R> {
         Reader {
             source,
@@ -164,18 +166,22 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// Holds the bytes against their sums.
+    /// Enables checksum verification.
     ///
     /// # Panics
-    /// When `verifier` has not taken just the bytes before those to be read.
+    /// Panics unless `verifier` has consumed exactly the bytes that precede the next read.
     pub fn verified(mut self, verifier: Verifier) -> Reader<R> {
-        assert_eq!(verifier.offset(), self.base + self.filled as u64, "the sums are of the bytes from the first on");
+        assert_eq!(
+            verifier.offset(),
+            self.base + self.filled as u64,
+            "the verifier must have consumed all preceding bytes"
+        );
         self.verifier = Some(verifier);
         self
     }
 
-    /// What comes next. The commands are to be run before it is asked again.
-    // The name is what it does; an iterator it cannot be, as its items borrow from it.
+    /// Returns the next chunk. Its commands must be executed before the next call.
+    // This cannot be an `Iterator`, because the items borrow from the reader.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Chunk<'_>, ReadError> {
         loop {
@@ -217,17 +223,17 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// The offset of the first byte that has not been given out.
+    /// Returns the file offset of the first byte that has not been returned yet.
     pub fn offset(&self) -> u64 {
         self.base + self.at as u64
     }
 
-    /// Line ends in the commands given out, as `redis-check-aof` counts them.
+    /// Returns the number of line terminators in the commands returned so far, as `redis-check-aof` counts them.
     pub fn lines(&self) -> u64 {
         self.lines
     }
 
-    /// What the sums say of the bytes read so far.
+    /// Returns the verification state for the bytes read so far.
     pub fn verifier(&self) -> Option<&Verifier> {
         self.verifier.as_ref()
     }
@@ -236,7 +242,7 @@ impl<R: Read> Reader<R> {
         self.verifier
     }
 
-    /// Up to where in the buffer nothing is known to be damaged.
+    /// Returns the length of the buffer prefix that is not known to be corrupt.
     fn usable_len(&self) -> usize {
         match self.damage {
             Some(damage) => (damage.from.saturating_sub(self.base) as usize).min(self.filled),
@@ -244,7 +250,7 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// Behind the line end of the annotation at hand, if that is there.
+    /// Returns the index after the current annotation's line terminator, or `None` if the line is still incomplete.
     fn annotation_end(&mut self, usable_len: usize) -> Result<Option<usize>, ReadError> {
         let line = &self.buf[self.at..usable_len.min(self.at + MAX_ANNOTATION)];
         match line.iter().position(|&b| b == b'\n') {
@@ -261,7 +267,8 @@ impl<R: Read> Reader<R> {
         Annotation { offset, line: line.strip_suffix(b"\r").unwrap_or(line) }
     }
 
-    /// What is wrong at `at`. If the sums have an opinion on these bytes, it is heard first.
+    /// Builds the error for invalid input at `at`. Reads ahead to the checksum that covers these bytes, because a
+    /// mismatch takes precedence over a format error.
     #[cold]
     fn classify_error(&mut self) -> Result<ReadError, ReadError> {
         let fault = self.diagnose();
@@ -295,7 +302,7 @@ impl<R: Read> Reader<R> {
         Err(if fault.is_truncation() { ReadError::Truncated(fault) } else { ReadError::Format(fault) })
     }
 
-    /// Reads the next bytes behind those that have not been given out, which move to the front.
+    /// Moves the unconsumed bytes to the front of the buffer and reads more data after them.
     fn fill(&mut self) -> Result<(), ReadError> {
         let left = self.filled - self.at;
         if self.at > 0 {
@@ -324,7 +331,7 @@ impl<R: Read> Reader<R> {
         {
             self.damage = verifier.feed(bytes).err();
             if self.damage.is_some() {
-                // The half command at hand may reach into what is damaged.
+                // The partially parsed command may extend into the corrupt range.
                 self.partial = None;
             }
         }
@@ -332,7 +339,7 @@ impl<R: Read> Reader<R> {
         Ok(())
     }
 
-    /// The buffer is full of one command: doubles it.
+    /// Doubles the buffer when a single command fills it.
     fn grow(&mut self) -> Result<(), ReadError> {
         let len = (self.buf.len() * 2).min(u32::MAX as usize);
         if len == self.buf.len() {

@@ -1,16 +1,17 @@
-//! [`Writer`]: a data set as the commands that make it, which is what a base in AOF format holds.
+//! Serializes a dataset as commands, for a base file in AOF format.
 //!
-//! *Duty:* for each key the shortest commands that build it, collections in batches. *Does not know:* where keys come
-//! from, which of them belong into the file, how often to report.
-//! *Invariants:* byte for byte what 7.0.15 writes for the same data, where that has an order; deadlines of hash
-//! fields, which it does not know, follow their hash. Nothing is allocated per key. After an error the file is
-//! worthless and so is the writer. *Counterpart in C Redis:* `rewriteAppendOnlyFileRio` and what it calls.
+//! `Writer` emits the shortest commands that rebuild each key, with collections in batches. The caller selects the
+//! keys. `Writer::new` allocates the buffer, so call it before forking the child that writes.
 //!
-//! The buffer is made by [`Writer::new`]: a child that is to write is forked after that.
+//! Invariants: the output is byte-identical to that of Redis 7.0 wherever the element order is defined. Hash field
+//! TTLs, which Redis 7.0 lacks, follow their hash. Nothing is allocated per key. After an error, both the file and the
+//! writer are unusable.
+//!
+//! Counterpart in C Redis: `rewriteAppendOnlyFileRio` and its callees.
 //!
 //! ```text
 //! SELECT 0
-//! SET key value                                    PEXPIREAT key ms      behind any key that expires
+//! SET key value                                    PEXPIREAT key ms      after any key with a TTL
 //! RPUSH key element...         64 at most          SADD key member...
 //! ZADD key score member...     64 members          HMSET key field value...
 //! XADD key id field value...   one by one          XSETID key id ENTRIESADDED n MAXDELETEDID id
@@ -28,18 +29,18 @@ use crate::base::num;
 use crate::value::stream::{Consumer, Group, StreamId};
 use crate::value::{HashRef, ListRef, SetRef, Stream, ValueRef, View, ZsetRef};
 
-/// Elements of one command.
+/// Maximum number of elements per command.
 const BATCH: usize = 64;
-/// A collection with more bytes than this might not fit a command in batches: whoever reads it holds a command in a
-/// buffer of 4 GiB.
+/// Collections larger than this are written one element per command, because a batch might exceed the reader's 4 GiB
+/// command buffer.
 const BATCHED_BYTES: usize = 3 << 30;
-/// A mark, the longest number, two line ends.
+/// Maximum length of a header line: prefix byte, number and CRLF.
 const LINE_BYTES: usize = 1 + num::MAX_DECIMAL_LEN + 2;
 
 pub struct Writer<W> {
     out: Output<W>,
     keys: u64,
-    /// What the last [`Progress`] said.
+    /// The progress last returned by `progress_every`.
     reported: Progress,
 }
 
@@ -49,19 +50,19 @@ impl<W: Write> Writer<W> {
         Writer { out, keys: 0, reported: Progress::default() }
     }
 
-    /// The annotation that says from when on the commands behind it are: `aof-timestamp-enabled`.
+    /// Writes a timestamp annotation for the commands that follow (`aof-timestamp-enabled`).
     pub fn timestamp(&mut self, unix_secs: i64) -> io::Result<()> {
         self.out.put(b"#TS:")?;
         self.out.put(num::format_i64(unix_secs, &mut [0; num::MAX_DECIMAL_LEN]))?;
         self.out.put(b"\r\n")
     }
 
-    /// The source of a function library. Libraries stand before the first database.
+    /// Writes a function library. Libraries must precede the first database.
     pub fn function(&mut self, source: &[u8]) -> io::Result<()> {
         self.out.words(&[b"FUNCTION", b"LOAD", source])
     }
 
-    /// The entries that follow belong to database `id`, which has `keys` keys. A database without keys leaves no trace.
+    /// Starts database `id`, which has `keys` keys. Writes nothing for an empty database.
     pub fn begin_db(&mut self, id: u64, keys: u64) -> io::Result<()> {
         if keys == 0 {
             return Ok(());
@@ -98,24 +99,24 @@ impl<W: Write> Writer<W> {
         Progress { keys: self.keys, bytes: self.out.out.position() }
     }
 
-    /// How far it has come, if that is `keys` keys or `bytes` bytes more than this said last. Cheap enough to be asked
-    /// after each entry.
+    /// Returns the progress if it has advanced by `keys` keys or `bytes` bytes since the last report. Cheap enough to
+    /// call after each entry.
     #[inline]
     pub fn progress_every(&mut self, keys: u64, bytes: u64) -> Option<Progress> {
         let now = self.progress();
         self.reported.step(now, keys, bytes)
     }
 
-    /// Gives the sink back, with the number of bytes it got; syncing it is the caller's.
+    /// Flushes the buffer, and returns the sink and the number of bytes written. The caller must fsync.
     pub fn finish(self) -> io::Result<(W, u64)> {
         self.out.out.finish()
     }
 }
 
-/// Arguments on their way out.
+/// Buffered RESP encoder for commands.
 struct Output<W> {
     out: Buffered<W>,
-    /// Where a score is printed.
+    /// Scratch buffer for formatting scores.
     number: Vec<u8>,
 }
 
@@ -125,7 +126,7 @@ impl<W: Write> Output<W> {
         self.out.put(bytes)
     }
 
-    /// A mark and a number.
+    /// Writes a RESP header line: a prefix byte and a number.
     #[inline]
     fn line(&mut self, prefix: u8, number: usize) -> io::Result<()> {
         let buf = self.out.room(LINE_BYTES)?;
@@ -160,7 +161,7 @@ impl<W: Write> Output<W> {
         result
     }
 
-    /// The first two of `args` arguments.
+    /// Starts a command of `args` arguments by writing its header, name and key.
     #[inline]
     fn head(&mut self, args: usize, name: &[u8], key: &[u8]) -> io::Result<()> {
         self.line(b'*', args)?;
@@ -168,7 +169,7 @@ impl<W: Write> Output<W> {
         self.bulk(key)
     }
 
-    /// A whole command.
+    /// Writes a complete command.
     fn words(&mut self, words: &[&[u8]]) -> io::Result<()> {
         self.line(b'*', words.len())?;
         words.iter().try_for_each(|word| self.bulk(word))
@@ -232,7 +233,7 @@ impl<W: Write> Output<W> {
             }
         }
         if log.is_empty() {
-            // An entry that is dropped at once leaves an empty stream.
+            // Adding an entry with MAXLEN 0 creates an empty stream.
             self.words(&[b"XADD", key, b"MAXLEN", b"0", b"0-1", b"x", b"y"])?;
         }
         self.head(7, b"XSETID", key)?;
@@ -252,7 +253,7 @@ impl<W: Write> Output<W> {
         self.bulk(b"ENTRIESREAD")?;
         self.int(group.entries_read)?;
         group.consumers().try_for_each(|consumer| {
-            // The others are made by what is pending with them.
+            // Consumers with pending entries are created implicitly by XCLAIM.
             if consumer.pending().is_empty() {
                 return self.words(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer.name()]);
             }
@@ -262,7 +263,7 @@ impl<W: Write> Output<W> {
 
     fn pending(&mut self, key: &[u8], name: &[u8], group: &Group, consumer: &Consumer) -> io::Result<()> {
         for id in consumer.pending() {
-            let pending = group.pending().get(id).expect("what a consumer has is pending");
+            let pending = group.pending().get(id).expect("a consumer's pending entry is in the group's PEL");
             self.head(12, b"XCLAIM", key)?;
             self.bulk(name)?;
             self.bulk(consumer.name())?;
@@ -279,15 +280,15 @@ impl<W: Write> Output<W> {
     }
 }
 
-/// The commands of one collection: begins the next one when the last is full.
+/// Splits a collection into commands, starting a new one whenever the current one is full.
 struct Batches<'a> {
     name: &'static [u8],
     key: &'a [u8],
-    /// Elements that are still to come.
+    /// Number of elements still to be written.
     left: usize,
-    /// Those that belong to the command begun.
+    /// Number of elements still to be written for the current command.
     open: usize,
-    /// Elements of a command at most, and arguments of an element.
+    /// Maximum number of elements per command. `args` is the number of arguments per element.
     batch_size: usize,
     args: usize,
 }
@@ -298,7 +299,7 @@ impl<'a> Batches<'a> {
         Batches { name, key, left: elements, open: 0, batch_size, args }
     }
 
-    /// To be called before each element.
+    /// Starts a new command if necessary. Must be called before each element.
     #[inline]
     fn next<W: Write>(&mut self, out: &mut Output<W>) -> io::Result<()> {
         if self.open == 0 {

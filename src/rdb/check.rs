@@ -1,8 +1,10 @@
-//! The check of a whole RDB file: what redis-check-rdb does.
+//! Validation of a whole RDB file, as used by redis-check-rdb.
 //!
-//! *Duty:* read a file to its end or to the first damage, tell what passes by and what each key is, count. *Does not
-//! know:* how a note is printed, where the bytes come from. *Invariants:* types without a decoder are walked over and
-//! counted, so that any intact file passes. *Counterpart in C Redis:* `redis_check_rdb`.
+//! Reads a file up to its end or the first error, reports each item and key to a callback, and collects statistics.
+//!
+//! Invariants: module values, which have no decoder, are skipped and counted, so that an intact file passes.
+//!
+//! Counterpart in C Redis: `redis_check_rdb`.
 
 use std::io::Read;
 
@@ -14,7 +16,7 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::value::ValueRef;
 
-/// Something worth a line. It comes with the offset at which it was over.
+/// A reported item other than a loaded key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckNote {
     Aux { name: Vec<u8>, value: Vec<u8> },
@@ -25,61 +27,61 @@ pub enum CheckNote {
     Checksum(Checksum),
 }
 
-/// What is told while a file is read.
+/// An event that is passed to the callback during a check.
 #[derive(Clone, Debug)]
 pub enum CheckEvent<'a> {
     Note(CheckNote),
     Key(KeyInfo<'a>),
 }
 
-/// A key that has passed by.
+/// Information about a key in the file.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyInfo<'a> {
     pub db: u64,
     pub name: &'a [u8],
-    /// The type it is stored as.
+    /// The RDB object type.
     pub code: u8,
-    /// The type that clients see.
+    /// The type name as reported by TYPE.
     pub type_name: &'static str,
     pub expire: Option<Millis>,
-    /// Where it begins in the file: its deadline or use, if it has such, else its type.
+    /// File offset of the entry, including any preceding expire time or LRU/LFU data.
     pub offset: u64,
-    /// How long it is there.
+    /// Size of the entry in the file.
     pub bytes: u64,
-    /// Of a string: its length. 0 for what was not looked into.
+    /// Number of elements, or the length of a string. 0 for skipped values.
     pub elements: u64,
 }
 
-/// What was counted.
+/// Statistics collected by a check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckStats {
     pub keys: u64,
     pub expires: u64,
     pub already_expired: u64,
     pub empty: u64,
-    /// Keys of types that were walked over without a look inside.
+    /// Number of keys whose values were skipped without decoding.
     pub skipped: u64,
     pub functions: u64,
-    /// Keys, fields of the head, databases, the end: all that was read.
+    /// Total number of items read, including keys, aux fields, database selectors and the end marker.
     pub items: u64,
-    /// Where the data ended, the checksum included.
+    /// Offset of the end of the data, including the checksum.
     pub end: u64,
 }
 
-/// Where and why a check ended early.
+/// The location and cause of a failed check.
 #[derive(Debug)]
 pub struct CheckFailure {
     pub error: RdbError,
     pub phase: ReadPhase,
-    /// The type of the entry that is damaged.
+    /// The RDB object type of the corrupt entry.
     pub code: Option<u8>,
-    /// Its key.
+    /// The key of the corrupt entry.
     pub key: Option<Vec<u8>>,
-    /// What was counted before.
+    /// Statistics up to the error.
     pub stats: CheckStats,
 }
 
-/// Reads `input` to its end, and tells what passes by with the offset behind it.
+/// Reads `input` to its end, and calls `on_event` for each item with the offset after that item.
 pub fn check<R: Read>(
     input: R,
     options: ReadOptions,
@@ -102,7 +104,7 @@ pub fn check<R: Read>(
     }
 }
 
-/// One item; `false` at the end.
+/// Processes one item. Returns false at the end of the file.
 fn step<R: Read>(
     reader: &mut Reader<R>,
     stats: &mut CheckStats,
@@ -152,7 +154,7 @@ fn step<R: Read>(
     Ok(more)
 }
 
-/// What is known of a key when its value has been let go.
+/// Summary of an entry that remains available after its value is dropped.
 struct EntrySummary {
     db: u64,
     type_name: &'static str,
@@ -161,7 +163,7 @@ struct EntrySummary {
     from: u64,
 }
 
-/// Counts the key that `reader` has just read, and tells of it.
+/// Counts and reports the key that `reader` has just read.
 fn report_key<R: Read>(
     reader: &Reader<R>,
     stats: &mut CheckStats,
@@ -175,7 +177,7 @@ fn report_key<R: Read>(
     let (code, name) = reader.current_entry().expect("an entry was read");
     let key = KeyInfo {
         db: summary.db,
-        name: name.expect("its value was read last"),
+        name: name.expect("the entry's key was read"),
         code,
         type_name: summary.type_name,
         expire: summary.expire,
@@ -186,7 +188,7 @@ fn report_key<R: Read>(
     on_event(reader.offset(), CheckEvent::Key(key));
 }
 
-/// The type that clients see, and the number of elements, of a string the length.
+/// Returns the type name and the number of elements, or the length for a string.
 fn type_and_len(value: &Loaded<'_>) -> (&'static str, u64) {
     let object = match value {
         Loaded::Int(value) => return ("string", num::format_i64(*value, &mut num::IntBuf::default()).len() as u64),

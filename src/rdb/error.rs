@@ -1,8 +1,8 @@
-//! Why bytes are no RDB, in plain words.
+//! Errors from decoding RDB files and DUMP payloads.
 //!
-//! *Duty:* one kind for each way a file or payload can be wrong, with the numbers that help to find the place.
-//! *Does not know:* what becomes of the message: a log line, a check's report or the refusal of RESTORE.
-//! *Counterpart in C Redis:* the texts of `rdbReportError`.
+//! There is one error kind for each way that the input can be invalid, with the details needed to locate the problem.
+//!
+//! Counterpart in C Redis: the messages of `rdbReportError`.
 
 use std::fmt;
 use std::io;
@@ -11,7 +11,7 @@ use super::format::type_name;
 use crate::base::errors::reason;
 use crate::base::lzf::LzfError;
 
-/// What is wrong, and how many bytes had been consumed when that was seen.
+/// A decoding error, with the number of bytes consumed when it was detected.
 #[derive(Debug)]
 pub struct RdbError {
     pub offset: u64,
@@ -20,48 +20,48 @@ pub struct RdbError {
 
 #[derive(Debug)]
 pub enum RdbErrorKind {
-    /// The operating system refused a read.
+    /// Reading from the input failed.
     Io(io::Error),
-    /// The input ended where more had to come.
+    /// The input ended prematurely.
     ShortRead,
-    /// Memory for so many bytes could not be had.
+    /// Allocating this many bytes failed.
     OutOfMemory(u64),
     BadSignature([u8; 9]),
     UnsupportedVersion(u32),
     UnknownOpcode(u8),
     /// An unknown type or opcode in a file of the newest version, not all of whose records are supported.
     NewerRecord(u8),
-    /// A key whose type a module defines.
+    /// A key of a module-defined type.
     ModuleType {
         name: [u8; 9],
         key: Box<[u8]>,
     },
-    /// A type that exists but has no decoder here.
+    /// A known RDB type that this server cannot decode.
     UnsupportedType {
         code: u8,
         key: Box<[u8]>,
     },
-    /// The first byte of a length is of no known form.
+    /// The first byte of a length has an unknown encoding.
     BadLengthEncoding(u8),
-    /// A length that exceeds what can still come.
+    /// A length exceeds the remaining input.
     LengthTooLarge {
         len: u64,
         left: u64,
     },
-    /// A length where one that means something was due.
+    /// A length is invalid in its context.
     LengthOutOfRange(u64),
-    /// The first byte of a text is of no known form.
+    /// The first byte of a string has an unknown encoding.
     BadStringEncoding(u8),
     BadCompression(LzfError),
-    /// What is wrong with a value.
+    /// A value is invalid for the given reason.
     BadValue(&'static str),
-    /// What is wrong with the bytes of a listpack, a ziplist or the like.
+    /// A listpack, ziplist or other compact encoding is structurally corrupt.
     CorruptEncoding {
         value: &'static str,
         encoding: &'static str,
         reason: &'static str,
     },
-    /// What is wrong with the elements in it, whose bytes are sound.
+    /// The encoding is intact, but its elements are invalid.
     BadElements {
         value: &'static str,
         encoding: &'static str,
@@ -69,19 +69,19 @@ pub enum RdbErrorKind {
     },
     /// A quicklist node that is neither plain nor packed.
     BadNodeContainer(u64),
-    /// A collection without elements, where none may be.
+    /// An empty collection where none is allowed.
     EmptyValue,
     BadModuleData(&'static str),
-    /// A key about which a module has noted something.
+    /// A key that has module metadata attached.
     KeyMeta,
-    /// A function library as release candidates of 7.0 wrote it.
+    /// A function library in the format of the Redis 7.0 release candidates.
     PreReleaseFunction,
     WrongChecksum {
         stored: u64,
         computed: u64,
     },
     TrailingBytes(u64),
-    /// For the caller, who alone knows the keys there are.
+    /// A key occurs twice. Raised by the caller, because the reader does not track keys.
     DuplicateKey {
         db: u64,
         key: Box<[u8]>,
@@ -93,11 +93,11 @@ impl fmt::Display for RdbErrorKind {
         use RdbErrorKind::*;
         match self {
             Io(error) => write!(f, "cannot read: {}", reason(error)),
-            ShortRead => write!(f, "the data ends too early"),
-            OutOfMemory(len) => write!(f, "no memory for a string of {len} bytes"),
-            BadSignature(bytes) => write!(f, "this is no RDB file: it begins with '{}'", bytes.escape_ascii()),
+            ShortRead => write!(f, "unexpected end of data"),
+            OutOfMemory(len) => write!(f, "out of memory for a string of {len} bytes"),
+            BadSignature(bytes) => write!(f, "not an RDB file: it begins with '{}'", bytes.escape_ascii()),
             UnsupportedVersion(version) => write!(f, "RDB format version {version} cannot be read by this server"),
-            UnknownOpcode(code) => write!(f, "byte {code} stands where an entry or an opcode must begin"),
+            UnknownOpcode(code) => write!(f, "unknown object type or opcode {code}"),
             NewerRecord(code) => write!(
                 f,
                 "record type {code} is unknown: the file is damaged, or uses hash templates of Redis 8.10, which this \
@@ -115,12 +115,12 @@ impl fmt::Display for RdbErrorKind {
                 key.escape_ascii(),
                 type_name(*code).unwrap_or("unknown")
             ),
-            BadLengthEncoding(byte) => write!(f, "a length begins with the unknown form 0x{byte:02x}"),
+            BadLengthEncoding(byte) => write!(f, "unknown length encoding 0x{byte:02x}"),
             LengthTooLarge { len, left } => {
-                write!(f, "a length says that {len} more follow, but only {left} bytes are left")
+                write!(f, "the length {len} exceeds the {left} remaining bytes")
             }
-            LengthOutOfRange(len) => write!(f, "the length {len} is out of range here"),
-            BadStringEncoding(encoding) => write!(f, "a string begins with the unknown form {encoding}"),
+            LengthOutOfRange(len) => write!(f, "the length {len} is out of range"),
+            BadStringEncoding(encoding) => write!(f, "unknown string encoding {encoding}"),
             BadCompression(error) => write!(f, "{error}"),
             BadValue(reason) => write!(f, "{reason}"),
             CorruptEncoding { value, encoding, reason } => {
@@ -129,16 +129,16 @@ impl fmt::Display for RdbErrorKind {
             BadElements { value, encoding, reason } => {
                 write!(f, "{value} {encoding} integrity check failed: a {encoding} with {reason}")
             }
-            BadNodeContainer(encoding) => write!(f, "a list node is of the unknown form {encoding}"),
+            BadNodeContainer(encoding) => write!(f, "unknown quicklist node container {encoding}"),
             EmptyValue => write!(f, "a collection has no elements"),
-            KeyMeta => write!(f, "a module has added data of its own to the next key, which this server cannot load"),
+            KeyMeta => write!(f, "the next key has module metadata, which this server cannot load"),
             PreReleaseFunction => write!(f, "Pre-release function format not supported."),
-            BadModuleData(reason) => write!(f, "data of a module: {reason}"),
+            BadModuleData(reason) => write!(f, "invalid module data: {reason}"),
             WrongChecksum { stored, computed } => {
-                write!(f, "wrong checksum: the data sums up to {computed:016x}, stored is {stored:016x}")
+                write!(f, "wrong checksum: computed {computed:016x}, stored {stored:016x}")
             }
             TrailingBytes(count) => write!(f, "{count} bytes follow the end of the data"),
-            DuplicateKey { db, key } => write!(f, "key '{}' is there twice in DB {db}", key.escape_ascii()),
+            DuplicateKey { db, key } => write!(f, "duplicate key '{}' in DB {db}", key.escape_ascii()),
         }
     }
 }

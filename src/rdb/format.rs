@@ -1,33 +1,33 @@
-//! The numbers of the format and their names.
+//! Constants of the RDB format: opcodes, object types, encodings, versions and reader phases.
 //!
-//! *Duty:* opcodes, types, encodings, versions; what a reader was doing when it stopped.
-//! *Does not know:* how any of it is laid out; `super` draws that.
-//! *Counterpart in C Redis:* `rdb.h`, the name tables of `redis-check-rdb.c`.
+//! The parent module documents the layout.
+//!
+//! Counterpart in C Redis: `rdb.h`, the name tables of `redis-check-rdb.c`.
 
-/// The version that 7.0.15 writes, and the newest that it reads.
+/// The RDB version that Redis 7.0 writes, and the newest that it reads.
 pub const VERSION: u32 = 10;
-/// What a file or payload says that holds deadlines of hash fields: the first version that knows them, that of 7.4.
+/// The version used for files and payloads with hash field TTLs, which Redis 7.4 introduced.
 pub const EXPIRING_VERSION: u32 = 12;
-/// The newest version of Redis' own numbering whose frame is known: Redis 8.10 writes it. Its hash templates are not supported.
+/// The newest supported Redis RDB version, written by Redis 8.10. Its hash templates are not supported.
 pub const MAX_VERSION: u32 = 15;
-/// What `VALKEY080` announces.
+/// The version in the `VALKEY080` header.
 pub const VALKEY_VERSION: u32 = 80;
 
-/// Whether a file that begins so is a snapshot, by whomever.
+/// Returns true if `head` starts with the RDB magic of Redis or Valkey.
 pub fn is_snapshot(head: &[u8]) -> bool {
     head.starts_with(b"REDIS") || head.starts_with(b"VALKEY")
 }
 
-/// Whether 7.0.15 reads a file that begins so.
+/// Returns true if Redis 7.0 can read a file with this header.
 pub fn is_redis7_compatible(head: &[u8; 9]) -> bool {
     let version = head.strip_prefix(b"REDIS").and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
     version.is_some_and(|version| (1..=VERSION).contains(&version))
 }
 
-/// From this version on a file ends with a checksum.
+/// The first version whose files end with a checksum.
 pub(super) const FIRST_WITH_CHECKSUM: u32 = 5;
 
-/// Whose numbers of types a file uses: from 22 on Redis and Valkey mean different things by the same number.
+/// The numbering of object types that a file uses. From type 22 on, Redis and Valkey assign different meanings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
     Redis,
@@ -36,11 +36,11 @@ pub enum Dialect {
 }
 
 pub(super) mod op {
-    /// Of Redis since 8.6: what modules know of the next key. Of Valkey: a slot that was on its way to this node.
+    /// In Redis 8.6 and later, module metadata for the next key. In Valkey, an unfinished slot import.
     pub const KEY_META_OR_SLOT_IMPORT: u8 = 243;
     pub const SLOT_INFO: u8 = 244;
     pub const FUNCTION: u8 = 245;
-    /// As release candidates of 7.0 wrote it.
+    /// The function format of the Redis 7.0 release candidates.
     pub const FUNCTION_PRE_GA: u8 = 246;
     pub const MODULE_AUX: u8 = 247;
     pub const IDLE: u8 = 248;
@@ -74,7 +74,7 @@ pub(super) mod kind {
     pub const STREAM_2: u8 = 19;
     pub const SET_LISTPACK: u8 = 20;
     pub const STREAM_3: u8 = 21;
-    /// Two layouts, see [`Dialect`](super::Dialect).
+    /// The layout of this type depends on the `Dialect`.
     pub const HASH_EXPIRING_ABSOLUTE: u8 = 22;
     pub const HASH_EXPIRING_ABSOLUTE_LISTPACK: u8 = 23;
     pub const HASH_EXPIRING: u8 = 24;
@@ -83,7 +83,7 @@ pub(super) mod kind {
     pub const STREAM_5: u8 = 27;
 }
 
-/// The first byte of a length or text: two bits say which form follows.
+/// Length encodings. The top two bits of the first byte of a length or string select the encoding.
 pub(super) mod len {
     pub const BITS_14: u8 = 0b01 << 6;
     pub const BYTES_4: u8 = 0b10 << 6;
@@ -93,7 +93,7 @@ pub(super) mod len {
     pub const MAX_14_BITS: u64 = (1 << 14) - 1;
 }
 
-/// The forms of a text that are no plain bytes: the low six bits of its first byte.
+/// Special string encodings, stored in the low six bits of the first byte.
 pub(super) mod string_enc {
     pub const INT_8: u8 = 0;
     pub const INT_16: u8 = 1;
@@ -101,13 +101,13 @@ pub(super) mod string_enc {
     pub const LZF: u8 = 3;
 }
 
-/// The forms of a quicklist's nodes.
+/// Container types of quicklist nodes.
 pub(super) mod node {
     pub const PLAIN: u64 = 1;
     pub const PACKED: u64 = 2;
 }
 
-/// The parts of a module's data.
+/// Opcodes in module data.
 pub(super) mod module {
     pub const EOF: u64 = 0;
     pub const SINT: u64 = 1;
@@ -117,7 +117,7 @@ pub(super) mod module {
     pub const STRING: u64 = 5;
 }
 
-/// The name of an object type, as redis-check-rdb says it; none when no version of Redis has such a type.
+/// Returns the name of an object type as redis-check-rdb prints it, or `None` if the type is unknown.
 pub fn type_name(code: u8) -> Option<&'static str> {
     const NAMES: [&str; 29] = [
         "string",
@@ -153,7 +153,7 @@ pub fn type_name(code: u8) -> Option<&'static str> {
     NAMES.get(usize::from(code)).copied().filter(|name| !name.is_empty())
 }
 
-/// What a reader is at: for the message that tells where it stopped.
+/// The current step of the RDB reader, for error reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadPhase {
     Start,
@@ -169,7 +169,7 @@ pub enum ReadPhase {
 }
 
 impl ReadPhase {
-    /// The words of redis-check-rdb.
+    /// Returns the name that redis-check-rdb prints.
     pub fn name(self) -> &'static str {
         match self {
             ReadPhase::Start => "start",

@@ -1,37 +1,38 @@
-//! The RDB format: snapshot files, the bodies of full syncs and AOF bases, and DUMP payloads.
+//! The RDB format, used for snapshots, full syncs, AOF base files and DUMP payloads.
 //!
-//! *Duty:* turn keys and values into bytes and back, over any `impl Write` and `impl Read`.
-//! *Does not know:* files, clocks, databases. Which keys are written, what an expired key means and whether a key is
-//! there twice is decided by whoever drives the codec.
-//! *Invariants:* whatever bytes come in, the answer is a value or an [`RdbError`] that says where and what; nothing is
-//! reserved for a length before it is known that so many bytes can still come. What [`Writer`] writes, 7.0.15 reads.
-//! *Counterpart in C Redis:* `rdb.c`, `redis-check-rdb.c`, the payload half of `cluster.c`.
+//! Encodes and decodes keys and values over any `impl Write` or `impl Read`. The caller decides which keys to write and
+//! how to handle expired or duplicate keys.
+//!
+//! Invariants: any input yields either a value or an `RdbError` with an offset and a cause. Memory is reserved for a
+//! declared length only if that many bytes can still follow. Redis 7.0 can read the output of `Writer`.
+//!
+//! Counterpart in C Redis: `rdb.c`, `redis-check-rdb.c`, the payload half of `cluster.c`.
 //!
 //! ```text
 //! file      "REDIS" "0010"  item...  FF  checksum (8 bytes, little endian; version 5 and newer)
 //!
-//! item      FA text text                          an aux field: name, value
-//!           FE length                             the entries that follow belong to this database
-//!           FB length length                      how many keys it has, how many of them expire
-//!           F5 text                               source of a function library
-//!           F7 length...                          data of a module
-//!           [FC i64 | FD i32]                     the next entry expires: milliseconds or seconds since 1970
-//!           [F8 length | F9 byte]                 the next entry's idle seconds or use frequency
-//!           type text value                       an entry: its type is a byte below 0x20, its key a text
+//! item      FA string string                      aux field: name, value
+//!           FE length                             selects the database for the following entries
+//!           FB length length                      number of keys, number of keys with a TTL
+//!           F5 string                             source of a function library
+//!           F7 length...                          module data
+//!           [FC i64 | FD i32]                     expire time of the next entry: Unix milliseconds or seconds
+//!           [F8 length | F9 byte]                 idle seconds or LFU frequency of the next entry
+//!           type string value                     entry: type (a byte below 0x20), key, value
 //!
-//! value     0  text                               string
-//!           1  length text...                     list, element by element
-//!           10 text                               list, in one ziplist
-//!           14 length text...                     list, nodes that are ziplists
-//!           18 length (length text)...            list, nodes: 1 = one plain element, 2 = a listpack
-//!           2  length text...                     set
-//!           11, 20 text                           set, an intset or a listpack
-//!           4  length (text text)...              hash
-//!           9, 13, 16 text                        hash, a zipmap, ziplist or listpack
-//!           22 to 25                              hash whose fields have deadlines (`object::hash`)
-//!           3  length (text score)...             sorted set; score: a byte of length and digits
-//!           5  length (text f64)...               sorted set
-//!           12, 17 text                           sorted set, a ziplist or listpack
+//! value     0  string                             string
+//!           1  length string...                   list, element by element
+//!           10 string                             list, in one ziplist
+//!           14 length string...                   list of ziplist nodes
+//!           18 length (length string)...          list of nodes: 1 = one plain element, 2 = a listpack
+//!           2  length string...                   set
+//!           11, 20 string                         set, as an intset or listpack
+//!           4  length (string string)...          hash
+//!           9, 13, 16 string                      hash, as a zipmap, ziplist or listpack
+//!           22 to 25                              hash with field TTLs (`object::hash`)
+//!           3  length (string score)...           sorted set; score: a length byte and digits
+//!           5  length (string f64)...             sorted set
+//!           12, 17 string                         sorted set, as a ziplist or listpack
 //!           15, 19, 21, 26, 27                    stream (`object::stream`)
 //!
 //! length    00nnnnnn                              6 bits
@@ -39,18 +40,18 @@
 //!           10000000 + 4 bytes, big endian
 //!           10000001 + 8 bytes, big endian
 //!
-//! text      length bytes...                       as it is
-//!           11000000 i8, 11000001 i16, 11000010 i32    the decimal text of an integer, little endian
+//! string    length bytes...                       raw bytes
+//!           11000000 i8, 11000001 i16, 11000010 i32    a decimal string stored as an integer, little endian
 //!           11000011 length length bytes...       LZF: compressed length, length, compressed bytes
 //!
 //! DUMP      type value version (2 bytes, little endian) checksum (8 bytes, little endian)
 //! ```
 //!
-//! Checksums are CRC-64 of all bytes before them; a file's checksum of zero says that none was made.
+//! A checksum is the CRC-64 of all preceding bytes. In a file, a checksum of zero means that none was computed.
 //!
-//! Reading order: `format`, `output` and `writer`, then `source`, `object` and `reader`; `packed` holds the packed
-//! encodings, `values` says what each value is written as, `skip` steps over data of modules, `payload` is DUMP,
-//! `check` a whole-file check.
+//! Suggested reading order: `format`, `output` and `writer`, then `source`, `object` and `reader`. `packed` handles the
+//! compact encodings, `values` serializes each value type, `skip` skips module data, `payload` implements DUMP
+//! payloads, and `check` validates a whole file.
 
 mod check;
 mod error;
@@ -85,18 +86,18 @@ use crate::value::{Limits, Value};
 /// Strings longer than this are read into a buffer of their own, which the keyspace can take over.
 pub const OWNED_FROM: usize = 4096;
 
-/// A value just read. A string that spells an integer has become one, as everywhere in the keyspace.
+/// A decoded value. As everywhere in the keyspace, a string that represents an integer is converted to `Int`.
 #[derive(Debug)]
 pub enum Loaded<'a> {
     Int(i64),
-    /// At most [`OWNED_FROM`] bytes, to be copied.
+    /// A string of at most `OWNED_FROM` bytes, which the caller must copy.
     Bytes(&'a [u8]),
-    /// More than that.
+    /// A string longer than `OWNED_FROM` bytes.
     Owned(Vec<u8>),
     Object(Box<Value>),
 }
 
-/// A value that borrows nothing.
+/// The owned counterpart of `Loaded`.
 #[derive(Debug)]
 pub enum ValueOwned {
     Int(i64),
@@ -125,15 +126,15 @@ impl ValueOwned {
     }
 }
 
-/// How a file is written.
+/// Options for writing an RDB file.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteOptions {
     /// `rdbcompression`
     pub compress: bool,
     /// `rdbchecksum`
     pub checksum: bool,
-    /// The format version to announce; what is written is the same for 9 to [`MAX_VERSION`]. [`VALKEY_VERSION`]: as
-    /// Valkey 9 reads hashes whose fields have deadlines.
+    /// The format version for the header. The body is identical for versions 9 to `MAX_VERSION`. `VALKEY_VERSION`
+    /// selects Valkey 9's encoding for hashes with field TTLs.
     pub version: u32,
 }
 
@@ -143,33 +144,33 @@ impl Default for WriteOptions {
     }
 }
 
-/// What to do with bytes behind the end of an RDB file.
+/// How to handle bytes after the end of an RDB file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trailing {
-    /// They are somebody else's, such as the commands of an AOF behind its base.
+    /// Leave the bytes to the caller, as for AOF commands after an RDB preamble.
     Allow,
-    /// They are damage. Needs [`ReadOptions::limit`].
+    /// Treat the bytes as corruption. Requires `ReadOptions::limit`.
     Refuse,
 }
 
-/// What to do with an entry whose type has no decoder here.
+/// How to handle an entry whose type has no decoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unsupported {
     Refuse,
-    /// Walk over it and report it as [`Item::Unsupported`]. A structural check only.
+    /// Skip the entry, checking only its structure, and report it as `Item::Unsupported`.
     Skip,
 }
 
-/// How a file is read.
+/// Options for reading an RDB file.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadOptions {
-    /// `rdbchecksum`: is the sum at the end compared?
+    /// Whether to verify the trailing checksum (`rdbchecksum`).
     pub checksum: bool,
-    /// How many bytes there are in all, when that is known: no byte beyond is read, and no length beyond is believed.
+    /// Total input size, if known. Reads stop at this limit, and lengths that exceed it are rejected.
     pub limit: Option<u64>,
     pub trailing: Trailing,
     pub unsupported: Unsupported,
-    /// Up to where collections take their small forms.
+    /// Size limits for the compact encodings of collections.
     pub limits: Limits,
 }
 

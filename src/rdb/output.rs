@@ -1,11 +1,12 @@
-//! [`Output`]: bytes on their way out, buffered, summed up and encoded.
+//! Buffered, checksummed encoder for RDB lengths, integers and strings.
 //!
-//! *Duty:* the forms of lengths, integers and texts; what leaves the buffer is summed up at once rather than field by
-//! field. *Does not know:* items and entries; [`super::writer`] and [`super::payload`] put those
-//! together.
-//! *Invariants:* nothing is allocated once the buffers exist, except to compress a text longer than any before.
-//! The choice of forms is that of 7.0.15, up to which repeats LZF finds and when it is not even tried.
-//! *Counterpart in C Redis:* `rio.c`, `rdbSaveLen`, `rdbSaveRawString`.
+//! `Output` updates the checksum once per buffer flush rather than per field. `writer` and `payload` build items and
+//! entries on top of it.
+//!
+//! Invariants: nothing is allocated after the buffers are created, except to compress a string longer than any before.
+//! Encodings are chosen as in Redis 7.0, except for which matches LZF finds and when compression is skipped.
+//!
+//! Counterpart in C Redis: `rio.c`, `rdbSaveLen`, `rdbSaveRawString`.
 
 use std::io::{self, Write};
 
@@ -14,16 +15,16 @@ use crate::base::buffered::Buffered;
 use crate::base::{crc64, lzf, num};
 use crate::ds::listpack::Listpack;
 
-/// The longest text that may spell a 32-bit integer.
+/// Maximum length of a string that can represent a 32-bit integer.
 const MAX_INT_LEN: usize = 11;
 
-/// Texts up to this length are not worth compressing.
+/// Strings up to this length are not worth compressing.
 const MIN_COMPRESSED: usize = 20;
 
-/// A sink, and the sum of all that went there.
+/// A writer that computes the CRC of everything written to `sink`.
 struct CrcWriter<W> {
     sink: W,
-    /// `None`: nobody asks for it.
+    /// `None` if checksums are disabled.
     crc: Option<u64>,
 }
 
@@ -46,11 +47,11 @@ pub(super) struct Output<W> {
     out: Buffered<CrcWriter<W>>,
     compress: bool,
     backoff: CompressionBackoff,
-    /// Where a text is compressed, as its length must be known before it.
+    /// Scratch buffer for compression, needed because the compressed length precedes the data.
     compressed: Vec<u8>,
-    /// Where a packed collection takes the form of the file, once there has been one.
+    /// Scratch listpack for converting compact collections to the file format, created on first use.
     pub(super) listpack: Option<Listpack>,
-    /// How hashes look whose fields have deadlines.
+    /// Selects the encoding of hashes with field TTLs.
     pub(super) dialect: Dialect,
 }
 
@@ -66,7 +67,7 @@ impl<W: Write> Output<W> {
         }
     }
 
-    /// Bytes put so far.
+    /// Returns the number of bytes written so far.
     #[inline]
     pub fn position(&self) -> u64 {
         self.out.position()
@@ -77,7 +78,7 @@ impl<W: Write> Output<W> {
         self.out.put(bytes)
     }
 
-    /// Ends the output with the sum of all before it, or zeros when there is none.
+    /// Appends the checksum, or zeros if checksums are disabled. Returns the sink and the total number of bytes.
     pub fn finish(mut self) -> io::Result<(W, u64)> {
         self.out.flush()?;
         let checksum = self.out.sink.crc.unwrap_or(0);
@@ -105,7 +106,7 @@ impl<W: Write> Output<W> {
         }
     }
 
-    /// The decimal text of `value`, in the shortest form there is.
+    /// Writes `value` as a string, in the shortest available encoding.
     #[inline]
     pub fn int(&mut self, value: i64) -> io::Result<()> {
         let Ok(narrow) = i32::try_from(value) else {
@@ -138,7 +139,7 @@ impl<W: Write> Output<W> {
         self.put(bytes)
     }
 
-    /// Leaves the compressed form in `compressed`, if that is shorter.
+    /// Compresses `bytes` into `self.compressed`. Returns false if compression was skipped or saved no space.
     fn compress(&mut self, bytes: &[u8]) -> bool {
         if !self.backoff.should_try(bytes.len()) {
             return false;
@@ -160,11 +161,11 @@ impl<W: Write> Output<W> {
     }
 }
 
-/// What the compressed form of a text may take before its buffer grows.
+/// Initial capacity of the compression buffer.
 const COMPRESSION_BUFFER_BYTES: usize = 16 * 1024;
 
-/// Whether compressing is tried at all. Where one text after the other turned out to be random, such as ids and
-/// digests, most attempts are wasted: then only every eighth short text is tried, until one shrinks.
+/// Heuristic that avoids wasted compression attempts. After a run of incompressible strings, such as ids and digests,
+/// only every eighth short string is tried until one shrinks.
 #[derive(Default)]
 struct CompressionBackoff {
     misses: u32,
@@ -173,7 +174,8 @@ struct CompressionBackoff {
 impl CompressionBackoff {
     const MAX_MISSES: u32 = 64;
     const TRY_EVERY: u32 = 8;
-    /// Longer texts are always tried: there is more to gain, and the search gives up early by itself.
+    /// Strings of at least this length are always tried, because the gain is larger and the compressor gives up early
+    /// by itself.
     const ALWAYS_FROM: usize = 1024;
 
     #[inline]

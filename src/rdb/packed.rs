@@ -1,13 +1,16 @@
-//! Listpacks, ziplists and zipmaps: the elements of small collections in one string of bytes.
+//! Parsers for listpacks, ziplists and zipmaps, which pack a small collection into one string.
 //!
-//! *Duty:* hand out the elements of any of these forms (`ds::listpack` knows the first of them), and refuse bytes that
-//! are none. *Does not know:* what the elements are. *Invariants:* the whole is walked and checked; nothing in it is
-//! believed, not even what would not be needed, because a wrong back length is damage as much as a wrong element.
-//! *Counterpart in C Redis:* `listpack.c`, `ziplist.c` with their integrity checks.
+//! Each parser passes the elements to a callback and rejects malformed input. Listpack parsing is delegated to
+//! `ds::listpack`.
+//!
+//! Invariants: the whole input is validated, including redundant fields such as back lengths, because any inconsistency
+//! indicates corruption.
+//!
+//! Counterpart in C Redis: `listpack.c` and `ziplist.c` with their integrity checks.
 //!
 //! ```text
 //! ziplist    u32 bytes  u32 offset of the last element  u16 count  element... FF
-//!   element  length of the element before: 1 byte, or FE u32; then
+//!   element  length of the previous element: 1 byte, or FE u32; then
 //!            00nnnnnn, 01nnnnnn n, 80 u32      n bytes; these lengths are big endian
 //!            C0 i16, D0 i32, E0 i64, F0 i24, FE i8        integer
 //!            F1 to FD                          integer 0 to 12
@@ -16,7 +19,7 @@
 //!   length   1 byte below 254, or FE u32
 //! ```
 //!
-//! A count of 65535 says "that many or more".
+//! A count of 65535 means that there are at least that many elements.
 
 use crate::ds::element::Elem;
 use crate::ds::listpack::Listpack;
@@ -26,18 +29,18 @@ const MANY: usize = 0xffff;
 
 pub(super) type ParseResult<T> = Result<T, &'static str>;
 
-/// Hands the elements of a listpack to `each`.
+/// Validates a listpack and passes each element to `each`.
 pub(super) fn listpack<'a>(bytes: &'a [u8], each: impl FnMut(Elem<'a>)) -> ParseResult<()> {
     Listpack::check_each(bytes, each)
 }
 
-/// Hands the elements of a ziplist to `each`.
+/// Validates a ziplist and passes each element to `each`.
 pub(super) fn ziplist<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> ParseResult<()> {
     let [a, b, c, d, e, f, g, h, i, j, elements @ .., END] = bytes else {
-        return Err("a ziplist has no header or no end");
+        return Err("the ziplist header or end marker is missing");
     };
     if u32::from_le_bytes([*a, *b, *c, *d]) as usize != bytes.len() {
-        return Err("a ziplist is longer or shorter than it says");
+        return Err("the ziplist size does not match its header");
     }
     const HEADER: usize = 10;
     let mut rest = elements;
@@ -46,7 +49,7 @@ pub(super) fn ziplist<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Pa
         last = HEADER + elements.len() - rest.len();
         let before = rest;
         if ziplist_back_length(&mut rest) != Some(len_before) {
-            return Err("the length before a ziplist element is wrong");
+            return Err("a ziplist element has a wrong previous-entry length");
         }
         let element = ziplist_element(&mut rest).ok_or("a ziplist element is damaged")?;
         len_before = before.len() - rest.len();
@@ -54,19 +57,19 @@ pub(super) fn ziplist<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Pa
         count += 1;
     }
     if u32::from_le_bytes([*e, *f, *g, *h]) as usize != last {
-        return Err("a ziplist's last element is not where it says");
+        return Err("the ziplist tail offset is wrong");
     }
     check_count(u16::from_le_bytes([*i, *j]), count)
 }
 
-/// Hands the elements of a zipmap (hashes of 2.4 and before) to `each`: field, value, field, value.
+/// Validates a zipmap (the hash encoding of Redis 2.4 and earlier) and passes fields and values alternately to `each`.
 pub(super) fn zipmap<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> ParseResult<()> {
     let [stated, elements @ .., END] = bytes else {
-        return Err("a zipmap has no header or no end");
+        return Err("the zipmap header or end marker is missing");
     };
     let (mut rest, mut count) = (elements, 0);
     if rest.is_empty() {
-        return Err("it has no elements");
+        return Err("the zipmap has no elements");
     }
     while !rest.is_empty() {
         let damaged = "a zipmap element is damaged";
@@ -82,13 +85,13 @@ pub(super) fn zipmap<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Par
     if *stated >= MANY_FIELDS || usize::from(*stated) == count {
         Ok(())
     } else {
-        Err("the number of packed elements is not what is stated")
+        Err("the element count does not match the header")
     }
 }
 
 fn zipmap_length(rest: &mut &[u8]) -> Option<usize> {
     match take_byte(rest)? {
-        // A length that one byte can hold is never written in five.
+        // The five-byte encoding is invalid for a length that fits in one byte.
         254 => Some(u32::from_le_bytes(take_u32(rest)?) as usize).filter(|&len| len >= 254),
         END => None,
         short => Some(usize::from(short)),
@@ -100,7 +103,7 @@ fn check_count(stated: u16, count: usize) -> ParseResult<()> {
     if stated == count || stated == MANY && count >= MANY {
         Ok(())
     } else {
-        Err("the number of packed elements is not what is stated")
+        Err("the element count does not match the header")
     }
 }
 
@@ -114,7 +117,7 @@ fn take_byte(rest: &mut &[u8]) -> Option<u8> {
     take(rest, 1).map(|bytes| bytes[0])
 }
 
-/// A signed integer of `len` bytes, little endian.
+/// Reads a little-endian signed integer of `len` bytes.
 fn take_int<'a>(rest: &mut &[u8], len: usize) -> Option<Elem<'a>> {
     let bytes = take(rest, len)?;
     let negative = bytes.last()? & 0x80 != 0;

@@ -1,8 +1,11 @@
-//! DUMP payloads: one value on its own, or all function libraries.
+//! DUMP payloads, which hold a single value or all function libraries.
 //!
-//! *Duty:* make and read what DUMP and FUNCTION DUMP answer, and RESTORE and FUNCTION RESTORE take. *Does not know:*
-//! keys, expiry; those are arguments of the command. *Invariants:* the sum is checked before anything else is believed.
-//! *Counterpart in C Redis:* `createDumpPayload`, `verifyDumpPayload`, `functionDumpCommand`.
+//! Creates the payloads of DUMP and FUNCTION DUMP, and parses them for RESTORE and FUNCTION RESTORE. The key name and
+//! TTL are command arguments, not part of the payload.
+//!
+//! Invariants: the checksum is verified before the body is parsed.
+//!
+//! Counterpart in C Redis: `createDumpPayload`, `verifyDumpPayload`, `functionDumpCommand`.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -18,15 +21,16 @@ use crate::value::{HashRef, Limits, ValueRef};
 const FOOTER_BYTES: usize = 10;
 const CHECKSUM_BYTES: usize = 8;
 
-/// Buffers of a payload are small: it is in memory before and after. Most payloads fit, and are written in one go.
+/// Size of the write buffer. It can be small because the destination is memory; most payloads fit and are written at
+/// once.
 const BUFFER_BYTES: usize = 4096;
 
-/// Why a payload was refused, as RESTORE tells it apart.
+/// The reasons for rejecting a payload that RESTORE distinguishes.
 #[derive(Debug)]
 pub enum PayloadError {
-    /// Too short, too new, or damaged on its way.
+    /// The payload is too short, has an unsupported version, or fails its checksum.
     VersionOrChecksum,
-    /// Undamaged, but no value.
+    /// The footer is valid, but the body is not a valid value.
     BadData(RdbError),
 }
 
@@ -41,7 +45,7 @@ impl fmt::Display for PayloadError {
 
 impl std::error::Error for PayloadError {}
 
-/// Where a payload gathers.
+/// In-memory sink for a payload.
 #[derive(Default)]
 struct Payload(Vec<u8>);
 
@@ -56,12 +60,12 @@ impl Write for Payload {
     }
 }
 
-/// What DUMP answers for `value`.
+/// Returns the DUMP payload for `value`.
 pub fn dump_payload(value: View<'_>, compress: bool) -> Vec<u8> {
     dump_in(Dialect::Redis, value, compress)
 }
 
-/// The same for a Valkey, where that has a form of its own: for hashes whose fields have deadlines.
+/// Returns the DUMP payload in Valkey's format if that format differs, which is the case for hashes with field TTLs.
 pub fn dump_for_valkey(value: View<'_>, compress: bool) -> Option<Vec<u8>> {
     has_field_ttls(value).then(|| dump_in(Dialect::Valkey, value, compress))
 }
@@ -87,7 +91,7 @@ fn has_field_ttls(value: View<'_>) -> bool {
 }
 
 fn dump_in(dialect: Dialect, value: View<'_>, compress: bool) -> Vec<u8> {
-    const NEVER_FAILS: &str = "a Vec takes every byte";
+    const NEVER_FAILS: &str = "writing to a Vec cannot fail";
     let mut out = Output::new(Payload::default(), BUFFER_BYTES, true, compress);
     out.dialect = dialect;
     out.kind(value).expect(NEVER_FAILS);
@@ -97,18 +101,18 @@ fn dump_in(dialect: Dialect, value: View<'_>, compress: bool) -> Vec<u8> {
         Dialect::Redis => EXPIRING_VERSION,
         Dialect::Valkey => VALKEY_VERSION,
     };
-    let version = u16::try_from(version).expect("a small number");
+    let version = u16::try_from(version).expect("the version fits in 16 bits");
     out.put(&version.to_le_bytes()).expect(NEVER_FAILS);
     out.finish().expect(NEVER_FAILS).0.0
 }
 
-/// The value that RESTORE makes of `payload`; `checksum`: whether its checksum counts.
+/// Parses a payload for RESTORE. The checksum is verified only if `checksum` is set.
 pub fn parse_payload(payload: &[u8], limits: &Limits, checksum: bool) -> Result<ValueOwned, PayloadError> {
     let (body, dialect) = checked_body(payload, checksum).ok_or(PayloadError::VersionOrChecksum)?;
     parse_body(body, dialect, limits).map_err(PayloadError::BadData)
 }
 
-/// The format version that a payload names.
+/// Returns the RDB version in the payload's footer.
 fn payload_version(payload: &[u8]) -> Option<u32> {
     let footer = payload.last_chunk::<FOOTER_BYTES>()?;
     Some(u32::from(footer[0]) | u32::from(footer[1]) << 8)
@@ -120,13 +124,13 @@ pub fn lacks_checksum(payload: &[u8]) -> bool {
     payload.ends_with(&[0; CHECKSUM_BYTES])
 }
 
-/// How a payload reaches those who know no more than 7.0 does.
+/// How a payload must be converted so that Redis 7.0 can read it.
 pub enum DowngradedPayload {
-    /// Redis 7.0 reads the payload.
+    /// Redis 7.0 can read the payload as it is.
     Unchanged,
-    /// Only its footer changes: an older version, or a checksum where it had none.
+    /// The payload with a new footer: an older version, or a checksum where it had none.
     NewFooter(Vec<u8>),
-    /// It has a form of its own for a value that they know: who has that value dumps it.
+    /// The payload uses a newer encoding, so the caller must dump the value again.
     NeedsRedump,
 }
 
@@ -152,13 +156,13 @@ pub fn downgrade_functions(payload: &[u8]) -> Option<Vec<u8>> {
 /// Returns the payload with this version and a checksum that matches.
 fn with_footer(payload: &[u8], version: u32) -> Vec<u8> {
     let mut bytes = payload[..payload.len() - FOOTER_BYTES].to_vec();
-    bytes.extend_from_slice(&u16::try_from(version).expect("a small number").to_le_bytes());
+    bytes.extend_from_slice(&u16::try_from(version).expect("the version fits in 16 bits").to_le_bytes());
     let sum = crc64::update(0, &bytes);
     bytes.extend_from_slice(&sum.to_le_bytes());
     bytes
 }
 
-/// What stands before version and sum, and whose version that is, if both are right.
+/// Validates the footer. Returns the payload's body and the dialect that its version implies.
 fn checked_body(payload: &[u8], checksum: bool) -> Option<(&[u8], Dialect)> {
     let version = payload_version(payload)?;
     let (body, footer) = payload.split_at(payload.len() - FOOTER_BYTES);
@@ -183,7 +187,7 @@ fn parse_body(body: &[u8], dialect: Dialect, limits: &Limits) -> Result<ValueOwn
         match object::decode(&mut source, code, dialect, limits)? {
             Decoded::Value(value) => ValueOwned::Object(Box::new(value)),
             Decoded::Repaired(_) => {
-                return source.fail(RdbErrorKind::BadValue("the length is not the number of entries"));
+                return source.fail(RdbErrorKind::BadValue("the stream length does not match the number of entries"));
             }
             Decoded::Empty => return source.fail(RdbErrorKind::EmptyValue),
             Decoded::Unsupported => return source.fail(RdbErrorKind::UnsupportedType { code, key: [].into() }),
@@ -195,33 +199,33 @@ fn parse_body(body: &[u8], dialect: Dialect, limits: &Limits) -> Result<ValueOwn
     }
 }
 
-/// Why a payload of FUNCTION RESTORE was refused.
+/// The reasons for rejecting a FUNCTION RESTORE payload.
 #[derive(Debug)]
 pub enum FunctionsError {
-    /// Too short, too new, or damaged on its way.
+    /// The payload is too short, has an unsupported version, or fails its checksum.
     VersionOrChecksum,
-    /// Undamaged, but something else than a library is in it.
+    /// The payload contains an item that is not a function library.
     NoFunction,
-    /// A library as release candidates of 7.0 wrote it.
+    /// A library in the format of the Redis 7.0 release candidates.
     PreRelease,
-    /// Undamaged, but it does not hold what it says.
+    /// The footer is valid, but the body is malformed.
     BadData(RdbError),
 }
 
-/// What FUNCTION DUMP answers for these libraries.
+/// Returns the FUNCTION DUMP payload for these library sources.
 pub fn dump_functions<'a>(sources: impl Iterator<Item = &'a [u8]>, compress: bool) -> Vec<u8> {
-    const NEVER_FAILS: &str = "a Vec takes every byte";
+    const NEVER_FAILS: &str = "writing to a Vec cannot fail";
     let mut out = Output::new(Payload::default(), BUFFER_BYTES, true, compress);
     for source in sources {
         out.byte(op::FUNCTION).expect(NEVER_FAILS);
         out.string(source).expect(NEVER_FAILS);
     }
-    let version = u16::try_from(VERSION).expect("a small number");
+    let version = u16::try_from(VERSION).expect("the version fits in 16 bits");
     out.put(&version.to_le_bytes()).expect(NEVER_FAILS);
     out.finish().expect(NEVER_FAILS).0.0
 }
 
-/// The sources of the libraries in a payload.
+/// Returns the library sources in a FUNCTION DUMP payload.
 pub fn parse_functions(payload: &[u8]) -> Result<Vec<Vec<u8>>, FunctionsError> {
     let (body, _) = checked_body(payload, true).ok_or(FunctionsError::VersionOrChecksum)?;
     let mut source = Source::new(body, body.len().min(super::source::BUFFER_BYTES), false, Some(body.len() as u64));

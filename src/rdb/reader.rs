@@ -1,13 +1,13 @@
-//! [`Reader`]: a snapshot, item by item.
+//! Streaming parser for RDB files.
 //!
-//! *Duty:* the frame of a file, and its entries with what stands before them. *Does not know:* databases, the time,
-//! which keys are there already.
-//! *Invariants:* an item borrows the reader, so nothing is allocated for a key or a short string. After an error or
-//! [`Item::Eof`] nothing more is read.
-//! *Counterpart in C Redis:* `rdbLoadRioWithLoadingCtx`.
+//! `Reader` parses the file structure and returns one item at a time. Unlike in C Redis, the caller inserts the
+//! entries, reports duplicates with `Reader::duplicate_key`, drops expired keys, counts and logs `Item::EmptyKey`, and
+//! logs the aux fields.
 //!
-//! What a loader has to do that C's does inside: insert the entry, and on a key that is there already fail with
-//! [`Reader::duplicate_key`]; drop what has expired; count and log [`Item::EmptyKey`]; log the aux fields.
+//! Invariants: items borrow from the reader, so keys and short strings need no allocation. Nothing is read after an
+//! error or `Item::Eof`.
+//!
+//! Counterpart in C Redis: `rdbLoadRioWithLoadingCtx`.
 
 use std::io::Read;
 
@@ -22,34 +22,35 @@ use super::{Loaded, OWNED_FROM, ReadOptions, Trailing, Unsupported};
 use crate::base::millis::Millis;
 use crate::base::num;
 
-/// The longest text that may spell a 64-bit integer.
+/// Maximum length of a string that can represent a 64-bit integer.
 const MAX_INT_LEN: usize = num::MAX_DECIMAL_LEN;
 
-/// What a database may announce when nothing tells how much can come.
+/// Upper bound on a RESIZEDB key count when the input size is unknown.
 const MAX_SIZE_HINT: u64 = 1 << 20;
 
-/// The aux field as which Valkey's record of an unfinished slot import is reported: `<id> <first>-<last> ...`.
+/// Name of the synthetic aux field that reports Valkey's record of an unfinished slot import. Its value is
+/// `<id> <first>-<last> ...`.
 pub const SLOT_IMPORT_FIELD: &[u8] = b"slot-import";
 
-/// A cluster has no more slots than this.
+/// The number of cluster slots, which bounds the number of ranges.
 const MAX_SLOT_RANGES: u64 = 16_384;
 
 pub struct Reader<R> {
     source: Source<R>,
     options: ReadOptions,
-    /// None before the header was read.
+    /// `None` until the header has been read.
     version: Option<u32>,
     phase: ReadPhase,
     /// The type of the entry that is being read.
     code: Option<u8>,
     key: Vec<u8>,
-    /// Bytes that an item lends out and that do not lie in the source's buffer.
+    /// Holds borrowed item data that is not in the source's buffer.
     scratch: Vec<u8>,
     attributes: Attributes,
     ended: Option<Checksum>,
 }
 
-/// What stands before an entry.
+/// Metadata from the opcodes that precede an entry.
 #[derive(Clone, Copy, Default)]
 struct Attributes {
     expire: Option<Millis>,
@@ -64,17 +65,17 @@ pub enum Item<'a> {
         value: &'a [u8],
     },
     SelectDb(u64),
-    /// A hint, cut to what can still come: each key takes some bytes.
+    /// A size hint, capped at what the remaining input can hold.
     ResizeDb {
         keys: u64,
         expires: u64,
     },
     Entry(Entry<'a>),
-    /// A collection without elements. Old versions could leave such keys behind; they are not loaded.
+    /// An empty collection. Old Redis versions could save such keys; they are not loaded.
     EmptyKey {
         key: &'a [u8],
     },
-    /// An entry that was walked over, as [`Unsupported::Skip`] asks.
+    /// An entry that was skipped because of `Unsupported::Skip`.
     Unsupported {
         key: &'a [u8],
         code: u8,
@@ -82,7 +83,7 @@ pub enum Item<'a> {
     },
     /// The source of a function library.
     Function(&'a [u8]),
-    /// Data of a module, walked over. A server without that module cannot load the file as C understands it.
+    /// Skipped module aux data. C Redis refuses to load such a file without the module.
     ModuleAux {
         module: [u8; 9],
         /// The record holds only counts of zero, as Redis Stack writes it for modules that were never used.
@@ -96,7 +97,7 @@ pub struct Entry<'a> {
     pub key: &'a [u8],
     pub value: Loaded<'a>,
     pub expire: Option<Millis>,
-    /// Seconds since the last use, from a file written under an LRU policy.
+    /// Idle time in seconds, if the file was written under an LRU policy.
     pub idle: Option<u64>,
     /// The logarithmic counter, from a file written under an LFU policy.
     pub frequency: Option<u8>,
@@ -104,15 +105,15 @@ pub struct Entry<'a> {
     pub is_repaired: bool,
 }
 
-/// What is known about the bytes of a file that was read to its end.
+/// The result of checksum verification at the end of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Checksum {
     Verified,
     /// The file was written with `rdbchecksum no`.
     NotWritten,
-    /// The options said not to compare.
+    /// Verification is disabled in `ReadOptions`.
     NotCompared,
-    /// The format had none before version 5.
+    /// Files before version 5 have no checksum.
     NotInThisVersion,
 }
 
@@ -132,23 +133,23 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// Bytes consumed so far.
+    /// Returns the number of bytes consumed so far.
     pub fn offset(&self) -> u64 {
         self.source.offset()
     }
 
-    /// What was being done when the last call ended: for the report of an error.
+    /// Returns the phase in which the last call ended, for error reports.
     pub fn phase(&self) -> ReadPhase {
         self.phase
     }
 
-    /// The entry that was being read when the last call ended: its type, and its key once that is known.
+    /// Returns the type of the entry that the last call was reading, and its key if that had been read.
     pub fn current_entry(&self) -> Option<(u8, Option<&[u8]>)> {
         let key = (self.phase == ReadPhase::ReadValue).then_some(&self.key[..]);
         self.code.map(|code| (code, key))
     }
 
-    /// An error for a key that the loader knows already.
+    /// Builds the error for a duplicate key that the caller has detected.
     pub fn duplicate_key(&self, db: u64, key: &[u8]) -> RdbError {
         self.source.error(Kind::DuplicateKey { db, key: key.into() })
     }
@@ -157,13 +158,13 @@ impl<R: Read> Reader<R> {
         self.source.input()
     }
 
-    /// The input, and what was read from it beyond the file's end.
+    /// Returns the input and any bytes that were read past the end of the RDB data.
     pub fn into_parts(self) -> (R, Vec<u8>) {
         self.source.into_parts()
     }
 
-    /// The format version, [`VALKEY_VERSION`] for valkey's own. Read once, by [`next_item`](Reader::next_item) at the
-    /// latest.
+    /// Reads the header if necessary, and returns the RDB version (`VALKEY_VERSION` for Valkey's own format).
+    /// `next_item` calls this implicitly.
     pub fn header(&mut self) -> Result<u32> {
         if let Some(version) = self.version {
             return Ok(version);
@@ -184,7 +185,7 @@ impl<R: Read> Reader<R> {
         Ok(version)
     }
 
-    /// The next item. After the end, the end again.
+    /// Returns the next item. After the end of the file, keeps returning `Item::Eof`.
     pub fn next_item(&mut self) -> Result<Item<'_>> {
         if let Some(checksum) = self.ended {
             return Ok(Item::Eof(checksum));
@@ -299,7 +300,7 @@ impl<R: Read> Reader<R> {
     fn resize_db(&mut self) -> Result<Item<'_>> {
         self.phase = ReadPhase::ReadLength;
         let (keys, expires) = (self.source.length()?, self.source.length()?);
-        // Type, key and value take three bytes at least, an expiry nine more.
+        // An entry takes at least three bytes (type, key and value), and an expire time nine more.
         let left = self.source.left().unwrap_or(3 * MAX_SIZE_HINT);
         let keys = keys.min(left / 3);
         Ok(Item::ResizeDb { keys, expires: expires.min(keys).min(left / 12) })
@@ -330,7 +331,7 @@ impl<R: Read> Reader<R> {
         self.phase = ReadPhase::ReadModuleAux;
         let id = self.source.length()?;
         if self.source.length()? != module::UINT {
-            return self.source.fail(Kind::BadModuleData("it does not say when it belongs"));
+            return self.source.fail(Kind::BadModuleData("the 'when' field is missing"));
         }
         let _when = self.source.length()?;
         let is_empty = skip::skip_module_data(&mut self.source)?;
@@ -358,12 +359,12 @@ impl<R: Read> Reader<R> {
     }
 }
 
-/// What decimal digits spell.
+/// Parses ASCII decimal digits.
 fn number(digits: &[u8]) -> u32 {
     digits.iter().fold(0, |number, digit| number * 10 + u32::from(digit - b'0'))
 }
 
-/// A string as the keyspace holds it.
+/// Converts a string to its keyspace representation, which is an integer if possible.
 #[inline]
 fn string(bytes: &[u8]) -> Loaded<'_> {
     if bytes.len() <= MAX_INT_LEN

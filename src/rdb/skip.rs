@@ -1,10 +1,11 @@
-//! Walking over data of modules, which has no decoder here.
+//! Skipping of module data, which this server cannot decode.
 //!
-//! *Duty:* find where a value ends, so that a check can go on behind it. *Does not know:* what the value means.
-//! *Counterpart in C Redis:* `rdbLoadCheckModuleValue`.
+//! Finds the end of a module value, so that a check can continue after it.
+//!
+//! Counterpart in C Redis: `rdbLoadCheckModuleValue`.
 //!
 //! ```text
-//! 7 module            id (part: sort, data)... 0   sorts: 1 2 integer, 3 f32, 4 f64, 5 text
+//! 7 module            id (opcode, data)... 0       opcodes: 1 and 2 integer, 3 f32, 4 f64, 5 string
 //! ```
 
 use std::io::Read;
@@ -16,7 +17,7 @@ use super::source::{Result, Source};
 const F64_BYTES: u64 = 8;
 const F32_BYTES: u64 = 4;
 
-/// Consumes a value of type `code`; `false` when even that is not known how.
+/// Skips a value of type `code`. Returns false if values of that type cannot be skipped.
 pub(super) fn skip_value<R: Read>(source: &mut Source<R>, code: u8) -> Result<bool> {
     if code != kind::MODULE_2 {
         return Ok(false);
@@ -39,13 +40,13 @@ pub(super) fn skip_module_data<R: Read>(source: &mut Source<R>) -> Result<bool> 
             module::FLOAT => source.skip(F32_BYTES)?,
             module::DOUBLE => source.skip(F64_BYTES)?,
             module::STRING => source.skip_string()?,
-            _ => return source.fail(Kind::BadModuleData("a part of an unknown sort")),
+            _ => return source.fail(Kind::BadModuleData("unknown opcode")),
         }
         is_empty = false;
     }
 }
 
-/// The name of a module's type, which its id spells: nine characters of six bits, then a version of ten.
+/// Decodes the type name from a module type id, which holds nine 6-bit characters followed by a 10-bit version.
 pub(super) fn module_name(id: u64) -> [u8; 9] {
     const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     std::array::from_fn(|i| CHARACTERS[(id >> (10 + 6 * (8 - i)) & 63) as usize])

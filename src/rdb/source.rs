@@ -1,18 +1,17 @@
-//! [`Source`]: bytes on their way in, buffered, counted, summed up and decoded.
+//! Buffered, checksummed decoder for RDB lengths, integers and strings.
 //!
-//! *Duty:* the forms of lengths, integers and texts, read from an input that may lie about everything.
-//! *Does not know:* items and entries.
-//! *Invariants:* no more bytes are taken from the input than the limit says. What is reserved for a text is covered by
-//! the limit, or, where there is none, by bytes that have already come: memory grows with the input, not with what it
-//! promises. Any error leaves the source where it was or further; it never goes back.
-//! *Counterpart in C Redis:* `rio.c`, `rdbLoadLen`, `rdbGenericLoadStringObject`.
+//! `Source` treats its input as untrusted. It updates the checksum when the buffer is refilled rather than per field.
+//!
+//! Invariants: no bytes beyond the limit are read. An allocation for a string is bounded by the limit or, without one,
+//! by the bytes already received, so memory grows with the actual input and not with declared lengths. The position
+//! never moves backwards, even on error.
+//!
+//! Counterpart in C Redis: `rio.c`, `rdbLoadLen`, `rdbGenericLoadStringObject`.
 //!
 //! ```text
-//! buf   |  used up  |  summed..pos  |  pos..end: to come  |  free  |
-//!       0         summed           pos                   end
+//! buf   | checksummed | consumed, not in crc yet |  unread  |  free  |
+//!       0          crc_pos                      pos        end
 //! ```
-//!
-//! The sum is brought up to date when the buffer moves on, not with each field.
 
 use std::io::{self, Read};
 
@@ -21,10 +20,11 @@ use super::format::{len, string_enc};
 use super::{OWNED_FROM, RdbErrorKind as Kind};
 use crate::base::{crc64, lzf, num};
 
-/// A buffer large enough that reading a file is a few system calls, small enough to be still cached when summed up.
+/// Buffer size: large enough to keep system calls rare, and small enough to still be in the CPU cache when it is
+/// checksummed.
 pub(super) const BUFFER_BYTES: usize = 256 * 1024;
 
-/// Without a limit, this much is reserved before anything of a text has come.
+/// Initial allocation for a long string when the input size is unknown.
 const INITIAL_ALLOC_BYTES: u64 = 64 * 1024;
 
 pub(super) type Result<T> = std::result::Result<T, RdbError>;
@@ -34,16 +34,16 @@ pub(super) struct Source<R> {
     buf: Vec<u8>,
     pos: usize,
     end: usize,
-    /// Up to where `buf` is part of `crc`.
+    /// Index in `buf` up to which bytes are included in `crc`.
     crc_pos: usize,
     crc: u64,
     crc_enabled: bool,
-    /// How many bytes of the input came before `buf[0]`.
+    /// Input offset of `buf[0]`.
     buf_offset: u64,
     limit: Option<u64>,
 }
 
-/// A text as it was read.
+/// A decoded RDB string.
 pub(super) enum RdbString<'a> {
     Int(i64),
     /// At most [`OWNED_FROM`] bytes.
@@ -52,7 +52,7 @@ pub(super) enum RdbString<'a> {
 }
 
 impl RdbString<'_> {
-    /// The bytes; an integer prints itself into `digits`.
+    /// Returns the bytes of the string. An integer is formatted into `digits`.
     pub fn bytes<'s>(&'s self, digits: &'s mut num::IntBuf) -> &'s [u8] {
         match self {
             RdbString::Int(value) => num::format_i64(*value, digits),
@@ -61,7 +61,7 @@ impl RdbString<'_> {
         }
     }
 
-    /// Puts the bytes into `out`, in place of what is there.
+    /// Replaces the contents of `out` with the string.
     #[inline]
     pub fn store(self, out: &mut Vec<u8>) {
         match self {
@@ -79,19 +79,20 @@ impl RdbString<'_> {
 }
 
 impl<R: Read> Source<R> {
-    /// `capacity` is at least [`OWNED_FROM`], so that a short text always fits.
+    /// Creates a source. `capacity` is raised to at least `OWNED_FROM`, so that a short string always fits in the
+    /// buffer.
     pub fn new(input: R, capacity: usize, crc_enabled: bool, limit: Option<u64>) -> Source<R> {
         let buf = vec![0; capacity.max(OWNED_FROM)];
         Source { input, buf, pos: 0, end: 0, crc_pos: 0, crc: 0, crc_enabled, buf_offset: 0, limit }
     }
 
-    /// Bytes consumed so far.
+    /// Returns the number of bytes consumed so far.
     #[inline]
     pub fn offset(&self) -> u64 {
         self.buf_offset + self.pos as u64
     }
 
-    /// How many bytes can still come; none if that is not known.
+    /// Returns the number of remaining bytes, or `None` if the input size is unknown.
     pub fn left(&self) -> Option<u64> {
         self.limit.map(|limit| limit.saturating_sub(self.offset()))
     }
@@ -109,14 +110,14 @@ impl<R: Read> Source<R> {
         &mut self.input
     }
 
-    /// The input, and what was read from it but not consumed.
+    /// Returns the input and the bytes that were read from it but not consumed.
     pub fn into_parts(mut self) -> (R, Vec<u8>) {
         self.buf.truncate(self.end);
         self.buf.drain(..self.pos);
         (self.input, self.buf)
     }
 
-    /// The sum of all bytes consumed.
+    /// Returns the CRC of all consumed bytes.
     pub fn checksum(&mut self) -> u64 {
         self.update_crc();
         self.crc
@@ -161,7 +162,7 @@ impl<R: Read> Source<R> {
         Ok(byte)
     }
 
-    /// The next `len` bytes, of which there are at most [`OWNED_FROM`].
+    /// Consumes and returns the next `len` bytes. `len` must not exceed `OWNED_FROM`.
     #[inline]
     pub fn slice(&mut self, len: usize) -> Result<&[u8]> {
         if len > self.end - self.pos {
@@ -179,7 +180,7 @@ impl<R: Read> Source<R> {
         Ok(bytes)
     }
 
-    /// The next `len` bytes, however many.
+    /// Reads the next `len` bytes into a new vector. `len` may exceed the buffer size.
     fn buffer(&mut self, len: u64) -> Result<Vec<u8>> {
         let mut out = Vec::new();
         let mut piece = if self.limit.is_some() { len } else { len.min(INITIAL_ALLOC_BYTES) };
@@ -202,7 +203,7 @@ impl<R: Read> Source<R> {
         if rest == 0 {
             return Ok(());
         }
-        // The rest is long: it goes past the buffer, which is used up.
+        // The buffer is exhausted, so read the remainder directly into `out`.
         self.update_crc();
         let from = out.len();
         let result = (&mut self.input).take(rest as u64).read_to_end(out);
@@ -218,7 +219,7 @@ impl<R: Read> Source<R> {
         }
     }
 
-    /// Consumes `len` bytes that nobody wants.
+    /// Discards the next `len` bytes.
     pub fn skip(&mut self, mut len: u64) -> Result<()> {
         self.check(len)?;
         while len > 0 {
@@ -232,7 +233,7 @@ impl<R: Read> Source<R> {
         Ok(())
     }
 
-    /// Can `len` more bytes come?
+    /// Fails if the remaining input is known to be shorter than `len`.
     #[inline]
     fn check(&self, len: u64) -> Result<()> {
         match self.left() {
@@ -241,7 +242,7 @@ impl<R: Read> Source<R> {
         }
     }
 
-    /// A length, or the special form of a text.
+    /// Reads a length, or the marker of a special string encoding.
     #[inline]
     fn length_or_special(&mut self) -> Result<LengthOrSpecial> {
         let first = self.byte()?;
@@ -256,7 +257,7 @@ impl<R: Read> Source<R> {
         }))
     }
 
-    /// A number in the form of a length, which may count anything.
+    /// Reads a length-encoded number, without checking it against the remaining input.
     #[inline]
     pub fn length(&mut self) -> Result<u64> {
         match self.length_or_special()? {
@@ -265,7 +266,7 @@ impl<R: Read> Source<R> {
         }
     }
 
-    /// How many elements follow, each of which takes a byte at least.
+    /// Reads an element count, and checks that the remaining input has at least one byte per element.
     #[inline]
     pub fn count(&mut self) -> Result<u64> {
         let count = self.length()?;
@@ -275,7 +276,7 @@ impl<R: Read> Source<R> {
 
     #[inline(always)]
     pub fn string(&mut self) -> Result<RdbString<'_>> {
-        // Nearly all have one byte of length, and are in the buffer.
+        // Fast path: almost all strings have a one-byte length and are already in the buffer.
         if let [len, rest @ ..] = &self.buf[self.pos..self.end]
             && len & len::SPECIAL == 0
             && usize::from(*len) <= rest.len()
@@ -325,7 +326,7 @@ impl<R: Read> Source<R> {
         bytes.map_err(|error| self.error(Kind::BadCompression(error)))
     }
 
-    /// Consumes a text, which is only looked at as far as needed to find its end.
+    /// Skips a string, decoding only as much as is needed to find its end.
     pub fn skip_string(&mut self) -> Result<()> {
         match self.length_or_special()? {
             LengthOrSpecial::Length(len) => self.skip(len),

@@ -1,4 +1,4 @@
-//! Round trips, damage and hostile lengths, all in memory. Files of a real server are in tests/rdb.rs.
+//! In-memory tests for round trips, corruption and malicious lengths. `tests/rdb.rs` covers files written by Redis.
 
 use std::io::{self, Read};
 
@@ -11,7 +11,7 @@ use crate::ds::listpack::Listpack;
 use crate::value::list::End;
 use crate::value::{Hash, Limits, List, Typed, Value};
 
-/// What went in or came out, for comparing.
+/// An owned, comparable form of an item that is written or read.
 #[derive(Clone, Debug, PartialEq)]
 enum TestItem {
     Db(u64),
@@ -27,7 +27,7 @@ enum TestValue {
     Int(i64),
     Bytes(Vec<u8>),
     List(Vec<Vec<u8>>),
-    /// What damage can make of a type byte.
+    /// Any other type, which a corrupted type byte can produce.
     Other(&'static str),
 }
 
@@ -78,7 +78,7 @@ fn write(items: &[TestItem], options: WriteOptions) -> Vec<u8> {
             TestItem::Entry(key, value, expire, access) => {
                 writer.entry(key, value.to_value().as_ref(), *expire, *access).unwrap();
             }
-            TestItem::Empty(_) => unreachable!("nobody writes what is empty"),
+            TestItem::Empty(_) => unreachable!("empty keys are never written"),
         }
     }
     let position = writer.progress().bytes;
@@ -216,7 +216,7 @@ fn compression_resumes_after_incompressible_strings() {
     assert!(both < random + 8 * 510 + 92 * 30, "{random} {both}");
 }
 
-/// An input that gives few bytes at a time, is interrupted, and ends where it ends.
+/// A reader that returns short reads and random `Interrupted` errors.
 struct Trickle<'a>(&'a [u8], Rng);
 
 impl Read for Trickle<'_> {
@@ -333,7 +333,8 @@ fn file_of(items: &[u8]) -> Vec<u8> {
     [b"REDIS0010", items, b"\xff", &[0; 8]].concat()
 }
 
-/// A file whose only entry claims more than there is must be refused at once, whether or not its size is known.
+/// An entry that declares a length beyond the end of the file is rejected immediately, whether or not the file size is
+/// known.
 #[test]
 fn huge_declared_lengths_do_not_allocate() {
     let huge = b"\x81\x7f\xff\xff\xff\xff\xff\xff\xff";
@@ -344,7 +345,7 @@ fn huge_declared_lengths_do_not_allocate() {
         let result = read_from(&bytes[..], ReadOptions::default());
         assert!(result.is_err(), "{}", head.escape_ascii());
     }
-    // LZF: a few bytes that claim to become many.
+    // A few bytes of LZF data that declare a huge uncompressed length.
     let bytes = file_of(&[b"\x00\x01k\xc3\x04", &huge[..], b"\x00aaa"].concat());
     let error = read(&bytes).unwrap_err();
     assert!(matches!(error.kind, RdbErrorKind::BadCompression(_)), "{error}");
@@ -363,51 +364,51 @@ fn resizedb_hints_are_capped_by_remaining_input() {
 #[test]
 fn error_messages_describe_each_kind_of_corruption() {
     let cases: [(&[u8], &str); 13] = [
-        (b"", "the data ends too early (at byte 0)"),
-        (b"REDAS0010", "this is no RDB file: it begins with 'REDAS0010' (at byte 9)"),
+        (b"", "unexpected end of data (at byte 0)"),
+        (b"REDAS0010", "not an RDB file: it begins with 'REDAS0010' (at byte 9)"),
         (b"REDIS0016", "RDB format version 16 cannot be read by this server (at byte 9)"),
         (b"REDIS0000", "RDB format version 0 cannot be read by this server (at byte 9)"),
-        (b"REDIS0010\xf1", "byte 241 stands where an entry or an opcode must begin (at byte 10)"),
-        (b"REDIS0010\x08\x01k", "byte 8 stands where an entry or an opcode must begin (at byte 10)"),
+        (b"REDIS0010\xf1", "unknown object type or opcode 241 (at byte 10)"),
+        (b"REDIS0010\x08\x01k", "unknown object type or opcode 8 (at byte 10)"),
         (b"REDIS0010\x06\x01k", "key 'k' is of type 6 (module-value-v1), which this server cannot load (at byte 12)"),
         (
             b"REDIS0010\x02\x01k\x02\x01a\x01a",
             "Set value integrity check failed: a value with dup elements (at byte 17)",
         ),
-        (b"REDIS0010\x00\xa0", "a length begins with the unknown form 0xa0 (at byte 11)"),
-        (b"REDIS0010\xfe\xc0", "a length begins with the unknown form 0xc0 (at byte 11)"),
-        (b"REDIS0010\x00\xc5", "a string begins with the unknown form 5 (at byte 11)"),
-        (b"REDIS0010\x12\x01k\x01\x03", "a list node is of the unknown form 3 (at byte 14)"),
+        (b"REDIS0010\x00\xa0", "unknown length encoding 0xa0 (at byte 11)"),
+        (b"REDIS0010\xfe\xc0", "unknown length encoding 0xc0 (at byte 11)"),
+        (b"REDIS0010\x00\xc5", "unknown string encoding 5 (at byte 11)"),
+        (b"REDIS0010\x12\x01k\x01\x03", "unknown quicklist node container 3 (at byte 14)"),
         (
             b"REDIS0010\xff\x01\x02\x03\x04\x05\x06\x07\x08",
-            "wrong checksum: the data sums up to eb7ea789fe37fda9, stored is 0807060504030201 (at byte 18)",
+            "wrong checksum: computed eb7ea789fe37fda9, stored 0807060504030201 (at byte 18)",
         ),
     ];
     for (bytes, text) in cases {
         assert_eq!(read(bytes).unwrap_err().to_string(), text);
     }
     let reader = Reader::new(&b""[..], ReadOptions::default());
-    assert_eq!(reader.duplicate_key(3, b"a\n").to_string(), r"key 'a\n' is there twice in DB 3 (at byte 0)");
+    assert_eq!(reader.duplicate_key(3, b"a\n").to_string(), r"duplicate key 'a\n' in DB 3 (at byte 0)");
 }
 
 #[test]
 fn reads_older_newer_and_valkey_versions() {
-    // Version 3: seconds, no checksum.
+    // Version 3 has expire times in seconds and no checksum.
     let bytes = b"REDIS0003\xfe\x00\xfd\x80\x00\x00\x00\x00\x01k\x01v\xff";
     let (items, status) = read(bytes).unwrap();
     let entry = TestItem::Entry(b"k".to_vec(), TestValue::Bytes(b"v".to_vec()), Some(Millis(128_000)), None);
     assert_eq!((items, status), (vec![TestItem::Db(0), entry], Checksum::NotInThisVersion));
-    // Valkey, with the size of a cluster slot.
+    // A Valkey file with a SLOT_INFO record.
     let bytes = b"VALKEY080\xf4\x01\x02\x03\xff\0\0\0\0\0\0\0\0";
     assert_eq!(read(bytes).unwrap().0, []);
     assert_eq!(Reader::new(&bytes[..], ReadOptions::default()).header().unwrap(), VALKEY_VERSION);
-    // Redis 8.8; what may stand before a key there means something else in a file of Valkey.
+    // Redis 8.8. Its opcode for key metadata has a different meaning in a Valkey file.
     assert_eq!(read(b"REDIS0014\xff\0\0\0\0\0\0\0\0").unwrap().0, []);
     let refused = read(b"REDIS0014\xf3\x01kmet\x02\x05\x00\x00\x01k\x01v").unwrap_err();
     assert!(matches!(refused.kind, RdbErrorKind::KeyMeta), "{refused}");
     let importing = read(b"VALKEY080\xf3\x02id\x02\x01\x02\x4c\xe4\x4c\xe4\xff\0\0\0\0\0\0\0\0").unwrap().0;
     assert_eq!(importing, [TestItem::Aux(b"slot-import".to_vec(), b"id 1-2 3300-3300".to_vec())]);
-    // A library as 7.0-rc1 wrote it is refused, as 7.0.15 does.
+    // A library in the format of Redis 7.0-rc1 is rejected, as in Redis 7.0.
     let refused = read(&file_of(b"\xf6\x02ab\x03LUA\x01\x04desc\x04code")).unwrap_err();
     assert!(matches!(refused.kind, RdbErrorKind::PreReleaseFunction), "{refused}");
 }
@@ -421,7 +422,7 @@ fn attributes_of_empty_key_do_not_apply_to_next_key() {
 
 #[test]
 fn module_aux_data_is_skipped() {
-    // The id of "ABCDEFGH-" in its first version; one part of each sort.
+    // The module id of "ABCDEFGH-", version 1, followed by one item of each opcode.
     let id = (0..9).fold(0u64, |id, i| id << 6 | if i == 8 { 62 } else { i }) << 10 | 1;
     let parts = b"\x02\x01\x01\x05\x02\x05\x031234\x0412345678\x05\x03abc\x00";
     let bytes = file_of(&[b"\xf7\x81", &id.to_be_bytes()[..], parts].concat());
@@ -474,7 +475,7 @@ fn payload(body: &[u8], version: u16) -> Vec<u8> {
     payload
 }
 
-/// What DUMP of 7.0.15 answered.
+/// The payloads are DUMP replies from Redis 7.0.15.
 #[test]
 fn dump_payloads_match_redis() {
     let list = TestValue::List(vec![b"a".to_vec(), b"300".to_vec(), b"".to_vec()]);
@@ -511,8 +512,8 @@ fn dump_payloads_round_trip_and_errors_are_classified() {
     assert!(matches!(parse(&payload(b"\x00\x01v", 16)), Err(PayloadError::VersionOrChecksum)));
     parse(&payload(b"\x00\x01v", 6)).unwrap();
     for (body, text) in [
-        (&b""[..], "Bad data format: the data ends too early (at byte 0)"),
-        (b"\x00\x02v", "Bad data format: the data ends too early (at byte 2)"),
+        (&b""[..], "Bad data format: unexpected end of data (at byte 0)"),
+        (b"\x00\x02v", "Bad data format: unexpected end of data (at byte 2)"),
         (b"\x01\x00", "Bad data format: a collection has no elements (at byte 2)"),
         (b"\x00\x01vx", "Bad data format: 1 bytes follow the end of the data (at byte 3)"),
         (
@@ -534,12 +535,12 @@ fn newer_payloads_are_downgraded_for_redis_7() {
     assert!(matches!(downgrade_payload(&payload(b"\x00\x01v", 10)), DowngradedPayload::Unchanged));
     assert!(matches!(downgrade_payload(&payload(b"\x14\x00", 11)), DowngradedPayload::NeedsRedump), "a packed set");
     let DowngradedPayload::NewFooter(bytes) = downgrade_payload(&payload(b"\x00\x01v", 80)) else {
-        panic!("a string is a string")
+        panic!("a string needs only a new footer")
     };
     assert_eq!(bytes, payload(b"\x00\x01v", 10));
 }
 
-/// The payload that stalls servers which size a table by the promised count.
+/// This payload stalls servers that size a table by the declared element count.
 #[test]
 fn payload_with_huge_count_is_rejected_immediately() {
     for code in [1, 2, 3, 4, 5, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27] {
@@ -548,7 +549,7 @@ fn payload_with_huge_count_is_rejected_immediately() {
     }
 }
 
-/// A field of [`expiring`]: name, value, deadline.
+/// A hash field's name, value and expire time.
 type ExpiringField = (Vec<u8>, Vec<u8>, Option<Millis>);
 
 fn hash_with_field_ttls(fields: usize) -> (Value, Vec<ExpiringField>) {
@@ -615,12 +616,12 @@ fn reads_listpack_hashes_with_field_ttls() {
     let narrow = Limits { hash_max_listpack_value: 1, ..Limits::new(HashSeed::new(7)) };
     let long = payload(&body(&["field", "value", &at]), 10);
     let Ok(ValueOwned::Object(hash)) = parse_payload(&long, &narrow, true) else { panic!("it is a hash") };
-    assert_eq!((*hash).as_ref().encoding(), "listpackex", "what was packed stays so");
+    assert_eq!((*hash).as_ref().encoding(), "listpackex", "a listpack must keep its encoding");
     for damaged in [&["a", "1"][..], &["a", "1", "x"], &["a", "1", "-1"], &["a", "1", "0", "a", "2", "0"]] {
         assert!(matches!(read(damaged), Err(PayloadError::BadData(_))), "{damaged:?}");
     }
     let beyond = [&[24], &i64::MAX.to_le_bytes()[..], &[1, 2, 1, b'f', 1, b'v']].concat();
-    assert!(matches!(parse(&payload(&beyond, 10)), Err(PayloadError::BadData(_))), "later than time goes");
+    assert!(matches!(parse(&payload(&beyond, 10)), Err(PayloadError::BadData(_))), "the expire time overflows");
 }
 
 #[test]
@@ -644,7 +645,7 @@ fn absolute_field_ttls_are_decoded_by_dialect() {
     for (signature, entry) in [(b"REDIS0012", &valkey), (b"VALKEY080", &redis), (b"VALKEY080", &redis_packed)] {
         assert!(read(&file(signature, entry)).is_err());
     }
-    // Payloads tell by their version: their bodies are the entries without the key.
+    // A payload's version selects its dialect. Its body is the entry without the key.
     let body = |entry: &[u8]| [&entry[..1], &entry[3..]].concat();
     for (entry, version) in [(&redis, 12), (&redis_packed, 12), (&valkey, 80)] {
         assert_eq!(expiring_fields(&parse(&payload(&body(entry), version)).unwrap()), expected);
@@ -656,7 +657,7 @@ fn absolute_field_ttls_are_decoded_by_dialect() {
     assert!(matches!(newer.kind, RdbErrorKind::UnsupportedVersion(81)));
 }
 
-/// As in 7.0.15: only the number of elements of a listpack is held against the limits.
+/// As in Redis 7.0, only the element count of a loaded listpack is checked against the limits.
 #[test]
 fn loaded_listpack_keeps_encoding_despite_long_elements() {
     let wide = Limits::new(HashSeed::new(7));

@@ -1,8 +1,9 @@
-//! Values on their way out: which type of the format each encoding becomes, and its bytes.
+//! Serialization of values: the RDB type and the bytes for each in-memory encoding.
 //!
-//! *Duty:* what 7.0.15 would write for the same value, so that it reads all of it; hashes whose fields have deadlines,
-//! which it does not know, as 7.4 or Valkey 9 writes them. *Does not know:* keys, items.
-//! *Counterpart in C Redis:* `rdbSaveObjectType`, `rdbSaveObject`.
+//! Values are written as Redis 7.0 would write them, so that it can read them. Hashes with field TTLs, which Redis 7.0
+//! lacks, use the format of Redis 7.4 or Valkey 9.
+//!
+//! Counterpart in C Redis: `rdbSaveObjectType`, `rdbSaveObject`.
 
 use std::io::{self, Write};
 
@@ -17,7 +18,7 @@ use crate::value::zset::write_listpack;
 use crate::value::{HashRef, ListRef, SetRef, Stream, ValueRef, ZsetRef};
 
 impl<W: Write> Output<W> {
-    /// The type byte that stands before an entry's key.
+    /// Writes the type byte that precedes an entry's key.
     pub fn kind(&mut self, value: View<'_>) -> io::Result<()> {
         self.byte(match value {
             View::Int(_) | View::Str(_) => kind::STRING,
@@ -61,7 +62,7 @@ impl<W: Write> Output<W> {
         }
     }
 
-    /// Elements as one text: a listpack, which `fill` makes.
+    /// Writes the listpack that `fill` builds, as a single string.
     fn listpack(&mut self, fill: impl FnOnce(&mut Listpack)) -> io::Result<()> {
         let mut listpack = self.listpack.take().unwrap_or_default();
         listpack.clear();
@@ -71,7 +72,7 @@ impl<W: Write> Output<W> {
         result
     }
 
-    /// One node after the other, each as a listpack or, if its element stands alone, as that.
+    /// Writes a list node by node, each as a listpack or as a single plain element.
     fn list(&mut self, list: ListRef<'_>) -> io::Result<()> {
         if has_ambiguous_node(list) {
             self.length(list.len() as u64)?;
@@ -136,14 +137,14 @@ impl<W: Write> Output<W> {
             return self.listpack(|listpack| write_listpack(pack, listpack));
         }
         self.length(zset.len() as u64)?;
-        // From the greatest down: whoever inserts them then always inserts at the front.
+        // Write in descending order, so that a loader always inserts at the front.
         zset.range(0..zset.len(), true).try_for_each(|(member, score)| {
             self.element(member)?;
             self.put(&score.to_le_bytes())
         })
     }
 
-    /// Laid out as `object::stream` draws it.
+    /// Writes a stream in the layout documented in `object::stream`.
     fn stream(&mut self, stream: &Stream) -> io::Result<()> {
         let log = stream.log();
         self.length(log.node_count() as u64)?;
@@ -194,5 +195,5 @@ fn has_ambiguous_node(list: ListRef<'_>) -> bool {
     }
 }
 
-/// A buffer larger than this is not kept for the next collection.
+/// Maximum capacity of the scratch listpack that is kept for reuse.
 const KEPT_LISTPACK_BYTES: usize = 64 * 1024;

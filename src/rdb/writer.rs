@@ -1,11 +1,12 @@
-//! [`Writer`]: a snapshot, item by item.
+//! Streaming writer for RDB files.
 //!
-//! *Duty:* the frame of a file (magic, aux fields, databases, end and checksum) and its entries with their expiry and
-//! access time. *Does not know:* where entries come from, which of them belong into the file, how often to report.
-//! *Invariants:* nothing is allocated per key. After an error the file is worthless and so is the writer.
-//! *Counterpart in C Redis:* `rdbSaveRio`, `rdbSaveDb`, `rdbSaveKeyValuePair`.
+//! `Writer` emits the file structure (magic, aux fields, database selectors, end marker and checksum) and the entries
+//! with their expire times and LRU/LFU data. The caller selects the entries. `Writer::new` allocates the buffers, so
+//! call it before forking the child that writes.
 //!
-//! The buffers are made by [`Writer::new`]: a child that is to write is forked after that.
+//! Invariants: nothing is allocated per key. After an error, both the file and the writer are unusable.
+//!
+//! Counterpart in C Redis: `rdbSaveRio`, `rdbSaveDb`, `rdbSaveKeyValuePair`.
 
 use std::io::{self, Write};
 
@@ -18,16 +19,16 @@ use crate::base::millis::Millis;
 pub struct Writer<W> {
     out: Output<W>,
     keys: u64,
-    /// What the last [`Progress`] said.
+    /// The progress last returned by `progress_every`.
     reported: Progress,
 }
 
-/// An entry's access time, as the eviction policy keeps it. Policies that are neither LRU nor LFU keep none.
+/// An entry's eviction metadata, which is saved only under an LRU or LFU policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Seconds since the last use: LRU.
+    /// The LRU idle time in seconds.
     Idle(u64),
-    /// The logarithmic counter, decremented for the time that passed: LFU.
+    /// The logarithmic LFU counter, after decay for the elapsed time.
     Frequency(u8),
 }
 
@@ -38,11 +39,11 @@ pub struct AuxFields<'a> {
     pub created: Millis,
     pub used_memory: u64,
     pub replication: Option<ReplicationAux<'a>>,
-    /// Is this the base file of an AOF?
+    /// True if the file is the base of an AOF.
     pub aof_base: bool,
 }
 
-/// Where in the replication stream a snapshot stands.
+/// The position in the replication stream that a snapshot corresponds to.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicationAux<'a> {
     pub stream_db: i64,
@@ -51,8 +52,10 @@ pub struct ReplicationAux<'a> {
 }
 
 impl<W: Write> Writer<W> {
+    /// Creates a writer and buffers the file header.
+    ///
     /// # Panics
-    /// When asked for a format version that these entries would not fit.
+    /// Panics unless `options.version` is `VALKEY_VERSION` or between 9 and `MAX_VERSION`.
     pub fn new(sink: W, options: WriteOptions) -> Writer<W> {
         let valkey = options.version == VALKEY_VERSION;
         assert!(valkey || (9..=MAX_VERSION).contains(&options.version), "RDB version {}", options.version);
@@ -63,7 +66,7 @@ impl<W: Write> Writer<W> {
         Writer { out, keys: 0, reported: Progress::default() }
     }
 
-    /// The fields of 7.0.15, in its order.
+    /// Writes the standard aux fields of Redis 7.0, in the same order.
     pub fn aux_fields(&mut self, fields: &AuxFields<'_>) -> io::Result<()> {
         self.aux(b"redis-ver", fields.redis_version.as_bytes())?;
         self.aux_int(b"redis-bits", i64::from(usize::BITS))?;
@@ -77,7 +80,7 @@ impl<W: Write> Writer<W> {
         self.aux_int(b"aof-base", i64::from(fields.aof_base))
     }
 
-    /// One more field. Readers skip those they do not know.
+    /// Writes an aux field. Readers ignore unknown fields.
     pub fn aux(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
         self.out.byte(op::AUX)?;
         self.out.string(name)?;
@@ -90,14 +93,13 @@ impl<W: Write> Writer<W> {
         self.out.int(value)
     }
 
-    /// The source of a function library. Libraries stand before the first database.
+    /// Writes a function library. Libraries must precede the first database.
     pub fn function(&mut self, source: &[u8]) -> io::Result<()> {
         self.out.byte(op::FUNCTION)?;
         self.out.string(source)
     }
 
-    /// The entries that follow belong to database `id`, which has `keys` keys of which `expires` expire. A database
-    /// without keys leaves no trace in a file.
+    /// Starts database `id`, which has `keys` keys, `expires` of them with a TTL. Writes nothing for an empty database.
     pub fn begin_db(&mut self, id: u64, keys: u64, expires: u64) -> io::Result<()> {
         if keys == 0 {
             return Ok(());
@@ -140,15 +142,15 @@ impl<W: Write> Writer<W> {
         Progress { keys: self.keys, bytes: self.out.position() }
     }
 
-    /// How far it has come, if that is `keys` keys or `bytes` bytes more than this said last. Cheap enough to be asked
-    /// after each entry.
+    /// Returns the progress if it has advanced by `keys` keys or `bytes` bytes since the last report. Cheap enough to
+    /// call after each entry.
     #[inline]
     pub fn progress_every(&mut self, keys: u64, bytes: u64) -> Option<Progress> {
         let now = self.progress();
         self.reported.step(now, keys, bytes)
     }
 
-    /// Ends the file. Gives the sink back, with the number of bytes it got; syncing it is the caller's.
+    /// Writes the end marker and the checksum. Returns the sink and the number of bytes written. The caller must fsync.
     pub fn finish(mut self) -> io::Result<(W, u64)> {
         self.out.byte(op::EOF)?;
         self.out.finish()

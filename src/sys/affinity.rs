@@ -1,8 +1,10 @@
-//! On which processors a thread may run.
+//! CPU affinity of threads.
 //!
-//! *Duty:* read a list like `0,2,4-7` or `0-11:2` (every second one), and bind the calling thread to it.
-//! *Does not know:* which threads and children there are, what a list is for.
-//! *Invariant:* a list that cannot be read changes nothing. *Counterpart in C Redis:* `setcpuaffinity.c`.
+//! Parses a CPU list such as `0,2,4-7` or `0-11:2` (every second CPU), and binds the calling thread to it.
+//!
+//! Invariants: an invalid list changes nothing.
+//!
+//! Counterpart in C Redis: `setcpuaffinity.c`.
 
 #![allow(unsafe_code)]
 
@@ -12,15 +14,16 @@ use std::sync::OnceLock;
 use crate::base::errors::reason;
 use crate::sys::{fork, kernel};
 
-/// Processors that the kernel's set has room for.
+/// Capacity of the kernel's CPU set.
 const MAX_CPUS: usize = libc::CPU_SETSIZE as usize;
 
-/// What is said of a list that could not be used, whoever it was for.
+/// Returns the log message for a CPU list that could not be applied.
 pub fn failure_message(directive: &str, list: &str, error: &io::Error) -> String {
-    format!("Unable to keep to the processors of {directive} '{list}': {}", reason(error))
+    format!("Unable to set the CPU affinity from {directive} '{list}': {}", reason(error))
 }
 
-/// Binds the calling thread, and what it starts from now on. An empty list leaves it as it is.
+/// Binds the calling thread, and the threads and processes that it starts later, to the CPUs in `list`. An empty list
+/// changes nothing.
 pub fn bind_thread(list: &str) -> io::Result<()> {
     if list.is_empty() {
         return Ok(());
@@ -29,8 +32,8 @@ pub fn bind_thread(list: &str) -> io::Result<()> {
     if !is_allowed() {
         return Err(io::Error::from_raw_os_error(libc::EPERM));
     }
-    // SAFETY: a set of zeros is an empty set; CPU_SET stays within it, as `parse` gives no number beyond its size;
-    // the kernel only reads it.
+    // SAFETY: an all-zero `cpu_set_t` is a valid empty set. `parse` returns only numbers below its capacity, so CPU_SET
+    // stays in bounds. The kernel only reads the set.
     let status = unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         cpus.iter().for_each(|&processor| libc::CPU_SET(processor, &mut set));
@@ -39,15 +42,15 @@ pub fn bind_thread(list: &str) -> io::Result<()> {
     if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Service managers may have a process ended for this call.
+/// Returns true if `sched_setaffinity` is safe to call. A service manager's seccomp filter may kill the process for it.
 fn is_allowed() -> bool {
     static ALLOWED: OnceLock<bool> = OnceLock::new();
-    // SAFETY: no set at all, which the kernel refuses.
+    // SAFETY: the kernel rejects the null set without accessing memory.
     let harmless = || _ = unsafe { libc::sched_setaffinity(0, 0, std::ptr::null()) };
     *ALLOWED.get_or_init(|| !kernel::has_seccomp_filter() || fork::survives_syscall(harmless))
 }
 
-/// The processors of a list.
+/// Parses a CPU list. Returns `None` if it is invalid.
 fn parse(list: &str) -> Option<Vec<usize>> {
     let number = |text: &str| text.trim().parse::<usize>().ok().filter(|&n| n < MAX_CPUS);
     let mut cpus = Vec::new();

@@ -1,16 +1,17 @@
-//! The allocator: jemalloc, tuned for one thread and small resident memory, with an exact count of used bytes.
+//! The global allocator: jemalloc, tuned for one thread and low RSS, with exact memory accounting.
 //!
-//! *Duty:* [`Counting`] is the global allocator of every program of this package. Each operation adds or takes the
-//! *size class* of the block, which is what the block really occupies, so [`used_memory`] is exact at any instant
-//! without asking jemalloc. `maxmemory` is decided by it.
-//! *Does not know:* what the memory is for; limits and eviction are the server's.
-//! *Invariants:* the class of a layout is a pure function ([`size_class`]), so adding at `alloc` and taking at
-//! `dealloc` always cancel; a test compares the function with jemalloc's own answer.
-//! *How counting stays cheap:* the main thread is the only writer of its counter, so it adds with a plain load and
-//! store (no locked instruction) to a static that others may read; all other threads share a second counter and pay
-//! for an atomic add. jemalloc takes its locks before a fork and releases them in the child by itself (it registers
-//! with `pthread_atfork`), so a child may allocate even when the fork happened while the background thread did.
-//! *Counterpart in C Redis:* `zmalloc.c`.
+//! `Counting` is the global allocator of every binary in this package. Each operation adds or subtracts the block's
+//! size class, which is the memory that it really occupies. `used_memory`, on which `maxmemory` is based, is therefore
+//! always exact without querying jemalloc.
+//!
+//! To keep accounting cheap, the main thread has its own counter, which it updates with a plain load and store. All
+//! other threads share a second counter and use an atomic add. jemalloc registers `pthread_atfork` handlers, so a child
+//! may allocate even if a background thread was allocating during the fork.
+//!
+//! Invariants: the size class is a pure function of the layout (`size_class`), so `alloc` and `dealloc` always cancel
+//! out. A test compares that function with jemalloc's result.
+//!
+//! Counterpart in C Redis: `zmalloc.c`.
 
 #![allow(unsafe_code)]
 
@@ -24,31 +25,35 @@ use tikv_jemallocator::Jemalloc;
 #[global_allocator]
 static GLOBAL: Counting = Counting;
 
-/// Options that jemalloc reads before `main`; `_RJEM_MALLOC_CONF` in the environment overrides them.
+/// Options that jemalloc reads before `main`. The environment variable `_RJEM_MALLOC_CONF` overrides them.
 ///
-/// One arena: one thread allocates, the other only frees, and a second arena is a second set of half-empty slabs.
-/// No jemalloc thread until the configuration is known ([`set_background_purge`]): a thread would not outlive the fork of a
-/// daemon. Unused pages go back to the
-/// kernel within 5 s (jemalloc's own default is 10), at once and for good (no "muzzy" stage that hides in RSS).
-/// No page beside each large block, by which jemalloc shifts its start: it left gaps of 68 KiB in 512, and what has gaps
-/// is not gathered into huge pages.
+/// `narenas:1`: one thread allocates and the other only frees, so a second arena would only add half-empty slabs.
+///
+/// `background_thread:false`: the thread would not survive daemonizing, so `set_background_purge` starts it once the
+/// configuration is known.
+///
+/// `dirty_decay_ms`, `muzzy_decay_ms`: unused pages return to the kernel within 5 s (the default is 10 s), without a
+/// "muzzy" stage that still counts towards RSS.
+///
+/// `cache_oblivious:false`: the extra page per large block leaves gaps of 68 KiB per 512 KiB, which prevent the use of
+/// huge pages.
 const OPTIONS: &CStr = c"narenas:1,background_thread:false,dirty_decay_ms:5000,muzzy_decay_ms:0,cache_oblivious:false";
 
-/// A C string pointer that may stand in a static.
+/// A C string pointer that can be stored in a static.
 #[repr(transparent)]
 pub struct ConfPointer(*const c_char);
 
 // SAFETY: the pointer is to a constant and never written.
 unsafe impl Sync for ConfPointer {}
 
-/// The symbol jemalloc looks for, with the prefix this build of jemalloc gives all its names.
+/// The symbol from which jemalloc reads its options, with the prefix that this build adds to all symbols.
 #[used]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 pub static MALLOC_CONF: ConfPointer = ConfPointer(OPTIONS.as_ptr());
 
-/// Bytes in use by blocks, counted by the main thread. May be negative: what it frees may be from elsewhere.
+/// Net bytes allocated by the main thread. May be negative, because the thread can free blocks that others allocated.
 static MAIN: AtomicIsize = AtomicIsize::new(0);
-/// The same of all other threads, and of the time before [`claim_main_thread`].
+/// Net bytes allocated by all other threads, and by any thread before `claim_main_thread`.
 static OTHERS: AtomicIsize = AtomicIsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
 static CLAIMED: AtomicBool = AtomicBool::new(false);
@@ -57,11 +62,11 @@ thread_local! {
     static IS_MAIN: Cell<bool> = const { Cell::new(false) };
 }
 
-/// jemalloc, counted.
+/// jemalloc with memory accounting.
 pub struct Counting;
 
-// SAFETY: every call is passed on to jemalloc, which accepts any size of a block's class at `dealloc`. So `realloc`
-// answers itself when the class stays the same.
+// SAFETY: all calls are forwarded to jemalloc, whose `dealloc` accepts any size within the block's size class.
+// `realloc` can therefore return the same block when the class does not change.
 unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -117,8 +122,8 @@ fn count(delta: isize) {
     }
 }
 
-/// Makes the calling thread the one that counts without locked instructions. The first caller wins, for good;
-/// everything stays exact if nobody ever calls it. Answers whether this thread is the main one now.
+/// Makes the calling thread the one that counts without atomic read-modify-write instructions. Only the first call has
+/// an effect, and accounting is exact even without it. Returns true if the calling thread is the main thread.
 pub fn claim_main_thread() -> bool {
     if !CLAIMED.swap(true, Relaxed) {
         IS_MAIN.set(true);
@@ -126,7 +131,7 @@ pub fn claim_main_thread() -> bool {
     IS_MAIN.get()
 }
 
-/// Bytes occupied by live blocks, rounding to size classes included. Also moves the peak.
+/// Returns the bytes occupied by live blocks, rounded up to size classes. Also updates the peak.
 #[inline]
 pub fn used_memory() -> usize {
     let used = MAIN.load(Relaxed).wrapping_add(OTHERS.load(Relaxed)).max(0) as usize;
@@ -136,7 +141,7 @@ pub fn used_memory() -> usize {
     used
 }
 
-/// The largest value [`used_memory`] has returned since start or [`reset_peak`].
+/// Returns the largest value of `used_memory` since startup or `reset_peak`.
 pub fn peak() -> usize {
     used_memory().max(PEAK.load(Relaxed))
 }
@@ -145,7 +150,7 @@ pub fn reset_peak() {
     PEAK.store(used_memory(), Relaxed);
 }
 
-/// What a block of `size` bytes really occupies (alignment up to 16).
+/// Returns the memory that a block of `size` bytes really occupies, for alignments up to 16.
 #[inline]
 pub fn size_class(size: usize) -> usize {
     if size > SMALL_EVERYWHERE {
@@ -159,13 +164,14 @@ pub fn size_class(size: usize) -> usize {
 
 #[inline]
 fn small_class(size: usize) -> usize {
-    // Four classes per doubling, never finer than 16 bytes: the step is a quarter of the power of two below.
+    // There are four classes per doubling, at least 16 bytes apart. The step is a quarter of the next lower power of
+    // two.
     let log2 = (2 * size - 1).ilog2();
     let step_mask = (1usize << log2.saturating_sub(3).max(4)) - 1;
     (size + step_mask) & !step_mask
 }
 
-/// Blocks up to this size share a slab with others, however large the machine's pages are.
+/// Blocks up to this size are allocated from slabs for every page size.
 const SMALL_EVERYWHERE: usize = 14 * 1024;
 
 fn large_class(size: usize) -> usize {
@@ -173,12 +179,12 @@ fn large_class(size: usize) -> usize {
     if size <= largest_small(page) { small_class(size) } else { size.saturating_add(page - 1) & !(page - 1) }
 }
 
-/// The largest block that shares a slab with others; above it jemalloc hands out whole pages.
+/// Returns the largest size that is allocated from a slab. Larger blocks take whole pages.
 fn largest_small(page: usize) -> usize {
     page / 2 * 7
 }
 
-/// The page that jemalloc was built for: 4 KiB, or 16 or 64 on some machines.
+/// Returns the page size that jemalloc was built for: 4 KiB, or 16 or 64 KiB on some machines.
 #[inline]
 fn page() -> usize {
     static PAGE: AtomicUsize = AtomicUsize::new(0);
@@ -197,7 +203,7 @@ fn class_of(layout: Layout) -> usize {
     class(layout.size(), layout.align())
 }
 
-/// The class for a size and an alignment. Alignments above 16 are rare here.
+/// Returns the size class for a size and an alignment. Alignments above 16 are rare.
 #[inline]
 fn class(size: usize, align: usize) -> usize {
     if align <= 16 && align <= size { size_class(size) } else { aligned_class(size, align) }
@@ -230,23 +236,23 @@ unsafe extern "C" {
     );
 }
 
-/// jemalloc's own view, for INFO and MEMORY STATS.
+/// jemalloc's own statistics, for INFO and MEMORY STATS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AllocatorStats {
-    /// Bytes in blocks that were handed out, as [`used_memory`] but with jemalloc's thread caches.
+    /// Allocated bytes. Unlike `used_memory`, this includes jemalloc's thread caches.
     pub allocated: usize,
     /// Bytes in pages that hold at least one block.
     pub active: usize,
     /// Bytes that jemalloc believes are in physical memory.
     pub resident: usize,
-    /// Address space kept for later, with no memory behind it.
+    /// Address space that is reserved for reuse but not backed by memory.
     pub retained: usize,
 }
 
 /// Reads jemalloc's statistics; costs some microseconds.
 pub fn allocator_stats() -> AllocatorStats {
     let mut epoch: u64 = 1;
-    // SAFETY: the name is a C string; `epoch` takes and gives a u64, and no old value is asked for.
+    // SAFETY: the name is a C string, the `epoch` control takes a u64, and no old value is requested.
     unsafe {
         _rjem_mallctl(
             c"epoch".as_ptr(),
@@ -264,7 +270,7 @@ pub fn allocator_stats() -> AllocatorStats {
     }
 }
 
-/// Gives every unused page back to the kernel now (MEMORY PURGE). False when jemalloc refuses.
+/// Returns all unused pages to the kernel (MEMORY PURGE). Returns false if jemalloc reports an error.
 pub fn purge() -> bool {
     // 4096 stands for "all arenas" in the names of this interface.
     let nothing = std::ptr::null_mut::<c_void>();
@@ -275,17 +281,17 @@ pub fn purge() -> bool {
     }
 }
 
-/// `jemalloc-bg-thread`: whether a thread of jemalloc gives unused pages back, or whoever allocates. False when
-/// jemalloc refuses.
+/// Enables or disables jemalloc's background purging (`jemalloc-bg-thread`). When it is off, the allocating threads
+/// purge unused pages. Returns false if jemalloc reports an error.
 pub fn set_background_purge(enabled: bool) -> bool {
     control_number(c"background_thread", Some(enabled.into())).is_ok()
 }
 
-/// jemalloc's own report, some ten thousand bytes of tables for people.
+/// Returns jemalloc's human-readable statistics report, which is tens of kilobytes long.
 pub fn statistics_text() -> Vec<u8> {
     unsafe extern "C" fn append(target: *mut c_void, text: *const c_char) {
-        // SAFETY: `target` is the vector handed over below, which nobody else uses meanwhile; jemalloc passes a
-        // C string.
+        // SAFETY: `target` is the vector passed below, which is not otherwise accessed during the call. jemalloc passes
+        // a valid C string.
         unsafe { (*target.cast::<Vec<u8>>()).extend_from_slice(CStr::from_ptr(text).to_bytes()) }
     }
     let mut text = Vec::new();
@@ -294,18 +300,18 @@ pub fn statistics_text() -> Vec<u8> {
     text
 }
 
-/// The version of jemalloc, as INFO's mem_allocator shows it: `jemalloc-5.3.1`.
+/// Returns the allocator's name and version for INFO's `mem_allocator`, such as `jemalloc-5.3.1`.
 pub fn allocator_name() -> String {
     let version = control::<*const c_char>(c"version").filter(|p| !p.is_null()).map(|p| {
-        // SAFETY: the control `version` answers with a static C string.
+        // SAFETY: the `version` control returns a static C string.
         unsafe { CStr::from_ptr(p) }.to_string_lossy().into_owned()
     });
     let version = version.unwrap_or_default();
     format!("jemalloc-{}", version.split('-').next().unwrap_or(&version))
 }
 
-/// Reads a control that is a number of 64 or 32 bits or a truth value, and sets it when there is a new value. Returns
-/// what it was before; an error is the kernel's number for it.
+/// Reads a 64-bit, 32-bit or boolean `mallctl` control, and sets it to `new` if given. Returns the previous value, or
+/// an errno.
 pub fn control_number(name: &CStr, new: Option<i64>) -> Result<i64, c_int> {
     let mut errno = 0;
     for size in [size_of::<u64>(), size_of::<u32>(), size_of::<bool>()] {
@@ -314,8 +320,8 @@ pub fn control_number(name: &CStr, new: Option<i64>) -> Result<i64, c_int> {
             Some(_) => ((&raw mut value).cast(), size),
             None => (std::ptr::null_mut(), 0),
         };
-        // SAFETY: both values have room for 8 bytes, of which jemalloc uses the first `size` (this machine is little
-        // endian); it refuses when the control has another size.
+        // SAFETY: both values have room for 8 bytes, of which jemalloc uses the first `size` (assuming little endian).
+        // jemalloc fails the call if the control has a different size.
         errno = unsafe { _rjem_mallctl(name.as_ptr(), (&raw mut old).cast(), &mut old_len, new, new_len) };
         match errno {
             0 => return Ok(old as i64),
@@ -326,19 +332,20 @@ pub fn control_number(name: &CStr, new: Option<i64>) -> Result<i64, c_int> {
     Err(errno)
 }
 
-/// Reads a control that is a text.
+/// Reads a string-valued `mallctl` control.
 pub fn control_string(name: &CStr) -> Result<Option<String>, c_int> {
-    // Numbers have the size of a pointer as well, and are not to be followed: only those known to be texts are.
+    // Only allow controls known to be strings. A numeric control has the size of a pointer too, but must not be
+    // dereferenced.
     let known = name == c"version" || name == c"thread.prof.name" || name.to_bytes().starts_with(b"config.malloc_conf");
     if !known {
         return Err(libc::EINVAL);
     }
     let text = control::<*const c_char>(name).ok_or(libc::ENOENT)?;
-    // SAFETY: the controls above answer with C strings that stay.
+    // SAFETY: the controls allowed above return C strings that remain valid.
     Ok((!text.is_null()).then(|| unsafe { CStr::from_ptr(text) }.to_string_lossy().into_owned()))
 }
 
-/// Carries out a control that neither takes nor gives a value.
+/// Invokes a `mallctl` control that has no input or output value.
 pub fn control_action(name: &CStr) -> Result<(), c_int> {
     let nothing = std::ptr::null_mut::<c_void>();
     // SAFETY: no value is read or written.
@@ -353,8 +360,8 @@ fn control<T: Copy>(name: &CStr) -> Option<T> {
     let mut value = std::mem::MaybeUninit::<T>::uninit();
     let mut len = size_of::<T>();
     let (old, none) = (value.as_mut_ptr().cast(), std::ptr::null_mut());
-    // SAFETY: `old` has room for `len` bytes; jemalloc refuses when the control's size differs from `len`, and so
-    // the value is initialized when it answers 0.
+    // SAFETY: `old` has room for `len` bytes. jemalloc fails the call if the control's size differs from `len`, so the
+    // value is initialized when it returns 0.
     unsafe {
         let failed = _rjem_mallctl(name.as_ptr(), old, &mut len, none, 0);
         (failed == 0).then(|| value.assume_init())
@@ -369,10 +376,10 @@ mod tests {
         fn _rjem_nallocx(size: usize, flags: c_int) -> usize;
     }
 
-    /// jemalloc's answer, with the flags that tikv-jemallocator passes.
+    /// Returns jemalloc's size class, using the flags that tikv-jemallocator passes.
     fn ask_jemalloc(size: usize, align: usize) -> usize {
         let flags = if align <= 16 && align <= size { 0 } else { align.trailing_zeros() as c_int };
-        // SAFETY: a pure question.
+        // SAFETY: `nallocx` only computes a size and does not access memory.
         unsafe { _rjem_nallocx(size, flags) }
     }
 
@@ -428,7 +435,7 @@ mod tests {
 
     #[test]
     fn used_memory_is_exact_in_single_threaded_process() {
-        // In a child there is one thread, so nothing disturbs the sum, and jemalloc's own figure can be compared.
+        // A forked child has only one thread, so no other test affects the counter.
         let status = crate::sys::fork::tests::in_child(|| {
             claim_main_thread();
             let before = used_memory() as isize;
@@ -458,12 +465,12 @@ mod tests {
 
     #[test]
     fn background_purge_thread_can_be_toggled() {
-        // In a child, so that no other test meets the thread.
+        // Run in a child, so that the background thread does not affect other tests.
         let status = crate::sys::fork::tests::in_child(|| {
             let is_on = || control_number(c"background_thread", None) == Ok(1);
             let threads = || std::fs::read_dir("/proc/self/task").map_or(0, Iterator::count);
             let before = (is_on(), threads());
-            // Where other tests have used several arenas, one thread starts more.
+            // jemalloc may start several threads if other tests have used several arenas.
             let during = (set_background_purge(true), is_on(), threads() > 1);
             let after = (set_background_purge(false), is_on());
             i32::from((before, during, after) != ((false, 1), (true, true, true), (true, false)))

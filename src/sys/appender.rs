@@ -1,14 +1,15 @@
-//! The thread that appends to a file and syncs it while the loop goes on.
+//! The AOF writer thread, which appends to a file and fsyncs it while the event loop continues.
 //!
-//! *Duty:* one group of bytes at a time: write it, sync it when asked to, say how far that came, wake the loop.
-//! *Does not know:* what the bytes are, or who waits for them.
-//! *Invariants:* groups land in the order in which they were handed over; all signals but those of a crash are blocked
-//! in the thread; it never logs; a forked child never talks to it. Apart from the channels and a descriptor that wakes,
-//! nothing is shared: the file and the bytes travel with the group, and come back.
-//! *Counterpart in C Redis:* none. There the loop itself writes and, under `appendfsync always`, syncs.
+//! Processes one request at a time: writes the bytes, optionally fsyncs, reports the result and wakes the event loop.
 //!
-//! Tried: `RWF_DSYNC`, and room reserved beforehand; neither syncs plainly faster. Only writing over bytes that are there
-//! saves the journal's commit, and 7.0.15 would read what stands behind the end of such a file.
+//! `RWF_DSYNC` and preallocation were measured and are not clearly faster. Only overwriting existing bytes avoids the
+//! file system's journal commit, but Redis 7.0 would try to parse the unused tail of such a file.
+//!
+//! Invariants: requests complete in submission order. The thread blocks all signals except crash signals, never logs,
+//! and is never used by a forked child. Only the channels and the wake-up descriptor are shared; the file and the
+//! buffer move with each request and return with its result.
+//!
+//! Counterpart in C Redis: none. Redis writes, and with `appendfsync always` also fsyncs, on the main thread.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -21,26 +22,26 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use super::bio::SignalsBlocked;
 use super::{clock, crash};
 
-/// Bytes on their way.
+/// A request to append bytes to a file and optionally fsync it.
 #[derive(Debug)]
 pub struct AppendRequest {
-    /// A descriptor of its own, opened to append.
+    /// A dedicated descriptor for appending to the file.
     pub file: File,
     pub bytes: Vec<u8>,
     pub sync: bool,
 }
 
-/// What became of a group.
+/// The outcome of an `AppendRequest`.
 #[derive(Debug)]
 pub struct AppendResult {
     pub file: File,
     pub bytes: Vec<u8>,
-    /// Of these, so many are in the file; fewer than all only with an error.
+    /// Number of bytes written, which is less than `bytes.len()` only on error.
     pub written: usize,
     pub failure: Option<io::Error>,
-    /// The sync, if it was asked for and everything was written.
+    /// The result of the fsync. Also `Ok` if no fsync was requested or the write failed.
     pub synced: io::Result<()>,
-    /// How long the sync took.
+    /// Duration of the fsync.
     pub sync_ns: u64,
 }
 
@@ -52,9 +53,10 @@ pub struct Appender {
 }
 
 impl Appender {
-    /// Waits of the calling thread end when they are to from here on, and not up to 50 us later.
+    /// Starts the writer thread. Also minimizes the calling thread's timer slack, so that its short waits do not
+    /// overshoot by up to 50 us.
     pub fn start() -> io::Result<Appender> {
-        // If it is refused, they end a little later.
+        // On failure, waits merely end slightly later.
         let _ = nix::sys::prctl::set_timerslack(1);
         let (requests, queue) = channel();
         let (done, results) = channel();
@@ -68,27 +70,28 @@ impl Appender {
         Ok(Appender { requests, results, wake })
     }
 
-    /// Becomes readable, edge by edge, whenever a group has landed. It need not be read.
+    /// Returns a descriptor for edge-triggered polling that signals each completed request. It does not need to be
+    /// read.
     pub fn wake_fd(&self) -> BorrowedFd<'_> {
         self.wake.as_fd()
     }
 
-    /// Hands a group over; `Err`: the thread is gone.
+    /// Submits a request. Returns it as the error if the thread has exited.
     pub fn submit(&self, request: AppendRequest) -> Result<(), Box<AppendRequest>> {
         self.requests.send(request).map_err(|error| Box::new(error.0))
     }
 
-    /// The group that has landed, if it has.
+    /// Returns the next result if one is ready, without blocking.
     pub fn try_wait(&self) -> Option<AppendResult> {
         self.results.try_recv().ok()
     }
 
-    /// Waits so long for the group that was handed over.
+    /// Waits up to `timeout` for the next result.
     pub fn wait_timeout(&self, timeout: Duration) -> Option<AppendResult> {
         self.results.recv_timeout(timeout).ok()
     }
 
-    /// Waits for the group that was handed over. `None`: the thread is gone.
+    /// Blocks until the next result. Returns `None` if the thread has exited.
     pub fn wait(&self) -> Option<AppendResult> {
         self.results.recv().ok()
     }
@@ -101,14 +104,14 @@ fn work(queue: &Receiver<AppendRequest>, done: &Sender<AppendResult>, mut notifi
         let began = clock::monotonic_ns();
         let synced = if sync && failure.is_none() { file.sync_data() } else { Ok(()) };
         let sync_ns = clock::monotonic_ns() - began;
-        // If the loop is gone, so is everybody who waited.
+        // If the event loop is gone, no client is waiting for the result.
         let _ = done.send(AppendResult { file, bytes, written, failure, synced, sync_ns });
-        // A counter that is full has woken the loop.
+        // The write fails only if the counter is full, in which case the event loop has already been woken.
         let _ = notifier.write(&1u64.to_ne_bytes());
     }
 }
 
-/// Writes everything, or says how much was written before the error.
+/// Writes all of `bytes`. Returns the number of bytes written and the error, if any.
 pub fn write_all_counted(file: &mut impl Write, bytes: &[u8]) -> (usize, Option<io::Error>) {
     let mut written = 0;
     while written < bytes.len() {

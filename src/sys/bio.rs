@@ -1,12 +1,13 @@
-//! The background thread: the only other thread that stays.
+//! The background I/O thread.
 //!
-//! *Duty:* three things that may take the kernel or the allocator long: fsync, closing (the last close of an
-//! unlinked file frees its blocks), and dropping large values.
-//! *Does not know:* what a value or a file is for. Jobs are owned; nothing is shared but the queue and counters.
-//! *Invariants:* one thread, jobs in the order given, whatever their kind; all signals but those of a crash are
-//! blocked in it; it never logs (what failed is told by [`Bio::fsync_state`]); it holds no lock across a fork that a
-//! child would need: the queue is not used by children, and jemalloc guards itself with `pthread_atfork`.
-//! *Counterpart in C Redis:* `bio.c`, which has three threads.
+//! Runs three kinds of potentially slow jobs: fsync, close (the last close of an unlinked file frees its blocks), and
+//! freeing large values. Jobs own their data, so only the queue and the counters are shared.
+//!
+//! Invariants: a single thread runs all jobs in submission order. It blocks all signals except crash signals and never
+//! logs; `Bio::fsync_state` reports failures. It holds no lock that a forked child needs, because children do not use
+//! the queue and jemalloc uses `pthread_atfork`.
+//!
+//! Counterpart in C Redis: `bio.c`, which has three threads.
 
 #![allow(unsafe_code)]
 
@@ -16,14 +17,14 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 
 use crate::sys::{affinity, crash, kernel};
 
-/// One thing to do.
+/// A job for the background thread.
 pub enum Job {
-    /// Flush a file to disk. Pass a duplicate of the descriptor; it is closed afterwards. `upto` is the caller's
-    /// measure of what the file holds (an offset) and is handed back by [`Bio::fsync_state`].
+    /// Fsyncs a file. Pass a duplicate descriptor, because it is closed afterwards. `upto` is a caller-defined offset
+    /// that `Bio::fsync_state` reports back.
     Fsync { fd: OwnedFd, upto: u64 },
-    /// Close a file, after flushing it when asked to.
+    /// Closes a file, optionally after an fsync.
     Close { fd: OwnedFd, fsync: bool },
-    /// Free memory: how many objects, and how many bytes as far as that is known.
+    /// Frees a value. `objects` and `bytes` (as far as known) feed the lazyfree counters.
     Drop { value: Box<dyn Send>, objects: usize, bytes: usize },
 }
 
@@ -34,12 +35,13 @@ pub enum JobKind {
     Drop,
 }
 
-/// What the fsyncs of the background thread have come to.
+/// The results of background fsyncs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FsyncState {
     /// The `upto` of the last fsync that succeeded.
     pub synced_upto: u64,
-    /// The errno of the last fsync that failed since [`Bio::clear_fsync_error`], 0 when none did; and its `upto`.
+    /// The errno of the last failed fsync since `Bio::clear_fsync_error`, or 0. `failed_upto` is the `upto` of that
+    /// fsync.
     pub errno: i32,
     pub failed_upto: u64,
 }
@@ -58,24 +60,24 @@ enum Message {
     Barrier(SyncSender<()>),
 }
 
-/// The least favoured there is.
+/// The nice value of the thread, which is the lowest priority.
 const BIO_NICE: libc::c_int = 19;
 
-/// The way to hand jobs over. The counters are of the process, as there is one such thread in it.
+/// Handle for submitting jobs. The counters are process-wide, because there is only one such thread.
 pub struct Bio {
     queue: Sender<Message>,
 }
 
 impl Bio {
-    /// Starts the thread, on these processors. If they are refused it runs where it likes, and `unbound` hears why. Call
-    /// it after daemonizing: threads do not survive a fork.
+    /// Starts the thread and binds it to the CPUs in `cpu_list`. If binding fails, the thread runs unbound and
+    /// `on_bind_error` is called. Call this after daemonizing, because threads do not survive a fork.
     pub fn start(cpu_list: &str, on_bind_error: impl FnOnce(std::io::Error)) -> std::io::Result<Bio> {
         let (queue, jobs) = channel();
         let (bind_tx, bind_rx) = channel();
         let list = cpu_list.to_owned();
         let blocked = SignalsBlocked::now();
         std::thread::Builder::new().name("bio".to_string()).stack_size(256 << 10).spawn(move || {
-            // Nobody listens if there is no list.
+            // The receiver does not wait for this if the list is empty.
             let _ = bind_tx.send(affinity::bind_thread(&list));
             work(jobs);
         })?;
@@ -88,7 +90,7 @@ impl Bio {
         Ok(Bio { queue })
     }
 
-    /// Hands a job over; it runs after all earlier ones.
+    /// Queues a job, which runs after all earlier ones.
     pub fn submit(&self, job: Job) {
         let kind = job.kind();
         PENDING[kind as usize].fetch_add(1, Ordering::Relaxed);
@@ -103,49 +105,49 @@ impl Bio {
         }
     }
 
-    /// Jobs of a kind that are waiting or running.
+    /// Returns the number of queued or running jobs of this kind.
     pub fn pending(&self, kind: JobKind) -> usize {
         PENDING[kind as usize].load(Ordering::Acquire)
     }
 
-    /// Jobs of a kind done since start.
+    /// Returns the number of jobs of this kind completed since startup.
     pub fn completed(&self, kind: JobKind) -> u64 {
         COMPLETED[kind as usize].load(Ordering::Relaxed)
     }
 
-    /// Objects handed over to be freed that are not free yet.
+    /// Returns the number of objects that are waiting to be freed.
     pub fn pending_objects(&self) -> usize {
         PENDING_OBJECTS.load(Ordering::Acquire)
     }
 
-    /// Bytes that will come free when all that was handed over is.
+    /// Returns the number of bytes that the pending jobs will free.
     pub fn pending_bytes(&self) -> usize {
         PENDING_BYTES.load(Ordering::Acquire)
     }
 
-    /// Objects freed since the start.
+    /// Returns the number of objects freed since startup.
     pub fn dropped_objects(&self) -> u64 {
         DROPPED_OBJECTS.load(Ordering::Acquire)
     }
 
-    /// How far the file is on disk, and whether the last attempt failed.
+    /// Returns the fsynced offset and any fsync error that has not been cleared.
     pub fn fsync_state(&self) -> FsyncState {
-        // In this order: a success behind a failure is never seen without that.
+        // Load in this order, so that a success is never observed without an earlier failure.
         let synced_upto = SYNCED_UPTO.load(Ordering::Acquire);
         let errno = FSYNC_ERRNO.load(Ordering::Acquire);
         FsyncState { synced_upto, errno, failed_upto: FAILED_UPTO.load(Ordering::Acquire) }
     }
 
-    /// The error has been dealt with.
+    /// Clears the fsync error after the caller has handled it.
     pub fn clear_fsync_error(&self) {
         FSYNC_ERRNO.store(0, Ordering::Release);
     }
 
-    /// Waits until everything handed over so far is done. For shutdown, and before an AOF file is replaced.
+    /// Blocks until all submitted jobs have completed. Used at shutdown and before an AOF file is replaced.
     pub fn drain(&self) {
         let (reached, wait) = sync_channel(1);
         if self.queue.send(Message::Barrier(reached)).is_ok() {
-            // An error means that the thread is gone, and with it all there was to wait for.
+            // An error means that the thread has exited, so there is nothing to wait for.
             let _ = wait.recv();
         }
     }
@@ -167,7 +169,8 @@ impl Job {
                 if errno == 0 {
                     SYNCED_UPTO.store(upto, Ordering::Release);
                 } else {
-                    // It stays until somebody has seen it: a later success does not bring back what this one lost.
+                    // The error stays set until it is cleared, because a later successful fsync does not recover the
+                    // lost data.
                     FAILED_UPTO.store(upto, Ordering::Release);
                     FSYNC_ERRNO.store(errno, Ordering::Release);
                 }
@@ -189,10 +192,10 @@ impl Job {
 }
 
 fn work(jobs: Receiver<Message>) {
-    // On a core that it shares with the loop, this thread must not take a whole time slice while a client waits.
-    // If it is refused, or must not be tried, the thread merely competes.
+    // Lower the priority, so that this thread does not delay clients by a whole time slice when it shares a core with
+    // the event loop. If the call fails, or is skipped because of seccomp, the thread keeps its normal priority.
     if !kernel::has_seccomp_filter() {
-        // SAFETY: a call with numbers only; on Linux a `who` of 0 is the calling thread.
+        // SAFETY: the call takes only integers. On Linux, a `who` of 0 means the calling thread.
         unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, BIO_NICE) };
     }
     crash::use_alternate_stack();
@@ -204,13 +207,13 @@ fn work(jobs: Receiver<Message>) {
                 COMPLETED[kind].fetch_add(1, Ordering::Relaxed);
                 PENDING[kind].fetch_sub(1, Ordering::Release);
             }
-            // The waiter may have gone; nothing depends on it.
+            // It is harmless if the waiter is gone.
             Message::Barrier(waiter) => drop(waiter.send(())),
         }
     }
 }
 
-/// Flushes data, and of the metadata what is needed to read them back. Answers the errno, or 0.
+/// Calls `fdatasync`, retrying on EINTR. Returns the errno, or 0 on success.
 fn fsync(fd: &OwnedFd) -> i32 {
     loop {
         // SAFETY: the descriptor is owned, hence open.
@@ -226,12 +229,13 @@ fn fsync(fd: &OwnedFd) -> i32 {
     }
 }
 
-/// All signals but those of a crash are blocked in this thread, and in threads it starts, until the value is dropped.
+/// Guard that blocks all signals except crash signals in the current thread until it is dropped. Threads spawned
+/// meanwhile inherit the mask.
 pub(super) struct SignalsBlocked {
     before: libc::sigset_t,
 }
 
-/// A thread that blocked these would end the process without a crash report.
+/// Crash signals. If a thread blocked these, a crash would end the process without a report.
 const CRASH_SIGNALS: [libc::c_int; 5] = [libc::SIGSEGV, libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGABRT];
 
 impl SignalsBlocked {
@@ -264,14 +268,14 @@ mod tests {
     use std::io::Read;
     use std::sync::mpsc;
 
-    // The counters are of the process, so one test asks all the questions.
+    // The counters are process-wide, so a single test covers all of them.
     #[test]
     fn jobs_run_in_order_and_are_counted() {
         let before = mask_of("thread-self");
         let bio = Bio::start("", |_| {}).unwrap();
         bio.drain();
-        assert_eq!(mask_of("thread-self"), before, "the starting thread has its mask back");
-        // 1 to 31 but KILL (9) and STOP (19), which cannot be blocked, and the five of a crash.
+        assert_eq!(mask_of("thread-self"), before, "the starting thread's signal mask must be restored");
+        // Signals 1 to 31 are blocked, except the five crash signals and the unblockable SIGKILL (9) and SIGSTOP (19).
         let crashes = CRASH_SIGNALS.iter().fold(0u64, |mask, signal| mask | 1 << (signal - 1));
         assert_eq!(mask_of(&bio_task()) & 0x7fff_ffff, 0x7fff_ffff & !(1 << 8 | 1 << 18 | crashes));
 

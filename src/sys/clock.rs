@@ -1,13 +1,14 @@
-//! Time: the two readings a loop turn makes, and the tick counter that measures commands.
+//! Cached wall and monotonic clocks, and a tick counter for timing commands.
 //!
-//! *Duty:* [`Clock`] caches the wall clock and the monotonic clock; the loop refreshes it once per turn and behind a call
-//! after which it [is stale](Clock::is_stale), a transaction and a script where they begin and end, and everyone else
-//! reads the cache. [`ticks`] costs a few nanoseconds, so that
-//! each command can be timed without a clock call. *Does not know:* what is measured.
-//! *Invariants:* between two refreshes time stands still; the monotonic reading never goes back; ticks are the processor's
-//! time-stamp counter only where the processor says that it runs at one rate and never stops, else nanoseconds.
-//! The monotonic clock counts the time in which the machine was suspended: timeouts, leases and votes rely on it.
-//! *Counterpart in C Redis:* `monotonic.c`, `updateCachedTime`.
+//! `Clock` is refreshed once per event loop iteration, after a command that leaves it stale (`Clock::is_stale`), and at
+//! the start and end of a transaction or script. All other code reads the cached values. `ticks` costs a few
+//! nanoseconds, so each command can be timed without a clock call.
+//!
+//! Invariants: time is constant between refreshes, and the monotonic clock never goes backwards. Ticks come from the
+//! TSC only if the CPU reports it as invariant, and are nanoseconds otherwise. The monotonic clock includes time in
+//! suspend, which timeouts, leases and votes rely on.
+//!
+//! Counterpart in C Redis: `monotonic.c`, `updateCachedTime`.
 
 #![allow(unsafe_code)]
 
@@ -15,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use crate::base::millis::Millis;
 
-/// Nanoseconds per tick, times 2^32. One tick is one nanosecond until a calibration says otherwise.
+/// Nanoseconds per tick, times 2^32. One tick is one nanosecond until calibration.
 static NS_PER_TICK: AtomicU64 = AtomicU64::new(1 << 32);
 
 /// Whether ticks come from the time-stamp counter. Set once, by the first [`Clock::new`].
@@ -27,30 +28,30 @@ const FIRST_SPIN_NS: u64 = 1_000_000;
 /// Calibration is refined each time the span since the start has doubled, until it is this long (1 part in 10^9).
 const LONGEST_SPAN_NS: u64 = 64_000_000_000;
 
-/// The kernel's clocks are read again after so long; between two readings the ticks tell how much time has passed,
-/// which costs a quarter and is wrong by 50 ns at most.
+/// Interval between reads of the kernel clocks. In between, time is extrapolated from ticks, which costs a quarter as
+/// much and is off by at most 50 ns.
 const READ_EVERY_NS: u64 = 1_000_000;
 
-/// Older readings are stale: a lock taken with them would end too soon.
+/// Age at which the cached time is stale. A lock whose TTL is computed from an older time would expire too early.
 const STALE_NS: u64 = 1_000_000;
 
-/// The cached readings of this loop turn.
+/// The cached time of the current event loop iteration.
 pub struct Clock {
     wall: Millis,
     wall_us: i64,
     mono_ns: u64,
-    /// What the wall clock was ahead of the monotonic clock at the start, in milliseconds.
+    /// Wall clock minus monotonic clock at startup, in milliseconds.
     ahead_ms: i64,
     /// The last reading of the kernel's clocks, and the ticks at that moment.
     read: Frozen,
     read_ticks: u64,
-    /// The ticks at which the cached readings are stale, and after how many that is.
+    /// Tick count at which the cached time becomes stale. `stale_after` is `STALE_NS` in ticks.
     stale_at: u64,
     stale_after: u64,
     calibration: Calibration,
 }
 
-/// Readings that were put aside.
+/// A saved pair of clock readings.
 #[derive(Clone, Copy, Debug)]
 pub struct Frozen {
     wall_us: i64,
@@ -71,7 +72,7 @@ impl Clock {
         clock
     }
 
-    /// Takes the readings that hold until the next call.
+    /// Updates the cached time, which then stays constant until the next call.
     pub fn refresh(&mut self) {
         let ticks = ticks();
         self.stale_at = ticks.saturating_add(self.stale_after);
@@ -95,13 +96,14 @@ impl Clock {
         }
     }
 
-    /// Whether much time has passed since the last refresh: the calls of a turn may take long together.
+    /// Returns true if the cached time is stale at tick count `ticks`. The commands of one event loop iteration can
+    /// take long in total.
     #[inline]
     pub fn is_stale(&self, ticks: u64) -> bool {
         ticks >= self.stale_at
     }
 
-    /// The readings of this turn, to go back to them after another turn within it.
+    /// Saves the cached time, so that `thaw` can restore it after a nested event loop iteration.
     pub fn freeze(&self) -> Frozen {
         Frozen { wall_us: self.wall_us, mono_ns: self.mono_ns }
     }
@@ -111,37 +113,37 @@ impl Clock {
         self.wall = Millis(self.wall_us.div_euclid(1000));
     }
 
-    /// The wall clock as of this turn.
+    /// Returns the cached wall clock time.
     #[inline]
     pub fn now(&self) -> Millis {
         self.wall
     }
 
-    /// The wall clock as it would be if nobody had set it since the start: for what is measured by it.
+    /// Returns the wall clock time without any adjustments made since startup. Use it to measure durations.
     #[inline]
     pub fn steady(&self) -> Millis {
         Millis(self.ahead_ms + (self.mono_ns / 1_000_000) as i64)
     }
 
-    /// This moment of the wall clock by the [steady](Clock::steady) one, for who waits until then: however the former is
-    /// set meanwhile, the wait is no longer and no shorter.
+    /// Converts a wall clock time to the `steady` clock, so that later clock adjustments do not change the length of a
+    /// wait.
     pub fn to_steady(&self, at: Millis) -> Millis {
         self.steady().plus(at.since(self.wall))
     }
 
-    /// The wall clock as of this turn, in microseconds since 1970 (TIME, SLOWLOG).
+    /// Returns the cached wall clock time in Unix microseconds (TIME, SLOWLOG).
     #[inline]
     pub fn now_us(&self) -> i64 {
         self.wall_us
     }
 
-    /// Microseconds of the monotonic clock as of this turn.
+    /// Returns the cached monotonic time in microseconds.
     #[inline]
     pub fn mono_us(&self) -> u64 {
         self.mono_ns / 1000
     }
 
-    /// For the line `monotonic clock: ...` at start.
+    /// Describes the clock source for the `monotonic clock: ...` log line at startup.
     pub fn description(&self) -> String {
         if TSC.load(Relaxed) {
             let ticks_per_us = (1000u64 << 32) as f64 / NS_PER_TICK.load(Relaxed) as f64;
@@ -158,7 +160,7 @@ impl Default for Clock {
     }
 }
 
-/// The monotonic clock, read now.
+/// Reads the monotonic clock, bypassing the cache.
 pub fn monotonic_ns() -> u64 {
     nanoseconds(libc::CLOCK_BOOTTIME)
 }
@@ -168,13 +170,13 @@ fn nanoseconds(clock: libc::clockid_t) -> u64 {
     t.tv_sec as u64 * 1_000_000_000 + t.tv_nsec as u64
 }
 
-/// The wall clock, read now: microseconds since 1970.
+/// Reads the wall clock in Unix microseconds, bypassing the cache.
 pub fn wall_us() -> i64 {
     let t = read(libc::CLOCK_REALTIME);
     t.tv_sec * 1_000_000 + t.tv_nsec / 1000
 }
 
-/// A counter for measuring short spans; only differences mean something, and only by way of [`ticks_to_ns`].
+/// Returns a counter for timing short intervals. Only differences are meaningful; convert them with `ticks_to_ns`.
 #[inline]
 pub fn ticks() -> u64 {
     #[cfg(target_arch = "x86_64")]
@@ -184,8 +186,8 @@ pub fn ticks() -> u64 {
     awake_ns()
 }
 
-/// Without the time in which the machine was suspended. Every kernel tells it without a system call; of the other clock
-/// Linux does so since 5.3, and ticks are read for each command.
+/// Reads CLOCK_MONOTONIC, which excludes time in suspend. Ticks are read for every command, and this clock never needs
+/// a system call, whereas CLOCK_BOOTTIME does before Linux 5.3.
 fn awake_ns() -> u64 {
     nanoseconds(libc::CLOCK_MONOTONIC)
 }
@@ -196,14 +198,14 @@ pub fn ticks_to_ns(delta: u64) -> u64 {
     ((u128::from(delta) * u128::from(NS_PER_TICK.load(Relaxed))) >> 32) as u64
 }
 
-/// Nanoseconds since a moment in [`ticks`]: none if they have gone back meanwhile, as processors may disagree a little, and
-/// a machine that was moved may begin to count anew.
+/// Returns the nanoseconds since the tick count `start`. Returns 0 if the counter went backwards, which can happen
+/// between CPUs or after a VM migration.
 #[inline]
 pub fn ns_since(start: u64) -> u64 {
     ticks_to_ns(ticks().saturating_sub(start))
 }
 
-/// So many [`ticks`] take so long; the most there are when that is too long to be counted.
+/// Converts nanoseconds to ticks, saturating at `u64::MAX`.
 pub fn ns_to_ticks(ns: u64) -> u64 {
     let ticks = (u128::from(ns) << 32) / u128::from(NS_PER_TICK.load(Relaxed).max(1));
     u64::try_from(ticks).unwrap_or(u64::MAX)
@@ -237,7 +239,7 @@ impl Calibration {
         if span_ticks > 0 {
             let rate = ((u128::from(span_ns) << 32) / u128::from(span_ticks)) as u64;
             let known = NS_PER_TICK.load(Relaxed);
-            // The counter may begin anew when a suspended machine goes on: then the span says nothing.
+            // The counter may reset when the machine resumes from suspend, so ignore an implausible rate.
             if !TSC.load(Relaxed) || rate.abs_diff(known) <= known / 1_000 {
                 NS_PER_TICK.store(rate, Relaxed);
             }
@@ -246,8 +248,8 @@ impl Calibration {
     }
 }
 
-/// Tick counter and clock at the same moment: of three tries the one with the least time between its two tick
-/// readings, so that being scheduled away in the middle does not spoil the pair.
+/// Samples the TSC and the monotonic clock together. Picks the tightest of three attempts, so that preemption does not
+/// skew the pair.
 fn sample_tsc_and_clock() -> (u64, u64) {
     let mut best = (u64::MAX, 0, 0);
     for _ in 0..3 {
@@ -273,12 +275,12 @@ fn tsc() -> u64 {
     awake_ns()
 }
 
-/// CPUID 0x80000007, EDX bit 8: the counter runs at one rate in all power states.
+/// Returns true if the TSC runs at a constant rate in all power states (CPUID 0x80000007, EDX bit 8).
 #[cfg(target_arch = "x86_64")]
 #[allow(unused_unsafe)]
 fn tsc_is_steady() -> bool {
     const LEAF: u32 = 0x8000_0007;
-    // SAFETY: CPUID exists on every x86_64 processor; leaf 0x80000000 tells which others do.
+    // SAFETY: CPUID exists on every x86_64 processor, and leaf 0x80000000 reports the highest supported extended leaf.
     unsafe {
         core::arch::x86_64::__cpuid(0x8000_0000).eax >= LEAF && core::arch::x86_64::__cpuid(LEAF).edx & (1 << 8) != 0
     }

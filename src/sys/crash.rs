@@ -1,13 +1,14 @@
-//! The crash report: what a fault or a failed assertion leaves in the log.
+//! The crash report that a fatal signal or a panic writes to the log.
 //!
-//! *Duty:* handlers for SIGSEGV, SIGBUS, SIGFPE, SIGILL and SIGABRT and a panic hook, which write the report that Redis
-//! users know how to send in: signal, stack, registers, then the sections that the server has registered (INFO,
-//! CLIENT LIST, configuration). Then the process ends by the same signal.
-//! *Does not know:* what the sections contain.
-//! *Invariants:* what needs no memory is written first, so that a damaged heap still leaves a stack; a second fault
-//! while reporting, or ten seconds without an end (a lock that the crashed code held), closes the report and ends the
-//! process; the handler has a stack of its own, so running out of stack is reported too.
-//! *Counterpart in C Redis:* `debug.c`: `sigsegvHandler`, `bugReportStart`, `bugReportEnd`, `_serverAssert`.
+//! Handlers for SIGSEGV, SIGBUS, SIGFPE, SIGILL and SIGABRT, and a panic hook, write a report in Redis's format:
+//! signal, stack trace, registers, and the sections that the server has registered (INFO, CLIENT LIST, configuration).
+//! The process then terminates with the same signal.
+//!
+//! Invariants: the parts that need no allocation come first, so that a corrupt heap still yields a stack trace. A
+//! second fault, or a ten-second timeout (for example on a lock that the crashed code held), ends the report and the
+//! process. The handler runs on an alternate stack, so stack overflows are reported too.
+//!
+//! Counterpart in C Redis: `debug.c`: `sigsegvHandler`, `bugReportStart`, `bugReportEnd`, `_serverAssert`.
 
 #![allow(unsafe_code)]
 
@@ -46,16 +47,17 @@ struct Section {
     text: Box<dyn Fn() -> String + Send + Sync>,
 }
 
-/// Installs the panic hook and, unless switched off, the signal handlers. `version` is named in the report.
+/// Installs the panic hook and, if `crash_log_enabled` is set, the signal handlers. `version` appears in the report.
 pub fn install(version: &'static str, crash_log_enabled: bool) {
-    // A second call may change the switch only.
+    // A second call keeps the first version and only updates `crash_log_enabled`.
     let _ = VERSION.set(version);
     use_alternate_stack();
     std::panic::set_hook(Box::new(on_panic));
     set_enabled(crash_log_enabled);
 }
 
-/// `crash-log-enabled`: when off, faults end the process as the kernel does it, and a failed assertion says only where.
+/// Applies `crash-log-enabled`. When it is off, fatal signals have their default action, and a panic logs only its
+/// message and location.
 pub fn set_enabled(enabled: bool) {
     ENABLED.store(enabled, SeqCst);
     for signal in SIGNALS {
@@ -67,24 +69,24 @@ pub fn set_enabled(enabled: bool) {
     }
 }
 
-/// `use-exit-on-panic`: a failed assertion ends the process by status 1, and not by SIGABRT.
+/// Applies `use-exit-on-panic`, which makes a panic exit with status 1 instead of raising SIGABRT.
 pub fn set_exit_on_panic(exit: bool) {
     EXITS.store(exit, SeqCst);
 }
 
-/// Adds a section, printed under `------ title ------` in the order of registration. `text` runs in the signal handler,
-/// after everything else has been written; if it faults, the report ends there. `state`, of which it tells, stays where
-/// it is until the process ends.
+/// Adds a report section, printed under `------ title ------` in registration order. `text` runs in the signal handler
+/// after the stack trace; if it faults, the report ends there. `state` must not move or be dropped until the process
+/// exits.
 pub fn register_section<T: 'static>(title: &'static str, state: &T, text: fn(&T) -> String) {
     let at = std::ptr::from_ref(state) as usize;
-    // SAFETY: `state` is where it was. It may be half changed, as whoever was at it has stopped there or is still at it:
-    // what that leads to is a second fault, which closes the report.
+    // SAFETY: the caller keeps `state` at this address. It may be partially modified by the crashed thread or by one
+    // that is still running; a resulting second fault ends the report.
     let text = Box::new(move || text(unsafe { &*(at as *const T) }));
     let free = SECTIONS.iter().find(|slot| slot.get().is_none());
-    free.and_then(|slot| slot.set(Section { title, text }).ok()).expect("a fixed, small number of sections");
+    free.and_then(|slot| slot.set(Section { title, text }).ok()).expect("at most MAX_SECTIONS sections are registered");
 }
 
-/// The pid file to remove when a daemon crashes; None: leave it.
+/// Sets the pid file to remove on a crash. `None` leaves the file in place.
 pub fn set_pidfile(path: Option<&Path>) {
     match path {
         Some(path) => PIDFILE.set(path),
@@ -92,16 +94,16 @@ pub fn set_pidfile(path: Option<&Path>) {
     }
 }
 
-/// Writes where nothing may be written, so that all that follows from a fault can be seen (DEBUG SEGFAULT).
+/// Triggers a segmentation fault by writing to an unmapped address (DEBUG SEGFAULT).
 #[inline(never)]
 pub fn fault() {
     let address = std::hint::black_box(0x10usize);
-    // SAFETY: the first page is never mapped, so that nothing is written: the kernel ends the process by SIGSEGV,
-    // which is what was asked for.
+    // SAFETY: the first page is never mapped, so the write has no effect other than the intended SIGSEGV.
     unsafe { (address as *mut u8).write_volatile(1) };
 }
 
-/// Gives the calling thread a stack on which the report can be made. Its pages cost nothing until used.
+/// Gives the calling thread an alternate signal stack for the crash report. Its pages use no memory until they are
+/// touched.
 pub fn use_alternate_stack() {
     // SAFETY: a new anonymous mapping, which is never unmapped, becomes the alternate stack of this thread.
     unsafe {
@@ -148,7 +150,8 @@ extern "C" fn on_signal(signal: libc::c_int, info: *mut libc::siginfo_t, context
     let version = VERSION.get().copied().unwrap_or_default();
     let code = info.si_code;
     line(Level::Warning, format_args!("Redis {version} crashed by signal: {signal}, si_code: {code}"));
-    // SAFETY: the address belongs to faults, pid and uid to signals that a process has sent.
+    // SAFETY: all three fields are readable. The address is meaningful for faults, and the pid and uid for signals sent
+    // by a process.
     let (address, pid, uid) = unsafe { (info.si_addr() as usize, info.si_pid(), info.si_uid()) };
     let is_sent = code == libc::SI_USER;
     if !is_sent && (signal == libc::SIGSEGV || signal == libc::SIGBUS) {
@@ -207,7 +210,7 @@ fn sections() {
             raw("\n");
         }
     }
-    // What people need is there by now; the test has its time to itself.
+    // The essential parts are written, so restart the timeout for the memory test.
     start_report_timeout();
     memory::test();
 }
@@ -220,8 +223,8 @@ fn start() {
 
 fn finish() {
     raw("\n=== REDIS BUG REPORT END. Make sure to include from START to END. ===\n\n");
-    raw("       Please open an issue of Redstart with this report and, if you can, the steps before it.\n");
-    raw("       If the memory of this machine is in doubt: redis-server --test-memory <megabytes>\n");
+    raw("       Please open a Redstart issue with this report and, if possible, the steps that led to the crash.\n");
+    raw("       To check this machine for faulty RAM, run: redis-server --test-memory <megabytes>\n");
     PIDFILE.unlink();
 }
 
@@ -231,12 +234,12 @@ fn give_up() -> ! {
     die(FIRST_SIGNAL.load(SeqCst))
 }
 
-/// Ends the process by the signal, so that the parent sees the reason and a core is written if wanted.
+/// Terminates the process with `signal`, so that the parent sees the cause and a core dump is written if enabled.
 fn die(signal: libc::c_int) -> ! {
     reset(signal);
-    // SAFETY: raise has no preconditions. The signal is sent to this very thread, where it is not blocked, so it
-    // arrives before the call returns, unless this is process 1, which the kernel spares; that one leaves by the
-    // status a shell would show.
+    // SAFETY: `raise` has no preconditions. The signal is not blocked in this thread, so it is delivered before the
+    // call returns. The exception is PID 1, which the kernel protects; it exits below with the status that a shell
+    // would report.
     unsafe { libc::raise(signal) };
     exit_now(128 + signal)
 }
@@ -251,12 +254,12 @@ fn start_report_timeout() {
     unsafe { libc::alarm(SECONDS_TO_REPORT) };
 }
 
-/// One log line, with its prefix.
+/// Writes one log line with the usual prefix.
 fn line(level: Level, text: fmt::Arguments<'_>) {
     log::log_raw(level, StackText::<1024>::of(text).as_str());
 }
 
-/// Text without a prefix.
+/// Writes formatted text without a prefix.
 fn text(text: fmt::Arguments<'_>) {
     raw(StackText::<1024>::of(text).as_str());
 }

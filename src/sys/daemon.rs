@@ -1,13 +1,14 @@
-//! Going to the background, with a parent that waits to tell how it went.
+//! Daemonization, with a parent process that reports the outcome of startup.
 //!
-//! *Duty:* [`daemonize`] forks once and starts a session. The parent stays until the child calls [`Daemon::ready`]
-//! (exit 0) or [`Daemon::failed`] (exit 1 and the reason), or dies (exit 1 and the last lines it wrote), so the status
-//! a start script sees is the truth. Once the child [loads](Daemon::loads) it stays some seconds more at most, because
-//! whoever waits for it may have a time limit, and data may be large.
-//! *Does not know:* what ready means.
-//! *Invariants:* until ready the child's output goes to a file in memory, which only the parent reads; afterwards
-//! nowhere. Called before any thread is started and before locks, pid file and listeners are made.
-//! *Counterpart in C Redis:* `daemonize`, whose parent leaves with 0 at once, whatever happens next.
+//! `daemonize` forks once and starts a new session. The parent exits with 0 when the child calls `Daemon::ready`. It
+//! exits with 1 when the child calls `Daemon::failed` (printing the reason) or dies (printing its last output), so a
+//! start script sees the real status. After `Daemon::loading`, the parent waits only a few more seconds, because
+//! loading can take longer than its caller's timeout.
+//!
+//! Invariants: until the child is ready, its output goes to an in-memory file that only the parent reads; afterwards it
+//! is discarded. `daemonize` must be called before any thread, lock, pid file or listener is created.
+//!
+//! Counterpart in C Redis: `daemonize`, whose parent always exits with 0 immediately.
 
 #![allow(unsafe_code)]
 
@@ -24,7 +25,7 @@ use nix::unistd::{ForkResult, Pid, pipe2, setsid};
 
 use crate::sys::fork::{ExitStatus, wait};
 
-/// How much of the child's last words is shown.
+/// Limits on how much of a dead child's output is printed.
 const TAIL_LINES: usize = 12;
 const TAIL_BYTES: u64 = 8192;
 
@@ -32,45 +33,48 @@ const LOADING: u8 = b'L';
 const READY: u8 = b'R';
 const FAILED: u8 = b'F';
 
-/// Damage at the beginning of a file is found by then, and small files are loaded.
+/// How long the parent waits after loading starts. This is enough to load small files and to detect corruption near the
+/// start of a file.
 const LOADING_WAIT: Duration = Duration::from_secs(2);
 
-/// The child's duty to tell its parent. Dropping it untold means: died.
+/// The child's channel for reporting its startup status. If it is dropped without a report, the parent assumes that the
+/// child has died.
 pub struct Daemon {
     parent: File,
 }
 
 impl Daemon {
-    /// All is well so far, and what comes now may take long: the parent does not wait for its end.
+    /// Reports that startup has succeeded so far and that loading begins, which the parent does not wait out.
     pub fn loading(&mut self) {
-        // If the parent is gone there is nobody to tell.
+        // The write fails only if the parent is gone.
         let _ = self.parent.write_all(&[LOADING]);
     }
 
-    /// The server serves: the parent exits with 0, and output from now on goes nowhere.
+    /// Reports that the server is ready. The parent exits with 0, and further output is discarded.
     pub fn ready(mut self) -> io::Result<()> {
         let silenced = null_output().and_then(|null| redirect_output(&null));
-        // Untold it would wait for the end of the server. One that was killed while waiting is no reason not to run.
+        // Notify the parent even if the redirection failed, or it would wait until the server exits. A parent that was
+        // killed meanwhile is not an error.
         let _ = self.parent.write_all(&[READY]);
         silenced
     }
 
-    /// The start has failed: the parent prints the reason and exits with 1. The caller then exits by itself.
+    /// Reports that startup has failed. The parent prints `reason` and exits with 1. The caller must then exit too.
     pub fn failed(mut self, reason: &str) {
         let message = [&[FAILED], reason.as_bytes()].concat();
-        // If the parent is gone there is nobody to tell.
+        // The write fails only if the parent is gone.
         let _ = self.parent.write_all(&message);
     }
 }
 
-/// Goes to the background. Only the child returns from this call. `log` is the file whose last lines the parent shows
-/// if the child dies without giving a reason.
+/// Forks into the background. Only the child returns. If the child dies without reporting a reason, the parent prints
+/// the last lines of `log`.
 pub fn daemonize(log: Option<&Path>) -> io::Result<Daemon> {
     let (from_child, to_parent) = pipe2(OFlag::O_CLOEXEC)?;
-    // Without one the last words of a child that dies are lost.
+    // Without an in-memory file, the output of a child that dies is lost.
     let output = memory_file().or_else(|_| File::options().read(true).write(true).open("/dev/null"))?;
     let log = log.map(|path| (path.to_path_buf(), std::fs::metadata(path).map_or(0, |meta| meta.len())));
-    // SAFETY: there is one thread yet, so the child is a whole copy.
+    // SAFETY: the process has only one thread at this point, so the child is a complete copy.
     match unsafe { nix::unistd::fork() }? {
         ForkResult::Parent { child } => {
             drop(to_parent);
@@ -78,7 +82,7 @@ pub fn daemonize(log: Option<&Path>) -> io::Result<Daemon> {
         }
         ForkResult::Child => {
             drop(from_child);
-            // Whatever is refused of this, the server serves without.
+            // These steps are best effort; the server can run without them.
             let _ = setsid();
             let _ = File::open("/dev/null").and_then(|null| duplicate(&null, 0));
             let _ = redirect_output(&output);
@@ -87,30 +91,30 @@ pub fn daemonize(log: Option<&Path>) -> io::Result<Daemon> {
     }
 }
 
-/// The parent's part: waits, prints what there is to print, answers its exit code.
+/// Runs in the parent: waits for the child's status, prints any message, and returns the exit code.
 fn report(child: Pid, mut from_child: File, mut output: File, log: Option<(PathBuf, u64)>) -> i32 {
     let text = match read_status(&mut from_child) {
         StartupStatus::Ready => return 0,
         StartupStatus::Loading => {
-            // Whether somebody reads it or not.
-            let _ = writeln!(io::stdout(), "The server runs as process {child}, and is still loading its data.");
+            // Stdout may be closed, which is not an error.
+            let _ = writeln!(io::stdout(), "The server is running as process {child} and is still loading its data.");
             return 0;
         }
         StartupStatus::Failed(reason) => format!("{reason}\n"),
         StartupStatus::Died => describe_early_exit(wait(child), &mut output, log),
     };
-    // There is no other place to complain at.
+    // A failure to write to stderr cannot be reported anywhere.
     let _ = io::stderr().write_all(text.as_bytes());
     1
 }
 
-/// What a child had to say.
+/// The startup status that the parent received from the child.
 enum StartupStatus {
     Ready,
-    /// It will take longer than anybody should wait.
+    /// The child is still loading after `LOADING_WAIT`.
     Loading,
     Failed(String),
-    /// It died.
+    /// The child exited without a report.
     Died,
 }
 
@@ -122,7 +126,7 @@ fn read_status(from_child: &mut File) -> StartupStatus {
         }
         match from_child.read(&mut piece) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            // An error is as good as a child that says nothing more.
+            // Treat a read error like end of file.
             Ok(0) | Err(_) => break,
             Ok(len) => message.extend_from_slice(&piece[..len]),
         }
@@ -140,7 +144,7 @@ fn read_status(from_child: &mut File) -> StartupStatus {
     }
 }
 
-/// Waits until there is something to read, the end included. `false`: the time is over.
+/// Waits until `file` is readable or at end of file. Returns false if the deadline `end` passes first.
 fn readable_until(file: &File, end: Instant) -> bool {
     loop {
         let left = end.saturating_duration_since(Instant::now()).as_millis();
@@ -148,7 +152,7 @@ fn readable_until(file: &File, end: Instant) -> bool {
         match poll(&mut polled, PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX)) {
             Ok(0) => return false,
             Err(Errno::EINTR) => {}
-            // An error shows again when it is read.
+            // The following read reports any error.
             Ok(_) | Err(_) => return true,
         }
     }
@@ -156,9 +160,9 @@ fn readable_until(file: &File, end: Instant) -> bool {
 
 fn describe_early_exit(status: ExitStatus, output: &mut File, log: Option<(PathBuf, u64)>) -> String {
     let mut text = match status {
-        ExitStatus::Code(code) => format!("The server ended while starting, with status {code}.\n"),
-        ExitStatus::Signal(signal) => format!("The server was ended by signal {signal} while starting.\n"),
-        ExitStatus::Lost => "The server ended while starting.\n".to_string(),
+        ExitStatus::Code(code) => format!("The server exited during startup with status {code}.\n"),
+        ExitStatus::Signal(signal) => format!("The server was killed by signal {signal} during startup.\n"),
+        ExitStatus::Lost => "The server exited during startup.\n".to_string(),
     };
     text += &tail(output, 0);
     if let Some((path, start)) = log {
@@ -170,7 +174,8 @@ fn describe_early_exit(status: ExitStatus, output: &mut File, log: Option<(PathB
     text
 }
 
-/// The last lines of a file, nothing from before `start` (unless the file was replaced by a shorter one).
+/// Returns the last lines of a file after offset `start`. If the file has become shorter than `start`, the whole file
+/// is considered.
 fn tail(file: &mut File, start: u64) -> String {
     let len = file.metadata().map_or(0, |meta| meta.len());
     let start = if start > len { 0 } else { start };
@@ -185,7 +190,7 @@ fn tail(file: &mut File, start: u64) -> String {
 }
 
 fn memory_file() -> io::Result<File> {
-    // SAFETY: the name is a C string; the descriptor is new and nobody else's.
+    // SAFETY: the name is a C string. The descriptor is new, so nothing else owns it.
     unsafe {
         match libc::memfd_create(c"redis-server start".as_ptr(), libc::MFD_CLOEXEC) {
             -1 => Err(io::Error::last_os_error()),
@@ -194,7 +199,7 @@ fn memory_file() -> io::Result<File> {
     }
 }
 
-/// A file that forgets what is written: in a bare root folder, which has no /dev/null, a pipe that nobody reads.
+/// Returns a file that discards writes: `/dev/null`, or a pipe without a reader in a chroot that lacks `/dev/null`.
 fn null_output() -> io::Result<File> {
     let null = File::options().read(true).write(true).open("/dev/null");
     null.or_else(|_| io::pipe().map(|(_, writer)| OwnedFd::from(writer).into()))
@@ -206,7 +211,7 @@ fn redirect_output(to: &File) -> io::Result<()> {
 }
 
 fn duplicate(from: &File, to: libc::c_int) -> io::Result<()> {
-    // SAFETY: replaces one of the three standard descriptors, which nobody owns.
+    // SAFETY: this replaces one of the three standard descriptors, which no Rust object owns.
     if unsafe { libc::dup2(from.as_raw_fd(), to) } < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
@@ -216,7 +221,7 @@ mod tests {
     use crate::sys::fork::exit_now;
     use crate::sys::fork::tests::in_child;
 
-    /// Runs `start` as a daemon; answers the waiting parent's exit code and what it printed.
+    /// Runs `start` as a daemon. Returns the waiting parent's exit code and output.
     fn started(name: &str, log: Option<&Path>, start: impl FnOnce(Daemon)) -> (i32, String) {
         let path = std::env::temp_dir().join(format!("redstart-daemon-{name}-{}", std::process::id()));
         let code = in_child(|| {
@@ -230,7 +235,7 @@ mod tests {
     }
 
     fn say(text: &str) {
-        // Not by println, which the test harness captures.
+        // Avoid `println!`, which the test harness captures.
         crate::sys::log::log_text(text);
     }
 
@@ -250,7 +255,7 @@ mod tests {
     fn child_is_session_leader_with_redirected_output() {
         let path = std::env::temp_dir().join(format!("redstart-daemon-facts-{}", std::process::id()));
         let (code, _) = started("session", None, |daemon| {
-            // SAFETY: plain questions.
+            // SAFETY: neither call has preconditions.
             let leads = unsafe { libc::getsid(0) == libc::getpid() };
             let parent_output = std::fs::read_link("/proc/self/fd/1").unwrap();
             let facts = format!("{leads} {}", parent_output.display());
@@ -272,9 +277,9 @@ mod tests {
         reader.read_exact(&mut byte).unwrap();
         assert_eq!(byte, [LOADING]);
         let file = File::from(OwnedFd::from(reader));
-        assert!(!readable_until(&file, Instant::now() + Duration::from_millis(20)), "it loads still");
+        assert!(!readable_until(&file, Instant::now() + Duration::from_millis(20)), "the child is still loading");
         drop(daemon);
-        assert!(readable_until(&file, Instant::now() + Duration::from_secs(60)), "the end is something to read");
+        assert!(readable_until(&file, Instant::now() + Duration::from_secs(60)), "end of file counts as readable");
         let result = started("loads", None, |mut daemon| {
             daemon.loading();
             daemon.failed("Bad file format");
@@ -300,7 +305,7 @@ mod tests {
         });
         std::fs::remove_file(&log).unwrap();
         assert_eq!(code, 1);
-        assert!(text.starts_with("The server ended while starting, with status 3.\nline 88\n"), "{text}");
+        assert!(text.starts_with("The server exited during startup with status 3.\nline 88\n"), "{text}");
         assert!(text.ends_with(&format!("line 99\nThe last lines of {}:\nBad file format\n", log.display())), "{text}");
     }
 }

@@ -1,17 +1,17 @@
-//! One server per data file.
+//! Locks that keep two servers from writing the same data file.
 //!
-//! *Duty:* a lock that stands for a data file (`dump.rdb`, an append-only folder), so that a second server that
-//! would write the same one is refused, and is told who has it.
-//! *Does not know:* what happens then.
-//! *How:* the lock is on a side file, `.dump.rdb.lock` in the same folder, because the data file itself is replaced by
-//! rename with each save. The kernel's lock decides, not the contents: whatever a killed server left there counts for
-//! nothing. The contents only say who holds it, or one of those who do: whoever could do without the file may hold its
-//! lock together with others of the kind ([`Hold::Shared`]), but not together with one that could not.
-//! *Invariants:* the folder's real path is taken, so all ways to name it meet; a holder removes the side file while
-//! it still has the lock, and whoever gets a lock checks that it is on the file that has the name now. A child gives
-//! its copy of the descriptor back at the fork, so the lock ends with the server even if a child still runs. The file
-//! is held open for reading only, so that its file system can be remounted read-only under a running server.
-//! *Counterpart in C Redis:* none for RDB and AOF; `clusterLockConfig` for nodes.conf.
+//! A lock protects a data file such as `dump.rdb` or an AOF directory. It is taken on a separate lock file in the same
+//! directory (`.dump.rdb.lock`), because each save replaces the data file by renaming. Only the kernel's `flock`
+//! matters, so a lock file left by a killed server has no effect. The file's contents merely identify a holder for
+//! error messages. Servers that do not depend on the data file can share its lock (`LockMode::Shared`), but not with a
+//! server that does.
+//!
+//! Invariants: the directory's path is canonicalized, so all spellings lead to the same lock. A holder removes the lock
+//! file while it still holds the lock, and a new holder verifies that it has locked the file that currently has that
+//! name. A forked child closes its copy of the descriptor, so the lock ends with the server. The file is held open
+//! read-only, so its file system can be remounted read-only.
+//!
+//! Counterpart in C Redis: none for RDB and AOF; `clusterLockConfig` for nodes.conf.
 
 #![allow(unsafe_code)]
 
@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicI32, Ordering::SeqCst};
 use crate::base::errors::reason;
 use crate::sys::files::parent_dir;
 
-/// Who holds a lock.
+/// Identifies the holder of a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockInfo {
     pub pid: i32,
@@ -35,19 +35,19 @@ pub struct LockInfo {
     pub config: String,
 }
 
-/// How a lock is held.
+/// Whether a lock is exclusive or shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockMode {
     Exclusive,
-    /// Together with others that hold it so.
+    /// Compatible with other shared holders.
     Shared,
 }
 
 #[derive(Debug)]
 pub enum LockError {
-    /// Another process has it. What is known of the holder is missing when it has not written it yet.
+    /// Another process holds the lock. `holder` is `None` if that process has not written its details yet.
     Held { holder: Option<LockInfo>, lock_file: PathBuf },
-    /// The lock cannot be tried: no permission, a read-only disk, no such folder.
+    /// Locking could not be attempted, for example because of permissions, a read-only disk or a missing directory.
     Io { error: io::Error, lock_file: PathBuf },
 }
 
@@ -68,7 +68,7 @@ impl fmt::Display for LockError {
 
 impl std::error::Error for LockError {}
 
-/// A held lock. Dropping it removes the side file and gives the lock back.
+/// A held lock. Dropping it removes the lock file and releases the lock.
 #[derive(Debug)]
 pub struct FileLock {
     guard: FlockGuard,
@@ -76,24 +76,25 @@ pub struct FileLock {
     mode: LockMode,
 }
 
-/// An open file under a lock that ends with this process, even if a child lives on.
+/// An open, locked file. The lock ends with this process, even if a forked child outlives it.
 #[derive(Debug)]
 pub struct FlockGuard(File);
 
-/// Descriptors that a child must close. A handful: RDB, AOF (two while `dir` changes), nodes.conf, pid file.
+/// Lock descriptors that a forked child must close. There are only a few: RDB, AOF (two while `dir` changes),
+/// nodes.conf and the pid file.
 static HELD: [AtomicI32; 16] = [const { AtomicI32::new(-1) }; 16];
 
 const ATTEMPTS_MAX: u32 = 1000;
 
 impl FlockGuard {
-    /// Locks the file of this name, which is made if it is not there. `WouldBlock`: another process has it.
+    /// Locks the file at `path`, creating it if necessary. Fails with `WouldBlock` if another process holds the lock.
     pub fn acquire(path: &Path, mode: LockMode) -> io::Result<FlockGuard> {
         let mut attempts = 0;
         loop {
             attempts += 1;
             let file = open(path, false)?;
             let file = match try_lock(&file, mode) {
-                // NFS gives a lock that excludes others only to those who may write.
+                // NFS grants an exclusive lock only on a descriptor that is open for writing.
                 Err(error) if error.raw_os_error() == Some(libc::EBADF) => {
                     let file = open(path, true)?;
                     try_lock(&file, mode)?;
@@ -101,8 +102,9 @@ impl FlockGuard {
                 }
                 other => other.map(|()| file)?,
             };
-            // Else the former holder has removed the file between our open and our lock: ours is on a file without a
-            // name, while somebody else may be locking a new one. There are file systems that never say the same twice.
+            // Retry if the previous holder unlinked the file between the open and the lock, because another process may
+            // then lock a new file of that name. The attempts are limited, because some file systems do not report
+            // stable inode numbers.
             if has_name(&file, path) || attempts > ATTEMPTS_MAX {
                 register_fd(file.as_raw_fd());
                 return Ok(FlockGuard(file));
@@ -110,7 +112,7 @@ impl FlockGuard {
         }
     }
 
-    /// Locks a folder itself.
+    /// Takes an exclusive lock on a directory itself.
     pub fn acquire_dir(dir: &Path) -> io::Result<FlockGuard> {
         let file = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
         try_lock(&file, LockMode::Exclusive)?;
@@ -126,7 +128,7 @@ impl Drop for FlockGuard {
 }
 
 impl FileLock {
-    /// Takes the lock of a data file, which need not exist; its folder must.
+    /// Acquires the lock for a data file. The file need not exist, but its directory must.
     pub fn acquire(data_file: &Path, mode: LockMode, info: &LockInfo) -> Result<FileLock, LockError> {
         let io_error = |error, lock_file: &Path| LockError::Io { error, lock_file: lock_file.to_path_buf() };
         let path = lock_file_path(data_file).map_err(|error| io_error(error, data_file))?;
@@ -161,13 +163,14 @@ impl FileLock {
         lock_files.filter(|path| path.is_file()).filter_map(|path| read_info(&path)).find(|info| info.pid == pid as i32)
     }
 
-    /// Holds the lock in another way from now on.
+    /// Converts the lock to another mode.
     pub fn set_mode(&mut self, mode: LockMode) -> Result<(), LockError> {
         if mode == self.mode {
             return Ok(());
         }
         if try_lock(&self.guard.0, mode).is_err() {
-            // A change that fails has given the lock back. Those who share it let nobody else in meanwhile.
+            // A failed conversion releases the lock, so take it again. The other shared holders keep exclusive lockers
+            // out meanwhile.
             let _ = try_lock(&self.guard.0, self.mode);
             return Err(LockError::Held { holder: None, lock_file: self.path.clone() });
         }
@@ -175,20 +178,20 @@ impl FileLock {
         Ok(())
     }
 
-    /// The side file that stands for a data file.
+    /// Returns the path of the lock file for a data file.
     pub fn path_for(data_file: &Path) -> io::Result<PathBuf> {
         lock_file_path(data_file)
     }
 
-    /// Writes who holds it; for a port or configuration that has changed.
+    /// Writes the holder's details to the lock file. Call this again when the port or the configuration file changes.
     pub fn update(&self, info: &LockInfo) {
         let text = format!("{} {} {}\n", info.pid, info.port, info.config);
         let options = OpenOptions::new().write(true).truncate(true).custom_flags(libc::O_NOFOLLOW).open(&self.path);
-        // On a full disk, others are refused without being told by whom.
+        // On a full disk the lock still works, but other servers cannot report who holds it.
         let _ = options.and_then(|mut file| file.write_all(text.as_bytes()));
     }
 
-    /// The side file.
+    /// Returns the path of the lock file.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -196,19 +199,19 @@ impl FileLock {
 
 impl Drop for FileLock {
     fn drop(&mut self) {
-        // In this order: while the name is there, the lock is. Whoever shares it leaves the name to the others.
+        // Remove the file before the lock is released, and only if no other process shares the lock.
         if try_lock(&self.guard.0, LockMode::Exclusive).is_ok() {
             let _ = std::fs::remove_file(&self.path);
         }
     }
 }
 
-/// Closes a child's copies. A lock is the parent's alone: it ends with the parent, not with the last copy.
+/// Closes the lock descriptors in a forked child, so that the locks are released when the parent exits.
 pub fn close_in_child() {
     for slot in &HELD {
         let fd = slot.swap(-1, SeqCst);
         if fd >= 0 {
-            // SAFETY: the child's copy of the descriptor is used by nobody: children end without dropping the owner.
+            // SAFETY: the child never uses this descriptor again, because children exit without dropping its owner.
             unsafe { libc::close(fd) };
         }
     }
@@ -216,7 +219,7 @@ pub fn close_in_child() {
 
 fn register_fd(fd: i32) {
     let free = |slot: &&AtomicI32| slot.compare_exchange(-1, fd, SeqCst, SeqCst).is_ok();
-    HELD.iter().find(free).expect("a server holds a handful of locks");
+    HELD.iter().find(free).expect("a server holds at most 16 locks");
 }
 
 fn unregister_fd(fd: i32) {
@@ -234,14 +237,15 @@ fn lock_file_path(data_file: &Path) -> io::Result<PathBuf> {
     Ok(dir.join(lock_name))
 }
 
-/// Others may read it, as far as the umask lets them: servers of two users must meet here, too.
+/// Opens or creates a lock file. It is world-readable, subject to the umask, so that servers of different users can
+/// lock it.
 fn open(path: &Path, write: bool) -> io::Result<File> {
-    // As a flag, because the standard library makes a file only for writing.
+    // Pass O_CREAT as a flag, because `OpenOptions::create` requires write access.
     let flags = libc::O_CREAT | libc::O_NOFOLLOW;
     OpenOptions::new().read(true).write(write).mode(0o644).custom_flags(flags).open(path)
 }
 
-/// `WouldBlock`: another process has it.
+/// Locks `file` without blocking. Fails with `WouldBlock` if another process holds the lock.
 pub(super) fn try_lock(file: &File, mode: LockMode) -> io::Result<()> {
     let kind = match mode {
         LockMode::Exclusive => libc::LOCK_EX,
@@ -250,7 +254,7 @@ pub(super) fn try_lock(file: &File, mode: LockMode) -> io::Result<()> {
     flock(file, kind | libc::LOCK_NB)
 }
 
-/// Waits until nobody else has it.
+/// Takes an exclusive lock on `file`, blocking until it is available.
 pub(super) fn lock(file: &File) -> io::Result<()> {
     flock(file, libc::LOCK_EX)
 }
@@ -307,7 +311,7 @@ mod tests {
         let flags = flags.lines().find_map(|line| line.strip_prefix("flags:")).unwrap().trim().to_owned();
         assert!(flags.ends_with('0'), "held open for reading only: {flags}");
 
-        // Another way to write the same folder.
+        // A different spelling of the same directory.
         let other_way = dir.join("..").join(dir.file_name().unwrap()).join("dump.rdb");
         let error = FileLock::acquire(&other_way, LockMode::Exclusive, &info(6380, "")).unwrap_err();
         let pid = std::process::id();
@@ -320,7 +324,7 @@ mod tests {
 
         let neighbour = FileLock::acquire(&dir.join("dump-6380.rdb"), LockMode::Exclusive, &info(6380, "")).unwrap();
         drop((lock, neighbour));
-        assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0, "nothing stays behind");
+        assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0, "no lock file must remain");
         FileLock::acquire(&dir.join("dump.rdb"), LockMode::Exclusive, &first).unwrap();
         std::fs::remove_dir_all(dir).unwrap();
     }
@@ -362,7 +366,7 @@ mod tests {
         let saver = crate::sys::fork::Pid::from_raw(grandchild.latest().unwrap().keys_total as i32);
         assert_eq!(code, 9);
         assert!(dir.join(".dump.rdb.lock").exists(), "killed without tidying up");
-        // The saver closes its copy at its start, which may be a moment away.
+        // The child closes its copy of the descriptor when it starts, which may not have happened yet.
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
         let lock = loop {
             match FileLock::acquire(&data, LockMode::Exclusive, &info(6380, "")) {
@@ -397,7 +401,7 @@ mod tests {
                         let Ok(lock) = FileLock::acquire(&data, LockMode::Exclusive, &info(1, "")) else {
                             continue;
                         };
-                        // Two holders at once would meet here.
+                        // Creating the marker fails if two processes hold the lock at once.
                         if crate::sys::files::create_new_private(&inside).is_err() {
                             return 1;
                         }

@@ -1,11 +1,10 @@
-//! Files that must not get lost, or be read by whom they are not for.
+//! Safe file creation, atomic replacement and durable renames.
 //!
-//! *Duty:* making a new file, replacing one as a whole, making a rename durable.
-//! *Does not know:* formats, or which file is which.
-//! *Invariants:* a new file never follows or replaces what is there, and whatever mode is asked for obeys the umask; a
-//! name changes hands only by rename, followed by an fsync of the folder; only regular files are replaced. What people
-//! edit is written in place where that cannot be.
-//! *Counterpart in C Redis:* `fsyncFileDir`, `rdbSave`'s open and rename.
+//! Invariants: creating a file never follows a symlink or overwrites an existing file, and the requested mode is
+//! subject to the umask. A file is replaced only by a rename followed by a directory fsync, and only if it is a regular
+//! file. Files that users edit are overwritten in place if a rename is not possible.
+//!
+//! Counterpart in C Redis: `fsyncFileDir`, the open and rename in `rdbSave`.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Write};
@@ -17,17 +16,17 @@ use nix::unistd::{AccessFlags, access};
 
 use super::kernel;
 
-/// Makes a file that did not exist. A link in its place is refused.
+/// Creates a new file. Fails if `path` exists, even as a symlink.
 pub fn create_new(path: &Path, mode: u32) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create_new(true).mode(mode).custom_flags(libc::O_NOFOLLOW).open(path)
 }
 
-/// The same, readable and writable by this user only.
+/// Like `create_new`, but the file is readable and writable only by its owner.
 pub fn create_new_private(path: &Path) -> io::Result<File> {
     create_new(path, 0o600)
 }
 
-/// Whether a file can be written, or made if it is not there. Nothing is made.
+/// Checks that `path` can be written, or created if it does not exist. Creates nothing.
 pub fn may_write(path: &Path) -> io::Result<()> {
     match std::fs::metadata(path) {
         Ok(meta) if meta.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
@@ -36,41 +35,40 @@ pub fn may_write(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether a new file, folder or socket can have this name.
+/// Checks that a new file, directory or socket can be created at `path`.
 pub fn may_create(path: &Path) -> io::Result<()> {
     Ok(access(parent_dir(path), AccessFlags::W_OK | AccessFlags::X_OK)?)
 }
 
-/// Writes a folder's entries to disk: what makes a new name or a rename survive a power cut.
+/// Fsyncs a directory, so that new names and renames in it survive a power failure.
 pub fn fsync_dir(dir: &Path) -> io::Result<()> {
     let dir = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
     match dir.sync_all() {
-        // Some file systems cannot do this, and keep entries safe by themselves.
+        // Some file systems do not support this, and keep directory entries durable by themselves.
         Err(e) if matches!(e.raw_os_error(), Some(libc::EINVAL | libc::EBADF)) => Ok(()),
         other => other,
     }
 }
 
-/// Renames and makes it durable. The file's own contents must have been fsynced before.
+/// Renames a file and fsyncs the target directory. The file's contents must already be fsynced.
 pub fn rename_durable(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)?;
     fsync_dir(parent_dir(to))
 }
 
-/// Puts `text` in the place of a file, wholly or not at all: it is written beside it and takes its name when it is on
-/// disk. The new file has the owner and the permissions of the old one, and a symbolic link leads to it as before.
-/// `mode` is for a file that was not there.
+/// Atomically replaces the contents of a file by writing, fsyncing and renaming a temporary file. Preserves the owner
+/// and permissions, and follows a symlink at `path`. `mode` applies only if the file does not exist yet.
 pub fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let before = std::fs::metadata(&path).ok();
     if before.as_ref().is_some_and(|before| !before.is_file()) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no regular file"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
     }
     let mode = before.as_ref().map_or(mode, |before| before.permissions().mode() & 0o7777);
     let mut temp = path.as_os_str().to_owned();
     temp.push(format!(".{}.tmp", std::process::id()));
     let temp = PathBuf::from(temp);
-    // A leftover of an earlier process with our id; another instance has another id.
+    // Remove a leftover from an earlier process with the same pid. A running instance has a different pid.
     let _ = std::fs::remove_file(&temp);
     let mut file = create_new_private(&temp)?;
     let written = file
@@ -80,14 +78,14 @@ pub fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
         .and_then(|()| file.sync_all())
         .and_then(|()| rename_durable(&temp, &path));
     if written.is_err() {
-        // The first error is what matters.
+        // Report the original error, not a failure of the cleanup.
         let _ = std::fs::remove_file(&temp);
     }
     written
 }
 
-/// As [`replace_file`], for a file that people edit and give: where no other can take its place, as that of a single file
-/// which a container was given, it is written in place.
+/// Like `replace_file`, but for user-supplied files. Overwrites the file in place if it cannot be replaced, as with a
+/// single file that is bind-mounted into a container.
 pub fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     replace_file(path, text, mode).or_else(|error| match requires_in_place_write(&error) && path.is_file() {
         true => write_in_place(path, text),
@@ -95,14 +93,15 @@ pub fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     })
 }
 
-/// Whether a file can be written although no other can take its place: its folder is somebody else's, or the file was
-/// given to a container by itself. A full disk is no reason to touch it.
+/// Returns true if `error` means that the file cannot be replaced but may still be writable in place: the directory is
+/// not writable, or the file is a bind mount. A full disk does not qualify.
 pub fn requires_in_place_write(error: &io::Error) -> bool {
     let reasons = [Errno::EBUSY, Errno::EXDEV, Errno::EACCES, Errno::EPERM, Errno::EROFS];
     error.raw_os_error().is_some_and(|errno| reasons.contains(&Errno::from_raw(errno)))
 }
 
-/// Writes over a file. What is longer than before comes first: if there is no room for it, all is as it was.
+/// Overwrites a file in place. Writes the part beyond the old length first, so that the file stays unchanged if the
+/// disk is full.
 fn write_in_place(path: &Path, text: &[u8]) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let before = file.metadata()?.len();
@@ -116,19 +115,20 @@ fn write_in_place(path: &Path, text: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Only root can give files away. Whoever replaces another's file without being root owns the new one.
+/// Gives `file` the owner and group in `before` if possible. Without root privileges, the current user remains the
+/// owner.
 fn copy_ownership(before: &Metadata, file: &File) -> io::Result<()> {
     let ours = file.metadata()?;
-    // A filter of system calls may end the process for a call of this kind, even where it would be in vain.
+    // A seccomp filter may kill the process for calling `fchown`, even if the call would only fail.
     if (ours.uid(), ours.gid()) != (before.uid(), before.gid()) && !kernel::has_seccomp_filter() {
         let given = fchown(file, Some(before.uid()), Some(before.gid()));
-        // The group alone may be one of ours.
+        // Changing only the group may still be permitted.
         let _ = given.or_else(|_| fchown(file, None, Some(before.gid())));
     }
     Ok(())
 }
 
-/// The folder a path names a file in; the current one for a bare name.
+/// Returns the directory that contains `path`, or `.` for a bare file name.
 pub fn parent_dir(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
@@ -177,7 +177,7 @@ mod tests {
         rename_durable(&dir.join("new"), &dir.join("old")).unwrap();
         assert_eq!(std::fs::metadata(dir.join("old")).unwrap().ino(), inode);
         assert!(rename_durable(&dir.join("new"), &dir.join("old")).is_err());
-        assert!(fsync_dir(&dir.join("old")).is_err(), "a file is not a folder");
+        assert!(fsync_dir(&dir.join("old")).is_err(), "a file is not a directory");
         assert_eq!(parent_dir(Path::new("dump.rdb")), Path::new("."));
         assert_eq!(parent_dir(Path::new("/var/dump.rdb")), Path::new("/var"));
         std::fs::remove_dir_all(dir).unwrap();
@@ -198,13 +198,13 @@ mod tests {
         assert_eq!(std::fs::read(&path).unwrap(), b"two");
         let meta = std::fs::metadata(&path).unwrap();
         assert_eq!(meta.permissions().mode() & 0o777, 0o640);
-        assert!(!root || (meta.uid(), meta.gid()) == (65_534, 65_534), "it is its owner's still");
+        assert!(!root || (meta.uid(), meta.gid()) == (65_534, 65_534), "the owner must be preserved");
         std::fs::remove_file(&link).unwrap();
         std::fs::create_dir(dir.join("folder")).unwrap();
         for other in [dir.join("folder"), PathBuf::from("/dev/null")] {
-            assert_eq!(replace_file(&other, b"x", 0o600).unwrap_err().to_string(), "it is no regular file");
+            assert_eq!(replace_file(&other, b"x", 0o600).unwrap_err().to_string(), "not a regular file");
         }
-        assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 2, "nothing is left beside");
+        assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 2, "no temporary file must remain");
         std::fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -1,12 +1,13 @@
-//! Forking a child that saves, and hearing from it.
+//! Forking, monitoring and stopping child processes.
 //!
-//! *Duty:* the only `fork` of the program; how a child reports (a pipe of fixed records), what its copies cost
-//! (dirty private pages), how it ended and how to end it.
-//! *Does not know:* what children do: `server` passes a closure, which sees the memory as it was at the fork.
-//! *Invariants:* a child leaves by `_exit` only, never by unwinding or by `exit` (no destructor, no atexit, no
-//! flushing of the parent's buffers); only the main thread forks, so a child has the state of a thread that held no
-//! lock. jemalloc and glibc put their own locks right through `pthread_atfork`. Children log by `log::log_raw`.
-//! *Counterpart in C Redis:* `redisFork`, `childinfo.c`, `zmalloc_get_private_dirty`, `checkChildrenDone`.
+//! `fork_child` runs a closure on the memory as of the fork. This module also provides the child's report pipe
+//! (fixed-size records), its copy-on-write size (private dirty pages) and its exit status.
+//!
+//! Invariants: a child exits only through `_exit`, never by unwinding or `exit`, so no destructors or atexit handlers
+//! run and the parent's buffers are not flushed. Only the main thread forks, while it holds no lock; jemalloc and glibc
+//! reset their own locks through `pthread_atfork`. Children log with `log::log_raw`.
+//!
+//! Counterpart in C Redis: `redisFork`, `childinfo.c`, `zmalloc_get_private_dirty`, `checkChildrenDone`.
 
 #![allow(unsafe_code)]
 
@@ -24,10 +25,10 @@ use nix::unistd::{getppid, pipe2};
 
 use crate::sys::{crash, file_lock, log, signals};
 
-/// Forks. The child runs `work` and exits with what it returns; the parent gets the child's id.
+/// Forks a child that runs `work` and exits with the returned code. Returns the child's pid in the parent.
 pub fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
-    // SAFETY: the caller is the main thread and the other one, bio, owns no lock that the child uses: its queue is
-    // not touched by children and the allocator's locks are handled at the fork by the allocator.
+    // SAFETY: the caller is the main thread, and the bio thread holds no lock that the child uses. Children do not
+    // touch its queue, and the allocator handles its own locks at the fork.
     match unsafe { nix::unistd::fork() }? {
         nix::unistd::ForkResult::Parent { child } => Ok(child),
         nix::unistd::ForkResult::Child => {
@@ -35,9 +36,9 @@ pub fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
             log::set_role(log::Role::Child);
             signals::reset_in_child();
             file_lock::close_in_child();
-            // A child that crashes leaves the file of the server, which goes on, where it is.
+            // A crashing child must not remove the pid file of the running server.
             crash::set_pidfile(None);
-            // It would copy all memory that is shared with the parent.
+            // The memory test would copy every page that is shared with the parent.
             crash::memory::set_enabled(false);
             let status = work();
             std::mem::forget(never_unwind);
@@ -46,26 +47,27 @@ pub fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
     }
 }
 
-/// Ends the process here: no destructors, no atexit handlers.
+/// Exits immediately, without running destructors or atexit handlers.
 pub fn exit_now(status: i32) -> ! {
     // SAFETY: _exit has no preconditions.
     unsafe { libc::_exit(status) }
 }
 
-/// In a child: has the kernel end it when `server` ends. `false`: that has ended already.
+/// Asks the kernel to kill the calling child when `server` exits. Returns false if the server has already exited.
 pub fn exit_with_parent(server: Pid) -> bool {
-    // Where this cannot be asked for, a child that saves ends with its next report.
+    // If this fails, a persistence child still exits when its next report cannot be sent.
     let _ = prctl::set_pdeathsig(Signal::SIGKILL);
     getppid() == server
 }
 
-/// Whether a process of ours outlives a system call: where a filter ends it for that, it is a child that ends.
+/// Returns true if the process would survive `call`. Runs it in a child, so that a seccomp filter kills only that
+/// child.
 pub fn survives_syscall(call: fn()) -> bool {
-    // SAFETY: the child makes system calls only, and then leaves.
+    // SAFETY: the child only makes system calls and then exits.
     match unsafe { nix::unistd::fork() } {
         Ok(nix::unistd::ForkResult::Parent { child }) => wait(child) == ExitStatus::Code(0),
         Ok(nix::unistd::ForkResult::Child) => {
-            // Its end is no reason for a core file.
+            // Do not write a core dump if the filter kills the child.
             let _ = prctl::set_dumpable(false);
             call();
             exit_now(0)
@@ -87,26 +89,26 @@ impl Drop for ExitOnDrop {
 pub enum ExitStatus {
     Code(i32),
     Signal(i32),
-    /// There is no such child (any more): somebody else has waited for it.
+    /// The child does not exist, or has already been reaped elsewhere.
     Lost,
 }
 
-/// Whether the child has ended, without waiting. Once it has told, the id may belong to another process.
+/// Returns the child's exit status if it has terminated, without blocking. After that, its pid may be reused.
 pub fn wait_nohang(pid: Pid) -> Option<ExitStatus> {
     wait_with(pid, Some(WaitPidFlag::WNOHANG))
 }
 
-/// Waits for the child's end.
+/// Blocks until the child terminates.
 pub fn wait(pid: Pid) -> ExitStatus {
     wait_with(pid, None).unwrap_or(ExitStatus::Lost)
 }
 
-/// Collects the children that this process has not made: those whose parents are gone, for the first process of a
-/// container, and those of the script that the server has taken the place of.
+/// Reaps terminated children that the server did not start: orphans adopted as PID 1 of a container, and children of a
+/// wrapper script that exec'd the server.
 pub fn reap_unknown_children(is_ours: impl Fn(Pid) -> bool) {
     let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     let ended = || waitid(Id::All, flags).ok().and_then(|status| status.pid());
-    // One of ours that ends at this moment stands in front, and wakes the loop once more.
+    // Stop at one of the server's own children. Its SIGCHLD wakes the event loop again.
     while let Some(pid) = ended().filter(|pid| !is_ours(*pid)) {
         wait_nohang(pid);
     }
@@ -124,20 +126,20 @@ fn wait_with(pid: Pid, flags: Option<WaitPidFlag>) -> Option<ExitStatus> {
     }
 }
 
-/// Asks a child to stop at once. It ends by SIGUSR1, which tells it from a child that crashed.
+/// Asks a child to stop immediately. The signal is SIGUSR1, which distinguishes this from a crash.
 pub fn kill_child(pid: Pid) {
-    // The only error is that it has gone already.
+    // This fails only if the child is already gone.
     let _ = kill(pid, Signal::SIGUSR1);
 }
 
-/// What a child tells while it works and when it is done.
+/// A progress report from a child.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChildReport {
-    /// Bytes of memory that exist twice because of the child.
+    /// Copy-on-write size: the bytes of memory duplicated because of the child.
     pub cow_bytes: u64,
     pub keys_processed: u64,
     pub keys_total: u64,
-    /// The child has nothing more to do.
+    /// True in the child's final report.
     pub finished: bool,
 }
 
@@ -163,11 +165,11 @@ impl ChildReport {
     }
 }
 
-/// The child's end. Reports are small enough for the kernel to take each whole or not at all.
+/// The child's end of the report pipe. Reports are smaller than PIPE_BUF, so each write is atomic.
 pub struct ReportWriter(File);
 
 impl ReportWriter {
-    /// Sends a report; when the parent has fallen behind it is dropped, except the last one, which waits.
+    /// Sends a report. If the pipe is full, a progress report is dropped, while the final report waits.
     pub fn send(&mut self, report: &ChildReport) -> io::Result<()> {
         loop {
             match self.0.write(&report.encode()) {
@@ -182,34 +184,34 @@ impl ReportWriter {
     }
 }
 
-/// The parent's end, non-blocking.
+/// The parent's non-blocking end of the report pipe.
 pub struct ReportReader(File);
 
 impl ReportReader {
-    /// Reads what has come and answers the newest report.
+    /// Reads all pending reports and returns the newest.
     pub fn latest(&mut self) -> Option<ChildReport> {
         let (mut newest, mut bytes) = (None, [0; REPORT_SIZE]);
-        // Whole records only: each was one write below PIPE_BUF. The end of the pipe and errors end the loop.
+        // Each record was written atomically, so reads return whole records. End of file or an error ends the loop.
         while let Ok(REPORT_SIZE) = self.0.read(&mut bytes) {
             newest = Some(ChildReport::decode(&bytes));
         }
         newest
     }
 
-    /// To wait for reports in the event loop.
+    /// Returns the descriptor for the event loop to poll.
     pub fn fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
 }
 
-/// A pipe for reports. Drop the reader in the child and the writer in the parent.
+/// Creates a report pipe. Drop the reader in the child and the writer in the parent.
 pub fn report_pipe() -> io::Result<(ReportReader, ReportWriter)> {
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
     Ok((ReportReader(reader.into()), ReportWriter(writer.into())))
 }
 
-/// Bytes of this process that are private and dirty: in a child, what copy-on-write has copied so far (and what the
-/// child has allocated itself). Costs time in proportion to the mapped memory: some 10 ms per GB.
+/// Returns the private dirty bytes of this process. In a child, these are the pages copied by copy-on-write plus its
+/// own allocations. Takes about 10 ms per GB of mapped memory.
 pub fn private_dirty_bytes() -> u64 {
     std::fs::read_to_string("/proc/self/smaps_rollup")
         .or_else(|_| std::fs::read_to_string("/proc/self/smaps"))
@@ -223,13 +225,13 @@ fn sum_private_dirty(smaps: &str) -> u64 {
     kilobytes.sum::<u64>() * 1024
 }
 
-/// This process' oom_score_adj; 0 when it cannot be read.
+/// Returns this process's `oom_score_adj`, or 0 if it cannot be read.
 pub fn oom_score_adj() -> i32 {
     let text = std::fs::read_to_string("/proc/self/oom_score_adj");
     text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
-/// Sets it (-1000 to 1000). Lowering it needs a privilege.
+/// Sets this process's `oom_score_adj` (-1000 to 1000). Lowering it requires privileges.
 pub fn set_oom_score_adj(value: i32) -> io::Result<()> {
     std::fs::write("/proc/self/oom_score_adj", value.to_string())
 }
@@ -238,9 +240,9 @@ pub fn set_oom_score_adj(value: i32) -> io::Result<()> {
 pub mod tests {
     use super::*;
 
-    /// Runs something in a forked child, so that it may change what belongs to the process: log, signals, title.
-    /// Answers the exit code, or 1000 and the signal. The harness has threads, any of which may have held a lock of
-    /// the standard library at the fork (a test that fails does, while it prints); hence the limit.
+    /// Runs `work` in a forked child, so that it can change process-wide state such as the logger, signal handlers or
+    /// title. Returns the exit code, or 1000 plus the signal number. The child is killed after 60 seconds, because it
+    /// can deadlock on a standard library lock that another test thread held at the fork.
     pub fn in_child(work: impl FnOnce() -> i32) -> i32 {
         let pid = fork_child(work).unwrap();
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
@@ -248,7 +250,7 @@ pub mod tests {
             match wait_nohang(pid) {
                 Some(ExitStatus::Code(code)) => return code,
                 Some(ExitStatus::Signal(signal)) => return 1000 + signal,
-                Some(ExitStatus::Lost) => panic!("nobody else waits for this child"),
+                Some(ExitStatus::Lost) => panic!("the child was reaped elsewhere"),
                 None if std::time::Instant::now() > deadline => kill(pid, Signal::SIGKILL).unwrap(),
                 None => std::thread::sleep(std::time::Duration::from_millis(1)),
             }

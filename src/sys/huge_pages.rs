@@ -1,16 +1,17 @@
-//! Gathering memory that has settled into huge pages, so that a fork has 512 times less to copy.
+//! Collapses densely used memory into huge pages, so that a fork has 512 times fewer page table entries to copy.
 //!
-//! *Duty:* one pass over the process' own anonymous memory, on a thread that lives as long as the pass. Each 2 MiB in
-//! which (nearly) every page is in use becomes one huge page (`MADV_COLLAPSE`, Linux 6.1), so the process does not grow.
-//! *Does not know:* what the memory holds, or when a pass is worth it. *Invariants:* contents and addresses stay as they
-//! are, so a range that is freed or used anew meanwhile is no matter; the thread never logs; one pass at a time.
-//! *Counterpart in C Redis:* none. There huge pages are switched off, since the kernel gives them to memory that is
-//! hardly used, and copied them whole for a byte that changed (until Linux 5.8; now it takes them apart first).
+//! A short-lived thread makes one pass over the process's anonymous memory. Each 2 MiB range that is almost fully
+//! resident becomes one huge page (`MADV_COLLAPSE`, Linux 6.1), so RSS barely grows.
 //!
-//! # What it costs
-//! While one range moves, some 0.4 ms, the process can map nothing, and whoever touches the range waits. So the thread
-//! rests twice as long as the move took, and does its work at the priority of the loop: one that was scheduled away
-//! in the middle of a move would hold up the loop until its next turn.
+//! Collapsing a range takes about 0.4 ms, during which the process cannot map memory and accesses to the range block.
+//! The thread therefore sleeps twice that long after each range. It runs at normal priority, because being preempted
+//! during a collapse would stall the event loop.
+//!
+//! Invariants: contents and addresses do not change, so it is harmless if a range is freed or reused meanwhile. The
+//! thread never logs, and only one pass runs at a time.
+//!
+//! Counterpart in C Redis: none. Redis disables huge pages, because the kernel also assigns them to sparsely used
+//! memory and, before Linux 5.8, copied a whole huge page when one byte changed.
 #![allow(unsafe_code)]
 
 use std::fs::{File, read_to_string};
@@ -22,15 +23,15 @@ use std::time::{Duration, Instant};
 use crate::sys::bio::SignalsBlocked;
 use crate::sys::{crash, kernel};
 
-/// Bytes of a range that may be missing: by so many the process grows.
+/// Maximum non-resident bytes in a range that is collapsed. RSS grows by that amount.
 const MAX_MISSING_BYTES: usize = 32 << 10;
-/// Where pages are larger, huge ones are so large that hardly any would be full, and moving one would take too long.
+/// Maximum supported huge page size. Larger huge pages would rarely be full, and would take too long to collapse.
 const MAX_HUGE_PAGE_BYTES: usize = 2 << 20;
-/// Bytes by which the kernel describes a page.
+/// Size of a `/proc/self/pagemap` entry.
 const PAGEMAP_ENTRY_BYTES: usize = 8;
-/// A move that took less has found a huge page in place.
+/// A collapse faster than this means that the range was already a huge page.
 const MIN_COLLAPSE_TIME: Duration = Duration::from_micros(50);
-/// Rest after a move, as a multiple of its length.
+/// Sleep time after a collapse, as a multiple of its duration.
 const SLEEP_FACTOR: u32 = 2;
 const MAX_SLEEP: Duration = Duration::from_millis(20);
 
@@ -39,27 +40,27 @@ static STOP: AtomicBool = AtomicBool::new(false);
 static COLLAPSED_BYTES: AtomicUsize = AtomicUsize::new(0);
 static FAILURE_ERRNO: AtomicI32 = AtomicI32::new(0);
 
-/// A pass is under way.
+/// Returns true if a pass is running.
 pub fn is_collapsing() -> bool {
     RUNNING.load(Relaxed)
 }
 
-/// Bytes that the last whole pass found or put in huge pages.
+/// Returns the bytes that the last complete pass collapsed or found already in huge pages.
 pub fn collapsed_bytes() -> usize {
     COLLAPSED_BYTES.load(Relaxed)
 }
 
-/// Why this kernel gives none, once a pass has met that.
+/// Returns the error if a pass has found that the kernel cannot collapse huge pages.
 pub fn last_error() -> Option<io::Error> {
     Some(FAILURE_ERRNO.load(Relaxed)).filter(|&errno| errno != 0).map(io::Error::from_raw_os_error)
 }
 
-/// Ends a pass after the range it is at.
+/// Stops a running pass after its current range.
 pub fn stop() {
     STOP.store(true, Relaxed);
 }
 
-/// Starts a pass, unless one is under way.
+/// Starts a pass, unless one is already running.
 pub fn start_collapse() -> io::Result<()> {
     if RUNNING.swap(true, Relaxed) {
         return Ok(());
@@ -79,7 +80,7 @@ pub fn start_collapse() -> io::Result<()> {
     started.map(drop).inspect_err(|_| RUNNING.store(false, Relaxed))
 }
 
-/// The bytes that are in huge pages after it. `None`: it was stopped.
+/// Runs one pass. Returns the number of bytes in huge pages, or `None` if the pass was stopped.
 fn pass() -> io::Result<Option<usize>> {
     if read_to_string("/sys/kernel/mm/transparent_hugepage/enabled")?.contains("[never]") {
         return Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP));
@@ -101,19 +102,19 @@ fn pass() -> io::Result<Option<usize>> {
             }
             match collapse(range, huge) {
                 0 => collapsed += huge,
-                // One alone may have changed hands meanwhile, or there is no free huge page.
+                // A single failure is not fatal: the range may have been remapped, or no huge page is free.
                 errno => last_errno = errno,
             }
         }
     }
-    // An older kernel, or one that was built without huge pages, refuses them all in this way.
+    // A kernel that is too old or lacks huge page support fails every range with one of these errors.
     match last_errno {
         libc::EINVAL | libc::ENOSYS if collapsed == 0 => Err(io::Error::from_raw_os_error(last_errno)),
         _ => Ok(Some(collapsed)),
     }
 }
 
-/// The parts of private, writable memory without a file that huge pages can cover. Lines are
+/// Returns the huge-page-aligned parts of the private, writable, anonymous mappings. Lines in `maps` have the format
 /// `start-end rw-p offset device inode [name]`.
 fn anonymous_areas(maps: &str, huge: usize) -> Vec<std::ops::Range<usize>> {
     let areas = maps.lines().filter_map(|line| {
@@ -128,7 +129,7 @@ fn anonymous_areas(maps: &str, huge: usize) -> Vec<std::ops::Range<usize>> {
     areas.collect()
 }
 
-/// Nearly every page of the range is in memory. Of what the kernel tells of each, the highest bit says so.
+/// Returns true if almost all pages of the range are resident, which the top bit of each pagemap entry indicates.
 fn is_mostly_resident(pagemap: &File, range: usize, page: usize, entries: &mut [u8]) -> io::Result<bool> {
     match pagemap.read_exact_at(entries, (range / page * PAGEMAP_ENTRY_BYTES) as u64) {
         Ok(()) => {
@@ -138,17 +139,18 @@ fn is_mostly_resident(pagemap: &File, range: usize, page: usize, entries: &mut [
                 .count();
             Ok(missing * page <= MAX_MISSING_BYTES)
         }
-        // The range is gone.
+        // The range is no longer mapped.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-/// Moves a range into a huge page, then rests. Answers the errno, or 0.
+/// Collapses a range into a huge page, then sleeps. Returns the errno, or 0 on success.
 fn collapse(range: usize, huge: usize) -> i32 {
     let began = Instant::now();
-    // `disable-thp` forbids them for the whole process, so it is lifted for the moment.
-    // SAFETY: the prctls are of numbers only. The advice changes neither address nor contents, whatever is there.
+    // `disable-thp` turns huge pages off for the whole process, so enable them temporarily.
+    // SAFETY: the `prctl` calls take only integers. `MADV_COLLAPSE` changes neither addresses nor contents, whatever is
+    // mapped there.
     let errno = unsafe {
         let forbidden = libc::prctl(libc::PR_GET_THP_DISABLE, 0, 0, 0, 0) == 1;
         if forbidden {
@@ -197,10 +199,10 @@ mod tests {
                 std::thread::yield_now();
             }
             if let Some(error) = last_error() {
-                println!("this kernel gathers nothing: {error}");
+                println!("this kernel cannot collapse huge pages: {error}");
                 return 0;
             }
-            // Memory of other tests may have come along.
+            // The total may include memory inherited from other tests.
             assert!(collapsed_bytes() >= 7 * HUGE, "{}", collapsed_bytes());
             let rollup = read_to_string("/proc/self/smaps_rollup").unwrap();
             let line = rollup.lines().find(|line| line.starts_with("AnonHugePages:")).unwrap();

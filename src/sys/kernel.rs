@@ -1,8 +1,9 @@
-//! What the machine and its settings are: memory, limits, kernel switches that hurt.
+//! Information about the machine: memory, limits, and kernel settings that affect the server.
 //!
-//! *Duty:* reads /proc, /sys and the control group this process is in, and answers plain values.
-//! *Does not know:* whether a value deserves a warning; the texts are the server's.
-//! *Counterpart in C Redis:* `syscheck.c`, `linuxMemoryWarnings`, `checkTcpBacklogSettings`.
+//! Reads `/proc`, `/sys` and the process's cgroup, and returns plain values. The server decides which of them deserve a
+//! warning.
+//!
+//! Counterpart in C Redis: `syscheck.c`, `linuxMemoryWarnings`, `checkTcpBacklogSettings`.
 
 #![allow(unsafe_code)]
 
@@ -11,16 +12,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-/// Settings of the kernel that a server's start looks at; None: not to be found on this machine.
+/// Kernel settings that the server checks at startup. A field is `None` if the setting is unavailable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KernelChecks {
     /// vm.overcommit_memory: with 0 or 2 a fork may fail when memory is short.
     pub overcommit_memory: Option<u8>,
-    /// The chosen word of transparent_hugepage/enabled: always, madvise or never.
+    /// The selected value of `transparent_hugepage/enabled`: always, madvise or never.
     pub transparent_hugepages: Option<String>,
-    /// net.core.somaxconn: larger backlogs are cut to it.
+    /// `net.core.somaxconn`, which caps the listen backlog.
     pub somaxconn: Option<u32>,
-    /// The clock source in use: tsc is quick, others may need a system call.
+    /// The current clock source. `tsc` is fast; others may need a system call.
     pub clocksource: Option<String>,
 }
 
@@ -39,9 +40,9 @@ fn kernel_checks_under(root: &Path) -> KernelChecks {
     }
 }
 
-/// Switches huge pages off for this process: a fork copies 4 KB per touched key with them off, 2 MB with them on.
+/// Disables transparent huge pages for this process. After a fork, modifying a key then copies 4 KB instead of 2 MB.
 pub fn disable_transparent_hugepages() -> io::Result<()> {
-    // SAFETY: a prctl of numbers only.
+    // SAFETY: this `prctl` call takes only integers.
     if unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) } < 0 {
         Err(io::Error::last_os_error())
     } else {
@@ -49,22 +50,23 @@ pub fn disable_transparent_hugepages() -> io::Result<()> {
     }
 }
 
-/// Whether a filter decides about the system calls of this process. That of a service manager may end the process for
-/// a call that it does not expect, so what one can do without is not tried then.
+/// Returns true if a seccomp filter may apply to this process. A service manager's filter can kill the process for an
+/// unexpected system call, so callers skip optional calls in that case.
 pub fn has_seccomp_filter() -> bool {
-    // Asking by prctl could be such a call. A kernel without filters has no such line; without /proc nothing is known.
+    // Read `/proc`, because the filter could also forbid `prctl`. A kernel without seccomp has no such line. Without
+    // `/proc`, assume a filter.
     read_to_string("/proc/self/status").map_or(true, |status| {
         status.lines().filter_map(|line| line.strip_prefix("Seccomp:")).any(|mode| mode.trim() != "0")
     })
 }
 
-/// Bytes of a page of memory: 4 KiB on most machines, up to 64 on some.
+/// Returns the page size in bytes: 4 KiB on most machines, up to 64 KiB on some.
 pub fn page_size() -> usize {
     // SAFETY: sysconf has no preconditions.
     usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096)
 }
 
-/// Physical memory of the machine in bytes.
+/// Returns the machine's physical memory in bytes.
 pub fn total_ram() -> u64 {
     static PAGES: OnceLock<u64> = OnceLock::new();
     // SAFETY: sysconf has no preconditions.
@@ -72,19 +74,20 @@ pub fn total_ram() -> u64 {
     pages * page_size() as u64
 }
 
-/// The memory limit of the control group this process is in, or of one above it; None when there is none, or none
-/// below what the machine has.
+/// Returns the lowest memory limit of this process's cgroup and its ancestors, or `None` if there is no limit below the
+/// machine's RAM.
 pub fn cgroup_memory_limit() -> Option<u64> {
     memory_limit_of("self")
 }
 
-/// The same for another process, by its number.
+/// Like `cgroup_memory_limit`, for the process with the given pid.
 pub fn memory_limit_of(process: &str) -> Option<u64> {
     let groups = read_to_string(format!("/proc/{process}/cgroup")).ok()?;
     cgroup_limit(&groups, Path::new("/sys/fs/cgroup")).filter(|&limit| limit < total_ram())
 }
 
-/// Lines are `number:controllers:path`; version 2 has no controllers in its line.
+/// Returns the lowest memory limit for the cgroups in `groups`. Lines have the format `number:controllers:path`, with
+/// empty controllers for cgroup v2.
 fn cgroup_limit(groups: &str, mount: &Path) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
@@ -100,13 +103,13 @@ fn cgroup_limit(groups: &str, mount: &Path) -> Option<u64> {
     limits.min()
 }
 
-/// The smallest limit from a group up to the root. Inside a container the path may be one of the host, which does not
-/// exist here; then the root is the container's own group.
+/// Returns the lowest limit from `group` up to the root. Inside a container, `group` may be a host path that does not
+/// exist; the root is then the container's own cgroup.
 fn smallest(root: &Path, group: &str, file: &str) -> Option<u64> {
     let mut dir = PathBuf::from(group);
     let mut found: Option<u64> = None;
     loop {
-        // `max` is not a number: no limit.
+        // The value `max` means no limit, and fails to parse as a number.
         let limit = read_to_string(root.join(&dir).join(file)).ok().and_then(|text| text.trim().parse().ok());
         found = [found, limit].into_iter().flatten().min();
         if !dir.pop() {
@@ -115,7 +118,7 @@ fn smallest(root: &Path, group: &str, file: &str) -> Option<u64> {
     }
 }
 
-/// System, release and machine, as INFO's `os` shows them.
+/// Returns the system name, release and machine type for INFO's `os` field.
 pub fn uname() -> &'static str {
     static NAME: OnceLock<String> = OnceLock::new();
     NAME.get_or_init(|| match nix::sys::utsname::uname() {

@@ -1,13 +1,14 @@
-//! The log: Redis' line format, to standard output or a file, and to syslog.
+//! Logging in Redis's line format to standard output or a file, and to syslog.
 //!
-//! *Duty:* the macros of the `log` crate, by way of env_logger, become `pid:R DD Mon YYYY HH:MM:SS.mmm L text`. The
-//! same line can be written by [`log_raw`], which takes no lock and allocates nothing: for forked children and for
-//! the crash report. Optional rotation by size.
-//! *Does not know:* directives; the server maps loglevel, logfile and syslog-* to [`LogOptions`].
-//! *Invariants:* a line is one write(2) (of several parts), so lines of parent and child never mix; the file is opened
-//! for each line, so anyone may rename it at any time; settings are replaced whole by one pointer store and never
-//! freed, so a signal handler always finds valid ones.
-//! *Counterpart in C Redis:* `serverLogRaw`, `serverLogFromHandler`.
+//! The macros of the `log` crate are formatted through env_logger as `pid:R DD Mon YYYY HH:MM:SS.mmm L text`. `log_raw`
+//! writes the same format without locking or allocating, for forked children and the crash report. The file can be
+//! rotated by size. The server maps `loglevel`, `logfile` and `syslog-*` to `LogOptions`.
+//!
+//! Invariants: each line is one vectored write, so the lines of parent and child never interleave. The file is reopened
+//! for each line, so it can be renamed at any time. Settings are replaced by a single pointer store and never freed, so
+//! a signal handler always sees valid ones.
+//!
+//! Counterpart in C Redis: `serverLogRaw`, `serverLogFromHandler`.
 
 #![allow(unsafe_code)]
 
@@ -24,7 +25,7 @@ use std::sync::atomic::{AtomicI64, AtomicPtr, AtomicU8, Ordering::Relaxed};
 use crate::sys::stack_text::StackText;
 use crate::sys::{clock, syslog};
 
-/// `loglevel`, from the most talkative.
+/// The `loglevel` values, from most to least verbose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Level {
@@ -40,7 +41,7 @@ pub enum Level {
     Nothing,
 }
 
-/// Who speaks: the letter after the process id.
+/// The process role, logged as the letter after the pid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Role {
@@ -53,17 +54,17 @@ pub enum Role {
 #[derive(Clone, Debug)]
 pub struct SyslogOptions {
     pub ident: String,
-    /// As `syslog-facility` has it: `local0`, `user`, ...
+    /// The value of `syslog-facility`, such as `local0` or `user`.
     pub facility: String,
 }
 
 #[derive(Clone, Debug)]
 pub struct LogOptions {
     pub level: Level,
-    /// None: standard output.
+    /// The log file, or `None` for standard output.
     pub file: Option<PathBuf>,
     pub syslog: Option<SyslogOptions>,
-    /// The file is renamed to `<file>.1` before it would grow beyond this; 0: never.
+    /// Size limit at which the file is renamed to `<file>.1`. 0 disables rotation.
     pub max_size: u64,
 }
 
@@ -82,12 +83,12 @@ struct Settings {
 static SETTINGS: AtomicPtr<Settings> = AtomicPtr::new(std::ptr::null_mut());
 static LEVEL: AtomicU8 = AtomicU8::new(Level::Notice as u8);
 static ROLE: AtomicU8 = AtomicU8::new(Role::Master as u8);
-/// Seconds east of UTC, and the minute for which that was asked.
+/// The cached UTC offset in seconds east, and the minute for which it was computed.
 static UTC_OFFSET: AtomicI64 = AtomicI64::new(0);
 static OFFSET_MINUTE: AtomicI64 = AtomicI64::new(i64::MIN);
 
-/// Starts logging, or changes where it goes. Fails when the file cannot be opened or the facility is unknown; then
-/// the former settings stay.
+/// Starts or reconfigures logging. Fails, keeping the previous settings, if the file cannot be opened or the syslog
+/// facility is unknown.
 pub fn init(options: LogOptions) -> io::Result<()> {
     let facility = match &options.syslog {
         Some(wanted) => Some((&wanted.ident, known_facility(&wanted.facility)?)),
@@ -102,7 +103,8 @@ pub fn init(options: LogOptions) -> io::Result<()> {
     let mut rotated = options.file.clone().unwrap_or_default().into_os_string();
     rotated.push(".1");
     let settings = Settings { file: options.file, rotated: rotated.into(), max_size: options.max_size };
-    // Former settings are not freed: a line may be under way with them. There are a few in the life of a process.
+    // Leak the previous settings, because a concurrent log call may still use them. They change only a few times per
+    // process.
     SETTINGS.store(Box::into_raw(Box::new(settings)), Relaxed);
     local_offset(clock::wall_us() / 1_000_000);
 
@@ -121,7 +123,7 @@ pub fn init(options: LogOptions) -> io::Result<()> {
         .write_style(env_logger::WriteStyle::Never)
         .target(env_logger::Target::Pipe(Box::new(Sink)))
         .try_init();
-    // The error says that there is a logger already: ours, from an earlier call, which reads the new settings.
+    // An error means that an earlier call has installed the logger, which picks up the new settings.
     drop(installed);
     set_level(options.level);
     Ok(())
@@ -136,16 +138,16 @@ thread_local! {
     static CAPTURED: Cell<Option<Vec<String>>> = const { Cell::new(None) };
 }
 
-/// So many warnings are kept at most, the last ones.
+/// Number of most recent warnings that are captured.
 const MAX_CAPTURED: usize = 12;
 
-/// Keeps what this thread warns of from now on, for somebody who does not see the log: why a start fails is said in
-/// the lines before its last one.
+/// Starts capturing this thread's warnings, so that a startup failure can be explained to a user who does not see the
+/// log. The cause is often in the lines before the final error.
 pub fn capture_warnings() {
     CAPTURED.set(Some(Vec::new()));
 }
 
-/// What was kept; nothing is kept any more.
+/// Returns the captured warnings and stops capturing.
 pub fn take_captured_warnings() -> Vec<String> {
     CAPTURED.take().unwrap_or_default()
 }
@@ -172,12 +174,12 @@ pub fn set_level(level: Level) {
     });
 }
 
-/// Sets the letter that tells who speaks.
+/// Sets the role letter of subsequent log lines.
 pub fn set_role(role: Role) {
     ROLE.store(role as u8, Relaxed);
 }
 
-/// Writes one line without a lock, an allocation or a call that is not async-signal-safe (but for syslog, if open).
+/// Writes one line without locking or allocating. This is async-signal-safe unless syslog is enabled.
 pub fn log_raw(level: Level, text: &str) {
     if (level as u8) < LEVEL.load(Relaxed) || level == Level::Nothing {
         return;
@@ -189,7 +191,7 @@ pub fn log_raw(level: Level, text: &str) {
     }
 }
 
-/// Writes text as it is, without prefix or line end, at level warning: the body of the crash report.
+/// Writes `text` at warning level without a prefix or newline. Used for the body of the crash report.
 pub fn log_text(text: &str) {
     if LEVEL.load(Relaxed) > Level::Warning as u8 {
         return;
@@ -237,7 +239,7 @@ fn to_syslog(level: Level, text: &fmt::Arguments<'_>) {
     }
 }
 
-/// Where env_logger writes to. It hands over each line whole.
+/// The output target for env_logger, which passes one complete line per write.
 struct Sink;
 
 impl Write for Sink {
@@ -251,7 +253,7 @@ impl Write for Sink {
     }
 }
 
-/// Writes to the file or to standard output. A log that cannot be written is nothing a server should fail of.
+/// Writes to the log file or standard output. Errors are ignored, because a logging failure must not stop the server.
 fn write_parts(mut parts: &mut [IoSlice<'_>]) {
     let Some(mut file) = open_current(parts.iter().map(|part| part.len() as u64).sum()) else {
         return;
@@ -266,7 +268,7 @@ fn write_parts(mut parts: &mut [IoSlice<'_>]) {
     }
 }
 
-/// A file that closes itself, or standard output, which stays open.
+/// A log file that is closed on drop, or standard output, which stays open.
 enum Output {
     File(File),
     Stdout(ManuallyDrop<File>),
@@ -289,7 +291,7 @@ fn open_current(adding: u64) -> Option<Output> {
         return Some(Output::Stdout(ManuallyDrop::new(unsafe { File::from_raw_fd(1) })));
     };
     let file = open_append(path).ok()?;
-    // A child leaves rotation to its parent, so that not both rename.
+    // Only the parent rotates, so that parent and child do not both rename the file.
     if settings.max_size > 0 && ROLE.load(Relaxed) != Role::Child as u8 {
         let size = file.metadata().map_or(0, |meta| meta.len());
         if size > 0 && size + adding > settings.max_size && std::fs::rename(path, &settings.rotated).is_ok() {
@@ -303,7 +305,7 @@ fn open_append(path: &std::path::Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o644).open(path)
 }
 
-/// Whether the time zone may be asked again (which takes glibc's lock) or the last answer must do.
+/// Whether to refresh the UTC offset, which takes a glibc lock, or to use the cached value.
 #[derive(Clone, Copy, PartialEq)]
 enum Offset {
     Refresh,
@@ -322,7 +324,8 @@ fn prefix(level: Level, offset: Offset) -> Prefix {
     Prefix::of(format_args!("{pid}:{role} {date}.{ms:03} {mark} "))
 }
 
-/// Seconds east of UTC at a time; asks the C library at most once a minute, which is how often zones can change.
+/// Returns the UTC offset in seconds east at Unix time `secs`. Queries the C library at most once per minute, because
+/// offsets change only at minute boundaries.
 pub fn local_offset(secs: i64) -> i64 {
     let minute = secs.div_euclid(60);
     if OFFSET_MINUTE.swap(minute, Relaxed) != minute {
@@ -337,7 +340,7 @@ pub fn local_offset(secs: i64) -> i64 {
     UTC_OFFSET.load(Relaxed)
 }
 
-/// A time of day and a day of the Gregorian calendar.
+/// A Gregorian calendar date and time of day.
 struct Date {
     year: i64,
     month: usize,
@@ -346,8 +349,8 @@ struct Date {
 }
 
 impl Date {
-    /// Splits seconds since 1970. Counts days from 1 March of the year 0, so that the leap day is a year's last: then
-    /// 400 years always have 146,097 days, and the months' lengths 31 30 31 30 31 repeat in groups of 153 days.
+    /// Converts Unix seconds to a date. Days are counted from 1 March of year 0, so that the leap day is the last day
+    /// of a year. 400 years always have 146,097 days, and the month lengths 31, 30, 31, 30, 31 repeat every 153 days.
     fn of(secs: i64) -> Date {
         const DAYS_TO_1970: i64 = 719_468;
         let days = secs.div_euclid(86_400) + DAYS_TO_1970;

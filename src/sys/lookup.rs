@@ -1,9 +1,11 @@
-//! Questions that may take seconds: the addresses of a host, and what others ask.
+//! Runs blocking work, such as DNS lookups, on a temporary thread.
 //!
-//! *Duty:* ask in a thread that lives no longer than that, and wake the event loop when there is an answer. *Does not
-//! know:* what the answer is for. *Invariants:* whoever asked never waits; an answer that nobody takes any more is
-//! dropped. Signals are blocked in the thread, and it never logs; `bio` is not used, because what stands in its queue
-//! would wait for the resolver. *Counterpart in C Redis:* none; there, `anetTcpGenericConnect` waits.
+//! The thread wakes the event loop when the result is ready, and then exits. The `bio` thread is not used, because its
+//! jobs would have to wait for the resolver.
+//!
+//! Invariants: the caller never blocks, and an unclaimed result is dropped. The thread blocks signals and never logs.
+//!
+//! Counterpart in C Redis: none. `anetTcpGenericConnect` blocks.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -12,25 +14,25 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use super::bio::SignalsBlocked;
 use super::signals;
 
-/// A question that is under way.
+/// A handle to work that runs on a temporary thread.
 #[derive(Debug)]
 pub struct BackgroundTask<T> {
     result: Receiver<T>,
 }
 
-/// A name that is looked up.
+/// A DNS lookup in progress.
 pub type Lookup = BackgroundTask<io::Result<Vec<SocketAddr>>>;
 
-/// The resolver of libc uses a good part of it.
+/// Stack size of the thread. The libc resolver needs a large part of it.
 const STACK: usize = 512 << 10;
 
 impl<T: Send + 'static> BackgroundTask<T> {
-    /// Has `work` done in a thread of this name.
+    /// Runs `work` on a new thread called `name`.
     pub fn spawn(name: &str, work: impl FnOnce() -> T + Send + 'static) -> io::Result<BackgroundTask<T>> {
         let (sender, result) = channel();
         let blocked = SignalsBlocked::now();
         std::thread::Builder::new().name(name.to_owned()).stack_size(STACK).spawn(move || {
-            // Whoever asked may have lost interest.
+            // The caller may have dropped the handle.
             let _ = sender.send(work());
             signals::wake();
         })?;
@@ -38,7 +40,7 @@ impl<T: Send + 'static> BackgroundTask<T> {
         Ok(BackgroundTask { result })
     }
 
-    /// None: there is no answer yet. Some(None): there never will be one.
+    /// Returns the result without blocking: `None` if it is not ready yet, and `Some(None)` if there will never be one.
     pub fn try_result(&self) -> Option<Option<T>> {
         match self.result.try_recv() {
             Ok(answer) => Some(Some(answer)),
@@ -49,7 +51,7 @@ impl<T: Send + 'static> BackgroundTask<T> {
 }
 
 impl Lookup {
-    /// The addresses of a host.
+    /// Starts resolving `host`.
     pub fn begin(host: &str, port: u16) -> io::Result<Lookup> {
         let host = host.to_owned();
         BackgroundTask::spawn("lookup", move || addresses(&host, port))

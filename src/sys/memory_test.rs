@@ -1,28 +1,30 @@
-//! Whether memory keeps what it is given: every bit is turned over and back.
+//! RAM test that inverts and restores every bit.
 //!
-//! *Duty:* the loop over one page, and the test of a machine's free memory (`--test-memory`). *Does not know:* whose
-//! memory it is; that of a process that crashed is the crash report's affair. *Invariant:* after two turns a sound page
-//! holds what it held before. *Counterpart in C Redis:* `memtest.c`.
+//! Provides the per-page loop for the crash report's memory test, and the test of free memory for `--test-memory`.
+//!
+//! Invariants: after two passes, a working page holds its original contents.
+//!
+//! Counterpart in C Redis: `memtest.c`.
 
 #![allow(unsafe_code)]
 
-/// Bytes of the smallest page there is; larger ones consist of them.
+/// The smallest page size. Larger pages are multiples of it.
 pub const PAGE: usize = 4096;
 
-/// A sum over words that depends on their order.
+/// An order-dependent checksum of memory words.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PageChecksum(u64);
 
 impl PageChecksum {
-    /// Goes over a page for the `turn`th time: the first and the second time each bit is turned over, the third time
-    /// the page is only read. The sums of all three are those of what the page held at first, if it is sound.
+    /// Runs one pass over a page. Passes 0 and 1 invert every bit, and pass 2 only reads. If the memory works, all
+    /// three passes produce the checksum of the original contents.
     ///
     /// # Safety
-    /// The page is mapped, and nobody else uses it between the first turn and the end of the second.
+    /// The page must be mapped, and nothing else may access it from the start of pass 0 to the end of pass 1.
     #[inline]
     pub unsafe fn test_page(&mut self, page: *mut u64, pass: usize) {
         for i in 0..PAGE / size_of::<u64>() {
-            // SAFETY: within the page, which the caller has to itself.
+            // SAFETY: the word is within the page, to which the caller has exclusive access.
             unsafe {
                 let word = page.add(i);
                 let value = word.read_volatile();
@@ -36,8 +38,9 @@ impl PageChecksum {
     }
 }
 
-/// Fills so many bytes with numbers that depend on their place, `rounds` times, and looks whether they and their
-/// complements are kept. `told` hears of each round. `None`: there is not so much memory.
+/// Tests `bytes` of newly allocated memory for `rounds` rounds, by writing and verifying position-dependent values and
+/// their complements. Calls `on_round` at the start of each round. Returns whether the test passed, or `None` if the
+/// allocation failed.
 pub fn test_free_memory(bytes: usize, rounds: u32, mut on_round: impl FnMut(u32)) -> Option<bool> {
     let mut words: Vec<u64> = Vec::new();
     words.try_reserve_exact(bytes / size_of::<u64>()).ok()?;
@@ -47,7 +50,7 @@ pub fn test_free_memory(bytes: usize, rounds: u32, mut on_round: impl FnMut(u32)
         on_round(round);
         let number = |at: usize| (at as u64 ^ u64::from(round) << 48).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         words.iter_mut().enumerate().for_each(|(at, word)| *word = number(at));
-        // What stands between makes the compiler write and read what it could work out.
+        // `black_box` keeps the compiler from optimizing away the writes and reads.
         passed &= std::hint::black_box(&words).iter().enumerate().all(|(at, word)| *word == number(at));
         std::hint::black_box(&mut words).iter_mut().for_each(|word| *word = !*word);
         passed &= std::hint::black_box(&words).iter().enumerate().all(|(at, word)| *word == !number(at));
@@ -64,7 +67,7 @@ mod tests {
         let mut page: Vec<u64> = (0..512u64).map(|n| n.wrapping_mul(0x9E37_79B9_7F4A_7C15)).collect();
         let before = page.clone();
         let mut sums = [PageChecksum::default(); 3];
-        // SAFETY: the vector is as long as a page, and this test's own.
+        // SAFETY: the vector is one page long, and only this test uses it.
         (0..3).for_each(|pass| unsafe { sums[pass].test_page(page.as_mut_ptr(), pass) });
         assert_eq!(page, before);
         assert!(sums[0] == sums[1] && sums[1] == sums[2] && sums[0] != PageChecksum::default());

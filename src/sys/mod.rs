@@ -1,13 +1,15 @@
-//! The kernel side, part one: everything this server asks of Linux except sockets.
+//! Interfaces to Linux, except for networking.
 //!
-//! *Duty:* clock, memory accounting, log, fork, signals, crash report, process and file facilities, and the two
-//! background threads. It is here, and in three files of the pure side, that `unsafe` is allowed.
-//! *Does not know:* Redis. No keyspace, no client, no directive; what to write, when to fork and what a signal
-//! means is decided in `server`.
-//! *Invariants:* only the main thread logs and forks; the other threads have all signals blocked; what a forked
-//! child uses takes no lock that another thread could hold.
-//! *Counterpart in C Redis:* `zmalloc.c`, `bio.c`, `childinfo.c`, `monotonic.c`, `setproctitle.c`, `syscheck.c`, and
-//! the parts of `server.c` and `debug.c` that speak to the kernel.
+//! Provides the clock, memory accounting, logging, fork, signals, crash reports, process and file utilities, and the
+//! two background threads. Nothing here depends on the keyspace, clients or configuration; `server` decides what to
+//! write, when to fork and how to handle a signal. `unsafe` is allowed only here and in three files of the I/O-free
+//! modules.
+//!
+//! Invariants: only the main thread logs and forks. The other threads block all signals except crash signals. Code that
+//! runs in a forked child takes no lock that another thread could hold.
+//!
+//! Counterpart in C Redis: `zmalloc.c`, `bio.c`, `childinfo.c`, `monotonic.c`, `setproctitle.c`, `syscheck.c`, and the
+//! parts of `server.c` and `debug.c` that call the kernel.
 
 pub mod affinity;
 pub mod alloc;

@@ -1,11 +1,10 @@
-//! Telling a service manager.
+//! Notifications to a service manager: systemd's NOTIFY_SOCKET protocol and upstart's SIGSTOP.
 //!
-//! *Duty:* messages to systemd over NOTIFY_SOCKET, and the stop that upstart waits for.
-//! *Does not know:* the `supervised` directive, nor when what is said.
-//! *Invariants:* nothing is said before [`supervise`], nor after the end was announced. That the server is ready is said
-//! until it is taken: a manager that has not heard it would end the server. So it would if a start or an end took too
-//! long, unless it hears that there is progress.
-//! *Counterpart in C Redis:* `redisCommunicateSystemd`, `redisSupervisedUpstart`.
+//! Invariants: nothing is sent before `supervise` or after `STOPPING=1`. `READY=1` is retried until it is delivered,
+//! because systemd would otherwise kill the server. For the same reason, a slow startup or shutdown reports its
+//! progress.
+//!
+//! Counterpart in C Redis: `redisCommunicateSystemd`, `redisSupervisedUpstart`.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;
@@ -18,36 +17,37 @@ use nix::sys::signal::{Signal, raise};
 use super::clock;
 
 static SUPERVISED: AtomicBool = AtomicBool::new(false);
-/// The server is ready, and systemd's socket has not taken the news.
+/// Sending `READY=1` failed and must be retried.
 static READY_DUE: AtomicBool = AtomicBool::new(false);
 
-/// When more time was asked for last, by the monotonic clock.
+/// Monotonic time of the last timeout extension.
 static EXTENDED_NS: AtomicU64 = AtomicU64::new(0);
 
-/// A manager that waits for the start or the end waits so long for the next word of progress. A single step, such as
-/// bringing the end of a file to the disk, must be possible within it.
+/// Extends systemd's start or stop timeout until the next progress message. The period must cover the longest single
+/// step, such as the final fsync of a file.
 const EXTENSION: &str = "EXTEND_TIMEOUT_USEC=90000000";
 const EXTEND_EVERY_NS: u64 = 1_000_000_000;
 
 const READY: &str = "READY=1";
 const STOPPING: &str = "STOPPING=1";
 
-/// Whether systemd has started this process and wants to hear from it.
+/// Returns true if systemd has started this process and expects notifications.
 pub fn is_supervised_systemd() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some_and(|name| !name.is_empty())
 }
 
-/// Whether upstart has started this process.
+/// Returns true if upstart has started this process.
 pub fn is_supervised_upstart() -> bool {
     std::env::var_os("UPSTART_JOB").is_some()
 }
 
-/// From now on systemd is told; it has given a NOTIFY_SOCKET.
+/// Enables systemd notifications. NOTIFY_SOCKET must be set.
 pub fn supervise() {
     SUPERVISED.store(true, Relaxed);
 }
 
-/// Sends a state such as `READY=1` or `STATUS=...` (several in one go, by lines), if somebody is to hear it.
+/// Sends a state such as `READY=1` or `STATUS=...` to systemd, one per line. Does nothing unless notifications are
+/// enabled.
 pub fn send_state(state: &str) -> io::Result<()> {
     if !SUPERVISED.load(Relaxed) {
         return Ok(());
@@ -63,15 +63,16 @@ pub fn send_state(state: &str) -> io::Result<()> {
     sent
 }
 
-/// To be called now and then: says once more that the server is ready, if that was not taken.
+/// Resends `READY=1` if it could not be delivered. Call this periodically.
 pub fn retry_ready() {
     if READY_DUE.load(Relaxed) {
-        // The first refusal was told; there will be another time.
+        // The first failure has been reported, and the next call retries.
         let _ = send_state(READY);
     }
 }
 
-/// To be called while a load or a save gets ahead, as often as one likes: whoever waits for it goes on waiting.
+/// Asks systemd to extend its timeout while a load or save makes progress. This is rate-limited, so it can be called at
+/// any frequency.
 pub fn extend_timeout() {
     if !SUPERVISED.load(Relaxed) {
         return;
@@ -80,7 +81,7 @@ pub fn extend_timeout() {
     let last = EXTENDED_NS.load(Relaxed);
     if last == 0 || now - last >= EXTEND_EVERY_NS {
         EXTENDED_NS.store(now, Relaxed);
-        // One that is lost is followed by the next.
+        // A lost message is made up for by the next one.
         let _ = send(EXTENSION);
     }
 }
@@ -96,7 +97,7 @@ fn send(state: &str) -> io::Result<()> {
     socket.send_to_addr(state.as_bytes(), &address).map(drop)
 }
 
-/// Stops this process, which is how upstart is told of readiness; upstart continues it.
+/// Signals readiness to upstart by stopping this process. Upstart then resumes it.
 pub fn upstart_ready() -> io::Result<()> {
     raise(Signal::SIGSTOP).map_err(io::Error::from)
 }
@@ -119,7 +120,7 @@ mod tests {
         String::from_utf8_lossy(&buffer[..len]).into_owned()
     }
 
-    /// A child that is supervised by way of `name` says what `work` has it say.
+    /// Runs `work` in a child that is supervised through the socket `name`.
     fn supervised(name: &str, work: impl FnOnce()) {
         let code = in_child(|| {
             set_notify_socket(name);
@@ -148,7 +149,7 @@ mod tests {
     fn ready_is_retried_and_nothing_is_sent_after_stopping() {
         let path = std::env::temp_dir().join(format!("redstart-notify-late-{}", std::process::id()));
         supervised(path.to_str().unwrap(), || {
-            assert!(send_state("READY=1\n").is_err(), "nobody listens yet");
+            assert!(send_state("READY=1\n").is_err(), "the socket does not exist yet");
             let socket = UnixDatagram::bind(&path).unwrap();
             retry_ready();
             assert_eq!(received(&socket), "READY=1");

@@ -1,10 +1,11 @@
-//! A path that a signal handler can unlink.
+//! Static storage for a path that a signal handler can unlink.
 //!
-//! *Duty:* keeps one path in a fixed static place, as the zero-terminated bytes that unlink(2) takes.
-//! *Does not know:* what the file is: the temporary file of a foreground save, or the pid file.
-//! *Invariants:* written by the main thread only; the first byte is stored last and cleared first, so a handler that
-//! interrupts a change finds no path rather than half of one.
-//! *Counterpart in C Redis:* `rdbRemoveTempFile(pid, from_signal)`, which formats the name inside the handler.
+//! Holds the NUL-terminated path of the pid file or of a foreground save's temporary file.
+//!
+//! Invariants: only the main thread writes the slot. The first byte is cleared first and stored last, so a handler that
+//! interrupts an update sees no path rather than a partial one.
+//!
+//! Counterpart in C Redis: `rdbRemoveTempFile(pid, from_signal)`, which formats the name inside the handler.
 
 #![allow(unsafe_code)]
 
@@ -21,8 +22,8 @@ impl PathSlot {
         PathSlot([const { AtomicU8::new(0) }; CAPACITY])
     }
 
-    /// Takes a path; one that is too long for the kernel or relative to a folder that may change is the caller's
-    /// mistake and simply will not be found. Too long for the slot: nothing is kept.
+    /// Stores `path`, or leaves the slot empty if it does not fit. The caller must pass a path that stays valid if the
+    /// working directory changes; otherwise the unlink finds nothing.
     pub fn set(&self, path: &Path) {
         self.clear();
         let bytes = path.as_os_str().as_bytes();
@@ -41,9 +42,9 @@ impl PathSlot {
         self.0[0].store(0, Release);
     }
 
-    /// Unlinks the file, if a path is set. Async-signal-safe. Answers whether a file went.
+    /// Unlinks the file if a path is set, and returns true on success. Async-signal-safe.
     pub fn unlink(&self) -> bool {
-        // SAFETY: the bytes are zero-terminated: by `set`, or by the zeros they started as.
+        // SAFETY: the bytes are NUL-terminated, either by `set` or by their initial zeros.
         !self.is_empty() && unsafe { libc::unlink(self.0.as_ptr().cast()) } == 0
     }
 

@@ -1,7 +1,8 @@
-//! Pipes between the server and a child, apart from those for reports (`fork`).
+//! Data pipes between the server and a child. The report pipe is in `fork`.
 //!
-//! *Duty:* make them. *Does not know:* what goes through. *Invariant:* no program that is started inherits an end.
-//! *Counterpart in C Redis:* `anetPipe`.
+//! Invariants: both ends are close-on-exec.
+//!
+//! Counterpart in C Redis: `anetPipe`.
 
 use std::fs::File;
 use std::io;
@@ -9,7 +10,7 @@ use std::io;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::unistd::pipe2;
 
-/// A pipe that the server reads without waiting, and a child writes to, waiting for room.
+/// Creates a pipe with a non-blocking read end for the server and a blocking write end for the child.
 pub fn from_child() -> io::Result<(File, File)> {
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC)?;
     let reader = File::from(reader);
@@ -17,7 +18,8 @@ pub fn from_child() -> io::Result<(File, File)> {
     Ok((reader, File::from(writer)))
 }
 
-/// A pipe on which a child waits until the server closes the other end: (the child's end, the server's).
+/// Creates a pipe on which a child blocks until the server closes its end. Returns the child's end and the server's
+/// end.
 pub fn to_child() -> io::Result<(File, File)> {
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC)?;
     Ok((File::from(reader), File::from(writer)))

@@ -1,9 +1,8 @@
-//! This process: its limits, its size, the time it has used, its pid file.
+//! Process-level utilities: the open file limit, memory usage, CPU time and the pid file.
 //!
-//! *Duty:* raises the limit of open files, reads size and processor time, writes and removes the pid file.
-//! *Does not know:* how many clients are wanted, or what INFO prints.
-//! *Invariants:* limits only go up; the pid file is written and removed by its owner only.
-//! *Counterpart in C Redis:* `adjustOpenFilesLimit`, `createPidFile`, `zmalloc_get_rss`, the `getrusage` calls.
+//! Invariants: limits are only ever raised. Only its owner writes or removes the pid file.
+//!
+//! Counterpart in C Redis: `adjustOpenFilesLimit`, `createPidFile`, `zmalloc_get_rss`, the `getrusage` calls.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -19,18 +18,18 @@ use super::file_lock::{FlockGuard, LockMode};
 use super::kernel;
 use crate::base::num;
 
-/// What became of a wish for open files.
+/// The result of raising the open file limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NofileLimit {
-    /// The limit before.
+    /// The previous limit.
     pub was: u64,
-    /// The limit now: at least what was wanted, or the most there is.
+    /// The new limit: at least the requested value, or else the highest possible one.
     pub got: u64,
-    /// Why it is not what was wanted.
+    /// The error, if the requested limit was not reached.
     pub refused: Option<Errno>,
 }
 
-/// Raises the limit of open files to `want`, as far as the kernel lets it; never lowers it.
+/// Raises the open file limit to `want`, or as far as the kernel allows. Never lowers it.
 pub fn adjust_nofile_limit(want: u64) -> io::Result<NofileLimit> {
     let (was, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     if was >= want {
@@ -39,7 +38,7 @@ pub fn adjust_nofile_limit(want: u64) -> io::Result<NofileLimit> {
     let Err(refused) = setrlimit(Resource::RLIMIT_NOFILE, want, hard.max(want)) else {
         return Ok(NofileLimit { was, got: want, refused: None });
     };
-    // Without a privilege the hard limit is the end; with it, fs.nr_open is.
+    // A privileged process can go up to `fs.nr_open`, and any other up to its hard limit.
     let ceiling = std::fs::read_to_string("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());
     for limit in [ceiling.unwrap_or(hard), hard].map(|limit| limit.min(want)) {
         if limit > was && setrlimit(Resource::RLIMIT_NOFILE, limit, hard.max(limit)).is_ok() {
@@ -50,7 +49,7 @@ pub fn adjust_nofile_limit(want: u64) -> io::Result<NofileLimit> {
     Ok(NofileLimit { was, got: was, refused: Some(refused) })
 }
 
-/// Whether this process may run that program.
+/// Returns true if this process may execute `program`.
 pub fn may_execute(program: &Path) -> bool {
     nix::unistd::access(program, nix::unistd::AccessFlags::X_OK).is_ok()
 }
@@ -58,17 +57,18 @@ pub fn may_execute(program: &Path) -> bool {
 /// The working directory in which the process was started.
 static START_DIR: std::sync::OnceLock<std::path::PathBuf> = std::sync::OnceLock::new();
 
-/// Records the working directory for [`exec_program`]. Must be called before the process changes it.
+/// Records the working directory for `exec_program`. Must be called before the process changes it.
 pub fn remember_start_dir() {
     if let Ok(dir) = std::env::current_dir() {
         let _ = START_DIR.set(dir);
     }
 }
 
-/// Replaces this process by a program that is called as `argv` says. Returns only with the reason why not. Every
-/// descriptor of ours is closed by the kernel, save the three standard ones.
+/// Replaces this process with `program`, called with `argv`. Returns only on failure. All descriptors except the three
+/// standard ones are closed on exec.
 pub fn exec_program(program: &Path, argv: &[OsString]) -> io::Error {
-    // Relative paths in the arguments and in the configuration start there. Absolute ones work even if it is gone.
+    // Relative paths in the arguments and the configuration refer to the original working directory. Absolute paths
+    // work even if it no longer exists.
     if let Some(dir) = START_DIR.get() {
         let _ = std::env::set_current_dir(dir);
     }
@@ -79,7 +79,7 @@ pub fn exec_program(program: &Path, argv: &[OsString]) -> io::Error {
     command.exec()
 }
 
-/// Bytes that lie in transparent huge pages. Costs time in proportion to the mapped memory.
+/// Returns the bytes in transparent huge pages. The cost is proportional to the mapped memory.
 pub fn huge_page_bytes() -> u64 {
     let smaps = std::fs::read_to_string("/proc/self/smaps_rollup").unwrap_or_default();
     let line = smaps.lines().find_map(|line| line.strip_prefix("AnonHugePages:"));
@@ -87,16 +87,16 @@ pub fn huge_page_bytes() -> u64 {
     kilobytes.unwrap_or(0) * 1024
 }
 
-/// Resident memory in bytes.
+/// Returns the resident set size in bytes.
 pub fn rss_bytes() -> u64 {
-    // One line of seven numbers. The kernel writes it anew for each read, so one read it is.
+    // The file is one line of seven numbers. Use a single read, because the kernel regenerates it for each read.
     let mut line = [0; 256];
     let read = File::open("/proc/self/statm").and_then(|mut file| file.read(&mut line)).unwrap_or(0);
     let pages = line[..read].split(|byte| *byte == b' ').nth(1).and_then(num::parse_u64).unwrap_or(0);
     pages * kernel::page_size() as u64
 }
 
-/// Processor time in microseconds.
+/// CPU time in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CpuTime {
     pub user_us: u64,
@@ -126,7 +126,7 @@ pub fn cpu_time(scope: CpuScope) -> CpuTime {
     )
 }
 
-/// The user this process acts as: the name, or the number where there is no name.
+/// Returns the effective user's name, or the numeric uid if it has no name.
 pub fn user_name() -> String {
     let uid = nix::unistd::geteuid();
     match nix::unistd::User::from_uid(uid) {
@@ -135,17 +135,17 @@ pub fn user_name() -> String {
     }
 }
 
-/// The file that holds this process' id, for scripts. It belongs to who made it, as long as that runs.
+/// The pid file. The process that created it owns it for as long as that process runs.
 #[derive(Debug)]
 pub struct PidFile {
     path: PathBuf,
-    /// Missing where the file system has no locks.
+    /// `None` if the file system does not support locks.
     _lock: Option<FlockGuard>,
 }
 
 impl PidFile {
-    /// Writes it. `WouldBlock`: it belongs to another running server. A link is refused, because somebody else may
-    /// have put it there.
+    /// Locks and writes the pid file. Fails with `WouldBlock` if another running server owns it. Rejects a symlink,
+    /// which another user may have planted.
     pub fn write(path: &Path) -> io::Result<PidFile> {
         let lock = match FlockGuard::acquire(path, LockMode::Exclusive) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
@@ -154,7 +154,7 @@ impl PidFile {
         let mut options = std::fs::OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o644).custom_flags(libc::O_NOFOLLOW);
         options.open(path)?.write_all(format!("{}\n", std::process::id()).as_bytes())?;
-        // The working folder may change.
+        // Store an absolute path, because the working directory may change.
         Ok(PidFile { path: std::path::absolute(path)?, _lock: lock })
     }
 
@@ -162,7 +162,7 @@ impl PidFile {
         &self.path
     }
 
-    /// Removes it, unless somebody else has put another id there meanwhile.
+    /// Removes the file, unless it holds another process's id by now.
     pub fn remove(self) {
         if read_pid_file(&self.path) == Some(std::process::id()) {
             // A file that cannot be removed does no harm: the next start overwrites it.
@@ -171,7 +171,7 @@ impl PidFile {
     }
 }
 
-/// The id that stands in a pid file.
+/// Reads the process id from a pid file.
 pub fn read_pid_file(path: &Path) -> Option<u32> {
     std::fs::read_to_string(path).ok()?.trim().parse().ok()
 }

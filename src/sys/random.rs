@@ -1,6 +1,6 @@
-//! Random bytes for secrets, from the kernel.
+//! Cryptographically secure random bytes from the kernel.
 //!
-//! *Duty:* [`fill`]. *Does not know:* what they are for. *Counterpart in C Redis:* `getRandomBytes`.
+//! Counterpart in C Redis: `getRandomBytes`.
 
 #![allow(unsafe_code)]
 
@@ -8,12 +8,12 @@ use std::fs::File;
 use std::io::{self, Read};
 
 pub fn fill(bytes: &mut [u8]) -> io::Result<()> {
-    // SAFETY: the kernel writes to `bytes` alone, and not beyond their length.
+    // SAFETY: the kernel writes only to `bytes`, and not beyond its length.
     let got = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), libc::GRND_NONBLOCK) };
     if usize::try_from(got) == Ok(bytes.len()) {
         return Ok(());
     }
-    // A filter may forbid the call, a signal cut it short, and a machine that has just started have too little for it.
+    // `getrandom` can be blocked by seccomp, interrupted by a signal, or short of entropy just after boot.
     File::open("/dev/urandom")?.read_exact(bytes)
 }
 

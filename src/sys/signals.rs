@@ -1,12 +1,13 @@
-//! Signals: handlers that note what came, and a descriptor that wakes the event loop.
+//! Signal handlers that record a signal and wake the event loop.
 //!
-//! *Duty:* SIGTERM and SIGINT ask for an orderly end, SIGCHLD tells of a child, SIGHUP and SIGPIPE are ignored. A
-//! second SIGINT while the server is stopping ends it there and then, with status 1.
-//! *Does not know:* what an orderly end is; the loop polls [`wake_fd`] and asks [`take_pending`].
-//! *Invariants:* a handler stores atomics, writes to an eventfd and, at most, unlinks a file and leaves: nothing that
-//! takes a lock; errno is as it was. A forked child dies of SIGTERM and SIGUSR1 and ignores SIGINT, which a terminal
-//! sends to the whole group.
-//! *Counterpart in C Redis:* `setupSignalHandlers`, `sigShutdownHandler`, `setupChildSignalHandlers`.
+//! SIGTERM and SIGINT request a graceful shutdown, SIGCHLD reports a child's exit, and SIGHUP and SIGPIPE are ignored.
+//! A SIGINT during shutdown exits immediately with status 1. The event loop polls `wake_fd` and calls `take_pending`.
+//!
+//! Invariants: the handler takes no locks and preserves errno. It only stores atomics, writes to an eventfd, or unlinks
+//! a file and exits. A forked child is terminated by SIGTERM and SIGUSR1, and ignores SIGINT, which a terminal sends to
+//! the whole process group.
+//!
+//! Counterpart in C Redis: `setupSignalHandlers`, `sigShutdownHandler`, `setupChildSignalHandlers`.
 
 #![allow(unsafe_code)]
 
@@ -27,17 +28,18 @@ static STOPPING: AtomicBool = AtomicBool::new(false);
 static WAKE_FD: AtomicI32 = AtomicI32::new(-1);
 static TEMP_FILE: PathSlot = PathSlot::empty();
 
-/// What has come since the last question.
+/// The signals received since the last call to `take_pending`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pending {
-    /// SIGTERM or SIGINT, the first that came.
+    /// The first SIGTERM or SIGINT received.
     pub terminate: Option<Signal>,
-    /// A child has ended: ask [`crate::sys::fork::wait_nohang`].
+    /// A child has exited. Use `fork::wait_nohang` to get its status.
     pub child: bool,
 }
 
-/// Installs the handlers, and lets all signals through: whoever has started us may have blocked some. Once, before the
-/// first fork. A file that may not grow any more is an error of the write, and not the end.
+/// Installs the handlers and unblocks all signals, since the parent process may have blocked some. Call this once,
+/// before the first fork. SIGXFSZ is ignored, so that exceeding the file size limit fails the write instead of killing
+/// the process.
 pub fn install() -> io::Result<()> {
     if WAKE_FD.load(SeqCst) < 0 {
         let wake = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
@@ -53,36 +55,38 @@ pub fn install() -> io::Result<()> {
 fn set(signals: &[Signal], handler: SigHandler, flags: SaFlags) -> io::Result<()> {
     let action = SigAction::new(handler, flags, SigSet::empty());
     for &signal in signals {
-        // SAFETY: `note` does async-signal-safe things only; ignoring and defaults need no code at all.
+        // SAFETY: `on_signal` is async-signal-safe, and the ignore and default actions run no code.
         unsafe { sigaction(signal, &action) }?;
     }
     Ok(())
 }
 
-/// The descriptor that becomes readable when a signal has come. None before [`install`].
+/// Returns the descriptor that becomes readable when a signal arrives, or `None` before `install`.
 pub fn wake_fd() -> Option<BorrowedFd<'static>> {
     let fd = WAKE_FD.load(SeqCst);
     // SAFETY: once stored, the descriptor is never closed.
     (fd >= 0).then(|| unsafe { BorrowedFd::borrow_raw(fd) })
 }
 
-/// Makes the descriptor readable; from a handler or from any thread.
+/// Wakes the event loop. Can be called from a signal handler or from any thread.
 pub fn wake() {
     let one = 1u64.to_ne_bytes();
-    // SAFETY: eight bytes are what an eventfd takes. A full counter or a missing descriptor is an error nobody needs.
+    // SAFETY: the buffer holds the eight bytes that an eventfd requires. Errors (a full counter or a missing
+    // descriptor) are harmless.
     unsafe { libc::write(WAKE_FD.load(SeqCst), one.as_ptr().cast(), one.len()) };
 }
 
-/// Whether SIGTERM or SIGINT has come and nobody has taken note yet.
+/// Returns true if a SIGTERM or SIGINT is pending.
 pub fn shutdown_requested() -> bool {
     TERMINATE.load(SeqCst) != 0
 }
 
-/// What has come; the descriptor is emptied, so that it wakes again.
+/// Returns and clears the pending signals. Also drains the descriptor, so that the next signal wakes the event loop
+/// again.
 pub fn take_pending() -> Pending {
     let mut count = [0u8; 8];
-    // Emptied first: what comes in between is reported now and wakes once more for nothing.
-    // SAFETY: the buffer has the eight bytes that an eventfd gives.
+    // Drain first, so that a signal that arrives in between causes a spurious wake-up rather than being missed.
+    // SAFETY: the buffer has room for the eight bytes that an eventfd returns.
     unsafe { libc::read(WAKE_FD.load(SeqCst), count.as_mut_ptr().cast(), count.len()) };
     let terminate = match TERMINATE.swap(0, SeqCst) {
         0 => None,
@@ -91,13 +95,13 @@ pub fn take_pending() -> Pending {
     Pending { terminate, child: CHILD.swap(false, SeqCst) }
 }
 
-/// Tells whether the server is stopping. The first SIGTERM or SIGINT sets it by itself; the SHUTDOWN command should
-/// set it, and a shutdown that was called off should clear it.
+/// Sets whether a shutdown is in progress. The first SIGTERM or SIGINT sets this automatically. SHUTDOWN should set it,
+/// and an aborted shutdown should clear it.
 pub fn set_stopping(stopping: bool) {
     STOPPING.store(stopping, SeqCst);
 }
 
-/// The file that must not stay behind if the process ends in the middle of a foreground save.
+/// Sets the temporary file to remove if a SIGINT ends the process during a foreground save.
 pub fn set_temp_file(path: Option<&Path>) {
     match path {
         Some(path) => TEMP_FILE.set(path),
@@ -105,10 +109,10 @@ pub fn set_temp_file(path: Option<&Path>) {
     }
 }
 
-/// What a child needs: nothing of this file but that it can be told to go.
+/// Resets signal handling in a forked child, so that SIGTERM and SIGUSR1 terminate it and SIGINT is ignored.
 pub fn reset_in_child() {
     let defaults = [Signal::SIGTERM, Signal::SIGUSR1, Signal::SIGCHLD];
-    // sigaction fails for wrong numbers only.
+    // `sigaction` fails only for invalid signal numbers.
     let _ = set(&defaults, SigHandler::SigDfl, SaFlags::empty());
     let _ = set(&[Signal::SIGINT], SigHandler::SigIgn, SaFlags::empty());
     TEMP_FILE.clear();
@@ -123,7 +127,7 @@ extern "C" fn on_signal(signal: libc::c_int) {
         TEMP_FILE.unlink();
         exit_now(1);
     } else {
-        // The first one counts, until it was asked for.
+        // Keep the first signal until `take_pending` clears it.
         let _ = TERMINATE.compare_exchange(0, signal, SeqCst, SeqCst);
     }
     wake();
@@ -138,7 +142,7 @@ mod tests {
     use crate::sys::fork::{ExitStatus, fork_child, wait, wait_nohang};
     use nix::sys::signal::{kill, raise};
 
-    /// Signals belong to the process, so each test has its own.
+    /// Runs `test` in its own child process, because signal handlers are process-wide.
     fn in_own_process(test: impl FnOnce()) {
         let code = in_child(|| {
             install().unwrap();

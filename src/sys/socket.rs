@@ -1,72 +1,70 @@
-//! System calls on sockets that no crate offers as they are needed here.
+//! Socket system calls that no crate provides in the required form: `recv`, `send`, `listen`, the receive low-water
+//! mark and Multipath TCP sockets.
 //!
-//! *Duty:* those that each request takes, `listen`, the low-water mark, and sockets of Multipath TCP.
-//! *Does not know:* whose socket it is.
-//! *Why not the C library's `recv` and `send`:* in a process with a second thread each of them is a point where the
-//! thread could be cancelled, which costs two locked operations and some thirty instructions a call. Nobody cancels a
-//! thread here.
+//! `recv` and `send` use raw system calls. In a multi-threaded process, the C library's wrappers are cancellation
+//! points, which cost two atomic operations and about thirty instructions per call. This server never cancels threads.
 
 #![allow(unsafe_code)]
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
-/// Reads what has arrived, as far as there is room; 0: the peer has closed.
+/// Reads available data into `buf`. Returns 0 if the peer has closed the connection.
 #[inline]
 pub fn recv(fd: RawFd, buf: &mut [u8]) -> io::Result<usize> {
-    // SAFETY: the kernel writes to `buf` alone, and not beyond its length; no address is asked for.
+    // SAFETY: the kernel writes only to `buf`, and not beyond its length. No source address is requested.
     let n = unsafe { libc::syscall(libc::SYS_recvfrom, fd, buf.as_mut_ptr(), buf.len(), 0, 0, 0) };
     syscall_result(n)
 }
 
-/// The same, into the room behind what `buf` holds, `max` bytes at most. That room need not be written before.
+/// Like `recv`, but appends at most `max` bytes to `buf`, using its uninitialized spare capacity.
 pub fn recv_append(fd: RawFd, buf: &mut Vec<u8>, max: usize) -> io::Result<usize> {
     let spare = buf.spare_capacity_mut();
     let len = spare.len().min(max);
-    // SAFETY: the kernel writes to `room` alone, and not beyond `len`; no address is asked for.
+    // SAFETY: the kernel writes only to `spare`, and not beyond `len`. No source address is requested.
     let n = syscall_result(unsafe { libc::syscall(libc::SYS_recvfrom, fd, spare.as_mut_ptr(), len, 0, 0, 0) })?;
-    // SAFETY: the kernel has written `n` bytes of the room.
+    // SAFETY: the kernel has initialized `n` bytes of the spare capacity.
     unsafe { buf.set_len(buf.len() + n) };
     Ok(n)
 }
 
-/// Gives the kernel as much of `buf` as it takes. A peer that is gone is an error and no signal.
+/// Writes as much of `buf` as the socket accepts. A closed peer causes an error rather than SIGPIPE.
 #[inline]
 pub fn send(fd: RawFd, buf: &[u8]) -> io::Result<usize> {
-    // SAFETY: the kernel reads from `buf` alone, and not beyond its length; no address is given.
+    // SAFETY: the kernel reads only from `buf`, and not beyond its length. No destination address is passed.
     let n = unsafe { libc::syscall(libc::SYS_sendto, fd, buf.as_ptr(), buf.len(), libc::MSG_NOSIGNAL, 0, 0) };
     syscall_result(n)
 }
 
-/// Begins to listen. A backlog beyond `net.core.somaxconn` is cut to that by the kernel, whatever it is; nix refuses
-/// what is beyond the constant of the headers.
+/// Starts listening. The kernel caps `backlog` at `net.core.somaxconn`, whereas nix's wrapper rejects values above the
+/// compile-time `SOMAXCONN`.
 pub fn listen(fd: BorrowedFd<'_>, backlog: u32) -> io::Result<()> {
     let backlog = i32::try_from(backlog).unwrap_or(i32::MAX);
-    // SAFETY: a call with numbers only; the descriptor is open.
+    // SAFETY: the call takes only integers, and the descriptor is open.
     if unsafe { libc::listen(fd.as_raw_fd(), backlog) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// The kernel tells that there is something to read only when so many bytes are there, or the connection is at its end. A
-/// read gets what there is all the same. nix has no name for this option.
+/// Sets SO_RCVLOWAT, so that the socket is reported as readable only when `bytes` bytes are available or the connection
+/// has closed. A read still returns whatever is available. nix does not expose this option.
 pub fn set_low_water(fd: RawFd, bytes: usize) -> io::Result<()> {
     let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
     let len = size_of_val(&bytes) as libc::socklen_t;
-    // SAFETY: the kernel reads `len` bytes, which are those of `bytes`.
+    // SAFETY: the pointer refers to `bytes`, whose size is `len`.
     let outcome = unsafe { libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_RCVLOWAT, (&raw const bytes).cast(), len) };
     syscall_result(outcome.into()).map(drop)
 }
 
-/// A socket whose connection may take several paths at once, where the other side knows that too (Multipath TCP). It does
-/// not wait. nix has no name for this protocol.
+/// Creates a non-blocking Multipath TCP socket, whose connections can use several network paths if the peer supports
+/// that. nix does not expose this protocol.
 pub fn multipath(ipv6: bool) -> io::Result<OwnedFd> {
     let family = if ipv6 { libc::AF_INET6 } else { libc::AF_INET };
     let kind = libc::SOCK_STREAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
-    // SAFETY: a call with numbers only.
+    // SAFETY: the call takes only integers.
     let fd = unsafe { libc::socket(family, kind, libc::IPPROTO_MPTCP) };
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the kernel has just made this descriptor, and nobody else knows it.
+    // SAFETY: the descriptor was just created, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
@@ -101,7 +99,7 @@ mod tests {
         assert_eq!(&buf[..3], b"yes");
         drop(theirs);
         assert_eq!(recv(fd, &mut buf).expect("the end"), 0);
-        assert_eq!(send(fd, b"x").expect_err("nobody is there").kind(), ErrorKind::BrokenPipe);
+        assert_eq!(send(fd, b"x").expect_err("the peer has closed").kind(), ErrorKind::BrokenPipe);
         ours.flush().expect("still a socket");
     }
 }

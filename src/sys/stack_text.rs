@@ -1,9 +1,8 @@
-//! Text built on the stack: for code that must not allocate.
+//! A fixed-size stack buffer for formatting without allocation, used by the log prefix and the crash report.
 //!
-//! *Duty:* a `fmt::Write` target of fixed size.
-//! *Does not know:* what is written; the log's line prefix and the crash report use it.
-//! *Invariants:* never allocates; what does not fit is cut off, between two characters.
-//! *Counterpart in C Redis:* the `snprintf` buffers of the log and of the signal handlers.
+//! Invariants: nothing is allocated. Text that does not fit is truncated at a character boundary.
+//!
+//! Counterpart in C Redis: the `snprintf` buffers of the log and of the signal handlers.
 
 use std::fmt;
 
@@ -15,13 +14,13 @@ pub struct StackText<const CAPACITY: usize> {
 impl<const CAPACITY: usize> StackText<CAPACITY> {
     pub fn of(text: fmt::Arguments<'_>) -> Self {
         let mut built = StackText { bytes: [0; CAPACITY], len: 0 };
-        // The error says that something was cut off, which is what is promised.
+        // An error only means that the text was truncated, which is expected.
         let _ = fmt::write(&mut built, text);
         built
     }
 
     pub fn as_str(&self) -> &str {
-        // Whole strings were put in, but for a last one that may have been cut between two bytes of a character.
+        // The contents are valid UTF-8, except that truncation may have split the last character.
         match std::str::from_utf8(&self.bytes[..self.len]) {
             Ok(text) => text,
             Err(cut) => std::str::from_utf8(&self.bytes[..cut.valid_up_to()]).unwrap_or_default(),

@@ -1,10 +1,11 @@
-//! Lines for the system log.
+//! Logging to syslog.
 //!
-//! *Duty:* `openlog` and `syslog` with an identity and a facility, at the four levels a Redis log line has.
-//! *Does not know:* the log file; `log` sends it the same text without prefix (syslog adds its own).
-//! *Invariants:* only the main thread calls it, so glibc's lock is free in a forked child; the crash report asks
-//! [`busy`] first, because the crash may have happened inside.
-//! *Counterpart in C Redis:* the `syslog` calls of `serverLogRaw`.
+//! Wraps `openlog` and `syslog`. The `log` module passes each message without its prefix, because syslog adds its own.
+//!
+//! Invariants: only the main thread calls syslog, so glibc's lock is free in a forked child. The crash report checks
+//! `busy` first, because the crash may have happened inside syslog.
+//!
+//! Counterpart in C Redis: the `syslog` calls of `serverLogRaw`.
 
 #![allow(unsafe_code)]
 
@@ -27,14 +28,14 @@ const FACILITIES: [(&str, libc::c_int); 9] = [
     ("local7", libc::LOG_LOCAL7),
 ];
 
-/// The number of a facility's name, in any case of letters.
+/// Looks up a facility by name, ignoring case.
 pub fn facility(name: &str) -> Option<libc::c_int> {
     FACILITIES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|&(_, number)| number)
 }
 
-/// Opens the connection to the system log; from now on [`write()`] sends.
+/// Opens the connection to the system log, which enables `write`.
 pub fn open(ident: &str, facility: libc::c_int) {
-    // The C library keeps the pointer for as long as the log is open, that is until exit; the few bytes are given up.
+    // The C library keeps the pointer until the process exits, so the string is leaked on purpose.
     let ident = CString::new(ident.replace('\0', "")).unwrap_or_default().into_raw();
     // SAFETY: `ident` is a C string that is never freed.
     unsafe { libc::openlog(ident, libc::LOG_PID | libc::LOG_NDELAY | libc::LOG_NOWAIT, facility) };
@@ -45,7 +46,7 @@ pub fn is_open() -> bool {
     OPEN.load(Relaxed)
 }
 
-/// Whether a line is being sent at this moment; true in a signal handler means: stay away.
+/// Returns true while a line is being sent. A signal handler must not call syslog in that case.
 pub fn busy() -> bool {
     BUSY.load(Relaxed)
 }
@@ -76,7 +77,7 @@ mod tests {
 
     #[test]
     fn nothing_is_sent_before_open() {
-        // In this process nobody opens it; a line then goes nowhere and leaves no trace of being sent.
+        // No test opens syslog in this process, so the write does nothing.
         write(libc::LOG_NOTICE, "never seen");
         assert!(!is_open() && !busy());
     }

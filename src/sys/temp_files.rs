@@ -1,12 +1,10 @@
-//! Temporary data files: whose they are, and when they may go.
+//! Naming, locking and cleanup of temporary data files.
 //!
-//! *Duty:* names that no other server uses, although process ids repeat where containers share a folder; a file that is
-//! seen to be in use as long as somebody writes it; clearing away what a killed save left.
-//! *Does not know:* formats, or what becomes of a file.
-//! *How:* whoever writes a temporary file holds a lock on it, which the kernel takes back with the process. The names are
-//! those of Redis, by process id alone, for the server that holds a lock on the folder; all others put a number between
-//! that they have drawn.
-//! *Counterpart in C Redis:* `rdbSave`'s `temp-%d.rdb`, `rdbRemoveTempFile`. Nothing is cleared away there.
+//! A writer holds a lock on its temporary file, which the kernel releases when the process exits. This distinguishes
+//! files in use from the leftovers of killed saves. Process ids can collide when containers share a directory, so only
+//! the server that holds a lock on the directory uses Redis's pid-only names. Other servers add a random number.
+//!
+//! Counterpart in C Redis: `temp-%d.rdb` in `rdbSave`, `rdbRemoveTempFile`. Redis does not clean up leftovers.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -21,24 +19,25 @@ use super::file_lock::{FlockGuard, LockMode, has_name, lock, try_lock};
 use super::files::create_new;
 use super::lookup::BackgroundTask;
 
-/// How this process names its temporary files.
+/// The naming scheme for this process's temporary files.
 #[derive(Debug, Default)]
 pub struct TempNames {
-    /// The folder whose plain names are ours.
+    /// The locked directory in which this server may use pid-only names.
     plain: Option<(PathBuf, FlockGuard)>,
-    /// Between the plain name and the process id everywhere else.
+    /// The random number that precedes the process id in all other directories.
     number: u32,
 }
 
 impl TempNames {
-    /// Takes the plain names of a folder, unless another server has them. `number`: drawn at random.
+    /// Claims the pid-only names in `dir`, unless another server has them. `number` should be random.
     pub fn claim(dir: &Path, number: u32) -> TempNames {
-        // Where folders cannot be locked the other names are as good.
+        // If the directory cannot be locked, the names with a random number work equally well.
         let lock = FlockGuard::acquire_dir(dir).ok();
         TempNames { plain: lock.map(|lock| (dir.to_owned(), lock)), number }
     }
 
-    /// The file that process `pid` of this server writes in `folder`: `temp-` and `.rdb` stand around the id.
+    /// Returns the temporary path for process `pid` in `dir`. `before` and `after` surround the id, such as `temp-` and
+    /// `.rdb`.
     pub fn path(&self, dir: &Path, (before, after): (&str, &str), pid: u32) -> PathBuf {
         let plain = self.plain.as_ref().is_some_and(|(ours, _)| ours == dir);
         let number = if plain { String::new() } else { format!("{}.", self.number) };
@@ -46,7 +45,8 @@ impl TempNames {
     }
 }
 
-/// Makes a temporary file and holds it. What was left under its name goes; `WouldBlock`: somebody writes it.
+/// Creates and locks a temporary file, replacing any leftover of that name. Fails with `WouldBlock` if another process
+/// is writing that file.
 pub fn create(path: &Path, mode: u32) -> io::Result<File> {
     let file = match create_new(path, mode) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -58,16 +58,16 @@ pub fn create(path: &Path, mode: u32) -> io::Result<File> {
         }
         other => other?,
     };
-    // Without a lock its process id must tell that it is in use.
+    // If locking fails, the process id in the name still shows that the file is in use.
     let _ = try_lock(&file, LockMode::Exclusive);
     Ok(file)
 }
 
-/// What [`clear`] did with the files that have a temporary name and no writer.
+/// The result of `clear` for the temporary files that have no writer.
 #[derive(Debug, Default)]
 pub struct Cleared {
     pub removed: Vec<PathBuf>,
-    /// Files that may be snapshots of the operator.
+    /// Files that were kept because they may be the operator's snapshots.
     pub kept: Vec<PathBuf>,
 }
 
@@ -121,19 +121,19 @@ fn is_disposable(file: &File, path: &Path) -> bool {
     is_unfinished().unwrap_or(false)
 }
 
-/// Whether somebody writes it. If not, it is ours until `file` is closed.
+/// Returns true if another process holds the file's lock. Otherwise this takes the lock until `file` is closed.
 fn is_held(file: &File) -> bool {
     try_lock(file, LockMode::Exclusive).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
 }
 
 fn remove_later(file: File, path: PathBuf) {
     let wait_and_remove = move || {
-        // What was finished has another name by then.
+        // A completed file has been renamed by the time that the lock is released.
         if lock(&file).is_ok() && has_name(&file, &path) && is_disposable(&file, &path) {
             let _ = std::fs::remove_file(&path);
         }
     };
-    // Without a thread it is left to the next start. Nobody waits for the answer.
+    // If the thread cannot be started, the next startup removes the file. The result is not needed.
     let _ = BackgroundTask::spawn("leftovers", wait_and_remove);
 }
 
@@ -141,10 +141,10 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)
 }
 
-/// The process that wrote a file of one of these names: `temp-PID.rdb` (a save), `temp-TIME.PID.rdb` (a transfer),
-/// `temp-rewriteaof-PID.aof` and `temp-rewriteaof-bg-PID.aof`, each with or without a number before the id.
+/// Extracts the writer's pid from a temporary file name: `temp-PID.rdb` (a save), `temp-TIME.PID.rdb` (a transfer),
+/// `temp-rewriteaof-PID.aof` or `temp-rewriteaof-bg-PID.aof`, each with an optional number before the pid.
 fn writer_pid(name: &str) -> Option<i32> {
-    // Beside a base of commands lie its sums.
+    // A base file in AOF format has a checksum file with the same stem.
     let name = name.strip_suffix(".aof.sum").map_or(name, |stem| &name[..stem.len() + ".aof".len()]);
     let (stem, kind) = name.strip_prefix("temp-")?.rsplit_once('.')?;
     let numbers = match kind {
@@ -159,16 +159,16 @@ fn writer_pid(name: &str) -> Option<i32> {
     numbers.split('.').all(is_number).then(|| numbers.rsplit('.').next())??.parse().ok()
 }
 
-/// Whether a server that holds no locks may be writing this: another one than Redstart. Process ids repeat, in
-/// containers even with each start.
+/// Returns true if `pid` may be a running Redis-compatible server, which does not lock its temporary files. The process
+/// name is checked because pids are reused, in containers on every start.
 fn may_be_other_server(pid: i32) -> bool {
-    // Numbers below 1 mean groups of processes to kill(2), and nobody's file.
+    // For kill(2), values below 1 denote process groups, so they cannot be a writer's pid.
     let is_there = pid > 0 && pid as u32 != std::process::id() && kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH);
-    // A process that tells nothing of itself may be one.
+    // If the process status is unreadable, assume that it is a server.
     is_there && std::fs::read_to_string(format!("/proc/{pid}/status")).map_or(true, |status| is_server(&status))
 }
 
-/// By what the kernel tells of a process. One that has ended and that nobody has collected writes no more.
+/// Returns true if the contents of `/proc/PID/status` describe a Redis-compatible server that is not a zombie.
 fn is_server(status: &str) -> bool {
     let name = status.lines().next().unwrap_or_default();
     ["redis", "valkey", "keydb"].iter().any(|server| name.contains(server)) && !status.contains("\nState:\tZ")
@@ -230,7 +230,7 @@ mod tests {
         let dead = fork_child(|| 0).unwrap();
         wait(dead);
         let us = std::process::id();
-        // Its id was that of a server, and was given anew.
+        // Simulates a server's pid that an unrelated process has reused.
         let alive = fork_child(|| {
             std::thread::sleep(std::time::Duration::from_secs(60));
             0
@@ -268,7 +268,7 @@ mod tests {
         while made.latest().is_none() {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
-        // As another container sees it, where the id is nobody's.
+        // This is the view from another container, where the pid in the name does not identify the writer.
         assert_eq!(clear(&dir, "dump.rdb").unwrap().removed, Vec::<PathBuf>::new());
         assert_eq!(create(&path, 0o644).unwrap_err().kind(), io::ErrorKind::WouldBlock);
         assert!(path.exists());
@@ -276,7 +276,7 @@ mod tests {
         wait(writing);
         let end = std::time::Instant::now() + std::time::Duration::from_secs(30);
         while path.exists() {
-            assert!(std::time::Instant::now() < end, "it has no writer any more");
+            assert!(std::time::Instant::now() < end, "the file must be removed after its writer exits");
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
         std::fs::remove_dir_all(dir).unwrap();

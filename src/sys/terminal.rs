@@ -1,17 +1,17 @@
-//! The terminal that is written to: how large it is.
+//! Terminal size queries.
 //!
-//! *Duty:* ask the kernel. *Does not know:* what is written. *Counterpart in C Redis:* `getColumns` of linenoise.
+//! Counterpart in C Redis: `getColumns` of linenoise.
 
 #![allow(unsafe_code)]
 
 use std::os::fd::{AsFd, AsRawFd};
 
-/// Columns of the terminal; `None`: it is none, or it does not know itself.
+/// Returns the terminal's width in columns, or `None` if `output` is not a terminal or its size is unknown.
 pub fn columns(output: &impl AsFd) -> Option<usize> {
     size(output).map(|(_, columns)| columns)
 }
 
-/// Rows and columns.
+/// Returns the terminal's size as (rows, columns).
 pub fn size(output: &impl AsFd) -> Option<(usize, usize)> {
     let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the descriptor is open as long as `output` lives, and `size` is what this request fills.

@@ -1,11 +1,11 @@
-//! The process title, as `ps` and `/proc/PID/cmdline` show it.
+//! The process title, as shown by `ps` and `/proc/PID/cmdline`.
 //!
-//! *Duty:* writes a text over the place where the kernel put the arguments and the environment.
-//! *Does not know:* proc-title-template; the text comes ready made.
-//! *Invariants:* [`init`] runs first in `main`, alone: it moves the environment to the heap, because its old place is
-//! about to be overwritten. After [`set`], `std::env::args` reads the title instead of the arguments, so they must
-//! have been copied before.
-//! *Counterpart in C Redis:* `setproctitle.c`.
+//! The title overwrites the memory in which the kernel placed the arguments and the environment.
+//!
+//! Invariants: `init` runs first in `main`, before any other thread exists, and moves the environment to the heap.
+//! After `set`, `std::env::args` returns the title, so the arguments must be copied beforehand.
+//!
+//! Counterpart in C Redis: `setproctitle.c`.
 
 #![allow(unsafe_code)]
 
@@ -14,22 +14,23 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
-/// The bytes from the first argument to the end of the environment.
+/// The memory from the first argument to the end of the environment.
 struct Area {
     start: usize,
     len: usize,
 }
 
 impl Area {
-    /// The arguments stand here. Under an emulator (valgrind) the kernel tells where the emulator's own stand, and
-    /// those are nothing that we may write over.
+    /// Returns true if the area starts with `args`. Under an emulator such as valgrind, the kernel reports the
+    /// emulator's own arguments, which must not be overwritten.
     fn starts_with_args(&self, args: &[OsString]) -> bool {
         let mut expected: Vec<u8> = Vec::new();
         for arg in args {
             expected.extend_from_slice(arg.as_bytes());
             expected.push(0);
         }
-        // SAFETY: the kernel says that the area is mapped and holds this process' arguments; nobody writes it now.
+        // SAFETY: the kernel reports this area as the process's mapped arguments, and nothing writes to it at this
+        // point.
         let shown = unsafe { std::slice::from_raw_parts(self.start as *const u8, self.len) };
         shown.starts_with(&expected)
     }
@@ -37,23 +38,24 @@ impl Area {
 
 static AREA: OnceLock<Area> = OnceLock::new();
 
-/// Finds the place, moves the environment out of it, and answers a copy of the arguments. Call it first of all.
+/// Locates the argument area, moves the environment out of it, and returns a copy of the arguments. Call this first in
+/// `main`.
 pub fn init() -> Vec<OsString> {
     let args: Vec<OsString> = std::env::args_os().collect();
     if let (None, Some(area)) = (AREA.get(), find().filter(|area| area.starts_with_args(&args))) {
         move_environment();
-        // The place was empty a line ago and there is one thread.
+        // This cannot fail, because `AREA` was just found empty and there is only one thread.
         let _ = AREA.set(area);
     }
     args
 }
 
-/// Shows a title; what does not fit is cut off. False when [`init`] was not called or found no place.
+/// Sets the process title, truncating it if necessary. Returns false if `init` was not called or found no usable area.
 pub fn set(title: &str) -> bool {
     let Some(area) = AREA.get() else { return false };
-    // SAFETY: the area is this process' own stack memory above `main`, valid and writable for its whole life, found
-    // by `find`; nothing refers to it since `init` moved the environment. Other threads do not write it; atomics make
-    // it irrelevant whether the kernel, or `std::env::args`, reads it meanwhile.
+    // SAFETY: the area is this process's stack memory above `main`, which stays valid and writable for the life of the
+    // process. Nothing refers to it since `init` moved the environment, and no other thread writes it. Atomic stores
+    // make concurrent reads by the kernel or `std::env::args` harmless.
     let place = unsafe { std::slice::from_raw_parts(area.start as *const AtomicU8, area.len) };
     let text = title.bytes().take(area.len - 1).chain(std::iter::repeat(0));
     for (place, byte) in place.iter().zip(text) {
@@ -62,7 +64,7 @@ pub fn set(title: &str) -> bool {
     true
 }
 
-/// Fields 48 to 51 of /proc/self/stat: where arguments and environment begin and end.
+/// Reads the bounds of the arguments and the environment from fields 48 to 51 of `/proc/self/stat`.
 fn find() -> Option<Area> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     // The name in parentheses may contain anything; field 3 follows it.

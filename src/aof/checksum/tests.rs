@@ -1,8 +1,8 @@
-//! Records there and back, and that no flipped bit goes unseen.
+//! Tests for checksum records and corruption detection.
 
 use super::*;
 
-/// An AOF in groups of these lengths, and its sums.
+/// Returns an AOF made of groups of the given lengths, and its checksum file.
 fn aof_with_checksums(groups: &[usize]) -> (Vec<u8>, Vec<u8>) {
     let (mut aof, mut checksums, mut running) = (Vec::new(), HEADER.to_vec(), RunningChecksum::new());
     for (i, len) in groups.iter().enumerate() {
@@ -45,7 +45,7 @@ fn corruption_is_distinguished_from_external_modification() {
         let damage = verify(bytes, &checksums, 64).unwrap_err();
         parsed.matches_after(damage, &bytes[damage.from as usize..]).unwrap()
     };
-    // Whatever the place, a changed bit, four changed bytes or a page of zeros in front of others is damage.
+    // A flipped bit or four changed bytes at any position count as corruption, as do zeros followed by intact data.
     for at in 0..aof.len() - 4 {
         let mut flipped = aof.clone();
         flipped[at] ^= 4;
@@ -56,7 +56,7 @@ fn corruption_is_distinguished_from_external_modification() {
     let mut zeros = aof.clone();
     zeros[50..120].fill(0);
     assert!(is_corruption(&zeros));
-    // Cut and continued, begun anew, and a byte taken out: all that follows is elsewhere.
+    // After truncating and appending, replacing the file, or deleting a byte, no later group matches its record.
     let foreign: Vec<u8> = (0..700).map(|k| (k * 13 % 251) as u8).collect();
     for cut in [0, 10, 50, 130, 500] {
         assert!(!is_corruption(&[&aof[..cut], &foreign].concat()), "{cut}");
@@ -64,7 +64,7 @@ fn corruption_is_distinguished_from_external_modification() {
     assert!(!is_corruption(&[&aof[..60], &aof[61..], &foreign].concat()));
 }
 
-/// What is told is the group of the flip, neither less nor more.
+/// The reported range is exactly the group that contains the flipped bit.
 #[test]
 fn flipped_aof_bit_is_reported_with_its_group() {
     let groups = [40, 7, 1, 90, 33];
@@ -85,7 +85,7 @@ fn flipped_aof_bit_is_reported_with_its_group() {
     }
 }
 
-/// A record that is damaged is seen to be; it neither accuses the AOF nor hides damage before the next record.
+/// A corrupt record is detected. It neither causes a false mismatch nor hides corruption that the next record covers.
 #[test]
 fn flipped_record_bit_is_detected_as_corrupt_record() {
     let (aof, checksums) = aof_with_checksums(&[40, 7, 21]);
@@ -119,7 +119,7 @@ fn flipped_header_bit_is_rejected() {
     assert_eq!(Checksums::parse(b"*1\r\n$4\r\nPING\r\n"), Err(ChecksumFileError::NoHeader));
 }
 
-/// Whatever a crash leaves of the two files, sound bytes are not called damaged.
+/// Valid data is never reported as corrupt, wherever a crash truncates the two files.
 #[test]
 fn truncating_either_file_causes_no_false_mismatch() {
     let (aof, checksums) = aof_with_checksums(&[40, 7, 21]);
@@ -136,7 +136,7 @@ fn truncating_either_file_causes_no_false_mismatch() {
                 _ if aof_len > verified => Coverage::UpTo(verified),
                 _ => Coverage::Complete,
             };
-            assert_eq!(coverage, expected, "{checksums_len} bytes of sums, {aof_len} bytes");
+            assert_eq!(coverage, expected, "checksum file of {checksums_len} bytes, AOF of {aof_len} bytes");
         }
     }
 }
@@ -158,7 +158,7 @@ fn records_out_of_order_are_refused() {
         let file = [&HEADER[..], record(order[0]), record(order[1])].concat();
         let error = Checksums::parse(&file).unwrap_err();
         assert_eq!(error, ChecksumFileError::OutOfOrder { record: 1 });
-        assert_eq!(error.to_string(), "its record at byte 32 ends before the one ahead of it does");
+        assert_eq!(error.to_string(), "the checksum record at byte 32 is out of order");
     }
 }
 
@@ -175,7 +175,7 @@ fn bytes_up_to_keeps_records_within_truncated_aof() {
     assert_eq!((kept(&[], 68), kept(&checksums[..7], 68), kept(&[0; 90], 68)), (0, 0, 0));
 }
 
-/// A server that starts again appends to both files.
+/// A restarted server appends to both files.
 #[test]
 fn running_checksum_continues_after_verification() {
     let (aof, checksums) = aof_with_checksums(&[40, 7, 21]);
@@ -202,7 +202,7 @@ fn from_reader_checksums_existing_file() {
     assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
 }
 
-/// A sink that takes few bytes at a time gets records for just those.
+/// With short writes, the records cover only the bytes that the sink accepted.
 #[test]
 fn checksum_writer_handles_short_writes() {
     struct ShortWriter(Vec<u8>);

@@ -1,9 +1,9 @@
-//! The journal in all orders of events, on a disk that refuses, forgets and loses its power.
+//! Randomized simulation of the journal on a disk with I/O errors, lost pages and power failures.
 //!
-//! A world applies changes to a list, as a server does to its databases, and lets the journal take them in. After each
-//! step it may look at what a start would find, killed or without power. That must be the list up to some point: with
-//! everything that was promised, nothing twice, nothing left out in between, each change in its database.
-//! REDSTART_JOURNAL_WORLDS says how many worlds are tried, each a seed.
+//! Each simulation applies changes to a list, as a server does to its databases, and appends them to the journal. After
+//! each step it checks what a restart would load after a kill or a power failure. The result must be a prefix of the
+//! list that includes every acknowledged change, without duplicates or gaps, and with each change in the right
+//! database. `REDSTART_JOURNAL_WORLDS` sets the number of seeds.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,17 +19,17 @@ const MANIFEST: &[u8] = b"manifest";
 struct SimFile {
     bytes: Vec<u8>,
     synced: usize,
-    /// A sync has failed: what lies between may be lost for good.
+    /// An fsync has failed, so the bytes that were unsynced at that time may be lost permanently.
     has_hole: bool,
 }
 
-/// A folder's names, each for a file's number.
+/// Directory entries, mapping a file name to an index into `Disk::files`.
 type Names = BTreeMap<Vec<u8>, usize>;
 
 #[derive(Clone, Debug, Default)]
 struct SimDir {
     names: Names,
-    /// As they were when the folder was synced last.
+    /// The entries as of the last directory fsync.
     synced: Names,
 }
 
@@ -37,21 +37,22 @@ struct SimDir {
 struct Disk {
     files: Vec<SimFile>,
     dirs: [SimDir; 2],
-    /// The folder in use, and the one before it, which is the one to start from until this one is synced.
+    /// Index of the directory in use. After a move, `previous_dir` is the one that a restart uses until the new
+    /// directory is fsynced.
     current_dir: usize,
     previous_dir: Option<usize>,
-    /// Files that grow no more, to be synced in this order.
+    /// Closed files that wait for a background fsync, in order.
     closing: Vec<(usize, AofOffset)>,
-    /// Where the child's base is, until it has a name.
+    /// The base file written by the child, until it is renamed.
     base: Option<usize>,
-    /// Of 100 attempts, so many fail.
+    /// Percentage of operations that fail.
     failure_percent: u64,
     rng: Rng,
 }
 
 impl Disk {
     fn attempt(&mut self) -> io::Result<()> {
-        if self.rng.below(100) < self.failure_percent { Err(io::Error::other("the disk refuses")) } else { Ok(()) }
+        if self.rng.below(100) < self.failure_percent { Err(io::Error::other("injected disk error")) } else { Ok(()) }
     }
 
     fn add(&mut self, bytes: Vec<u8>) -> usize {
@@ -63,7 +64,8 @@ impl Disk {
         &mut self.dirs[self.current_dir].names
     }
 
-    /// Appends, or a part of it: what cannot be taken back stays.
+    /// Appends `bytes`, or on failure possibly a prefix that cannot be rolled back. Returns the number of bytes
+    /// written.
     fn append(&mut self, file: usize, bytes: &[u8]) -> usize {
         let written = match self.attempt() {
             Ok(()) => bytes.len(),
@@ -85,13 +87,13 @@ impl Disk {
         attempt
     }
 
-    /// What a start finds. Without power only what was synced is sure; of the rest the disk got the beginning, in the
-    /// order in which it was written. `false`: a sync has failed, and something may be missing in between.
+    /// Returns the changes that a restart would load. After a power failure, only fsynced data and a random prefix of
+    /// the remaining writes survive. The flag is false if a failed fsync may have left a gap.
     fn recover(&self, power_fails: bool, rng: &mut Rng) -> (Vec<Change>, bool) {
         let dir = &self.dirs[self.previous_dir.filter(|_| power_fails).unwrap_or(self.current_dir)];
         let names = if power_fails && rng.below(2) == 0 { &dir.synced } else { &dir.names };
         let Some(&manifest) = names.get(MANIFEST) else { return (Vec::new(), true) };
-        let manifest = Manifest::parse(&self.files[manifest].bytes).expect("a whole manifest");
+        let manifest = Manifest::parse(&self.files[manifest].bytes).expect("the manifest is valid");
         let mut parts = Vec::new();
         let (mut cut, mut intact) = (false, true);
         for file in manifest.to_load() {
@@ -136,7 +138,7 @@ impl AofDir for Disk {
 
     fn link_or_copy(&mut self, file: &mut usize, name: &[u8]) -> io::Result<usize> {
         self.attempt()?;
-        // As to another file system: a copy.
+        // Copy the file, as a move to another file system would.
         let copy = self.add(self.files[*file].bytes.clone());
         self.names().insert(name.to_vec(), copy);
         Ok(copy)
@@ -144,7 +146,7 @@ impl AofDir for Disk {
 
     fn rename_base(&mut self, name: &[u8]) -> io::Result<()> {
         self.attempt()?;
-        let base = self.base.take().expect("the child has written one");
+        let base = self.base.take().expect("the child has written a base file");
         self.names().insert(name.to_vec(), base);
         Ok(())
     }
@@ -174,10 +176,11 @@ impl AofDir for Disk {
     }
 }
 
-/// A database and a number that no other change has.
+/// A database index and a unique change number.
 type Change = (u8, u16);
 
-/// Reads a file's commands: to select a database, to add a number. `false`: it ends in the middle of one.
+/// Parses a file's commands (`s` selects a database, `a` adds a number). Returns false if the file ends inside a
+/// command.
 fn read(mut bytes: &[u8], changes: &mut Vec<Change>) -> bool {
     let mut db = 0;
     loop {
@@ -196,15 +199,15 @@ fn read(mut bytes: &[u8], changes: &mut Vec<Change>) -> bool {
 struct Simulation {
     journal: Journal<usize>,
     disk: Disk,
-    /// What is in memory, and for each change the point that its client waits for.
+    /// The in-memory dataset. `offsets` holds the log offset that the client of each change waits for.
     memory: Vec<Change>,
     offsets: Vec<AofOffset>,
     selected: Option<u8>,
-    /// The child: so many changes are in its base, which is for this folder.
+    /// Number of changes in the base file of the running rewrite child.
     child: Option<usize>,
-    /// Where `dir` says that the files are.
+    /// Index of the directory that the `dir` directive selects.
     configured_dir: usize,
-    /// So many changes were acknowledged, and so many are said to be on disk.
+    /// Number of changes acknowledged to clients. `durable` is the number that the journal reported as durable.
     acknowledged: usize,
     durable: usize,
     rng: Rng,
@@ -256,7 +259,7 @@ impl Simulation {
         self.offsets.push(self.journal.end_offset());
     }
 
-    /// What is to be written is, unless the disk refuses. Then replies leave.
+    /// Writes the buffered changes and, if that succeeds, acknowledges them.
     fn flush(&mut self) {
         if self.journal.needs_dir_sync() && self.disk.sync_dir().is_ok() {
             self.journal.on_dir_synced(&mut self.disk);
@@ -278,7 +281,7 @@ impl Simulation {
         }
     }
 
-    /// The loop syncs by itself; what is to be synced in the background comes first.
+    /// Fsyncs on the main thread, after completing all pending background fsyncs.
     fn sync(&mut self) {
         while !self.disk.closing.is_empty() {
             self.sync_closed();
@@ -340,7 +343,7 @@ impl Simulation {
 
     fn switch(&mut self) {
         if self.journal.state() == State::Off {
-            // Nobody has gathered the changes since it began.
+            // The changes since the fork were not logged, so the child's base file is unusable.
             self.child = None;
             return self.journal.switch_on();
         }
@@ -371,7 +374,7 @@ impl Simulation {
         self.durable = self.durable.max(durable);
     }
 
-    /// What a start finds is the history up to some point, and not less than was promised.
+    /// Asserts that a restart would load a prefix of the log that includes all guaranteed changes.
     fn check(&mut self, seed: u64, step: usize) {
         for (power_fails, guaranteed) in [(false, self.acknowledged), (true, self.durable)] {
             let (found, intact) = self.disk.recover(power_fails, &mut self.rng);
@@ -398,7 +401,7 @@ fn journal_recovers_acknowledged_changes_under_random_faults() {
             sim.step();
             sim.check(seed, step);
         }
-        // When the disk works again everything comes in order by itself.
+        // Once the disk works again, the journal must recover without intervention.
         sim.disk.failure_percent = 0;
         if sim.journal.state() == State::Off {
             sim.switch();
@@ -418,6 +421,6 @@ fn journal_recovers_acknowledged_changes_under_random_faults() {
     }
     assert!(
         durable > 40 * seeds as usize && acknowledged > durable,
-        "{durable} of {acknowledged}: too little was promised"
+        "{durable} of {acknowledged}: too few changes became durable"
     );
 }

@@ -1,14 +1,14 @@
-//! A folder whose manifest is gone: what the names of its files tell.
+//! Reconstruction of a missing manifest from the file names in the AOF directory.
 //!
-//! *Duty:* put the manifest together again where the names leave no doubt. *Does not know:* files, or what is in them.
-//! *Invariant:* a doubt is never resolved by guessing: a file too many would be replayed, one too few would be lost.
-//! *Counterpart in C Redis:* none; there such a folder counts as empty, and its files are written over.
+//! Invariants: an ambiguous set of names is an error. Guessing could replay an obsolete file or omit a needed one.
+//!
+//! Counterpart in C Redis: none. Redis treats such a directory as empty and overwrites its files.
 
 use super::{File, FileKind, Manifest};
 
 impl Manifest {
-    /// The manifest that fits to `names`, empty if none of them is one of ours. `Err`: they may belong together in more
-    /// than one way.
+    /// Builds the manifest that matches `names`, which is empty if none of them is an AOF file. If the names are
+    /// ambiguous, returns `Err` with a manifest that holds only the highest sequence numbers.
     pub fn from_names<'a>(filename: &str, names: impl Iterator<Item = &'a [u8]>) -> Result<Manifest, Box<Manifest>> {
         let mut files: Vec<File> = names.filter_map(|name| parse_file_name(filename, name)).collect();
         files.sort_by_key(|file| file.seq);
@@ -16,7 +16,7 @@ impl Manifest {
         let last = |files: &[File]| files.last().map_or(0, |file| file.seq);
         let mut manifest = Manifest { base_seq: last(&bases), incr_seq: last(&incr), ..Manifest::default() };
         let consecutive = incr.windows(2).all(|pair| pair[1].seq - pair[0].seq == 1);
-        // Each file that grows begins behind a base.
+        // INCR files must be consecutive and follow exactly one base file.
         if bases.len() > 1 || bases.is_empty() && !incr.is_empty() || !consecutive {
             return Err(Box::new(manifest));
         }
@@ -25,13 +25,15 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// The same numbers, and no files: what is begun here takes no name that is there already.
+    /// Returns a manifest with the same sequence numbers but no files, so that new names do not collide with existing
+    /// files.
     pub fn without_files(&self) -> Manifest {
         Manifest { base_seq: self.base_seq, incr_seq: self.incr_seq, ..Manifest::default() }
     }
 }
 
-/// `FILENAME.N.base.rdb`, `FILENAME.N.base.aof`, `FILENAME.N.incr.aof`, or the single file of old.
+/// Parses `FILENAME.N.base.rdb`, `FILENAME.N.base.aof`, `FILENAME.N.incr.aof`, or the name of a single-file AOF from
+/// before Redis 7.0.
 fn parse_file_name(filename: &str, name: &[u8]) -> Option<File> {
     let text = std::str::from_utf8(name).ok()?;
     let rest = text.strip_prefix(filename)?;

@@ -1,4 +1,4 @@
-//! The manifest's text in both directions, and the steps between two texts.
+//! Tests for manifest parsing, serialization and transitions.
 
 use super::*;
 
@@ -34,7 +34,7 @@ fn parse_ignores_comments_case_order_whitespace_and_unknown_keys() {
     let manifest = Manifest::parse(written).unwrap();
     assert_eq!(text(&manifest), "file a.1.incr.aof seq 1 type i\n");
     assert_eq!(manifest.base, None);
-    // Only the first letter of the type counts, and the last value of a word.
+    // Only the first letter of the type matters, and the last value of a repeated key wins.
     let manifest = Manifest::parse(b"file x file y seq 2 seq 3 type base\n").unwrap();
     assert_eq!(text(&manifest), "file y seq 3 type b\n");
     assert!(Manifest::parse(b"# nothing but a comment").unwrap().is_empty());
@@ -87,7 +87,7 @@ fn lines_are_limited_to_1024_bytes() {
     assert_eq!(error_message(&line(1025)), long);
     assert_eq!(error_message(b"file a seq 1 type b"), long);
     assert_eq!(error_message(b"file a\0 seq 1 type b\n"), long);
-    // What is too long for a comment is a line of its own.
+    // The excess of an overlong comment is parsed as a separate line.
     let comment = |tail: &str| format!("#{}{tail}", "c".repeat(1023)).into_bytes();
     assert_eq!(error_message(&comment("\n")), "Invalid AOF manifest file format");
     assert_eq!(text(&Manifest::parse(&comment("file a seq 1 type b\n")).unwrap()), "file a seq 1 type b\n");
@@ -110,7 +110,7 @@ fn names_with_special_characters_are_quoted() {
     }
 }
 
-/// The steps of a server that starts empty, is rewritten twice and switched off in between.
+/// Follows a server that starts empty, is rewritten twice, and has its AOF disabled in between.
 #[test]
 fn rewrite_marks_old_files_as_history() {
     let mut manifest = Manifest::default();

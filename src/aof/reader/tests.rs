@@ -1,9 +1,9 @@
-//! Commands with their offsets, files cut at every byte, and bytes that are wrong.
+//! Tests for command offsets, truncation at every byte, and invalid or corrupt input.
 
 use super::super::checksum::{self, Checksums, Coverage, RunningChecksum};
 use super::*;
 
-/// Gives out at most `piece` bytes at a time.
+/// A reader that returns at most `piece` bytes per call.
 struct ShortReader<'a> {
     bytes: &'a [u8],
     piece: usize,
@@ -16,7 +16,7 @@ impl Read for ShortReader<'_> {
     }
 }
 
-/// A file, read: its commands as (start, end, words), its annotations, and how it ended.
+/// The result of reading a file: commands as (start, end, arguments), annotations, and the final state.
 #[derive(Default)]
 struct Parsed {
     commands: Vec<(u64, u64, Vec<Vec<u8>>)>,
@@ -40,7 +40,7 @@ fn read(mut reader: Reader<impl Read>) -> Parsed {
             Ok(Chunk::End) => break,
             Err(error) => {
                 let again = reader.next().err().map(|again| again.to_string());
-                assert_eq!(again, Some(error.to_string()), "an error stays");
+                assert_eq!(again, Some(error.to_string()), "the error must be repeated");
                 parsed.error = Some(error);
                 break;
             }
@@ -64,7 +64,8 @@ fn command(words: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// Parts that begin with `*` or `#`, and where each begins; the last number is the length.
+/// Concatenates commands and annotations. Returns the bytes and the start offset of each part, followed by the total
+/// length.
 fn file(parts: &[Vec<u8>]) -> (Vec<u8>, Vec<u64>) {
     let (mut bytes, mut starts) = (Vec::new(), Vec::new());
     for part in parts {
@@ -122,7 +123,7 @@ fn reader_reports_offsets_of_commands_and_annotations() {
     }
 }
 
-/// Every cut is a truncation at the last part that is whole, and all before it is given out.
+/// Each cut is reported as a truncation after the last complete part, and all earlier parts are returned.
 #[test]
 fn reader_detects_truncation_at_every_byte() {
     let parts = sample();
@@ -167,7 +168,7 @@ fn format_errors_match_redis_check_aof_messages() {
         let offset = good.len() as u64;
         assert_eq!((fault.offset, fault.at, fault.lines), (offset, offset + at, 7 + lines), "{}", wrong.escape_ascii());
         assert_eq!(fault.kind.to_string(), words);
-        assert_eq!(parsed.commands.len(), 1, "what is before it is given out");
+        assert_eq!(parsed.commands.len(), 1, "the preceding command must be returned");
     }
     let fault = |bytes: &[u8]| match read_bytes(bytes).error {
         Some(ReadError::Truncated(fault)) => (fault.at, fault.kind.to_string(), fault.lines),
@@ -186,8 +187,7 @@ fn annotation_length_is_limited() {
     assert!(matches!(parsed.error, Some(ReadError::Format(Fault { kind: FaultKind::LongAnnotation, .. }))));
 }
 
-/// Any byte anywhere: either the same parts come out, or others of the same shape, or an error; never a panic, and
-/// what lies before the byte is always the same.
+/// Changing any byte yields valid parts or an error, never a panic, and does not affect the commands before that byte.
 #[test]
 fn reader_handles_any_single_byte_change() {
     let parts = sample();
@@ -208,7 +208,7 @@ fn reader_handles_any_single_byte_change() {
     }
 }
 
-/// More than the buffer holds, in commands small and large; and no promise makes it larger than what came.
+/// Reads more than the buffer holds, in small and large commands. A declared length alone must not grow the buffer.
 #[test]
 fn large_files_and_large_commands() {
     let mut parts: Vec<Vec<u8>> =
@@ -229,14 +229,14 @@ fn large_files_and_large_commands() {
         most = most.max(reader.buf.len());
     }
     assert_eq!((n, most), (parts.len(), 8 * CHUNK_BYTES));
-    assert_eq!(reader.buf.len(), CHUNK_BYTES, "it shrinks again");
+    assert_eq!(reader.buf.len(), CHUNK_BYTES, "the buffer must shrink again");
 
     let parsed = read_bytes(b"*2147483647\r\n$2147483647\r\nabc");
     let Some(ReadError::Truncated(fault)) = parsed.error else { panic!() };
     assert_eq!(fault.kind, FaultKind::ShortArgument { expected: 2_147_483_649, got: 3 });
 }
 
-/// Each part is a group with its record.
+/// Returns checksums with one record per part.
 fn checksums_for(parts: &[Vec<u8>]) -> Checksums {
     let (mut checksum, mut file) = (RunningChecksum::new(), checksum::HEADER.to_vec());
     for part in parts {
@@ -246,7 +246,8 @@ fn checksums_for(parts: &[Vec<u8>]) -> Checksums {
     Checksums::parse(&file).unwrap()
 }
 
-/// Nothing that lies in or behind the damage is given out, and the damage is named rather than its consequences.
+/// No data in or after the corrupt range is returned, and the error is the checksum mismatch rather than a resulting
+/// format error.
 #[test]
 fn reader_reports_each_flipped_bit_as_checksum_mismatch() {
     let parts = sample();
@@ -280,7 +281,7 @@ fn reader_reports_coverage_when_file_and_checksums_differ_in_length() {
         |bytes: &[u8], checksums: &Checksums| read(Reader::new(bytes, 0).verified(Verifier::new(checksums.clone())));
     assert_eq!(with(&bytes, &all).coverage, Some(Coverage::Complete));
     assert_eq!(with(&bytes, &checksums_for(&parts[..5])).coverage, Some(Coverage::UpTo(starts[5])));
-    // Cut between two commands: without the sums nobody would know.
+    // A cut between two commands is detectable only through the checksums.
     let cut = with(&bytes[..starts[6] as usize], &all);
     assert!(cut.error.is_none());
     assert_eq!(cut.coverage, Some(Coverage::Truncated { verified: starts[6], written: len }));
@@ -289,7 +290,7 @@ fn reader_reports_coverage_when_file_and_checksums_differ_in_length() {
     assert_eq!(cut.coverage, Some(Coverage::Truncated { verified: starts[7], written: len }));
 }
 
-/// Behind a preamble the sums have taken its bytes before.
+/// With an RDB preamble, the verifier consumes the preamble before the reader starts.
 #[test]
 fn checksums_cover_rdb_preamble() {
     let parts = [b"REDIS0011 and so on".to_vec(), command(&[b"PING"])];

@@ -1,4 +1,5 @@
-//! What 7.0.15 does not know or shows only under load; tests/aof.rs holds the rest against a file of a real one.
+//! Tests for features that Redis 7.0 lacks and for cases that need large data. `tests/aof.rs` compares the rest with a
+//! file written by Redis.
 
 use super::*;
 use crate::base::hash::HashSeed;
@@ -8,7 +9,7 @@ fn limits() -> Limits {
     Limits::new(HashSeed::new(1))
 }
 
-/// The commands, one a line, without lengths.
+/// Renders the commands one per line, without RESP framing.
 fn text(aof: &[u8]) -> String {
     let mut reader = crate::aof::Reader::new(aof, 0);
     let mut out = String::new();
@@ -86,7 +87,7 @@ fn elements_are_batched_unless_collection_is_huge() {
     assert_eq!(heads(3, BATCHED_BYTES + 1), [1, 1, 1]);
 }
 
-/// Texts around the buffer's size, whatever is in the buffer before them.
+/// Writes strings close to the buffer size, with varying amounts of data already buffered.
 #[test]
 fn large_strings_bypass_the_buffer() {
     let mut writer = Writer::new(Vec::new());

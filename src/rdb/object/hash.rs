@@ -1,15 +1,15 @@
-//! Hashes: pairs of texts, a zipmap, a ziplist or a listpack; and those whose fields have deadlines, of Redis 7.4 and
+//! Decoding of hashes: string pairs, zipmaps, ziplists and listpacks, and the hashes with field TTLs of Redis 7.4 and
 //! Valkey 9.
 //!
-//! *Counterpart in C Redis:* the hash branches of `rdbLoadObject`.
+//! Counterpart in C Redis: the hash branches of `rdbLoadObject`.
 //!
 //! ```text
-//! 24   8 bytes: the first deadline; length (length: ttl; text: field; text: value)...
-//!      ttl is 0 for a field without a deadline, else what it is later than the first, and 1
-//! 25   8 bytes: the first deadline; text: a listpack of field, value, deadline (0: none)...
-//! 22   length (length: deadline, 0: none; text: field; text: value)...      before 7.4 was released
-//! 23   text: a listpack of field, value, deadline (0: none)...              before 7.4 was released
-//! 22   length (text: field; text: value; 8 bytes: deadline, -1: none)...    Valkey
+//! 24   8 bytes: earliest expire time; length (length: ttl; string: field; string: value)...
+//!      ttl is 0 for a field without a TTL, otherwise its expire time minus the earliest, plus 1
+//! 25   8 bytes: earliest expire time; string: a listpack of field, value, expire time (0: none)...
+//! 22   length (length: expire time, 0: none; string: field; string: value)...     Redis 7.4 pre-release
+//! 23   string: a listpack of field, value, expire time (0: none)...               Redis 7.4 pre-release
+//! 22   length (string: field; string: value; 8 bytes: expire time, -1: none)...   Valkey
 //! ```
 
 use std::io::Read;
@@ -69,13 +69,14 @@ fn from_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Has
     Hash::from_pairs(pack, all_differ, limits).map_or_else(|| encoding.bad_element(source, DUPLICATE_ELEMENTS), Ok)
 }
 
-/// What was packed stays so, however long its values: only their number is held against the limits.
+/// Returns the limits for a hash that was saved as a listpack. Only the entry count is limited, not the length of
+/// values.
 fn listpack_limits(limits: &Limits) -> Limits {
     Limits { hash_max_listpack_value: usize::MAX, ..*limits }
 }
 
 pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Hash> {
-    // A ttl of 1 means this point of time.
+    // The expire time that a stored TTL of 1 stands for.
     let first = match code {
         kind::HASH_EXPIRING | kind::HASH_EXPIRING_LISTPACK => i64::from_le_bytes(source.array()?),
         _ => 1,
@@ -124,7 +125,7 @@ pub(super) fn decode_valkey<R: Read>(source: &mut Source<R>, limits: &Limits) ->
     Ok(hash.finish())
 }
 
-const INVALID_EXPIRE_TIME: &str = "a deadline that is no time";
+const INVALID_EXPIRE_TIME: &str = "an invalid expire time";
 
 fn from_listpack_ex<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
     let mut hash = HashBuilder::new(0, limits);
@@ -135,7 +136,7 @@ fn from_listpack_ex<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<
     if is_whole {
         return Ok(hash.finish());
     }
-    source.fail(Kind::BadValue("the last field of a hash has no deadline"))
+    source.fail(Kind::BadValue("the last field of a hash has no expire time"))
 }
 
 fn add(hash: &mut HashBuilder, field: &[u8], value: &[u8], expire_at: Option<i64>, limits: &Limits) -> ParseResult<()> {

@@ -1,7 +1,8 @@
-//! Lists: elements, a ziplist, or nodes of ziplists or listpacks.
+//! Decoding of lists: plain elements, a ziplist, or quicklist nodes of ziplists or listpacks.
 //!
-//! *Does not know:* how long a node may be here; the list makes its own nodes.
-//! *Counterpart in C Redis:* the list branches of `rdbLoadObject`.
+//! The list builds its own nodes, regardless of the node sizes in the file.
+//!
+//! Counterpart in C Redis: the list branches of `rdbLoadObject`.
 
 use std::io::Read;
 

@@ -1,10 +1,12 @@
-//! Values that are more than a string, on their way in.
+//! Decoding of collections.
 //!
-//! *Duty:* every form in which a collection was ever stored, from one count and its elements to streams of listpacks.
-//! *Does not know:* keys, items; which encoding the value takes in memory is the value's own affair, by the limits.
-//! *Invariants:* a value that comes out has elements, or is a stream; [`Decoded::Empty`] is what had none. Little is
-//! reserved for elements that have not come, and an element that is there twice is damage.
-//! *Counterpart in C Redis:* `rdbLoadObject`.
+//! Supports all current and historical RDB encodings, from plain element sequences to streams of listpacks. Each value
+//! chooses its in-memory encoding according to the configured limits.
+//!
+//! Invariants: a decoded value is non-empty unless it is a stream; an empty collection yields `Decoded::Empty`. Only a
+//! bounded amount of memory is reserved for elements that have not been read. Duplicate elements are an error.
+//!
+//! Counterpart in C Redis: `rdbLoadObject`.
 
 mod hash;
 mod list;
@@ -27,9 +29,9 @@ pub(super) enum Decoded {
     Value(Value),
     /// A stream whose stored length was not the number of its entries.
     Repaired(Value),
-    /// A collection without elements, which old versions could leave behind.
+    /// An empty collection, which old Redis versions could save.
     Empty,
-    /// No decoder for this type: nothing was consumed.
+    /// There is no decoder for this type. No input was consumed.
     Unsupported,
 }
 
@@ -70,7 +72,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, dialect: Dialect
     })
 }
 
-/// The forms of a text that holds many elements, with the type of the value.
+/// A compact encoding that packs many elements into one string, with the value's type name for error messages.
 #[derive(Clone, Copy)]
 enum PackedEncoding {
     Ziplist(&'static str),
@@ -79,7 +81,7 @@ enum PackedEncoding {
 }
 
 impl PackedEncoding {
-    /// The type and the form as messages name them.
+    /// Returns the type name and the encoding name for error messages.
     fn names(self) -> (&'static str, &'static str) {
         match self {
             PackedEncoding::Ziplist(value) => (value, "ziplist"),
@@ -100,23 +102,23 @@ impl PackedEncoding {
 }
 
 const DUPLICATE_ELEMENTS: &str = "dup elements";
-const ODD_ELEMENT_COUNT: &str = "the last of its pairs has one element";
+const ODD_ELEMENT_COUNT: &str = "odd number of elements";
 
-/// Finds fault with an element that is there twice.
+/// Returns an error if an element is a duplicate.
 fn require_unique(is_new: bool) -> packed::ParseResult<()> {
     if is_new { Ok(()) } else { Err(DUPLICATE_ELEMENTS) }
 }
 
-/// Room is made for so many elements at most before they have come: some 80 kB of a table.
+/// Maximum number of elements to preallocate for, which is about 80 kB of hash table.
 const MAX_PREALLOC: u64 = 8192;
 
-/// How many elements to make room for, of so many that are promised.
+/// Returns the capacity to preallocate for a declared element count.
 fn initial_capacity(count: u64) -> usize {
     count.min(MAX_PREALLOC) as usize
 }
 
-/// Reads a text of elements and hands them to `each`, `N` at a time; `each` may find fault with them.
-/// `false`: some were left over.
+/// Reads a packed string and passes its elements to `each` in groups of `N`. `each` may reject a group. Returns false
+/// if the element count is not a multiple of `N`.
 fn packed_groups<R: Read, const N: usize>(
     source: &mut Source<R>,
     encoding: PackedEncoding,
@@ -144,7 +146,7 @@ fn packed_groups<R: Read, const N: usize>(
     Ok(filled == 0)
 }
 
-/// Reads a listpack in a way of the caller's, who reads it to its end.
+/// Reads a listpack with the given function, which must consume all of it.
 #[inline(always)]
 fn listpack<R: Read, T>(
     source: &mut Source<R>,
@@ -155,7 +157,7 @@ fn listpack<R: Read, T>(
     result.or_else(|reason| PackedEncoding::Listpack(value).corrupt(source, reason))
 }
 
-/// [`packed_groups`] for single elements.
+/// Like `packed_groups`, for single elements.
 fn packed_elements<R: Read>(
     source: &mut Source<R>,
     encoding: PackedEncoding,
@@ -164,7 +166,7 @@ fn packed_elements<R: Read>(
     packed_groups(source, encoding, |[element]| each(element)).map(drop)
 }
 
-/// [`packed_groups`] for elements that come in pairs.
+/// Like `packed_groups`, for pairs of elements.
 fn packed_pairs<R: Read>(
     source: &mut Source<R>,
     encoding: PackedEncoding,
@@ -176,7 +178,7 @@ fn packed_pairs<R: Read>(
     encoding.corrupt(source, ODD_ELEMENT_COUNT)
 }
 
-/// Reads so many texts and hands each to `each`.
+/// Reads `count` strings and passes each one to `each`.
 fn each_string<R: Read>(
     source: &mut Source<R>,
     count: u64,
@@ -191,7 +193,7 @@ fn each_string<R: Read>(
     Ok(())
 }
 
-/// The error for an element of a value that is stored as one element after the other.
+/// Converts a rejected element of a non-packed collection into an `RdbError`.
 fn check_element<R: Read>(source: &Source<R>, value: &'static str, fault: packed::ParseResult<()>) -> Result<()> {
     fault.or_else(|reason| source.fail(Kind::BadElements { value, encoding: "value", reason }))
 }

@@ -1,6 +1,6 @@
-//! Sets: members, an intset, or a listpack.
+//! Decoding of sets: plain members, an intset or a listpack.
 //!
-//! *Counterpart in C Redis:* the set branches of `rdbLoadObject`.
+//! Counterpart in C Redis: the set branches of `rdbLoadObject`.
 
 use std::io::Read;
 
@@ -34,7 +34,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
             match ints {
                 Some(ints) => return Ok(Set::from_ints(ints, limits)),
                 None => {
-                    let reason = "it is damaged";
+                    let reason = "invalid header or contents";
                     return source.fail(Kind::CorruptEncoding { value: "Set", encoding: "intset", reason });
                 }
             }

@@ -1,20 +1,22 @@
-//! Streams: nodes of listpacks, figures, consumer groups.
+//! Decoding of streams: listpack nodes, metadata and consumer groups.
 //!
-//! *Does not know:* what a node holds; [`Loading`] checks it all. *Counterpart in C Redis:* the stream branch of
-//! `rdbLoadObject`.
+//! The stream loader in `value::stream` validates the contents.
+//!
+//! Counterpart in C Redis: the stream branch of `rdbLoadObject`.
 //!
 //! ```text
-//! nodes      length (text of 16 bytes: the first id; text: a listpack)...
-//! figures    length: entries; id: the last one
-//!            from 19: id: the first one, id: the greatest deleted one, length: how many entries there ever were
-//! groups     length (text: name; id: last delivered; from 19: length: entries read; pending; consumers; 27: released)...
-//! pending    length (16 bytes: id; 8 bytes: delivery time; length: deliveries)...
-//! consumers  length (text: name; 8 bytes: seen; from 21: 8 bytes: active; length (16 bytes: id)...)...
-//! released   length (16 bytes: id)...      XNACK took them from their consumers
-//! producers  from 26: length: seconds, length: entries kept for each, length (text: name; length (text; id)...)...,
-//!            length: entries, length: repeated ones      what XADD knows of those who send an entry twice
+//! nodes      length (string of 16 bytes: first id; string: a listpack)...
+//! metadata   length: entry count; id: last id
+//!            from type 19: id: first id; id: max deleted id; length: entries added
+//! groups     length (string: name; id: last delivered; from 19: length: entries read; pending; consumers;
+//!            27: released)...
+//! pending    length (16 bytes: id; 8 bytes: delivery time; length: delivery count)...
+//! consumers  length (string: name; 8 bytes: seen time; from 21: 8 bytes: active time; length (16 bytes: id)...)...
+//! released   length (16 bytes: id)...      entries that XNACK released from their consumers
+//! producers  from 26, the deduplication state of idempotent XADD: length: seconds; length: entries per producer;
+//!            length (string: name; length (string; id)...)...; length: entries; length: duplicates
 //!
-//! id         two lengths: milliseconds, sequence. Times are milliseconds since 1970, little endian.
+//! id         two lengths: milliseconds, sequence. Times are Unix milliseconds, little endian.
 //! ```
 
 use std::io::Read;
@@ -35,7 +37,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8) -> Result<(Strea
     for _ in 0..source.count()? {
         source.string()?.store(&mut first);
         let Ok(first) = <&[u8; 16]>::try_from(&first[..]) else {
-            return source.fail(Kind::BadValue("a stream's node has no id"));
+            return source.fail(Kind::BadValue("a stream node key is not a valid id"));
         };
         let fault = loading.node(StreamId::from_bytes(first), source.string()?.bytes(&mut digits));
         fault.or_else(|reason| source.fail(Kind::CorruptEncoding { value: "Stream", encoding: "listpack", reason }))?;
@@ -59,7 +61,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8) -> Result<(Strea
     Ok((loading.finish(), stored_length != length))
 }
 
-/// Here XADD takes no names of producers, so what it would compare them with is not needed.
+/// Skips the deduplication state of idempotent XADD, which this server does not implement.
 fn skip_producers<R: Read>(source: &mut Source<R>) -> Result<()> {
     let (_seconds, _kept) = (source.length()?, source.length()?);
     for _ in 0..source.count()? {
@@ -89,7 +91,7 @@ fn group<R: Read>(source: &mut Source<R>, code: u8, loading: &mut StreamLoader) 
     let mut name = Vec::new();
     source.string()?.store(&mut name);
     let last_id = id(source)?;
-    // -1, "not known", is stored as the length of all ones.
+    // An unknown count (-1) is stored as a length with all bits set.
     let entries_read = if code == kind::STREAM { None } else { Some(source.length()? as i64) };
     let made = loading.group(&name, last_id, entries_read);
     let mut group = checked(source, made)?;

@@ -1,6 +1,8 @@
-//! Sorted sets: members with printed or binary scores, a ziplist or a listpack.
+//! Decoding of sorted sets: members with decimal or binary scores, a ziplist or a listpack.
 //!
-//! *Invariant:* no score is "not a number". *Counterpart in C Redis:* the sorted set branches of `rdbLoadObject`.
+//! Invariants: no score is NaN.
+//!
+//! Counterpart in C Redis: the sorted set branches of `rdbLoadObject`.
 
 use std::io::Read;
 
@@ -18,12 +20,13 @@ use crate::value::zset::ZsetBuilder;
 use crate::value::{Limits, Zset};
 
 const VALUE: &str = "Zset";
-const INVALID_SCORE: &str = "a score that is no number";
+const INVALID_SCORE: &str = "a score that is not a number";
 
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Zset> {
     if matches!(code, kind::ZSET | kind::ZSET_2) {
         let (count, mut member) = (source.count()?, Vec::new());
-        // As in the reference, which shows in scores of -0: in the small form they are 0.
+        // Build the large encoding first and convert afterwards, as Redis 7.0 does. This is observable, because the
+        // listpack encoding turns a score of -0 into 0.
         let mut filling = ZsetBuilder::new(Zset::new_tree(initial_capacity(count), limits), 0);
         for _ in 0..count {
             source.string()?.store(&mut member);
@@ -34,7 +37,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
         zset.pack_if_small(limits);
         return Ok(zset);
     }
-    // What was packed stays so, however long its members: only their number is held against the limits.
+    // For a set that was saved packed, only the member count is limited, not the length of members.
     let limits = &Limits { zset_max_listpack_value: usize::MAX, ..*limits };
     if code == kind::ZSET_LISTPACK {
         return from_listpack(source, limits);
@@ -46,7 +49,8 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     Ok(filling.finish())
 }
 
-/// The form of today. Its pairs are handed on in registers, which takes an eighth less than [`packed_pairs`].
+/// Decodes the current compact encoding. This specialized loop keeps each pair in registers, and is an eighth faster
+/// than `packed_pairs`.
 fn from_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Zset> {
     let (encoding, mut fault) = (PackedEncoding::Listpack(VALUE), Ok(()));
     let (filling, are_pairs) = listpack(source, VALUE, |mut reader| {
@@ -73,7 +77,8 @@ fn add_printed(filling: &mut ZsetBuilder, member: Elem<'_>, score: Elem<'_>, lim
     require_unique(filling.add_serialized(member, score, limits).ok_or(INVALID_SCORE)?)
 }
 
-/// A byte of length and digits; 253 is "not a number", 254 and 255 are the infinities.
+/// Reads a score stored as a length byte and decimal digits. Length 253 means NaN, and 254 and 255 mean positive and
+/// negative infinity.
 fn decimal_score<R: Read>(source: &mut Source<R>) -> Result<f64> {
     let score = match source.byte()? {
         253 => None,

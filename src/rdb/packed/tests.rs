@@ -1,4 +1,4 @@
-//! Packed lists of every form of element, made by hand, intact and damaged.
+//! Tests with hand-built listpacks and ziplists, intact and corrupt, that cover every element encoding.
 
 use super::*;
 use crate::base::rng::Rng;
@@ -143,7 +143,7 @@ fn empty_lists_and_saturated_counts_are_parsed() {
         assert_eq!(elements(walk, &many).unwrap().len(), 70_000);
         let mut few = pack(&[element; 3]);
         few[count_at..count_at + 2].copy_from_slice(&[0xff, 0xff]);
-        // A listpack with this count says nothing of it, as whoever takes elements out may leave it so.
+        // In a listpack this count means "unknown", because deleting elements may leave it unchanged.
         assert_eq!(elements(walk, &few).is_ok(), count_at == 4);
     }
 }

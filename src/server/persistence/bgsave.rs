@@ -1,9 +1,11 @@
-//! BGSAVE: a snapshot written by a child.
+//! BGSAVE: snapshots written by a child process.
 //!
-//! *Duty:* start it, and draw the conclusions from its end. *Does not know:* why a save was wanted; how a child lives
-//! (`child`); what a snapshot is (`rdb`). *Invariant:* a child that is told to stop can no longer replace the file: its
-//! temporary file is removed before anybody else writes.
-//! *Counterpart in C Redis:* `rdbSaveBackground`, `backgroundSaveDoneHandlerDisk`, `killRDBChild`.
+//! Starts the child and handles its exit. `child` manages the process, and `rdb` writes the snapshot.
+//!
+//! Invariants: a child that has been asked to stop cannot replace the RDB file, because its temporary file is removed
+//! before any other save starts.
+//!
+//! Counterpart in C Redis: `rdbSaveBackground`, `backgroundSaveDoneHandlerDisk`, `killRDBChild`.
 
 use std::fs::File;
 use std::io::Read;
@@ -29,7 +31,7 @@ use crate::sys::log::{Level, log_raw};
 const CHILD_LABELS: ChildLabels = ChildLabels { title: "redis-rdb-bgsave", noun: "RDB" };
 
 impl Server {
-    /// Starts a background save. An error has been logged and noted as a failed save.
+    /// Starts a background save. On error, the failure has already been logged and recorded.
     pub fn bgsave(&mut self) -> Result<(), String> {
         if self.persistence.child.is_some() {
             return Err("Background save already in progress".to_owned());
@@ -83,7 +85,7 @@ impl Server {
             }
             ExitStatus::Signal(signal) => {
                 log::warn!("Background saving terminated by {}", describe_signal(signal));
-                // This one asks a child to stop; that it did is no failure.
+                // The server sends SIGUSR1 to stop a child, so this signal is not a failure.
                 if signal != Signal::SIGUSR1 as i32 {
                     state.record_save_failure();
                 }
@@ -101,8 +103,8 @@ impl Server {
         self.sync_child_done(status == ExitStatus::Code(0), Target::Disk);
     }
 
-    /// Starts a child that writes a data set for replicas to `out`, between a line that announces `mark` and the mark
-    /// itself. When all is written it waits for the end of `until`.
+    /// Starts a child for a diskless sync, which writes the dataset to `out`, framed by the EOF marker `mark`. The
+    /// child then waits until the pipe `until` is closed. It first closes `parent_fds`.
     pub(in crate::server) fn bgsave_to_pipe(
         &mut self,
         no_open_unit: &NoOpenUnit,
@@ -114,7 +116,7 @@ impl Server {
         self.persistence.rdb_saves += 1;
         let work = move |srv: &Server, mut reporter: Reporter| {
             for fd in parent_fds {
-                // It is open, and the child never uses it again.
+                // The descriptor is open, and the child never uses it again.
                 let _ = unistd::close(fd);
             }
             let snapshot = Snapshot::of(srv);
@@ -122,12 +124,13 @@ impl Server {
                 Ok(()) => {
                     reporter.finish();
                     drop(out);
-                    // The server closes its end when everybody has everything; nothing is ever sent.
+                    // The server never writes to this pipe. It closes the pipe when all replicas have received the
+                    // data.
                     let _ = until.read(&mut [0]);
                     0
                 }
                 Err(error) => {
-                    log_raw(Level::Warning, &format!("Writing the data set for replicas failed: {}", reason(&error)));
+                    log_raw(Level::Warning, &format!("Writing the dataset for replicas failed: {}", reason(&error)));
                     1
                 }
             }
@@ -154,7 +157,7 @@ impl Server {
         self.sync_child_done(status == ExitStatus::Code(0), Target::Sockets);
     }
 
-    /// Tells the child to stop, if it writes a snapshot.
+    /// Asks the child to stop if it is writing a snapshot.
     pub fn stop_save_child(&mut self) {
         if self.persistence.rdb_bgsave_in_progress() {
             self.stop_child();
@@ -162,7 +165,7 @@ impl Server {
     }
 }
 
-/// In the child: the work. Returns the exit code.
+/// Writes the snapshot in the child process. Returns the exit code.
 fn save(srv: &Server, mut reporter: Reporter) -> i32 {
     let temp = srv.temp_file(std::process::id());
     match Snapshot::of(srv).write(&temp, |keys| reporter.progress(keys)) {

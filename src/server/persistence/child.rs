@@ -1,10 +1,12 @@
-//! The child that saves: its birth, its reports, its end.
+//! Lifecycle of the persistence child process: fork, progress reports and exit.
 //!
-//! *Duty:* a process that writes the memory as it was at the fork, tells how far it is and what its copies cost, and
-//! ends. *Does not know:* what it writes ([`Purpose`]): `bgsave` a snapshot, `aof::rewrite` the base of an append only
-//! file; each draws its own conclusions from the end.
-//! *Invariants:* at most one child lives. It closes whatever could keep a port or a connection alive, and dies with
-//! the server. *Counterpart in C Redis:* `redisFork`, `sendChildInfoGeneric`, `checkChildrenDone`.
+//! The child writes the dataset as of the fork, and reports its progress and copy-on-write size. `ChildPurpose` says
+//! what it writes; `bgsave` and `aof::rewrite` handle the respective results.
+//!
+//! Invariants: at most one child exists. It closes all inherited listeners and connections, and terminates when the
+//! server does.
+//!
+//! Counterpart in C Redis: `redisFork`, `sendChildInfoGeneric`, `checkChildrenDone`.
 
 use std::fs::OpenOptions;
 use std::os::fd::{AsRawFd, RawFd};
@@ -30,38 +32,39 @@ use crate::sys::fork::{self, ChildReport, ExitStatus, ReportReader, ReportWriter
 use crate::sys::huge_pages;
 use crate::sys::log::{Level, log_raw};
 
-/// How often the child reports, at most.
+/// Minimum interval between the child's progress reports.
 const REPORT_NS: u64 = 1_000_000_000;
-/// Measuring the copies takes at most one part in so many of the child's time.
+/// The child spends at most one part in this many of its time on measuring copy-on-write size.
 const COW_DUTY_CYCLE: u64 = 100;
 
-/// What a child is for, and what its end needs to know.
+/// The task of a child, with the data needed to handle its exit.
 #[derive(Debug)]
 pub enum ChildPurpose {
-    /// BGSAVE: the temporary file, and the unsaved changes at the fork, which its success makes up for.
+    /// BGSAVE. `dirty_at_start` is the number of unsaved changes at the fork, which a success subtracts from the dirty
+    /// counter.
     Snapshot {
         temp: PathBuf,
         dirty_at_start: u64,
-        /// For one that goes on from an append only file which had been switched off.
+        /// The RDB file being replaced, if the new snapshot supersedes a disabled AOF.
         replaces: Option<PreviousRdb>,
     },
-    /// A data set for replicas, by way of a pipe.
+    /// A diskless full sync, written to a pipe.
     Replicas,
     /// BGREWRITEAOF.
     Rewrite(RewriteChild),
 }
 
-/// How the two purposes differ for people.
+/// The names under which a child appears in the process list and the log.
 #[derive(Clone, Copy)]
 pub(super) struct ChildLabels {
     /// The child's process title.
     pub title: &'static str,
-    /// In the lines about copies.
+    /// The name used in copy-on-write log messages.
     pub noun: &'static str,
 }
 
 impl ChildLabels {
-    /// Where the child may run, and which directive says so: who writes a snapshot, for a file or for replicas, and who writes a log anew.
+    /// Returns the name and value of the CPU affinity directive for this kind of child.
     fn cpu_list(self, config: &Config) -> (&'static str, &str) {
         match self.noun {
             SNAPSHOT => ("bgsave_cpulist", &config.bgsave_cpulist),
@@ -72,21 +75,21 @@ impl ChildLabels {
 
 const SNAPSHOT: &str = "RDB";
 
-/// How the log names the signal that has ended a child.
+/// Describes the signal that terminated a child, for the log.
 pub(super) fn describe_signal(signal: i32) -> String {
     let hint = match Signal::try_from(signal) {
-        Ok(Signal::SIGKILL) => ". Unless somebody has sent it, the kernel was out of memory (see dmesg)",
+        Ok(Signal::SIGKILL) => ". Unless it was sent manually, the kernel's OOM killer ended the process (see dmesg)",
         _ => "",
     };
     format!("signal {signal}{hint}")
 }
 
-/// A child that saves, as the server sees it.
+/// The server's handle to a persistence child.
 pub struct SavingChild {
     pub pid: Pid,
-    /// Unix seconds.
+    /// Start time in Unix seconds.
     pub started: i64,
-    /// It was told to stop. What it has done all the same counts for nothing: the data set has gone on.
+    /// The child was asked to stop. Its result is ignored even if it succeeds, because the dataset has changed since.
     is_stopped: bool,
     pub purpose: ChildPurpose,
     reports: Option<(ReportReader, mio::Token)>,
@@ -99,7 +102,8 @@ impl std::fmt::Debug for SavingChild {
 }
 
 impl Server {
-    /// Forks a child that does `work` and ends with the exit code which that returns. It sees no half of a unit.
+    /// Forks a child that runs `work` and exits with the returned code. No execution unit is open, so the child sees a
+    /// consistent dataset.
     pub(super) fn fork_child(
         &mut self,
         _: &NoOpenUnit,
@@ -125,9 +129,9 @@ impl Server {
         Ok((pid, reader))
     }
 
-    /// A child was born: from now on its reports and its end are heard.
+    /// Registers a newly forked child, so that its reports and its exit are handled.
     pub(super) fn register_child(&mut self, pid: Pid, reader: ReportReader, purpose: ChildPurpose) {
-        // Without events its reports are read when it ends.
+        // If the registration fails, the server gets no progress reports from the child.
         let token = self.net.add_fd(reader.fd().as_raw_fd(), Route::ChildPipe);
         let keys = self.ks.total_keys() as u64;
         let started = self.clock.now().secs();
@@ -139,23 +143,24 @@ impl Server {
         self.ks.set_fork_child_active(true);
     }
 
-    /// In a child: a port that it keeps open is not free when the server has gone; and a connection that the server
-    /// closes would stay open for its peer. Only the descriptors are closed: freeing memory would copy it.
+    /// Closes the inherited sockets in a child. Otherwise a port would stay bound after the server exits, and a
+    /// connection that the server closes would stay open for the peer. Only descriptors are closed, because freeing
+    /// memory would trigger copy-on-write.
     pub(in crate::server) fn close_sockets_in_child(&self) {
         let listeners = self.event_loop.listeners.iter().map(|(listener, _)| listener.fd());
         let clients = self.clients.iter().map(|(_, client)| client.stream.fd());
         let bus = self.cluster.iter().flat_map(|node| node.descriptors());
         let connections = clients.chain(self.links.descriptors()).chain(bus);
         for fd in listeners.chain(connections).chain(self.event_loop.uncommitted_sockets.iter().copied()) {
-            // It is open, and the child never uses it again.
+            // The descriptor is open, and the child never uses it again.
             let _ = unistd::close(fd);
         }
     }
 
-    /// In the child: lets go of what is the server's alone.
+    /// Sets up a newly forked child: closes the server's descriptors, and sets the title, CPU affinity and OOM score.
     fn prepare_child(&mut self, reader: RawFd, labels: ChildLabels) {
         self.close_sockets_in_child();
-        // As those.
+        // The child does not use the read end of the report pipe.
         let _ = unistd::close(reader);
         if self.config.set_proc_title {
             self.identity.program = labels.title.to_owned();
@@ -165,8 +170,8 @@ impl Server {
         if let Err(error) = affinity::bind_thread(list) {
             log_raw(Level::Warning, &affinity::failure_message(directive, list, &error));
         }
-        // Where memory runs out the kernel ends whoever has most of it, which is the server. The child is the lesser loss:
-        // it offers itself, also where the server's own score is to stay what it is.
+        // The OOM killer prefers the largest process, which is the server. Losing the child is cheaper, so raise its
+        // score even if `oom-score-adj` is off.
         let is_on = self.config.oom_score_adj != OomScoreAdj::No;
         let score = match is_on {
             true => self.oom_score(OOM_CHILD),
@@ -177,7 +182,7 @@ impl Server {
         }
     }
 
-    /// The child has told something.
+    /// Reads the child's latest progress report.
     pub(in crate::server) fn on_child_report(&mut self) {
         let now_us = self.clock.mono_us();
         let state = &mut self.persistence;
@@ -198,7 +203,7 @@ impl Server {
         }
     }
 
-    /// If the child has ended, draws the conclusions. In the middle of a unit that is left to cron.
+    /// Handles the child's exit if it has terminated. Inside an execution unit, this is left to cron.
     pub fn reap_child(&mut self) {
         let Some(child) = self.persistence.child.as_ref().filter(|_| self.between_units().is_some()) else { return };
         let Some(status) = fork::wait_nohang(child.pid) else {
@@ -237,7 +242,7 @@ impl Server {
         self.start_due_sync();
     }
 
-    /// Ends the child, if there is one, and waits for its end.
+    /// Stops the child, if there is one, and waits for it to exit.
     pub fn kill_child(&mut self) {
         let Some(child) = &self.persistence.child else { return };
         match child.purpose {
@@ -252,24 +257,25 @@ impl Server {
         self.child_ended(status);
     }
 
-    /// Tells the child to stop. That it did is noted when the loop hears of its end.
+    /// Asks the child to stop, without waiting. The event loop handles the exit later.
     pub(super) fn stop_child(&mut self) {
         let Some(child) = &mut self.persistence.child else { return };
         child.is_stopped = true;
         fork::kill_child(child.pid);
         if let ChildPurpose::Snapshot { temp, .. } = &child.purpose {
             let temp = temp.clone();
-            // It may be about to rename its file. Without a temporary file that fails, and a rename that was quicker
-            // is overwritten by whatever is saved from now on.
+            // The child may be about to rename its file. Removing the temporary file makes that rename fail, and the
+            // next save overwrites the result of an earlier rename.
             self.remove_in_background(&temp);
         }
     }
 
-    /// Unlinks a file that may be large: its blocks are freed by the last close, which is left to the other thread.
+    /// Unlinks a possibly large file without blocking. The last close frees the blocks, and runs on a background
+    /// thread.
     pub(in crate::server) fn remove_in_background(&self, path: &Path) {
-        // Never waiting: what has this name could be a pipe.
+        // Use O_NONBLOCK, because the path could be a FIFO.
         let open = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
-        // It may be gone already.
+        // The file may already be gone.
         let _ = std::fs::remove_file(path);
         if let Ok(file) = open {
             self.bio.submit(Job::Close { fd: file.into(), fsync: false });
@@ -277,7 +283,7 @@ impl Server {
     }
 }
 
-/// The child's side of the reports.
+/// Sends progress reports from the child to the server.
 pub(super) struct Reporter {
     pipe: ReportWriter,
     keys: u64,
@@ -287,7 +293,7 @@ pub(super) struct Reporter {
     noun: &'static str,
 }
 
-/// What copy-on-write has cost so far, measured now and then.
+/// Periodically sampled copy-on-write statistics.
 #[derive(Default)]
 struct CowStats {
     bytes: u64,
@@ -295,7 +301,7 @@ struct CowStats {
     sum: u64,
     count: u64,
     measured_ns: u64,
-    /// How long measuring took.
+    /// Duration of the last measurement.
     cost_ns: u64,
 }
 
@@ -345,7 +351,7 @@ impl Reporter {
         let report =
             ChildReport { cow_bytes: self.cow.bytes, keys_processed: self.keys, keys_total: self.total, finished };
         if let Err(error) = self.pipe.send(&report) {
-            // Nobody is there to hear: the server has gone.
+            // The pipe has no reader, so the server has exited.
             let text = format!("Child failed reporting info to parent, exiting. {}", reason(&error));
             log_raw(Level::Warning, &text);
             fork::exit_now(1);

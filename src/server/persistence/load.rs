@@ -1,12 +1,12 @@
-//! Loading: the snapshot or the append only file (`aof::load`) at a start, the snapshot for DEBUG RELOAD, and the data
-//! set that a master sends (`sync`).
+//! Loading of RDB data: at startup, for DEBUG RELOAD, as an AOF base (`aof::load`), and in a full sync (`sync`).
 //!
-//! *Duty:* put the entries of a file into the databases; meanwhile answer clients now and then, and keep the figures
-//! of INFO; on damage say where and what, and leave the file alone.
-//! *Does not know:* the format. *Invariants:* a start ends with everything loaded or with an error; while
-//! [`Persistence::loading`](super::Persistence::loading) is set nothing expires and nothing is saved, and it stays
-//! set when the load was cut short.
-//! *Counterpart in C Redis:* `loadDataFromDisk`, `rdbLoadRioWithLoadingCtx`, `rdbLoadProgressCallback`.
+//! Inserts the entries into the databases, periodically serves clients, and updates the loading statistics for INFO.
+//! Corruption is reported with its location and cause, and the file is not modified.
+//!
+//! Invariants: a startup load either completes or fails. While `Persistence::loading` is set, no key expires and
+//! nothing is saved. It stays set if a shutdown interrupts the load.
+//!
+//! Counterpart in C Redis: `loadDataFromDisk`, `rdbLoadRioWithLoadingCtx`, `rdbLoadProgressCallback`.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -29,25 +29,25 @@ use crate::server::functions::Functions;
 use crate::server::propagate::Wrap;
 use crate::sys::{clock, notify, temp_files};
 
-/// How far a load has come. Fields with a name of INFO's hold what INFO shows.
+/// Progress of a load. The fields hold the values of the INFO fields of the same name.
 #[derive(Clone, Copy, Debug)]
 pub struct Loading {
     /// Unix seconds.
     pub loading_start_time: i64,
     pub loading_total_bytes: u64,
     pub loading_loaded_bytes: u64,
-    /// What the server that wrote the file used; 0 while that is not known.
+    /// Memory usage of the server that wrote the file, or 0 if not known yet.
     pub loading_rdb_used_mem: u64,
 }
 
-/// What ended a load before its end.
+/// The reason that a load ended early.
 pub(super) enum LoadAbort {
     Corrupt(RdbError),
-    /// The file cannot be believed, and the log says why.
+    /// The file is invalid, and the details have already been logged.
     Reported,
-    /// The file is whole, but this server cannot hold what is in it.
+    /// The file cannot be loaded for the given reason, such as contents that this server does not support.
     Unloadable(String),
-    /// The server is to end; [`EventLoop::exit`](crate::server::event_loop::Loop::exit) is set.
+    /// The server is shutting down, and `EventLoop::exit` is set.
     Exit,
 }
 
@@ -58,7 +58,7 @@ impl From<RdbError> for LoadAbort {
 }
 
 impl LoadAbort {
-    /// What is to be said of it, unless that has been said.
+    /// Returns the error message, or `None` if there is nothing left to report.
     pub fn into_message(self) -> Option<String> {
         match self {
             LoadAbort::Corrupt(error) => Some(error.to_string()),
@@ -67,7 +67,7 @@ impl LoadAbort {
         }
     }
 
-    /// `file`: where the bytes came from, if it was a file.
+    /// Logs the error. `file` is the source of the data, if it was a file.
     pub(super) fn report<R: Read>(&self, file: Option<&Path>, reader: &Reader<R>) {
         match self {
             LoadAbort::Corrupt(error) => report_damage(file, reader, error),
@@ -77,20 +77,20 @@ impl LoadAbort {
     }
 }
 
-/// How this file is to be taken in.
+/// Options for loading RDB data.
 #[derive(Clone, Copy)]
 pub(super) struct LoadMode {
-    /// Keys replace those that are there already; else such a key is damage.
+    /// Loaded keys replace existing ones. Otherwise a duplicate key counts as corruption.
     pub merge: bool,
-    /// Clients are served meanwhile. Not where a client's command is what loads.
+    /// Serve clients during the load. Must be false if a client's command performs the load.
     pub serve: bool,
-    /// Keys whose time is over are taken in all the same.
+    /// Load keys even if they have already expired.
     pub keep_expired: bool,
-    /// The end of each key that is not taken in goes to replicas, who may have it.
+    /// Propagate a deletion to replicas for each skipped expired key, because they may still have it.
     pub propagate_expired: bool,
 }
 
-/// What a file tells of the stream, as it stands there.
+/// The unparsed replication aux fields of an RDB file.
 #[derive(Default)]
 struct ReplAuxFields {
     id: Option<Vec<u8>>,
@@ -98,22 +98,22 @@ struct ReplAuxFields {
     db: Option<Vec<u8>>,
 }
 
-/// A load under way.
+/// State of an RDB load in progress.
 pub(super) struct Loader {
     mode: LoadMode,
-    /// Databases to be filled in the place of the server's.
+    /// Temporary databases to fill instead of the server's, for async loading.
     pub temp_dbs: Option<Vec<Db>>,
-    /// As are the libraries then.
+    /// Temporary function libraries, used together with `temp_dbs`.
     pub temp_functions: Option<Functions>,
     repl_aux: ReplAuxFields,
-    /// Keys whose deadline is before this have expired.
+    /// Keys with an expire time before this are expired.
     now: Millis,
     db: usize,
     loaded: u64,
     expired: u64,
     empty: u64,
     delay: KeyDelay,
-    /// The offset at which clients are served next, and the step to the one after.
+    /// Input offset at which clients are served next. `serve_every` is the interval in bytes.
     serve_at: u64,
     serve_every: u64,
 }
@@ -125,9 +125,11 @@ impl Server {
         self.config.appendonly && std::fs::read_dir(directory).is_ok_and(|mut files| files.next().is_some())
     }
 
-    /// Clears away what killed saves left, and loads the snapshot if there is one. Details of an error have been
-    /// logged; its text is the last line before the process ends with status 1. With `Ok`, `turn.exit` may be set: then
-    /// clients or signals have ended the server meanwhile, and the load was cut short.
+    /// Removes temporary files of interrupted saves, and loads the AOF or the snapshot if there is one.
+    ///
+    /// On error, the details have been logged, and the returned message is the last log line before the process exits
+    /// with status 1. After `Ok`, `event_loop.exit` may be set, which means that a client or a signal interrupted the
+    /// load with a shutdown.
     pub fn load_at_start(&mut self) -> Result<(), String> {
         self.remove_leftovers();
         if self.config.appendonly {
@@ -138,7 +140,7 @@ impl Server {
         self.load_snapshot().map(|_| ())
     }
 
-    /// The append only file, or a snapshot where there is none: then that is what it begins with.
+    /// Loads and opens the AOF. If there is none, loads the snapshot and creates the AOF from it.
     fn load_aof_or_snapshot(&mut self) -> Result<(), String> {
         self.adopt_single_file()?;
         let began = clock::monotonic_ns();
@@ -157,7 +159,8 @@ impl Server {
                 }
                 if found {
                     log::warn!(
-                        "appendonly is yes and there is no append only file yet: it begins with the snapshot {}.",
+                        "appendonly is yes, but there is no append only file yet. Creating it from the \
+                         snapshot {}.",
                         self.config.dbfilename
                     );
                     self.persistence.aof.aof_bootstrapped_from_rdb = true;
@@ -168,14 +171,14 @@ impl Server {
         self.open_aof(checksums)
     }
 
-    /// `false`: there is no snapshot.
+    /// Loads the snapshot at startup. Returns false if there is none.
     fn load_snapshot(&mut self) -> Result<bool, String> {
         let began = clock::monotonic_ns();
         let path = self.snapshot_path();
         let replica = self.replication.is_replica();
         let mode = LoadMode { merge: false, serve: true, keep_expired: replica, propagate_expired: !replica };
         if !replica {
-            // For the ends of keys that have expired meanwhile.
+            // The backlog receives the deletions of keys that have expired since the save.
             self.replication.backlog.activate();
         }
         let found = self.load_file(&path, mode)?;
@@ -190,10 +193,10 @@ impl Server {
         Ok(found.is_some())
     }
 
-    /// Loads the snapshot again. A file that is not there is an error here.
+    /// Reloads the snapshot for DEBUG RELOAD. A missing file is an error.
     pub(super) fn reload(&mut self, merge: bool) -> Result<(), String> {
         let path = self.snapshot_path();
-        // Overdue keys go a moment later, with the DEL that others must hear of.
+        // Keep expired keys, so that normal expiration deletes them shortly afterwards and propagates the DEL.
         let mode = LoadMode { merge, serve: false, keep_expired: true, propagate_expired: false };
         match self.load_file(&path, mode)? {
             Some(_) => Ok(()),
@@ -205,7 +208,7 @@ impl Server {
         match temp_files::clear(&self.data_dir(), &self.config.dbfilename) {
             Ok(cleared) => {
                 for path in cleared.removed {
-                    log::info!("Removed {}, left behind by a save that was cut off", path.display());
+                    log::info!("Removed {}, left behind by an interrupted save", path.display());
                 }
                 for path in cleared.kept {
                     log::info!(
@@ -214,11 +217,12 @@ impl Server {
                     );
                 }
             }
-            Err(error) => log::warn!("Looking for left temporary files failed: {}", reason(&error)),
+            Err(error) => log::warn!("Failed to scan for leftover temporary files: {}", reason(&error)),
         }
     }
 
-    /// `None`: there is no such file. Else what it tells of the stream.
+    /// Loads an RDB file. Returns `None` if the file does not exist, and otherwise its replication state, if it has
+    /// any.
     fn load_file(&mut self, path: &Path, mode: LoadMode) -> Result<Option<Option<RdbReplInfo>>, String> {
         let fatal = |error: io::Error| format!("Fatal error loading the DB: {}. Exiting.", reason(&error));
         let file = match File::open(path) {
@@ -243,11 +247,11 @@ impl Server {
         }
     }
 
-    /// Loads the snapshot that an append only file begins with, as a part of a load that is under way. Answers where
-    /// it ends.
+    /// Loads the RDB preamble of an AOF file as part of a load in progress. Returns the offset at which the preamble
+    /// ends.
     pub(super) fn load_preamble(&mut self, path: &Path, file: File, serve: bool) -> Result<u64, LoadAbort> {
         let size = file.metadata().map_err(|error| LoadAbort::Unloadable(reason(&error)))?.len();
-        // The commands behind it may still need a key whose time is over by now.
+        // Keep expired keys, because the commands after the preamble may still refer to them.
         let mut loader =
             self.new_loader(LoadMode { merge: false, serve, keep_expired: true, propagate_expired: false });
         let mut reader = Reader::new(file, self.read_options(Some(size)));
@@ -291,7 +295,7 @@ impl Server {
         }
     }
 
-    /// Ends the state of loading, however far it came.
+    /// Clears the loading state, whether or not the load has completed.
     pub(super) fn clear_loading_state(&mut self) {
         self.persistence.loading = None;
         self.persistence.async_loading = false;
@@ -300,13 +304,14 @@ impl Server {
         self.clock.refresh();
     }
 
-    /// So many bytes are loaded: notes it, and answers clients.
+    /// Records that `loaded` bytes have been loaded, and serves clients if `serve` is set.
     pub(super) fn loading_progress(&mut self, loaded: u64, serve: bool) -> Result<(), LoadAbort> {
         notify::extend_timeout();
         if let Some(loading) = &mut self.persistence.loading {
             loading.loading_loaded_bytes = loaded;
         }
-        // A file may set and delete a hundred times the keys that there are in the end.
+        // A file may create and delete far more keys than remain at the end, so drop their stale expiry entries
+        // regularly.
         self.sweep_all_stale_expires();
         if serve {
             self.serve_while_loading();
@@ -347,8 +352,8 @@ impl Server {
         }
     }
 
-    /// One turn of the loop in the middle of a load: what has come is answered, without waiting for more. Nothing
-    /// expires, and clients whose time has come are freed.
+    /// Runs one non-blocking event loop iteration during a load. Replies to pending commands and frees closing clients,
+    /// but does not expire keys.
     fn serve_while_loading(&mut self) {
         self.run_iteration(0);
         self.flush_aof(true);
@@ -357,7 +362,7 @@ impl Server {
     }
 }
 
-/// Why a server with so many databases cannot hold this.
+/// Returns the reason that a server with `databases` databases cannot load `item`, or `None` if it can.
 pub(super) fn unloadable_reason(item: &Item<'_>, databases: usize) -> Option<String> {
     match item {
         Item::SelectDb(id) => (*id >= databases as u64).then(|| {
@@ -433,13 +438,13 @@ impl Loader {
         }
     }
 
-    /// What the file told of the stream, if a stream can be continued from it.
+    /// Returns the file's replication state, if it allows a partial resync.
     pub fn saved(&self) -> Option<RdbReplInfo> {
         let ReplAuxFields { id, offset, db } = &self.repl_aux;
         RdbReplInfo::parse(id.as_deref(), offset.as_deref(), db.as_deref())
     }
 
-    /// The database that the stream has selected where the file ends.
+    /// Returns the database that is selected in the replication stream at the point of the snapshot.
     pub fn stream_db(&self) -> Option<u32> {
         self.repl_aux.db.as_deref().and_then(num::parse_u64).and_then(|db| u32::try_from(db).ok())
     }
@@ -451,7 +456,7 @@ impl Loader {
         }
     }
 
-    /// The database that is being filled.
+    /// Returns the database that is being filled.
     #[inline]
     fn target<'s>(&'s mut self, srv: &'s mut Server) -> &'s mut Db {
         match &mut self.temp_dbs {
@@ -470,7 +475,7 @@ impl Loader {
         }
     }
 
-    /// Puts an entry into its database. Some: the key was there already, and may not be.
+    /// Inserts an entry into the current database. Returns the key if it is a duplicate and merging is off.
     #[inline]
     fn insert_entry(&mut self, srv: &mut Server, entry: Entry<'_>) -> Option<Vec<u8>> {
         if !self.mode.keep_expired && entry.expire.is_some_and(|at| at < self.now) {
@@ -510,11 +515,11 @@ impl Loader {
 }
 
 impl Loader {
-    /// What a file says about its making.
+    /// Handles an aux field.
     fn aux(&mut self, srv: &mut Server, name: &[u8], value: &[u8]) {
         let number = || num::parse_i64(value).unwrap_or(0);
         match name {
-            // Fields for people begin so.
+            // Names that start with `%` mark informational fields, which are logged.
             [b'%', ..] => log::info!("RDB '{}': {}", name.escape_ascii(), value.escape_ascii()),
             b"redis-ver" | b"valkey-ver" => log::info!("Loading RDB produced by version {}", value.escape_ascii()),
             b"ctime" => log::info!("RDB age {} seconds", (srv.clock.now().secs() - number()).max(0)),
@@ -535,7 +540,7 @@ impl Loader {
     }
 }
 
-/// Where and why a file cannot be read, in our words and between the lines that scripts look for.
+/// Logs the location and cause of an RDB error, together with the Redis log lines that scripts match.
 fn report_damage<R: Read>(file: Option<&Path>, reader: &Reader<R>, error: &RdbError) {
     match &error.kind {
         RdbErrorKind::WrongChecksum { stored, computed } => {

@@ -1,12 +1,13 @@
-//! Snapshots: when they are made, by whom, and what became of them.
+//! Persistence state and snapshot scheduling.
 //!
-//! *Duty:* the state of saving and loading ([`Persistence`]), save points, the alarm that stops writes after a failed
-//! snapshot. `rdb` writes a file, `child` has it written in the background, `load` reads it at start, `sync` what a
-//! master sends.
-//! *Does not know:* the format, which is the crate's `rdb`; how to fork, which is `sys::fork`'s.
-//! *Invariants:* at most one child saves at a time, and while it lives the tables are left alone as far as possible;
-//! a file under its final name is always whole; nothing is saved while loading, as what is in memory is only a part.
-//! *Counterpart in C Redis:* `rdb.c`'s background half, `childinfo.c`, the save points of `serverCron`.
+//! Holds the state of saving and loading (`Persistence`), evaluates save points, and rejects writes after a failed
+//! snapshot. `rdb` writes a snapshot file, `child` manages the background process, `load` loads data at startup, and
+//! `sync` loads the dataset that a master sends.
+//!
+//! Invariants: at most one child saves at a time, and while it runs the hash tables are modified as little as possible.
+//! A file under its final name is always complete. Nothing is saved during loading, because the dataset is incomplete.
+//!
+//! Counterpart in C Redis: the background half of `rdb.c`, `childinfo.c`, the save points of `serverCron`.
 
 pub mod aof;
 mod bgsave;
@@ -26,55 +27,55 @@ use crate::server::execution_unit::Deferred;
 use crate::sys::clock;
 use crate::sys::fork::Pid;
 
-/// After a failed snapshot, seconds until the next attempt by itself if a save point is due.
+/// Seconds to wait after a failed snapshot before a due save point triggers another attempt.
 const RETRY_DELAY: u64 = 5;
-/// If none is, changes are refused all the same, and attempts follow at twice the distance each time, so often at most.
+/// Maximum number of times that the retry delay doubles. This backoff applies when no save point is due but writes are
+/// being rejected.
 const MAX_BACKOFF_DOUBLINGS: u32 = 6;
 
 fn monotonic_secs() -> u64 {
     clock::monotonic_ns() / 1_000_000_000
 }
 
-/// What is known about snapshots. Fields with a name of INFO's hold what INFO shows.
+/// Persistence state. Fields named after INFO fields hold the values that INFO reports.
 #[derive(Debug)]
 pub struct Persistence {
-    /// The child that saves, if there is one.
+    /// The running persistence child, if any.
     pub child: Option<SavingChild>,
-    /// A BGSAVE was asked for where none could start (BGSAVE SCHEDULE, or inside EXEC).
+    /// A BGSAVE was requested when it could not start (BGSAVE SCHEDULE, or inside EXEC).
     pub bgsave_scheduled: bool,
-    /// Unix seconds of the last successful save; of the start while there was none.
+    /// Unix time in seconds of the last successful save, or of startup if there has been none.
     pub rdb_last_save_time: i64,
-    /// Whether the last background save was a success, or a SAVE since.
+    /// True if the last background save succeeded, or a SAVE has succeeded since.
     pub last_bgsave_ok: bool,
-    /// How many have failed in a row.
+    /// Number of consecutive failed background saves.
     failures: u32,
-    /// When that was, and when a background save was tried last, in monotonic seconds: a wall clock that is set back
-    /// must not stop save points.
+    /// Times of the last successful save and the last BGSAVE attempt, in monotonic seconds, so that setting the wall
+    /// clock back does not suspend save points.
     last_save: u64,
     last_bgsave_try: u64,
-    /// How long the last background save took; -1 when there was none.
+    /// Duration of the last background save, or -1 if there has been none.
     pub rdb_last_bgsave_time_sec: i64,
-    /// Saves begun since the start, SAVE and background together.
+    /// Number of foreground and background saves started since startup.
     pub rdb_saves: u64,
-    /// Peak of the bytes that the last background save made the kernel copy.
+    /// Peak copy-on-write size of the last background save, in bytes.
     pub rdb_last_cow_size: u64,
-    /// The same for the child that saves now, as it told last: present, and peak.
+    /// Current and peak copy-on-write size of the running child, as of its last report.
     pub current_cow_size: u64,
     pub current_cow_peak: u64,
-    /// Monotonic microseconds of that report; 0 when there was none.
+    /// Time of the child's last report in monotonic microseconds, or 0 if there has been none.
     pub cow_reported_us: u64,
     pub current_save_keys_processed: u64,
     pub current_save_keys_total: u64,
-    /// Keys of the last file loaded that had expired already, and that were taken in.
+    /// Number of keys that the last RDB load skipped as expired, and number that it loaded.
     pub rdb_last_load_keys_expired: u64,
     pub rdb_last_load_keys_loaded: u64,
-    /// Duration of the last fork. `Stats::total_forks` counts them.
+    /// Duration of the last fork. `Stats::total_forks` counts the forks.
     pub latest_fork_usec: u64,
-    /// Progress of a load that is under way.
+    /// Progress of the current load, if any.
     pub loading: Option<Loading>,
-    /// It fills spare databases, and those that are there are served meanwhile.
+    /// The load fills temporary databases while clients are served from the existing ones.
     pub async_loading: bool,
-    /// The append only file.
     pub aof: aof::Aof,
 }
 
@@ -105,14 +106,14 @@ impl Persistence {
         }
     }
 
-    /// The data set has just been saved.
+    /// Records a successful save.
     fn record_save_success(&mut self) {
         self.rdb_last_save_time = clock::wall_us() / 1_000_000;
         self.last_save = monotonic_secs();
         (self.last_bgsave_ok, self.failures) = (true, 0);
     }
 
-    /// A background save has failed.
+    /// Records a failed background save.
     fn record_save_failure(&mut self) {
         (self.last_bgsave_ok, self.failures) = (false, self.failures + 1);
     }
@@ -125,17 +126,17 @@ impl Persistence {
         matches!(&self.child, Some(child) if matches!(child.purpose, ChildPurpose::Rewrite(_)))
     }
 
-    /// Seconds since the background save began; -1 when there is none.
+    /// Returns the seconds since the background save started, or -1 if none is running.
     pub fn rdb_current_bgsave_time_sec(&self, now: Millis) -> i64 {
         self.child.as_ref().filter(|_| self.rdb_bgsave_in_progress()).map_or(-1, |child| now.secs() - child.started)
     }
 
-    /// The same for the rewrite of the append only file.
+    /// Returns the seconds since the AOF rewrite started, or -1 if none is running.
     pub fn aof_current_rewrite_time_sec(&self, now: Millis) -> i64 {
         self.child.as_ref().filter(|_| self.aof_rewrite_in_progress()).map_or(-1, |child| now.secs() - child.started)
     }
 
-    /// Seconds since the child told its copies last.
+    /// Returns the seconds since the child last reported its copy-on-write size.
     pub fn current_cow_size_age(&self, mono_us: u64) -> u64 {
         match self.cow_reported_us {
             0 => 0,
@@ -143,7 +144,7 @@ impl Persistence {
         }
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets the statistics for CONFIG RESETSTAT.
     pub fn reset_stats(&mut self) {
         (self.rdb_saves, self.latest_fork_usec) = (0, 0);
         self.aof.reset_stats();
@@ -151,7 +152,7 @@ impl Persistence {
 }
 
 impl Server {
-    /// Part of cron: looks after the child, or starts one when a save point says so.
+    /// Runs from cron. Reaps a finished child, runs the periodic AOF work, and starts a background save if one is due.
     pub(super) fn persistence_cron(&mut self) {
         if self.persistence.loading.is_some() {
             return;
@@ -179,30 +180,29 @@ impl Server {
         } else if self.snapshot_error_blocks_writes()
             && since_last_try > RETRY_DELAY << state.failures.min(MAX_BACKOFF_DOUBLINGS)
         {
-            log::info!("Changes are refused since the last snapshot failed. Saving again...");
+            log::info!("Writes are rejected because the last snapshot failed. Retrying the save...");
         } else if !state.bgsave_scheduled {
             return;
         }
-        // What stands in the way has been logged, and the next attempt waits.
+        // `bgsave` logs any error, and the next attempt is delayed.
         let _ = self.bgsave();
     }
 
-    /// Raises or ends the alarm that refuses writes because snapshots fail, or the append only file. To be called also
-    /// when `save` or `stop-writes-on-bgsave-error` were changed, to take effect at once rather than with the next
-    /// cron.
+    /// Sets or clears the flag that rejects writes after snapshot or AOF errors. Also call this when `save` or
+    /// `stop-writes-on-bgsave-error` changes, so that the change takes effect before the next cron run.
     pub fn update_disk_error_flag(&mut self) {
         let on =
             self.snapshot_error_blocks_writes() || self.persistence.aof.rejects_writes(self.replication.is_replica());
         self.exec.set_flag(SlowPathFlags::DISK_ERROR, on);
     }
 
-    /// Whether writes are refused because snapshots fail.
+    /// Returns true if writes are rejected because the last snapshot failed.
     pub(super) fn snapshot_error_blocks_writes(&self) -> bool {
         let failing = !self.persistence.last_bgsave_ok;
         failing && self.config.stop_writes_on_bgsave_error && !self.config.save.is_empty()
     }
 
-    /// A signal came, or a child ended.
+    /// Handles a wake-up of the event loop caused by a signal or by the exit of a child.
     pub(super) fn on_wake(&mut self) {
         self.reap_child();
         self.reap_debugging();
@@ -210,15 +210,15 @@ impl Server {
         self.on_signals();
     }
 
-    /// Whether somebody here waits for the end of this process.
+    /// Returns true if `pid` is a known child: a persistence child, a Lua debugging session or a Sentinel script.
     pub(super) fn is_child(&self, pid: Pid) -> bool {
         let saves = self.persistence.child.as_ref().is_some_and(|child| child.pid == pid);
         saves || self.ldb.has_child(pid) || self.sentinel.as_ref().is_some_and(|node| node.has_script(pid))
     }
 
-    /// FLUSHALL has emptied all databases: no snapshot may bring back what is gone, neither the one that is being
-    /// written nor, if there are save points, the last one. Its changes are in `exec.dirty` already, as the save begins
-    /// that count anew.
+    /// Keeps snapshots from restoring flushed data after FLUSHALL. Stops a running save and, if save points are
+    /// configured, overwrites the last snapshot. The caller must already have added the changes to `exec.dirty`,
+    /// because the save resets that counter.
     pub fn on_flushall(&mut self) {
         self.stop_save_child();
         if !self.config.save.is_empty() {
@@ -229,13 +229,13 @@ impl Server {
         }
     }
 
-    /// The snapshot takes the place of the one from before FLUSHALL, which would bring back what is gone.
+    /// Replaces the snapshot from before FLUSHALL, which would otherwise restore the flushed data.
     pub(super) fn save_after_flushall(&mut self) {
-        // Why it failed has been logged; the changes stay unsaved then.
+        // `save_now` logs any error, and the changes then remain unsaved.
         let _ = self.save_now();
     }
 
-    /// DEBUG LOADAOF: empties, and loads the append only file.
+    /// Implements DEBUG LOADAOF: empties the dataset and loads the AOF.
     pub fn debug_load_aof(&mut self) -> Result<(), CmdError> {
         self.flush_aof_for_reading();
         let mut fx = Effects::default();
@@ -251,8 +251,8 @@ impl Server {
         Ok(())
     }
 
-    /// DEBUG RELOAD: saves, empties, loads. Each of the first two may be left out. `merge`: what is in the file
-    /// replaces what is there; else it must not be there.
+    /// Implements DEBUG RELOAD: optionally saves, optionally empties the dataset, then loads the snapshot. With
+    /// `merge`, loaded keys replace existing ones; otherwise a duplicate key is an error.
     pub fn debug_reload(&mut self, save: bool, flush: bool, merge: bool) -> Result<(), CmdError> {
         self.stop_save_child();
         if save {

@@ -1,10 +1,13 @@
 //! Writing a snapshot to its file.
 //!
-//! *Duty:* a temporary file made, filled and forced to disk, then renamed; or removed, and an error that says which
-//! step failed. *Does not know:* whether it runs in the server (SAVE, SHUTDOWN) or in a child.
-//! *Invariants:* the file under the final name is replaced by a whole one or not at all; a temporary file is new and
-//! never somebody's link. The child and the server write to different names, each after its process id.
-//! *Counterpart in C Redis:* `rdbSave`, `rdbSaveRio`.
+//! Writes and fsyncs a temporary file, then renames it. On failure the temporary file is removed, and the error names
+//! the failed step. Runs in the server (SAVE, SHUTDOWN) or in a child.
+//!
+//! Invariants: the final file is replaced atomically by a complete one, or not at all. A temporary file is always newly
+//! created and never follows an existing link. Temporary names contain the process id, so the child and the server
+//! never share one.
+//!
+//! Counterpart in C Redis: `rdbSave`, `rdbSaveRio`.
 
 use std::fmt;
 use std::fs::File;
@@ -25,14 +28,14 @@ use crate::server::Server;
 use crate::server::version::REDIS_VERSION;
 use crate::sys::{clock, files, notify, signals, temp_files};
 
-/// With `rdb-save-incremental-fsync`, bytes after which the file is forced to disk, so that the last time is short.
+/// Number of bytes between fsyncs with `rdb-save-incremental-fsync`, which keeps the final fsync short.
 const SYNC_EVERY: u64 = 4 << 20;
 
-/// The callback is called at least after so many keys, or bytes.
+/// The progress callback runs after this many keys or `REPORT_BYTES` bytes, whichever comes first.
 pub(super) const REPORT_KEYS: u64 = 128;
 pub(super) const REPORT_BYTES: u64 = 256 << 10;
 
-/// Which access times go into the file.
+/// The kind of eviction metadata that is saved with each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SavedAccess {
     Nothing,
@@ -40,7 +43,7 @@ enum SavedAccess {
     Frequency,
 }
 
-/// A snapshot to be written, with everything that was decided beforehand.
+/// The dataset and all settings needed to write a snapshot.
 pub(super) struct Snapshot<'a> {
     pub ks: &'a Keyspace,
     pub libraries: &'a Libraries,
@@ -48,7 +51,7 @@ pub(super) struct Snapshot<'a> {
     name: String,
     options: WriteOptions,
     saved_access: SavedAccess,
-    /// `rdb-key-save-delay`: microseconds; below zero: one microsecond for one key in so many.
+    /// `rdb-key-save-delay` in microseconds. A negative value `-n` sleeps one microsecond for one in `n` keys.
     pub key_delay: i32,
     pub sync_every: u64,
     pub created: Millis,
@@ -58,15 +61,15 @@ pub(super) struct Snapshot<'a> {
     /// `aof-timestamp-enabled`.
     pub annotate: bool,
     base_format: BaseFormat,
-    /// Where in the replication stream it stands.
+    /// The replication id and offset that the snapshot corresponds to.
     saved: Option<RdbReplInfo>,
 }
 
-/// What the base of an append only file is.
+/// The format of an AOF base file.
 #[derive(Clone, Copy, Debug)]
 enum BaseFormat {
     Snapshot,
-    /// `seal`: with a file of sums beside it. A snapshot ends with a sum of its own.
+    /// AOF format, optionally with a checksum file. The RDB format needs none, because it ends with its own checksum.
     Commands {
         with_checksums: bool,
     },
@@ -88,7 +91,7 @@ impl<'a> Snapshot<'a> {
             options: WriteOptions {
                 compress: config.rdbcompression,
                 checksum: config.rdbchecksum,
-                // A reader that does not know what is inside says so at once, by the version.
+                // The higher version makes a reader without support for hash field TTLs fail at the header.
                 version: if srv.ks.has_expiring_hashes() { EXPIRING_VERSION } else { VERSION },
             },
             saved_access,
@@ -106,8 +109,8 @@ impl<'a> Snapshot<'a> {
         }
     }
 
-    /// Writes the base of an append only file to `path`, which takes its place in the manifest later: a snapshot, or
-    /// commands where `aof-use-rdb-preamble` says no. On an error nothing is left.
+    /// Writes an AOF base file to `path`, in RDB format or, with `aof-use-rdb-preamble no`, as commands. The caller
+    /// adds the file to the manifest later. On error the file is removed.
     pub fn write_base(mut self, path: &Path, mut progress: impl FnMut(u64)) -> Result<(), SaveError> {
         self.sync_every = if self.sync_base { SYNC_EVERY } else { 0 };
         let open = |error| SaveError::Open { temp: path.to_owned(), error };
@@ -121,19 +124,19 @@ impl<'a> Snapshot<'a> {
         };
         let synced = written.and_then(|file| file.sync_all().map_err(step("fsync")));
         if synced.is_err() {
-            // It may be there or not, depending on how far it came.
+            // The file may or may not exist, depending on which step failed.
             let _ = std::fs::remove_file(path);
         }
         synced
     }
 
-    /// Writes the file by way of `temp`. `progress` hears of the keys written so far.
+    /// Writes the snapshot to `temp` and renames it. `progress` receives the number of keys written so far.
     pub fn write(&self, temp: &Path, mut progress: impl FnMut(u64)) -> Result<(), SaveError> {
         let file = temp_files::create(temp, SNAPSHOT_MODE)
             .map_err(|error| SaveError::Open { temp: temp.to_owned(), error })?;
         let written = self.write_and_rename(file, temp, &mut progress);
         if written.is_err() {
-            // It may be there or not, depending on how far it came.
+            // The file may or may not exist, depending on which step failed.
             let _ = std::fs::remove_file(temp);
         }
         written
@@ -144,7 +147,8 @@ impl<'a> Snapshot<'a> {
         let file = self.write_items(file, false, progress).map_err(step("rdbSaveRio"))?;
         file.sync_all().map_err(step("fsync"))?;
         let target = self.dir.join(&self.name);
-        // The file stays open until it has its name: a temporary file that nobody holds may be cleared away.
+        // Keep the file open until it is renamed, because another process may clean up a temporary file that is not
+        // held open.
         let renamed = files::rename_durable(temp, &target);
         drop(file);
         renamed.map_err(|error| {
@@ -157,7 +161,7 @@ impl<'a> Snapshot<'a> {
         })
     }
 
-    /// Writes it for replicas, between a line that announces `mark` and the mark itself.
+    /// Writes the snapshot for a diskless sync: the line `$EOF:<mark>`, the RDB data, then `mark` again.
     pub fn write_with_eof_mark(
         &self,
         out: &mut File,
@@ -229,12 +233,11 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-/// Who may read data files is the umask's to say, as in 7.0.15: jobs that copy them run as somebody else.
+/// As in Redis 7.0, the umask decides who can read data files, because backup jobs often run as another user.
 const SNAPSHOT_MODE: u32 = 0o666;
 const LOG_MODE: u32 = 0o644;
 
-/// Makes a data file. What stands in its place was left behind; a link that somebody put there goes away, and what it
-/// points at stays as it is.
+/// Creates a data file, replacing any leftover at `path`. A link at `path` is removed without affecting its target.
 pub(super) fn create(path: &Path) -> io::Result<File> {
     match files::create_new(path, LOG_MODE) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -245,7 +248,7 @@ pub(super) fn create(path: &Path) -> io::Result<File> {
     }
 }
 
-/// The file, forced to disk now and then.
+/// A file writer that fsyncs every `sync_every` bytes, or never if that is 0.
 pub(super) struct Sink {
     file: File,
     unsynced: u64,
@@ -278,7 +281,7 @@ impl Write for Sink {
     }
 }
 
-/// `rdb-key-save-delay` and `key-load-delay`: tests make saving and loading slow with them.
+/// Per-key delay that tests use to slow down saving and loading (`rdb-key-save-delay`, `key-load-delay`).
 pub(super) struct KeyDelay {
     delay: i32,
     rng: Rng,
@@ -302,7 +305,7 @@ impl KeyDelay {
     }
 }
 
-/// Why there is no new file.
+/// The reason that a save failed.
 #[derive(Debug)]
 pub(super) enum SaveError {
     Open {
@@ -318,7 +321,7 @@ pub(super) enum SaveError {
         target: PathBuf,
         error: io::Error,
     },
-    /// What is in memory is a part of what the file on disk holds.
+    /// A load is in progress, so memory holds only part of the data that is on disk.
     Loading,
 }
 
@@ -341,7 +344,7 @@ impl fmt::Display for SaveError {
                 files::parent_dir(target).display(),
                 reason(error)
             ),
-            SaveError::Loading => write!(f, "Nothing is saved before everything is loaded"),
+            SaveError::Loading => write!(f, "Can't save while the dataset is still loading"),
         }
     }
 }
@@ -351,7 +354,7 @@ fn name(path: &Path) -> std::borrow::Cow<'_, str> {
 }
 
 impl Server {
-    /// `dir`.
+    /// Returns the data directory (`dir`).
     pub(in crate::server) fn data_dir(&self) -> PathBuf {
         match self.config.dir.as_str() {
             "" => PathBuf::from("."),
@@ -359,7 +362,7 @@ impl Server {
         }
     }
 
-    /// Where snapshots are. With an empty `dbfilename`, which pure caches have, that is nowhere.
+    /// Returns the path of the RDB file. The path is empty if `dbfilename` is empty, as is common for pure caches.
     pub(in crate::server) fn snapshot_path(&self) -> PathBuf {
         match self.config.dbfilename.as_str() {
             "" => PathBuf::new(),
@@ -367,18 +370,19 @@ impl Server {
         }
     }
 
-    /// The temporary file of the process `pid`.
+    /// Returns the path of the temporary RDB file of process `pid`.
     pub(super) fn temp_file(&self, pid: u32) -> PathBuf {
         self.temp_path("temp-", pid, ".rdb")
     }
 
-    /// The same for another purpose, whose name stands around the process id.
+    /// Returns the path of a temporary file in the data directory, named with `before`, the process id and `after`.
     pub(in crate::server) fn temp_path(&self, before: &str, pid: u32, after: &str) -> PathBuf {
         self.identity.temp_names.path(&self.data_dir(), (before, after), pid)
     }
 
-    /// A child that saves makes up for no unsaved changes any more: those that it knows have been saved since, or its
-    /// file goes where the next start will not look. Nor would replicas that wait for it get that one.
+    /// Keeps a running BGSAVE from reducing the dirty counter, because its changes have since been saved or its file is
+    /// no longer the one that the next start loads. Stops the child if replicas wait for its file, because they would
+    /// not receive that file.
     pub(in crate::server) fn invalidate_running_bgsave(&mut self) {
         if let Some(ChildPurpose::Snapshot { dirty_at_start, .. }) =
             self.persistence.child.as_mut().map(|child| &mut child.purpose)
@@ -390,8 +394,8 @@ impl Server {
         }
     }
 
-    /// Saves in the foreground: SAVE, the end of the server, FLUSHALL, DEBUG RELOAD. Logged either way; the error is
-    /// for whoever asked.
+    /// Saves in the foreground, for SAVE, shutdown, FLUSHALL and DEBUG RELOAD. Logs the outcome, and also returns any
+    /// error to the caller.
     pub fn save_now(&mut self) -> Result<(), String> {
         let temp = self.temp_file(std::process::id());
         signals::set_temp_file(Some(&temp));

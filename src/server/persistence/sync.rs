@@ -1,9 +1,12 @@
-//! The data set that a master sends, into memory.
+//! Loading the dataset of a full sync on a replica.
 //!
-//! *Duty:* load it from a file or as it comes, into the databases or into spare ones; say why it could not be loaded.
-//! *Does not know:* how it came here, what becomes of the data set from before, what follows (`replication::replica`).
-//! *Invariants:* as of `load`; keys are taken in whatever their deadline, since their end comes in the stream. A data
-//! set that cannot be loaded is no reason to end. *Counterpart in C Redis:* the second half of `readSyncBulkPayload`.
+//! Loads from a file or directly from the socket, into the server's databases or into temporary ones, and classifies
+//! failures. `replication::replica` handles the transfer and the old dataset.
+//!
+//! Invariants: those of `load` apply. Expired keys are loaded too, because the master propagates their deletion. A
+//! failed load does not terminate the server.
+//!
+//! Counterpart in C Redis: the second half of `readSyncBulkPayload`.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -19,37 +22,37 @@ use crate::server::Server;
 use crate::server::checks::SlowPathFlags;
 use crate::server::functions::Functions;
 
-/// Where a data set goes.
+/// The destination of a full sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadTarget {
-    /// Into the databases, which have been emptied.
+    /// The server's databases, which the caller has emptied.
     InPlace,
-    /// Into spare ones. `serve`: what is in the others is shown meanwhile.
+    /// Temporary databases. With `serve`, clients can read the old dataset during the load.
     TempDbs { serve: bool },
 }
 
-/// A data set that was loaded.
+/// The result of a successfully loaded full sync.
 pub struct LoadedDataset {
-    /// How many bytes it was.
+    /// Size of the RDB data in bytes.
     pub len: u64,
-    /// The database that the stream has selected.
+    /// The database that is selected in the replication stream.
     pub stream_db: Option<u32>,
-    /// Where it is, if not in place.
+    /// The loaded databases, unless the load was in place.
     pub temp_dbs: Option<Vec<Db>>,
     pub temp_functions: Option<Functions>,
 }
 
-/// Why one was not.
+/// The category and message of a failed load.
 pub type SyncLoadError = (LoadFailure, String);
 
-/// A data set that can be loaded, as far as can be seen without loading it.
+/// The result of validating RDB data without loading it.
 pub struct ValidatedRdb {
     pub len: u64,
-    /// The sources of its function libraries, which only the engine can judge.
+    /// The sources of the function libraries, which only the script engine can validate.
     pub libraries: Vec<Vec<u8>>,
 }
 
-/// Reads a data set to its end and keeps nothing of it.
+/// Validates RDB data by parsing it to its end without storing any keys.
 pub fn validate_rdb<R: Read>(input: R, options: ReadOptions, databases: usize) -> Result<ValidatedRdb, SyncLoadError> {
     let mut reader = Reader::new(input, options);
     let mut libraries = Vec::new();
@@ -68,7 +71,7 @@ pub fn validate_rdb<R: Read>(input: R, options: ReadOptions, databases: usize) -
     Ok(ValidatedRdb { len: reader.offset(), libraries })
 }
 
-/// How long clients wait at most for an answer while a data set settles.
+/// Polling interval while waiting for the caller to accept a loaded dataset. It bounds the delay for clients.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 const LOAD_MODE: LoadMode = LoadMode { merge: false, serve: true, keep_expired: true, propagate_expired: false };
@@ -89,8 +92,8 @@ impl Server {
         self.load_sync_stream(file, (Some(size), Some(path)), LoadTarget::InPlace, |_| is_ready()).1
     }
 
-    /// Loads a data set from `input`, of `size` bytes if that is known; gives the input back. When all is loaded it counts
-    /// as soon as `is_settled` says so; until then clients are answered as before.
+    /// Loads a dataset from `input`, whose length is `size` if known, and returns the input with the result. After the
+    /// last byte, the server stays in the loading state and keeps serving clients until `is_ready` returns true.
     pub(in crate::server) fn load_sync_stream<R: Read>(
         &mut self,
         input: R,
@@ -153,7 +156,7 @@ fn classify_error(stop: LoadAbort, from_file: bool) -> SyncLoadError {
             (LoadFailure::Corrupt, format!("Failed trying to load the MASTER synchronization DB: {text}"))
         }
         LoadAbort::Reported | LoadAbort::Exit => {
-            (LoadFailure::ConnectionLost, "The load of the MASTER's data set was cut short".to_owned())
+            (LoadFailure::ConnectionLost, "Loading the MASTER's dataset was interrupted".to_owned())
         }
     }
 }

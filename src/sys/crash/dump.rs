@@ -1,10 +1,9 @@
-//! What the processor and the stack looked like.
+//! Stack traces and register dumps for the crash report.
 //!
-//! *Duty:* return addresses, function names, registers and the top of the stack, written as text.
-//! *Does not know:* why; the report around it is `crash`'s.
-//! *Invariants:* [`addresses`] and [`registers`] allocate nothing and read memory only through the kernel, which
-//! refuses instead of faulting; only [`symbols`] needs the heap.
-//! *Counterpart in C Redis:* `logStackTrace`, `logRegisters`, `logStackContent`.
+//! Invariants: `addresses` and `registers` do not allocate, and read untrusted memory only through the kernel, which
+//! returns an error instead of faulting. Only `symbols` uses the heap.
+//!
+//! Counterpart in C Redis: `logStackTrace`, `logRegisters`, `logStackContent`.
 
 use std::ffi::c_void;
 use std::fmt::Write as _;
@@ -16,7 +15,7 @@ const MAX_FRAMES: usize = 256;
 unsafe extern "C" {
     fn _Unwind_Backtrace(each: extern "C" fn(*mut c_void, *mut c_void) -> i32, argument: *mut c_void) -> i32;
     fn _Unwind_GetIP(context: *mut c_void) -> usize;
-    /// Where the linker put the first byte of the program: addresses less this are what addr2line takes.
+    /// Linker symbol for the start of the executable. addr2line expects addresses relative to it.
     static __executable_start: u8;
 }
 
@@ -25,35 +24,35 @@ struct Frames {
     len: usize,
 }
 
-/// Where an address is in the program.
+/// Returns the offset of an address from the start of the executable.
 pub(super) fn offset(at: usize) -> usize {
     at.wrapping_sub(&raw const __executable_start as usize)
 }
 
-/// Writes the return addresses, the failed instruction's first, and answers how many there are. For a fault the
-/// frames above the instruction, which belong to this report, are left out.
+/// Writes the return addresses, starting at the faulting instruction, and returns the stack depth. For a fault, the
+/// signal handler's own frames are omitted.
 pub(super) fn addresses(instruction: Option<usize>) -> usize {
     each_address(instruction, |_| ())
 }
 
-/// The same, and hands out each address that was written.
+/// Like `addresses`, but also passes each written address to `keep`.
 pub(super) fn each_address(instruction: Option<usize>, mut keep: impl FnMut(usize)) -> usize {
     extern "C" fn each(context: *mut c_void, frames: *mut c_void) -> i32 {
-        // SAFETY: `frames` is the argument below, `context` the unwinder's own.
+        // SAFETY: `frames` is the pointer passed to `_Unwind_Backtrace` below, and `context` comes from the unwinder.
         let (frames, at) = unsafe { (&mut *frames.cast::<Frames>(), _Unwind_GetIP(context)) };
         if frames.len == MAX_FRAMES {
-            return 5; // _URC_END_OF_STACK: enough
+            return 5; // _URC_END_OF_STACK stops the unwinder.
         }
         frames.at[frames.len] = at;
         frames.len += 1;
         0
     }
     let mut frames = Frames { at: [0; MAX_FRAMES], len: 0 };
-    // SAFETY: the callback fits the argument, which outlives the call.
+    // SAFETY: the argument has the type that the callback expects, and outlives the call.
     unsafe { _Unwind_Backtrace(each, (&raw mut frames).cast()) };
     let all = &frames.at[..frames.len];
     let found = instruction.and_then(|at| all.iter().position(|&frame| frame == at));
-    raw("Addresses (the second is what addr2line -f -e redis-server takes):\n");
+    raw("Addresses (pass the second column to addr2line -f -e redis-server):\n");
     if let (Some(at), None) = (instruction, found) {
         text(format_args!("{at:#018x}\n"));
         keep(at);
@@ -65,17 +64,18 @@ pub(super) fn each_address(instruction: Option<usize>, mut keep: impl FnMut(usiz
     frames.len
 }
 
-/// Writes the functions' names, files and lines. A stack as deep as of endless recursion is left to addr2line.
+/// Writes the backtrace with function names, files and lines. Skips a stack of `MAX_FRAMES` frames, as after infinite
+/// recursion; use addr2line for that.
 pub(super) fn symbols(depth: usize) {
     if depth == MAX_FRAMES {
-        return raw("\nThe stack is too deep to name its functions.\n");
+        return raw("\nThe stack is too deep to symbolize.\n");
     }
     let trace = std::backtrace::Backtrace::force_capture().to_string();
     raw("\nBacktrace:\n");
     raw(&compact(&trace));
 }
 
-/// One line per frame, without those of the report itself and those of the standard library.
+/// Reformats a backtrace to one line per frame, omitting the frames of the crash handler and the standard library.
 fn compact(trace: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
     for line in trace.lines() {
@@ -112,7 +112,7 @@ pub(super) fn instruction_pointer(_: &libc::ucontext_t) -> Option<usize> {
     None
 }
 
-/// Writes the registers as they were at the fault, and 16 words from the stack pointer on.
+/// Writes the registers at the time of the fault, and the 16 words at the stack pointer.
 #[cfg(target_arch = "x86_64")]
 pub(super) fn registers(context: &libc::ucontext_t) {
     const NAMES: [(&str, libc::c_int); 19] = [
@@ -164,7 +164,7 @@ fn stack(pointer: usize) {
     let bytes = size_of_val(&words);
     let local = libc::iovec { iov_base: words.as_mut_ptr().cast(), iov_len: bytes };
     let remote = libc::iovec { iov_base: pointer as *mut c_void, iov_len: bytes };
-    // SAFETY: `local` is the array; a bad `remote` makes the kernel refuse, or stop short.
+    // SAFETY: `local` describes the array. An invalid `remote` only makes the call fail or return a short count.
     let read = unsafe { libc::process_vm_readv(libc::getpid(), &local, 1, &remote, 1, 0) };
     let whole = usize::try_from(read).unwrap_or(0) / size_of::<usize>();
     for (n, word) in words[..whole].iter().enumerate().rev() {

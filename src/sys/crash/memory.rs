@@ -1,11 +1,12 @@
-//! The fast memory test: at the end of a crash report, whether the memory that this process uses keeps what it is
-//! given. Broken memory is a cause of crashes that no stack shows.
+//! The fast memory test at the end of a crash report, which detects faulty RAM as a cause that no stack trace shows.
 //!
-//! *Duty:* stop the other threads, turn each bit of the process' own memory over and back, and say what came of it.
-//! *Does not know:* whose memory it is. *Invariants:* what is turned over is turned back before anything but this
-//! file's loops runs; left out is what those loops and the kernel use meanwhile: stacks, the thread's own variables,
-//! and pages without memory behind them. It takes three seconds at most. *Counterpart in C Redis:*
-//! `memtest_test_linux_anonymous_maps`.
+//! Stops the other threads, then inverts and restores every bit of the process's anonymous memory. The test takes at
+//! most three seconds.
+//!
+//! Invariants: inverted memory is restored before any code outside the test loops runs. Memory that those loops or the
+//! kernel use meanwhile (stacks and thread-local data) is skipped, as are non-resident pages.
+//!
+//! Counterpart in C Redis: `memtest_test_linux_anonymous_maps`.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -19,21 +20,21 @@ use crate::sys::{alloc, kernel};
 static ENABLED: AtomicBool = AtomicBool::new(true);
 static STOPPED: AtomicUsize = AtomicUsize::new(0);
 
-/// Bytes that are turned over at a time: more than fits into most caches.
+/// Number of bytes inverted at a time, chosen to exceed most CPU caches.
 const CHUNK: usize = 32 << 20;
-/// What the kernel tells of a page, in so many bytes, of which the last has this bit: there is memory behind it.
+/// Size of a `/proc/self/pagemap` entry. The `PRESENT` bit in its last byte is set for a resident page.
 const PAGEMAP_ENTRY_BYTES: usize = 8;
 const PRESENT: u8 = 0x80;
 const TEST_TIMEOUT: Duration = Duration::from_secs(3);
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// What is left out around a place in use: a stack made by `use_alternate_stack`, a thread's variables.
+/// Distance to skip around memory that is in use: the stack from `use_alternate_stack`, and thread-local data.
 const SKIP_MARGIN: usize = super::STACK_SIZE;
-/// More regions than this are not looked at.
+/// Maximum number of memory regions to test.
 const MAX_REGIONS: usize = 1024;
-/// Threads of this program block all signals but those of a crash.
+/// The signal that stops other threads. It must be a crash signal, because they block all others.
 const STOP_SIGNAL: libc::c_int = libc::SIGFPE;
 
-/// `crash-memcheck-enabled`.
+/// Applies `crash-memcheck-enabled`.
 pub fn set_enabled(enabled: bool) {
     ENABLED.store(enabled, SeqCst);
 }
@@ -43,7 +44,7 @@ pub(super) fn test() {
         return;
     }
     raw("\n------ FAST MEMORY TEST ------\n");
-    // The allocator's own thread hears no signals.
+    // jemalloc's background thread blocks all signals, so shut it down instead.
     alloc::set_background_purge(false);
     let regions = regions();
     if !stop_others() {
@@ -51,14 +52,17 @@ pub(super) fn test() {
     }
     let (began, mut tested, mut passed) = (Instant::now(), 0, true);
     let Ok(pagemap) = File::open("/proc/self/pagemap") else {
-        return raw("The kernel does not tell which pages are in use: the memory was not tested.\n");
+        return raw("Can't open /proc/self/pagemap: the memory was not tested.\n");
     };
     let page_size = kernel::page_size();
     let mut resident = [0u8; CHUNK / PAGE * PAGEMAP_ENTRY_BYTES];
     for (from, to) in regions {
         for chunk in (from..to).step_by(CHUNK) {
             if began.elapsed() > TEST_TIMEOUT {
-                text(format_args!("Not all could be tested within {} seconds.\n", TEST_TIMEOUT.as_secs()));
+                text(format_args!(
+                    "The memory test was stopped at its time limit of {} seconds.\n",
+                    TEST_TIMEOUT.as_secs()
+                ));
                 return report_result(tested, passed);
             }
             let to = to.min(chunk + CHUNK);
@@ -77,12 +81,15 @@ pub(super) fn test() {
 fn report_result(tested: usize, passed: bool) {
     text(format_args!("{} MB of this process' memory were tested.\n", tested >> 20));
     raw(match passed {
-        true => "Fast memory test PASSED, however your memory can still be broken: test it for some hours.\n",
+        true => {
+            "Fast memory test PASSED, however your memory can still be broken. Run a memory test for several \
+             hours if possible.\n"
+        }
         false => "!!! MEMORY ERROR DETECTED! Check your memory ASAP !!!\n",
     });
 }
 
-/// The private memory that no file is behind, and that may be written to: addresses from and to.
+/// Returns the start and end addresses of the private, writable, anonymous mappings.
 fn regions() -> Vec<(usize, usize)> {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     let region = |line: &str| {
@@ -96,12 +103,13 @@ fn regions() -> Vec<(usize, usize)> {
     maps.lines().filter_map(region).take(MAX_REGIONS).collect()
 }
 
-/// Makes every other thread wait in a signal handler, for good.
+/// Parks all other threads permanently in a signal handler. Returns false if a thread does not stop in time.
 fn stop_others() -> bool {
     extern "C" fn stop(_: libc::c_int, _: *mut libc::siginfo_t, _: *mut libc::c_void) {
         STOPPED.fetch_add(1, SeqCst);
         loop {
-            // SAFETY: a full set of signals on this stack; nothing but the end of the process ends the wait.
+            // SAFETY: the signal set is a local that is filled before use. With all signals blocked, the wait lasts
+            // until the process exits.
             unsafe {
                 let mut all = std::mem::zeroed();
                 libc::sigfillset(&mut all);
@@ -114,7 +122,7 @@ fn stop_others() -> bool {
     let (pid, me) = unsafe { (libc::getpid(), libc::gettid()) };
     let Ok(tasks) = std::fs::read_dir("/proc/self/task") else { return false };
     let ids = tasks.flatten().filter_map(|task| task.file_name().to_str()?.parse::<libc::pid_t>().ok());
-    // SAFETY: a signal to a thread of this process, for which there is a handler.
+    // SAFETY: the signal goes to a thread of this process, and a handler for it is installed.
     let send_stop =
         |id: &libc::pid_t| *id != me && unsafe { libc::syscall(libc::SYS_tgkill, pid, *id, STOP_SIGNAL) } == 0;
     let signalled = ids.filter(send_stop).count();
@@ -128,8 +136,8 @@ fn stop_others() -> bool {
     true
 }
 
-/// Pages that were tested, and whether all of them kept what they were given. `entries` tells of each page from `from`
-/// on whether there is memory behind it.
+/// Tests the resident pages of one chunk. `entries` holds the pagemap entries of the pages starting at `from`. Returns
+/// the number of pages tested and whether all passed.
 fn test_chunk(from: usize, page_size: usize, entries: &[u8]) -> (usize, bool) {
     // SAFETY: pthread_self has no preconditions.
     let in_use = [entries.as_ptr() as usize, unsafe { libc::pthread_self() } as usize];
@@ -153,8 +161,8 @@ fn test_chunk(from: usize, page_size: usize, entries: &[u8]) -> (usize, bool) {
                 continue;
             }
             pages += 1;
-            // SAFETY: the page is mapped for writing, every other thread is stopped, signals are blocked, and until the
-            // second turn has put everything back nothing runs that looks at it.
+            // SAFETY: the page is mapped writable, all other threads are stopped, and signals are blocked. No other
+            // code accesses the page until the second pass has restored it.
             (page..page + page_size).step_by(PAGE).for_each(|part| unsafe { sum.test_page(part as *mut u64, pass) });
         }
     }

@@ -1,9 +1,11 @@
-//! The names of this program's functions, found in the program's own file.
+//! Resolves addresses to function names through the ELF symbol table of the running executable.
 //!
-//! *Duty:* from an address, less where the program begins, to the function that holds it: the symbol table of the ELF
-//! file that runs. *Does not know:* stacks. *Invariants:* only what is asked for is read; a file that is not as
-//! expected is an error or gives no name, whatever it holds. It needs memory, so it is nothing for a handler.
-//! *Counterpart in C Redis:* `backtrace_symbols_fd` of the C library.
+//! This allocates, so it must not be used in a signal handler.
+//!
+//! Invariants: only the required parts of the file are read. A malformed file yields an error or no name, whatever it
+//! contains.
+//!
+//! Counterpart in C Redis: `backtrace_symbols_fd` of the C library.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +17,7 @@ const SYMBOL_TABLE: u64 = 2;
 const FUNCTION: u8 = 2;
 const NAME_MAX: usize = 512;
 
-/// What is kept of a function: where it begins and ends, and where in the table of names its own is.
+/// A function symbol: its address range and the offset of its name in the string table.
 struct Function {
     begin: u64,
     end: u64,
@@ -25,18 +27,18 @@ struct Function {
 pub(super) struct SymbolTable {
     file: File,
     functions: Vec<Function>,
-    /// Where in the file the names begin.
+    /// File offset of the string table.
     strings: u64,
 }
 
-/// A number of `size` bytes, as this architecture has it.
+/// Reads a little-endian integer of `size` bytes at offset `at`.
 fn number(bytes: &[u8], at: usize, size: usize) -> u64 {
     let digits = bytes.get(at..at + size).unwrap_or_default();
     digits.iter().rev().fold(0, |sum, &byte| sum << 8 | u64::from(byte))
 }
 
 fn unexpected() -> io::Error {
-    io::Error::other("the program has no table of names")
+    io::Error::other("the executable has no usable symbol table")
 }
 
 impl SymbolTable {
@@ -44,7 +46,7 @@ impl SymbolTable {
         let file = File::open("/proc/self/exe")?;
         let mut header = [0; 64];
         file.read_exact_at(&mut header, 0)?;
-        // A file of 64 bits, little end first.
+        // Only 64-bit little-endian ELF files are supported.
         if header[..6] != *b"\x7fELF\x02\x01" {
             return Err(unexpected());
         }
@@ -62,7 +64,7 @@ impl SymbolTable {
         Ok(SymbolTable { functions: functions.collect(), strings: number(strings, 0x18, 8), file })
     }
 
-    /// The function that holds the instruction so many bytes into the program.
+    /// Returns the name of the function that contains `offset`, which is relative to the start of the executable.
     pub fn at(&self, offset: u64) -> Option<String> {
         let function = self.functions.iter().find(|f| f.begin <= offset && offset < f.end)?;
         let mut bytes = [0; NAME_MAX];
@@ -73,7 +75,7 @@ impl SymbolTable {
 }
 
 fn read(file: &File, offset: u64, size: usize) -> io::Result<Vec<u8>> {
-    // No table of a file is larger than the file.
+    // Reject a size that exceeds the file before allocating for it.
     if size as u64 > file.metadata()?.len() {
         return Err(unexpected());
     }
@@ -82,7 +84,7 @@ fn read(file: &File, offset: u64, size: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// `_ZN4base3numE` as `base::num`; what is spelled in another way stays as it is.
+/// Demangles a legacy Rust symbol, such as `_ZN4base3numE` to `base::num`. Returns other names unchanged.
 fn demangle(name: &str) -> String {
     let parts = || {
         let mut rest = name.strip_prefix("_ZN")?;
@@ -93,7 +95,7 @@ fn demangle(name: &str) -> String {
             parts.push(after.get(..len)?);
             rest = &after[len..];
         }
-        // The last one is a hash.
+        // Drop the trailing hash segment.
         if parts.last().is_some_and(|part| part.len() == 17 && part.starts_with('h')) {
             parts.pop();
         }
@@ -116,7 +118,7 @@ mod tests {
         let begin = &raw const __executable_start as u64;
         let here = demangle as fn(&str) -> String as usize as u64 - begin;
         let name = names.at(here + 1).unwrap();
-        assert!(name.contains("readable"), "{name}");
+        assert!(name.contains("demangle"), "{name}");
         assert_eq!(names.at(u64::MAX), None);
     }
 

@@ -1,10 +1,10 @@
-//! The crash report, from children that crash.
+//! Tests for the crash report, using child processes that crash.
 
 use super::*;
 use crate::sys::fork::tests::in_child;
 use crate::sys::log::LogOptions;
 
-/// Runs something fatal in a child; answers how the child ended and what it logged.
+/// Runs `crash` in a child. Returns the child's exit status and its log.
 fn report_of(name: &str, enabled: bool, crash: impl FnOnce()) -> (i32, String) {
     let path = std::env::temp_dir().join(format!("redstart-crash-{name}-{}", std::process::id()));
     let code = in_child(|| {
@@ -31,7 +31,7 @@ fn assert_in_order(report: &str, parts: &[&str]) {
 #[inline(never)]
 fn write_to_a_bad_address() {
     let address = std::hint::black_box(0x10usize);
-    // SAFETY: none; the fault is what the test is about, and it happens in a child.
+    // SAFETY: the write faults on purpose, and runs only in a child process.
     unsafe { (address as *mut u8).write_volatile(1) };
 }
 
@@ -132,7 +132,7 @@ fn running_out_of_stack_is_reported() {
         endless(depth + 1) + block[1]
     }
     let (code, report) = report_of("deep", true, || {
-        // On a thread whose stack is small, so that it ends soon.
+        // Use a thread with a small stack, so that it overflows quickly.
         let run = || {
             use_alternate_stack();
             endless(0)
@@ -160,7 +160,7 @@ fn crash_runs_memory_test_unless_disabled() {
         report_of(name, true, || {
             memory::set_enabled(enabled);
             let _bio = crate::sys::bio::Bio::start("", |_| {});
-            // Something to find again: the test turns it over while a thread would use it.
+            // Provide memory for the test to invert, and a thread that keeps reading it and must be stopped.
             let block = vec![7u8; 8 << 20];
             std::thread::spawn(move || while block.iter().all(|byte| *byte == 7) {});
             write_to_a_bad_address();

@@ -1,9 +1,11 @@
-//! The software watchdog: where the program is, when it has not come back to its loop for too long.
+//! The software watchdog, which logs a stack trace when the event loop stalls.
 //!
-//! *Duty:* an alarm that is set anew by whoever is alive ([`alive`]); when it goes off, the stack goes to the log and
-//! life goes on. Once the program is back, the names of the functions on that stack follow. *Does not know:* what takes
-//! so long. *Invariant:* the handler takes no lock and no memory: it may have interrupted anything. *Counterpart in C
-//! Redis:* `watchdogSignalHandler`, `watchdogScheduleSignal`, `applyWatchdogPeriod`.
+//! `rearm` restarts a timer. If the timer expires, the signal handler logs the stack addresses and execution continues.
+//! The function names are logged by the next call to `rearm`.
+//!
+//! Invariants: the handler takes no locks and does not allocate, because it can interrupt any code.
+//!
+//! Counterpart in C Redis: `watchdogSignalHandler`, `watchdogScheduleSignal`, `applyWatchdogPeriod`.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
@@ -12,12 +14,13 @@ use super::{Level, dump, install_handler, line, raw, text};
 
 static ON: AtomicBool = AtomicBool::new(false);
 
-/// Frames whose names are told.
+/// Maximum number of frames whose names are logged.
 const FRAMES: usize = 64;
-/// The last stack that was written, as far as its names have not been told; zeros behind it.
+/// Addresses of the last logged stack whose names have not been logged yet, followed by zeros.
 static STACK: [AtomicUsize; FRAMES] = [const { AtomicUsize::new(0) }; FRAMES];
 
-/// The program is alive: the alarm goes off when it was not told so for `period_ms`. 0 switches it off.
+/// Restarts the watchdog timer, which expires unless this is called again within `period_ms`. A period of 0 disables
+/// the watchdog.
 pub fn rearm(period_ms: u32) {
     if STACK[0].load(SeqCst) != 0 {
         log_function_names();
@@ -31,28 +34,30 @@ pub fn rearm(period_ms: u32) {
         tv_usec: libc::suseconds_t::from(period_ms % 1000 * 1000),
     };
     let once = libc::itimerval { it_interval: libc::timeval { tv_sec: 0, tv_usec: 0 }, it_value: period };
-    // SAFETY: the timer is valid, and nobody asks for the old one. The only errors are wrong arguments.
+    // SAFETY: the timer value is valid, and the old value is not requested. The call fails only for invalid arguments.
     unsafe { libc::setitimer(libc::ITIMER_REAL, &once, std::ptr::null_mut()) };
     if !on {
-        // The handler stays: an alarm that is under way would end the process without it.
+        // Keep the handler installed, because a SIGALRM that is already pending would otherwise kill the process.
         install_handler(libc::SIGALRM, on_alarm);
     }
 }
 
-/// Says what was running when the alarm went off.
+/// Logs the function names of the stack that was captured when the timer expired.
 fn log_function_names() {
     let stack = STACK.iter().map(|slot| slot.swap(0, SeqCst)).take_while(|&at| at != 0);
     let stack: Vec<usize> = stack.collect();
     match SymbolTable::load() {
         Ok(names) => {
-            line(Level::Warning, format_args!("The watchdog's timer had expired in, innermost first:"));
+            line(Level::Warning, format_args!("Stack when the watchdog timer expired, innermost function first:"));
             for at in stack {
                 let offset = dump::offset(at);
                 let name = names.at(offset as u64);
-                text(format_args!("{offset:#x} {}\n", name.as_deref().unwrap_or("<not of this program>")));
+                text(format_args!("{offset:#x} {}\n", name.as_deref().unwrap_or("<outside the executable>")));
             }
         }
-        Err(error) => line(Level::Warning, format_args!("The functions in it cannot be named: {error}")),
+        Err(error) => {
+            line(Level::Warning, format_args!("Can't resolve the function names of the watchdog stack trace: {error}"))
+        }
     }
 }
 
@@ -65,7 +70,7 @@ extern "C" fn on_alarm(_: libc::c_int, info: *mut libc::siginfo_t, context: *mut
     // SAFETY: the kernel passes valid pointers to a handler installed with SA_SIGINFO.
     let (info, context) = unsafe { (&*info, &*context.cast::<libc::ucontext_t>()) };
     line(Level::Warning, format_args!("--- WATCHDOG TIMER EXPIRED ---"));
-    // SAFETY: zero for a timer, else the pid of who sent the signal; the place is there either way.
+    // SAFETY: the field is always readable. It is zero for a timer, and otherwise the sender's pid.
     match unsafe { info.si_pid() } {
         0 => {
             raw("\n------ STACK TRACE ------\n");
@@ -76,7 +81,7 @@ extern "C" fn on_alarm(_: libc::c_int, info: *mut libc::siginfo_t, context: *mut
                 }
             });
         }
-        pid => line(Level::Warning, format_args!("Received SIGALRM, sent by {pid}: that is not the watchdog's timer")),
+        pid => line(Level::Warning, format_args!("Received SIGALRM from process {pid}, not from the watchdog timer")),
     }
     line(Level::Warning, format_args!("--------"));
     // SAFETY: as above.

@@ -1,4 +1,4 @@
-//! Log lines, files, rotation and levels.
+//! Tests for the log format, files, rotation and levels.
 
 use super::*;
 use crate::sys::fork::tests::in_child;
@@ -10,7 +10,7 @@ fn temp_dir(name: &str) -> PathBuf {
     dir
 }
 
-/// Each test logs in a child of its own, as the logger belongs to the process; the parent reads the file.
+/// Runs `lines` in a child, because the logger is process-wide, and returns the logged lines.
 fn logged(name: &str, options: impl FnOnce(LogOptions) -> LogOptions, lines: impl FnOnce(&Path)) -> Vec<String> {
     let dir = temp_dir(name);
     let path = dir.join("redis.log");
@@ -27,7 +27,7 @@ fn logged(name: &str, options: impl FnOnce(LogOptions) -> LogOptions, lines: imp
     text.lines().map(str::to_string).collect()
 }
 
-/// Checks the shape of a line and answers `role level text`.
+/// Checks the format of a line and returns `role level text`.
 fn parts(line: &str) -> String {
     let (pid, rest) = line.split_once(':').unwrap();
     assert!(pid.parse::<u32>().is_ok(), "{line}");

@@ -1,7 +1,8 @@
-//! A base that holds commands, for `aof-use-rdb-preamble no`.
+//! Writes a base file in AOF format (`aof-use-rdb-preamble no`), together with its checksum file.
 //!
-//! *Duty:* write the data set with `aof::rewrite`, and the sums beside it. *Does not know:* who writes it, the server
-//! at a start or a child. *Counterpart in C Redis:* `rewriteAppendOnlyFileRio`.
+//! Runs in the server at startup, or in a rewrite child.
+//!
+//! Counterpart in C Redis: `rewriteAppendOnlyFileRio`.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -12,11 +13,11 @@ use super::incr_file::checksum_path;
 use crate::aof::ChecksumWriter;
 use crate::aof::rewrite::Writer;
 
-/// A sum for so many bytes.
+/// Number of bytes per checksum record.
 const CHECKSUM_INTERVAL: u64 = 1 << 20;
 
 impl Snapshot<'_> {
-    /// Writes the data set as commands into `file`, and if asked to the file of sums for `path`.
+    /// Writes the dataset to `file` as commands. If `with_checksums` is set, also writes the checksum file for `path`.
     pub(in crate::server::persistence) fn write_commands(
         &self,
         file: File,

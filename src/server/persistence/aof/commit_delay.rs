@@ -1,32 +1,34 @@
-//! When the next group of changes goes to disk (`appendfsync always`).
+//! Adaptive group commit delay for `appendfsync always`.
 //!
-//! *Duty:* say whether a group takes off at once or waits for the clients whose replies were let go, by trying both;
-//! and how often the loop looks for commands meanwhile. *Does not know:* the clock, the file, who the clients are.
+//! Decides whether to submit a batch immediately or to wait for the next commands of the clients that were just
+//! answered. Also decides how often the event loop polls for commands meanwhile.
 //!
-//! While one group is being synced the next one gathers. Taking off as soon as the disk is free ([`Manner::Apart`])
-//! keeps disk and clients busy side by side, but each group holds only those that were not in the one before. Waiting
-//! until those are back too ([`Manner::WaitForClients`]) makes fewer and larger groups, which is better where the disk is
-//! slow, or where few processors share the work of syncing and of everything else: by up to a factor of two either way.
-//! What decides cannot be known beforehand, so both are measured again and again, as replies per second, and the better
-//! one is kept. Where neither is plainly better, as with clients that take their time, nobody is made to wait.
-//! *Counterpart in C Redis:* none.
+//! The next batch accumulates while the current one is fsynced. Submitting as soon as the disk is free
+//! (`CommitDelay::Immediate`) keeps the disk and the clients busy in parallel, but each batch holds only clients that
+//! were not in the previous one. Waiting for those clients (`CommitDelay::WaitForClients`) gives fewer, larger batches,
+//! which is better with a slow disk or few CPUs. Either mode can be up to twice as fast, and the winner cannot be
+//! predicted, so both are measured periodically in replies per second. If neither is clearly better, as with slow
+//! clients, batches are submitted immediately.
+//!
+//! Counterpart in C Redis: none.
 
 use std::time::Duration;
 
-/// Averages move by this part towards what was seen last.
+/// Inverse weight of a new sample in the moving averages.
 const EWMA_DIVISOR: u64 = 4;
-/// Groups by which a manner is judged.
+/// Number of batches per measurement window.
 const WINDOW: u32 = 32;
-/// The other manner has one window in so many.
+/// One in this many windows retries the slower mode.
 const TRIAL_EVERY: u32 = 12;
-/// Waiting must bring so much more, in percent.
+/// Throughput, as a percentage of that of `Immediate`, that `WaitForClients` must exceed to be chosen.
 const MIN_THROUGHPUT_PERCENT: u64 = 104;
-/// A group waits for so many syncs' time at most, and not for longer than this.
+/// Maximum delay of a batch, as a multiple of the fsync time. `WAIT_NS` is the absolute limit.
 const WAIT_SYNCS: u64 = 4;
 const WAIT_NS: u64 = 10_000_000;
-/// The loop rests for so much of a sync's time, so long at most, and not at all if it were for less than this.
-// Tried: to look for each command costs a fifth more processor time; to look once per sync serves a quarter less. Tried
-// too: one more look just before a sync, so that it does for more clients, which brings nothing.
+/// Number of polls for commands per fsync. The interval is capped at `POLL_MAX_NS`, and the event loop does not sleep
+/// if it would be below `POLL_MIN_NS`.
+// Measured alternatives: polling for each command costs 20% more CPU time, polling once per fsync lowers throughput by
+// 25%, and an extra poll just before the fsync gains nothing.
 const POLLS_PER_SYNC: u64 = 8;
 const POLL_MAX_NS: u64 = 1_000_000;
 const POLL_MIN_NS: u64 = 20_000;
@@ -41,21 +43,22 @@ enum CommitDelay {
 #[derive(Debug, Default)]
 pub(super) struct CommitPacer {
     mode: CommitDelay,
-    /// Replies per second of each manner, in its last window; 0: not tried yet.
+    /// Replies per second of each mode in its most recent window, or 0 if the mode has not been tried.
     rates: [u64; 2],
-    /// The window: since when, how many groups and clients so far.
+    /// Start time of the current window, followed by its batch and client counts.
     window_start: u64,
     batches: u32,
     clients: u64,
     windows: u32,
-    /// Averages, in nanoseconds.
+    /// Moving averages of the fsync time and of the time that clients take to send their next command, in nanoseconds.
     sync_ns: u64,
     return_ns: u64,
-    /// When replies were let go last.
+    /// Time at which replies were last released.
     released_at: u64,
-    /// So many clients must wait for all to be back, nearly; 0: they were, or nobody asks.
+    /// Number of waiting clients at which nearly all count as having returned. Zero if they have returned or none is
+    /// expected.
     expected: usize,
-    /// Clients that write, as far as the last group shows: those that were in it, and those that waited behind it.
+    /// Estimated number of writing clients: those in the last batch plus those that were waiting for the next.
     active_writers: usize,
 }
 
@@ -64,16 +67,17 @@ fn average(old: u64, new: u64) -> u64 {
 }
 
 impl CommitPacer {
-    /// A group of so many clients has been let go, after a sync that took so long; others wait already.
+    /// Records that the replies of `clients` clients were released after an fsync of `sync_ns`, while `waiting` others
+    /// were already waiting.
     pub fn on_batch_released(&mut self, now: u64, sync_ns: u64, clients: usize, waiting: usize) {
         if self.expected != 0 {
-            // Not all were back within a whole round.
+            // Some clients did not return within a whole batch cycle.
             self.record_return_time(now);
         }
         self.sync_ns = average(self.sync_ns, sync_ns);
         self.released_at = now;
         self.active_writers = clients + waiting;
-        // One in ten may have other things to do.
+        // Allow one in ten clients not to return.
         self.expected = self.active_writers - clients / 10;
         self.clients += clients as u64;
         self.batches += 1;
@@ -100,13 +104,14 @@ impl CommitPacer {
         self.active_writers
     }
 
-    /// How long commands may gather before the loop looks at them. `None`: not worth a sleep.
+    /// Returns how long the event loop should let commands accumulate before polling, or `None` if that is too short to
+    /// sleep for.
     pub fn poll_interval(&self) -> Option<Duration> {
         let interval = (self.sync_ns / POLLS_PER_SYNC).min(POLL_MAX_NS);
         (interval >= POLL_MIN_NS).then_some(Duration::from_nanos(interval))
     }
 
-    /// So many clients wait now. Answers whether the group should wait for more.
+    /// Returns true if the next batch should wait for more clients than the `waiting` ones.
     pub fn should_wait(&mut self, now: u64, waiting: usize) -> bool {
         self.observe_waiting(now, waiting);
         if self.expected == 0 || self.mode == CommitDelay::Immediate {
@@ -115,20 +120,20 @@ impl CommitPacer {
         if now < self.deadline() {
             return true;
         }
-        // Waited for in vain: they take longer, nobody knows how long.
+        // The wait timed out. The real return time is unknown, so assume twice the elapsed time.
         self.return_ns = average(self.return_ns, 2 * (now - self.released_at));
         self.expected = 0;
         false
     }
 
-    /// So many clients wait now, those of the group under way included.
+    /// Records the number of waiting clients, including those of the batch in progress.
     pub fn observe_waiting(&mut self, now: u64, waiting: usize) {
         if self.expected != 0 && waiting >= self.expected {
             self.record_return_time(now);
         }
     }
 
-    /// Until when a group that gathers waits.
+    /// Returns the time until which the next batch may wait for clients.
     pub fn deadline(&self) -> u64 {
         self.released_at + (self.return_ns + self.return_ns / 2).min(self.sync_ns * WAIT_SYNCS).min(WAIT_NS)
     }
@@ -145,11 +150,12 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// Clients that come back one after another, and syncs that slow them down by so much each: replies per second.
+    /// Simulates clients that return one after another, delayed by `sync_work_ns` of CPU time per fsync. Returns the
+    /// replies per second.
     fn run(clients: usize, back_ns: u64, sync_ns: u64, sync_work_ns: u64) -> u64 {
         let mut pacer = CommitPacer::default();
         let mut commands = 0;
-        // Moments at which those who are away come back; a client is away, waits, or is in the group under way.
+        // Each client is either away, waiting, or in the current batch. `away` holds the return times.
         let each = back_ns / clients as u64;
         let mut busy_until = 0u64;
         let mut away: Vec<u64> = (1..=clients as u64).map(|n| n * each).collect();
@@ -161,7 +167,7 @@ mod tests {
                 batch = None;
                 pacer.on_batch_released(now, sync_ns, size, waiting);
                 commands += if now > SECOND { size as u64 } else { 0 };
-                // One processor brings them all back, one after another.
+                // A single CPU handles the returning clients one after another.
                 busy_until = busy_until.max(now) + sync_work_ns;
                 away.extend((1..=size as u64).map(|n| busy_until + n * each));
                 busy_until += size as u64 * each;
@@ -178,13 +184,15 @@ mod tests {
 
     #[test]
     fn pacer_waits_on_slow_disk_and_submits_immediately_on_fast_disk() {
-        // The disk takes 4 ms, 50 clients are back within 0.8 ms: 10,400 a second are possible, 6,250 with two halves.
+        // An fsync takes 4 ms, and 50 clients return within 0.8 ms. Full batches allow 10,400 replies per second, half
+        // batches 6,250.
         let slow = run(50, 800_000, 4_000_000, 0);
         assert!(slow > 9_300, "{slow}");
-        // The disk takes 0.3 ms: not waiting for one another makes 62,500, taking turns 45,000.
+        // An fsync takes 0.3 ms. Immediate submission allows 62,500 replies per second, waiting for clients 45,000.
         let fast = run(50, 800_000, 300_000, 0);
         assert!(fast > 55_000, "{fast}");
-        // It takes 0.2 ms and as much of the processor: large groups again, although clients take longer than the disk.
+        // An fsync takes 0.2 ms and also costs CPU time. Large batches win again, although the clients are slower than
+        // the disk.
         let (shared, all) = (run(50, 800_000, 200_000, 300_000), 50 * SECOND / 1_300_000);
         assert!(shared * 100 > all * 92, "{shared} of {all}");
     }
@@ -215,13 +223,13 @@ mod tests {
         for group in 0..1000 {
             now += 1_000_000;
             pacer.on_batch_released(now, 100_000, 10, 0);
-            // Two of ten are back soon; the next group comes when it comes.
+            // Two of ten clients return quickly, and waiting does not change when the next batch arrives.
             if pacer.should_wait(now + 50_000, 2) {
                 waited += 1;
                 assert!(pacer.deadline() <= now + 400_000);
                 assert!(!pacer.should_wait(now + 400_000, 2), "group {group}");
             }
         }
-        assert!(waited < 1000 / 10, "{waited}: while it is tried, and no more");
+        assert!(waited < 1000 / 10, "{waited}: batches should wait only in trial windows");
     }
 }

@@ -1,11 +1,11 @@
-//! The folder of the append only file, and its manifest.
+//! The AOF directory and its manifest file.
 //!
-//! *Duty:* find out what there is, carry out what the journal asks of its [`Folder`], move an old single file in, throw
-//! out what no manifest names any more. *Does not know:* when (`aof::journal`), the manifest's text (`aof::manifest`),
-//! or what the files hold.
-//! *Invariant:* the manifest on disk is replaced by a whole one, and only after every file that it names is there.
-//! *Counterpart in C Redis:* `aofLoadManifestFromDisk`, `persistAofManifest`, `aofUpgradePrepare`,
-//! `aofDelHistoryFiles`.
+//! Reads the manifest, implements `AofDir` for the journal, migrates a single-file AOF into the directory, and deletes
+//! files that are no longer in the manifest.
+//!
+//! Invariants: the on-disk manifest is replaced atomically, and only after every file that it lists exists.
+//!
+//! Counterpart in C Redis: `aofLoadManifestFromDisk`, `persistAofManifest`, `aofUpgradePrepare`, `aofDelHistoryFiles`.
 
 use std::ffi::OsStr;
 use std::io::{self, Read, Write};
@@ -25,7 +25,7 @@ use crate::server::diagnostics::latency;
 use crate::sys::bio::{Bio, Job};
 use crate::sys::{clock, files, notify};
 
-/// A file's name as the manifest has it.
+/// Converts a file name from the manifest to a path.
 pub(super) fn file_name(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
@@ -40,8 +40,8 @@ impl Server {
         if aof.is_open() { directories.cloned().collect() } else { Vec::new() }
     }
 
-    /// A rewrite has begun new files. Nothing that grows is in the folder from which they came before, so others may
-    /// start there.
+    /// Unlocks the previous AOF directory after a rewrite. That directory no longer shares a file with the live AOF, so
+    /// another server may start there. `old` is the directory that this rewrite left, if any.
     pub(super) fn unlock_previous_aof_dir(&mut self, old: Option<PathBuf>) {
         let Some(previous) = std::mem::replace(&mut self.persistence.aof.previous_dir, old) else { return };
         let current = self.persistence.aof.dir.canonicalize().ok();
@@ -52,7 +52,7 @@ impl Server {
         }
     }
 
-    /// Where `dir` and `appenddirname` put the append only file.
+    /// Returns the AOF directory according to `dir` and `appenddirname`.
     pub(super) fn configured_aof_dir(&self) -> PathBuf {
         self.data_dir().join(&self.config.appenddirname)
     }
@@ -61,7 +61,7 @@ impl Server {
         self.persistence.aof.dir.join(file_name(name))
     }
 
-    /// How large a file is. On a slow disk the answer may take its time.
+    /// Returns the size of a file, and records the latency because the call can block on a slow disk.
     pub(super) fn aof_file_size(&mut self, path: &Path) -> io::Result<u64> {
         let began = clock::monotonic_ns();
         let size = std::fs::metadata(path).map(|meta| meta.len());
@@ -69,7 +69,7 @@ impl Server {
         size
     }
 
-    /// The journal, and the folder that it asks.
+    /// Returns the journal and the `AofDir` implementation that its methods need.
     pub(super) fn journal(&mut self) -> (&mut Journal<IncrFile>, DiskDir<'_>) {
         let Aof { journal, dir, .. } = &mut self.persistence.aof;
         let (filename, with_checksums) = (self.config.appendfilename.as_str(), self.config.aof_checksum);
@@ -79,7 +79,7 @@ impl Server {
         )
     }
 
-    /// The files have not come here after all.
+    /// Removes the placeholder manifest from `dir` after a failed move.
     pub(super) fn remove_placeholder_manifest(&self, dir: &Path) {
         let path = dir.join(manifest::manifest_name(&self.config.appendfilename));
         if std::fs::read(&path).is_ok_and(|text| text == manifest::MOVE_IN_PROGRESS)
@@ -89,7 +89,7 @@ impl Server {
         }
     }
 
-    /// Makes the folder if it is missing.
+    /// Creates the configured AOF directory if it is missing, and keeps the AOF there.
     pub(super) fn create_aof_dir(&mut self) -> Result<(), String> {
         self.use_append_directory(self.configured_aof_dir())
     }
@@ -113,7 +113,8 @@ impl Server {
         Ok(())
     }
 
-    /// Reads the manifest, if there is one, unless the files grow: then it is known.
+    /// Reads the manifest, if there is one. Does nothing while the AOF is open, because the in-memory manifest is then
+    /// current.
     pub(in crate::server::persistence) fn read_manifest(&mut self) -> Result<(), String> {
         if self.persistence.aof.is_open() {
             return Ok(());
@@ -137,7 +138,7 @@ impl Server {
         Ok(())
     }
 
-    /// Reads the manifest at a start with `appendonly no`, which does not depend on it.
+    /// Reads the manifest at startup with `appendonly no`, where an error is not fatal.
     pub(in crate::server::persistence) fn read_unused_manifest(&mut self) {
         if let Err(error) = self.read_manifest() {
             log::warn!("{error}. Starting anyway, because appendonly is no.");
@@ -146,8 +147,8 @@ impl Server {
         }
     }
 
-    /// With the files, an equal snapshot is of no use; the mark on disk ends by itself when they grow. Without them, what
-    /// is saved from here on is newer.
+    /// Resolves an `#equal-snapshot` marker. With the AOF enabled the marker is dropped; the copy on disk becomes
+    /// invalid as soon as the files grow. With the AOF disabled, snapshots saved from now on count as newer.
     fn resolve_equal_snapshot(&mut self) {
         let mut manifest = self.persistence.aof.journal.manifest().clone();
         if manifest.is_snapshot_equal {
@@ -159,12 +160,12 @@ impl Server {
         }
     }
 
-    /// There may be files all the same, which nobody must write over. At a start they are loaded, if their names tell
-    /// in which order.
+    /// Handles a missing manifest. AOF files may still exist and must not be overwritten. At startup they are loaded if
+    /// their names determine the order.
     fn handle_missing_manifest(&mut self, path: &Path) -> Result<(), String> {
         let inferred = match infer_manifest(&self.persistence.aof.dir, &self.config.appendfilename) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(error) => return Err(format!("Can't read the folder of {}: {}", path.display(), reason(&error))),
+            Err(error) => return Err(format!("Can't read the directory of {}: {}", path.display(), reason(&error))),
             Ok(inferred) => inferred,
         };
         if inferred.as_ref().is_ok_and(|manifest| self.has_only_empty_base(manifest)) {
@@ -173,15 +174,16 @@ impl Server {
         let starts = self.config.appendonly && !self.persistence.aof.is_on();
         match inferred {
             Ok(manifest) if starts && !manifest.is_empty() => {
-                log::warn!("{} is missing. The files beside it leave no doubt, so it is made anew:", path.display());
+                log::warn!("{} is missing. Rebuilding it from these files in the AOF directory:", path.display());
                 manifest.to_load().for_each(|file| log::warn!("  {}", file.name.escape_ascii()));
                 let (journal, mut files) = self.journal();
                 journal.write_manifest(manifest, &mut files).map_err(|failure| files.error_message(&failure))
             }
             Err(_) if starts => Err(format!(
-                "{} is missing, and the files beside it may belong together in more than one way. Nothing was changed. \
-                 Put the manifest back, or write it: a line 'file NAME seq N type b' for the base, then one with 'type \
-                 i' for each file that follows it. To begin without these files move them elsewhere.",
+                "{} is missing, and the file names in the AOF directory are ambiguous. Nothing was changed. \
+                 Restore the manifest, or write it by hand: a line 'file NAME seq N type b' for the base file, \
+                 then a line with 'type i' for each INCR file in order. To start without these files, move \
+                 them elsewhere.",
                 path.display()
             )),
             inferred => {
@@ -193,13 +195,15 @@ impl Server {
         }
     }
 
-    /// Versions that wrote the first base under its own name have left an empty one if they were killed meanwhile.
+    /// Returns true if the only file is an empty base. Earlier releases wrote the first base under its final name, and
+    /// left such a file if they were killed meanwhile.
     fn has_only_empty_base(&self, manifest: &Manifest) -> bool {
         let is_empty = |name: &[u8]| std::fs::metadata(self.aof_file_path(name)).is_ok_and(|file| file.len() == 0);
         manifest.incr.is_empty() && manifest.base.as_ref().is_some_and(|base| is_empty(&base.name))
     }
 
-    /// A new append only file begins with the data as they are. Until the manifest names the base the snapshot counts.
+    /// Writes the current dataset as the base file of a new AOF. The snapshot remains authoritative until the manifest
+    /// lists that base.
     pub(super) fn write_base_at_start(&mut self, manifest: &mut Manifest) -> Result<(), String> {
         let filename = self.config.appendfilename.clone();
         let name = manifest.new_base(&filename, self.config.aof_use_rdb_preamble).name.clone();
@@ -218,7 +222,7 @@ impl Server {
         Ok(())
     }
 
-    /// An append only file of before 7.0 moves into the folder and becomes its base.
+    /// Moves a single-file AOF from before Redis 7.0 into the AOF directory, where it becomes the base file.
     pub(in crate::server::persistence) fn adopt_single_file(&mut self) -> Result<(), String> {
         let name = self.config.appendfilename.clone();
         let old = self.data_dir().join(&name);
@@ -242,14 +246,14 @@ impl Server {
         Ok(())
     }
 
-    /// Removes what a rewrite has made superfluous, unless `aof-disable-auto-gc` says to keep it.
+    /// Deletes the history files that a rewrite has made obsolete, unless `aof-disable-auto-gc` is set.
     pub(in crate::server) fn remove_history(&mut self) {
         if self.config.aof_disable_auto_gc {
             return;
         }
         let (journal, mut files) = self.journal();
         let history = journal.take_history(&mut files).unwrap_or_else(|failure| {
-            // It is done after the next rewrite.
+            // The deletion is retried after the next rewrite.
             log::warn!("{}", files.error_message(&failure));
             Vec::new()
         });
@@ -261,7 +265,7 @@ impl Server {
         }
     }
 
-    /// What a rewrite or a change of the manifest left half done.
+    /// Deletes temporary files left by an interrupted rewrite or manifest update, and orphaned checksum files.
     pub(super) fn remove_aof_temp_files(&mut self) {
         let name = &self.config.appendfilename;
         let temps =
@@ -269,7 +273,7 @@ impl Server {
         for temp in temps {
             let path = self.persistence.aof.dir.join(temp);
             if path.exists() {
-                log::info!("Removed {}, left behind by a rewrite that was cut off", path.display());
+                log::info!("Removed {}, left behind by an interrupted AOF rewrite", path.display());
             }
             for path in [checksum_path(&path), path] {
                 if let Err(error) = remove_if_exists(&path) {
@@ -278,13 +282,14 @@ impl Server {
             }
         }
         for path in orphaned_checksum_files(&self.persistence.aof.dir, name) {
-            // It costs room and nothing else if it stays.
+            // A failure only wastes disk space.
             let _ = std::fs::remove_file(path);
         }
     }
 }
 
-/// Sums whose file is gone: other servers remove their old files, and know nothing of what lies beside them.
+/// Returns the checksum files whose AOF file no longer exists. Redis and Valkey delete their history files without
+/// knowing about checksum files.
 fn orphaned_checksum_files(dir: &Path, filename: &str) -> Vec<PathBuf> {
     let first = format!("{filename}.");
     let is_orphaned = |name: &[u8]| {
@@ -302,38 +307,39 @@ fn has_checksum_header(path: &Path) -> bool {
     std::fs::File::open(path).and_then(|mut file| file.read_exact(&mut head)).is_ok() && head == HEADER
 }
 
-/// The folder as the journal knows it.
+/// The `AofDir` implementation for the real file system.
 pub(super) struct DiskDir<'a> {
     pub dir: &'a Path,
     /// `appendfilename`.
     pub filename: &'a str,
     with_checksums: bool,
     bio: &'a Bio,
-    /// What a rewrite has made, and where it is when it has a name.
+    /// Temporary path of the base file that a rewrite has produced. `renamed_base` is its path after the rename.
     pub base: Option<&'a Path>,
     pub renamed_base: Option<PathBuf>,
-    /// The files come from another folder.
+    /// True if the AOF is moving here from another directory.
     pub move_here: bool,
 }
 
-/// What the names of the files in a folder tell: see [`Manifest::from_names`].
+/// Infers a manifest from the file names in `dir`. See `Manifest::from_names`.
 fn infer_manifest(dir: &Path, filename: &str) -> io::Result<Result<Manifest, Box<Manifest>>> {
     let names: Vec<Vec<u8>> = std::fs::read_dir(dir)?.flatten().map(|entry| entry.file_name().into_vec()).collect();
     Ok(Manifest::from_names(filename, names.iter().map(Vec::as_slice)))
 }
 
 impl DiskDir<'_> {
-    /// Where there is no manifest a start goes by the names, and would take a base for the whole history before what
-    /// belongs to it is there. One that names nothing prevents that.
+    /// Writes a placeholder manifest into a directory that has no AOF. Without a manifest, a restart would infer one
+    /// from the file names and mistake a lone base file for the complete log.
     fn write_placeholder_manifest(&mut self) -> io::Result<()> {
         let is_there = self.dir.join(manifest::manifest_name(self.filename)).exists();
         if is_there || infer_manifest(self.dir, self.filename)? != Ok(Manifest::default()) {
             return Ok(());
         }
-        // In a new folder there is nothing else to start from: a start must not be an empty one.
+        // During a move, this directory has no data to fall back on, so a restart here must fail rather than start
+        // empty.
         let text = if self.move_here { manifest::MOVE_IN_PROGRESS.to_vec() } else { Manifest::default().to_text() };
         self.write_manifest_bytes(&text)?;
-        // If that fails, it is done with the manifest that follows.
+        // If this fails, the fsync after the real manifest covers it.
         let _ = self.sync_dir();
         Ok(())
     }
@@ -346,7 +352,7 @@ impl DiskDir<'_> {
         std::fs::rename(&temp, self.dir.join(manifest::manifest_name(self.filename)))
     }
 
-    /// What could not be done, as people are told.
+    /// Formats a journal error for logs and replies.
     pub fn error_message(&self, failure: &JournalError) -> String {
         let JournalError { step, name, error } = failure;
         let (shown, why) = (name.escape_ascii(), reason(error));
@@ -359,7 +365,7 @@ impl DiskDir<'_> {
                 format!("Error trying to rename the temporary AOF base file {temp} into {target}: {why}")
             }
             Step::RenameIncr => format!("Error trying to rename the temporary AOF incr file into {target}: {why}"),
-            Step::MoveIncr => format!("Error trying to take the AOF file {shown} to the new folder: {why}"),
+            Step::MoveIncr => format!("Error moving the AOF file {shown} to the new directory: {why}"),
             Step::Manifest => {
                 let target = self.dir.join(manifest::manifest_name(self.filename));
                 format!("Error trying to write the AOF manifest file {}: {why}", target.display())
@@ -393,7 +399,7 @@ impl AofDir for DiskDir<'_> {
         self.write_placeholder_manifest()?;
         let (from, to) = (self.base.unwrap_or(Path::new("")), self.dir.join(file_name(name)));
         match std::fs::rename(checksum_path(from), checksum_path(&to)) {
-            // What an interrupted rewrite left under the new name would contradict the new base.
+            // A checksum file that an interrupted rewrite left under the new name would not match the new base.
             Err(error) if error.kind() == io::ErrorKind::NotFound => remove_if_exists(&checksum_path(&to))?,
             renamed => renamed?,
         }
@@ -417,10 +423,10 @@ impl AofDir for DiskDir<'_> {
     fn discard(&mut self, file: IncrFile) {
         log::info!("Removing the temp incr aof file {} in the background", file.path.display());
         for path in [checksum_path(&file.path), file.path.clone()] {
-            // It costs room and nothing else if it stays.
+            // A failure only wastes disk space.
             let _ = std::fs::remove_file(path);
         }
-        // The last close frees the blocks.
+        // The last close frees the blocks, which can be slow, so it runs in the background.
         self.bio.submit(Job::Close { fd: file.into_descriptor(), fsync: false });
     }
 }

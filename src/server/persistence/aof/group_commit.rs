@@ -1,14 +1,18 @@
-//! Groups of changes on their way to the disk while the loop goes on.
+//! AOF group commit: writes batches of changes on a background thread while the event loop continues.
 //!
-//! *Duty:* hand a turn's changes to the other thread (`sys::appender`), hold back the replies that must not leave
-//! before they have landed, let them go, and bring what came back in line with the rest of the state. *Does not know:*
-//! how long to gather (`pace`), what is in the file (`increment`). *Invariants:* one group is under way at a time, and
-//! while it is nobody else writes to the file. A reply leaves only when all changes before it have landed, whoever made
-//! them: replies produced before the group took off go with it ([`Mark`]), all others with the next. `always`: landed
-//! is synced, without exception. `everysec`: a group flies only while an older fsync is under way, so that a killed
-//! process has lost nothing although the loop does not wait for the disk; if the kernel does not take it within
-//! [`HOLD_NS`], replies leave as they do in 7.0.15, ahead of the file. *Counterpart in C Redis:* none; there the loop
-//! waits (`always`), or keeps the changes in memory (`everysec`).
+//! Submits the changes of an event loop iteration to the writer thread (`sys::appender`), holds the replies that depend
+//! on them, and releases those replies when the batch completes. `commit_delay` decides how long to accumulate a batch.
+//!
+//! With `appendfsync always`, a batch is complete only once it is fsynced. With `everysec`, a batch is submitted only
+//! while an earlier fsync is running, so that the event loop does not block and killing the process loses no
+//! acknowledged write. If that write takes longer than `HOLD_NS`, replies are sent before it completes, as in Redis
+//! 7.0.
+//!
+//! Invariants: at most one batch is in progress, and nothing else writes to the file meanwhile. A reply is sent only
+//! after all earlier changes of all clients have completed. Replies produced before a batch was submitted are released
+//! with that batch (`ReplyMark`), and later replies with the next one.
+//!
+//! Counterpart in C Redis: none. Redis blocks the event loop (`always`) or keeps the changes in memory (`everysec`).
 
 use std::io;
 
@@ -26,46 +30,49 @@ use crate::sys::appender::{AppendRequest, AppendResult, Appender};
 use crate::sys::bio::JobKind;
 use crate::sys::clock;
 
-/// `everysec`: replies wait so long for the kernel to take a write. It mostly does within microseconds.
+/// With `everysec`, the maximum time that replies wait for a write to complete. A write usually takes microseconds.
 const HOLD_NS: u64 = 10_000_000;
-/// `everysec`: the loop itself waits for a write that takes so long, or memory would fill with changes.
+/// With `everysec`, the age of a pending write at which the event loop blocks on it, so that the buffer cannot grow
+/// without bound.
 const STUCK_NS: u64 = 2_000_000_000;
 
-/// The other thread could not be started: it is tried again then. Meanwhile the loop writes by itself, as 7.0.15 does.
+/// Delay before retrying after the writer thread could not be started. Meanwhile the main thread writes, as in Redis
+/// 7.0.
 const RETRY_NS: u64 = 1_000_000_000;
 
-/// Replies of a client, up to here, that may leave when a group has landed.
+/// A client and the offset in its reply buffer up to which replies may be sent when a batch completes.
 type ReplyMark = (ClientRef, usize);
 
-/// What there is of groups on their way.
+/// Group commit state.
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
     appender: Option<Appender>,
-    /// Until then the loop does all by itself: monotonic nanoseconds.
+    /// Time until which the main thread writes synchronously, in monotonic nanoseconds.
     disabled_until: u64,
     current: Option<WriteBatch>,
-    /// Clients with replies that go with the next group. Their `WRITE_PENDING` is set; no list of `Clients` names them.
+    /// Clients whose replies wait for the next batch. They have `WRITE_PENDING` set, but are not in any list of
+    /// `Clients`.
     held: Vec<ClientRef>,
-    /// Clients whose group has landed.
+    /// Clients whose batch has completed.
     completed: Vec<ReplyMark>,
     pacer: CommitPacer,
-    /// An empty buffer, to be used again.
+    /// An empty buffer kept for reuse.
     spare: Vec<u8>,
-    /// The group that gathers takes off then, at the latest: monotonic nanoseconds.
+    /// Deadline for submitting the batch that is being accumulated, in monotonic nanoseconds.
     submit_deadline: Option<u64>,
 }
 
 #[derive(Debug)]
 struct WriteBatch {
-    /// Where in the history of changes it ends.
+    /// Log offset at which the batch ends.
     upto: AofOffset,
     bytes: usize,
     marks: Vec<ReplyMark>,
     pending_acks: PendingAcks,
     began: u64,
-    /// Whether it was to be synced.
+    /// Whether the batch includes an fsync.
     sync: bool,
-    /// Replies wait for it no more (`everysec` only).
+    /// Replies no longer wait for this batch (`everysec` only).
     timed_out: bool,
 }
 
@@ -87,7 +94,7 @@ impl GroupCommit {
         self.current.as_ref().map_or(0, |batch| batch.marks.len())
     }
 
-    /// Monotonic nanoseconds at which the loop must look again although nothing has happened.
+    /// Returns the time, in monotonic nanoseconds, at which the event loop must wake up even without events.
     pub fn next_wakeup(&self) -> Option<u64> {
         match &self.current {
             Some(batch) => (!batch.sync && !batch.timed_out).then_some(batch.began + HOLD_NS),
@@ -97,7 +104,8 @@ impl GroupCommit {
 }
 
 impl Server {
-    /// At the end of a turn: brings its changes on their way. `true`: replies must wait.
+    /// Writes or submits the buffered changes at the end of an event loop iteration. Returns true if replies must be
+    /// held.
     #[inline]
     pub(in crate::server) fn flush_aof_before_sleep(&mut self) -> bool {
         if self.persistence.aof.is_idle() { false } else { self.submit_or_flush_aof() }
@@ -139,8 +147,8 @@ impl Server {
         false
     }
 
-    /// While all replies wait for a sync, nobody gains if each command is read the moment it comes, and both sides pay
-    /// for a wake-up each. So commands gather at the sockets for a part of the time that a sync takes.
+    /// Sleeps for a fraction of the fsync time, so that commands accumulate in the sockets. While all replies wait for
+    /// an fsync, reading each command immediately gains nothing and costs both sides a wake-up.
     fn wait_for_more_commands(&mut self) {
         let group_commit = &self.persistence.aof.group_commit;
         let syncs = group_commit.current.as_ref().is_none_or(|batch| batch.sync);
@@ -155,12 +163,12 @@ impl Server {
         }
     }
 
-    /// How many clients have replies that wait, apart from those of the group under way.
+    /// Returns the number of clients with pending replies, excluding those of the batch in progress.
     pub(super) fn waiting_clients(&self) -> usize {
         self.persistence.aof.group_commit.held.len() + self.clients.writers()
     }
 
-    /// Whether what is in the buffer should fly, and if so be synced as well.
+    /// Returns `Some` if the buffer should go to the writer thread. The value says whether the batch includes an fsync.
     fn should_submit_batch(&self) -> Option<bool> {
         let aof = &self.persistence.aof;
         let disabled = aof.group_commit.disabled_until > 0 && clock::monotonic_ns() < aof.group_commit.disabled_until;
@@ -172,8 +180,8 @@ impl Server {
             return None;
         }
         match self.config.appendfsync {
-            // Replicas get nothing that is not on this disk. And if all that write wait, there is nothing to do
-            // meanwhile.
+            // Replicas must not receive changes that are not on the local disk yet. And if all writing clients are
+            // already waiting, the event loop has no work to overlap with the fsync.
             AppendFsync::Always => {
                 let syncs = !(self.config.no_appendfsync_on_rewrite && self.persistence.child.is_some());
                 let all_waiting = self.waiting_clients() >= aof.group_commit.pacer.active_writers();
@@ -185,7 +193,7 @@ impl Server {
         }
     }
 
-    /// Hands the buffer to the other thread. `None`: it cannot be done.
+    /// Submits the buffer to the writer thread. Returns `None` if that fails.
     fn submit_batch(&mut self, sync: bool) -> Option<WriteBatch> {
         if self.persistence.aof.group_commit.appender.is_none() {
             let started = Appender::start().and_then(|appender| {
@@ -210,7 +218,7 @@ impl Server {
         let len = bytes.len();
         if let Err(group) = appender.submit(AppendRequest { file, bytes, sync }) {
             aof.journal.on_appended(&group.bytes, 0);
-            return self.disable_group_commit(&io::Error::other("the thread is gone"), u64::MAX);
+            return self.disable_group_commit(&io::Error::other("the thread has exited"), u64::MAX);
         }
         let (upto, began) = (aof.end_offset(), clock::monotonic_ns());
         let pending_acks = aof.pending_acks.take(upto);
@@ -218,18 +226,18 @@ impl Server {
     }
 
     fn disable_group_commit(&mut self, error: &io::Error, for_ns: u64) -> Option<WriteBatch> {
-        log::warn!("The thread that writes the AOF file cannot be used: {}. The main thread does it.", reason(error));
+        log::warn!("The AOF writer thread is unavailable: {}. Writing from the main thread instead.", reason(error));
         self.persistence.aof.group_commit.disabled_until = clock::monotonic_ns().saturating_add(for_ns);
         None
     }
 
-    /// Keeps the replies of this turn; those whose group has landed leave. `flight` has just taken off and takes with
-    /// it what is kept.
+    /// Holds the replies of this event loop iteration, and sends those whose batch has completed. If a `batch` has just
+    /// been submitted, the held replies are attached to it.
     fn hold_replies(&mut self, batch: Option<WriteBatch>) {
         let writers = self.clients.take_writers();
         let group_commit = &mut self.persistence.aof.group_commit;
         for &slot in &writers {
-            // One that was freed and one that is about to be get nothing any more.
+            // Skip clients that have been freed or are about to be.
             if let Some(client) = self.clients.get(slot as usize).filter(|c| c.flags.has(Flags::WRITE_PENDING)) {
                 group_commit.held.push(client.reference(slot as usize));
             }
@@ -242,7 +250,7 @@ impl Server {
                 continue;
             }
             self.write_client_upto(client_ref.slot as usize, upto);
-            // Behind what has landed there may be replies of later groups.
+            // The client may have further replies that belong to later batches.
             if self.clients.find(client_ref).is_some_and(pending) {
                 self.persistence.aof.group_commit.held.push(client_ref);
             }
@@ -261,10 +269,10 @@ impl Server {
         group_commit.pacer.observe_waiting(clock::monotonic_ns(), waiting);
     }
 
-    /// Nothing that a reply promises is missing on the disk: all that was held back may leave.
+    /// Releases all held replies. The caller guarantees that none of them has to wait for the disk any longer.
     pub(in crate::server) fn release_replies(&mut self) {
         if !self.persistence.aof.pending_acks.is_empty() {
-            // In the middle of a turn: the end, or a script that takes long.
+            // Reached in the middle of an event loop iteration, at shutdown or during a busy script.
             self.resolve_pending_acks(false);
         }
         let group_commit = &mut self.persistence.aof.group_commit;
@@ -279,7 +287,8 @@ impl Server {
         }
     }
 
-    /// Whether replies wait for the group under way no more, because it has landed by now or because it takes too long.
+    /// Returns true if replies no longer have to wait for the current batch, because it has completed or has taken too
+    /// long.
     fn batch_wait_is_over(&mut self) -> bool {
         let always = self.config.appendfsync == AppendFsync::Always;
         let Some(batch) = &mut self.persistence.aof.group_commit.current else { return true };
@@ -288,7 +297,8 @@ impl Server {
             return false;
         }
         if always || age >= STUCK_NS {
-            // What is promised now is more than what was when it took off; or changes gather in memory for too long.
+            // Block if `appendfsync` changed to `always` after the submission, or if changes have accumulated in memory
+            // for too long.
             if age >= STUCK_NS {
                 self.report_slow_fsync();
             }
@@ -301,7 +311,7 @@ impl Server {
         true
     }
 
-    /// Waits for the group under way, if there is one. The replies that went with it leave when replies leave next.
+    /// Blocks until the current batch, if any, completes. Its replies are sent the next time that replies are written.
     pub(super) fn wait_for_batch(&mut self) {
         if !self.persistence.aof.group_commit.in_progress() {
             return;
@@ -309,9 +319,10 @@ impl Server {
         match self.persistence.aof.group_commit.appender.as_ref().and_then(Appender::wait) {
             Some(result) => self.complete_batch(result),
             None => {
-                // How much of it is in the file nobody knows. What is in memory is whole, and is written anew.
+                // How much of the batch reached the file is unknown. Treat this as a failed fsync, so that the AOF is
+                // rewritten from memory.
                 self.persistence.aof.group_commit.appender = None;
-                let error = io::Error::other("the thread that writes it is gone");
+                let error = io::Error::other("the writer thread has exited");
                 self.disable_group_commit(&error, u64::MAX);
                 self.on_aof_sync_failed(&error, self.persistence.aof.end_offset());
                 self.retire_batch(0);
@@ -319,7 +330,7 @@ impl Server {
         }
     }
 
-    /// A group has come back.
+    /// Processes the result of a batch from the writer thread.
     fn complete_batch(&mut self, result: AppendResult) {
         let AppendResult { file, mut bytes, written, failure, synced, sync_ns } = result;
         let aof = &mut self.persistence.aof;
@@ -351,12 +362,12 @@ impl Server {
         }
         aof.group_commit.completed.extend(batch.marks);
         if aof.disk.errno != 0 {
-            // What came after it is not on disk either.
+            // The batch failed, so its replies stay pending together with all later ones.
             aof.pending_acks.put_back(batch.pending_acks);
         }
     }
 
-    /// The loop has synced by itself, while all clients waited.
+    /// Reports a main-thread fsync, for which all clients waited, to the pacer.
     pub(super) fn record_inline_fsync(&mut self, sync_ns: u64) {
         let clients = self.waiting_clients();
         self.persistence.aof.group_commit.pacer.on_batch_released(clock::monotonic_ns(), sync_ns, clients, 0);

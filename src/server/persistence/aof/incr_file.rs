@@ -1,11 +1,13 @@
-//! [`IncrFile`]: the file that grows, and the sums beside it.
+//! An open INCR file and its checksum file.
 //!
-//! *Duty:* append, undo an append that the disk took only half, hand the descriptor to whoever syncs, follow into another
-//! folder; keep the side file with the sums (`aof-checksum`), whose format is `aof::sums`. *Does not know:* when to
-//! write or sync.
-//! *Invariants:* the file ends with a whole group of commands, or the rest of one is written next. Sums are written
-//! behind what they are about and are never synced: a missing one only leaves a tail unverified.
-//! *Counterpart in C Redis:* `server.aof_fd`, `aofWrite`, the truncation in `flushAppendOnlyFile`.
+//! `IncrFile` appends data, rolls back partial writes, provides descriptors for background writes and fsyncs, and can
+//! move to another directory. It also maintains the checksum file (`aof-checksum`), whose format is defined in
+//! `aof::checksum`. The caller decides when to write and fsync.
+//!
+//! Invariants: the file ends with a complete group of commands, or the next write completes that group. Checksums are
+//! written after the data that they cover and are never fsynced; a missing record only leaves the tail unverified.
+//!
+//! Counterpart in C Redis: `server.aof_fd`, `aofWrite`, the truncation in `flushAppendOnlyFile`.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -19,21 +21,21 @@ use crate::aof::checksum::{HEADER, RECORD_BYTES, RunningChecksum};
 use crate::base::errors::reason;
 use crate::sys::appender::write_all_counted;
 
-/// While much is written there is a sum for so many bytes; beyond that there is one whenever sums are written out.
+/// Number of appended bytes after which a checksum record is made. Flushing the checksums also makes a record.
 const CHECKSUM_INTERVAL: u64 = 64 << 10;
-/// Sums wait in memory up to this many bytes.
+/// Maximum number of bytes of checksum records that are buffered in memory.
 const CHECKSUM_BUFFER_BYTES: usize = 4 << 10;
 
 #[derive(Debug)]
 pub(super) struct IncrFile {
     file: File,
     pub path: PathBuf,
-    /// Bytes in the file.
+    /// File size in bytes.
     pub size: u64,
-    /// Of these, for how many an fsync was asked for.
+    /// File size up to which an fsync has been requested.
     pub sync_requested: u64,
     checksums: Option<ChecksumFile>,
-    /// A second descriptor, for groups that another thread writes; with one of them while that is under way.
+    /// Cached duplicate descriptor for the writer thread. It is `None` while a batch uses it.
     writer_handle: Option<File>,
 }
 
@@ -43,20 +45,20 @@ struct ChecksumFile {
     checksum: RunningChecksum,
     /// Records that are not written yet.
     pending: Vec<u8>,
-    /// Bytes in the side file.
+    /// Size of the checksum file in bytes.
     size: u64,
 }
 
-/// What loading found out about the file that is to grow on.
+/// Checksum state from loading the last INCR file, needed to continue appending to it.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server::persistence) struct LoadedChecksums {
-    /// The sum over all of its bytes.
+    /// The running checksum of the whole INCR file.
     pub checksum: RunningChecksum,
-    /// Bytes of the side file that hold.
+    /// Length of the valid prefix of the checksum file.
     pub valid_len: u64,
 }
 
-/// The side file of an append only file.
+/// Returns the path of the checksum file for the AOF file at `path`.
 pub(super) fn checksum_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(CHECKSUM_SUFFIX);
@@ -64,11 +66,12 @@ pub(super) fn checksum_path(path: &Path) -> PathBuf {
 }
 
 impl IncrFile {
-    /// A new file. Whatever has its name stands in no manifest: it was left behind.
+    /// Creates an empty INCR file. An existing file of that name is a leftover that is not in any manifest, and is
+    /// replaced.
     pub fn create(path: PathBuf, with_checksums: bool) -> io::Result<IncrFile> {
         let file = create(&path)?;
         let mut incr = IncrFile { file, path, size: 0, sync_requested: 0, checksums: None, writer_handle: None };
-        // What was left of an older file of this name would contradict the new one.
+        // A checksum file left from an older file of this name would not match the new one.
         remove_if_exists(&checksum_path(&incr.path))?;
         if with_checksums {
             let mut file = create(&checksum_path(&incr.path))?;
@@ -79,37 +82,39 @@ impl IncrFile {
         Ok(incr)
     }
 
-    /// Goes on with a file that was loaded.
+    /// Opens a loaded INCR file for appending.
     pub fn reopen(path: PathBuf, loaded: Option<LoadedChecksums>, with_checksums: bool) -> io::Result<IncrFile> {
         let open = |path: &Path| OpenOptions::new().append(true).custom_flags(libc::O_NOFOLLOW).open(path);
         let file = open(&path)?;
         let size = file.metadata()?.len();
         let mut incr = IncrFile { file, path, size, sync_requested: size, checksums: None, writer_handle: None };
-        // A file without sums was written by somebody else, who may come back to it. The next rewrite begins one with.
+        // A file without checksums was written by another server, which may append to it again. Checksums start with
+        // the next rewrite.
         let Some(LoadedChecksums { checksum, valid_len }) =
             loaded.filter(|loaded| with_checksums && loaded.checksum.offset() == size)
         else {
-            // Sums that nobody carries on would accuse what is written now.
+            // A checksum file that is no longer maintained would report new data as corrupt.
             remove_if_exists(&checksum_path(&incr.path))?;
             return Ok(incr);
         };
         let file = open(&checksum_path(&incr.path))?;
-        // A record that was cut off would put those behind it in the wrong place.
+        // A partial record would misalign all later records.
         file.set_len(valid_len)?;
-        // A process that was killed early, or a power failure, may have left none of the header.
+        // An early kill or a power failure may have left the file without a header.
         let pending = if valid_len == 0 { HEADER.to_vec() } else { Vec::new() };
         incr.checksums = Some(ChecksumFile { file, checksum, pending, size: valid_len });
         incr.flush_checksums();
         Ok(incr)
     }
 
-    /// Appends a group of whole commands. On an error nothing of it is in the file, or `Half` says how much is.
+    /// Appends a group of complete commands. On error the write is rolled back; `AppendError::kept` counts the bytes
+    /// that could not be.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), AppendError> {
         let (written, failure) = write_all_counted(&mut self.file, bytes);
         self.on_appended(bytes, written, failure)
     }
 
-    /// Takes note of a group of which `written` bytes were appended, by whomever; takes back a part of one.
+    /// Records that `written` bytes of a group were appended by any thread. Rolls back a partial write.
     pub fn on_appended(&mut self, bytes: &[u8], written: usize, failure: Option<io::Error>) -> Result<(), AppendError> {
         if let Some(error) = failure {
             return Err(self.undo(&bytes[..written], error));
@@ -122,7 +127,7 @@ impl IncrFile {
         Ok(())
     }
 
-    /// Takes back what a failed append left in the file.
+    /// Rolls back the bytes that a failed append left in the file.
     fn undo(&mut self, partial: &[u8], error: io::Error) -> AppendError {
         if partial.is_empty() || truncate(&mut self.file, self.size).is_ok() {
             return AppendError { error, kept: 0 };
@@ -144,8 +149,9 @@ impl IncrFile {
         }
     }
 
-    /// Writes the sums that wait, up to the last byte. What the disk does not take waits on. If a part of it cannot be
-    /// taken back there are none from here on: half a record would spoil those behind it.
+    /// Writes checksum records up to the end of the file. If the write fails, the records stay buffered. If a partial
+    /// write cannot be rolled back, checksumming stops for this file, because a partial record would misalign later
+    /// ones.
     pub fn flush_checksums(&mut self) {
         let Some(checksums) = &mut self.checksums else { return };
         if checksums.checksum.unrecorded() > 0 {
@@ -161,14 +167,15 @@ impl IncrFile {
             }
             Err(error) if truncate(&mut checksums.file, checksums.size).is_err() => {
                 log::warn!(
-                    "Writing the checksums of {} failed: {}. What follows in this file is not covered by them.",
+                    "Writing the checksums of {} failed: {}. Further writes to this file are not protected by \
+                     checksums.",
                     self.path.display(),
                     reason(&error)
                 );
                 self.checksums = None;
             }
             Err(_) => {
-                // The last one covers what the others do.
+                // Checksums are cumulative, so keeping only the last record loses no coverage and bounds the buffer.
                 let header = if checksums.size == 0 { HEADER.len() } else { 0 };
                 let last = checksums.pending.len() - RECORD_BYTES;
                 if last > header {
@@ -178,12 +185,12 @@ impl IncrFile {
         }
     }
 
-    /// A second descriptor of the file, for whoever syncs it elsewhere.
+    /// Returns a duplicate descriptor for a background fsync.
     pub fn descriptor(&self) -> io::Result<OwnedFd> {
         Ok(self.file.try_clone()?.into())
     }
 
-    /// A descriptor for a group that another thread writes; [`IncrFile::take_back`] when it has.
+    /// Returns a descriptor for the writer thread. Pass it to `return_writer_handle` when the batch completes.
     pub fn take_writer_handle(&mut self) -> io::Result<File> {
         self.writer_handle.take().map_or_else(|| self.file.try_clone(), Ok)
     }
@@ -192,20 +199,20 @@ impl IncrFile {
         self.writer_handle = Some(file);
     }
 
-    /// Brings everything to disk.
+    /// Flushes the file's data to disk with `fdatasync`.
     pub fn sync(&mut self) -> io::Result<()> {
         self.file.sync_data()?;
         self.sync_requested = self.size;
         Ok(())
     }
 
-    /// Gives the file up; the caller syncs and closes it.
+    /// Flushes the checksums and returns the descriptor, which the caller must fsync and close.
     pub fn into_descriptor(mut self) -> OwnedFd {
         self.flush_checksums();
         self.file.into()
     }
 
-    /// Gives the file another name.
+    /// Renames the file and its checksum file.
     pub fn rename(&mut self, path: PathBuf) -> io::Result<()> {
         std::fs::rename(&self.path, &path)?;
         if self.checksums.is_some() {
@@ -215,8 +222,8 @@ impl IncrFile {
         Ok(())
     }
 
-    /// The same file in another folder too, so that both hold the whole history. On another file system it is a copy,
-    /// for which the loop waits: what has come since the rewrite began.
+    /// Hard-links the file into another directory, so that both directories hold a complete log. Across file systems it
+    /// copies the changes made since the rewrite began, which blocks the event loop.
     pub fn link_or_copy(&mut self, to: PathBuf) -> io::Result<IncrFile> {
         self.flush_checksums();
         let file = link_or_copy_file(&self.file, &self.path, &to)?;
@@ -248,7 +255,7 @@ fn link_or_copy_file(file: &File, from: &Path, to: &Path) -> io::Result<File> {
     remove_if_exists(to)?;
     match std::fs::hard_link(from, to) {
         Ok(()) => file.try_clone(),
-        // Another file system, or one without links.
+        // The target is on another file system, or the file system does not support hard links.
         Err(_) => {
             let mut copy = create(to)?;
             io::copy(&mut File::open(from)?, &mut copy)?;
@@ -262,11 +269,11 @@ fn link_or_copy_file(file: &File, from: &Path, to: &Path) -> io::Result<File> {
 #[derive(Debug)]
 pub(super) struct AppendError {
     pub error: io::Error,
-    /// Bytes that could not be taken back: what is appended next must follow on them.
+    /// Number of written bytes that could not be rolled back. The next append must continue after them.
     pub kept: usize,
 }
 
-/// Shortens a file, and goes on writing there.
+/// Truncates a file to `size` and moves the write position there.
 fn truncate(file: &mut File, size: u64) -> io::Result<()> {
     file.set_len(size)?;
     file.seek(SeekFrom::Start(size)).map(drop)

@@ -1,12 +1,13 @@
-//! The append only file back into memory, at a start and for DEBUG LOADAOF.
+//! Loading the AOF, at startup and for DEBUG LOADAOF.
 //!
-//! *Duty:* load what the manifest names, in order: a base (a snapshot, or commands) and increments. Hold the bytes
-//! against the sums beside them; decide what becomes of a torn tail; say where and what if a file cannot be believed.
-//! *Does not know:* the formats (`aof::reader`, `rdb`), what a command does.
-//! *Invariants:* a start ends with everything loaded or with an error, and a file that is not believed is not touched.
-//! Only the last file may lose a tail, only where `aof-load-truncated` allows it, and what is cut off stays in a file
-//! next to it if there is room. An unfinished transaction is dropped as a whole.
-//! *Counterpart in C Redis:* `loadAppendOnlyFiles`, `loadSingleAppendOnlyFile`.
+//! Loads the base file (RDB or AOF format) and the INCR files in manifest order, verifies their checksums, handles a
+//! truncated tail, and reports the location and cause of corruption.
+//!
+//! Invariants: a load either completes or fails, and a corrupt file is never modified. Only the last file may be
+//! truncated, and only if `aof-load-truncated` allows it; the removed tail is saved to a separate file if there is
+//! space. An incomplete transaction is dropped entirely.
+//!
+//! Counterpart in C Redis: `loadAppendOnlyFiles`, `loadSingleAppendOnlyFile`.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -22,24 +23,24 @@ use crate::rdb;
 use crate::server::Server;
 use crate::sys::{clock, files};
 
-/// What an append only file turned out to be.
+/// The outcome of loading the AOF.
 #[derive(Debug)]
 pub(in crate::server::persistence) enum AofLoadOutcome {
-    /// The manifest names nothing.
+    /// The manifest lists no files, or a newer snapshot supersedes them.
     NoFiles,
-    /// What it names holds no byte.
+    /// All listed files are empty.
     Empty,
-    /// With what is known of the last file's sums.
+    /// The AOF was loaded. Holds the checksum state of the last file.
     Loaded(Option<LoadedChecksums>),
-    /// The server was told to end meanwhile.
+    /// A shutdown request interrupted the load.
     Interrupted,
 }
 
-/// Bytes of a damaged place that are shown.
+/// Number of bytes to log from the start of a corrupt range.
 const EXCERPT_BYTES: usize = 64;
 
 impl Server {
-    /// Loads what the manifest names. Details of an error have been logged.
+    /// Loads the files in the manifest. On error, the details have already been logged.
     pub(in crate::server::persistence) fn load_append_only_files(
         &mut self,
         serve: bool,
@@ -50,8 +51,8 @@ impl Server {
         }
         if self.config.appendonly && !self.persistence.aof.is_on() && self.has_newer_snapshot() {
             log::warn!(
-                "The append only file was switched off, and the data went on without it: {} is newer and is loaded. (To \
-                 load the older files instead, remove the line '#newer-snapshot' from the manifest.)",
+                "The AOF is stale: it was disabled, and {} was saved later. Loading that snapshot instead. \
+                 (To load the older AOF, remove the line '#newer-snapshot' from the manifest.)",
                 self.config.dbfilename
             );
             self.persistence.aof.journal.mark_superseded();
@@ -77,7 +78,8 @@ impl Server {
         let mut before = 0;
         for (i, name) in names.iter().enumerate() {
             let is_base = has_base && i == 0;
-            // Behind an increment that the disk did not take to its end there may be others, but then they are empty.
+            // After a failed write, a truncated INCR file may be followed by empty ones. It then still counts as the
+            // last file.
             let is_last = i + 1 == names.len() || !is_base && sizes[i + 1..].iter().all(|size| *size == 0);
             let part = Part { name, is_base, is_last, before, serve };
             match self.load_aof_file(part) {
@@ -135,7 +137,7 @@ impl Server {
         Ok(checksums)
     }
 
-    /// Runs the commands of a file from the offset `begin` on.
+    /// Replays the commands of a file, starting at offset `begin`.
     fn replay_aof_file(
         &mut self,
         part: &Part<'_>,
@@ -144,7 +146,7 @@ impl Server {
         begin: u64,
     ) -> Result<Option<LoadedChecksums>, LoadAbort> {
         let stored = if begin == 0 { self.read_aof_checksums(path) } else { None };
-        // Up to where the sums are those of this file, if another program has written to it.
+        // If another program has modified the file, the offset up to which the checksums still apply.
         let mut modified_at = None;
         let mut reader = Reader::new(file, begin);
         if let Some(checksums) = &stored {
@@ -160,8 +162,8 @@ impl Server {
                 Err(ReadError::Truncated(fault)) => break Some(fault),
                 Err(ReadError::Damaged(damage)) if is_externally_modified(path, stored.as_ref(), damage) => {
                     log::warn!(
-                        "{} is not what this server wrote from byte {} on: another program has written to it, or \
-                         its end is damaged. It is loaded as it is, without its checksums.",
+                        "{} does not match its checksums from byte {} on: another program has modified it, or \
+                         its end is corrupt. Loading it without checksum verification.",
                         path.display(),
                         damage.from
                     );
@@ -176,8 +178,8 @@ impl Server {
         let coverage = reader.verifier().map(Verifier::coverage);
         if let Some(Coverage::Truncated { written, .. }) = coverage {
             log::warn!(
-                "{} is shorter than its checksums say: they reach to byte {written}, the file to byte {}. That is normal \
-                 for a backup; otherwise the last writes are lost.",
+                "{} is shorter than its checksums: they cover {written} bytes, but the file ends at byte {}. \
+                 This is normal for a backup; otherwise the last writes have been lost.",
                 path.display(),
                 reader.offset()
             );
@@ -206,7 +208,8 @@ impl Server {
         Ok(Some(LoadedChecksums { checksum, valid_len: checksums.bytes_up_to(verified) }))
     }
 
-    /// The sums beside a file, where they are to be looked at and are there.
+    /// Reads the checksum file for `path`. Returns `None` if checksums are disabled, or the file is missing or
+    /// unreadable.
     fn read_aof_checksums(&self, path: &Path) -> Option<Checksums> {
         if !self.config.aof_checksum {
             return None;
@@ -220,7 +223,7 @@ impl Server {
             Ok(sums) => {
                 if sums.damaged() > 0 {
                     log::warn!(
-                        "{} of the checksums in {} are damaged themselves.",
+                        "{} checksum records in {} are corrupt and are ignored.",
                         sums.damaged(),
                         checksum_file.display()
                     );
@@ -237,7 +240,7 @@ impl Server {
         }
     }
 
-    /// The file ends in the middle of something: cuts that off, where that is allowed, and keeps it beside the file.
+    /// Truncates an incomplete tail at `valid` if that is allowed, and saves the removed bytes to a separate file.
     fn truncate_aof_tail(&mut self, part: &Part<'_>, path: &Path, valid: u64) -> Result<(), LoadAbort> {
         let name = part.name.escape_ascii();
         if !part.is_last {
@@ -253,10 +256,10 @@ impl Server {
         log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
         log::warn!("!!! Truncating the AOF {name} at offset {valid} !!!");
         match save_tail(path, valid) {
-            Ok(Some(kept)) => log::warn!("What was cut off is kept in {}.", kept.display()),
+            Ok(Some(kept)) => log::warn!("The truncated tail was saved to {}.", kept.display()),
             Ok(None) => {}
             // A full disk is the usual cause of a torn tail, and must not prevent the start.
-            Err(error) => log::warn!("The incomplete tail is discarded, because it can't be kept: {}.", reason(&error)),
+            Err(error) => log::warn!("Discarding the incomplete tail, because it can't be saved: {}.", reason(&error)),
         }
         let file = File::options().write(true).open(path);
         let truncated = file.and_then(|file| file.set_len(valid).and_then(|()| file.sync_all()));
@@ -268,21 +271,21 @@ impl Server {
     }
 }
 
-/// What the process says last when an append only file could not be loaded.
-const UNREADABLE: &str = "The append only file could not be loaded; nothing of it was changed. Exiting.";
+/// The final log message when the AOF could not be loaded.
+const UNREADABLE: &str = "The append only file could not be loaded and was not modified. Exiting.";
 
-/// One of the files.
+/// One file of the multi-part AOF that is being loaded.
 struct Part<'a> {
     name: &'a [u8],
     is_base: bool,
     is_last: bool,
-    /// Bytes of the files before it.
+    /// Total size of the preceding files.
     before: u64,
-    /// Clients are answered meanwhile.
+    /// Whether to serve clients during the load.
     serve: bool,
 }
 
-/// Copies what stands behind `valid` into a file of its own.
+/// Copies the bytes after offset `valid` to a new file. Returns its path, or `None` if there are no such bytes.
 fn save_tail(path: &Path, valid: u64) -> io::Result<Option<PathBuf>> {
     let mut file = File::open(path)?;
     if file.metadata()?.len() <= valid {
@@ -326,7 +329,7 @@ fn checksum_file_contents(path: &Path) -> io::Result<RunningChecksum> {
     }
 }
 
-/// Where and why a file cannot be believed, and what to do: the last line that the process says.
+/// Logs the details of a read error. Returns the final error message, which includes advice for the operator.
 fn report(part: &Part<'_>, path: &Path, error: &ReadError) -> String {
     let name = part.name.escape_ascii();
     match error {
@@ -351,10 +354,11 @@ fn report_damage(path: &Path, damage: Damage) -> String {
         Ok(bytes)
     });
     if let Ok(bytes) = there {
-        log::warn!("At byte {} stands: {}", damage.from, bytes.escape_ascii());
+        log::warn!("Data at byte {}: {}", damage.from, bytes.escape_ascii());
     }
-    "You can: 1) If the file was edited or restored on purpose, run redis-check-aof --accept <filename.manifest>, which \
-     keeps it as it is. 2) Restore the file from a backup or a replica. 3) Make a backup, then run redis-check-aof --fix \
-     <filename.manifest>, which cuts off everything from the damage on."
+    "You can: 1) If the file was edited or restored on purpose, run redis-check-aof --accept \
+     <filename.manifest>, which keeps it as it is. 2) Restore the file from a backup or a replica. 3) Make a \
+     backup, then run redis-check-aof --fix <filename.manifest>, which truncates the file where the damage \
+     starts."
         .to_owned()
 }

@@ -1,15 +1,16 @@
-//! The append only file: every change on disk, in the order in which it happened.
+//! The append-only file (AOF): the server's state and its INFO fields.
 //!
-//! *Duty:* the state of it ([`Aof`]) and what INFO shows of it. What is in which file, and what a start would find, is
-//! the crate's `aof::journal`; here it is carried out: `write` brings operations to disk, `flight` lets the loop go on
-//! meanwhile and `pace` says when, `promises` are the replies that wait for that, `increment` is the file that grows and
-//! the sums beside it, `folder` the folder with its manifest, `rewrite` the child that makes a new base, `switch` CONFIG
-//! SET appendonly, `load` the way back into memory, `outlived` what there is when the data went on without the file.
-//! *Does not know:* the formats, which are the crate's `aof` and `rdb`.
-//! *Invariants:* what stands in the manifest is on disk; a reply to a change leaves only after `Server::flush_aof`
-//! did what `appendfsync` promises of it; while writing or syncing fails no change is accepted (`gates`), and once it
-//! works again service resumes. A page that the disk refused once is not trusted again: after a failed fsync everything
-//! is written anew, as a rewrite. *Counterpart in C Redis:* `aof.c`.
+//! The state machine is `crate::aof::journal`; the submodules here perform its I/O. `write` writes and fsyncs changes,
+//! `group_commit` does so on a background thread, `commit_delay` decides when to submit a batch, and `pending_acks`
+//! tracks replies that wait for an fsync. `incr_file` manages the current INCR file and its checksums, and `dir` the
+//! directory and the manifest. `rewrite` produces new base files, `switch` enables and disables the AOF, `load` loads
+//! it, and `superseded` detects snapshots that are newer than a disabled AOF.
+//!
+//! Invariants: every file in the manifest exists on disk. The reply to a write is sent only after `Server::flush_aof`
+//! has met the guarantee of `appendfsync`. Write commands are rejected while writes or fsyncs fail, and accepted again
+//! after recovery. After a failed fsync the page cache cannot be trusted, so the AOF is rewritten.
+//!
+//! Counterpart in C Redis: `aof.c`.
 
 mod base;
 mod commit_delay;
@@ -43,20 +44,20 @@ use crate::server::propagate::{Feed, Wrap};
 use incr_file::IncrFile;
 use pending_acks::PendingAcks;
 
-/// What is known about the append only file. Fields with a name of INFO's hold what INFO shows.
+/// AOF state. Fields named after INFO fields hold the values that INFO reports.
 #[derive(Debug, Default)]
 pub struct Aof {
-    /// What was taken in, in which file it is, and what a start would find.
+    /// Tracks buffered changes, open files and the durable offset.
     journal: Journal<IncrFile>,
-    /// What is in memory goes on from what the files hold, and they do not grow.
+    /// The in-memory dataset descends from the AOF files, but they are no longer appended to.
     superseded: bool,
-    /// Where the files are; set when they are opened. If `dir` changes they follow with the next rewrite.
+    /// Directory of the AOF files, set when they are opened. After a change of `dir`, the next rewrite moves them.
     dir: PathBuf,
     /// The directory that receives the base of the current rewrite. It is chosen when the rewrite begins.
     destination: PathBuf,
     /// The next start is expected to use the current `dir`, so the AOF must move there without waiting for a rewrite.
     move_requested: bool,
-    /// From where they have come with the last rewrite.
+    /// The directory that the last rewrite moved the AOF out of.
     previous_dir: Option<PathBuf>,
     /// The directory in which the next start looks for the AOF.
     home: Option<relocate::StartupDir>,
@@ -74,48 +75,48 @@ pub struct Aof {
     /// The size after the last rewrite or load.
     pub aof_base_size: u64,
     pub aof_delayed_fsync: u64,
-    /// The data set came from an RDB because there was no append only file.
+    /// The dataset was loaded from an RDB file because there was no AOF.
     pub aof_bootstrapped_from_rdb: bool,
 }
 
-/// What the disk did not take.
+/// The current AOF write or fsync error.
 #[derive(Debug, Default)]
 struct DiskStatus {
-    /// The error of the last attempt to write or sync, 0 when it succeeded.
+    /// The errno of the last write or fsync, or 0 if it succeeded.
     errno: i32,
-    /// When a line about an error was logged last.
+    /// Time at which an error was last logged, in monotonic seconds.
     error_logged: Option<u64>,
 }
 
-/// The file gave way to a master's data set, and there is to be one about that.
+/// Whether the AOF was stopped for a full sync and must be restarted with the master's dataset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum PendingRestart {
     #[default]
     NotNeeded,
     Needed,
-    /// The last attempt to make one failed.
+    /// The last attempt to create the new AOF failed.
     Failed(Errno),
 }
 
-/// Seconds of the monotonic clock, which nobody sets back.
+/// Times of AOF events, in monotonic seconds unless stated otherwise.
 #[derive(Debug, Default)]
 struct Timestamps {
     last_fsync: u64,
-    /// Since when a write waits for an fsync.
+    /// Time since which a write has been postponed because of a running fsync.
     postponed_since: Option<u64>,
     /// Unix seconds of the last annotation (`aof-timestamp-enabled`).
     annotated: i64,
 }
 
-/// BGREWRITEAOF, as INFO shows it.
+/// AOF rewrite state and statistics for INFO.
 #[derive(Debug, Default)]
 pub struct Rewrites {
-    /// One is to begin when nothing stands in the way.
+    /// A rewrite is to start as soon as possible.
     pub scheduled: bool,
     pub started: u64,
     pub consecutive_failures: u64,
     pub last_failed: bool,
-    /// `None`: there was no rewrite.
+    /// Duration of the last rewrite in seconds, or `None` if there has been none.
     pub last_duration_secs: Option<i64>,
     pub last_cow_bytes: u64,
     backoff: rewrite::Backoff,
@@ -126,7 +127,7 @@ impl Aof {
         self.journal.state()
     }
 
-    /// Whether operations are taken in.
+    /// Returns true if an INCR file is open, so that propagated commands are appended to the AOF.
     #[inline]
     pub fn is_open(&self) -> bool {
         self.journal.current_incr().is_some()
@@ -136,17 +137,17 @@ impl Aof {
         self.journal.state() != State::Off
     }
 
-    /// What has happened so far: who waits for this waits for all of it.
+    /// Returns the end of the log. When this offset is durable, so are all changes made so far.
     pub fn end_offset(&self) -> AofOffset {
         self.journal.end_offset()
     }
 
-    /// Whether a start would find all up to this point, even after a power failure.
+    /// Returns true if all changes up to `offset` would survive a restart, even after a power failure.
     pub fn is_durable(&self, offset: AofOffset) -> bool {
         self.journal.is_durable(offset)
     }
 
-    /// Takes a unit's operations in.
+    /// Appends the propagated commands of an execution unit to the AOF buffer.
     pub fn feed(&mut self, ops: &PropagationBuffer, wrap: Wrap, now: Millis, annotate: bool) {
         if self.journal.take_needs_select() {
             self.feed.restart();
@@ -168,7 +169,7 @@ impl Aof {
         });
     }
 
-    /// BGREWRITEAOF where no child can start now. Who asks need not wait for earlier failures to be forgotten.
+    /// Schedules a rewrite that cannot start now. An explicit request also resets the backoff from earlier failures.
     pub fn schedule_rewrite(&mut self) {
         self.rewrites.scheduled = true;
         self.rewrites.consecutive_failures = 0;
@@ -178,18 +179,18 @@ impl Aof {
         self.journal.buffer().len() + self.group_commit.bytes()
     }
 
-    /// Monotonic nanoseconds at which a turn is due although nothing may have happened.
+    /// Returns the time, in monotonic nanoseconds, at which the event loop must wake up even without events.
     pub fn next_wakeup(&self) -> Option<u64> {
         self.group_commit.next_wakeup()
     }
 
-    /// Whatever was answered or may be is where it belongs.
+    /// Returns true if there is nothing to write or fsync, and no reply is being held.
     #[inline]
     pub fn is_idle(&self) -> bool {
         self.nothing_to_flush() && self.group_commit.is_idle() && self.pending_acks.is_empty()
     }
 
-    /// Neither bytes that are not in the file nor any that are not known to be synced.
+    /// Returns true if the buffer is empty and an fsync has been requested for every written byte.
     #[inline]
     fn nothing_to_flush(&self) -> bool {
         self.journal
@@ -201,7 +202,7 @@ impl Aof {
         self.journal.buffer().capacity()
     }
 
-    /// The error that keeps changes from the disk at present.
+    /// Returns the error that currently prevents changes from being persisted.
     pub fn error(&self) -> Option<Errno> {
         match self.pending_restart {
             PendingRestart::Failed(errno) if self.is_on() => Some(errno),
@@ -209,17 +210,18 @@ impl Aof {
         }
     }
 
-    /// The same, as far as it is about the file that grows.
+    /// Like `error`, but returns only write and fsync errors of the open AOF.
     fn disk_error(&self) -> Option<Errno> {
         (self.is_on() && self.disk.errno != 0).then(|| Errno::from_raw(self.disk.errno))
     }
 
-    /// Whether changes must be refused. What a replica without a file is told its master has.
+    /// Returns true if write commands must be rejected. A replica that has yet to create its AOF accepts them, because
+    /// its master has the data.
     pub fn rejects_writes(&self, is_replica: bool) -> bool {
         if is_replica { self.disk_error().is_some() } else { self.error().is_some() }
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets the statistics for CONFIG RESETSTAT.
     pub fn reset_stats(&mut self) {
         (self.rewrites.started, self.aof_delayed_fsync) = (0, 0);
     }

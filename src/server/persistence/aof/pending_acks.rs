@@ -1,10 +1,13 @@
-//! Replies that promise what is not on disk yet (`appendfsync always`).
+//! Replies that acknowledge writes which are not fsynced yet (`appendfsync always`).
 //!
-//! *Duty:* note them; when the disk has refused what one of them promises, put an error in its place. *Does not know:*
-//! who writes to the disk, or when. *Invariants:* a promise is one only if its unit fed the append only file; it ends
-//! with the turn in which its group came to the disk, or with the file. Only where replies are about to leave is one
-//! replaced: before that its client's replies may be out of their place, and the disk may come round.
-//! *Counterpart in C Redis:* none; there the process ends.
+//! Tracks these replies, and replaces them with errors if the write or fsync fails.
+//!
+//! Invariants: a reply is tracked only if its execution unit appended to the AOF. Tracking ends with the event loop
+//! iteration in which its batch becomes durable, or when the AOF is disabled. A reply is replaced only just before
+//! replies are sent, because until then the client's reply buffer may be temporarily moved out and the disk may
+//! recover.
+//!
+//! Counterpart in C Redis: none. Redis exits on such a failure.
 
 use crate::aof::journal::AofOffset;
 use crate::base::errors::reason;
@@ -12,16 +15,16 @@ use crate::call::{ClientRef, CmdError};
 use crate::server::Server;
 use crate::server::client::Flags;
 
-/// A reply in a client's buffer that must not leave before the disk has what it promises.
+/// A reply in a client's buffer that must not be sent before its write is fsynced.
 #[derive(Clone, Copy, Debug)]
 pub struct PendingAck {
     pub client: ClientRef,
-    /// Where in the client's replies it stands.
+    /// Byte range of the reply in the client's reply buffer.
     pub start: usize,
     pub end: usize,
 }
 
-/// Promises in the order in which they were given, each with the point behind which its changes stand.
+/// Pending replies in order, each with the log offset at which its changes start.
 #[derive(Debug, Default)]
 pub(super) struct PendingAcks(Vec<(PendingAck, AofOffset)>);
 
@@ -34,19 +37,20 @@ impl PendingAcks {
         self.0.clear();
     }
 
-    /// Those that go with a group under way.
+    /// Takes all pending replies, for example to attach them to a batch. `end_offset` is the end of the log.
     pub fn take(&mut self, end_offset: AofOffset) -> PendingAcks {
         self.drop_empty(end_offset);
         std::mem::take(self)
     }
 
-    /// A group has come back: what came after it is not on disk either.
+    /// Puts the replies of a failed batch back in front of the later ones, which are not durable either.
     pub fn put_back(&mut self, mut earlier: PendingAcks) {
         earlier.0.append(&mut self.0);
         *self = earlier;
     }
 
-    /// The last unit told replicas something and the file nothing, as PUBLISH does: there is no promise.
+    /// Drops the last entry if its execution unit appended nothing to the AOF, as with PUBLISH, which only goes to
+    /// replicas.
     fn drop_empty(&mut self, end_offset: AofOffset) {
         if self.0.last().is_some_and(|(_, offset)| *offset == end_offset) {
             self.0.pop();
@@ -55,9 +59,10 @@ impl PendingAcks {
 }
 
 impl super::Aof {
-    /// Notes a reply that must wait for the disk, before the operations of its unit are fed.
+    /// Tracks a reply that must wait for an fsync. Call this before the commands of its execution unit are fed to the
+    /// AOF.
     pub fn track_ack(&mut self, track_ack: PendingAck) {
-        // Who waits, or wants no replies, was promised nothing.
+        // A blocked client, or one with replies turned off, has no reply to track.
         if track_ack.start == track_ack.end {
             return;
         }
@@ -66,11 +71,11 @@ impl super::Aof {
         self.pending_acks.0.push((track_ack, end_offset));
     }
 
-    /// The client gets none of its replies from this offset on: they promise nothing, and what will stand there is
-    /// another one.
+    /// Stops tracking the client's replies from buffer offset `from` on. They are being discarded, and other replies
+    /// will take their place.
     pub fn discard_pending_acks(&mut self, client: ClientRef, from: usize) {
         let acks = &mut self.pending_acks.0;
-        // Behind it there may be those of clients that its command has woken.
+        // Search backwards, because entries of clients that the command unblocked may follow.
         while let Some(at) = acks.iter().rposition(|(ack, _)| ack.client == client)
             && acks[at].0.start >= from
         {
@@ -80,8 +85,9 @@ impl super::Aof {
 }
 
 impl Server {
-    /// Replies are about to leave: those that promise what the disk refused become errors. `all_here`: no client's
-    /// replies are out of their place. Else a promise about those waits on.
+    /// Replaces the replies whose write or fsync failed with errors, just before replies are sent.
+    /// `all_buffers_present` is false if a client's reply buffer may be temporarily moved out; the entries of such a
+    /// client stay pending.
     pub(super) fn resolve_pending_acks(&mut self, all_buffers_present: bool) {
         let Some(errno) = self.persistence.aof.disk_error() else {
             return self.persistence.aof.pending_acks.clear();
@@ -91,7 +97,7 @@ impl Server {
         let refusal = CmdError::MisconfAof(reason(&errno.into()));
         let line = [b"-".as_slice(), &refusal.message(), NOT_ON_DISK, b"\r\n"].concat();
         let mut still_pending = Vec::new();
-        // From the last one on, so that those before it stay where they are.
+        // Iterate backwards, so that replacing a reply does not shift the offsets of those not processed yet.
         for (ack, offset) in acks.into_iter().rev() {
             let durable = self.persistence.aof.is_durable(AofOffset(offset.0 + 1));
             let Some(client) = self.clients.find(ack.client).filter(|_| !durable) else { continue };
@@ -112,5 +118,5 @@ impl Server {
     }
 }
 
-/// A request that is refused has changed nothing; this one has, and must not be sent again.
-const NOT_ON_DISK: &[u8] = b". The change was made, but it is not on disk yet: do not repeat it";
+/// Suffix for the MISCONF error. Unlike a rejected command, this command was executed and must not be retried.
+const NOT_ON_DISK: &[u8] = b". The write was applied in memory but is not on disk yet. Do not retry it";

@@ -1,4 +1,4 @@
-//! Where the AOF is after `CONFIG SET dir`.
+//! Location of the AOF after `CONFIG SET dir`.
 //!
 //! As in Redis, the AOF stays in its directory until a rewrite begins while `dir` names another one, so `dir` can point
 //! at a backup directory for the duration of a snapshot. The server starts that rewrite itself only when the next start
@@ -13,7 +13,7 @@ use super::State;
 use crate::aof::manifest;
 use crate::server::Server;
 
-/// The AOF directory of the configuration file or the command line.
+/// The AOF directory according to the configuration file or the command line, which the next start will use.
 #[derive(Debug)]
 pub(super) struct StartupDir {
     directory: PathBuf,

@@ -1,9 +1,12 @@
-//! Running the commands of an append only file.
+//! Executes the commands of an AOF file during loading.
 //!
-//! *Duty:* look each command up, keep to the database that was selected, gather a transaction until its EXEC, run the
-//! rest; answer clients now and then. *Does not know:* files. *Invariants:* only what changes data runs, and nobody is
-//! told of it: no watcher, no subscriber, no replica. *Counterpart in C Redis:* the fake client of
-//! `loadSingleAppendOnlyFile`.
+//! Looks up each command, tracks the selected database, queues transactions until EXEC, and periodically serves
+//! clients.
+//!
+//! Invariants: only commands that belong in an AOF are executed, and their effects do not reach watching clients,
+//! subscribers or replicas.
+//!
+//! Counterpart in C Redis: the fake client of `loadSingleAppendOnlyFile`.
 
 use super::super::load::LoadAbort;
 use super::super::rdb::KeyDelay;
@@ -23,22 +26,22 @@ pub(super) struct Replay {
     fx: Effects,
     reply: ReplyBuf,
     delay: KeyDelay,
-    /// Bytes of the files before this one.
+    /// Total size of the preceding files.
     before: u64,
     serve: bool,
     serve_every: u64,
     serve_at: u64,
-    /// Commands that answered with an error.
+    /// Number of commands that returned an error.
     errors: u64,
 }
 
 struct Transaction {
-    /// Where its MULTI begins.
+    /// File offset of the MULTI command.
     start: u64,
     queue: Vec<(CommandId, Argv)>,
 }
 
-/// Errors of replayed commands that are logged one by one.
+/// Maximum number of command errors that are logged per file.
 const MAX_LOGGED_ERRORS: u64 = 10;
 
 impl Replay {
@@ -59,7 +62,7 @@ impl Replay {
         }
     }
 
-    /// Where the transaction begins that is not closed yet.
+    /// Returns the file offset of the open transaction's MULTI, if there is one.
     pub fn open_transaction(&self) -> Option<u64> {
         self.transaction.as_ref().map(|transaction| transaction.start)
     }
@@ -105,7 +108,7 @@ impl Replay {
         }
         match (spec.name, &mut self.transaction) {
             ("multi", None) => self.transaction = Some(Transaction { start, queue: Vec::new() }),
-            ("multi", Some(_)) => return Err("a transaction within a transaction".to_owned()),
+            ("multi", Some(_)) => return Err("nested MULTI".to_owned()),
             ("exec", Some(_)) => self.exec(srv)?,
             ("discard", Some(_)) => self.transaction = None,
             ("exec" | "discard", None) => return Err("no transaction is open".to_owned()),
@@ -128,7 +131,7 @@ impl Replay {
             if spec.name == "select" {
                 return self.select(srv, args.get(1));
             }
-            return Err("this is no command that changes data".to_owned());
+            return Err("not a write command".to_owned());
         }
         let caller = Caller { db: self.db, origin: Origin::Aof, ..Caller::default() };
         srv.replay(command_id, args, &caller, &mut self.reply, &mut self.fx);
@@ -136,7 +139,7 @@ impl Replay {
             self.errors += 1;
             if self.errors <= MAX_LOGGED_ERRORS {
                 let line = self.reply.bytes().trim_ascii_end().escape_ascii();
-                log::warn!("A command of the append only file was answered with an error: {} {line}", spec.name);
+                log::warn!("A command in the append only file returned an error: {} {line}", spec.name);
             }
         }
         self.reply.truncate(0);

@@ -1,10 +1,11 @@
-//! BGREWRITEAOF: the data set as it is becomes a new base, written by a child.
+//! AOF rewrite: a child process writes the current dataset as a new base file.
 //!
-//! *Duty:* fork when the journal has begun a new increment; when the child is done, have its file put in place and
-//! remove what it replaces. When a rewrite is due by itself, and how long to wait after failures.
-//! *Does not know:* how a child lives (`child`), what a base looks like (`rdb`, and the crate's `aof::rewrite`), which
-//! files there are (`aof::journal`). *Invariant:* a rewrite that cannot begin now begins later, by cron.
-//! *Counterpart in C Redis:* `rewriteAppendOnlyFileBackground`, `backgroundRewriteDoneHandler`, `aofRewriteLimited`.
+//! Forks after the journal has opened a new INCR file. When the child finishes, installs the new base and deletes the
+//! files that it replaces. Also decides when an automatic rewrite is due, and backs off after failures.
+//!
+//! Invariants: a rewrite that cannot start now is started later by cron.
+//!
+//! Counterpart in C Redis: `rewriteAppendOnlyFileBackground`, `backgroundRewriteDoneHandler`, `aofRewriteLimited`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,21 +28,21 @@ use crate::sys::{files, notify};
 
 const CHILD_LABELS: ChildLabels = ChildLabels { title: "redis-aof-rewrite", noun: "AOF rewrite" };
 
-/// After so many failures in a row, rewrites that begin by themselves wait.
+/// Number of consecutive failures after which automatic rewrites back off.
 const BACKOFF_THRESHOLD: u64 = 3;
 const DELAY_MAX_MINUTES: u64 = 60;
-/// Seconds between attempts to write everything anew after a failed fsync.
+/// Seconds between rewrite attempts after a failed fsync.
 const RETRY_DELAY: u64 = 1;
 
-/// A rewrite under way.
+/// A rewrite in progress.
 #[derive(Debug)]
 pub struct RewriteChild {
     temp: PathBuf,
-    /// The base is a snapshot and not commands.
+    /// True if the base file is in RDB format.
     rdb: bool,
 }
 
-/// Why there is no rewrite, or none that could be used.
+/// The reason that a rewrite could not be started or installed.
 struct RewriteError {
     message: String,
     errno: Errno,
@@ -59,11 +60,11 @@ impl From<String> for RewriteError {
     }
 }
 
-/// How long rewrites wait that nobody asked for. Seconds are those of the monotonic clock.
+/// Exponential backoff for automatic rewrites. Times are in monotonic seconds.
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     delay_minutes: u64,
-    /// The end of the wait that has begun.
+    /// End of the current backoff period.
     until: Option<u64>,
     last_try: Option<u64>,
 }
@@ -73,7 +74,7 @@ impl Backoff {
         self.last_try.is_none_or(|tried| now.saturating_sub(tried) > RETRY_DELAY)
     }
 
-    /// Whether a rewrite that is due must wait all the same.
+    /// Returns true if a due rewrite must be delayed because of repeated failures.
     fn should_delay(&mut self, failures: u64, now: u64) -> bool {
         if failures < BACKOFF_THRESHOLD {
             (self.delay_minutes, self.until) = (0, None);
@@ -94,7 +95,7 @@ impl Backoff {
 }
 
 impl Server {
-    /// Starts a rewrite. An error has been logged and noted as a failed rewrite.
+    /// Starts a rewrite. On error, the failure has already been logged and recorded.
     pub fn rewrite_aof(&mut self) -> Result<(), String> {
         if self.persistence.child.is_some() {
             return Err("Another child is saving".to_owned());
@@ -134,10 +135,10 @@ impl Server {
         self.identity.temp_names.path(directory, ("temp-rewriteaof-bg-", ".aof"), pid)
     }
 
-    /// The changes from here on go to a new file.
+    /// Flushes the AOF and directs further changes to a new INCR file.
     fn begin_incr_file(&mut self) -> Result<(), RewriteError> {
         if !self.persistence.aof.is_open() && self.persistence.aof.dir != self.configured_aof_dir() {
-            // There may be files already, whose names are taken.
+            // The directory may already hold AOF files, whose names must not be reused.
             self.read_manifest()?;
         }
         self.choose_rewrite_destination();
@@ -154,21 +155,23 @@ impl Server {
         Ok(())
     }
 
-    /// A rewrite that was to switch the append only file on leaves nothing: the next one begins anew.
+    /// Clears the state of a rewrite. If it was meant to enable the AOF and did not succeed, discards its INCR file and
+    /// schedules a new attempt.
     fn clean_up_rewrite(&mut self) {
         self.wait_for_batch();
         let (journal, mut files) = self.journal();
         journal.abort_rewrite(&mut files);
         if self.persistence.aof.state() == State::WaitRewrite {
             self.persistence.aof.rewrites.scheduled = true;
-            // It was about a file that is gone.
+            // The error concerned the INCR file that was just discarded.
             self.clear_aof_error();
         }
         self.persistence.aof.rewrites.scheduled |= self.aof_must_move();
         self.refresh_effect_mask();
     }
 
-    /// A file that is owed could not be made. A master's clients are told, as after a write that failed.
+    /// Records that the AOF could not be restarted after a full sync. A master then rejects writes, as after a failed
+    /// AOF write.
     fn record_aof_restart_failure(&mut self, errno: Errno) {
         if self.persistence.aof.pending_restart == PendingRestart::NotNeeded {
             return;
@@ -177,15 +180,15 @@ impl Server {
         self.persistence.aof.pending_restart = PendingRestart::Failed(errno);
         if !already_logged {
             log::warn!(
-                "There is no append only file for the data of the last synchronization yet. It is tried again; a master \
-                 refuses changes (MISCONF) until there is one."
+                "The append only file could not be created after the last full sync. Retrying; a master \
+                 rejects writes (MISCONF) until this succeeds."
             );
         }
         self.update_disk_error_flag();
     }
 
-    /// The first base, by the server itself: it is about to end, and nothing else has what happened so far, unless a
-    /// master has.
+    /// Writes the first base file in the foreground at shutdown, because the data would otherwise be lost. A failure is
+    /// tolerated if a connected master has the data.
     pub(in crate::server) fn write_first_base(&mut self) -> Result<(), String> {
         let master_has_data = self.persistence.aof.pending_restart != PendingRestart::NotNeeded
             && self.replication.replica_state.as_ref().is_some_and(|follow| follow.is_up());
@@ -195,14 +198,15 @@ impl Server {
         };
         match self.make_first_base(rdb, write) {
             Err(error) if master_has_data => {
-                log::warn!("{error}. There will be no append only file of what the master has.");
+                log::warn!("{error}. Continuing without an append only file, because the master has the data.");
                 Ok(())
             }
             made => made,
         }
     }
 
-    /// `write` makes the file, without a child. `rdb`: it is a snapshot.
+    /// Creates and installs the first base file without forking. `write` produces the file, and `rdb` is true if it is
+    /// in RDB format.
     pub(super) fn make_first_base(
         &mut self,
         rdb: bool,
@@ -230,7 +234,7 @@ impl Server {
                 log::info!("Background AOF rewrite terminated with success");
                 match self.install_base(&rewrite) {
                     Ok(true) => self.rewrite_succeeded(),
-                    Ok(false) => log::info!("Nobody waits for the new base any more: it is dropped."),
+                    Ok(false) => log::info!("Discarding the new AOF base file, because the rewrite was cancelled."),
                     Err(RewriteError { message, errno }) => {
                         log::warn!("{message}");
                         self.rewrite_failed();
@@ -246,7 +250,7 @@ impl Server {
             }
             ExitStatus::Signal(signal) => {
                 log::warn!("Background AOF rewrite terminated by {}", describe_signal(signal));
-                // This one asks a child to stop; that it did is no failure.
+                // The server sends SIGUSR1 to stop a child, so this signal is not a failure.
                 if signal != Signal::SIGUSR1 as i32 {
                     self.rewrite_failed();
                     self.record_aof_restart_failure(Errno::EINTR);
@@ -257,14 +261,14 @@ impl Server {
             self.remove_in_background(&path);
         }
         self.persistence.aof.rewrites.last_duration_secs = Some(clock::wall_us() / 1_000_000 - started);
-        // Whatever has come of it, it is over.
+        // Clean up regardless of the outcome.
         self.clean_up_rewrite();
     }
 
     fn rewrite_failed(&mut self) {
         self.persistence.aof.rewrites.last_failed = true;
         self.persistence.aof.rewrites.consecutive_failures += 1;
-        // What was to follow into a new folder has not yet.
+        // Retry a pending move to another directory.
         self.persistence.aof.rewrites.scheduled |= self.aof_must_move();
     }
 
@@ -280,7 +284,8 @@ impl Server {
         }
     }
 
-    /// The child's file becomes the base, and what it replaces becomes history. `false`: nobody waits for it.
+    /// Installs the child's file as the base, and marks the replaced files as history. Returns false if the rewrite was
+    /// abandoned.
     fn install_base(&mut self, rewrite: &RewriteChild) -> Result<bool, RewriteError> {
         self.wait_for_batch();
         let destination = self.persistence.aof.destination.clone();
@@ -330,7 +335,7 @@ impl Server {
         }
     }
 
-    /// Part of cron: a rewrite that was put off, or one that the file's growth asks for.
+    /// Runs from cron. Starts a scheduled rewrite, or an automatic one if the AOF has grown enough.
     pub(super) fn rewrite_if_due(&mut self) {
         let aof = &self.persistence.aof;
         if self.persistence.child.is_some() || !aof.is_on() && !aof.rewrites.scheduled {
@@ -356,20 +361,20 @@ impl Server {
         }
     }
 
-    /// After failures.
+    /// Returns true if the rewrite must be delayed because of earlier failures.
     fn rewrite_must_wait(&mut self) -> bool {
         let (now, is_replica) = (self.aof_seconds(), self.replication.is_replica());
         let Rewrites { consecutive_failures, backoff, .. } = &mut self.persistence.aof.rewrites;
         match self.persistence.aof.pending_restart {
             PendingRestart::Failed(_) if !backoff.retry_due(now) => true,
-            // Clients are refused until it succeeds.
+            // A master rejects writes until the rewrite succeeds, so skip the exponential backoff.
             PendingRestart::Failed(_) if !is_replica => false,
             _ => backoff.should_delay(*consecutive_failures, now),
         }
     }
 }
 
-/// In the child: the work. Returns the exit code.
+/// Writes the base file in the child process. Returns the exit code.
 fn write_base(srv: &Server, mut reporter: Reporter) -> i32 {
     let temp = srv.temp_base(std::process::id());
     match Snapshot::of(srv).write_base(&temp, |keys| reporter.progress(keys)) {
@@ -385,7 +390,7 @@ fn write_base(srv: &Server, mut reporter: Reporter) -> i32 {
     }
 }
 
-/// The child's exit code tells the server why it failed.
+/// Returns the errno for `error`, which the child reports to the server as its exit code.
 fn errno_of(error: &SaveError) -> Errno {
     match error {
         SaveError::Open { error, .. } | SaveError::Write { error, .. } | SaveError::Move { error, .. } => {

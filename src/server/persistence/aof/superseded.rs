@@ -1,10 +1,13 @@
-//! The data go on without the append only file: which snapshot is newer than it.
+//! Detection of a stale AOF that a later snapshot supersedes.
 //!
-//! *Duty:* after `CONFIG SET appendonly no`, mark in the manifest each snapshot that is saved, and at a start with
-//! `appendonly yes` load that one instead of the older files. *Does not know:* times of files, which anybody changes.
-//! *Invariant:* a snapshot is marked only if what it holds came from these files, by way of memory or of marked
-//! snapshots. So one that was made by a start without either is never taken for newer.
-//! *Counterpart in C Redis:* none; there the older files are loaded, and what came later is lost.
+//! After `CONFIG SET appendonly no`, the fingerprint of each saved snapshot is recorded in the manifest. A start with
+//! `appendonly yes` then loads that snapshot instead of the older AOF. File modification times are not used for this,
+//! because other programs can change them.
+//!
+//! Invariants: a snapshot is recorded only if its data descends from these AOF files, through memory or through other
+//! recorded snapshots. A snapshot from an unrelated server run is therefore never treated as newer.
+//!
+//! Counterpart in C Redis: none. Redis loads the older AOF and loses the later changes.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -15,18 +18,19 @@ use super::State;
 use crate::base::crc64;
 use crate::server::Server;
 
-/// Its beginning tells when a snapshot was made, and its end what is in it: so many bytes of each.
+/// Number of bytes from each end of a snapshot that go into its fingerprint. The start holds the creation time, and the
+/// end the checksum of the contents.
 const FINGERPRINT_BYTES: u64 = 256;
 
-/// The snapshot that a child is to replace with one that goes on from an append only file which is off.
+/// The RDB file that a background save is about to replace while the AOF is stale.
 #[derive(Debug)]
 pub struct PreviousRdb {
     path: PathBuf,
-    /// None: there is no such file yet.
+    /// `None` if the file does not exist yet.
     identity: Option<Identity>,
 }
 
-/// Tells a file from the one that is renamed to its name later.
+/// Device, inode and modification time, which distinguish a file from one that later replaces it.
 type Identity = (u64, u64, i64, i64);
 
 fn identity(path: &Path) -> Option<Identity> {
@@ -35,19 +39,21 @@ fn identity(path: &Path) -> Option<Identity> {
 }
 
 impl super::Aof {
-    /// The file is off, or has no base of its own yet, and the data go on from what the files hold.
+    /// Returns true if the dataset descends from the AOF files, but the AOF is disabled or still waits for its first
+    /// base.
     pub fn is_superseded(&self) -> bool {
         self.superseded && self.state() != State::On
     }
 
-    /// Another data set takes the place of the one that came from the files.
+    /// Records that the dataset was replaced and no longer descends from the AOF files.
     pub fn on_dataset_replaced(&mut self) {
         self.superseded = false;
     }
 }
 
 impl Server {
-    /// A snapshot was saved where the next start looks for one.
+    /// Records the snapshot's fingerprint in the manifest if the AOF is stale. Call this after saving a snapshot to the
+    /// path that the next start loads.
     pub(in crate::server::persistence) fn record_snapshot_in_manifest(&mut self) {
         let aof = &self.persistence.aof;
         if !aof.is_superseded() || aof.dir != self.configured_aof_dir() {
@@ -65,14 +71,15 @@ impl Server {
         }
     }
 
-    /// What a child that is about to begin may replace; none if its snapshot is not to be marked.
+    /// Returns the RDB file that a background save would replace, or `None` if the new snapshot need not be recorded in
+    /// the manifest.
     pub(in crate::server::persistence) fn previous_rdb(&self) -> Option<PreviousRdb> {
         let path = self.snapshot_path();
         self.persistence.aof.is_superseded().then(|| PreviousRdb { identity: identity(&path), path })
     }
 
-    /// The child has ended. Its exit code does not say whether it got as far as that: it may have been told to stop when
-    /// it was through. Nor need its file be where the next start looks.
+    /// Records the child's snapshot in the manifest if the RDB file was actually replaced. The exit status is not
+    /// enough: the child may have been stopped after its rename, or the snapshot path may have changed.
     pub(in crate::server::persistence) fn record_snapshot_if_replaced(&mut self, before: &PreviousRdb) {
         let found = identity(&before.path);
         if self.persistence.aof.superseded
@@ -84,19 +91,19 @@ impl Server {
         }
     }
 
-    /// The manifest has been read: whether a start without the append only file goes on from it.
+    /// Determines, after the manifest has been read, whether the current snapshot descends from the AOF files.
     pub(super) fn detect_superseded_aof(&mut self) {
         self.persistence.aof.superseded = self.has_newer_snapshot();
     }
 
-    /// At a start: the snapshot has all that the files have, and what came later.
+    /// Returns true if the manifest records the current snapshot as superseding the AOF.
     pub(super) fn has_newer_snapshot(&self) -> bool {
         let recorded = self.persistence.aof.journal.manifest().newer_snapshot;
         recorded.is_some() && self.snapshot_fingerprint().ok() == recorded
     }
 
-    /// Tells a snapshot and the files that it succeeds from all others. Another server may have been started on them in
-    /// the meantime and have appended to them.
+    /// Returns a fingerprint of the snapshot and of the AOF files that it supersedes. The AOF size is included because
+    /// another server may have appended to the files since.
     fn snapshot_fingerprint(&self) -> io::Result<u64> {
         let mut file = File::open(self.snapshot_path())?;
         let size = file.metadata()?.len();

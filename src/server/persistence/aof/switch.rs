@@ -1,8 +1,10 @@
-//! Switching the append only file on and off: at a start, by CONFIG SET, at the end.
+//! Enabling and disabling the AOF: at startup, through CONFIG SET, around a full sync, and at shutdown.
 //!
-//! *Duty:* bring the journal's [`State`] in line with `appendonly`, and what hangs on it. *Does not know:* what the files
-//! hold. *Invariant:* what is known of a file (errors, promises) ends with it.
-//! *Counterpart in C Redis:* `startAppendOnly`, `stopAppendOnly`, `aofOpenIfNeededOnServerStart`.
+//! Keeps the journal's `State`, and the state that depends on it, consistent with `appendonly`.
+//!
+//! Invariants: errors and pending replies are cleared when the AOF is closed.
+//!
+//! Counterpart in C Redis: `startAppendOnly`, `stopAppendOnly`, `aofOpenIfNeededOnServerStart`.
 
 use std::fs::File;
 use std::io::Read;
@@ -18,7 +20,7 @@ use crate::server::Server;
 use crate::server::checks::SlowPathFlags;
 
 impl Server {
-    /// At a start, when everything is loaded: opens the file that grows. `loaded` is what is known of it.
+    /// Opens the INCR file at startup, after loading. `loaded` is the checksum state of that file.
     pub(in crate::server::persistence) fn open_aof(&mut self, loaded: Option<LoadedChecksums>) -> Result<(), String> {
         self.create_aof_dir()?;
         self.remove_aof_temp_files();
@@ -28,7 +30,7 @@ impl Server {
         }
         manifest.forget_snapshot();
         let last = manifest.last_incr().map(|file| file.name.clone());
-        // A file with a second name also belongs to a backup, or to the directory that the AOF has left.
+        // A file with another hard link also belongs to a backup, or to the directory that the AOF has left.
         let is_own =
             |name: &Vec<u8>| std::fs::metadata(self.aof_file_path(name)).map_or(true, |file| file.nlink() == 1);
         let own = last.clone().filter(is_own);
@@ -84,10 +86,10 @@ impl Server {
             .is_some_and(|base| id(&self.snapshot_path()) == Some(base))
     }
 
-    /// CONFIG SET appendonly: brings the state in line with the directive.
+    /// Applies CONFIG SET appendonly by enabling or disabling the AOF.
     pub(in crate::server) fn switch_aof(&mut self) -> Result<(), String> {
         match (self.config.appendonly, self.persistence.aof.state()) {
-            // It comes with the master's data set: what is in memory until then is none.
+            // A full sync is pending. The AOF will start with the master's dataset, not with the current one.
             (true, State::Off) if self.persistence.aof.pending_restart != PendingRestart::NotNeeded => Ok(()),
             (true, State::Off) => {
                 self.await_first_base();
@@ -97,7 +99,7 @@ impl Server {
                 }
                 begun
             }
-            // Who says it again need not wait for the next attempt.
+            // Repeating the command retries immediately.
             (true, State::WaitRewrite) => self.begin_first_base(),
             (true, State::On) => Ok(()),
             (false, State::Off) => {
@@ -126,26 +128,26 @@ impl Server {
             let mut head = [0; 9];
             let linked = File::open(received).and_then(|mut file| file.read_exact(&mut head)).and_then(|()| {
                 is_redis7_compatible = rdb::is_redis7_compatible(&head);
-                // Somebody with our process id may have left one.
+                // An earlier process with the same PID may have left a file of this name.
                 remove_if_exists(base)?;
                 std::fs::hard_link(received, base)
             });
-            linked.map_err(|error| format!("Can't give {} a second name: {}", received.display(), reason(&error)))
+            linked.map_err(|error| format!("Can't create a hard link to {}: {}", received.display(), reason(&error)))
         });
         match begun {
             Ok(()) => {
-                log::info!("The RDB file of the master is the base of the append only file");
+                log::info!("Using the RDB file from the master as the base of the append only file");
                 self.remove_history();
                 let rewrites = &mut self.persistence.aof.rewrites;
                 rewrites.consecutive_failures = 0;
                 rewrites.scheduled |= !is_redis7_compatible || !self.config.aof_use_rdb_preamble;
             }
-            Err(error) => log::info!("{error}. A child writes a base of the append only file."),
+            Err(error) => log::info!("{error}. Falling back to a background AOF rewrite."),
         }
     }
 
-    /// A master's data set has taken the place of what the file told, or its replica has become a master: there is to be
-    /// a file about that. Where none can be made now it is tried again by cron.
+    /// Restarts the AOF after a full sync has replaced the dataset, or after this replica was promoted. If the AOF
+    /// cannot be created now, cron retries.
     pub(in crate::server) fn resume_aof(&mut self) {
         match self.persistence.aof.state() {
             State::On => return,
@@ -168,7 +170,7 @@ impl Server {
                 "AOF was enabled but there is already an AOF rewriting in background. Stopping background AOF and \
                  starting a rewrite now."
             );
-            // Nobody has gathered the changes since it began.
+            // The changes since the fork were not logged, so the child's base file is unusable.
             self.kill_child();
         }
     }
@@ -194,21 +196,21 @@ impl Server {
         })
     }
 
-    /// Also where a master's data set takes the place of what the file tells.
+    /// Flushes and disables the AOF. Also used before a full sync replaces the dataset.
     pub(in crate::server) fn stop_aof(&mut self) {
-        // What the disk does not take has been logged, and is given up with the file.
+        // A write error has already been logged. Unwritten changes are dropped.
         let _ = self.finish_aof();
         self.drop_aof();
         if self.config.appendonly {
             self.persistence.aof.pending_restart = PendingRestart::Needed;
         }
         if self.persistence.aof_rewrite_in_progress() {
-            // Nobody waits for its base any more, even if it is whole by now.
+            // The child's base file is no longer needed, even if it is already complete.
             self.kill_child();
         }
     }
 
-    /// With the file goes all that was about it.
+    /// Closes the AOF and clears all state that refers to it.
     fn drop_aof(&mut self) {
         let (journal, mut files) = self.journal();
         journal.switch_off(&mut files);
@@ -220,10 +222,10 @@ impl Server {
         self.refresh_effect_mask();
     }
 
-    /// The end: all that is in the file is in a final snapshot too. So a start without the file goes on from what it
-    /// holds, and what that one saves is newer.
+    /// Records in the manifest that the final snapshot at shutdown holds the same data as the AOF. A later run with the
+    /// AOF disabled then counts as descending from the AOF, and its snapshots as newer.
     pub(in crate::server) fn record_equal_snapshot(&mut self) {
-        // Of a script that was cut off the snapshot may have a part.
+        // The snapshot may contain the partial effects of an interrupted script.
         if self.persistence.aof.state() != State::On || self.exec.has_flag(SlowPathFlags::BUSY) {
             return;
         }
@@ -236,7 +238,7 @@ impl Server {
         self.record_snapshot_in_manifest();
     }
 
-    /// Writes and syncs what is left, as the last thing that happens to the file. `Err`: the disk did not take it.
+    /// Writes and fsyncs all remaining data before the AOF is closed. Returns an error if either step fails.
     pub(in crate::server) fn finish_aof(&mut self) -> Result<(), String> {
         self.flush_aof(true);
         let aof = &mut self.persistence.aof;
@@ -245,7 +247,7 @@ impl Server {
         let synced = incr.sync();
         incr.flush_checksums();
         if !aof.journal.earlier_files_synced() {
-            // What was closed before it is with the other thread still.
+            // The background fsync of the previous INCR file is still pending.
             self.bio.drain();
         }
         self.poll_background_fsyncs();
@@ -254,7 +256,7 @@ impl Server {
         }
         match self.persistence.aof.disk_error() {
             Some(errno) if waiting > 0 => Err(format!(
-                "Error writing to the AOF file: {}. The last {waiting} bytes of changes are not in it",
+                "Error writing to the AOF file: {}. The last {waiting} bytes of changes were not written",
                 reason(&errno.into())
             )),
             Some(errno) => Err(format!("Error syncing the AOF file: {}", reason(&errno.into()))),

@@ -1,11 +1,14 @@
-//! From the buffer to the disk.
+//! Writing and fsyncing the AOF buffer.
 //!
-//! *Duty:* [`Server::flush_aof`]: one write for all changes of a turn, and the fsync that `appendfsync` asks for;
-//! errors of the disk, and the way back from them. *Does not know:* who made the changes, or what they are. Whether the
-//! loop goes on meanwhile is `flight`'s matter; here it waits. *Invariants:* `always`: what a reply promises is on disk
-//! before it leaves; if it cannot be brought there the reply becomes an error. `everysec`: an fsync runs on the other
-//! thread; where a write cannot fly it waits for the fsync, two seconds at most. *Counterpart in C Redis:*
-//! `flushAppendOnlyFile`.
+//! `Server::flush_aof` issues one write for all changes of an event loop iteration, followed by the fsync that
+//! `appendfsync` requires. This module also handles disk errors and recovery. Writes here block the event loop;
+//! `group_commit` has the non-blocking path.
+//!
+//! Invariants: with `always`, a write is on disk before its reply is sent, or the reply is replaced with an error. With
+//! `everysec`, the fsync runs on a background thread, and a write that cannot use group commit is postponed for at most
+//! two seconds while that fsync runs.
+//!
+//! Counterpart in C Redis: `flushAppendOnlyFile`.
 
 use std::io;
 
@@ -19,16 +22,16 @@ use crate::server::diagnostics::latency;
 use crate::sys::bio::{Job, JobKind};
 use crate::sys::clock::{ns_since, ticks};
 
-/// Seconds between two lines about errors.
+/// Minimum number of seconds between log messages for the same error.
 const ERROR_LOG_EVERY: u64 = 30;
-/// A write waits so many seconds for an fsync.
+/// Maximum number of seconds that a write is postponed while an fsync runs.
 const POSTPONE_SECONDS: u64 = 2;
-/// The buffer is kept for the next turn up to this size.
+/// Maximum capacity of a buffer that is kept for reuse.
 pub(super) const MAX_REUSED_BUFFER: usize = 1 << 20;
 
 impl Server {
-    /// Brings changes to the file and, as `appendfsync` says, to the disk. `force`: at once, even if an fsync or a
-    /// group on its way must be waited for.
+    /// Writes the buffered changes, and fsyncs them as `appendfsync` requires. With `force`, writes immediately even if
+    /// that means blocking on a running fsync or batch.
     pub(in crate::server) fn flush_aof(&mut self, force: bool) {
         if self.persistence.aof.group_commit.in_progress() {
             if !force {
@@ -41,7 +44,7 @@ impl Server {
         }
     }
 
-    /// Seconds for the intervals between syncs, rewrites and lines of the log.
+    /// Returns the monotonic time in seconds, used for the intervals between fsyncs, rewrites and log messages.
     pub(super) fn aof_seconds(&self) -> u64 {
         self.clock.mono_us() / 1_000_000
     }
@@ -65,7 +68,7 @@ impl Server {
                 return;
             }
         }
-        // Others write to the disk, and syncing would wait for them.
+        // A child is writing to the disk, so an fsync could block for a long time.
         if self.config.no_appendfsync_on_rewrite && self.persistence.child.is_some() {
             return;
         }
@@ -81,13 +84,13 @@ impl Server {
         }
     }
 
-    /// What must be on disk before anything new: the folder's names, and the rest of the increment before this one.
-    /// `false`: the disk does not take it.
+    /// Completes the work that must precede new writes: the directory fsync and the tail of the previous INCR file.
+    /// Returns false on a disk error.
     fn complete_earlier_aof_io(&mut self) -> bool {
         let (journal, mut files) = self.journal();
         if journal.needs_dir_sync() {
             if let Err(error) = files.sync_dir() {
-                self.record_aof_error("Error syncing the folder of the AOF file", &error);
+                self.record_aof_error("Error syncing the AOF directory", &error);
                 return false;
             }
             journal.on_dir_synced(&mut files);
@@ -107,7 +110,7 @@ impl Server {
         true
     }
 
-    /// `false`: the disk did not take it.
+    /// Writes the buffer to the current INCR file. Returns false if the write fails.
     fn write_aof_buffer(&mut self, syncing: bool) -> bool {
         let aof = &mut self.persistence.aof;
         if aof.flush_sleep_us > 0 {
@@ -133,8 +136,8 @@ impl Server {
         whole
     }
 
-    /// Bytes that were taken out of the buffer have been appended, or not: then what is missing of them is put back in
-    /// front of what came since. `false`: the disk did not take them.
+    /// Records the result of appending `bytes`, and puts any unwritten part back at the front of the buffer. Returns
+    /// false if the write failed.
     pub(super) fn on_aof_appended(&mut self, bytes: &[u8], appended: Result<(), AppendError>) -> bool {
         let aof = &mut self.persistence.aof;
         aof.timestamps.postponed_since = None;
@@ -158,7 +161,7 @@ impl Server {
 
     fn fsync_aof_now(&mut self) {
         if !self.persistence.aof.journal.earlier_files_synced() {
-            // The increment before this one is with the other thread still.
+            // The background fsync of the previous INCR file is still pending.
             self.bio.drain();
             self.poll_background_fsyncs();
         }
@@ -172,7 +175,7 @@ impl Server {
         self.record_inline_fsync(spent_ns);
     }
 
-    /// The file was synced up to a size, and so to a point in history, or not.
+    /// Records the result of an fsync that covers file size `size` and log offset `upto`.
     pub(super) fn on_aof_synced(&mut self, synced: io::Result<()>, (size, upto): (u64, AofOffset), spent_ns: u64) {
         let now = self.aof_seconds();
         let aof = &mut self.persistence.aof;
@@ -203,7 +206,7 @@ impl Server {
         }
     }
 
-    /// What has come of the syncs of the other thread.
+    /// Applies the results of completed background fsyncs to the journal.
     pub(in crate::server) fn poll_background_fsyncs(&mut self) {
         let fsync = self.bio.fsync_state();
         if fsync.errno != 0 {
@@ -215,7 +218,7 @@ impl Server {
         self.persistence.aof.journal.on_background_synced(AofOffset(fsync.synced_upto));
     }
 
-    /// What the kernel could not write may be gone from its memory too: only writing everything anew helps.
+    /// Handles a failed fsync. The kernel may have dropped the dirty pages, so only a rewrite can recover.
     pub(super) fn on_aof_sync_failed(&mut self, error: &io::Error, upto: AofOffset) {
         if self.persistence.aof.journal.on_sync_failed(upto) {
             self.record_aof_error("Error syncing the AOF file", error);
@@ -231,13 +234,13 @@ impl Server {
         {
             aof.disk.error_logged = Some(now);
             log::warn!("{context}: {}", reason(error));
-            log::warn!("Changes are refused (MISCONF) until the disk takes them.");
+            log::warn!("Write commands are rejected (MISCONF) until the AOF can be written again.");
         }
         aof.disk.errno = errno;
         self.update_disk_error_flag();
     }
 
-    /// The disk has taken something. That ends an error, unless what it lost before is still to be written anew.
+    /// Clears the disk error after a successful operation, unless a failed fsync still requires a rewrite.
     pub(super) fn on_aof_io_success(&mut self) {
         if self.persistence.aof.disk.errno != 0 && !self.persistence.aof.journal.needs_rewrite() {
             log::warn!("AOF write error looks solved, Redis can write again.");
@@ -245,13 +248,13 @@ impl Server {
         }
     }
 
-    /// The file that the error was about is gone, or takes changes again.
+    /// Clears the disk error, because the affected file was discarded or is writable again.
     pub(super) fn clear_aof_error(&mut self) {
         self.persistence.aof.disk = DiskStatus::default();
         self.update_disk_error_flag();
     }
 
-    /// A write waited for an fsync for as long as it may.
+    /// Counts and logs a write that was postponed for the maximum time because of a slow fsync.
     pub(super) fn report_slow_fsync(&mut self) {
         self.persistence.aof.aof_delayed_fsync += 1;
         log::info!(
@@ -260,7 +263,7 @@ impl Server {
         );
     }
 
-    /// What was fed can be read from the files.
+    /// Flushes the buffer and the checksums, so that all changes can be read back from the files.
     pub(in crate::server::persistence) fn flush_aof_for_reading(&mut self) {
         self.flush_aof(true);
         if let Some(incr) = self.persistence.aof.journal.current_incr_mut() {
@@ -268,42 +271,42 @@ impl Server {
         }
     }
 
-    /// Part of cron: what waits for time to pass.
+    /// Runs the periodic AOF work from cron: postponed writes, error recovery and rewrites.
     pub(in crate::server) fn aof_cron(&mut self) {
         if self.persistence.aof.state() == State::Off {
-            // BGREWRITEAOF may have been put off all the same.
+            // A BGREWRITEAOF can be scheduled even while the AOF is disabled.
             return self.rewrite_if_due();
         }
         self.poll_background_fsyncs();
         if let Some(incr) = self.persistence.aof.journal.current_incr_mut() {
             incr.flush_checksums();
         }
-        // Waits for an fsync, or for a disk that takes it.
+        // Retry a write that was postponed by a running fsync or that failed.
         let force = self.persistence.aof.disk.errno != 0;
         self.flush_aof(force);
         if self.persistence.aof.journal.needs_dir_sync() {
-            // What still stands in the way has been noted, and is tried again.
+            // Any error has been recorded, and the next cron run retries.
             let _ = self.complete_earlier_aof_io();
         }
         self.rewrite_after_failed_fsync();
         self.rewrite_if_due();
     }
 
-    /// Writes everything anew after a failed fsync, as soon as nothing stands in the way.
+    /// Starts a rewrite to recover from a failed fsync, as soon as one can run.
     fn rewrite_after_failed_fsync(&mut self) {
         let now = self.aof_seconds();
         let aof = &self.persistence.aof;
         if !aof.journal.needs_rewrite() || self.persistence.child.is_some() || !aof.rewrites.backoff.retry_due(now) {
             return;
         }
-        log::info!("Writing the append only file anew, as the disk has refused a part of it.");
-        // What stands in the way has been logged, and the next attempt waits.
+        log::info!("Rewriting the append only file, because an fsync failed and data on disk may be incomplete.");
+        // `rewrite_aof` logs any error, and the next attempt is delayed.
         let _ = self.rewrite_aof();
     }
 }
 
 impl Aof {
-    /// Whether a write waits for the fsync that is under way.
+    /// Returns true if the write should still be postponed for the running fsync.
     fn postpone(&mut self, now: u64) -> bool {
         now.saturating_sub(*self.timestamps.postponed_since.get_or_insert(now)) < POSTPONE_SECONDS
     }
