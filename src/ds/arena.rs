@@ -1,8 +1,11 @@
-//! [`Arena`]: the [`Blocks`] of one large collection, and the room that its removed records have left.
+//! [`Arena`]: the [`Blocks`] of one large collection, with incremental defragmentation.
 //!
-//! *Duty:* tells how much that is, and leads the owner through its table, a bucket at a time, to move records out of sparse
-//! pages. *Does not know:* what a record is, nor who else points to it. *Invariant:* a pass that has left room idle is not
-//! repeated until there is more. *Counterpart in C Redis:* `defragLater` and `defragLaterStep` of `defrag.c`.
+//! The arena tracks how much space removed records have left unused. It steps the owner through its table one bucket at
+//! a time, so that the owner can move records out of sparse pages.
+//!
+//! Invariants: after a pass that left space unused, no new pass starts until the unused space grows.
+//!
+//! Counterpart in C Redis: `defragLater` and `defragLaterStep` of `defrag.c`.
 #![allow(unsafe_code)]
 
 use std::ptr::NonNull;
@@ -10,51 +13,52 @@ use std::ptr::NonNull;
 use super::blocks::{Blocks, EvacuationBoundary, SMALL_MAX};
 use super::table::{Handle, Table};
 
-/// A collection that has shrunk below so many records gives its arena up: it has a page for each size.
+/// A collection that shrinks below this many records drops its arena, because an arena needs a page for each size
+/// class.
 const MIN_RECORDS: usize = 512;
 
 #[derive(Default)]
 pub struct Arena {
     pub(super) blocks: Blocks,
-    /// The most bytes that were in use, as far as some have been freed since.
+    /// The peak number of bytes in use. Updated only when a block is freed.
     peak: usize,
     pass: Option<Pass>,
-    /// Spare bytes that the last pass could do nothing about, as far as they have not been used since.
+    /// The spare bytes that the last pass could not reclaim, less any that have been reused since.
     unreclaimed: usize,
 }
 
-/// Twice through the table: first pages are filled, then chunks are emptied.
+/// A defragmentation pass. It scans the table twice: first to fill pages, then to evacuate chunks.
 struct Pass {
-    /// Of SCAN. `None`: the last bucket has been handed out.
+    /// The SCAN cursor, or `None` after the last bucket.
     cursor: Option<u64>,
     boundary: EvacuationBoundary,
-    /// Bytes in use when it began.
+    /// The bytes in use at the start of the pass.
     used: usize,
-    /// Many records have come or gone since. Those that went have left room that has not had its chance, and those that
-    /// came hold on to chunks: so what it leaves idle says nothing.
+    /// Whether many records were added or removed during the pass. If so, the remaining spare bytes may still be
+    /// reclaimable: removals leave gaps that the pass has missed, and insertions keep chunks in use.
     is_disturbed: bool,
 }
 
 impl Pass {
     #[inline]
     fn record_usage(&mut self, used: usize) {
-        // The block more is the copy of one that moves.
+        // `SMALL_MAX` allows for the temporary copy of a block that is being moved.
         self.is_disturbed |= self.used.abs_diff(used) > self.used / 16 + SMALL_MAX;
     }
 }
 
-/// What all passes share.
+/// Scratch space and statistics shared by all defragmentation passes.
 #[derive(Default)]
 pub struct DefragContext {
     /// The records of one bucket.
     pub bucket: Vec<Handle>,
-    /// Records that were met, and of these those that moved.
+    /// `scanned` counts the records visited, and `moved` those that were relocated.
     pub scanned: u64,
     pub moved: u64,
 }
 
 impl DefragContext {
-    /// Takes the bucket at this SCAN cursor, and returns the next cursor.
+    /// Loads the handles of the bucket at this SCAN cursor into `bucket`. Returns the next cursor.
     pub fn load_bucket(&mut self, table: &Table, cursor: u64) -> u64 {
         self.bucket.clear();
         let next = table.scan(cursor, |handle| self.bucket.push(handle));
@@ -63,11 +67,11 @@ impl DefragContext {
     }
 }
 
-/// What the owner is to do next.
+/// The next defragmentation action for the arena's owner.
 pub(super) enum Step {
-    /// Take all records out, and drop the arena.
+    /// Move all records to the global allocator and drop the arena.
     DropArena,
-    /// Ask for better places for the records of [`DefragContext::bucket`].
+    /// Try to relocate each record in `DefragContext::bucket`.
     RelocateBucket,
 }
 
@@ -87,17 +91,18 @@ impl Arena {
         if let Some(pass) = &mut self.pass {
             pass.record_usage(self.blocks.used_bytes());
         }
-        // SAFETY: handed on to the caller.
+        // SAFETY: guaranteed by the caller.
         unsafe { self.blocks.free(block, size) }
     }
 
-    /// A copy of a block that stands badly; the caller frees the old one. `None`: it can stay.
+    /// Copies a block out of a sparse page and returns the copy, or `None` if the block should stay. The caller frees
+    /// the old block.
     ///
     /// # Safety
-    /// As for [`Blocks::alloc_for_relocation`].
+    /// Same as for `Blocks::alloc_for_relocation`.
     pub(super) unsafe fn relocate(&mut self, block: NonNull<u8>, size: usize) -> Option<NonNull<u8>> {
         let boundary = &mut self.pass.as_mut()?.boundary;
-        // SAFETY: handed on to the caller; the new block is fresh and as large.
+        // SAFETY: the caller guarantees that `block` is valid, and the new block is a distinct block of the same size.
         unsafe {
             self.blocks
                 .alloc_for_relocation(block, size, boundary)
@@ -105,18 +110,19 @@ impl Arena {
         }
     }
 
-    /// Bytes held from the global allocator.
+    /// Returns the bytes allocated from the global allocator.
     pub(super) fn held_bytes(&self) -> usize {
         self.blocks.held_bytes()
     }
 
-    /// Of these, what records have left. Room that none has had yet is the price of growing, and not spare.
+    /// Returns the bytes left unused by removed records. Capacity that has never been used does not count.
     #[inline]
     pub(super) fn spare_bytes(&self) -> usize {
         self.peak.min(self.blocks.held_bytes()).saturating_sub(self.blocks.used_bytes())
     }
 
-    /// `None`: less than this share of what is in use is spare, in hundredths, or nothing more can be done about it.
+    /// Returns the next defragmentation step. Returns `None` if the spare bytes are below `percent` percent of the used
+    /// bytes, or cannot be reclaimed.
     pub(super) fn next_step(&mut self, table: &Table, percent: usize, moves: &mut DefragContext) -> Option<Step> {
         let spare = self.spare_bytes();
         if table.len() < MIN_RECORDS && spare > 0 {

@@ -1,18 +1,19 @@
-//! [`Blocks`]: an arena of small blocks, in which the entries of a database live.
+//! [`Blocks`]: a slab allocator for small blocks, such as the entries of a database.
 //!
-//! *Duty:* blocks of 16 to 512 bytes in size classes 8 bytes apart, so that a 33-byte entry costs 40 bytes and not
-//! the 48 of a general allocator, which must align to 16. Larger blocks are passed on to the global allocator. The
-//! caller remembers the size of each block and names it again to free it.
-//! *Does not know:* what is in a block. Nothing is moved unless its owner does it.
-//! *Invariants:* a page serves one class; a page is in its class's list if and only if it has room; a chunk is in
-//! `chunks_with_room` if and only if it has a free page. Dropping the arena frees every small block with its chunk and
-//! walks none; large blocks must have been freed by the owner ([`Blocks::large_blocks`] tells whether there are any).
-//! *Counterpart in C Redis:* zmalloc over jemalloc's bins.
+//! Blocks of 16 to 512 bytes come in size classes 8 bytes apart, so a 33-byte entry costs 40 bytes instead of the 48 of
+//! a general allocator with 16-byte alignment. Larger blocks are forwarded to the global allocator. The caller passes a
+//! block's size again when freeing it. Only a block's owner ever moves it.
+//!
+//! Invariants: a page serves one size class. A page is in its class's list if and only if it has a free block. A chunk
+//! is in `chunks_with_room` if and only if it has a free page. Dropping the arena frees all chunks without visiting
+//! their blocks; the owner must free large blocks first (see [`Blocks::large_blocks`]).
+//!
+//! Counterpart in C Redis: zmalloc over jemalloc's bins.
 //!
 //! # Layout
-//! Chunks come from the global allocator, the first of one page, later ones of up to `CHUNK_PAGES_MAX`, always
-//! about a quarter of what is held already, so that a small database holds little and a large one asks seldom. A
-//! page stands at a multiple of its size, so the page of a block is found by masking its address.
+//! Chunks come from the global allocator. The first has one page. Each later one is about a quarter of the arena's
+//! current size, up to `CHUNK_PAGES_MAX` pages, so a small database uses little memory and a large one rarely
+//! allocates. Pages are aligned to their size, so masking a block's address gives its page.
 //! ```text
 //!  page   0                                 32
 //!         +------+------+-------+-----------+---------+---------+----   ----+-----------------+
@@ -22,11 +23,11 @@
 //!                                             the offset of the next one
 //! ```
 //!
-//! # Giving memory back
-//! A page whose last block is freed returns to its chunk, a chunk whose last page is free to the global allocator. To
-//! let that happen, blocks are taken from the fuller pages: a page that was full and has one hole goes to the front
-//! of its list, one that has become half empty to the back, and pages are taken from the oldest chunk with room. Where
-//! that is not enough, the owner asks for [better places](Blocks::better_place).
+//! # Releasing memory
+//! An empty page returns to its chunk, and an empty chunk to the global allocator. To encourage this, allocation
+//! prefers fuller pages: a full page that gains a free block moves to the front of its list, a page that becomes half
+//! empty moves to the back, and new pages come from the oldest chunk with a free page. If that is not enough, the owner
+//! defragments with `Blocks::alloc_for_relocation`.
 #![allow(unsafe_code)]
 
 mod compact;
@@ -36,13 +37,13 @@ use std::ptr::NonNull;
 
 pub use compact::EvacuationBoundary;
 
-/// The largest block that comes from a page.
+/// The maximum size of a block that is allocated from a page.
 pub const SMALL_MAX: usize = 512;
-/// Bytes and alignment of a page.
+/// The size and alignment of a page, in bytes.
 const PAGE: usize = 16 * 1024;
-/// Pages in the largest chunks: 512 KiB, well below a huge page.
+/// The maximum number of pages in a chunk: 512 KiB, well below a huge page.
 const CHUNK_PAGES_MAX: usize = 32;
-/// A chunk that falls empty is kept if without it fewer free pages than this would be at hand.
+/// An empty chunk is kept if releasing it would leave fewer free pages than this.
 const SPARE_PAGES: usize = 4;
 const ALIGN: usize = 8;
 /// Size classes are numbered by their size in units of 8 bytes; the first two do not exist.
@@ -51,15 +52,15 @@ const SMALLEST_CLASS: usize = 2;
 const HEAD: usize = size_of::<PageHeader>();
 const _: () = assert!(HEAD == 32 && PAGE <= 1 << 16);
 
-/// See the module's header.
+/// A slab allocator for small blocks. See the module documentation.
 pub struct Blocks {
-    /// Per class the first page with room; the pages form a ring.
+    /// For each size class, the head of a circular list of the pages that have free blocks.
     pages: [Option<Page>; CLASSES],
-    /// By chunk number; `None` where a chunk was given back.
+    /// The chunks, indexed by number. `None` marks a released chunk.
     chunks: Vec<Option<Chunk>>,
-    /// Numbers of chunks given back.
+    /// The numbers of released chunks, for reuse.
     vacant: Vec<u32>,
-    /// Bit set of the numbers of chunks with a free page; no bit below word `lowest_room` is set.
+    /// A bitset of the chunks that have a free page. All words before index `lowest_room` are zero.
     chunks_with_room: Vec<u64>,
     lowest_room: usize,
     free_pages: usize,
@@ -72,7 +73,7 @@ pub struct Blocks {
 struct Chunk {
     base: NonNull<u8>,
     pages: u32,
-    /// A bit for every free page.
+    /// A bitmap of the free pages.
     free: u32,
 }
 
@@ -86,7 +87,7 @@ impl Default for Blocks {
 }
 
 impl Blocks {
-    /// An empty arena; allocates nothing.
+    /// Creates an empty arena without allocating.
     pub const fn new() -> Blocks {
         Blocks {
             pages: [None; CLASSES],
@@ -102,13 +103,13 @@ impl Blocks {
         }
     }
 
-    /// The bytes a block of this size really has. Sizes with equal class size can be swapped in place.
+    /// Rounds `size` up to its size class. A block can be reused in place for any size in the same class.
     #[inline]
     pub const fn class_size(size: usize) -> usize {
         if size > SMALL_MAX { size } else { class_of(size) * 8 }
     }
 
-    /// A block of at least `size` bytes at a multiple of 8, uninitialised. Its address is below 2^48.
+    /// Allocates an uninitialised, 8-byte aligned block of at least `size` bytes. Its address is below 2^48.
     #[inline]
     pub fn alloc(&mut self, size: usize) -> NonNull<u8> {
         if size > SMALL_MAX {
@@ -127,22 +128,26 @@ impl Blocks {
         block
     }
 
-    /// Takes a block back.
+    /// Frees a block.
     ///
     /// # Safety
-    /// `block` came from `alloc` of this arena for a size of the same class size as `size`, has not been freed since,
-    /// and is not used any more.
+    /// `block` must be a live allocation from this arena in the same size class as `size`, and must not be used
+    /// afterwards.
     #[inline]
     pub unsafe fn free(&mut self, block: NonNull<u8>, size: usize) {
         if size > SMALL_MAX {
-            // SAFETY: handed on to the caller.
+            // SAFETY: guaranteed by the caller.
             return unsafe { self.free_large(block, size) };
         }
         let class = class_of(size);
         self.small_bytes -= class * 8;
-        // SAFETY: a small block, so it lies in a page of this arena; the caller has given it up.
+        // SAFETY: a small block is always inside a page of this arena.
         let page = unsafe { Page::of(block) };
-        debug_assert_eq!(page.head().class as usize, class, "a block is freed with the size it was asked with");
+        debug_assert_eq!(
+            page.head().class as usize,
+            class,
+            "a block must be freed with the size it was allocated with"
+        );
         let (live, capacity) = page.put_block(block);
         if live + 1 == capacity {
             self.link_first(class, page);
@@ -153,17 +158,17 @@ impl Blocks {
         }
     }
 
-    /// Bytes in blocks handed out, in full class sizes.
+    /// Returns the total size of the allocated blocks, each rounded up to its size class.
     pub fn used_bytes(&self) -> usize {
         self.small_bytes + self.large_bytes
     }
 
-    /// Bytes held from the global allocator for them.
+    /// Returns the bytes allocated from the global allocator.
     pub fn held_bytes(&self) -> usize {
         self.all_pages * PAGE + self.large_bytes
     }
 
-    /// Blocks of more than [`SMALL_MAX`] bytes handed out: those that dropping the arena would leak.
+    /// Returns the number of live blocks larger than [`SMALL_MAX`]. Dropping the arena would leak them.
     pub fn large_blocks(&self) -> usize {
         self.large_blocks
     }
@@ -173,7 +178,7 @@ impl Blocks {
         let layout = large_layout(size);
         self.large_bytes += size;
         self.large_blocks += 1;
-        // SAFETY: the layout has a size.
+        // SAFETY: the layout has a non-zero size.
         allocated(unsafe { alloc(layout) }, layout)
     }
 
@@ -187,7 +192,7 @@ impl Blocks {
         unsafe { dealloc(block.as_ptr(), large_layout(size)) }
     }
 
-    /// The number of the oldest chunk with a free page.
+    /// Returns the number of the oldest chunk with a free page.
     fn first_with_room(&mut self) -> Option<usize> {
         while self.chunks_with_room.get(self.lowest_room) == Some(&0) {
             self.lowest_room += 1;
@@ -196,7 +201,7 @@ impl Blocks {
         Some(self.lowest_room * 64 + word.trailing_zeros() as usize)
     }
 
-    /// Gives a class another page, the first of its list.
+    /// Assigns a free page to a size class and puts it at the front of the class's list.
     #[cold]
     fn add_page(&mut self, class: usize) -> Page {
         let number = self.first_with_room().unwrap_or_else(|| self.add_chunk());
@@ -225,7 +230,7 @@ impl Blocks {
         page
     }
 
-    /// Takes an empty page from its class and gives it back to its chunk.
+    /// Returns an empty page to its chunk, and releases the chunk if it is no longer needed.
     #[cold]
     fn release_page(&mut self, class: usize, page: Page) {
         self.unlink(class, page);
@@ -244,7 +249,7 @@ impl Blocks {
         }
     }
 
-    /// After the last block of all: what was kept as a spare goes too, but for one small chunk.
+    /// Releases all spare chunks except one small one. Called when the last small block has been freed.
     fn release_spares(&mut self) {
         let is_small = |chunk: &Option<Chunk>| chunk.as_ref().is_some_and(|chunk| chunk.pages as usize <= SPARE_PAGES);
         let kept = self.chunks.iter().position(is_small);
@@ -258,7 +263,7 @@ impl Blocks {
     fn add_chunk(&mut self) -> usize {
         let pages = (self.all_pages / 4).max(1).next_power_of_two().min(CHUNK_PAGES_MAX);
         let layout = chunk_layout(pages);
-        // SAFETY: the layout has a size.
+        // SAFETY: the layout has a non-zero size.
         let base = allocated(unsafe { alloc(layout) }, layout);
         assert!((base.as_ptr().addr() + layout.size()) >> 47 == 0, "user addresses have 47 bits");
         let number = self.vacant.pop().map_or(self.chunks.len(), |number| number as usize);
@@ -274,7 +279,7 @@ impl Blocks {
         number
     }
 
-    /// Gives an empty chunk back.
+    /// Returns an empty chunk to the global allocator.
     fn release_chunk(&mut self, number: usize) {
         let chunk = self.chunks[number].take().expect("only existing chunks are released");
         self.vacant.push(number as u32);
@@ -295,7 +300,7 @@ impl Blocks {
         }
     }
 
-    /// Puts a page that is in no list at the front of its class's.
+    /// Inserts an unlinked page at the front of its class's list.
     #[inline(never)]
     fn link_first(&mut self, class: usize, page: Page) {
         match self.pages[class] {
@@ -334,15 +339,15 @@ impl Blocks {
 impl Drop for Blocks {
     fn drop(&mut self) {
         for chunk in self.chunks.drain(..).flatten() {
-            // SAFETY: allocated in `add_chunk` with this layout. Blocks in it die with the arena: `free` cannot be
-            // called any more.
+            // SAFETY: allocated in `add_chunk` with this layout. The chunk's blocks cannot be freed again after the
+            // arena is dropped.
             unsafe { dealloc(chunk.base.as_ptr(), chunk_layout(chunk.pages as usize)) }
         }
     }
 }
 
-/// Blocks of any size from the global allocator that are freed with their owner: a ring of them is kept, so that who
-/// drops a million small blocks and a large one frees the large one and walks nothing else.
+/// Blocks of any size from the global allocator, linked in a circular list and freed on drop. The list lets an owner
+/// free its few large blocks without visiting its many small ones.
 #[derive(Default)]
 pub struct LargeBlocks {
     first: Option<NonNull<Link>>,
@@ -350,11 +355,11 @@ pub struct LargeBlocks {
     bytes: usize,
 }
 
-/// What stands in front of such a block.
+/// The header that precedes each block in `LargeBlocks`.
 struct Link {
     next: NonNull<Link>,
     prev: NonNull<Link>,
-    /// Bytes of the block, the link left out.
+    /// The size of the block in bytes, excluding this header.
     size: usize,
 }
 
@@ -366,23 +371,23 @@ impl LargeBlocks {
         self.count
     }
 
-    /// Bytes taken from the global allocator.
+    /// Returns the bytes allocated from the global allocator.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// A block of so many bytes at a multiple of 8, uninitialised.
+    /// Allocates an uninitialised, 8-byte aligned block of `size` bytes.
     #[cold]
     pub fn alloc(&mut self, size: usize) -> NonNull<u8> {
         let layout = linked_layout(size);
-        // SAFETY: the layout has a size.
+        // SAFETY: the layout has a non-zero size.
         let link: NonNull<Link> = allocated(unsafe { alloc(layout) }, layout).cast();
         let (next, prev) = match self.first {
-            // SAFETY: the first of the ring is alive, and nobody else holds a reference to a link.
+            // SAFETY: the head of the list is live, and there are no other references to any link.
             Some(first) => (first, unsafe { first.as_ref() }.prev),
             None => (link, link),
         };
-        // SAFETY: the memory is fresh and large enough; `next` and `prev` are alive or the link itself.
+        // SAFETY: the allocation is new and large enough. `next` and `prev` are live links or the new link itself.
         unsafe {
             link.write(Link { next, prev, size });
             (*next.as_ptr()).prev = link;
@@ -391,19 +396,19 @@ impl LargeBlocks {
         self.first = Some(link);
         self.count += 1;
         self.bytes += layout.size();
-        // SAFETY: the block begins behind the link, within the same memory.
+        // SAFETY: the block follows the link in the same allocation.
         unsafe { link.add(1) }.cast()
     }
 
-    /// Takes a block back.
+    /// Frees a block.
     ///
     /// # Safety
-    /// `block` came from `alloc` of this very object, has not been freed since, and is not used any more.
+    /// `block` must be a live allocation from this `LargeBlocks`, and must not be used afterwards.
     #[cold]
     pub unsafe fn free(&mut self, block: NonNull<u8>) {
-        // SAFETY: a link stands in front of every block that `alloc` gave.
+        // SAFETY: every block returned by `alloc` is preceded by a link.
         let link: NonNull<Link> = unsafe { block.cast::<Link>().sub(1) };
-        // SAFETY: as above; its neighbours are alive, or it is its own neighbour.
+        // SAFETY: the link is live, and its neighbours are live links or the link itself.
         let layout = unsafe {
             let Link { next, prev, size } = link.read();
             (*next.as_ptr()).prev = prev;
@@ -421,7 +426,7 @@ impl LargeBlocks {
 impl Drop for LargeBlocks {
     fn drop(&mut self) {
         while let Some(first) = self.first {
-            // SAFETY: the first of the ring is alive, and its owner, who is gone, uses none of the blocks any more.
+            // SAFETY: the head of the list is live, and the owner is being dropped, so no block is used again.
             unsafe { self.free(first.add(1).cast()) }
         }
     }
@@ -431,7 +436,7 @@ fn linked_layout(size: usize) -> Layout {
     large_layout(size_of::<Link>() + size)
 }
 
-/// The first bytes of a page.
+/// The header at the start of a page.
 #[derive(Clone, Copy)]
 #[repr(C)]
 struct PageHeader {
@@ -439,25 +444,25 @@ struct PageHeader {
     prev: Page,
     chunk: u32,
     class: u16,
-    /// Offset of the first block that was freed, 0 if there is none.
+    /// The offset of the first block in the free list, or 0 if the list is empty.
     free: u16,
-    /// Offset of the first block never used.
+    /// The offset of the first block that has never been allocated.
     fresh: u16,
     live: u16,
     capacity: u16,
 }
 
-/// A page in use.
+/// A pointer to a page that is in use.
 ///
-/// Its methods are safe to call inside this module because a `Page` is made only of a chunk's memory, in `add_page`,
-/// which writes the head at once, or of a block in it, and is not kept after `release_page`.
+/// Its methods are safe within this module: a `Page` is created only in `add_page`, which initialises the header
+/// immediately, or from a block inside such a page, and is never used after `release_page`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(transparent)]
 struct Page(NonNull<PageHeader>);
 
 impl Page {
     /// # Safety
-    /// `block` lies in a page of an arena that is alive.
+    /// `block` must be inside a page of a live arena.
     #[inline]
     unsafe fn of(block: NonNull<u8>) -> Page {
         let offset = block.as_ptr().addr() % PAGE;
@@ -467,20 +472,20 @@ impl Page {
 
     #[inline]
     fn head(self) -> PageHeader {
-        // SAFETY: see the type.
+        // SAFETY: a `Page` always points to an initialised header.
         unsafe { self.0.read() }
     }
 
     #[inline]
     fn set_head(self, head: PageHeader) {
-        // SAFETY: see the type.
+        // SAFETY: a `Page` always points to the start of a live page.
         unsafe { self.0.write(head) }
     }
 
-    /// A block of a page that has room, and whether it was the last.
+    /// Allocates a block from a page that is not full. Also returns whether the page is now full.
     #[inline]
     fn take_block(self, size: usize) -> (NonNull<u8>, bool) {
-        // SAFETY: see the type; no other reference to the head exists meanwhile.
+        // SAFETY: a `Page` always points to an initialised header, and no other reference to the header exists.
         let head = unsafe { &mut *self.0.as_ptr() };
         head.live += 1;
         let is_full = head.live == head.capacity;
@@ -488,8 +493,7 @@ impl Page {
         if offset == 0 {
             let offset = head.fresh;
             head.fresh += size as u16;
-            // SAFETY: fewer blocks are alive than the page has room for and none is on the free list, so the next
-            // one lies within the page.
+            // SAFETY: the page is not full and its free list is empty, so the next unused block is within the page.
             return (unsafe { self.0.cast::<u8>().add(offset as usize) }, is_full);
         }
         // SAFETY: the free list holds offsets of blocks of this page.
@@ -499,12 +503,12 @@ impl Page {
         (block, is_full)
     }
 
-    /// Takes a block back; the number of blocks alive now, and of those there is room for.
+    /// Returns a block to the page. Returns the number of live blocks and the page's capacity.
     #[inline]
     fn put_block(self, block: NonNull<u8>) -> (u16, u16) {
-        // SAFETY: see the type; no other reference to the head exists meanwhile.
+        // SAFETY: a `Page` always points to an initialised header, and no other reference to the header exists.
         let head = unsafe { &mut *self.0.as_ptr() };
-        // SAFETY: the block has at least 16 bytes, is aligned to 8 and nobody's any more.
+        // SAFETY: the block has at least 16 bytes, is 8-byte aligned and is no longer in use.
         unsafe { block.cast::<u16>().write(head.free) }
         head.free = (block.as_ptr().addr() % PAGE) as u16;
         head.live -= 1;
@@ -512,12 +516,12 @@ impl Page {
     }
 
     fn set_next(self, next: Page) {
-        // SAFETY: see the type.
+        // SAFETY: a `Page` always points to an initialised header.
         unsafe { (*self.0.as_ptr()).next = next }
     }
 
     fn set_prev(self, prev: Page) {
-        // SAFETY: see the type.
+        // SAFETY: a `Page` always points to an initialised header.
         unsafe { (*self.0.as_ptr()).prev = prev }
     }
 
@@ -534,11 +538,11 @@ const fn class_of(size: usize) -> usize {
 }
 
 fn chunk_layout(pages: usize) -> Layout {
-    Layout::from_size_align(pages * PAGE, PAGE).expect("at most 512 KiB and a power of two")
+    Layout::from_size_align(pages * PAGE, PAGE).expect("a chunk is at most 512 KiB and its alignment is a power of two")
 }
 
 fn large_layout(size: usize) -> Layout {
-    Layout::from_size_align(size, ALIGN).expect("sizes of blocks are sizes of things in memory")
+    Layout::from_size_align(size, ALIGN).expect("the size of data in memory fits in a layout")
 }
 
 fn allocated(memory: *mut u8, layout: Layout) -> NonNull<u8> {

@@ -1,27 +1,29 @@
-//! [`Dict`]: a hash table of byte records, the form of big hashes (a payload per key) and big sets (none).
+//! [`Dict`]: a hash table of byte records, used for large hashes (key and payload) and large sets (key only).
 //!
-//! *Duty:* owns its records, one block each, behind a [`Table`] of thin pointers, and lends slices of them out. Every
-//! operation but the move to an arena (below) takes bounded time, whatever the dict holds.
-//! *Does not know:* Redis, what a payload means, encodings.
-//! *Invariants:* every handle of the table points at a record that `write_record` filled; a record's block has
-//! `Blocks::class_size` of the record's length. Records of more than [`SMALL_MAX`] bytes are `large` from the first one
-//! on, and freed with it; others come from the global allocator, or from the arena once there is one. So dropping walks
-//! the records only while there is no arena.
-//! *Counterpart in C Redis:* the `dict` of `sds` under `OBJ_ENCODING_HT`, three allocations a field.
+//! Each record is one block, referenced from a [`Table`] of thin pointers. Every operation takes bounded time
+//! regardless of the dict's size, except the migration to an arena described below.
 //!
-//! # A record
+//! Invariants: every handle in the table points to a record initialised by `write_record`, in a block of the record's
+//! `Blocks::class_size`. Records larger than [`SMALL_MAX`] bytes always belong to `large` and are freed with it. Other
+//! records come from the arena if there is one, and otherwise from the global allocator. Dropping therefore visits the
+//! records only if there is no arena.
+//!
+//! Counterpart in C Redis: the `dict` of `sds` under `OBJ_ENCODING_HT`, with three allocations per field.
+//!
+//! # Record layout
 //! ```text
-//! key length   1 byte; or 255 and 4 bytes
+//! key length       1 byte; or 255 followed by 4 bytes
 //! key
-//! payload length, as the key's     } only in a dict with payloads
-//! payload                          }
+//! payload length   same format   } only in a dict with payloads
+//! payload                        }
 //! ```
 //!
 //! # The arena
-//! Blocks of 8-byte classes cost less than the global allocator's, but a page of 16 KiB serves a single class, which
-//! is a waste for a dict of a hundred records. So a dict begins with the global allocator and moves once, when it has
-//! `ARENA_LEN` records or more that fill a page for each class they use; at `ARENA_ALWAYS` records in any case, so
-//! that the move takes well below a millisecond. When it has shrunk, [`Dict::compact`] gives room back.
+//! The arena's 8-byte size classes waste less than the global allocator's, but each class needs its own 16 KiB page,
+//! which is too much for a small dict. A dict therefore starts on the global allocator. It migrates once it has at
+//! least `ARENA_LEN` records and they fill one page per size class on average. It always migrates at `ARENA_ALWAYS`
+//! records, which keeps the migration well below a millisecond. [`Dict::compact`] releases memory after the dict
+//! shrinks.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
@@ -36,16 +38,16 @@ use crate::base::copy;
 use crate::base::hash::HashSeed;
 use crate::base::rng::Rng;
 
-/// Records from which on an arena may pay.
+/// The minimum number of records at which an arena is considered.
 const ARENA_LEN: usize = 1000;
-/// Records at which the arena comes whatever it costs.
+/// The number of records at which the dict always migrates to an arena.
 const ARENA_ALWAYS: usize = 8192;
-/// Bytes of an arena's page.
+/// The size of an arena page in bytes.
 const PAGE: usize = 16 * 1024;
-/// A length field's first byte that says four more follow.
+/// The marker byte for a length that is stored in the next four bytes.
 const LONG: u8 = u8::MAX;
 
-/// See the module's header.
+/// A hash table of byte records. See the module documentation.
 pub struct Dict {
     table: Table,
     seed: HashSeed,
@@ -53,23 +55,23 @@ pub struct Dict {
     /// Bytes in blocks of up to `SMALL_MAX` from the global allocator.
     small_bytes: usize,
     large: LargeBlocks,
-    /// The classes of small blocks ever used, a bit each.
+    /// A bitmap of the small size classes used so far.
     classes: u64,
     has_payloads: bool,
 }
 
 impl Dict {
-    /// An empty dict with payloads; allocates nothing.
+    /// Creates an empty dict with payloads, without allocating.
     pub fn new(seed: HashSeed) -> Dict {
         Dict::of_kind(seed, true)
     }
 
-    /// An empty dict of keys alone: its records have no place for a payload, which is always empty.
+    /// Creates an empty dict that stores only keys. Payloads take no space and read as empty.
     pub fn keys_only(seed: HashSeed) -> Dict {
         Dict::of_kind(seed, false)
     }
 
-    /// An empty dict of the same kind and seed.
+    /// Returns an empty dict of the same kind and with the same seed.
     pub fn empty_like(&self) -> Dict {
         Dict::of_kind(self.seed, self.has_payloads)
     }
@@ -96,19 +98,19 @@ impl Dict {
         self.table.is_empty()
     }
 
-    /// The hash of a key in this dict and in every other under the same seed.
+    /// Returns the hash of a key. It is valid for every dict with the same seed.
     #[inline]
     pub fn hash(&self, key: &[u8]) -> u64 {
         self.seed.hash(key)
     }
 
-    /// A key's payload, empty in a dict of keys alone.
+    /// Returns the payload of a key, which is empty in a keys-only dict.
     #[inline]
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
         self.get_hashed(self.hash(key), key)
     }
 
-    /// [`get`](Dict::get) by a hash that is known already.
+    /// Like [`get`](Dict::get), with a precomputed hash.
     #[inline]
     pub fn get_hashed(&self, hash: u64, key: &[u8]) -> Option<&[u8]> {
         let slot = self.slot(hash, key)?;
@@ -125,7 +127,7 @@ impl Dict {
         self.slot(hash, key).is_some()
     }
 
-    /// The first key with this hash that `wanted` accepts: for indexes that remember hashes.
+    /// Returns the first record with this hash that `predicate` accepts. For indexes that store only hashes.
     pub fn find_by_hash(&self, hash: u64, mut predicate: impl FnMut(&[u8], &[u8]) -> bool) -> Option<(&[u8], &[u8])> {
         let mut is_match = |h| {
             let (key, payload) = self.record(h).parts(self.has_payloads);
@@ -135,23 +137,23 @@ impl Dict {
         Some(self.record(slot.handle()).parts(self.has_payloads))
     }
 
-    /// A key's payload to be overwritten by one of the same length.
+    /// Returns the payload of a key for in-place modification.
     pub fn get_mut(&mut self, key: &[u8]) -> Option<&mut [u8]> {
         let slot = self.slot(self.hash(key), key)?;
         let payload = self.record(slot.handle()).payload(self.has_payloads);
-        // SAFETY: the bytes lie in a record of this dict, which is borrowed for writing; no other reference to them
-        // is alive. The record was made by us from an exposed pointer, so it may be written through.
+        // SAFETY: the bytes are in a record of this dict, which is mutably borrowed, so no other reference to them
+        // exists. The pointer has the exposed provenance of our own allocation, so it is writable.
         Some(unsafe { std::slice::from_raw_parts_mut(payload.as_ptr().cast_mut(), payload.len()) })
     }
 
-    /// Adds a key or gives it another payload. `true`: the key is new.
+    /// Inserts a key or replaces its payload. Returns true if the key is new.
     pub fn insert(&mut self, key: &[u8], payload: &[u8]) -> bool {
         self.insert_hashed(self.hash(key), key, payload)
     }
 
-    /// [`insert`](Dict::insert) by a hash that is known already.
+    /// Like [`insert`](Dict::insert), with a precomputed hash.
     pub fn insert_hashed(&mut self, hash: u64, key: &[u8], payload: &[u8]) -> bool {
-        debug_assert!(self.has_payloads || payload.is_empty(), "a dict of keys alone has no payloads");
+        debug_assert!(self.has_payloads || payload.is_empty(), "a keys-only dict has no payloads");
         if let Some(slot) = self.slot(hash, key) {
             if self.has_payloads {
                 self.overwrite(slot, key, payload);
@@ -168,7 +170,7 @@ impl Dict {
         true
     }
 
-    /// Takes a key out; `false` if it was not there.
+    /// Removes a key. Returns false if it did not exist.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         self.remove_hashed(self.hash(key), key)
     }
@@ -182,13 +184,13 @@ impl Dict {
         true
     }
 
-    /// All keys with their payloads, in no useful order.
+    /// Iterates over all keys and payloads in arbitrary order.
     pub fn iter(&self) -> Iter<'_> {
         Iter { handles: self.table.iter(), has_payloads: self.has_payloads, life: PhantomData }
     }
 
-    /// One step of SCAN: calls `visit` for each record of a bucket and returns the next cursor, 0 at the end. See
-    /// [`Table::scan`] for what is promised.
+    /// Runs one step of SCAN: calls `visit` for each record of a bucket. Returns the next cursor, or 0 at the end. See
+    /// [`Table::scan`] for the guarantees.
     pub fn scan<'a>(&'a self, cursor: u64, mut visit: impl FnMut(&'a [u8], &'a [u8])) -> u64 {
         self.table.scan(cursor, |h| {
             let (key, payload) = self.record(h).parts(self.has_payloads);
@@ -196,13 +198,13 @@ impl Dict {
         })
     }
 
-    /// A random record, each as likely as any other.
+    /// Returns a uniformly chosen record.
     pub fn random(&self, rng: &mut Rng) -> Option<(&[u8], &[u8])> {
         let handle = self.table.random(|| rng.next_u64())?;
         Some(self.record(handle).parts(self.has_payloads))
     }
 
-    /// Makes the table large enough at once, if the dict is empty.
+    /// Presizes an empty dict for `expected` records. Does nothing if the dict is not empty.
     pub fn reserve(&mut self, expected: usize) {
         self.table.reserve(expected);
         if self.is_empty() && expected >= ARENA_ALWAYS {
@@ -210,31 +212,33 @@ impl Dict {
         }
     }
 
-    /// Puts growing and shrinking off while a child process shares the memory.
+    /// Pauses or resumes table resizing, to limit copy-on-write while a forked child is running.
     pub fn set_resize_paused(&mut self, paused: bool) {
         self.table.set_resize_paused(paused);
     }
 
-    /// Some due splits or merges after a time of holding back. `true`: there are more.
+    /// Performs up to `steps` bucket splits or merges that were deferred while resizing was paused. Returns true if
+    /// more remain.
     pub fn rebalance(&mut self, steps: usize) -> bool {
         let seed = &self.seed;
         // SAFETY: handles of our own table point at live records.
         self.table.rebalance(steps, |h| seed.hash(unsafe { Record::of(h) }.key()))
     }
 
-    /// Heap bytes held.
+    /// Returns the heap usage in bytes.
     pub fn memory(&self) -> usize {
         let arena = self.arena.as_ref().map_or(0, |arena| size_of::<Arena>() + arena.held_bytes());
         self.table.memory_usage() + arena + self.small_bytes + self.large.bytes()
     }
 
-    /// Of these, what removed records have left in the arena.
+    /// Returns the arena bytes left unused by removed records.
     #[inline]
     pub fn spare_bytes(&self) -> usize {
         self.arena.as_ref().map_or(0, |arena| arena.spare_bytes())
     }
 
-    /// A step towards giving that back, if it is this share of what is in use, in hundredths. `false`: there is none to do.
+    /// Runs one defragmentation step if the spare bytes are at least `percent` percent of the used bytes. Returns false
+    /// if there is nothing to do.
     pub fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool {
         let Some(arena) = &mut self.arena else { return false };
         match arena.next_step(&self.table, percent, moves) {
@@ -246,21 +250,22 @@ impl Dict {
             }
         }
         for &old in &moves.bucket {
-            // SAFETY: a handle of our own table, which comes once; its record is read before its block is freed.
+            // SAFETY: the handle comes from this table and appears only once. Its record is read before its block is
+            // freed.
             let record = unsafe { Record::of(old) };
             let len = record.len(self.has_payloads);
-            // SAFETY: with an arena every small block is of the arena; others stay where they are.
+            // SAFETY: once there is an arena, every small block belongs to it. Large blocks are never relocated.
             let Some(new) = (unsafe { arena.relocate(record.at, len) }) else { continue };
             let slot = self.table.find(self.seed.hash(record.key()), |other| other == old);
-            self.table.replace(slot.expect("the table has just shown it"), handle_of(new));
-            // SAFETY: the table has forgotten it.
+            self.table.replace(slot.expect("the handle was just read from the table"), handle_of(new));
+            // SAFETY: the table no longer points to the old block.
             unsafe { arena.free(record.at, len) };
             moves.moved += 1;
         }
         true
     }
 
-    /// About how many calls of `free` it takes to drop the dict.
+    /// Returns the approximate number of `free` calls needed to drop the dict.
     pub fn free_effort(&self) -> usize {
         let small = match &self.arena {
             None => self.len() - self.large.count(),
@@ -269,7 +274,7 @@ impl Dict {
         self.table.free_effort() + small + self.large.count()
     }
 
-    /// Figures for DEBUG HTSTATS-KEY.
+    /// Returns the statistics for DEBUG HTSTATS-KEY.
     pub fn stats(&self) -> TableStats {
         self.table.stats()
     }
@@ -279,21 +284,21 @@ impl Dict {
         self.table.find(hash, |h| is_same(self.record(h).key(), key))
     }
 
-    /// The record behind a handle of this dict's table.
+    /// Returns the record for a handle from this dict's table.
     #[inline]
     fn record(&self, handle: Handle) -> Record<'_> {
-        // SAFETY: handles of our own table point at live records, which nobody changes while the dict is borrowed.
+        // SAFETY: handles from this table point to live records, which cannot change while the dict is borrowed.
         unsafe { Record::of(handle) }
     }
 
-    /// Gives the record in `slot` another payload, in place if its block stays the same.
+    /// Replaces the payload of the record in `slot`, in place if the size class stays the same.
     fn overwrite(&mut self, slot: Slot, key: &[u8], payload: &[u8]) {
         let at = pointer_of(slot.handle());
         let old_len = self.record(slot.handle()).len(true);
         let key_len = prefixed_len(key);
         if Blocks::class_size(old_len) == Blocks::class_size(key_len + prefixed_len(payload)) {
-            // SAFETY: the record is ours and borrowed for writing; the new payload ends within the same block and,
-            // being somebody else's borrowed bytes, does not overlap it.
+            // SAFETY: the record is mutably borrowed and the new payload fits in its block. `payload` is a separate
+            // shared borrow, so it cannot overlap the block.
             unsafe { write_prefixed(at.add(key_len), payload) };
             return;
         }
@@ -302,12 +307,12 @@ impl Dict {
         self.free_record(at);
     }
 
-    /// A block with a new record in it.
+    /// Allocates a block and writes a new record into it.
     fn add_record(&mut self, key: &[u8], payload: &[u8]) -> NonNull<u8> {
         let payload = self.has_payloads.then_some(payload);
         let len = prefixed_len(key) + payload.map_or(0, prefixed_len);
         let at = self.allocate(len);
-        // SAFETY: a fresh block of this length overlaps nothing.
+        // SAFETY: the block is newly allocated with this length, so it overlaps nothing.
         unsafe { write_record(at, key, payload) };
         at
     }
@@ -326,17 +331,17 @@ impl Dict {
         allocate_globally(size)
     }
 
-    /// Frees the block of a record that the table has forgotten.
+    /// Frees a record that has been removed from the table.
     fn free_record(&mut self, at: NonNull<u8>) {
-        // SAFETY: the record was taken out of the table just now and is still whole.
+        // SAFETY: the record was just removed from the table and is still intact.
         let len = unsafe { Record::of(handle_of(at)) }.len(self.has_payloads);
         let size = Blocks::class_size(len);
         if len > SMALL_MAX {
-            // SAFETY: so long a record came from `large`; nobody uses it any more.
+            // SAFETY: a record of this length was allocated from `large`, and it is no longer in use.
             return unsafe { self.large.free(at) };
         }
         if let Some(arena) = &mut self.arena {
-            // SAFETY: with an arena every small block is of the arena; nobody uses it any more.
+            // SAFETY: once there is an arena, every small block belongs to it. The block is no longer in use.
             return unsafe { arena.free(at, len) };
         }
         self.small_bytes -= size;
@@ -344,7 +349,7 @@ impl Dict {
         unsafe { dealloc(at.as_ptr(), layout(size)) }
     }
 
-    /// Moves to an arena if that pays now.
+    /// Migrates the records to an arena if that is now worthwhile.
     #[cold]
     fn consider_arena(&mut self) {
         let pages = self.classes.count_ones() as usize;
@@ -354,14 +359,14 @@ impl Dict {
         let mut arena = Box::<Arena>::default();
         let has_payloads = self.has_payloads;
         self.table.remap(|handle| {
-            // SAFETY: a handle of our own table; its record is read before its block is freed.
+            // SAFETY: the handle comes from this table, and its record is read before its block is freed.
             let len = unsafe { Record::of(handle) }.len(has_payloads);
             if len > SMALL_MAX {
                 return handle;
             }
             let (old, new) = (pointer_of(handle), arena.alloc(len));
-            // SAFETY: both blocks have `len` bytes, the new one is fresh. The old one was allocated globally, as
-            // there was no arena, and the table gets the new one's address in place of it.
+            // SAFETY: both blocks have `len` bytes and do not overlap. There was no arena, so the old block came from
+            // the global allocator. The table is updated to point to the new block.
             unsafe {
                 std::ptr::copy_nonoverlapping(old.as_ptr(), new.as_ptr(), len);
                 dealloc(old.as_ptr(), layout(Blocks::class_size(len)));
@@ -372,11 +377,11 @@ impl Dict {
         self.arena = Some(arena);
     }
 
-    /// Moves back to the global allocator.
+    /// Migrates the records back to the global allocator.
     fn leave_arena(&mut self) {
         let (arena, mut table) = (self.arena.take(), std::mem::take(&mut self.table));
         table.remap(|handle| {
-            // SAFETY: a handle of our own table; the arena is still there.
+            // SAFETY: the handle comes from this table, and the arena has not been dropped yet.
             let record = unsafe { Record::of(handle) };
             let (key, payload) = record.parts(self.has_payloads);
             if record.len(self.has_payloads) > SMALL_MAX { handle } else { handle_of(self.add_record(key, payload)) }
@@ -395,7 +400,8 @@ impl Drop for Dict {
             // SAFETY: each record is visited once, before its block is freed, and never read again.
             let len = unsafe { Record::of(handle) }.len(self.has_payloads);
             if len <= SMALL_MAX {
-                // SAFETY: such a block was allocated globally with the size of its class.
+                // SAFETY: without an arena, a small block comes from the global allocator and has the size of its
+                // class.
                 unsafe { dealloc(pointer_of(handle).as_ptr(), layout(Blocks::class_size(len))) }
             }
         }
@@ -430,13 +436,13 @@ impl<'a> Iterator for Iter<'a> {
     #[inline]
     fn next(&mut self) -> Option<(&'a [u8], &'a [u8])> {
         let handle = self.handles.next()?;
-        // SAFETY: a handle of the dict that is borrowed for 'a.
+        // SAFETY: the handle comes from a dict that is borrowed for `'a`.
         let record: Record<'a> = unsafe { Record::of(handle) };
         Some(record.parts(self.has_payloads))
     }
 }
 
-/// A record, borrowed from its dict. Whether it has a payload, only the dict knows.
+/// A record borrowed from its dict. The record does not store whether it has a payload; the dict does.
 #[derive(Clone, Copy)]
 struct Record<'a> {
     at: NonNull<u8>,
@@ -445,16 +451,17 @@ struct Record<'a> {
 
 impl<'a> Record<'a> {
     /// # Safety
-    /// The handle points at a record that [`write_record`] filled and that nobody changes or frees for `'a`.
+    /// The handle must point to a record initialised by [`write_record`] that is neither modified nor freed during
+    /// `'a`.
     #[inline]
     unsafe fn of(handle: Handle) -> Record<'a> {
         Record { at: pointer_of(handle), life: PhantomData }
     }
 
-    /// Where the bytes counted by the length field at `offset` begin and end.
+    /// Returns the start and end offsets of the bytes whose length prefix is at `offset`.
     #[inline]
     fn span(self, offset: usize) -> (usize, usize) {
-        // SAFETY: `offset` is that of a length field of this record: 0, or the key's end where a payload is.
+        // SAFETY: `offset` is the position of a length prefix: 0, or the end of the key if there is a payload.
         unsafe {
             let field = self.at.add(offset);
             match field.read() {
@@ -469,7 +476,7 @@ impl<'a> Record<'a> {
 
     #[inline]
     fn bytes(self, (start, end): (usize, usize)) -> &'a [u8] {
-        // SAFETY: `span` gives places inside the record, which were written and live for 'a.
+        // SAFETY: `span` returns offsets inside the record, which is initialised and lives for `'a`.
         unsafe { std::slice::from_raw_parts(self.at.add(start).as_ptr(), end - start) }
     }
 
@@ -488,7 +495,7 @@ impl<'a> Record<'a> {
         (self.key(), self.payload(has_payload))
     }
 
-    /// Bytes of the whole record.
+    /// Returns the length of the whole record in bytes.
     #[inline]
     fn len(self, has_payload: bool) -> usize {
         let key_end = self.span(0).1;
@@ -506,17 +513,17 @@ fn pointer_of(handle: Handle) -> NonNull<u8> {
     NonNull::new(std::ptr::with_exposed_provenance_mut(handle.bits() as usize)).expect("a handle is never zero")
 }
 
-/// Bytes of a length field and what it counts.
+/// Returns the length of `bytes` including its length prefix.
 #[inline]
 fn prefixed_len(bytes: &[u8]) -> usize {
     bytes.len() + if bytes.len() < LONG as usize { 1 } else { 5 }
 }
 
 /// # Safety
-/// `at` is writable for `prefixed_len` of each part and overlaps neither.
+/// `at` must be writable for the `prefixed_len` of both parts and must overlap neither.
 #[inline]
 unsafe fn write_record(at: NonNull<u8>, key: &[u8], payload: Option<&[u8]>) {
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         let end = write_prefixed(at, key);
         if let Some(payload) = payload {
@@ -525,13 +532,13 @@ unsafe fn write_record(at: NonNull<u8>, key: &[u8], payload: Option<&[u8]>) {
     }
 }
 
-/// Writes a length and the bytes; returns where they end.
+/// Writes `bytes` with a length prefix. Returns a pointer past the last byte written.
 ///
 /// # Safety
-/// `at` is writable for `prefixed_len(bytes)` bytes, which do not overlap `bytes`.
+/// `at` must be writable for `prefixed_len(bytes)` bytes and must not overlap `bytes`.
 #[inline]
 unsafe fn write_prefixed(at: NonNull<u8>, bytes: &[u8]) -> NonNull<u8> {
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         let mut end = if bytes.len() < LONG as usize {
             at.write(bytes.len() as u8);
@@ -551,7 +558,7 @@ unsafe fn write_prefixed(at: NonNull<u8>, bytes: &[u8]) -> NonNull<u8> {
 }
 
 fn layout(size: usize) -> Layout {
-    Layout::from_size_align(size, 8).expect("sizes of blocks are sizes of things in memory")
+    Layout::from_size_align(size, 8).expect("the size of data in memory fits in a layout")
 }
 
 fn allocate_globally(size: usize) -> NonNull<u8> {

@@ -1,20 +1,21 @@
-//! [`Elem`]: one element of a packed collection, an integer or a string, and its coding.
+//! [`Elem`]: a listpack element, which is an integer or a string, and its encoding.
 //!
-//! *Duty:* the head and the bytes of an element, as small as its text allows. Both packed forms ([`super::pack`],
-//! [`super::listpack`]) consist of such elements. *Does not know:* what stands around an element: counts, back
-//! lengths, ends.
-//! *Invariants:* a text that is a canonical decimal integer of 64 bits is kept as [`Elem::Int`] by [`Elem::parse`], and
-//! every element has one shortest coding, which [`encode`] writes. [`decode`] reads longer ones too, and refuses
-//! everything else; it never reads beyond the bytes it was given.
-//! *Counterpart in C Redis:* `lpEncodeGetType`, `lpGet`.
+//! Both packed formats ([`super::pack`] and [`super::listpack`]) are sequences of such elements, and add their own
+//! counts, back-lengths and terminators. A sequence of encoded elements without any of those is called a run.
+//!
+//! Invariants: [`Elem::parse`] turns every canonical 64-bit decimal integer into an [`Elem::Int`]. [`encode`] writes
+//! the unique shortest encoding. [`decode`] also accepts longer encodings, rejects invalid ones and never reads past
+//! its input.
+//!
+//! Counterpart in C Redis: `lpEncodeGetType`, `lpGet`.
 //!
 //! ```text
-//! 0nnnnnnn                       integer 0 to 127
-//! 10nnnnnn                       n bytes follow
-//! 110nnnnn n                     integer of 13 bits, signed
-//! 1110nnnn n                     n bytes follow
-//! F0 u32                         n bytes follow
-//! F1 i16, F2 i24, F3 i32, F4 i64 integer                 numbers after F. are little endian, before it big endian
+//! 0nnnnnnn                         integer from 0 to 127
+//! 10nnnnnn                         string of n bytes
+//! 110nnnnn n                       signed 13-bit integer (big endian)
+//! 1110nnnn n                       string of n bytes (big endian)
+//! F0 u32                           string of n bytes (little endian)
+//! F1 i16, F2 i24, F3 i32, F4 i64   integer (little endian)
 //! ```
 
 mod walk;
@@ -26,8 +27,7 @@ pub(super) use walk::{after, find};
 use crate::base::hash::HashSeed;
 use crate::base::{copy, num};
 
-/// Where an element begins: a byte offset in the packed form it came from. Good until that form is changed in front
-/// of it.
+/// The byte offset of an element in a packed sequence. Valid until the sequence is modified before that offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pos(pub(super) u32);
 
@@ -43,10 +43,10 @@ impl Pos {
     }
 }
 
-/// Room for the text of any integer.
+/// A buffer large enough for any `i64` in decimal.
 pub type DigitBuf = [u8; 24];
 
-/// An element.
+/// An element of a packed collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Elem<'a> {
     Int(i64),
@@ -54,10 +54,10 @@ pub enum Elem<'a> {
 }
 
 impl<'a> Elem<'a> {
-    /// The element that stands for this text.
+    /// Converts a string to an element, using `Int` if the string is a canonical integer.
     #[inline(always)]
     pub fn parse(string: &'a [u8]) -> Elem<'a> {
-        // The longest integer has 20 characters, and none begins with anything but a digit or a minus.
+        // An integer has at most 20 characters and starts with a digit or a minus sign.
         match string.first() {
             Some(b'0'..=b'9' | b'-') if string.len() <= num::MAX_DECIMAL_LEN => {
                 num::parse_i64(string).map_or(Elem::Str(string), Elem::Int)
@@ -66,13 +66,14 @@ impl<'a> Elem<'a> {
         }
     }
 
-    /// As [`Elem::parse`] gives it: tables have integers as texts, and so may files.
+    /// Returns the element as [`Elem::parse`] would produce it. Hash tables store integers as strings, and files may do
+    /// so too.
     #[inline(always)]
     pub fn canonical(self) -> Elem<'a> {
         if let Elem::Str(string) = self { Elem::parse(string) } else { self }
     }
 
-    /// The same for equal elements; not that of an integer's text.
+    /// Hashes the element. An `Int` and its decimal `Str` hash differently, so compare only canonical elements.
     #[inline(always)]
     pub fn hash(self, seed: &HashSeed) -> u64 {
         match self {
@@ -89,7 +90,7 @@ impl<'a> Elem<'a> {
         }
     }
 
-    /// The element's text: its own bytes, or its digits in `buf`.
+    /// Returns the element as a string. An integer is formatted into `buf`.
     #[inline]
     pub fn to_bytes<'b>(self, buf: &'b mut DigitBuf) -> &'b [u8]
     where
@@ -98,13 +99,14 @@ impl<'a> Elem<'a> {
         match self {
             Elem::Str(own) => own,
             Elem::Int(value) => {
-                let digits: &mut num::IntBuf = (&mut buf[..num::MAX_DECIMAL_LEN]).try_into().expect("a prefix");
+                let digits: &mut num::IntBuf =
+                    (&mut buf[..num::MAX_DECIMAL_LEN]).try_into().expect("the slice has the length of an IntBuf");
                 num::format_i64(value, digits)
             }
         }
     }
 
-    /// Appends the element's text.
+    /// Appends the element to `out` as a string.
     #[inline]
     pub fn write_to(self, out: &mut Vec<u8>) {
         match self {
@@ -119,7 +121,7 @@ impl<'a> Elem<'a> {
         out
     }
 
-    /// How long the text is.
+    /// Returns the length of the element as a string.
     #[inline]
     pub fn str_len(self) -> usize {
         match self {
@@ -128,7 +130,7 @@ impl<'a> Elem<'a> {
         }
     }
 
-    /// The integer, if the element is one.
+    /// Returns the value if the element is an integer.
     #[inline]
     pub fn as_int(self) -> Option<i64> {
         match self {
@@ -138,7 +140,7 @@ impl<'a> Elem<'a> {
     }
 }
 
-/// A text that elements are compared with: read as an integer once, not once per element.
+/// A search string, parsed as an integer once instead of once per comparison.
 #[derive(Clone, Copy)]
 pub struct Needle<'a> {
     string: &'a [u8],
@@ -160,16 +162,16 @@ impl<'a> Needle<'a> {
     }
 }
 
-/// Strings shorter than this have their length in the head.
+/// Strings shorter than this have a one-byte header.
 const SHORT: usize = 1 << 6;
-/// Strings shorter than this have their length in the head and one byte more.
+/// Strings shorter than this have a header of at most two bytes.
 const MIDDLE: usize = 1 << 12;
 const LONG_HEAD: usize = 5;
 
-/// An element's head, and its integer if it is one: at most nine bytes, written into a buffer of this size.
+/// A buffer for an element's header, including the value of an integer: at most nine bytes.
 pub(super) type Head = [u8; 9];
 
-/// Writes the head into `head` and returns its length; the bytes of a string follow it.
+/// Writes the element's header into `head` and returns its length. The bytes of a string are not included.
 #[inline]
 pub(super) fn head(elem: Elem<'_>, head: &mut Head) -> usize {
     match elem {
@@ -214,7 +216,7 @@ fn int_head(value: i64, head: &mut Head) -> usize {
     1 + width
 }
 
-/// The head of an element that has one byte of it, as nearly all have, and the bytes behind that.
+/// Returns the header byte and payload of an element with a one-byte header, which is the common case.
 #[inline]
 pub(super) fn short(elem: Elem<'_>) -> Option<(u8, &[u8])> {
     match elem {
@@ -224,7 +226,7 @@ pub(super) fn short(elem: Elem<'_>) -> Option<(u8, &[u8])> {
     }
 }
 
-/// How many bytes [`encode`] appends.
+/// Returns the number of bytes that [`encode`] appends.
 #[inline]
 pub fn encoded_len(elem: Elem<'_>) -> usize {
     match elem {
@@ -235,7 +237,7 @@ pub fn encoded_len(elem: Elem<'_>) -> usize {
     }
 }
 
-/// Appends an element.
+/// Appends the encoding of an element.
 #[inline(always)]
 pub fn encode(out: &mut Vec<u8>, elem: Elem<'_>) {
     if let Some((head, string)) = short(elem) {
@@ -249,7 +251,7 @@ fn encode_long(out: &mut Vec<u8>, elem: Elem<'_>) {
     let mut buf = [0; 9];
     let len = head(elem, &mut buf);
     if out.capacity() - out.len() >= buf.len() {
-        // A piece of a fixed size takes no call.
+        // A fixed-size copy avoids a call to `memcpy`.
         out.extend_from_slice(&buf);
         out.truncate(out.len() - buf.len() + len);
     } else {
@@ -260,7 +262,8 @@ fn encode_long(out: &mut Vec<u8>, elem: Elem<'_>) {
     }
 }
 
-/// The element that `bytes` begin with, and how many of them it takes.
+/// Decodes the element at the start of `bytes`. Returns it with its encoded length, or `None` if it is invalid or
+/// truncated.
 #[inline(always)]
 pub fn decode(bytes: &[u8]) -> Option<(Elem<'_>, usize)> {
     match *bytes.first()? {
@@ -277,7 +280,8 @@ pub fn decode(bytes: &[u8]) -> Option<(Elem<'_>, usize)> {
     }
 }
 
-// What these two give fits two registers. A whole element would come through memory, and take the common ones along.
+// `long_string` and `wide_int` return values that fit in two registers. Returning an `Elem` would go through memory and
+// slow down the common cases in `decode` too.
 #[inline(never)]
 fn long_string(head: u8, bytes: &[u8]) -> Option<&[u8]> {
     if head == 0xf0 {
@@ -293,7 +297,7 @@ fn wide_int(head: u8, bytes: &[u8]) -> Option<(i64, NonZeroUsize)> {
     let (value, len) = match (head, &bytes[1..]) {
         (0xc0..=0xdf, &[low, ..]) => (i64::from(i16::from_be_bytes([head, low]) << 3 >> 3), 2),
         (0xf1, rest) => (i16::from_le_bytes(*rest.first_chunk()?).into(), 3),
-        // Read with the head, which is shifted out.
+        // Read four bytes including the header byte, then shift the header out.
         (0xf2, _) => ((i32::from_le_bytes(*bytes.first_chunk()?) >> 8).into(), 4),
         (0xf3, rest) => (i32::from_le_bytes(*rest.first_chunk()?).into(), 5),
         (0xf4, rest) => (i64::from_le_bytes(*rest.first_chunk()?), 9),
@@ -302,7 +306,7 @@ fn wide_int(head: u8, bytes: &[u8]) -> Option<(i64, NonZeroUsize)> {
     Some((value, NonZeroUsize::new(len)?))
 }
 
-/// How many bytes the element takes that `bytes` begin with. The element is one that [`decode`] accepts.
+/// Returns the encoded length of the element at the start of `bytes`, which must be valid.
 #[inline]
 pub(super) fn skip(bytes: &[u8]) -> usize {
     match bytes[0] {
@@ -315,8 +319,8 @@ pub(super) fn skip(bytes: &[u8]) -> usize {
     }
 }
 
-/// By their head, the bytes of integers that have several. A table, or the compiler makes one long chain of all cases,
-/// which whoever looks for an element pays for each.
+/// The encoded lengths of multi-byte integers, indexed by header byte. Without a table the compiler emits a long chain
+/// of comparisons, which every step of a search would pay for.
 static INT_LENS: [u8; 256] = {
     let mut lens = [0; 256];
     let mut head = 0xc0;
@@ -337,12 +341,13 @@ fn skip_long(head: u8, bytes: &[u8]) -> usize {
     }
 }
 
-/// How many bytes the element takes that `bytes` begin with, if it is seen at a glance that it lies within them, one more
-/// byte behind it, and is coded as [`encode`] would code what [`Elem::parse`] makes of its text.
+/// Fast path for validation: returns the encoded length of the first element if it is shorter than 32 bytes and
+/// evidently canonical, meaning identical to the result of [`Elem::parse`] and [`encode`]. `None` means that the slow
+/// path must decide.
 #[inline(always)]
 pub(super) fn canonical_len(bytes: &[u8; 32]) -> Option<usize> {
-    let word = i64::from_le_bytes(*bytes.first_chunk().expect("eight of them"));
-    // The integer of so many bits behind the head, if fewer would not do.
+    let word = i64::from_le_bytes(*bytes.first_chunk().expect("32 bytes contain an 8-byte chunk"));
+    // Whether the `bits`-bit integer after the header does not fit in `fewer` bits.
     let needs = |bits: u32, fewer: u32| !matches!(word << (56 - bits) >> (64 - bits) >> (fewer - 1), 0 | -1);
     match bytes[0] {
         head @ 0x80..=0x9e => {
@@ -360,7 +365,8 @@ pub(super) fn canonical_len(bytes: &[u8; 32]) -> Option<usize> {
     }
 }
 
-/// Makes room for `new` bytes at `at`, where `old` bytes were. What stands in the room is not said.
+/// Resizes the `old` bytes at offset `at` to `new` bytes, shifting the rest. The contents of the resized range are
+/// unspecified.
 #[inline]
 pub(super) fn make_room(bytes: &mut Vec<u8>, at: usize, old: usize, new: usize) {
     let len = bytes.len();
@@ -378,7 +384,7 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
 
-    /// Codings as 7.0.15 writes them (from DUMP of lists of one element, back length cut off).
+    /// The expected bytes come from Redis 7.0.15: DUMP of one-element lists, with the back-length removed.
     #[test]
     fn element_encodings_match_redis() {
         let long = [b'x'; 64];
@@ -441,7 +447,7 @@ mod tests {
             assert_eq!((back.to_vec(), back.str_len()), (string.clone(), string.len()));
             assert!(back.eq_bytes(&string) && Needle::new(&string).matches(back));
             assert!(!back.eq_bytes(b"other") && !Needle::new(b"other").matches(back));
-            // Cut short anywhere, it is refused.
+            // A truncated encoding is rejected.
             for cut in [0, len / 2, len - 1] {
                 assert_eq!(decode(&out[..cut]), None, "{cut} of {len}");
             }
@@ -466,7 +472,7 @@ mod tests {
                 assert_eq!(skip(&bytes), len);
                 let mut again = Vec::new();
                 encode(&mut again, elem);
-                assert!(again.len() <= len, "the coding that is written is the shortest");
+                assert!(again.len() <= len, "encode writes the shortest encoding");
             }
         }
         for head in 0xf5..=0xff {

@@ -1,14 +1,16 @@
-//! [`Intset`]: a set of integers as a sorted array of the narrowest width that holds them all.
+//! [`Intset`]: a set of integers stored as a sorted array of the narrowest sufficient width.
 //!
-//! *Duty:* the form of small sets whose members are all integers. *Does not know:* when a set is too large for it, or
-//! where its bytes lie: [`IntsetRef`] reads them wherever they are.
-//! *Invariants:* ascending, nothing twice. The width only grows. Who has bytes of unknown origin asks
-//! [`Intset::validate`] or [`Intset::from_wire`]; on other bytes the methods may panic, but they read no others.
-//! *Counterpart in C Redis:* `intset.c`.
+//! This is the encoding of small sets that contain only integers. [`IntsetRef`] reads the same bytes from any borrowed
+//! slice.
+//!
+//! Invariants: the values are strictly ascending, and the width never shrinks. Untrusted bytes must go through
+//! [`Intset::validate`] or [`Intset::from_wire`]. On invalid bytes the methods may panic, but never read out of bounds.
+//!
+//! Counterpart in C Redis: `intset.c`.
 //!
 //! ```text
 //! width u8: 2, 4 or 8   value …                                        in memory
-//! width u32   count u32   value …                                      on the wire (RDB files, DUMP)
+//! width u32   count u32   value …                                      serialized (RDB files, DUMP)
 //! ```
 
 use super::element::make_room;
@@ -17,7 +19,7 @@ use crate::base::rng::Rng;
 const HEADER: usize = 1;
 const WIRE_HEADER: usize = 8;
 
-/// Integers in bytes of their own.
+/// An owned intset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Intset {
     bytes: Vec<u8>,
@@ -42,7 +44,7 @@ impl Intset {
         Intset { bytes: vec![2] }
     }
 
-    /// Bytes that [`Intset::into_bytes`] gave or [`Intset::validate`] accepts.
+    /// Wraps bytes that came from [`Intset::into_bytes`] or passed [`Intset::validate`].
     pub fn from_bytes(bytes: Vec<u8>) -> Intset {
         debug_assert!(Intset::validate(&bytes));
         Intset { bytes }
@@ -67,12 +69,12 @@ impl Intset {
         self.as_ref().is_empty()
     }
 
-    /// The heap bytes it takes.
+    /// Returns the size of the heap buffer in bytes.
     pub fn capacity(&self) -> usize {
         self.bytes.capacity()
     }
 
-    /// Adds a value. `false`: it was there.
+    /// Adds a value. Returns false if it was already present.
     pub fn insert(&mut self, value: i64) -> bool {
         let width = width_of(value);
         if width > self.as_ref().width() {
@@ -90,14 +92,14 @@ impl Intset {
         }
     }
 
-    /// Removes a value. `false`: it was not there.
+    /// Removes a value. Returns false if it was not present.
     pub fn remove(&mut self, value: i64) -> bool {
         let Ok(index) = self.as_ref().search(value) else { return false };
         self.remove_at(index);
         true
     }
 
-    /// Removes the value with so many smaller ones.
+    /// Removes the value at `index` in ascending order.
     pub fn remove_at(&mut self, index: usize) {
         let width = self.as_ref().width();
         make_room(&mut self.bytes, HEADER + index * width, width, 0);
@@ -112,7 +114,7 @@ impl Intset {
         self.bytes = wide;
     }
 
-    /// Whether these bytes are a set of integers from end to end.
+    /// Returns true if `bytes` is a valid intset in the in-memory format.
     pub fn validate(bytes: &[u8]) -> bool {
         let Some((&width, values)) = bytes.split_first() else { return false };
         matches!(width, 2 | 4 | 8)
@@ -120,7 +122,7 @@ impl Intset {
             && IntsetRef { bytes }.iter().is_sorted_by(|a, b| a < b)
     }
 
-    /// The set that stands in an RDB file or a DUMP payload; none if the bytes are no set.
+    /// Parses the format used in RDB files and DUMP payloads. Returns `None` if it is invalid or empty.
     pub fn from_wire(wire: &[u8]) -> Option<Intset> {
         let (header, values) = wire.split_first_chunk::<WIRE_HEADER>()?;
         let [a, b, c, d, e, f, g, h] = *header;
@@ -136,14 +138,14 @@ impl Intset {
     }
 }
 
-/// The bytes of an [`Intset`], wherever they lie.
+/// A borrowed view of an [`Intset`].
 #[derive(Clone, Copy, Debug)]
 pub struct IntsetRef<'a> {
     bytes: &'a [u8],
 }
 
 impl<'a> IntsetRef<'a> {
-    /// Bytes that [`Intset::into_bytes`] gave or [`Intset::validate`] accepts.
+    /// Wraps bytes that came from [`Intset::into_bytes`] or passed [`Intset::validate`].
     #[inline]
     pub fn new(bytes: &'a [u8]) -> IntsetRef<'a> {
         IntsetRef { bytes }
@@ -159,7 +161,7 @@ impl<'a> IntsetRef<'a> {
         self.bytes.len()
     }
 
-    /// Bytes per value: 2, 4 or 8.
+    /// Returns the number of bytes per value: 2, 4 or 8.
     #[inline]
     pub fn width(self) -> usize {
         usize::from(self.bytes[0])
@@ -175,7 +177,7 @@ impl<'a> IntsetRef<'a> {
         self.bytes.len() <= HEADER
     }
 
-    /// The value with `index` smaller ones.
+    /// Returns the value at `index` in ascending order.
     #[inline]
     pub fn get(self, index: usize) -> Option<i64> {
         (index < self.len()).then(|| self.value(index))
@@ -196,7 +198,7 @@ impl<'a> IntsetRef<'a> {
         width_of(value) <= self.width() && self.search(value).is_ok()
     }
 
-    /// How many values are smaller, and whether this one is there.
+    /// Binary search: returns `Ok` with the value's index, or `Err` with its insertion point.
     #[inline]
     fn search(self, value: i64) -> Result<usize, usize> {
         let values = &self.bytes[HEADER..];
@@ -207,18 +209,18 @@ impl<'a> IntsetRef<'a> {
         }
     }
 
-    /// The values, ascending.
+    /// Iterates over the values in ascending order.
     #[inline]
     pub fn iter(self) -> impl DoubleEndedIterator<Item = i64> + ExactSizeIterator + Clone + use<'a> {
         (0..self.len()).map(move |index| self.value(index))
     }
 
-    /// One of the values, each equally likely.
+    /// Returns a uniformly chosen value.
     pub fn random(self, rng: &mut Rng) -> Option<i64> {
         self.get(rng.index(self.len()))
     }
 
-    /// Appends the form in which RDB files and DUMP payloads hold the set.
+    /// Appends the set in the format used in RDB files and DUMP payloads.
     pub fn write_wire(self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.width() as u32).to_le_bytes());
         out.extend_from_slice(&(self.len() as u32).to_le_bytes());
@@ -233,7 +235,7 @@ fn nth<const WIDTH: usize>(values: &[u8], index: usize) -> [u8; WIDTH] {
 
 fn search<const WIDTH: usize>(values: &[u8], value: i64, read: impl Fn([u8; WIDTH]) -> i64) -> Result<usize, usize> {
     let values = values.as_chunks().0;
-    // Sets are mostly filled in ascending order: what is beyond the last is found at once.
+    // Fast path: sets are usually filled in ascending order.
     if values.last().is_some_and(|last| read(*last) < value) {
         return Err(values.len());
     }

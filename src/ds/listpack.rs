@@ -1,15 +1,18 @@
-//! [`Listpack`]: a sequence of elements in one string of bytes, walked from either end.
+//! [`Listpack`]: a sequence of elements in one byte buffer, traversable in both directions.
 //!
-//! *Duty:* the nodes of lists and streams, in the very bytes in which RDB files and DUMP payloads hold them.
-//! *Does not know:* what its elements mean, or where its bytes lie: [`ListpackRef`] reads them wherever they are.
-//! *Invariants:* the stated size is the length; elements that [`element::decode`] accepts, each with its length behind
-//! it; the end byte. Who has bytes of unknown origin asks [`Listpack::validate`] first; on other bytes the methods may
-//! panic, but they read no others.
-//! *Counterpart in C Redis:* `listpack.c`.
+//! The bytes are exactly those of the listpacks in RDB files and DUMP payloads, for example the nodes of lists and
+//! streams. [`ListpackRef`] reads the same bytes from any borrowed slice.
+//!
+//! Invariants: the size field equals the buffer length. Every element is accepted by [`element::decode`] and followed
+//! by its back-length, and the last byte is the terminator. Untrusted bytes must pass [`Listpack::validate`] first. On
+//! invalid bytes the methods may panic, but never read out of bounds.
+//!
+//! Counterpart in C Redis: `listpack.c`.
 //!
 //! ```text
-//! size u32   count u16   element … FF       little endian; a count of 65535 says "count them"
-//! element    coding (see element.rs), its length: 7 bits a byte, high ones first, all but the leftmost marked
+//! size u32   count u16   element … FF    little endian; a count of 65535 means that the elements must be counted
+//! element    its encoding (see element.rs), then the back-length: the length of the encoding in 7 bits per byte,
+//!            most significant first, with the top bit set in every byte but the first
 //! ```
 
 mod reader;
@@ -26,7 +29,7 @@ const HEADER: usize = 6;
 const END: u8 = 0xff;
 const EMPTY: [u8; HEADER + 1] = [7, 0, 0, 0, 0, 0, END];
 
-/// Elements in bytes of their own.
+/// An owned listpack.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listpack {
     bytes: Vec<u8>,
@@ -38,9 +41,9 @@ impl Default for Listpack {
     }
 }
 
-/// How many bytes the length behind a coding of `len` bytes takes.
+/// Returns the size of the back-length for an element whose encoding has `len` bytes.
 ///
-/// The greatest number of most widths already takes the next width, as in Redis 7.0. See [`AMBIGUOUS_LENGTHS`].
+/// As in Redis 7.0, the largest value that would fit in 2, 3 or 4 bytes uses one byte more. See [`AMBIGUOUS_LENGTHS`].
 #[inline]
 fn backlen_width(len: usize) -> usize {
     match len {
@@ -68,10 +71,10 @@ pub fn has_ambiguous_element(mut run: &[u8]) -> bool {
     false
 }
 
-/// The most that [`backlen_width`] says.
+/// The maximum size of a back-length in bytes.
 pub const MAX_BACKLEN_WIDTH: usize = 5;
 
-/// Elements up to this length are copied with a few bytes of what is behind them.
+/// Elements shorter than this are copied with a fixed-size copy, which includes some trailing bytes.
 const SHORT_COPY: usize = 32;
 
 #[inline]
@@ -88,21 +91,21 @@ fn write_backlen(dst: &mut [u8], len: usize) {
     }
 }
 
-/// How many bytes an element takes in a listpack.
+/// Returns the size of an element in a listpack, including its back-length.
 #[inline]
 pub fn element_len(elem: Elem<'_>) -> usize {
     let len = element::encoded_len(elem);
     len + backlen_width(len)
 }
 
-/// How many bytes the element takes that `bytes` begin with.
+/// Returns the size of the element at the start of `bytes`, including its back-length.
 #[inline]
 fn skip(bytes: &[u8]) -> usize {
     let len = element::skip(bytes);
     len + backlen_width(len)
 }
 
-/// An element and its length behind it, over the bytes that `room` begins with.
+/// Writes an element and its back-length at the start of `dst`.
 #[inline]
 fn fill_with_backlen(dst: &mut [u8], elem: Elem<'_>) {
     let len = element::encoded_len(elem);
@@ -115,14 +118,14 @@ impl Listpack {
         Listpack { bytes: EMPTY.to_vec() }
     }
 
-    /// Room for so many bytes in all.
+    /// Creates an empty listpack with a total capacity of `bytes`.
     pub fn with_capacity(bytes: usize) -> Listpack {
         let mut own = Vec::with_capacity(bytes.max(EMPTY.len()));
         own.extend_from_slice(&EMPTY);
         Listpack { bytes: own }
     }
 
-    /// Bytes that [`Listpack::into_bytes`] gave. Bytes of other origin go through [`Reader`].
+    /// Wraps bytes that came from [`Listpack::into_bytes`]. Bytes from other sources must go through [`Reader`].
     pub fn from_bytes(bytes: Vec<u8>) -> Listpack {
         debug_assert!(Listpack::validate(&bytes));
         Listpack { bytes }
@@ -152,12 +155,12 @@ impl Listpack {
         self.bytes.len()
     }
 
-    /// The heap bytes it takes.
+    /// Returns the size of the heap buffer in bytes.
     pub fn capacity(&self) -> usize {
         self.bytes.capacity()
     }
 
-    /// Gives back room that is not needed.
+    /// Releases unused capacity.
     pub fn shrink_to_fit(&mut self) {
         self.bytes.shrink_to_fit();
     }
@@ -167,7 +170,7 @@ impl Listpack {
         self.bytes.extend_from_slice(&EMPTY);
     }
 
-    /// Appends the element that stands for this text.
+    /// Appends a string, encoded as an integer if possible.
     #[inline]
     pub fn push(&mut self, string: &[u8]) {
         self.push_elem(Elem::parse(string));
@@ -190,13 +193,13 @@ impl Listpack {
         self.update_header(1);
     }
 
-    /// Puts an element in front of all others.
+    /// Inserts an element at the front.
     #[inline]
     pub fn push_front(&mut self, string: &[u8]) {
         self.insert_elem(Pos::at(HEADER), Elem::parse(string));
     }
 
-    /// Puts an element in front of the one at `at`, or at the end.
+    /// Inserts an element before position `at`, which may be the end.
     #[inline]
     pub fn insert(&mut self, at: Pos, string: &[u8]) {
         self.insert_elem(at, Elem::parse(string));
@@ -210,7 +213,7 @@ impl Listpack {
         self.update_header(1);
     }
 
-    /// Puts another element in the place of the one at `at`.
+    /// Replaces the element at `at`.
     pub fn replace(&mut self, at: Pos, string: &[u8]) {
         self.replace_elem(at, Elem::parse(string));
     }
@@ -223,7 +226,7 @@ impl Listpack {
         self.update_header(0);
     }
 
-    /// Removes the element at `at` and those behind it, `elements` in all or as many as there are.
+    /// Removes up to `elements` elements, starting at `at`.
     pub fn remove(&mut self, at: Pos, elements: usize) {
         let (start, mut end, mut removed) = (at.offset(), at.offset(), 0);
         while removed < elements && self.bytes[end] != END {
@@ -234,7 +237,7 @@ impl Listpack {
         self.update_header_after_removal(removed);
     }
 
-    /// Removes the element at `at` and all behind it. `kept` says how many are left.
+    /// Removes all elements from `at` onwards. `kept` must be the number of elements before `at`.
     pub fn truncate(&mut self, at: Pos, kept: usize) {
         self.bytes.truncate(at.offset());
         self.bytes.push(END);
@@ -242,7 +245,7 @@ impl Listpack {
         self.update_header(0);
     }
 
-    /// Takes the first element off and shows it to `take` before it goes.
+    /// Removes the first element and returns the result of calling `take` on it.
     #[inline]
     pub fn pop_front<R>(&mut self, take: impl FnOnce(Elem<'_>) -> R) -> Option<R> {
         let first = self.as_ref().first()?;
@@ -253,7 +256,7 @@ impl Listpack {
         Some(taken)
     }
 
-    /// Takes the last element off and shows it to `take` before it goes.
+    /// Removes the last element and returns the result of calling `take` on it.
     #[inline]
     pub fn pop_back<R>(&mut self, take: impl FnOnce(Elem<'_>) -> R) -> Option<R> {
         let last = self.as_ref().last()?;
@@ -272,13 +275,13 @@ impl Listpack {
         self.update_header(more);
     }
 
-    /// Appends elements of a pack or of a list.
+    /// Appends a run of encoded elements from a `ForwardListpack` or a quicklist node.
     pub fn append_run(&mut self, elements: PackRun<'_>) {
         let run = elements.encoded();
         self.append_with(run.len() + elements.count * MAX_BACKLEN_WIDTH, |writer| _ = writer.run(run));
     }
 
-    /// Appends what `write` writes, which takes `room` bytes at most.
+    /// Appends the elements that `write` produces, which must take at most `max_bytes` bytes.
     #[inline(always)]
     pub fn append_with(&mut self, max_bytes: usize, write: impl FnOnce(&mut Writer<'_>)) {
         let start = self.bytes.len() - 1;
@@ -291,7 +294,7 @@ impl Listpack {
         self.update_header(count);
     }
 
-    /// Writes the size, and a count greater by `more`.
+    /// Updates the size field and adds `more` to the count field.
     #[inline]
     fn update_header(&mut self, more: usize) {
         let size = self.bytes.len() as u32;
@@ -314,17 +317,17 @@ impl Listpack {
         self.bytes[4..HEADER].copy_from_slice(&(count.min(COUNT_UNKNOWN) as u16).to_le_bytes());
     }
 
-    /// Whether these bytes are a listpack from end to end: nothing in them is believed.
+    /// Returns true if `bytes` is a well-formed listpack. Every field is checked, so the input may be untrusted.
     pub fn validate(bytes: &[u8]) -> bool {
         Listpack::check(bytes).is_ok()
     }
 
-    /// [`Listpack::validate`], with the reason.
+    /// Like [`Listpack::validate`], but returns the reason for a failure.
     pub fn check(bytes: &[u8]) -> Result<(), &'static str> {
         Listpack::check_each(bytes, |_| ())
     }
 
-    /// [`Listpack::check`], which shows `each` the elements on its way, up to where something is wrong.
+    /// Like [`Listpack::check`], but also calls `each` for every element up to the first error.
     #[inline]
     pub fn check_each<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Result<(), &'static str> {
         let mut reader = Reader::new(bytes)?;
@@ -335,14 +338,14 @@ impl Listpack {
     }
 }
 
-/// The bytes of a [`Listpack`], wherever they lie.
+/// A borrowed view of a [`Listpack`].
 #[derive(Clone, Copy, Debug)]
 pub struct ListpackRef<'a> {
     bytes: &'a [u8],
 }
 
 impl<'a> ListpackRef<'a> {
-    /// Bytes that [`Listpack::into_bytes`] gave or [`Listpack::validate`] accepts.
+    /// Wraps bytes that came from [`Listpack::into_bytes`] or passed [`Listpack::validate`].
     #[inline]
     pub fn new(bytes: &'a [u8]) -> ListpackRef<'a> {
         ListpackRef { bytes }
@@ -353,13 +356,13 @@ impl<'a> ListpackRef<'a> {
         self.bytes
     }
 
-    /// How many bytes it takes in all.
+    /// Returns the total size in bytes.
     #[inline]
     pub fn byte_len(self) -> usize {
         self.bytes.len()
     }
 
-    /// How many elements there are.
+    /// Returns the number of elements.
     #[inline]
     pub fn len(self) -> usize {
         let stated = self.header_count();
@@ -389,31 +392,31 @@ impl<'a> ListpackRef<'a> {
         Listpack { bytes: self.bytes.to_vec() }
     }
 
-    /// The elements in order, each with its place; from the back with `rev`.
+    /// Iterates over the elements and their positions. The iterator is double-ended.
     #[inline]
     pub fn iter(self) -> Iter<'a> {
         self.iter_from(Pos::at(HEADER))
     }
 
-    /// The elements from `at` on.
+    /// Iterates over the elements starting at `at`.
     #[inline]
     pub fn iter_from(self, at: Pos) -> Iter<'a> {
         Iter { bytes: self.bytes, at: at.offset(), end: self.bytes.len() - 1 }
     }
 
-    /// Where the first element is.
+    /// Returns the position of the first element.
     #[inline]
     pub fn first(self) -> Option<Pos> {
         self.checked(HEADER)
     }
 
-    /// Where the last element is.
+    /// Returns the position of the last element.
     #[inline]
     pub fn last(self) -> Option<Pos> {
         self.prev(self.end())
     }
 
-    /// Behind the last element: where one is inserted to be the last.
+    /// Returns the position after the last element, where an insert appends.
     #[inline]
     pub fn end(self) -> Pos {
         Pos::at(self.bytes.len() - 1)
@@ -426,23 +429,23 @@ impl<'a> ListpackRef<'a> {
 
     #[inline]
     pub fn get(self, at: Pos) -> Elem<'a> {
-        element::decode(&self.bytes[at.offset()..]).expect("there is an element where one was found").0
+        element::decode(&self.bytes[at.offset()..]).expect("a position refers to a valid element").0
     }
 
-    /// Where the element behind this one is.
+    /// Returns the position of the element after `at`.
     #[inline]
     pub fn next(self, at: Pos) -> Option<Pos> {
         let at = at.offset();
         self.checked(at + skip(&self.bytes[at..]))
     }
 
-    /// Where the element in front of this one is.
+    /// Returns the position of the element before `at`.
     #[inline]
     pub fn prev(self, at: Pos) -> Option<Pos> {
         (at.offset() > HEADER).then(|| Pos::at(before(self.bytes, at.offset())))
     }
 
-    /// Where the element with so many in front of it is: reached from the end that is nearer.
+    /// Returns the position of the element at `index`, scanning from the nearer end.
     pub fn nth(self, index: usize) -> Option<Pos> {
         let stated = self.header_count();
         if stated < COUNT_UNKNOWN && index > stated / 2 {
@@ -458,7 +461,7 @@ impl<'a> ListpackRef<'a> {
         self.checked(at)
     }
 
-    /// Where the element with so many behind it is.
+    /// Returns the position of the element at `index`, counted from the back.
     pub fn nth_back(self, index: usize) -> Option<Pos> {
         let mut at = self.last()?;
         for _ in 0..index {
@@ -467,18 +470,18 @@ impl<'a> ListpackRef<'a> {
         Some(at)
     }
 
-    /// The first of the elements number 0, `step`, 2 `step`, … that has this text.
+    /// Returns the position of the first element equal to `string`, checking every `step`-th element.
     #[inline]
     pub fn find(self, string: &[u8], step: usize) -> Option<Pos> {
         self.find_from(Pos::at(HEADER), string, step)
     }
 
-    /// [`ListpackRef::find`], the element at `from` being number 0.
+    /// Like [`ListpackRef::find`], but starts at `from`.
     pub fn find_from(self, from: Pos, string: &[u8], step: usize) -> Option<Pos> {
         let needle = Needle::new(string);
         let mut at = from.offset();
         while self.bytes[at] != END {
-            let (elem, len) = element::decode(&self.bytes[at..]).expect("elements follow each other to the end");
+            let (elem, len) = element::decode(&self.bytes[at..]).expect("a listpack contains only valid elements");
             if needle.matches(elem) {
                 return Some(Pos::at(at));
             }
@@ -493,7 +496,7 @@ impl<'a> ListpackRef<'a> {
     }
 }
 
-/// Where the element begins that ends at `end`.
+/// Returns the start offset of the element that ends at `end`, using its back-length.
 #[inline]
 fn before(bytes: &[u8], end: usize) -> usize {
     let last = bytes[end - 1];
@@ -511,7 +514,7 @@ fn before(bytes: &[u8], end: usize) -> usize {
     }
 }
 
-/// [`ListpackRef::iter`].
+/// The iterator returned by [`ListpackRef::iter`].
 #[derive(Clone, Debug)]
 pub struct Iter<'a> {
     bytes: &'a [u8],
@@ -527,7 +530,7 @@ impl<'a> Iterator for Iter<'a> {
         if self.at >= self.end {
             return None;
         }
-        let (elem, len) = element::decode(&self.bytes[self.at..]).expect("elements follow each other to the end");
+        let (elem, len) = element::decode(&self.bytes[self.at..]).expect("a listpack contains only valid elements");
         let pos = Pos::at(self.at);
         self.at += len + backlen_width(len);
         Some((pos, elem))
@@ -541,7 +544,7 @@ impl<'a> DoubleEndedIterator for Iter<'a> {
             return None;
         }
         self.end = before(self.bytes, self.end);
-        let (elem, _) = element::decode(&self.bytes[self.end..]).expect("elements follow each other to the end");
+        let (elem, _) = element::decode(&self.bytes[self.end..]).expect("a listpack contains only valid elements");
         Some((Pos::at(self.end), elem))
     }
 }

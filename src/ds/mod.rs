@@ -1,13 +1,13 @@
-//! Containers: bytes and integers in, bytes and integers out.
+//! General-purpose containers of byte strings and integers, independent of Redis semantics.
 //!
-//! *Does not know:* Redis, keys, values, the clock. *Invariants:* std only; everything that can grow large works
-//! in bounded steps; every container is `Send`, so that freeing a big one can be left to another thread.
+//! Start with [`table`], the hash table behind the keyspace and large sets and hashes. [`blocks`] is the arena for its
+//! entries, and [`arena`] wraps one for a single collection. [`dict`] combines a table and an arena to store byte
+//! records. `zset_tree` implements large sorted sets, and [`wheel`] is the timing wheel for expire times. Small
+//! collections use compact encodings: [`pack`] and [`listpack`] are sequences of [`element`]s, and [`intset`] holds
+//! integers. [`quicklist`] is a sequence of packed nodes for large lists.
 //!
-//! Start with [`table`], the hash table under the keyspace and the big sets and hashes; [`blocks`] is the arena
-//! its entries live in, [`arena`] that of one collection;
-//! [`dict`] is both together, for records of bytes; [`ranked`] is the form of big sorted sets;
-//! [`wheel`] holds the deadlines. Small collections are packed: [`element`] is what [`pack`] and [`listpack`] are made
-//! of, [`intset`] holds integers; [`quicklist`] is a row of runs of elements.
+//! Invariants: no third-party dependencies. Every container that can grow large works in bounded steps. Every container
+//! is `Send`, so a large one can be freed on another thread.
 
 pub mod arena;
 pub mod blocks;

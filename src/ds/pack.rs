@@ -1,14 +1,16 @@
-//! [`Pack`]: a short sequence of elements in one string of bytes, read from the front.
+//! `ForwardListpack`: a forward-only listpack for small collections.
 //!
-//! *Duty:* the form of small hashes (field, value, …), lists, sets (members) and sorted sets (member, score, …):
-//! smaller than a listpack, as nobody walks it backwards. *Does not know:* what its elements mean, or where its bytes
-//! lie: [`ForwardListpackRef`] reads them wherever they are. *Invariants:* a count, then elements as [`element::encode`] codes
-//! them, so that a text is found by its coding, and nothing behind them. Who has bytes of unknown origin asks
-//! [`Pack::validate`] first; on other bytes the methods may panic, but they read no others. *Counterpart in C Redis:*
-//! `listpack.c` under small hashes, sets and sorted sets.
+//! It stores small hashes (field, value, …), lists, sets, and sorted sets (member, score, …). It is smaller than a
+//! listpack because it has no back-lengths. `ForwardListpackRef` reads the same bytes from any borrowed slice.
+//!
+//! Invariants: the buffer is a count followed by elements exactly as [`element::encode`] writes them, so a search can
+//! compare encodings. Untrusted bytes must pass `ForwardListpack::validate` first. On invalid bytes the methods may
+//! panic, but never read out of bounds.
+//!
+//! Counterpart in C Redis: `listpack.c` as used for small hashes, sets and sorted sets.
 //!
 //! ```text
-//! count u16, little endian   element …          a count of 65535 says "that many or more": they are counted
+//! count u16, little endian   element …       a count of 65535 means at least that many; len() then scans
 //! ```
 
 mod index;
@@ -22,7 +24,7 @@ pub(super) const COUNT_UNKNOWN: usize = 0xffff;
 pub(super) const HEADER: usize = 2;
 const EMPTY: [u8; HEADER] = [0; HEADER];
 
-/// Elements in bytes of their own.
+/// An owned forward-only listpack.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardListpack {
     bytes: Vec<u8>,
@@ -39,20 +41,20 @@ impl ForwardListpack {
         ForwardListpack { bytes: EMPTY.to_vec() }
     }
 
-    /// Room for so many bytes of elements.
+    /// Creates an empty listpack with capacity for `bytes` bytes of elements.
     pub fn with_capacity(bytes: usize) -> ForwardListpack {
         let mut own = Vec::with_capacity(HEADER + bytes);
         own.extend_from_slice(&EMPTY);
         ForwardListpack { bytes: own }
     }
 
-    /// Bytes that [`Pack::into_bytes`] gave or [`Pack::validate`] accepts.
+    /// Wraps bytes that came from `into_bytes` or passed `validate`.
     pub fn from_bytes(bytes: Vec<u8>) -> ForwardListpack {
         debug_assert!(ForwardListpack::validate(&bytes));
         ForwardListpack { bytes }
     }
 
-    /// Elements as they are coded, `count` of them.
+    /// Creates a listpack from a run of `count` encoded elements.
     pub(super) fn from_run(run: &[u8], count: usize) -> ForwardListpack {
         let mut pack = ForwardListpack::with_capacity(run.len());
         pack.bytes.extend_from_slice(run);
@@ -60,14 +62,14 @@ impl ForwardListpack {
         pack
     }
 
-    /// Room for the count, and behind it so many elements as they are coded.
+    /// Wraps a buffer that holds space for the header followed by `count` encoded elements, and writes the header.
     pub(super) fn with_count(bytes: Vec<u8>, count: usize) -> ForwardListpack {
         let mut pack = ForwardListpack { bytes };
         pack.set_count(count);
         pack
     }
 
-    /// Gives back room that is not needed.
+    /// Releases unused capacity.
     pub fn shrink_to_fit(&mut self) {
         self.bytes.shrink_to_fit();
     }
@@ -91,7 +93,7 @@ impl ForwardListpack {
         self.as_ref().is_empty()
     }
 
-    /// The heap bytes it takes.
+    /// Returns the size of the heap buffer in bytes.
     pub fn capacity(&self) -> usize {
         self.bytes.capacity()
     }
@@ -101,7 +103,7 @@ impl ForwardListpack {
         self.bytes[..HEADER].copy_from_slice(&EMPTY);
     }
 
-    /// Appends the element that stands for this text.
+    /// Appends a string, encoded as an integer if possible.
     #[inline]
     pub fn push(&mut self, string: &[u8]) {
         self.push_elem(Elem::parse(string));
@@ -120,7 +122,7 @@ impl ForwardListpack {
         self.add_to_count(2);
     }
 
-    /// Puts an element in front of the one at `at`, or at the end.
+    /// Inserts an element before position `at`, which may be the end.
     pub fn insert(&mut self, at: Pos, string: &[u8]) {
         self.insert_elem(at, Elem::parse(string));
     }
@@ -130,8 +132,7 @@ impl ForwardListpack {
         self.add_to_count(1);
     }
 
-    /// Puts two elements (a field and its value, a member and its score) in front of the one at `at`, moving what is
-    /// behind them once.
+    /// Inserts two elements (a field and value, or a member and score) before `at`, shifting the rest only once.
     pub fn insert_pair(&mut self, at: Pos, pair: [Elem<'_>; 2]) {
         let lens = pair.map(element::encoded_len);
         let offset = at.offset();
@@ -141,7 +142,7 @@ impl ForwardListpack {
         self.add_to_count(2);
     }
 
-    /// Puts another element in the place of the one at `at`.
+    /// Replaces the element at `at`.
     pub fn replace(&mut self, at: Pos, string: &[u8]) {
         self.replace_elem(at, Elem::parse(string));
     }
@@ -151,7 +152,7 @@ impl ForwardListpack {
         self.write(at.offset(), old, elem);
     }
 
-    /// Removes the element at `at` and those behind it, `elements` in all or as many as there are.
+    /// Removes up to `elements` elements, starting at `at`.
     pub fn remove(&mut self, at: Pos, elements: usize) {
         let (start, mut end, mut removed) = (at.offset(), at.offset(), 0);
         while removed < elements && end < self.bytes.len() {
@@ -179,7 +180,7 @@ impl ForwardListpack {
         self.bytes[..HEADER].copy_from_slice(&(count.min(COUNT_UNKNOWN) as u16).to_le_bytes());
     }
 
-    /// Whether these bytes are a pack from end to end.
+    /// Returns true if `bytes` is a well-formed forward listpack.
     pub fn validate(bytes: &[u8]) -> bool {
         let Some((header, mut rest)) = bytes.split_first_chunk::<HEADER>() else { return false };
         let mut count = 0;
@@ -196,7 +197,7 @@ impl ForwardListpack {
     }
 }
 
-/// Writes an element over the bytes that `room` begins with.
+/// Encodes an element at the start of `dst`.
 #[inline]
 pub(super) fn fill(dst: &mut [u8], elem: Elem<'_>) {
     if let Some((head, string)) = element::short(elem) {
@@ -215,14 +216,14 @@ pub(super) fn fill(dst: &mut [u8], elem: Elem<'_>) {
     }
 }
 
-/// The bytes of a [`Pack`], wherever they lie.
+/// A borrowed view of a `ForwardListpack`.
 #[derive(Clone, Copy, Debug)]
 pub struct ForwardListpackRef<'a> {
     bytes: &'a [u8],
 }
 
 impl<'a> ForwardListpackRef<'a> {
-    /// Bytes that [`Pack::into_bytes`] gave or [`Pack::validate`] accepts.
+    /// Wraps bytes that came from `ForwardListpack::into_bytes` or passed `ForwardListpack::validate`.
     #[inline]
     pub fn new(bytes: &'a [u8]) -> ForwardListpackRef<'a> {
         ForwardListpackRef { bytes }
@@ -233,19 +234,19 @@ impl<'a> ForwardListpackRef<'a> {
         self.bytes
     }
 
-    /// How many bytes it takes, the count included.
+    /// Returns the total size in bytes, including the header.
     #[inline]
     pub fn byte_len(self) -> usize {
         self.bytes.len()
     }
 
-    /// The elements as they are coded, without the count.
+    /// Returns the encoded elements without the header.
     #[inline]
     pub fn run(self) -> &'a [u8] {
         &self.bytes[HEADER..]
     }
 
-    /// How many elements there are.
+    /// Returns the number of elements.
     #[inline(always)]
     pub fn len(self) -> usize {
         let stated = self.header_count();
@@ -271,25 +272,25 @@ impl<'a> ForwardListpackRef<'a> {
         ForwardListpack { bytes: self.bytes.to_vec() }
     }
 
-    /// The elements in order, each with its place.
+    /// Iterates over the elements and their positions.
     #[inline]
     pub fn iter(self) -> Iter<'a> {
         Iter { bytes: self.bytes, at: HEADER }
     }
 
-    /// The elements from `at` on.
+    /// Iterates over the elements starting at `at`.
     #[inline]
     pub fn iter_from(self, at: Pos) -> Iter<'a> {
         Iter { bytes: self.bytes, at: at.offset() }
     }
 
-    /// Where the first element is.
+    /// Returns the position of the first element.
     #[inline]
     pub fn first(self) -> Option<Pos> {
         self.checked(HEADER)
     }
 
-    /// Where an element is inserted to be the last.
+    /// Returns the position after the last element, where an insert appends.
     #[inline]
     pub fn end(self) -> Pos {
         Pos::at(self.bytes.len())
@@ -302,28 +303,28 @@ impl<'a> ForwardListpackRef<'a> {
 
     #[inline]
     pub fn get(self, at: Pos) -> Elem<'a> {
-        element::decode(&self.bytes[at.offset()..]).expect("there is an element where one was found").0
+        element::decode(&self.bytes[at.offset()..]).expect("a position refers to a valid element").0
     }
 
-    /// Where the element behind this one is.
+    /// Returns the position of the element after `at`.
     #[inline]
     pub fn next(self, at: Pos) -> Option<Pos> {
         let at = at.offset();
         self.checked(at + element::skip(&self.bytes[at..]))
     }
 
-    /// Where the element with so many in front of it is.
+    /// Returns the position of the element at `index`.
     pub fn nth(self, index: usize) -> Option<Pos> {
         self.nth_from(Pos::at(HEADER), index)
     }
 
-    /// Where the element is that is so many behind the one at `at`.
+    /// Returns the position reached by skipping `elements` elements from `at`.
     #[inline(always)]
     pub fn nth_from(self, at: Pos, elements: usize) -> Option<Pos> {
         self.checked(element::after(self.bytes, at.offset(), elements))
     }
 
-    /// How many elements are in front of the one at `at`.
+    /// Returns the index of the element at position `at`.
     pub fn index_of(self, at: Pos) -> usize {
         let (mut offset, mut number) = (HEADER, 0);
         while offset < at.offset() {
@@ -333,7 +334,7 @@ impl<'a> ForwardListpackRef<'a> {
         number
     }
 
-    /// Where the elements are.
+    /// Returns the positions of all elements.
     pub fn positions(self) -> Vec<Pos> {
         let mut positions = Vec::with_capacity(self.len());
         let mut next = self.first();
@@ -344,7 +345,7 @@ impl<'a> ForwardListpackRef<'a> {
         positions
     }
 
-    /// For how many pairs of elements, from the first on, something `holds`.
+    /// Returns the number of leading element pairs that satisfy `predicate`.
     #[inline]
     pub fn count_pairs_while(self, mut predicate: impl FnMut(Elem<'a>, Elem<'a>) -> bool) -> usize {
         let (mut elements, mut count) = (self.iter(), 0);
@@ -356,26 +357,26 @@ impl<'a> ForwardListpackRef<'a> {
         count
     }
 
-    /// The first of the elements number 0, `step`, 2 `step`, … that has this text.
+    /// Returns the position of the first element equal to `string`, checking every `step`-th element.
     #[inline]
     pub fn find(self, string: &[u8], step: usize) -> Option<Pos> {
         self.find_from(Pos::at(HEADER), string, step)
     }
 
-    /// The same, counted from the element at `start`.
+    /// Like `find`, but starts at `start`.
     #[inline]
     pub fn find_from(self, start: Pos, string: &[u8], step: usize) -> Option<Pos> {
         element::find(self.bytes, start.offset(), string, step).map(Pos::at)
     }
 
-    /// All elements that have this text.
+    /// Iterates over the positions of all elements equal to `string`.
     pub fn find_all(self, string: &[u8]) -> impl Iterator<Item = Pos> {
         let first = self.find(string, 1);
         std::iter::successors(first, move |at| self.find_from(self.next(*at)?, string, 1))
     }
 }
 
-/// [`ForwardListpackRef::iter`].
+/// An iterator over the elements of a `ForwardListpack` and their positions.
 #[derive(Clone, Debug)]
 pub struct Iter<'a> {
     bytes: &'a [u8],
@@ -390,7 +391,7 @@ impl<'a> Iterator for Iter<'a> {
         if self.at >= self.bytes.len() {
             return None;
         }
-        let (elem, len) = element::decode(&self.bytes[self.at..]).expect("elements follow each other to the end");
+        let (elem, len) = element::decode(&self.bytes[self.at..]).expect("a listpack contains only valid elements");
         let pos = Pos::at(self.at);
         self.at += len;
         Some((pos, elem))

@@ -1,14 +1,16 @@
-//! [`Quicklist`]: a long list as a row of nodes, each holding a run of elements.
+//! [`Quicklist`]: a large list, stored as a sequence of nodes that each hold a run of encoded elements.
 //!
-//! *Duty:* push and pop at both ends in constant time, insert, replace and remove anywhere by moving no more than a
-//! node's bytes, keep inner nodes compressed if asked to. *Does not know:* keys, commands, short lists.
-//! *Invariants:* no node is empty. A node exceeds [`Shape`] only if it holds a single element. With a compress depth,
-//! the outer `depth` nodes at either end are not compressed. `tail` holds the places of the last elements of the last
-//! node, up to its very last one, or nothing.
-//! *Counterpart in C Redis:* `quicklist.c`.
+//! Push and pop take constant time at both ends. Insert, replace and remove move at most one node's bytes. Inner nodes
+//! can be compressed.
 //!
-//! Elements have no lengths behind them, so where the last one of a node begins is not written anywhere. Who pops
-//! from the right has the places of the whole node noted once (`tail`), and takes them off one by one.
+//! Elements have no back-lengths, so the start of a node's last element is not stored. The first pop from the right
+//! caches the offsets of all elements of the last node in `tail`, and later pops consume them.
+//!
+//! Invariants: no node is empty. A node exceeds the `NodeLimits` only if it holds a single element. The outer `depth`
+//! nodes at each end are never compressed. `tail` is empty or holds the offsets of a suffix of the last node's
+//! elements.
+//!
+//! Counterpart in C Redis: `quicklist.c`.
 
 mod node;
 mod nodes;
@@ -27,14 +29,15 @@ pub enum End {
     Right,
 }
 
-/// How a list is cut into nodes.
+/// The size limits and compression settings for the nodes of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeLimits {
-    /// Above 0: so many elements per node, and [`Shape::SAFE_BYTES`]. Below: -1 to -5 are nodes of 4 to 64 KiB.
+    /// If positive, the maximum number of elements per node, which is also limited to `SAFE_BYTES`. Values from -1 to
+    /// -5 select a node size of 4 to 64 KiB.
     pub fill: i32,
-    /// How many nodes at either end are never compressed; 0: none is.
+    /// The number of nodes at each end that are never compressed. 0 disables compression.
     pub depth: usize,
-    /// Elements of so many bytes or more have a node of their own.
+    /// Elements of at least this many bytes get their own node (a "plain" node in Redis).
     pub plain_threshold: usize,
 }
 
@@ -46,7 +49,7 @@ impl Default for NodeLimits {
 
 impl NodeLimits {
     pub const SAFE_BYTES: usize = 8192;
-    /// The reference's limit for elements that share a node.
+    /// The default `plain_threshold`, as in Redis 7.0.
     pub const PLAIN_THRESHOLD: usize = 1 << 30;
 
     fn bytes(&self) -> usize {
@@ -57,24 +60,24 @@ impl NodeLimits {
         if self.fill < 0 { usize::MAX } else { self.fill.clamp(1, 0x7fff) as usize }
     }
 
-    /// Whether so many elements of so many bytes may be one node.
+    /// Returns true if `count` elements with a total size of `bytes` fit in one node.
     #[inline]
     pub fn allows(&self, bytes: usize, count: usize) -> bool {
         bytes <= self.bytes() && count <= self.count()
     }
 }
 
-/// Nodes that were taken out at once; freeing many of them takes a while.
+/// Nodes removed from a list in bulk. Returned to the caller because freeing many of them is slow.
 #[derive(Debug, Default)]
 pub struct Removed(Vec<VecDeque<Node>>);
 
 impl Removed {
-    /// How many frees it takes to drop it.
+    /// Returns the number of `free` calls needed to drop the nodes.
     pub fn free_effort(&self) -> usize {
         self.0.iter().map(VecDeque::len).sum()
     }
 
-    /// Heap bytes, judged by a node of each chunk.
+    /// Estimates the heap usage in bytes from one node of each chunk.
     pub fn memory(&self) -> usize {
         let of_chunk = |nodes: &VecDeque<Node>| nodes.front().map_or(0, Node::capacity) * nodes.len();
         self.0.iter().map(of_chunk).sum()
@@ -89,7 +92,7 @@ pub struct Quicklist {
     tail: Vec<u32>,
 }
 
-/// Below this many elements in the last node the place of its last one is looked for and not noted.
+/// The offsets of the last node's elements are cached in `tail` only if at least this many remain.
 const MIN_CACHED_OFFSETS: usize = 8;
 
 impl Quicklist {
@@ -110,7 +113,7 @@ impl Quicklist {
         list
     }
 
-    /// The elements as a pack, if they are one node of at most so many bytes.
+    /// Converts the list to a `ForwardListpack` if it is a single node of at most `max` bytes.
     pub fn to_pack(&self, max: usize) -> Option<ForwardListpack> {
         match self.nodes.end(End::Left) {
             Some(node) if self.nodes.len() == 1 && node.size() <= max => {
@@ -138,7 +141,7 @@ impl Quicklist {
         self.limits
     }
 
-    /// How large the buffer of a new node may become: all at once when there are full ones already.
+    /// Returns the size in bytes up to which a node's buffer may grow.
     fn target_node_bytes(&self) -> usize {
         self.limits.bytes()
     }
@@ -148,7 +151,7 @@ impl Quicklist {
         Node::with_capacity(if whole { self.target_node_bytes() } else { 0 })
     }
 
-    /// The node holds one element that shares with none.
+    /// Returns true if the node holds a single element too large to share a node.
     #[inline]
     fn is_plain(&self, node: &Node) -> bool {
         node.size() >= self.limits.plain_threshold && node.count() == 1
@@ -171,14 +174,17 @@ impl Quicklist {
         self.len += 1;
         match end {
             End::Left => {
-                let moved = self.nodes.edit_end(end, |node| node.push_front(elem, target)).expect("just made");
+                let moved = self
+                    .nodes
+                    .edit_end(end, |node| node.push_front(elem, target))
+                    .expect("the list has a node at this end");
                 if moved && self.nodes.len() == 1 {
                     self.tail.clear();
                 }
             }
             End::Right => {
                 let pushed = self.nodes.edit_end(end, |node| (node.next_pos(), node.push_back(elem, target)));
-                let (pos, moved) = pushed.expect("just made");
+                let (pos, moved) = pushed.expect("the list has a node at this end");
                 if moved {
                     self.tail.clear();
                 } else if !self.tail.is_empty() {
@@ -188,14 +194,15 @@ impl Quicklist {
         }
     }
 
-    /// As if the elements of a pack from this one on were pushed on the right, but as many at once as a node takes.
+    /// Appends the elements of `pack` from position `from` onwards. Equivalent to pushing each on the right, but copies
+    /// them in bulk, one node at a time.
     pub fn append(&mut self, pack: ForwardListpackRef<'_>, from: Pos) {
         let (limits, mut run) = (self.limits, &pack.bytes()[from.offset()..]);
         while let Some((elem, len)) = element::decode(run) {
             self.push(End::Right, elem);
             run = &run[len..];
             if limits.plain_threshold <= limits.bytes() {
-                // Each must be asked whether it shares a node.
+                // Any element might need a plain node, so each must be pushed individually.
                 continue;
             }
             let (mut bytes, mut count) = (0, 0);
@@ -215,12 +222,12 @@ impl Quicklist {
         }
     }
 
-    /// Adds an empty node for `elem` at one end; what was the end before keeps no room to grow.
+    /// Adds an empty node for `elem` at one end, and shrinks the node that was previously at that end.
     #[cold]
     fn add_node(&mut self, end: End, elem: Elem<'_>) {
         let node =
             if element::encoded_len(elem) < self.target_node_bytes() { self.fresh_node() } else { Node::default() };
-        // On the left the old front may be the back too, whose places have changed with it.
+        // The old front node may also be the last node, and shrinking it invalidates the cached offsets.
         if self.nodes.edit_end(end, Node::shrink).is_some() || end == End::Right {
             self.tail.clear();
         }
@@ -228,7 +235,7 @@ impl Quicklist {
         self.compress_ends();
     }
 
-    /// Takes the outermost element off and shows it to `take` before it goes.
+    /// Removes the element at one end and returns the result of calling `take` on it.
     #[inline]
     pub fn pop<R>(&mut self, end: End, take: impl FnOnce(Elem<'_>) -> R) -> Option<R> {
         let (taken, empty) = match end {
@@ -263,7 +270,7 @@ impl Quicklist {
         self.compress_ends();
     }
 
-    /// Takes the place of the last element out of `tail`, which is filled first if need be.
+    /// Pops the buffer position of the last element from `tail`, refilling `tail` first if it is empty.
     #[inline]
     fn pop_last_pos(&mut self) -> Option<usize> {
         if let Some(pos) = self.tail.pop() {
@@ -278,12 +285,12 @@ impl Quicklist {
         last.map(|pos| pos as usize)
     }
 
-    /// The node of the element number `index`, and its number there. `index` is less than the length.
+    /// Returns the node index and the index within that node for list element `index`, which must be in range.
     fn locate(&self, index: usize) -> (usize, usize) {
         self.nodes.locate(index, self.len)
     }
 
-    /// Shows `visit` the elements from number `index` on, to the right or to the left, until it breaks.
+    /// Calls `visit` for each element from `index` towards the given end, until it returns `Break`.
     #[inline]
     pub fn walk(&self, index: usize, towards: End, mut visit: impl FnMut(Elem<'_>) -> ControlFlow<()>) {
         if index >= self.len {
@@ -298,7 +305,7 @@ impl Quicklist {
                     let run = node.elements(&mut scratch);
                     let mut at = node.offset_among(run, std::mem::take(&mut skip));
                     while at < run.len() {
-                        let (elem, len) = element::decode(&run[at..]).expect("elements follow each other");
+                        let (elem, len) = element::decode(&run[at..]).expect("a node contains only valid elements");
                         if visit(elem).is_break() {
                             return;
                         }
@@ -311,7 +318,8 @@ impl Quicklist {
                 let mut first = Some(within + 1);
                 for node in self.nodes.leftwards(node) {
                     let run = node.elements(&mut scratch);
-                    // Most walks end soon: the places of the others are looked for only if this one does not.
+                    // Most backward walks stop early, so compute the offsets of the nearest elements first and the
+                    // others only if needed.
                     let (near, end) = first.take().map_or((run.len(), run.len()), |count| {
                         let near = node.offset_among(run, count.saturating_sub(NEAR));
                         (near, element::after(run, near, count.min(NEAR)))
@@ -319,7 +327,8 @@ impl Quicklist {
                     for part in [&run[near..end], &run[..near]] {
                         node::offsets(part, &mut offsets);
                         for at in offsets.iter().rev() {
-                            let (elem, _) = element::decode(&part[*at as usize..]).expect("elements follow each other");
+                            let (elem, _) =
+                                element::decode(&part[*at as usize..]).expect("a node contains only valid elements");
                             if visit(elem).is_break() {
                                 return;
                             }
@@ -330,7 +339,7 @@ impl Quicklist {
         }
     }
 
-    /// Hands out the nodes: the run of elements, how many there are, and whether it is one that stands alone.
+    /// Calls `visit` with the uncompressed elements of each node, stopping at the first error.
     pub fn each_node<E>(&self, mut visit: impl FnMut(PackRun<'_>) -> Result<(), E>) -> Result<(), E> {
         let mut scratch = Vec::new();
         for node in self.nodes.iter() {
@@ -346,7 +355,7 @@ impl Quicklist {
         self.nodes.iter().any(|node| node.size() >= min_bytes && test(node.elements(&mut scratch)))
     }
 
-    /// Inserts an element that then has the number `index`, at most the length.
+    /// Inserts an element at `index`, which must not exceed the length.
     pub fn insert(&mut self, index: usize, elem: Elem<'_>) {
         if index == 0 || index == self.len {
             return self.push(if index == 0 { End::Left } else { End::Right }, elem);
@@ -372,7 +381,7 @@ impl Quicklist {
         self.insert_split(at, within, elem);
     }
 
-    /// Cuts a full node in two and puts the element between the halves.
+    /// Splits a full node and inserts the element between the two parts.
     fn insert_split(&mut self, at: usize, within: usize, elem: Elem<'_>) {
         let target = self.target_node_bytes();
         let mut between = at;
@@ -396,7 +405,7 @@ impl Quicklist {
         self.merge_around(at);
     }
 
-    /// Joins the nodes around number `at` where two of them may be one.
+    /// Merges adjacent nodes around node `at` wherever two fit in one.
     fn merge_around(&mut self, at: usize) {
         let mut i = at.saturating_sub(1);
         let mut end = (at + 3).min(self.nodes.len() - 1);
@@ -419,7 +428,7 @@ impl Quicklist {
         self.compress_sides();
     }
 
-    /// Puts another element in the place of number `index`, which is less than the length.
+    /// Replaces the element at `index`, which must be in range.
     pub fn replace(&mut self, index: usize, elem: Elem<'_>) {
         let (at, within) = self.locate(index);
         self.tail.clear();
@@ -449,14 +458,14 @@ impl Quicklist {
         self.compress_around(at, at);
     }
 
-    /// Removes elements from number `index` on: `elements` in all, or as many as there are.
+    /// Removes up to `elements` elements starting at `index`. Returns the nodes that were removed entirely.
     pub fn remove(&mut self, index: usize, elements: usize) -> Removed {
         let left = elements.min(self.len.saturating_sub(index));
         if left == 0 {
             return Removed::default();
         }
         let (first, within) = self.locate(index);
-        // Where what stays behind begins.
+        // The location of the first element after the removed range.
         let (end, rest) = if index + left == self.len { (self.nodes.len(), 0) } else { self.locate(index + left) };
         self.tail.clear();
         self.len -= left;
@@ -484,7 +493,7 @@ impl Quicklist {
         removed
     }
 
-    /// Removes the elements with this text, at most `max` of them, searching from one end. Returns how many.
+    /// Removes up to `max` elements equal to `string`, searching from the given end. Returns the number removed.
     pub fn remove_matching(&mut self, string: &[u8], max: usize, from: End) -> usize {
         let mut scratch = Vec::new();
         let mut removed = 0;
@@ -515,7 +524,7 @@ impl Quicklist {
         self.limits.depth > 0 && at >= self.limits.depth && at + self.limits.depth < self.nodes.len()
     }
 
-    /// Brings nodes that were changed back to the state that their place asks for.
+    /// Compresses or decompresses the nodes from `first` to `last`, as their distance from the ends requires.
     fn compress_around(&mut self, first: usize, last: usize) {
         if self.limits.depth == 0 || self.nodes.is_empty() {
             return;
@@ -526,7 +535,8 @@ impl Quicklist {
         }
     }
 
-    /// The same for the nodes that changed sides when one node came or went at an end.
+    /// Updates the compression of the nodes that crossed the depth boundary after one node was added or removed at an
+    /// end.
     fn compress_ends(&mut self) {
         let (depth, len) = (self.limits.depth, self.nodes.len());
         if depth == 0 {
@@ -539,7 +549,7 @@ impl Quicklist {
         }
     }
 
-    /// The same after nodes came or went anywhere.
+    /// Updates the compression of the outer nodes at both ends after nodes were added or removed anywhere.
     fn compress_sides(&mut self) {
         let (depth, len) = (self.limits.depth, self.nodes.len());
         if depth > 0 && len > 0 {
@@ -548,7 +558,8 @@ impl Quicklist {
         }
     }
 
-    /// Heap bytes. Of many nodes some are asked: whoever asks may be about to delete the list, in no time.
+    /// Estimates the heap usage in bytes from a sample of nodes. Deleting a list calls this, so it must not visit every
+    /// node.
     pub fn memory(&self) -> usize {
         self.nodes.memory() + self.tail.capacity() * std::mem::size_of::<u32>() + std::mem::size_of::<Quicklist>()
     }
@@ -557,28 +568,28 @@ impl Quicklist {
         self.nodes.len()
     }
 
-    /// Bytes of all elements as they are coded, uncompressed.
+    /// Returns the total uncompressed size of the encoded elements in bytes.
     pub fn uncompressed(&self) -> usize {
         self.nodes.iter().map(Node::size).sum()
     }
 
-    /// Nodes that are compressed now.
+    /// Returns the number of compressed nodes.
     pub fn compressed_nodes(&self) -> usize {
         self.nodes.iter().filter(|node| node.is_compressed()).count()
     }
 }
 
-/// The elements of a node as [`Quicklist::each_node`] hands them out.
+/// The encoded elements of one node, as passed to the callback of [`Quicklist::each_node`].
 #[derive(Clone, Copy, Debug)]
 pub struct PackRun<'a> {
     elements: &'a [u8],
     pub count: usize,
-    /// One element that shares with no other, as it is too long.
+    /// Whether this is a single element too large to share a node.
     pub is_plain: bool,
 }
 
 impl<'a> PackRun<'a> {
-    /// All elements of a pack.
+    /// Returns a run of all the elements of `pack`.
     pub fn of(pack: ForwardListpackRef<'a>) -> PackRun<'a> {
         PackRun { elements: pack.run(), count: pack.len(), is_plain: false }
     }

@@ -1,37 +1,38 @@
-//! [`Table`]: the SCAN-safe hash set under the keyspace and under big sets and hashes.
+//! [`Table`]: the SCAN-safe hash table behind the keyspace and large sets and hashes.
 //!
-//! *Duty:* finds a [`Handle`] (a 48-bit number, in practice a thin pointer to an entry) by the hash of its key with
-//! one cache miss for the bucket and one for the entry, at some ten bytes per key, and grows and shrinks one bucket
-//! at a time, so that no insert is ever slow and no second table ever exists.
-//! *Does not know:* what a handle points at, or how keys are hashed or compared: hashes and an `eq` come in with
-//! each call. It never follows a handle (it does prefetch it) and never frees what it stands for.
-//! *Uses only the low 40 bits of a hash* (32 for the bucket, the next 8 for the tag), so that [`super::wheel`], which
-//! remembers 40 bits, can look a key up.
-//! *Invariants:* in a chain every node but the last is full; an overflow node holds at least two entries; a free
-//! lane has tag 0. `tests::check` verifies them.
-//! *Counterpart in C Redis:* `dict.c`.
+//! The table stores [`Handle`]s: 48-bit numbers that are in practice thin pointers to entries. A lookup costs one cache
+//! miss for the bucket and one for the entry, and the overhead is about ten bytes per key. The table resizes one bucket
+//! at a time, so no insert is slow and there is never a second table. The caller supplies the hash and the equality
+//! test with each call; the table prefetches handles but never dereferences or frees them. Only the low 40 bits of a
+//! hash are used (32 for the bucket, 8 for the tag), so that [`super::wheel`], which stores 40 bits, can look up a key.
+//!
+//! Invariants (verified by `tests::check`): every node in a chain except the last is full. An overflow node holds at
+//! least two entries. A free lane has tag 0.
+//!
+//! Counterpart in C Redis: `dict.c`.
 //!
 //! # Layout
-//! A bucket is one cache line of up to nine entries. A full bucket gives up its last lane for a child, an overflow
-//! node of the same layout cut short: 32, 48 or 64 bytes for three, six or nine entries (small ones, because most
-//! chains are one or two entries too long; a third of the table's slack was there).
+//! A bucket is one cache line with nine lanes, each holding one entry. When a bucket overflows, its last lane points to
+//! an overflow node. That node has the same layout, truncated to 32, 48 or 64 bytes for three, six or nine entries.
+//! Most chains overflow by only one or two entries, so full-sized nodes would account for a third of the table's unused
+//! space.
 //! ```text
 //!  byte 0          8    9      10       16            58       64
 //!      +---+-- --+---+------+--------+--------+-- --+--------+
 //!      | t0|     | t8| meta | handle0| handle1|     | handle8|
 //!      +---+-- --+---+------+--------+--------+-- --+--------+
-//!  t: bits 32..40 of the hash, 1 instead of 0; 0 = the lane is free (also of a lane beyond a short node's end)
+//!  t: bits 32..40 of the hash, with 0 mapped to 1; 0 = the lane is free or beyond the end of a short node
 //!  meta: bit 7: handle8 is the address of a child node (t8 is 0 then); bits 0..4: lanes missing in a short node
 //! ```
-//! The first 16 bytes are compared with the wanted tag at once. A handle is read as the upper 48 bits of the eight
-//! bytes that start two before it, which never leaves the node.
+//! A lookup compares the first 16 bytes with the tag in one instruction. A handle is read as the upper 48 bits of an
+//! 8-byte load that starts two bytes before it, so the load stays inside the node.
 //!
-//! # Growing: linear hashing
-//! With N buckets and 2^L <= N < 2^(L+1), a key lives in bucket `hash mod 2^(L+1)` if there is one, else in
-//! `hash mod 2^L`. Bucket N is made by splitting bucket `N - 2^L`, so buckets split in order, whichever is fullest,
-//! and the load (entries per bucket) stays where `LOAD_EIGHTHS` wants it at every size. A merge is the reverse and
-//! needs no hash, since tags do not depend on N. Buckets stand in segments of 64 KiB behind a small directory;
-//! nothing is copied when they become more, except while the first segment is still growing to its full size.
+//! # Resizing: linear hashing
+//! With N buckets and `2^L <= N < 2^(L+1)`, a key is in bucket `hash mod 2^(L+1)` if that bucket exists, and otherwise
+//! in `hash mod 2^L`. Bucket N is created by splitting bucket `N - 2^L`. Buckets therefore split in order, regardless
+//! of which is fullest, and the load factor stays at `LOAD_EIGHTHS` at every size. A merge is the reverse and needs no
+//! hashes, because tags do not depend on N. Buckets are stored in 64 KiB segments reached through a small directory, so
+//! growth copies no buckets once the first segment has its full size.
 #![allow(unsafe_code)]
 
 mod walk;
@@ -42,21 +43,21 @@ use std::ptr::NonNull;
 
 pub use walk::{Iter, TableStats};
 
-/// Entries per bucket, in eighths, above which a bucket is split.
+/// The load factor above which a bucket is split, in eighths of an entry per bucket.
 ///
-/// Memory against entries that cost a second cache miss, measured at 600 thousand / 1 million / 1.2 million entries:
-/// 56 gives 10.6 / 10.3 / 10.6 bytes per entry with 13 / 10 / 13 % of them in overflow nodes, 62 gives 10.0 / 9.6 /
-/// 10.0 with 15 / 12 / 15 %, 68 gives 9.4 / 9.4 / 9.4 with 17 / 18 / 17 %. The times of lookups differ less than
-/// they scatter.
+/// It trades memory against entries in overflow nodes, which cost a second cache miss. Measured at 0.6 / 1.0 / 1.2
+/// million entries: 56 gives 10.6 / 10.3 / 10.6 bytes per entry with 13 / 10 / 13 % in overflow nodes, 62 gives 10.0 /
+/// 9.6 / 10.0 with 15 / 12 / 15 %, and 68 gives 9.4 / 9.4 / 9.4 with 17 / 18 / 17 %. The differences in lookup time are
+/// within noise.
 const LOAD_EIGHTHS: usize = 62;
-/// A table with fewer entries than this share of its splitting point merges buckets.
+/// Buckets are merged when the number of entries falls below this many eighths of the split threshold.
 const SHRINK_EIGHTHS: usize = 5;
-/// How far beyond its splitting point a table held back may go before it splits all the same.
+/// While resizing is paused, the table still splits once it reaches this multiple of its split threshold.
 const FORCE_RESIZE_FACTOR: usize = 3;
 /// Buckets per segment.
 const SEGMENT: usize = 1024;
 const BUCKET_BYTES: usize = 64;
-/// N stays below what 32 bits of hash can tell apart.
+/// The maximum number of buckets, limited by the 32 hash bits that select a bucket.
 const BUCKETS_MAX: usize = 1 << 31;
 /// Lanes of a full-sized node; the last one doubles as the child pointer.
 const LANES: usize = 9;
@@ -68,7 +69,7 @@ const HANDLES: usize = 10;
 const CHAINED: u8 = 0x80;
 const MISSING_LANES: u8 = 0x0f;
 
-/// What the table stores: 48 bits, never all zero.
+/// The value stored in the table: a non-zero 48-bit number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Handle(NonZeroU64);
 
@@ -85,24 +86,25 @@ impl Handle {
         self.0.get()
     }
 
-    /// Asks for the cache line this handle points at. Harmless for handles that are no pointers.
+    /// Prefetches the cache line that this handle points to. Harmless if the handle is not a pointer.
     #[inline]
     pub fn prefetch(self) {
         prefetch(self.bits());
     }
 }
 
-/// Where a handle is. Good until the next change of the table; used later it names some other entry or panics.
+/// The location of a handle in the table. Valid until the table is modified; a stale slot refers to another entry or
+/// causes a panic.
 #[derive(Clone, Copy, Debug)]
 pub struct Slot {
     handle: Handle,
     bucket: u32,
-    /// How many nodes down the chain, shifted by four, and the lane there.
+    /// The node's depth in the chain and the lane within it, as `depth << 4 | lane`.
     position: u32,
 }
 
 impl Slot {
-    /// The handle that was found here.
+    /// Returns the handle that the lookup found.
     #[inline]
     pub fn handle(self) -> Handle {
         self.handle
@@ -114,7 +116,7 @@ impl Slot {
     }
 }
 
-/// See the module's header.
+/// A linear hash table of handles. See the module documentation.
 pub struct Table {
     /// The first segment; dangling while `first_capacity` is 0.
     first: NonNull<u8>,
@@ -122,16 +124,15 @@ pub struct Table {
     rest: Vec<NonNull<u8>>,
     len: usize,
     overflow_bytes: usize,
-    /// N.
+    /// The number of buckets (N in the module documentation).
     buckets: u32,
-    /// The smallest 2^k - 1 that is no less than N - 1.
+    /// The smallest `2^k - 1` that is at least `buckets - 1`.
     mask: u32,
     first_capacity: u16,
     resize_paused: bool,
 }
 
-// SAFETY: the table owns its nodes and nothing else; handles are numbers to it. No access goes through `&Table`
-// that writes.
+// SAFETY: the table owns only its nodes and treats handles as plain numbers. It never writes through `&Table`.
 unsafe impl Send for Table {}
 
 impl Default for Table {
@@ -141,7 +142,7 @@ impl Default for Table {
 }
 
 impl Table {
-    /// An empty table; allocates nothing.
+    /// Creates an empty table without allocating.
     pub const fn new() -> Table {
         Table {
             first: NonNull::dangling(),
@@ -169,21 +170,22 @@ impl Table {
         self.buckets as usize
     }
 
-    /// Bytes held from the allocator.
+    /// Returns the heap usage in bytes.
     pub fn memory_usage(&self) -> usize {
         let segments = (self.first_capacity as usize + self.rest.len() * SEGMENT) * BUCKET_BYTES;
         segments + self.overflow_bytes + self.rest.capacity() * size_of::<NonNull<u8>>()
     }
 
-    /// About how many frees it takes to drop it: one for each overflow node and segment, and the buckets, which are all
-    /// looked at for such nodes, some of them for one free.
+    /// Returns the approximate cost of dropping the table, in calls to `free`. This counts each overflow node and
+    /// segment, plus the scan of all buckets for overflow nodes.
     pub fn free_effort(&self) -> usize {
         const NODE_BYTES: usize = 40;
         const BUCKETS_PER_FREE: usize = 2;
         1 + self.rest.len() + self.overflow_bytes / NODE_BYTES + self.buckets as usize / BUCKETS_PER_FREE
     }
 
-    /// The entry with this hash that `eq` recognises. `eq` is asked about one entry in 30 in vain.
+    /// Finds the entry with this hash for which `eq` returns true. About one lookup in 30 calls `eq` on a non-matching
+    /// entry.
     #[inline(always)]
     pub fn find(&self, hash: u64, mut eq: impl FnMut(Handle) -> bool) -> Option<Slot> {
         if self.len == 0 {
@@ -211,13 +213,13 @@ impl Table {
         }
     }
 
-    /// The handle now in `slot`.
+    /// Returns the handle currently in `slot`.
     #[inline]
     pub fn get(&self, slot: Slot) -> Handle {
         self.node_of(slot).handle(slot.lane())
     }
 
-    /// Puts `handle`, whose key has the same hash, in the place of the one in `slot`, which is returned.
+    /// Replaces the handle in `slot` and returns the old one. The new handle's key must have the same hash.
     #[inline]
     pub fn replace(&mut self, slot: Slot, handle: Handle) -> Handle {
         let node = self.node_of(slot);
@@ -226,8 +228,8 @@ impl Table {
         old
     }
 
-    /// Adds an entry that is not in the table yet (the table does not look). `rehash` gives the hash of any entry
-    /// in the table; it is called for some two buckets' worth of them when a split is due.
+    /// Inserts an entry without checking for duplicates. `rehash` must return the hash of any entry in the table; a
+    /// split calls it for about two buckets' worth of entries.
     #[inline]
     pub fn insert(&mut self, hash: u64, handle: Handle, rehash: impl Fn(Handle) -> u64) {
         if self.len >= split_point(self.buckets as usize) {
@@ -243,7 +245,7 @@ impl Table {
         self.len += 1;
     }
 
-    /// Takes the entry in `slot` out.
+    /// Removes the entry in `slot` and returns its handle.
     #[inline]
     pub fn remove(&mut self, slot: Slot) -> Handle {
         let node = self.node_of(slot);
@@ -261,13 +263,14 @@ impl Table {
         handle
     }
 
-    /// Forbids or allows resizing. Forbidden while a forked child shares the memory: then a table only splits when
-    /// it is loaded threefold, and never merges.
+    /// Pauses or resumes resizing, to limit copy-on-write while a forked child is running. A paused table never merges,
+    /// and splits only at three times the normal load.
     pub fn set_resize_paused(&mut self, paused: bool) {
         self.resize_paused = paused;
     }
 
-    /// Does up to `steps` splits or merges that are due (after a time of being held back, say). True if more are.
+    /// Performs up to `steps` pending splits or merges, for example after resizing was paused. Returns true if more
+    /// remain.
     pub fn rebalance(&mut self, steps: usize, rehash: impl Fn(Handle) -> u64) -> bool {
         if self.resize_paused {
             return false;
@@ -281,7 +284,8 @@ impl Table {
         self.len > split_point(self.buckets as usize) || self.len < merge_point(self.buckets as usize)
     }
 
-    /// Makes room for `expected` entries at once, if the table is empty: for loading a file of known size.
+    /// Presizes an empty table for `expected` entries, for loading a file of known size. Does nothing if the table is
+    /// not empty.
     pub fn reserve(&mut self, expected: usize) {
         if self.len > 0 || expected == 0 {
             return;
@@ -291,19 +295,19 @@ impl Table {
         }
     }
 
-    /// Forgets all entries and frees the table's memory. What the handles stand for is the caller's.
+    /// Removes all entries and frees the table's memory. The caller must free whatever the handles point to.
     pub fn clear(&mut self) {
         drop(self.take());
     }
 
-    /// The table with all its entries, leaving an empty one: to free or hand to another thread.
+    /// Replaces the table with an empty one and returns the old table, for example to free it on another thread.
     pub fn take(&mut self) -> Table {
         let mut empty = Table::new();
         empty.resize_paused = self.resize_paused;
         std::mem::replace(self, empty)
     }
 
-    /// Asks for the cache line of the bucket this hash belongs to: step one of a batched lookup.
+    /// Prefetches the bucket for this hash. This is step one of a batched lookup.
     #[inline]
     pub fn prefetch_bucket(&self, hash: u64) {
         if self.buckets != 0 {
@@ -311,21 +315,22 @@ impl Table {
         }
     }
 
-    /// Asks for the entry that is likely the wanted one, or, if it is not in the bucket, for the overflow node: step
-    /// two, once the bucket has arrived.
+    /// Prefetches the first entry with a matching tag, or the overflow node if there is none. This is step two of a
+    /// batched lookup, once the bucket is in the cache.
     #[inline]
     pub fn prefetch_candidates(&self, hash: u64) {
         if self.buckets == 0 {
             return;
         }
         let node = self.bucket(self.index(hash));
-        // No branch may depend on a bucket that is on its way: a wrong guess would wait for it, and all buckets behind
-        // it with it. Without a match the last lane is taken, which in a chained bucket is the overflow node's address.
+        // Branch-free, because the bucket may still be loading: a misprediction would stall on it and delay all later
+        // prefetches. Without a match the last lane is used, which in a chained bucket holds the overflow node's
+        // address.
         let lane = (node.lanes_with(tag_of(hash)).trailing_zeros() as usize).min(LAST);
         prefetch(node.handle_bits(lane));
     }
 
-    /// The bucket a hash belongs to.
+    /// Returns the bucket index for a hash.
     #[inline]
     fn index(&self, hash: u64) -> usize {
         let index = hash as u32 & self.mask;
@@ -339,28 +344,28 @@ impl Table {
         let segment = if index < SEGMENT {
             self.first
         } else {
-            // SAFETY: there is a segment for every bucket below `buckets`, and `index` is below it: `index()` and
-            // `random_index()` give no other, `node_of` asserts it, loops run up to it.
+            // SAFETY: every bucket below `buckets` has a segment, and `index` is in range: `index()` and
+            // `random_index()` return only valid indexes, `node_of` asserts it, and loops stop at `buckets`.
             unsafe { *self.rest.get_unchecked(index / SEGMENT - 1) }
         };
-        // SAFETY: the segment has room for this bucket, see above.
+        // SAFETY: `index` is below `buckets`, so the segment contains this bucket.
         Node(unsafe { segment.add(index % SEGMENT * BUCKET_BYTES) })
     }
 
-    /// The node a slot is in, after making sure that there is such an entry.
+    /// Returns the node that contains `slot`. Panics if the slot is not occupied.
     #[inline]
     fn node_of(&self, slot: Slot) -> Node {
         assert!(slot.bucket < self.buckets, "stale slot");
         let mut node = self.bucket(slot.bucket as usize);
         for _ in 0..slot.position >> 4 {
-            node = node.child().expect("a slot is used before the next change");
+            node = node.child().expect("a slot is used only until the table is modified");
         }
         assert!(node.used_lanes() & (1 << slot.lane()) != 0, "stale slot");
         node
     }
 
-    /// Called when an insert finds the table at its splitting point. Two splits at most, so that a table that was
-    /// held back catches up without ever making an insert slow.
+    /// Grows the table when an insert reaches the split threshold. Splits at most two buckets, so a table catches up
+    /// after a pause without making any insert slow.
     #[inline(never)]
     fn grow(&mut self, rehash: impl Fn(Handle) -> u64) {
         if self.resize_paused && self.buckets > 0 && self.len < split_point(self.buckets as usize) * FORCE_RESIZE_FACTOR
@@ -373,11 +378,11 @@ impl Table {
         }
     }
 
-    /// Adds bucket N and moves to it what belongs there.
+    /// Appends a bucket and moves the entries that now hash to it.
     ///
-    /// The hash of every entry of the old bucket is needed, so each of them would be a cache miss. But the order of
-    /// splits is known: this split asks for the entries of the bucket whose turn is next and for the line of the
-    /// bucket after that, some inserts before they are needed.
+    /// Rehashing the entries of the old bucket would cost one cache miss each. Because the order of splits is known,
+    /// each split prefetches the entries of the next bucket to split and the cache line of the one after it, several
+    /// inserts in advance.
     fn split(&mut self, rehash: &impl Fn(Handle) -> u64) {
         let new = self.buckets as usize;
         if new == 0 {
@@ -419,7 +424,7 @@ impl Table {
         after_next.prefetch();
     }
 
-    /// Up to `steps` merges, if there are few enough entries.
+    /// Performs up to `steps` merges while the table is below the merge threshold.
     fn rebalance_down(&mut self, steps: usize) {
         for _ in 0..steps {
             if self.buckets <= 1 || self.len >= merge_point(self.buckets as usize) {
@@ -446,7 +451,7 @@ impl Table {
         self.pop_bucket();
     }
 
-    /// Puts an entry into a bucket's chain.
+    /// Inserts an entry into a bucket's chain.
     fn insert_in_chain(&mut self, bucket: Node, tag: u8, handle: Handle) {
         let free = bucket.free_lanes_of_bucket();
         if free != 0 {
@@ -456,8 +461,8 @@ impl Table {
         }
     }
 
-    /// Puts an entry into the last node of the chain of a full bucket, making that node larger, or a new one, if
-    /// there is no room in it.
+    /// Inserts an entry into the last node of a full bucket's chain. If that node is full, enlarges it or appends a new
+    /// one.
     #[inline(never)]
     fn insert_overflow(&mut self, bucket: Node, tag: u8, handle: Handle) {
         let mut parent = bucket;
@@ -479,8 +484,8 @@ impl Table {
         tail.set(tail.free_lanes().trailing_zeros() as usize, tag, handle);
     }
 
-    /// Takes an entry out of a chain of several nodes: the gap is filled from the last node, which becomes smaller or
-    /// goes away when it can.
+    /// Removes an entry from a chain of several nodes. The gap is filled from the last node, which is then shrunk or
+    /// freed if possible.
     #[inline(never)]
     fn remove_chained(&mut self, bucket: Node, node: Node, lane: usize) {
         let mut parent = bucket;
@@ -518,12 +523,12 @@ impl Table {
         other
     }
 
-    /// Overflow nodes come from the global allocator one by one: it has these size classes without waste, and gives
-    /// emptied memory back, which a pool of our own would have to be taught.
+    /// Allocates an overflow node from the global allocator. That allocator has exact size classes for nodes and
+    /// releases empty memory, so a dedicated pool is not needed.
     fn allocate_node(&mut self, lane_count: usize) -> Node {
         let layout = node_layout(lane_count);
         self.overflow_bytes += layout.size();
-        // SAFETY: the layout has a size.
+        // SAFETY: the layout has a non-zero size.
         let node = Node(allocated(unsafe { alloc(layout) }, layout));
         node.erase(layout.size());
         node.set_meta((LANES - lane_count) as u8);
@@ -537,7 +542,7 @@ impl Table {
         unsafe { dealloc(node.0.as_ptr(), layout) }
     }
 
-    /// Makes room for bucket N, empties it and counts it in.
+    /// Appends an empty bucket, allocating space for it if needed.
     fn push_bucket(&mut self) {
         let new = self.buckets as usize;
         if new < SEGMENT {
@@ -548,7 +553,7 @@ impl Table {
             }
         } else if new.is_multiple_of(SEGMENT) {
             let layout = segment_layout(SEGMENT);
-            // SAFETY: the layout has a size.
+            // SAFETY: the layout has a non-zero size.
             self.rest.push(allocated(unsafe { alloc(layout) }, layout));
         }
         self.buckets += 1;
@@ -556,7 +561,7 @@ impl Table {
         self.bucket(new).erase(BUCKET_BYTES);
     }
 
-    /// Counts the last bucket, which is empty, out, and frees its segment if it was alone there.
+    /// Removes the last bucket, which must be empty, and frees its segment if no other bucket uses it.
     fn pop_bucket(&mut self) {
         self.buckets -= 1;
         self.mask = self.buckets.next_power_of_two() - 1;
@@ -575,10 +580,10 @@ impl Table {
     fn resize_first(&mut self, capacity: usize) {
         let (old, new) = (segment_layout(self.first_capacity as usize), segment_layout(capacity));
         let memory = if self.first_capacity == 0 {
-            // SAFETY: the layout has a size: capacities asked for are at least 1.
+            // SAFETY: the requested capacity is at least 1, so the layout has a non-zero size.
             unsafe { alloc(new) }
         } else {
-            // SAFETY: `first` was allocated with `old`, and `new` has the same alignment and a size.
+            // SAFETY: `first` was allocated with `old`, and `new` has the same alignment and a non-zero size.
             unsafe { realloc(self.first.as_ptr(), old, new.size()) }
         };
         self.first = allocated(memory, new);
@@ -608,28 +613,28 @@ impl Drop for Table {
     }
 }
 
-/// A bucket or overflow node that is alive.
+/// A pointer to a live bucket or overflow node.
 ///
-/// Its methods are safe to call inside this module because a `Node` is only ever made from a bucket below N or from a
-/// node just allocated or linked, is not kept across a change that frees it, and has at least 32 bytes of which all
-/// that belong to existing lanes are initialised. Lanes passed in are below the node's lane count.
+/// Its methods are safe within this module: a `Node` is created only from an existing bucket or from a node that was
+/// just allocated or linked, and is never used after that memory is freed. It has at least 32 bytes, all of its lanes
+/// are initialised, and callers pass only lanes below its lane count.
 #[derive(Clone, Copy)]
 struct Node(NonNull<u8>);
 
 impl Node {
-    /// The used lanes whose tag is `tag`, or the free and missing ones if `tag` is 0.
+    /// Returns a bitmask of the lanes whose tag is `tag`. Tag 0 matches free and missing lanes.
     #[inline(always)]
     fn lanes_with(self, tag: u8) -> u32 {
         self.lanes_and_chain(tag).0
     }
 
-    /// [`Node::lanes_with`], and whether there is a child: the highest bit of the byte behind the tags, which comes with
-    /// them, so that a search does not load it once more.
+    /// Like [`Node::lanes_with`], but also returns whether the node has a child. That flag is the top bit of the byte
+    /// after the tags, so one load yields both.
     #[cfg(all(target_arch = "x86_64", target_feature = "sse2"))]
     #[inline(always)]
     fn lanes_and_chain(self, tag: u8) -> (u32, bool) {
         use std::arch::x86_64::{_mm_cmpeq_epi8, _mm_loadu_si128, _mm_movemask_epi8, _mm_set1_epi8};
-        // SAFETY: a node has at least 32 initialised bytes; sse2 is there, see the cfg.
+        // SAFETY: a node has at least 32 initialised bytes, and the `cfg` guarantees SSE2.
         let (equal, highest) = unsafe {
             let tags = _mm_loadu_si128(self.0.as_ptr().cast());
             (_mm_movemask_epi8(_mm_cmpeq_epi8(tags, _mm_set1_epi8(tag as i8))), _mm_movemask_epi8(tags))
@@ -643,7 +648,7 @@ impl Node {
         (self.lanes_with_portable(tag), self.is_chained())
     }
 
-    /// The same without vector instructions.
+    /// Like `lanes_with`, without SIMD instructions.
     #[cfg(any(test, not(all(target_arch = "x86_64", target_feature = "sse2"))))]
     fn lanes_with_portable(self, tag: u8) -> u32 {
         (0..LANES).filter(|&lane| self.tag(lane) == tag).fold(0, |mask, lane| mask | 1 << lane)
@@ -654,13 +659,13 @@ impl Node {
         !self.lanes_with(0) & ALL_LANES
     }
 
-    /// Free lanes of a bucket, which has all nine unless it is chained.
+    /// Returns a bitmask of the free lanes of a bucket. In a chained bucket the last lane is never free.
     #[inline]
     fn free_lanes_of_bucket(self) -> u32 {
         self.lanes_with(0) & !(u32::from(self.is_chained()) << LAST)
     }
 
-    /// Free lanes of any node.
+    /// Returns a bitmask of the free lanes of a node of any size.
     fn free_lanes(self) -> u32 {
         let existing = (1 << self.lane_count()) - 1;
         self.free_lanes_of_bucket() & existing
@@ -672,14 +677,15 @@ impl Node {
 
     #[inline]
     fn tag(self, lane: usize) -> u8 {
-        // SAFETY: lanes are below 9, a node has more bytes than that.
+        // SAFETY: `lane` is below 9, and a node has at least 32 bytes.
         unsafe { self.0.add(lane).read() }
     }
 
-    /// The handle of a lane, or, of a lane that is free, whatever it held last.
+    /// Returns the raw handle bits of a lane. A free lane yields whatever it held last.
     #[inline]
     fn handle_bits(self, lane: usize) -> u64 {
-        // SAFETY: the eight bytes end where the lane's handle does, inside the node, and start within its head.
+        // SAFETY: the 8-byte load starts no earlier than the node's header and ends with the lane's handle, so it is
+        // inside the node.
         u64::from_le(unsafe { self.0.add(HANDLES - 2 + 6 * lane).cast::<u64>().read_unaligned() }) >> 16
     }
 
@@ -693,7 +699,8 @@ impl Node {
 
     #[inline]
     fn set_handle(self, lane: usize, handle: Handle) {
-        // SAFETY: as in `handle`; the two bytes before the handle are written back as they were.
+        // SAFETY: the access is in bounds as in `handle_bits`. The two bytes before the handle are written back
+        // unchanged.
         unsafe {
             let at = self.0.add(HANDLES - 2 + 6 * lane).cast::<u64>();
             let before = u64::from_le(at.read_unaligned()) & 0xffff;
@@ -703,7 +710,7 @@ impl Node {
 
     #[inline]
     fn set_tag(self, lane: usize, tag: u8) {
-        // SAFETY: as in `tag`.
+        // SAFETY: `lane` is below 9, and a node has at least 32 bytes.
         unsafe { self.0.add(lane).write(tag) }
     }
 
@@ -720,17 +727,17 @@ impl Node {
 
     #[inline]
     fn meta(self) -> u8 {
-        // SAFETY: inside the node's head.
+        // SAFETY: `META` is inside the node's header.
         unsafe { self.0.add(META).read() }
     }
 
     fn set_meta(self, meta: u8) {
-        // SAFETY: inside the node's head.
+        // SAFETY: `META` is inside the node's header.
         unsafe { self.0.add(META).write(meta) }
     }
 
     fn erase(self, bytes: usize) {
-        // SAFETY: called on a fresh node with its size.
+        // SAFETY: callers pass a newly allocated node and its size.
         unsafe { self.0.write_bytes(0, bytes) }
     }
 
@@ -747,21 +754,21 @@ impl Node {
         NonNull::new(std::ptr::with_exposed_provenance_mut(self.handle(LAST).bits() as usize)).map(Node)
     }
 
-    /// Makes `child` the node after this one, whose last lane has been freed or held another child.
+    /// Links `child` after this node. The last lane must be free or hold the previous child.
     fn link_child(self, child: Node) {
         self.set_handle(LAST, Handle::new(child.0.as_ptr().expose_provenance() as u64));
         self.set_tag(LAST, 0);
         self.set_meta(self.meta() | CHAINED);
     }
 
-    /// Cuts the chain after this node; the rest is the caller's.
+    /// Unlinks the rest of the chain and returns it. The caller takes ownership of those nodes.
     fn unlink_child(self) -> Option<Node> {
         let child = self.child();
         self.set_meta(self.meta() & !CHAINED);
         child
     }
 
-    /// This node and those after it.
+    /// Iterates over this node and its successors.
     fn chain(self) -> impl Iterator<Item = Node> {
         std::iter::successors(Some(self), |node| node.child())
     }
@@ -786,7 +793,7 @@ impl Node {
     }
 }
 
-/// The numbers of the bits set in `mask`.
+/// Iterates over the indexes of the set bits in `mask`.
 #[inline]
 fn lanes(mut mask: u32) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
@@ -798,30 +805,32 @@ fn lanes(mut mask: u32) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Bits 32..40 of the hash; the bucket is chosen by bits below these.
+/// Returns the tag for a hash: bits 32..40, with 0 mapped to 1. The lower bits select the bucket.
 #[inline]
 fn tag_of(hash: u64) -> u8 {
     ((hash >> 32) as u8).max(1)
 }
 
-/// Entries at which a table of this many buckets splits one. The two more let the first bucket fill up.
+/// Returns the number of entries at which a table with this many buckets splits one. The extra 2 lets the first bucket
+/// fill up.
 #[inline]
 fn split_point(buckets: usize) -> usize {
     if buckets == 0 { 0 } else { buckets * LOAD_EIGHTHS / 8 + 2 }
 }
 
-/// Entries below which a table of this many buckets merges two.
+/// Returns the number of entries below which a table with this many buckets merges two.
 #[inline]
 fn merge_point(buckets: usize) -> usize {
     buckets.saturating_sub(1) * LOAD_EIGHTHS / 8 * SHRINK_EIGHTHS / 8
 }
 
 fn node_layout(lane_count: usize) -> Layout {
-    Layout::from_size_align((lane_count / 3 + 1) * 16, 16).expect("a small size and a power of two")
+    Layout::from_size_align((lane_count / 3 + 1) * 16, 16).expect("a node is small and its alignment is a power of two")
 }
 
 fn segment_layout(buckets: usize) -> Layout {
-    Layout::from_size_align(buckets * BUCKET_BYTES, BUCKET_BYTES).expect("at most 64 KiB and a power of two")
+    Layout::from_size_align(buckets * BUCKET_BYTES, BUCKET_BYTES)
+        .expect("a segment is at most 64 KiB and its alignment is a power of two")
 }
 
 fn allocated(memory: *mut u8, layout: Layout) -> NonNull<u8> {

@@ -1,21 +1,22 @@
-//! [`Wheel`]: a hierarchical timing wheel of deadlines, for active expiry.
+//! [`Wheel`]: a hierarchical timing wheel for active expiry.
 //!
-//! *Duty:* hands out what is due, in about the order of deadlines, at some nine bytes per deadline, with filing and
-//! firing in constant time and every step bounded by a budget.
-//! *Does not know:* keys, or where they are. A record is 40 bits of the key's hash (what [`super::table`] needs to look
-//! a key up) and 24 bits of deadline; which record of a key counts is told by the [`SlotId`] the owner keeps with it.
-//! *Invariants:* records fire never late beyond the budget; they fire early only if the deadline was rounded (by up to
-//! 16 ms if it is more than some days ahead, by up to three days if it is years ahead), and then the owner, who knows
-//! the deadline itself and asks it, files them again: what a record stands for does not expire early. A record fires
-//! with the `SlotId` that [`Wheel::file`] returned for it. See `levels` for those of the wheel itself.
-//! *Counterpart in C Redis:* the `expires` dict and the sampling of `activeExpireCycle`.
+//! The wheel yields due records in approximate deadline order and uses about nine bytes per record. Scheduling and
+//! firing take constant time, and every step is bounded by a budget. A record consists of 40 bits of the key's hash
+//! (enough for a lookup in [`super::table`]) and 24 bits of deadline. The owner stores a [`SlotId`] with each key to
+//! identify the key's live record.
+//!
+//! Invariants: a record fires late only if the budget runs out. It fires early only if its deadline was rounded: by up
+//! to 16 ms if it is several days away, and by up to three days if it is years away. The owner checks the exact
+//! deadline and reschedules such a record, so no key expires early. A record fires with the `SlotId` that
+//! `Wheel::schedule` returned for it. See `levels` for the internal invariants.
+//!
+//! Counterpart in C Redis: the `expires` dict and the sampling of `activeExpireCycle`.
 //!
 //! # Changing a deadline
-//! Records cannot be found again, so a deadline is never taken back: the owner files the new one and keeps its id
-//! instead; the old record, when it fires, has another id than the key and is dropped. (Two deadlines may share an id
-//! by chance, one in 65,536. Then the old record is taken for the real one; if it comes too early, that is the
-//! ordinary case of a record that is filed again.) [`Wheel::mark_stale`] counts such leftovers, so that the owner can
-//! [`Wheel::compact`] when they are many.
+//! Records cannot be looked up or cancelled. The owner schedules a new record and stores its id. When the old record
+//! fires, its id does not match and it is dropped. Two ids collide with a probability of 1 in 65,536; the old record is
+//! then treated as the live one, and is rescheduled if it fired early. `Wheel::mark_stale` counts stale records, so
+//! that the owner can call [`Wheel::compact`] when there are many.
 
 mod levels;
 mod pool;
@@ -27,12 +28,12 @@ use levels::{Levels, Record};
 /// The bits of a hash that a record holds.
 pub const HASH_MASK: u64 = (1 << 40) - 1;
 
-/// Tells the records of one key apart. Derived from the deadline as the wheel remembers it, so moving a record from
-/// level to level does not change it.
+/// An id that distinguishes the records of one key. It is derived from the stored deadline, so it does not change when
+/// a record moves between levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SlotId(pub u16);
 
-/// A record whose time has come.
+/// A record that is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fired {
     /// The low 40 bits of the key's hash.
@@ -40,32 +41,32 @@ pub struct Fired {
     pub id: SlotId,
 }
 
-/// Whether there is work left that could have been done with a larger budget.
+/// The result of a budgeted operation: whether work remains that a larger budget would have covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     pub more: bool,
 }
 
-/// See the module's header.
+/// A hierarchical timing wheel. See the module documentation.
 #[derive(Default)]
 pub struct Wheel {
     levels: Levels,
-    /// What was in the wheel when the clock was set back: filed again little by little, as its position is ahead of
-    /// deadlines to come.
+    /// Wheels that were in use when the clock was set back. Their position is ahead of new deadlines, so their records
+    /// are moved to `levels` incrementally.
     draining: Vec<Levels>,
     stale: usize,
     sweep: Option<levels::Sweep>,
-    /// Leftovers that came about since the sweep began.
+    /// The number of records that became stale since the current sweep began.
     stale_since_sweep: usize,
 }
 
 impl Wheel {
-    /// An empty wheel; allocates nothing.
+    /// Creates an empty wheel without allocating.
     pub fn new() -> Wheel {
         Wheel::default()
     }
 
-    /// Records held, stale ones included.
+    /// Returns the number of records, including stale ones.
     pub fn len(&self) -> usize {
         self.levels.len() + self.draining.iter().map(Levels::len).sum::<usize>()
     }
@@ -74,7 +75,8 @@ impl Wheel {
         self.len() == 0
     }
 
-    /// Remembers that the key with this hash is due at `deadline`. The id is to be kept with the key.
+    /// Schedules a record for the key with this hash to fire at `deadline`. The caller stores the returned id with the
+    /// key.
     pub fn schedule(&mut self, now: Millis, hash: u64, deadline: Millis) -> SlotId {
         let (now, deadline) = (unsigned(now), unsigned(deadline));
         if self.levels.len() == 0 {
@@ -89,8 +91,8 @@ impl Wheel {
         self.levels.insert(Record { deadline, hash40: hash & HASH_MASK })
     }
 
-    /// Appends what is due at `now` to `fired`. `budget` bounds the work, counted in records fired, moved or looked
-    /// at (up to 15 more may be looked at).
+    /// Appends the records that are due at `now` to `fired`. `budget` limits the number of records fired, moved or
+    /// examined; it may be exceeded by up to 15.
     pub fn advance(&mut self, now: Millis, budget: usize, fired: &mut Vec<Fired>) -> Progress {
         let now = unsigned(now);
         let mut budget = budget;
@@ -104,38 +106,40 @@ impl Wheel {
         Progress { more }
     }
 
-    /// When [`Wheel::advance`] should be called at the latest: a lower bound of the earliest deadline, or `now`.
+    /// Returns when [`Wheel::advance`] should next be called: a lower bound on the earliest deadline, but not before
+    /// `now`.
     pub fn next_due(&self, now: Millis) -> Option<Millis> {
         let earliest = self.earliest()?;
         Some(Millis(i64::try_from(earliest).unwrap_or(i64::MAX)).max(now))
     }
 
-    /// By how many milliseconds at most the oldest due record is late.
+    /// Returns an upper bound on how late the oldest due record is, in ms.
     pub fn lag(&self, now: Millis) -> i64 {
         let is_due = self.earliest().filter(|&earliest| earliest <= unsigned(now));
         let since = |earliest: u64| unsigned(now).saturating_sub(earliest.max(self.levels.position()));
         is_due.map_or(0, |earliest| since(earliest) as i64)
     }
 
-    /// The owner has overwritten or deleted a key whose record is still in here.
+    /// Counts one more stale record. Called when the owner overwrites or deletes a key whose record is still in the
+    /// wheel.
     pub fn mark_stale(&mut self) {
         self.stale += 1;
         self.stale_since_sweep += 1;
     }
 
-    /// A record that fired was such a leftover.
+    /// Decrements the stale count. Called when a fired record turns out to be stale.
     pub fn on_stale_fired(&mut self) {
         self.stale = self.stale.saturating_sub(1);
     }
 
-    /// Stale records that are still in here, as far as the owner has told.
+    /// Returns the number of stale records in the wheel, as reported by the owner.
     pub fn stale(&self) -> usize {
         self.stale.min(self.len())
     }
 
-    /// Goes on with a sweep over all records, dropping those that `keep` denies; looks at about `budget` of them. Call
-    /// it until there is no more; the next call then starts a new sweep. Records that change their place in between
-    /// may be missed or seen twice.
+    /// Continues a sweep that drops the records for which `keep` returns false, examining about `budget` records. Call
+    /// it until no work remains; the next call starts a new sweep. Records that move between calls may be missed or
+    /// visited twice.
     pub fn compact(&mut self, budget: usize, mut keep: impl FnMut(u64, SlotId) -> bool) -> Progress {
         let mut sweep = self.sweep.take().unwrap_or_else(|| {
             self.stale_since_sweep = 0;
@@ -149,15 +153,14 @@ impl Wheel {
         });
         self.stale = self.stale.saturating_sub(dropped);
         if !more {
-            // All have been looked at. Who sweeps while there are many must not go on for ever because of a wrong count.
+            // The sweep is complete. Correct the count, so that an overestimate cannot make the caller sweep forever.
             self.stale = self.stale.min(self.stale_since_sweep);
         }
         self.sweep = more.then_some(sweep);
         Progress { more }
     }
 
-    /// The low 40 bits of the hash of a random record, stale ones included; each record is about as likely as the
-    /// others.
+    /// Returns the 40-bit hash of an approximately uniformly chosen record, which may be stale.
     pub fn random(&self, rng: &mut Rng) -> Option<u64> {
         let mut index = rng.index(self.len());
         for levels in std::iter::once(&self.levels).chain(&self.draining) {
@@ -169,7 +172,7 @@ impl Wheel {
         None
     }
 
-    /// Bytes held from the allocator.
+    /// Returns the heap usage in bytes.
     pub fn memory_usage(&self) -> usize {
         let draining = self.draining.capacity() * size_of::<Levels>();
         self.levels.memory_usage() + draining + self.draining.iter().map(Levels::memory_usage).sum::<usize>()
@@ -181,8 +184,8 @@ impl Wheel {
     }
 }
 
-/// Moves records from `behind` to `levels`. Those that would lose their id there for being years ahead stay, and fire
-/// from where they are. True if there is more to do.
+/// Moves records from `old` to `levels`. A record so far in the future that moving it would change its id stays in
+/// `old` and fires from there. Returns true if work remains.
 fn reschedule(levels: &mut Levels, old: &mut Levels, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) -> bool {
     while *budget > 0 {
         let Some(record) = old.pop_any() else { return false };
@@ -199,7 +202,7 @@ fn reschedule(levels: &mut Levels, old: &mut Levels, now: u64, budget: &mut usiz
     true
 }
 
-/// Times before 1970 are all equally past.
+/// Converts a time to unsigned milliseconds, clamping times before 1970 to 0.
 fn unsigned(time: Millis) -> u64 {
     time.0.max(0) as u64
 }

@@ -1,13 +1,14 @@
-//! [`Ranked`]: members with scores, in order and by name: the form of big sorted sets.
+//! `ZsetTree`: the encoding of large sorted sets, a hash table plus an order-statistic B+ tree.
 //!
-//! *Duty:* members ordered by score, then by their bytes, with ranks; and each found by its name. A member of 17 bytes
-//! costs some 51 bytes: 32 for its record, 10 in the table, 9 in the tree.
-//! *Does not know:* what bounds a command gives (a predicate comes in), events, the small form.
-//! *Invariants:* table, tree and records hold the same members. Scores are no NaN. From [`ARENA_FROM`] members on,
-//! records lie in an arena of their own, until [`Ranked::compact`] finds few left.
-//! *Steps:* every change is one lookup, one or two descents and a move within a leaf of 384 bytes; the one longer step
-//! is the move of [`ARENA_FROM`] records into the arena, or of fewer out of it.
-//! *Counterpart in C Redis:* `zset`: `dict` and `zskiplist`.
+//! The tree orders members by score and then by bytes, and provides ranks. The table finds a member by name. A 17-byte
+//! member costs about 51 bytes: 32 for its record, 10 in the table and 9 in the tree. A modification takes one lookup,
+//! one or two tree descents and a shift within a 384-byte leaf. The only longer step is migrating up to [`ARENA_FROM`]
+//! records into or out of the arena.
+//!
+//! Invariants: the table, the tree and the records hold the same members. No score is NaN. From [`ARENA_FROM`] members
+//! on, records are allocated from a dedicated arena, until `ZsetTree::compact` finds that few remain.
+//!
+//! Counterpart in C Redis: `zset`: `dict` and `zskiplist`.
 //!
 //! ```text
 //!  table (by name)                        tree (by order)
@@ -31,12 +32,12 @@ use crate::base::hash::HashSeed;
 use crate::ds::arena::{Arena, DefragContext, Step};
 use crate::ds::table::{Handle, Slot, Table};
 
-/// Members from which records come from an arena.
+/// The number of members at which records move to an arena.
 const ARENA_FROM: usize = 1024;
-/// How many records an iterator asks for before it needs them.
+/// The number of records that an iterator prefetches.
 const PREFETCH_DISTANCE: usize = 8;
 
-/// See the module's header.
+/// A large sorted set. See the module documentation.
 pub struct ZsetTree {
     table: Table,
     tree: Tree,
@@ -62,7 +63,7 @@ impl ZsetTree {
         self.slot(self.seed.hash(member), member).map(|slot| self.records.score(slot.handle()))
     }
 
-    /// The rank of a member, counted from the lowest score, and its score.
+    /// Returns a member's rank, counted from the lowest score, and its score.
     pub fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
         let record = self.slot(self.seed.hash(member), member)?.handle();
         let score = self.records.score(record);
@@ -70,14 +71,15 @@ impl ZsetTree {
         Some((rank, score))
     }
 
-    /// The member of a rank.
+    /// Returns the member and score at `rank`.
     pub fn at(&self, rank: usize) -> Option<(&[u8], f64)> {
         let (leaf, i) = (rank < self.len()).then(|| self.tree.leaf_at(rank))?;
         Some(self.item(leaf.get(i)))
     }
 
-    /// Sets the score of a member to what `decide` makes of the present one (`None`: not a member), in one lookup;
-    /// leaves all as it is when `decide` gives `None`. Returns what `decide` was given and gave.
+    /// Inserts or updates a member in a single lookup. `decide` receives the current score (`None` if the member is
+    /// absent) and returns the new score, or `None` to change nothing. Returns the old score and the result of
+    /// `decide`.
     pub fn update(
         &mut self,
         member: &[u8],
@@ -97,12 +99,12 @@ impl ZsetTree {
         (old, new)
     }
 
-    /// Gives a member this score. Returns the one it had.
+    /// Inserts a member or sets its score. Returns the previous score.
     pub fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
         self.update(member, |_| Some(score)).0
     }
 
-    /// Takes a member out. Returns its score.
+    /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let slot = self.slot(self.seed.hash(member), member)?;
         let record = self.table.remove(slot);
@@ -112,7 +114,7 @@ impl ZsetTree {
         Some(score)
     }
 
-    /// Takes the members of these ranks out; each is shown to `removed` first.
+    /// Removes the members in a range of ranks, calling `removed` for each.
     pub fn remove_range(&mut self, ranks: Range<usize>, mut removed: impl FnMut(&[u8], f64)) {
         for _ in ranks.start..ranks.end.min(self.len()) {
             let record = self.tree.remove(Target::Rank(ranks.start), &self.records);
@@ -124,18 +126,19 @@ impl ZsetTree {
         }
     }
 
-    /// How many members `below` holds for; it must hold for all up to some rank and for none from there on. So a
-    /// bound becomes a rank, and a range of scores or names one of ranks, without walking.
+    /// Returns the number of members that satisfy `below`, like `partition_point`. The predicate must be true for a
+    /// prefix of the members and false for the rest. This converts a score or lex bound to a rank without a scan.
     pub fn partition(&self, mut below: impl FnMut(f64, &[u8]) -> bool) -> usize {
         self.tree.partition(&self.records, |score, record| below(score, self.records.member(record)))
     }
 
-    /// The members below a score; those with the score too if `inclusive`. Compares no names.
+    /// Returns the number of members whose score is below `bound`, or also equal to it if `inclusive`. Never compares
+    /// member names.
     pub fn count_below(&self, bound: f64, inclusive: bool) -> usize {
         self.tree.partition(&self.records, |score, _| if inclusive { score <= bound } else { score < bound })
     }
 
-    /// The members of these ranks, in order; runs backwards too.
+    /// Returns a double-ended iterator over the members in a range of ranks.
     pub fn range(&self, ranks: Range<usize>) -> Iter<'_> {
         let end = ranks.end.min(self.len());
         Iter { zset: self, next: ranks.start.min(end), end, front: None, back: None }
@@ -145,7 +148,7 @@ impl ZsetTree {
         self.range(0..self.len())
     }
 
-    /// One step of ZSCAN; see [`Table::scan`] for what it promises.
+    /// Runs one step of ZSCAN. See [`Table::scan`] for the guarantees.
     pub fn scan<'a>(&'a self, cursor: u64, mut visit: impl FnMut(&'a [u8], f64)) -> u64 {
         self.table.scan(cursor, |record| {
             let (member, score) = self.item(record);
@@ -153,23 +156,23 @@ impl ZsetTree {
         })
     }
 
-    /// The table of names, for DEBUG HTSTATS-KEY.
+    /// Returns the member hash table, for DEBUG HTSTATS-KEY.
     pub fn table(&self) -> &Table {
         &self.table
     }
 
-    /// Heap bytes, the struct itself left out.
+    /// Returns the heap usage in bytes, excluding the struct itself.
     pub fn memory(&self) -> usize {
         self.table.memory_usage() + self.records.memory() + self.tree.memory()
     }
 
-    /// Of these, what removed members have left in the arena.
+    /// Returns the arena bytes left unused by removed members.
     #[inline]
     pub fn spare_bytes(&self) -> usize {
         self.records.spare_bytes()
     }
 
-    /// As [`Dict::compact`](super::dict::Dict::compact).
+    /// Runs one defragmentation step. See [`Dict::compact`](super::dict::Dict::compact).
     pub fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool {
         let ZsetTree { table, tree, records, seed } = self;
         match records.arena_mut().and_then(|arena| arena.next_step(table, percent, moves)) {
@@ -188,17 +191,17 @@ impl ZsetTree {
         true
     }
 
-    /// About how many frees it takes to drop it.
+    /// Returns the approximate number of `free` calls needed to drop the set.
     pub fn free_effort(&self) -> usize {
         self.tree.blocks() + self.records.free_effort(self.len()) + self.table.free_effort()
     }
 
-    /// See [`Table::set_resize_paused`].
+    /// Pauses or resumes table resizing. See `Table::set_resize_paused`.
     pub fn set_resize_paused(&mut self, paused: bool) {
         self.table.set_resize_paused(paused);
     }
 
-    /// Makes room in the table for `expected` members, if there are none yet.
+    /// Presizes an empty set for `expected` members.
     pub fn reserve(&mut self, expected: usize) {
         self.table.reserve(expected);
         if expected >= ARENA_FROM && self.is_empty() && !self.records.has_arena() {
@@ -226,12 +229,12 @@ impl ZsetTree {
         tree.insert(record, records);
     }
 
-    /// Changes a record's score, in place if its neighbours allow: then nothing in the tree changes.
+    /// Changes a record's score. If the record keeps its order relative to its neighbours, the tree is not modified.
     fn change_score(&mut self, record: Handle, old: f64, new: f64) {
         let ZsetTree { tree, records, .. } = self;
         let member = records.member(record);
         let (leaf, i, _) = tree.find(record, old, member, records);
-        // The first of a leaf is named in the tree.
+        // The first record of a leaf is a separator key in an inner node, so its score cannot change in place.
         let stays = i > 0
             && if new > old {
                 let next = (i + 1 < leaf.len()).then(|| leaf.get(i + 1));
@@ -248,7 +251,7 @@ impl ZsetTree {
         tree.insert(record, records);
     }
 
-    /// Moves the records into this arena, or out of the one that there is.
+    /// Migrates the records to `arena`, or to the global allocator if it is `None`.
     fn move_records(&mut self, arena: Option<Box<Arena>>) {
         let ZsetTree { table, tree, records, seed } = self;
         let mut before = records.switch_arena(arena);
@@ -266,7 +269,7 @@ impl ZsetTree {
 }
 
 fn slot_of(table: &Table, hash: u64, record: Handle) -> Slot {
-    table.find(hash, |other| other == record).expect("what is in the tree is in the table")
+    table.find(hash, |other| other == record).expect("every record in the tree is also in the table")
 }
 
 impl Drop for ZsetTree {
@@ -299,12 +302,12 @@ impl std::fmt::Debug for ZsetTree {
 #[derive(Clone)]
 pub struct Iter<'a> {
     zset: &'a ZsetTree,
-    /// Ranks still to be handed out: `next..end`.
+    /// The start of the remaining ranks, `next..end`.
     next: usize,
     end: usize,
-    /// A leaf and the index in it of rank `next`.
+    /// The leaf and the index within it for rank `next`.
     front: Option<(&'a Leaf, usize)>,
-    /// A leaf and the index in it of rank `end`, which may be just behind its last.
+    /// The leaf and the index within it for rank `end`. The index may be one past the leaf's last entry.
     back: Option<(&'a Leaf, usize)>,
 }
 

@@ -1,19 +1,19 @@
-//! The 24 access bits of an entry: when it was last used (LRU) or how often (LFU).
+//! LRU and LFU arithmetic on the 24 access bits of an entry.
 //!
-//! *Duty:* the arithmetic of both clocks. *Does not know:* entries, policies of eviction.
-//! *Counterpart in C Redis:* `LRU_CLOCK`, `estimateObjectIdleTime`, `LFULogIncr`, `LFUDecrAndReturn`.
+//! LRU: the time of the last access in seconds, modulo 2^24 (194 days). LFU: 16 bits for the time of the last decrement
+//! in minutes, and an 8-bit logarithmic counter. The probability of an increment falls as the counter rises, so 255
+//! represents millions of accesses.
 //!
-//! LRU: seconds, modulo 2^24 (194 days). LFU: 16 bits of minutes of the last decrement, 8 bits of a counter that
-//! grows by one with a probability that falls as it rises, so that 255 stands for millions of uses.
+//! Counterpart in C Redis: `LRU_CLOCK`, `estimateObjectIdleTime`, `LFULogIncr`, `LFUDecrAndReturn`.
 
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 
 const CLOCK_MAX: u32 = (1 << 24) - 1;
-/// What a new key's counter starts with, so that it is not the first to go.
+/// The initial LFU counter of a key. It is above zero so that new keys are not evicted first.
 const LFU_INIT: u32 = 5;
 
-/// Which of the two the bits mean, and the LFU parameters.
+/// The current time for LRU and LFU, the choice between the two, and the LFU parameters.
 #[derive(Clone, Copy, Debug)]
 pub struct AccessClock {
     pub lfu: bool,
@@ -30,20 +30,20 @@ impl AccessClock {
         AccessClock { lfu: false, log_factor: 10, decay_minutes: 1, seconds: 0, minutes: 0 }
     }
 
-    /// Once per turn of the loop. The time must not jump when the wall clock is set: what was used just before would look
-    /// as if nobody had used it for 194 days, and go first.
+    /// Updates the clock, once per event loop iteration. `now` must not jump when the wall clock is set: recently used
+    /// keys would appear idle for 194 days and be evicted first.
     pub fn tick(&mut self, now: Millis) {
         self.seconds = (now.secs() as u32) & CLOCK_MAX;
         self.minutes = (now.secs() / 60) as u32 & 0xffff;
     }
 
-    /// The bits of a key that was just made.
+    /// Returns the access bits for a new key.
     #[inline]
     pub fn initial_bits(&self) -> u32 {
         if self.lfu { self.minutes << 8 | LFU_INIT } else { self.seconds }
     }
 
-    /// The bits after one more use.
+    /// Returns the access bits after one more access.
     #[inline]
     pub fn after_access(&self, bits: u32, rng: &mut Rng) -> u32 {
         if !self.lfu {
@@ -56,7 +56,7 @@ impl AccessClock {
         self.minutes << 8 | (counter + grown as u32)
     }
 
-    /// LFU: the counter, decremented for the time that passed.
+    /// Returns the LFU counter after applying the decay for the elapsed time.
     pub fn frequency(&self, bits: u32) -> u32 {
         let (last, counter) = (bits >> 8, bits & 0xff);
         let elapsed = (self.minutes.wrapping_sub(last)) & 0xffff;
@@ -64,17 +64,17 @@ impl AccessClock {
         counter.saturating_sub(periods)
     }
 
-    /// LRU: seconds since the last use.
+    /// Returns the seconds since the last access (LRU).
     pub fn idle_seconds(&self, bits: u32) -> u32 {
         self.seconds.wrapping_sub(bits) & CLOCK_MAX
     }
 
-    /// The bits that say "idle for so many seconds", for files and RESTORE.
+    /// Returns the access bits for the given idle time. Used by RDB loading and RESTORE.
     pub fn bits_for_idle(&self, seconds: u64) -> u32 {
         self.seconds.wrapping_sub(seconds.min(CLOCK_MAX as u64) as u32) & CLOCK_MAX
     }
 
-    /// The bits that say "used this often", for files and RESTORE.
+    /// Returns the access bits for the given LFU counter. Used by RDB loading and RESTORE.
     pub fn bits_for_frequency(&self, frequency: u8) -> u32 {
         self.minutes << 8 | frequency as u32
     }

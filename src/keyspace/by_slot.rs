@@ -1,25 +1,26 @@
-//! [`KeysBySlot`]: which keys a slot of a cluster has, at some three and a half bytes per key.
+//! [`KeysBySlot`]: an index from cluster hash slot to keys, at about 3.5 bytes per key.
 //!
-//! *Duty:* counts the keys of each slot, and remembers 24 bits of the hash of each. These lead to the one bucket of the
-//! table that has the key (see [`Table::near`](crate::ds::table::Table::near)), where it is recognised by its slot.
-//! *Does not know:* keys, entries, how a slot follows from a key. *Invariants:* a slot has as many prints here as it has
-//! keys in the table; equal prints stand in the same leaf; no leaf but one of the last level has more than `LEAF_MAX`.
-//! *Counterpart in C Redis:* `slots_to_keys`, which links the entries of a slot at 16 bytes per key.
+//! The index counts the keys of each slot and stores a fingerprint (24 bits of the hash) for each key. A fingerprint
+//! leads to the table bucket that holds the key (see `Table::for_each_candidate`), where the key is identified by its
+//! slot. A slot with few keys is one unordered array of fingerprints. Hash tags can put any number of keys into one
+//! slot, so a full array is split four ways on two fingerprint bits, recursively. This bounds the cost of an update.
 //!
-//! A slot is one short array of prints, in no order, as long as it has few keys. Hash tags may bring any number of keys
-//! into one slot: a full array is cut into four by two bits of the prints, and so on, so that no change takes long.
+//! Invariants: a slot has one fingerprint for each of its keys in the table. Equal fingerprints are in the same leaf.
+//! Only leaves at the last level hold more than `LEAF_MAX` fingerprints.
+//!
+//! Counterpart in C Redis: `slots_to_keys`, which links the entries of a slot at 16 bytes per key.
 
-/// Finds the slot of a key, a number below [`SLOTS`].
+/// A function that returns the hash slot of a key, a number below [`SLOTS`].
 pub type SlotOf = fn(&[u8]) -> usize;
 
 pub const SLOTS: usize = 16_384;
-/// Bits of a hash that are remembered: enough to tell the buckets of 130 million keys apart.
+/// The number of hash bits in a fingerprint: enough to identify the bucket in a table of 130 million keys.
 pub const FINGERPRINT_BITS: u32 = 24;
-/// Prints of an array that is not cut, unless all their bits are used up.
+/// The maximum number of fingerprints in a leaf. A full leaf is split, unless it is at the last level.
 const LEAF_MAX: usize = 128;
 const LEVEL_BITS: u32 = 2;
 
-/// The low bits of a hash.
+/// The low 24 bits of a key's hash.
 type Fingerprint = [u8; 3];
 
 fn fingerprint_of(hash: u64) -> Fingerprint {
@@ -27,14 +28,14 @@ fn fingerprint_of(hash: u64) -> Fingerprint {
     [a, b, c]
 }
 
-/// The number that a print is.
+/// Converts a fingerprint to an integer.
 fn bits_of([a, b, c]: Fingerprint) -> u32 {
     u32::from_le_bytes([a, b, c, 0])
 }
 
 #[derive(Default)]
 pub struct KeysBySlot {
-    /// One for each slot; none before the first key.
+    /// One trie per slot. Empty until the first key is inserted.
     slots: Vec<FingerprintTrie>,
     len: usize,
 }
@@ -58,11 +59,11 @@ impl KeysBySlot {
         self.len += 1;
     }
 
-    /// Forgets a key that was inserted.
+    /// Removes a key that was previously inserted.
     pub fn remove(&mut self, slot: usize, hash: u64) {
         let was_there =
             self.slots.get_mut(slot).is_some_and(|fingerprints| fingerprints.remove(fingerprint_of(hash), 0));
-        debug_assert!(was_there, "a key in the table has a print");
+        debug_assert!(was_there, "every key in the table has a fingerprint");
         self.len -= usize::from(was_there);
     }
 
@@ -70,14 +71,14 @@ impl KeysBySlot {
         self.slots.get(slot).map_or(0, FingerprintTrie::len)
     }
 
-    /// Calls `visit` with each print of a slot once, as long as it answers `true`.
+    /// Calls `visit` once for each distinct fingerprint in `slot`, until it returns false.
     pub fn fingerprints(&self, slot: usize, mut visit: impl FnMut(u32) -> bool) {
         if let Some(fingerprints) = self.slots.get(slot) {
             fingerprints.each(&mut visit);
         }
     }
 
-    /// About the bytes that it holds.
+    /// Returns the approximate heap usage in bytes.
     pub fn memory_usage(&self) -> usize {
         self.slots.capacity() * size_of::<FingerprintTrie>() + self.len * size_of::<Fingerprint>()
     }
@@ -89,7 +90,7 @@ impl Default for FingerprintTrie {
     }
 }
 
-/// Which part of a fork at this level a print belongs to.
+/// Returns the index of the child that holds a fingerprint at this level.
 fn branch(fingerprint: Fingerprint, level: u32) -> usize {
     (bits_of(fingerprint) >> (level * LEVEL_BITS)) as usize & ((1 << LEVEL_BITS) - 1)
 }
@@ -129,7 +130,7 @@ impl FingerprintTrie {
             FingerprintTrie::Leaf(fingerprints) => {
                 let Some(at) = fingerprints.iter().position(|other| *other == fingerprint) else { return false };
                 fingerprints.swap_remove(at);
-                // Not at once when it could: the next key may be on its way.
+                // Shrink with hysteresis, so that alternating inserts and removals do not reallocate.
                 if fingerprints.is_empty() || fingerprints.len() + fingerprints.len() / 2 + 8 < fingerprints.capacity()
                 {
                     fingerprints.shrink_to(capacity_for(fingerprints.len()));
@@ -156,7 +157,7 @@ impl FingerprintTrie {
         }
     }
 
-    /// `false`: enough were seen.
+    /// Visits each distinct fingerprint. Returns false if `visit` stopped the traversal.
     fn each(&self, visit: &mut impl FnMut(u32) -> bool) -> bool {
         match self {
             FingerprintTrie::Leaf(fingerprints) => {
@@ -170,7 +171,8 @@ impl FingerprintTrie {
     }
 }
 
-/// Prints that fit the smallest block of the allocator with room for so many: its sizes grow by a quarter or less.
+/// Rounds a number of fingerprints up to fill the smallest allocator size class that holds them. Size classes are at
+/// most 25% apart.
 fn capacity_for(fingerprints: usize) -> usize {
     let bytes = fingerprints * size_of::<Fingerprint>();
     let step = (bytes.next_power_of_two() / 8).max(16);

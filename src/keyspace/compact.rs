@@ -1,16 +1,19 @@
-//! [`Compaction`]: entries and members leave sparse pages, so that memory goes back after many went.
+//! [`Compaction`]: active defragmentation, which releases memory after many deletions.
 //!
-//! *Duty:* a pass through the entries of one database, in small steps: which database is worth one, and when that is over.
-//! *Does not know:* time, children, how a better place is found ([`crate::ds::blocks`]). *Invariants:* nothing that anybody
-//! can see changes; a database that a pass has not helped is left alone until more of it is idle. *Counterpart in C Redis:*
-//! `defrag.c`.
+//! A pass scans one database in small steps and moves entries and collection members out of sparse pages. This module
+//! decides which database needs a pass and when the pass ends; [`crate::ds::blocks`] chooses where a block moves.
+//!
+//! Invariants: compaction is invisible to clients. After an ineffective pass, a database is skipped until its unused
+//! memory grows.
+//!
+//! Counterpart in C Redis: `defrag.c`.
 
 use super::Keyspace;
 use crate::ds::arena::DefragContext;
 use crate::ds::blocks::EvacuationBoundary;
 
-/// When a database is worth a pass: its pages have so many bytes without use, and this share of what is in use, in
-/// hundredths.
+/// The thresholds for starting a pass. A database must have at least `idle_bytes` of unused arena memory, and that must
+/// be at least `percent` percent of the memory in use.
 #[derive(Clone, Copy, Debug)]
 pub struct CompactionThreshold {
     pub idle_bytes: usize,
@@ -20,7 +23,7 @@ pub struct CompactionThreshold {
 #[derive(Default)]
 pub struct Compaction {
     pass: Option<Pass>,
-    /// By database: idle bytes that a pass has left, if it was of little use.
+    /// For each database, the unused bytes that remained after an ineffective pass, or 0.
     unreclaimed: Vec<usize>,
     pub moves: DefragContext,
 }
@@ -28,13 +31,14 @@ pub struct Compaction {
 struct Pass {
     db: usize,
     cursor: u64,
-    /// None the first time through, which fills pages; then where the chunks begin that are emptied.
+    /// `NONE` during the first scan, which fills pages. During the second scan, the first chunk to evacuate.
     boundary: EvacuationBoundary,
-    /// Idle bytes when it began, the fewest since, and how many it has given back.
+    /// `idle` is the number of unused bytes at the start of the pass, `least` the minimum since then, and `freed` the
+    /// number of bytes released.
     idle: usize,
     least: usize,
     freed: usize,
-    /// The share from which on a large collection is worth it too.
+    /// The percentage of unused memory at which a large collection is also compacted.
     percent: usize,
 }
 
@@ -45,7 +49,7 @@ impl Compaction {
 }
 
 impl Keyspace {
-    /// Looks for a database that is worth a pass, if there is none under way.
+    /// Starts a pass on the first database that exceeds the thresholds, unless a pass is already running.
     pub fn begin_compacting(&mut self, threshold: CompactionThreshold) {
         let Compaction { pass, unreclaimed, .. } = &mut self.compaction;
         unreclaimed.resize(self.dbs.len(), 0);
@@ -68,7 +72,7 @@ impl Keyspace {
         }
     }
 
-    /// One more bucket: of a large collection that the pass has come to, or of the entries.
+    /// Compacts one more bucket, either of the large collection at the cursor or of the database's main table.
     pub fn compact_step(&mut self) {
         let Compaction { pass, unreclaimed, moves } = &mut self.compaction;
         let Some(Pass { db, cursor, boundary, idle, least, freed, percent }) = pass else { return };
@@ -82,7 +86,7 @@ impl Keyspace {
         if next == Some(0) && *boundary == EvacuationBoundary::NONE {
             *boundary = entries.evacuation_boundary();
         } else if next == Some(0) {
-            // Room that has fallen idle meanwhile has not had its chance.
+            // Memory that became unused during the pass does not count as unreclaimable: this pass may have missed it.
             unreclaimed[*db] = if *freed < *idle / 4 { (*idle - *freed).min(*least) } else { 0 };
             *pass = None;
         }
@@ -100,7 +104,7 @@ mod tests {
 
     const THRESHOLD: CompactionThreshold = CompactionThreshold { idle_bytes: 1 << 20, percent: 25 };
 
-    /// Runs all passes that are worth it; returns how many there were.
+    /// Runs passes until none is needed. Returns the number of passes.
     fn compact(ks: &mut Keyspace) -> usize {
         for passes in 0..20 {
             ks.begin_compacting(THRESHOLD);
@@ -111,7 +115,7 @@ mod tests {
                 ks.compact_step();
             }
         }
-        panic!("passes come to an end");
+        panic!("compaction does not terminate");
     }
 
     #[test]
@@ -130,7 +134,7 @@ mod tests {
         compact(&mut ks);
         let entries = &ks.dbs[0].entries;
         let (idle, used) = (entries.spare_bytes(), entries.small_bytes());
-        assert!(idle < used / 5, "{idle} idle beside {used}");
+        assert!(idle < used / 5, "{idle} bytes unused, {used} used");
     }
 
     #[test]
@@ -148,7 +152,8 @@ mod tests {
                 (0..40_000)
                     .for_each(|n| _ = if kept(n) { set.insert(&member(n), &limits) } else { set.remove(&member(n)) });
             };
-            // Once fewer are left in the end than the pass began with; once as many, after all had come back.
+            // Case 1: the set ends with fewer members than the pass started with. Case 2: it ends with as many, after
+            // being refilled.
             for (first, refilled) in [((|n| n % 10 < 7) as fn(usize) -> bool, false), (|n| n % 20 == 7, true)] {
                 keep(&mut ks, |_| true);
                 keep(&mut ks, first);
@@ -205,7 +210,7 @@ mod tests {
             ks.dbs[2].put(&n.to_le_bytes(), NewValue::Bytes(&value(n)), expire, n & 0xffff, now);
         }
         let full = ks.dbs[2].entries.held_bytes();
-        assert_eq!(compact(&mut ks), 0, "full pages stay");
+        assert_eq!(compact(&mut ks), 0, "full pages need no compaction");
         for n in 0..120_000u32 {
             match rng.next_u64() % 10 {
                 0 => kept.push(n),

@@ -1,13 +1,12 @@
-//! [`Db`]: one database: its entries and the timing wheel of their deadlines.
+//! [`Db`]: one database, consisting of its entries and a timing wheel of their expire times.
 //!
-//! *Duty:* keep entries, stamps and wheel in step. *Does not know:* other databases, events, replication.
-//! *Counterpart in C Redis:* `redisDb`.
+//! Every key with a TTL has one live wheel record, which fires at or before its expire time. A record holds no pointer,
+//! only 40 bits of the key's hash and an id. The entry's `ExpireMeta` holds the id of its live record. Deleting a key
+//! therefore leaves a stale record, which finds no key when it fires. Extending a TTL keeps the record, which fires
+//! early and is rescheduled. Only shortening a TTL needs a new record. Stale records are counted, and swept once they
+//! are the majority. See [`fields`] for hash field TTLs.
 //!
-//! Deadlines. Every key that expires has one record in the wheel that fires at its deadline *or before*. The record
-//! holds no pointer, only 40 bits of the key's hash, and an id; the entry's stamp holds the id of the one record that
-//! counts. So a key that goes away leaves its record behind (it fires and finds nothing), and a deadline that moves
-//! back keeps its record (it fires early and is filed anew). Only a deadline that moves forward needs a second one.
-//! Left-behind records are counted, and swept when they are the majority. Deadlines of hash fields: see [`fields`].
+//! Counterpart in C Redis: `redisDb`.
 
 mod fields;
 
@@ -23,7 +22,7 @@ use crate::ds::table::Handle;
 use crate::ds::wheel::{Fired, SlotId, Wheel};
 use crate::value::Value;
 
-/// What happens to a key's deadline when its value is replaced.
+/// What happens to a key's TTL when its value is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expire {
     Keep,
@@ -34,27 +33,28 @@ pub enum Expire {
 pub struct Db {
     pub entries: Entries,
     wheel: Wheel,
-    /// Keys with a deadline.
+    /// The number of keys with a TTL.
     volatile: usize,
-    /// Sum of all deadlines, from which INFO's average TTL follows without a sample.
+    /// The sum of all expire times, used to compute the average TTL in INFO without sampling.
     expire_sum: i128,
     fired: Vec<Fired>,
     hashes: HashWheel,
 }
 
-/// Which keys a question is about.
+/// The set of keys to sample from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyScope {
     All,
-    /// Those with a deadline.
+    /// Only keys with a TTL.
     Volatile,
 }
 
-/// Wheel records drawn in search of a live one. After [`Db::prepare_sampling`] at least one in 17 is live.
+/// The maximum number of wheel records drawn to find a live one. After [`Db::prepare_sampling`], at least one in 17 is
+/// live.
 const RANDOM_DRAWS: usize = 512;
 /// The stale records that sampling tolerates, in addition to two for each live record.
 const SAMPLING_STALE: usize = 14;
-/// Left-behind records up to this many are not worth a sweep.
+/// The number of stale records up to which a sweep is not worthwhile.
 const STALE_FLOOR: usize = 4096;
 
 impl Db {
@@ -78,7 +78,7 @@ impl Db {
         self.volatile
     }
 
-    /// Mean time to live of the keys that have one, in ms; 0 when there are none.
+    /// Returns the mean TTL of the keys that have one, in ms, or 0 if there are none.
     pub fn average_ttl(&self, now: Millis) -> i64 {
         match self.volatile {
             0 => 0,
@@ -86,17 +86,17 @@ impl Db {
         }
     }
 
-    /// How late the oldest overdue key is, in ms.
+    /// Returns how long the oldest expired key has been waiting for deletion, in ms.
     pub fn expire_lag(&self, now: Millis) -> i64 {
         self.wheel.lag(now)
     }
 
-    /// No record is left, not even of keys that went away.
+    /// Returns true if neither timing wheel holds a record, not even a stale one.
     pub fn wheel_is_empty(&self) -> bool {
         self.wheel.is_empty() && self.hashes.is_empty()
     }
 
-    /// Hashes whose fields have deadlines.
+    /// Returns the number of hashes with field TTLs.
     pub fn expiring_hashes(&self) -> usize {
         self.hashes.hashes()
     }
@@ -105,18 +105,19 @@ impl Db {
         self.wheel.memory_usage() + self.hashes.memory_usage()
     }
 
-    /// An empty database that can take the place of this one.
+    /// Returns an empty database with the same hash seed and cluster setting.
     pub fn empty_like(&self) -> Db {
         Db::with_entries(self.entries.empty_like())
     }
 
-    /// An empty database in place of this one; what was there is returned, to be freed wherever is best.
+    /// Replaces this database with an empty one and returns the old contents, so that the caller can choose where to
+    /// free them.
     pub fn take(&mut self) -> Db {
         let fresh = self.empty_like();
         std::mem::replace(self, fresh)
     }
 
-    /// Sets a key's value; returns what the old value owned, if there was one.
+    /// Sets the value of a key. Returns the old value's heap allocations if the key existed.
     pub fn put(
         &mut self,
         key: &[u8],
@@ -131,8 +132,8 @@ impl Db {
         }
     }
 
-    /// As [`Db::put`] of a key with this hash, and says what was there before. `access` makes the new access bits of
-    /// the old ones.
+    /// Like [`Db::put`], but takes the key's hash and reports what was replaced. `access` maps the old access bits to
+    /// the new ones.
     #[inline]
     pub fn set(
         &mut self,
@@ -171,20 +172,19 @@ impl Db {
         }
     }
 
-    /// Sets or clears a key's deadline; `false` when there is no such key.
+    /// Sets or clears the expire time of a key. Returns false if the key does not exist.
     pub fn set_expire(&mut self, key: &[u8], expire_at: Option<Millis>, now: Millis) -> bool {
         let (mut key_entry, _) = self.key_entry(self.entries.hash(key), key, Millis(i64::MIN), now);
         key_entry.set_expire(expire_at)
     }
 
-    /// Takes a key out, whatever its deadline.
+    /// Removes a key, whether or not it has expired.
     pub fn remove(&mut self, key: &[u8]) -> Option<RemovedValue> {
         let (mut key_entry, expired) = self.key_entry(self.entries.hash(key), key, Millis(i64::MIN), Millis(0));
         expired.or_else(|| key_entry.take())
     }
 
-    /// The entry of `key`, which has this hash, or, if its deadline has passed at `now`, what is left after taking it
-    /// out.
+    /// Looks up `key`, whose hash is `hash`. If the key has expired at `now`, removes it and returns the removed value.
     #[inline(always)]
     pub fn lookup(&mut self, hash: u64, key: &[u8], now: Millis) -> LookupResult<'_> {
         let Db { entries, wheel, volatile, expire_sum, hashes, .. } = self;
@@ -199,9 +199,9 @@ impl Db {
         }
     }
 
-    /// Where `key`, which has this hash, is or would be, and what a key in this place left that was overdue at
-    /// `deadline`, which is `now` or, for who takes no notice of deadlines, long ago.
-    // A place is large, and so it is made where it is used.
+    /// Returns the occupied or vacant entry for `key`, whose hash is `hash`. A key that has expired at `cutoff` is
+    /// removed first, and its value is returned too. `cutoff` is `now`, or the minimum time to ignore TTLs.
+    // Inlined so that the large `KeyEntry` is constructed in the caller's frame.
     #[inline(always)]
     pub fn key_entry(
         &mut self,
@@ -227,8 +227,8 @@ impl Db {
         (KeyEntry { state, expires, hashes, hash, now }, removed)
     }
 
-    /// Takes out overdue keys, at most `budget` steps of work: `expired` sees each key before it goes, and then what
-    /// its value owned. `true`: there may be more.
+    /// Deletes expired keys, doing at most `budget` steps of work. Calls `expired` with each key before its removal,
+    /// and then with the removed value. Returns true if more may be due.
     pub fn expire_some(&mut self, now: Millis, budget: usize, mut expired: impl FnMut(ExpireStep<'_>)) -> bool {
         let mut fired = std::mem::take(&mut self.fired);
         let progress = self.wheel.advance(now, budget, &mut fired);
@@ -251,7 +251,7 @@ impl Db {
             wheel.on_stale_fired();
             return;
         };
-        let meta = entry.entry().expire_meta().expect("found by its stamp");
+        let meta = entry.entry().expire_meta().expect("an entry found by its wheel record has a TTL");
         if meta.expire_at > now {
             let record = wheel.schedule(now, fired.hash40, meta.expire_at).0;
             entry.set_expire_meta(Some(ExpireMeta { record, ..meta }));
@@ -264,8 +264,8 @@ impl Db {
         expired(ExpireStep::Value(entry.remove()));
     }
 
-    /// Throws records out that no entry counts on any more, when they are the majority: some `budget` steps of work.
-    /// `true`: they still are.
+    /// Drops stale wheel records while they are the majority, doing about `budget` steps of work. Returns true if they
+    /// are still the majority.
     pub fn sweep(&mut self, budget: usize) -> bool {
         let Db { entries, wheel, hashes, .. } = self;
         let keys = sweep(wheel, budget, |hash40, id| entries.by_record(hash40, id.0).is_some());
@@ -282,7 +282,7 @@ impl Db {
         }
     }
 
-    /// Up to `n` random entries, of all or of those with a deadline. Where few have one, they are found through the
+    /// Visits up to `n` random entries in `scope`. If few keys have a TTL, volatile keys are drawn from the timing
     /// wheel, so that no time is spent on the others.
     pub fn sample(
         &self,
@@ -312,7 +312,7 @@ impl Db {
         );
     }
 
-    /// A random entry, each about as likely as any other.
+    /// Returns an approximately uniformly chosen entry in `scope`.
     pub fn random(&self, scope: KeyScope, rng: &mut Rng) -> Option<EntryRef<'_>> {
         if scope == KeyScope::All || self.volatile == self.len() {
             return self.entries.random(|| rng.next_u64());
@@ -320,7 +320,7 @@ impl Db {
         (0..RANDOM_DRAWS).find_map(|_| self.entries.find_volatile(self.wheel.random(rng)?))
     }
 
-    /// When the next record that may matter fires at the earliest.
+    /// Returns a lower bound on the time at which the next key or hash field expires.
     pub fn next_expire_time(&self, now: Millis) -> Option<Millis> {
         let keys = if self.volatile > 0 { self.wheel.next_due(now) } else { None };
         let fields = if self.hashes.is_empty() { None } else { self.hashes.next_due(now) };
@@ -328,7 +328,7 @@ impl Db {
     }
 }
 
-/// One step of [`Db::sweep`] in one of the two wheels.
+/// Runs one step of [`Db::sweep`] on one of the two wheels.
 fn sweep(wheel: &mut Wheel, budget: usize, is_live: impl FnMut(u64, SlotId) -> bool) -> bool {
     let is_due = |wheel: &Wheel| wheel.stale() > STALE_FLOOR && wheel.stale() * 2 > wheel.len();
     if is_due(wheel) {
@@ -339,29 +339,30 @@ fn sweep(wheel: &mut Wheel, budget: usize, is_live: impl FnMut(u64, SlotId) -> b
 
 const PREFETCH: usize = 16;
 
-/// An overdue key on its way out.
+/// A step in the deletion of an expired key: first the key, then its removed value.
 pub enum ExpireStep<'a> {
     Key(EntryRef<'a>),
     Value(RemovedValue),
 }
 
-/// What a new value met in its place, and what that owned.
+/// What a write replaced, with the old value's heap allocations.
 pub enum Replaced {
     Nothing,
     Live(RemovedValue),
-    /// A key whose deadline had passed: for everybody but the table it was gone already.
+    /// A key that had logically expired but was still in the table.
     Expired(RemovedValue),
 }
 
-/// What a lookup met.
+/// The result of a key lookup.
 pub enum LookupResult<'a> {
     Absent,
     Present(EntryMut<'a>),
-    /// The key was overdue and is gone; this is what its value owned.
+    /// The key had expired and was deleted. Holds the removed value.
     Expired(RemovedValue),
 }
 
-/// The place of one key, borrowed together with the books of its database.
+/// A view of one key, which may or may not exist, with mutable access to the database's expiry bookkeeping. Similar to
+/// `hash_map::Entry`.
 pub struct KeyEntry<'a> {
     pub(super) state: KeyEntryState<'a>,
     expires: ExpireIndex<'a>,
@@ -370,11 +371,11 @@ pub struct KeyEntry<'a> {
     now: Millis,
 }
 
-/// What is in a [`Place`].
+/// The state of a `KeyEntry`.
 pub(super) enum KeyEntryState<'a> {
     Occupied(EntryMut<'a>),
     Vacant(&'a mut Entries),
-    /// The key was taken out; the place is of no more use.
+    /// The key was removed through this entry, which must not be written to again.
     Removed,
 }
 
@@ -387,8 +388,8 @@ impl KeyEntry<'_> {
         }
     }
 
-    /// Gives the key the value that was copied out of it, or its first; a key that is there keeps its deadline and
-    /// access bits. The deadlines of a hash's fields were looked at by [`Place::schedule_field_expiry`].
+    /// Writes back a modified copy of the key's value, or inserts the key. An existing key keeps its TTL and access
+    /// bits. For a hash, the caller must have called `schedule_field_expiry` first.
     pub(super) fn set(&mut self, key: &[u8], access: u32, value: NewValue<'_>) {
         match &mut self.state {
             KeyEntryState::Occupied(entry) => {
@@ -396,11 +397,11 @@ impl KeyEntry<'_> {
                 entry.replace(meta, access, value);
             }
             KeyEntryState::Vacant(entries) => entries.insert(self.hash, key, None, access, value),
-            KeyEntryState::Removed => unreachable!("nothing is set in a place that was left"),
+            KeyEntryState::Removed => unreachable!("a removed key entry is never written to"),
         }
     }
 
-    /// Gives the key a deadline or takes it from it; `false` when there is no key.
+    /// Sets or clears the key's expire time. Returns false if the key does not exist.
     pub fn set_expire(&mut self, expire_at: Option<Millis>) -> bool {
         let KeyEntryState::Occupied(entry) = &mut self.state else { return false };
         let meta = self.expires.update(entry.entry().expire_meta(), expire_at, self.hash, self.now);
@@ -408,7 +409,7 @@ impl KeyEntry<'_> {
         true
     }
 
-    /// Takes the key out, if it is there; returns what its value owned.
+    /// Removes the key if it exists, and returns the removed value.
     pub fn take(&mut self) -> Option<RemovedValue> {
         let KeyEntryState::Occupied(entry) = std::mem::replace(&mut self.state, KeyEntryState::Removed) else {
             return None;
@@ -418,8 +419,8 @@ impl KeyEntry<'_> {
         Some(entry.remove())
     }
 
-    /// The value that lies here was changed: the key goes if it is empty now, and its fields' deadlines are looked at.
-    /// It had so many spare bytes before.
+    /// Finishes an in-place modification of the value: deletes the key if the value is empty, and otherwise schedules
+    /// the expiry of hash fields. `spare` is the value's spare byte count before the modification.
     pub(super) fn on_value_changed(&mut self, spare: usize) {
         let KeyEntryState::Occupied(entry) = &mut self.state else { return };
         entry.update_spare_bytes(spare);
@@ -431,7 +432,7 @@ impl KeyEntry<'_> {
         }
     }
 
-    /// Sees to it that the fields of a hash that belongs here expire in time.
+    /// Schedules active expiry for the fields of `value`, if it is a hash.
     #[inline]
     pub(super) fn schedule_field_expiry(&mut self, value: &mut Value) {
         if let Value::Hash(fields) = value {
@@ -440,7 +441,7 @@ impl KeyEntry<'_> {
     }
 }
 
-/// The books of a database's deadlines, apart from its entries.
+/// A database's key expiry bookkeeping, borrowed separately from its entries.
 struct ExpireIndex<'a> {
     wheel: &'a mut Wheel,
     volatile: &'a mut usize,
@@ -448,7 +449,7 @@ struct ExpireIndex<'a> {
 }
 
 impl ExpireIndex<'_> {
-    /// Books a change of deadline and returns the stamp that the entry must carry.
+    /// Records a change of a key's expire time. Returns the `ExpireMeta` to store in the entry.
     fn update(&mut self, old: Option<ExpireMeta>, new: Option<Millis>, hash: u64, now: Millis) -> Option<ExpireMeta> {
         if let Some(meta) = old {
             *self.volatile -= 1;

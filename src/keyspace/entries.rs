@@ -1,11 +1,13 @@
-//! [`Entries`]: the keys of one database, owned: a table of thin pointers and the arena of blocks behind them.
+//! [`Entries`]: the owner of one database's entries, as a hash table of thin pointers into a block arena.
 //!
-//! *Duty:* lend entries out under the borrow checker's eye ([`EntryRef`], [`EntryMut`]), so that nobody above this
-//! file meets a pointer. *Does not know:* expiry rules, events, databases.
-//! *Invariants:* every pointer in the table is an entry that [`entry::write`] filled in a block of `blocks`;
-//! `outside` counts the entries that own memory beside their block. Dropping walks the entries only if there are
-//! such; otherwise the arena goes as a whole.
-//! *Counterpart in C Redis:* `db->dict`.
+//! Entries are exposed only as the borrow-checked [`EntryRef`] and [`EntryMut`], so higher layers never handle raw
+//! pointers.
+//!
+//! Invariants: every pointer in the table refers to an entry that [`entry::write`] initialised in a block from
+//! `blocks`. `external_count` is the number of entries that own memory outside their block. Dropping visits the entries
+//! only if some memory is not part of the arena; otherwise the arena is freed as a whole.
+//!
+//! Counterpart in C Redis: `db->dict`.
 #![allow(unsafe_code)]
 
 use std::ptr::NonNull;
@@ -26,11 +28,11 @@ pub struct Entries {
     external_count: usize,
     /// The sum of [`Value::spare_bytes`].
     spare_in_values: usize,
-    /// On a node of a cluster.
+    /// The index of keys by hash slot. Present only in cluster mode.
     by_slot: Option<Box<(SlotOf, KeysBySlot)>>,
 }
 
-/// The handle that the table keeps of an entry.
+/// Converts an entry's address to the handle stored in the table.
 #[inline]
 fn handle_of(at: NonNull<u8>) -> Handle {
     Handle::new(at.as_ptr() as usize as u64)
@@ -41,13 +43,13 @@ fn pointer_of(handle: Handle) -> NonNull<u8> {
     NonNull::new(handle.bits() as usize as *mut u8).expect("a handle is never zero")
 }
 
-/// The entry behind a handle.
+/// Returns the entry that a handle points to.
 ///
 /// # Safety
-/// The handle comes from the table of the `Entries` that is borrowed for `'a`.
+/// The handle must come from the table of an `Entries` that is borrowed for `'a`.
 #[inline]
 unsafe fn entry_of<'a>(handle: Handle) -> EntryRef<'a> {
-    // SAFETY: the module's invariant.
+    // SAFETY: every handle in the table points to an initialised entry.
     unsafe { EntryRef::from_ptr(pointer_of(handle)) }
 }
 
@@ -63,7 +65,7 @@ impl Entries {
         }
     }
 
-    /// An empty set of entries under the same seed.
+    /// Returns an empty `Entries` with the same hash seed and cluster setting.
     pub fn empty_like(&self) -> Entries {
         let mut fresh = Entries::new(self.seed);
         if let Some(by_slot) = &self.by_slot {
@@ -72,9 +74,9 @@ impl Entries {
         fresh
     }
 
-    /// From now on, when there is no key yet, the keys of each slot can be told.
+    /// Enables the index of keys by hash slot. Panics unless the database is empty.
     pub fn enable_slot_index(&mut self, slot_of: SlotOf) {
-        assert!(self.is_empty(), "keys are counted from the first on");
+        assert!(self.is_empty(), "the slot index must be enabled before the first key is added");
         self.by_slot = Some(Box::new((slot_of, KeysBySlot::default())));
     }
 
@@ -83,18 +85,18 @@ impl Entries {
         self.by_slot.as_ref().map(|by_slot| by_slot.0(key))
     }
 
-    /// The number of keys in a slot of a cluster.
+    /// Returns the number of keys in a cluster hash slot.
     pub fn count_in_slot(&self, slot: usize) -> usize {
         self.by_slot.as_ref().map_or(0, |by_slot| by_slot.1.count(slot))
     }
 
-    /// Up to `count` entries of a slot of a cluster.
+    /// Returns up to `count` entries from a cluster hash slot.
     pub fn entries_in_slot(&self, slot: usize, count: usize) -> Vec<EntryRef<'_>> {
         let mut found = Vec::new();
         let Some((slot_of, keys)) = self.by_slot.as_deref().filter(|_| count > 0) else { return found };
         keys.fingerprints(slot, |fingerprint| {
             self.table.for_each_candidate(fingerprint, FINGERPRINT_BITS, |handle| {
-                // SAFETY: handles of our own table, borrowed with `self`.
+                // SAFETY: the handle comes from this table, which is borrowed with `self`.
                 let entry: EntryRef<'_> = unsafe { entry_of(handle) };
                 let has_fingerprint = self.seed.hash(entry.key()) as u32 & ((1 << FINGERPRINT_BITS) - 1) == fingerprint;
                 if has_fingerprint && slot_of(entry.key()) == slot {
@@ -107,9 +109,10 @@ impl Entries {
         found
     }
 
-    /// On a node of a cluster, all entries in the slot of this key, if that is quicker than to look at those of all slots.
+    /// Returns all entries in the hash slot of `key`. Returns `None` outside cluster mode, or if scanning the whole
+    /// database would be faster.
     pub fn entries_in_slot_if_few(&self, key: &[u8]) -> Option<Vec<EntryRef<'_>>> {
-        /// To find a key by its slot takes as long as to pass so many.
+        /// The cost of finding one key through the slot index, in keys visited by a full scan.
         const LOOKUP_COST: usize = 32;
         let slot = self.by_slot.as_ref()?.0(key);
         (LOOKUP_COST * self.count_in_slot(slot) <= self.len()).then(|| self.entries_in_slot(slot, usize::MAX))
@@ -130,14 +133,14 @@ impl Entries {
 
     #[inline]
     fn slot(&self, hash: u64, key: &[u8]) -> Option<Slot> {
-        // SAFETY: handles of our own table.
+        // SAFETY: the handles come from this table, so they point to live entries.
         self.table.find(hash, |h| is_same(unsafe { entry_of(h) }.key(), key))
     }
 
     #[inline]
     pub fn get(&self, hash: u64, key: &[u8]) -> Option<EntryRef<'_>> {
         let slot = self.slot(hash, key)?;
-        // SAFETY: a handle of our table, borrowed with `self`.
+        // SAFETY: the handle comes from this table, which is borrowed with `self`.
         Some(unsafe { entry_of(slot.handle()) })
     }
 
@@ -148,7 +151,7 @@ impl Entries {
         Some(EntryMut { entries: self, slot, at })
     }
 
-    /// The entry of `key` for writing, or, if there is none, the entries themselves back.
+    /// Returns the entry for `key`, or hands `self` back if the key does not exist.
     #[inline]
     pub(super) fn get_or_self(&mut self, hash: u64, key: &[u8]) -> Result<EntryMut<'_>, &mut Entries> {
         match self.slot(hash, key) {
@@ -157,41 +160,41 @@ impl Entries {
         }
     }
 
-    /// The entry with these low 40 bits of its hash whose stamp names `record`.
+    /// Returns the entry whose hash has the low 40 bits `partial` and whose timing wheel record has the id `record`.
     pub fn by_record(&mut self, partial: u64, record: u16) -> Option<EntryMut<'_>> {
-        // SAFETY: handles of our own table.
+        // SAFETY: the handles come from this table, so they point to live entries.
         let predicate = |h| unsafe { entry_of(h) }.expire_meta().is_some_and(|s| s.record == record);
         let slot = self.table.find(partial, predicate)?;
         let at = pointer_of(slot.handle());
         Some(EntryMut { entries: self, slot, at })
     }
 
-    /// Some entry with a stamp whose hash begins like `partial`, as far as the table can tell: where a record of the
-    /// wheel leads, whichever deadline it stands for.
+    /// Returns any entry with a TTL whose bucket and tag match the partial hash of a timing wheel record. The record's
+    /// id is not checked.
     pub fn find_volatile(&self, partial: u64) -> Option<EntryRef<'_>> {
-        // SAFETY: handles of our own table.
+        // SAFETY: the handles come from this table, so they point to live entries.
         let slot = self.table.find(partial, |h| unsafe { entry_of(h) }.expire_meta().is_some())?;
-        // SAFETY: a handle of our table, borrowed with `self`.
+        // SAFETY: the handle comes from this table, which is borrowed with `self`.
         Some(unsafe { entry_of(slot.handle()) })
     }
 
-    /// The entry with these low 40 bits of its hash that `is_it` recognises.
+    /// Returns the entry whose hash has the low 40 bits `partial` and that satisfies `predicate`.
     pub fn find_by_hash(&mut self, partial: u64, predicate: impl Fn(EntryRef<'_>) -> bool) -> Option<EntryMut<'_>> {
-        // SAFETY: handles of our own table.
+        // SAFETY: the handles come from this table, so they point to live entries.
         let slot = self.table.find(partial, |h| predicate(unsafe { entry_of(h) }))?;
         let at = pointer_of(slot.handle());
         Some(EntryMut { entries: self, slot, at })
     }
 
-    /// Adds a key that is not there.
+    /// Inserts a key, which must not exist yet.
     pub fn insert(&mut self, hash: u64, key: &[u8], meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) {
         self.external_count += value.owns_external() as usize;
         self.spare_in_values += value.spare_bytes();
         let at = self.blocks.alloc(entry::encoded_len(key, meta.is_some(), &value));
-        // SAFETY: a fresh block of the size needed overlaps nothing.
+        // SAFETY: the block is newly allocated with the required size, so it overlaps nothing.
         unsafe { entry::write(at, key, meta, access, value) };
         let seed = &self.seed;
-        // SAFETY: handles of our own table.
+        // SAFETY: the handles come from this table, so they point to live entries.
         self.table.insert(hash, handle_of(at), |h| seed.hash(unsafe { entry_of(h) }.key()));
         if let Some(by_slot) = &mut self.by_slot {
             by_slot.1.insert(by_slot.0(key), hash);
@@ -209,23 +212,24 @@ impl Entries {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
-        // SAFETY: handles of our own table, borrowed with `self`.
+        // SAFETY: the handles come from this table, which is borrowed with `self`.
         self.table.iter().map(|h| unsafe { entry_of(h) })
     }
 
-    /// One step of SCAN: calls `visit` for each entry of a bucket and returns the next cursor, 0 at the end.
+    /// Runs one step of SCAN: calls `visit` for each entry of a bucket. Returns the next cursor, or 0 at the end.
     pub fn scan<'a>(&'a self, cursor: u64, mut visit: impl FnMut(EntryRef<'a>)) -> u64 {
-        // SAFETY: handles of our own table, borrowed with `self`.
+        // SAFETY: the handles come from this table, which is borrowed with `self`.
         self.table.scan(cursor, |h| visit(unsafe { entry_of(h) }))
     }
 
-    /// A random entry, each about as likely as any other. `random` gives random bits.
+    /// Returns an approximately uniformly chosen entry. `random` supplies random bits.
     pub fn random(&self, random: impl FnMut() -> u64) -> Option<EntryRef<'_>> {
-        // SAFETY: a handle of our own table, borrowed with `self`.
+        // SAFETY: the handle comes from this table, which is borrowed with `self`.
         self.table.random(random).map(|h| unsafe { entry_of(h) })
     }
 
-    /// Visits up to `n` neighbouring entries for eviction; each entry is equally likely. `room` is scratch space.
+    /// Visits up to `n` neighbouring entries for eviction; each entry is equally likely. `scratch` is a reusable
+    /// buffer.
     pub fn sample(
         &self,
         n: usize,
@@ -235,37 +239,39 @@ impl Entries {
     ) {
         scratch.clear();
         self.table.sample(n, random, scratch);
-        // SAFETY: handles of our own table, borrowed with `self`.
+        // SAFETY: the handles come from this table, which is borrowed with `self`.
         scratch.iter().for_each(|&h| visit(unsafe { entry_of(h) }));
     }
 
-    /// Room for so many keys at once, when a file of known size is about to be loaded.
+    /// Presizes the table for `expected` keys, before a file of known size is loaded.
     pub fn reserve(&mut self, expected: usize) {
         self.table.reserve(expected);
     }
 
-    /// Some due splits or merges, after a time of holding back. `true`: there are more.
+    /// Performs up to `steps` bucket splits or merges that were deferred while resizing was paused. Returns true if
+    /// more remain.
     pub fn rebalance(&mut self, steps: usize) -> bool {
         let seed = &self.seed;
-        // SAFETY: handles of our own table.
+        // SAFETY: the handles come from this table, so they point to live entries.
         self.table.rebalance(steps, |h| seed.hash(unsafe { entry_of(h) }.key()))
     }
 
-    /// A step for a large collection in the bucket at this SCAN cursor; see [`Value::compact`]. `false`: none needs one.
+    /// Runs one [`Value::compact`] step on a large collection in the bucket at this SCAN cursor. Returns false if no
+    /// collection there needs compaction.
     pub fn compact_value(&mut self, cursor: u64, percent: usize, moves: &mut DefragContext) -> bool {
         if self.spare_in_values == 0 {
             return false;
         }
         let mut shrunk = Vec::new();
         self.table.scan(cursor, |handle| {
-            // SAFETY: handles of our own table.
+            // SAFETY: the handles come from this table, so they point to live entries.
             let spare = unsafe { entry_of(handle) }.object().map_or(0, Value::spare_bytes);
             shrunk.extend((spare > 0).then_some((handle, spare)));
         });
         shrunk.into_iter().any(|(handle, before)| {
-            // SAFETY: an entry of our own table, which is borrowed for writing.
+            // SAFETY: the entry belongs to this table, which is mutably borrowed.
             let mut cell = unsafe { EntryCell::from_ptr(pointer_of(handle)) };
-            let value = cell.object_mut().expect("it had spare bytes");
+            let value = cell.object_mut().expect("a value with spare bytes is heap-allocated");
             let stepped = value.compact(percent, moves);
             self.spare_in_values = self.spare_in_values - before + value.spare_bytes();
             stepped
@@ -277,48 +283,50 @@ impl Entries {
         let next = moves.load_bucket(&self.table, cursor);
         for &handle in &moves.bucket {
             let at = pointer_of(handle);
-            // SAFETY: handles of our own table. Each entry moves once, and nothing else changes meanwhile.
+            // SAFETY: the handles come from this table. Each entry moves at most once, and nothing else changes during
+            // the loop.
             let entry: EntryRef<'_> = unsafe { entry_of(handle) };
             // SAFETY: the block came from this arena for an entry of this length.
             let Some(better) = (unsafe { self.blocks.alloc_for_relocation(at, entry.block_len(), boundary) }) else {
                 continue;
             };
-            // SAFETY: a fresh block of the same size. The old one is freed unread, so that what lies outside is owned once.
+            // SAFETY: the new block has the same size. The old block is freed without dropping its contents, so
+            // external allocations keep a single owner.
             unsafe { entry::copy_with_expire_meta(better, entry, entry.expire_meta()) };
             let slot = self.table.find(self.seed.hash(entry.key()), |other| other == handle);
-            let slot = slot.expect("the table has just shown it");
+            let slot = slot.expect("the handle was just read from the table");
             EntryMut { entries: self, slot, at }.move_to(better);
             moves.moved += 1;
         }
         next
     }
 
-    /// Where compacting begins to empty the arena.
+    /// Returns the first arena chunk that compaction should evacuate.
     pub fn evacuation_boundary(&self) -> EvacuationBoundary {
         self.blocks.evacuation_boundary()
     }
 
-    /// Bytes of the entries that can be moved.
+    /// Returns the bytes used by entries in arena pages, which are the entries that compaction can move.
     pub fn small_bytes(&self) -> usize {
         self.blocks.small_bytes()
     }
 
-    /// Tells the table to put off growing and shrinking while a child process shares the memory.
+    /// Pauses or resumes table resizing, to limit copy-on-write while a forked child is running.
     pub fn set_resize_paused(&mut self, paused: bool) {
         self.table.set_resize_paused(paused);
     }
 
-    /// Bytes of table and arena held from the allocator, and what is spare in values.
+    /// Returns the bytes allocated for the table, the arena and the slot index, plus the spare bytes in values.
     pub fn held_bytes(&self) -> usize {
         self.table.memory_usage() + self.blocks.held_bytes() + self.by_slot_bytes() + self.spare_in_values
     }
 
-    /// About the bytes that it takes to know the keys of each slot.
+    /// Returns the approximate size of the slot index in bytes.
     pub fn by_slot_bytes(&self) -> usize {
         self.by_slot.as_ref().map_or(0, |by_slot| by_slot.1.memory_usage())
     }
 
-    /// Bytes of the arena that hold no entry at the moment, and those that members have left in the arenas of values.
+    /// Returns the unused bytes in the entry arena and in the arenas of values.
     pub fn spare_bytes(&self) -> usize {
         self.blocks.held_bytes() - self.blocks.used_bytes() + self.spare_in_values
     }
@@ -327,7 +335,7 @@ impl Entries {
         &self.table
     }
 
-    /// Some entries own memory that does not go with the arena.
+    /// Returns true if some entries own memory outside the arena, so that dropping must visit every entry.
     pub fn needs_walk(&self) -> bool {
         self.external_count > 0 || self.blocks.large_blocks() > 0
     }
@@ -340,8 +348,8 @@ impl Drop for Entries {
         }
         for handle in self.table.iter() {
             let at = pointer_of(handle);
-            // SAFETY: each entry is visited once and never read again. Small blocks go with the arena; a large one
-            // is freed here, with the length that it was asked for.
+            // SAFETY: each entry is visited once and never read again. Small blocks are freed with the arena; a large
+            // block is freed here, with the length it was allocated with.
             unsafe {
                 let len = entry_of(handle).block_len();
                 drop(EntryCell::from_ptr(at).take_external());
@@ -353,7 +361,7 @@ impl Drop for Entries {
     }
 }
 
-/// An entry borrowed for writing. It may move to another block while it is changed; the table follows.
+/// A mutably borrowed entry. A modification may move the entry to another block, in which case the table is updated.
 pub struct EntryMut<'a> {
     entries: &'a mut Entries,
     slot: Slot,
@@ -363,7 +371,7 @@ pub struct EntryMut<'a> {
 impl<'a> EntryMut<'a> {
     #[inline]
     fn cell(&mut self) -> EntryCell {
-        // SAFETY: `entries` is borrowed for writing, so nobody else reads the entry.
+        // SAFETY: `entries` is mutably borrowed, so there is no other reference to the entry.
         unsafe { EntryCell::from_ptr(self.at) }
     }
 
@@ -375,7 +383,7 @@ impl<'a> EntryMut<'a> {
 
     #[inline]
     pub fn into_entry(self) -> EntryRef<'a> {
-        // SAFETY: the exclusive borrow ends in a shared one of the same life.
+        // SAFETY: the exclusive borrow is converted to a shared borrow with the same lifetime.
         unsafe { EntryRef::from_ptr(self.at) }
     }
 
@@ -384,19 +392,21 @@ impl<'a> EntryMut<'a> {
         self.cell().set_access(access);
     }
 
-    /// Replaces an integer in place; `false` when the entry holds something else.
+    /// Overwrites an integer value in place. Returns false if the value is not an integer.
     #[inline]
     pub fn set_int(&mut self, value: i64) -> bool {
         self.cell().set_int(value)
     }
 
-    /// Who may have added or removed members calls [`EntryMut::recount`] before anything else is done with the entry.
+    /// Returns the heap-allocated collection, if the entry has one. After adding or removing members, the caller must
+    /// call `update_spare_bytes` before any other use of the entry.
     pub(super) fn object_mut(&mut self) -> Option<&mut Value> {
-        // SAFETY: the value is owned by the entry, which is borrowed for writing as long as `self` is.
+        // SAFETY: the value is owned by the entry, which is mutably borrowed for as long as `self` is.
         self.cell().object_mut().map(|v| unsafe { &mut *std::ptr::from_mut(v) })
     }
 
-    /// The value has been changed where it lies; it had so many [spare bytes](Value::spare_bytes) before.
+    /// Updates the spare byte total after an in-place modification. `before` is the value's previous
+    /// [`Value::spare_bytes`].
     #[inline]
     pub(super) fn update_spare_bytes(&mut self, before: usize) {
         if let Some(now) = self.entry().object().map(Value::spare_bytes) {
@@ -404,7 +414,7 @@ impl<'a> EntryMut<'a> {
         }
     }
 
-    /// Edits the value as a string of its own buffer, moving it there first if it lies in the entry.
+    /// Calls `edit` on the string's heap buffer. An integer or inline string is first moved to such a buffer.
     pub fn edit_string<R>(&mut self, edit: impl FnOnce(&mut Vec<u8>) -> R) -> R {
         let own = match self.entry().view() {
             View::Int(i) => {
@@ -422,12 +432,12 @@ impl<'a> EntryMut<'a> {
         self.cell().edit_buffer(edit).expect("the value was just given a buffer")
     }
 
-    /// Gives the entry another value and stamp; returns what the old value owned.
+    /// Replaces the entry's value, TTL and access bits. Returns the old value's heap allocations.
     pub fn replace(&mut self, meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) -> RemovedValue {
         let capacity = Blocks::class_size(self.entry().block_len());
         if self.entry().expire_meta().is_some() == meta.is_some() {
-            // SAFETY: the entry is ours alone; a value on its way in never lies inside an entry (`New::Bytes` from
-            // another entry would need a shared borrow of `entries`).
+            // SAFETY: we have exclusive access to the entry. The new value cannot point into an entry, because that
+            // would require a shared borrow of `entries`.
             if unsafe { entry::overwrite_plain(self.at, capacity, access, &value) } {
                 if let Some(meta) = meta {
                     self.cell().set_expire_meta(meta);
@@ -442,27 +452,28 @@ impl<'a> EntryMut<'a> {
         removed
     }
 
-    /// Sets or removes the stamp; the block moves when it needs room for one, or gives it back.
+    /// Sets or removes the expiry metadata. Adding or removing it changes the entry's size, so the entry moves to a new
+    /// block.
     pub fn set_expire_meta(&mut self, meta: Option<ExpireMeta>) {
         match (self.entry().expire_meta(), meta) {
             (Some(_), Some(meta)) => self.cell().set_expire_meta(meta),
             (None, None) => {}
             _ => {
                 let at = self.entries.blocks.alloc(entry::len_with_expire_meta(self.entry(), meta));
-                // SAFETY: a fresh block of the size needed. The old one is freed unread, so that what lies outside is
-                // owned once.
+                // SAFETY: the new block has the required size. The old block is freed without dropping its contents, so
+                // external allocations keep a single owner.
                 unsafe { entry::copy_with_expire_meta(at, self.entry(), meta) };
                 self.move_to(at);
             }
         }
     }
 
-    /// Takes the key out of the table; returns what its value owned.
+    /// Removes the key from the table. Returns its value's heap allocations.
     pub fn remove(self) -> RemovedValue {
         self.remove_and_release().0
     }
 
-    /// As [`EntryMut::remove`], and gives the entries back.
+    /// Like [`EntryMut::remove`], but also returns the borrow of the `Entries`.
     pub(super) fn remove_and_release(mut self) -> (RemovedValue, &'a mut Entries) {
         let removed = self.take_external();
         let len = self.entry().block_len();
@@ -473,7 +484,7 @@ impl<'a> EntryMut<'a> {
             by_slot.1.remove(by_slot.0(key), entries.seed.hash(key));
         }
         entries.table.remove(self.slot);
-        // SAFETY: the block came from this arena for an entry of this length; the table has forgotten it.
+        // SAFETY: the block came from this arena for an entry of this length, and the table no longer points to it.
         unsafe { entries.blocks.free(self.at, len) };
         (removed, entries)
     }
@@ -487,21 +498,22 @@ impl<'a> EntryMut<'a> {
         removed
     }
 
-    /// Writes the entry anew in a block of the right size. The old value's outside memory is not looked at.
+    /// Rewrites the entry in a new block of the right size. The caller must already have taken the old value's external
+    /// allocations.
     fn rebuild(&mut self, meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) {
         let needed = entry::encoded_len(self.entry().key(), meta.is_some(), &value);
         let at = self.entries.blocks.alloc(needed);
-        // SAFETY: a fresh block; the key is read from the old one, which is freed afterwards.
+        // SAFETY: the block is newly allocated. The key is read from the old block, which is freed afterwards.
         unsafe { entry::write(at, self.entry().key(), meta, access, value) };
         self.move_to(at);
     }
 
-    /// The entry is in this block from now on, and the old one is free. Nothing outside belongs to the old one any
-    /// more.
+    /// Points the table at the new block `at` and frees the old block, which must no longer own external allocations.
     fn move_to(&mut self, at: NonNull<u8>) {
         let old_len = self.entry().block_len();
         self.entries.table.replace(self.slot, handle_of(at));
-        // SAFETY: the block came from this arena for an entry of this length; the table now has the new one.
+        // SAFETY: the block came from this arena for an entry of this length, and the table now points to the new
+        // block.
         unsafe { self.entries.blocks.free(self.at, old_len) };
         self.at = at;
     }
@@ -511,7 +523,7 @@ impl<'a> EntryMut<'a> {
 mod tests {
     use super::*;
 
-    /// The first byte of a key is its slot.
+    /// Uses the first byte of a key as its slot.
     fn slot_of(key: &[u8]) -> usize {
         key[0].into()
     }

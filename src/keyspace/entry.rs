@@ -1,25 +1,26 @@
-//! One key with everything about it, in one heap block.
+//! The byte layout of an entry: a key, its metadata and its value in one heap block.
 //!
-//! *Duty:* the byte layout of an entry and nothing else; [`super::entries`] owns the blocks.
-//! *Counterpart in C Redis:* `dictEntry` + `sds` key + `robj` + the `expires` dict, which are four allocations.
+//! [`super::entries`] owns the blocks.
 //!
 //! ```text
-//! byte 0      flags: kind (0..7), stamp? (bit 3), long key? (bit 4), long value? (bit 5), grown, ints or triples? (bit 6)
+//! byte 0      flags: kind (0..7), has TTL (bit 3), long key (bit 4), long value (bit 5), kind-specific (bit 6)
 //! bytes 1..4  access: LRU clock (seconds, 24 bits) or LFU (16 bits of minutes, 8 of logarithmic counter)
-//! [10 bytes]  stamp, if the key expires: deadline in ms (8), id of its record in the timing wheel (2)
+//! [10 bytes]  only if the key has a TTL: expire time in ms (8), id of its timing wheel record (2)
 //! 1 | 4       key length
 //! n           key
 //! value       Int:    8 bytes, an i64
 //!             Inline: 1 | 4 bytes of length, the bytes
-//!             Raw:    24 bytes, the parts of a Vec<u8>: a string that is large or was edited in place
+//!             Raw:    24 bytes, the parts of a Vec<u8>: a string that is large or was edited in place (bit 6)
 //!             Object: 8 bytes, a Box<Value>
-//!             Small:  1 | 4 bytes of length, the bytes of a small list, set, hash or sorted set (value::Rest); a set's
-//!                     are an intset or not, a hash's have deadlines or not (bit 6)
+//!             Small:  1 | 4 bytes of length, the bytes of a small list, set, hash or sorted set (InlineEncoding);
+//!                     bit 6 marks a set that is an intset, or a hash with field TTLs
 //! ```
 //!
-//! A 16-byte key with an integer takes 29 bytes, with a 64-byte string 86 (96 when it expires); blocks come in steps of
-//! 8. Numbers are unaligned and read as such. "Grown" strings (APPEND, SETRANGE) report the encoding `raw` whatever
-//! their length, as the reference does.
+//! A 16-byte key takes 29 bytes with an integer value and 86 with a 64-byte string (96 with a TTL). Block sizes are
+//! multiples of 8. Numbers are stored unaligned. Strings edited in place (APPEND, SETRANGE) report the encoding `raw`
+//! regardless of length, as in Redis 7.0.
+//!
+//! Counterpart in C Redis: `dictEntry` + `sds` key + `robj` + the `expires` dict, which are four allocations.
 #![allow(unsafe_code)]
 
 use std::marker::PhantomData;
@@ -46,44 +47,45 @@ const LIST: u8 = 4;
 const SET: u8 = 5;
 const HASH: u8 = 6;
 const ZSET: u8 = 7;
-/// In a `SET`: the bytes are an intset. Shares its bit with `GROWN`, which only Raw strings have.
+/// Marks a `SET` that is stored as an intset. Shares its bit with `GROWN`, which only raw strings use.
 const INTS: u8 = GROWN;
-/// In a `HASH`: the bytes are field, value, deadline. The same bit again.
+/// Marks a `HASH` that is stored as (field, value, expire time) triples. Shares its bit with `GROWN`.
 const FIELD_TTLS: u8 = GROWN;
 
 const HEAD: usize = 4;
 const EXPIRE_META_LEN: usize = 10;
 const RAW_PARTS: usize = 24;
-/// Strings up to this many bytes lie in the entry; longer ones in a buffer of their own.
+/// The maximum length of a string stored inside the entry. Longer strings get their own buffer.
 pub(super) const INLINE_MAX: usize = 4096;
-/// Collections of up to this many bytes lie in the entry. Changing one copies it out and back, so this is not more.
+/// The maximum size in bytes of a collection stored inside the entry. Kept small because every modification copies the
+/// collection out and back.
 const SMALL_VALUE_MAX: usize = 512;
 
-/// A value on its way into an entry.
+/// A value to be stored in an entry.
 pub enum NewValue<'a> {
     Int(i64),
-    /// A string that is copied in; becomes Raw when it is longer than an entry holds.
+    /// A string to copy. It gets its own buffer if it is longer than `INLINE_MAX`.
     Bytes(&'a [u8]),
-    /// A string with a buffer of its own, which moves in.
+    /// A string whose buffer is moved into the entry.
     Owned(Vec<u8>),
-    /// Bytes that lay in an entry before, or could have.
+    /// The encoded bytes of a collection that is small enough to store inline.
     Small(InlineEncoding, &'a [u8]),
-    /// Is copied into the entry if it is small enough.
+    /// A collection, which is copied into the entry if it is small enough.
     Object(Box<Value>),
 }
 
-/// What is to lie in the entry of a value, if it is small enough to.
+/// Returns the inline representation of a value, if it is small enough to store in the entry.
 fn small(value: &Value) -> Option<(InlineEncoding, &[u8])> {
     value.as_inline().filter(|(_, bytes)| NewValue::fits(bytes))
 }
 
 impl NewValue<'_> {
-    /// Whether a small collection of these bytes lies in its entry.
+    /// Returns true if a collection with these encoded bytes is small enough to store inline.
     pub(super) fn fits(bytes: &[u8]) -> bool {
         bytes.len() <= SMALL_VALUE_MAX
     }
 
-    /// Whether an entry with this value owns memory beside its block.
+    /// Returns true if an entry with this value owns memory outside its block.
     pub(super) fn owns_external(&self) -> bool {
         match self {
             NewValue::Int(_) | NewValue::Small(..) => false,
@@ -111,15 +113,15 @@ fn small_kind(encoding: InlineEncoding) -> u8 {
     }
 }
 
-/// What a value was, when it is taken out of an entry.
+/// The heap allocations of a value that was removed from its entry.
 pub enum RemovedValue {
-    /// Nothing outside the entry's block.
+    /// The value was stored entirely inside the entry's block.
     Plain,
     Buffer(Vec<u8>),
     Object(Box<Value>),
 }
 
-/// When a key expires, and the timing wheel's record of it.
+/// A key's expire time and the id of its timing wheel record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExpireMeta {
     pub expire_at: Millis,
@@ -135,7 +137,7 @@ impl ExpireMeta {
     }
 }
 
-/// A readable entry, borrowed from the [`super::entries::Entries`] that own it.
+/// A read-only entry, borrowed from the [`super::entries::Entries`] that owns it.
 #[derive(Clone, Copy)]
 pub struct EntryRef<'a> {
     at: NonNull<u8>,
@@ -144,14 +146,14 @@ pub struct EntryRef<'a> {
 
 impl<'a> EntryRef<'a> {
     /// # Safety
-    /// `at` is a block that [`write`](fn@write) filled and that nobody frees or changes for `'a`.
+    /// `at` must point to a block initialised by [`write`](fn@write) that is neither freed nor modified during `'a`.
     pub(super) unsafe fn from_ptr(at: NonNull<u8>) -> EntryRef<'a> {
         EntryRef { at, life: PhantomData }
     }
 
     #[inline]
     fn flags(self) -> u8 {
-        // SAFETY: `from_ptr` promises a whole entry; byte 0 is its flags.
+        // SAFETY: `from_ptr` requires a valid entry, and byte 0 holds its flags.
         unsafe { self.at.read() }
     }
 
@@ -177,7 +179,7 @@ impl<'a> EntryRef<'a> {
         if self.flags() & HAS_TTL != 0 { EXPIRE_META_LEN } else { 0 }
     }
 
-    /// Where the key's bytes begin, and how many they are.
+    /// Returns the offset and length of the key.
     #[inline]
     fn key_span(self) -> (usize, usize) {
         let at = HEAD + self.expire_meta_len();
@@ -226,21 +228,21 @@ impl<'a> EntryRef<'a> {
             _ => View::Object(match self.object() {
                 Some(value) => value.as_ref(),
                 None => {
-                    let (encoding, bytes) = self.small().expect("the kinds left are small collections");
+                    let (encoding, bytes) = self.small().expect("the remaining kinds are inline collections");
                     ValueRef::from_inline(encoding, bytes)
                 }
             }),
         }
     }
 
-    /// The value of a collection that does not lie in the entry.
+    /// Returns the value if it is a heap-allocated collection.
     #[inline]
     pub fn object(self) -> Option<&'a Value> {
         // SAFETY: an Object entry holds the pointer of a live Box<Value> that it owns.
         (self.kind() == OBJECT).then(|| unsafe { &*self.object_ptr() })
     }
 
-    /// The bytes of a small collection that lies in the entry.
+    /// Returns the encoding and bytes of the value if it is an inline collection.
     #[inline]
     pub fn small(self) -> Option<(InlineEncoding, &'a [u8])> {
         let flags = self.flags();
@@ -285,13 +287,13 @@ impl<'a> EntryRef<'a> {
         self.flags() & HAS_TTL != 0 && self.expires_at().is_some_and(|at| at <= now)
     }
 
-    /// The 24 access bits.
+    /// Returns the 24 access bits.
     #[inline]
     pub fn access(self) -> u32 {
         u32::from_ne_bytes(self.load(0)) >> 8
     }
 
-    /// Where the entry lies: the same as long as nothing but a number in it changes (DEBUG OBJECT).
+    /// Returns the entry's address, for DEBUG OBJECT. It stays the same as long as only numeric fields change.
     pub fn address(self) -> usize {
         self.at.as_ptr() as usize
     }
@@ -300,7 +302,7 @@ impl<'a> EntryRef<'a> {
         self.kind() < OBJECT
     }
 
-    /// What OBJECT ENCODING says.
+    /// Returns the name reported by OBJECT ENCODING.
     pub fn encoding(self) -> &'static str {
         match self.view() {
             View::Int(_) => "int",
@@ -310,7 +312,7 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// What TYPE says.
+    /// Returns the name reported by TYPE.
     pub fn type_name(self) -> &'static str {
         match self.view() {
             View::Object(value) => value.type_name(),
@@ -318,12 +320,12 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// Bytes of the block that the entry lies in.
+    /// Returns the size of the entry's block in bytes, rounded up to its size class.
     pub fn block_size(self) -> usize {
         Blocks::class_size(self.block_len())
     }
 
-    /// Bytes of the entry's block, before rounding to a class.
+    /// Returns the length of the entry in bytes, before rounding to a size class.
     #[inline]
     pub(super) fn block_len(self) -> usize {
         match self.kind() {
@@ -336,7 +338,7 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// Heap bytes outside the entry's block.
+    /// Returns the heap bytes that the entry owns outside its block.
     pub fn external_len(self) -> usize {
         match self.kind() {
             RAW => self.raw_parts().2,
@@ -350,7 +352,7 @@ fn len_field(len: usize) -> usize {
     if len <= u8::MAX as usize { 1 } else { 4 }
 }
 
-/// Bytes that an entry of this content needs.
+/// Returns the number of bytes needed for an entry with this content.
 pub(super) fn encoded_len(key: &[u8], has_ttl: bool, value: &NewValue<'_>) -> usize {
     let head = HEAD + if has_ttl { EXPIRE_META_LEN } else { 0 } + len_field(key.len()) + key.len();
     head + match value {
@@ -362,36 +364,36 @@ pub(super) fn encoded_len(key: &[u8], has_ttl: bool, value: &NewValue<'_>) -> us
     }
 }
 
-/// Writes front to back into a block.
+/// A cursor that writes sequentially into a block.
 struct BlockWriter(*mut u8);
 
 impl BlockWriter {
     /// # Safety
-    /// The block behind the pen has room for `bytes`, which do not overlap it.
+    /// The block must have room for `bytes` at the cursor, and must not overlap `bytes`.
     #[inline]
     unsafe fn put(&mut self, bytes: &[u8]) {
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         unsafe {
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), self.0, bytes.len());
             self.0 = self.0.add(bytes.len());
         }
     }
 
-    /// The same for what may be kilobytes: see [`copy::pieces`].
+    /// Like `put`, for data that may be several kilobytes long. See [`copy::pieces`].
     ///
     /// # Safety
-    /// As for `put`.
+    /// Same as for `put`.
     #[inline(never)]
     unsafe fn put_long(&mut self, bytes: &[u8]) {
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         copy::pieces(bytes, self.0).for_each(|piece| unsafe { self.put(piece) });
     }
 
     /// # Safety
-    /// As for `put`, with room for the length field too.
+    /// Same as for `put`, and the block must also have room for the length prefix.
     #[inline]
     unsafe fn put_length_prefixed(&mut self, bytes: &[u8]) {
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         unsafe {
             if let Ok(len) = u8::try_from(bytes.len()) {
                 self.put(&[len]);
@@ -404,10 +406,10 @@ impl BlockWriter {
     }
 }
 
-/// Fills a block with an entry.
+/// Writes an entry into a block.
 ///
 /// # Safety
-/// `at` is writable for [`needed`] bytes and overlaps neither `key` nor the value's bytes.
+/// `at` must be writable for `encoded_len` bytes and must overlap neither `key` nor the value's bytes.
 #[inline]
 pub(super) unsafe fn write(at: NonNull<u8>, key: &[u8], meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) {
     let long = |bytes: &[u8]| if bytes.len() > u8::MAX as usize { LONG_VALUE } else { 0 };
@@ -422,7 +424,7 @@ pub(super) unsafe fn write(at: NonNull<u8>, key: &[u8], meta: Option<ExpireMeta>
     let flags =
         kind | if meta.is_some() { HAS_TTL } else { 0 } | if key.len() > u8::MAX as usize { LONG_KEY } else { 0 };
     let mut writer = BlockWriter(at.as_ptr());
-    // SAFETY: the fields together are `needed` bytes long, which the caller promises.
+    // SAFETY: the fields add up to `encoded_len` bytes, which the caller guarantees are writable.
     unsafe {
         writer.put(&(flags as u32 | access << 8).to_ne_bytes());
         if let Some(meta) = meta {
@@ -443,21 +445,22 @@ pub(super) unsafe fn write(at: NonNull<u8>, key: &[u8], meta: Option<ExpireMeta>
     }
 }
 
-/// Bytes of an entry whose stamp is added or taken away.
+/// Returns the length that the entry would have with `meta` as its expiry metadata.
 pub(super) fn len_with_expire_meta(entry: EntryRef<'_>, meta: Option<ExpireMeta>) -> usize {
     entry.block_len() - entry.expire_meta_len() + if meta.is_some() { EXPIRE_META_LEN } else { 0 }
 }
 
-/// Fills a block with a copy of an entry that has another stamp, or none: what is behind the stamp is the same. What
-/// the entry owned outside its block belongs to the copy.
+/// Copies an entry into a block, replacing or removing its expiry metadata. The copy takes ownership of the entry's
+/// external allocations.
 ///
 /// # Safety
-/// `at` is writable for [`len_with_expire_meta`] bytes and does not overlap `from`, whose block is freed afterwards.
+/// `at` must be writable for `len_with_expire_meta` bytes and must not overlap `from`. The caller must free the block
+/// of `from` afterwards.
 pub(super) unsafe fn copy_with_expire_meta(at: NonNull<u8>, from: EntryRef<'_>, meta: Option<ExpireMeta>) {
     let flags = from.flags() & !HAS_TTL | if meta.is_some() { HAS_TTL } else { 0 };
     let key_offset = HEAD + from.expire_meta_len();
     let mut writer = BlockWriter(at.as_ptr());
-    // SAFETY: the fields together are as long as the caller promises.
+    // SAFETY: the fields add up to the length that the caller guarantees is writable.
     unsafe {
         writer.put(&(flags as u32 | from.access() << 8).to_ne_bytes());
         if let Some(meta) = meta {
@@ -468,34 +471,34 @@ pub(super) unsafe fn copy_with_expire_meta(at: NonNull<u8>, from: EntryRef<'_>, 
 }
 
 /// # Safety
-/// As for [`BlockWriter::put`], for 24 bytes.
+/// Same as for `BlockWriter::put`, for 24 bytes.
 unsafe fn put_vec(writer: &mut BlockWriter, vec: Vec<u8>) {
     let mut vec = std::mem::ManuallyDrop::new(vec);
     for word in [vec.as_mut_ptr() as usize, vec.len(), vec.capacity()] {
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         unsafe { writer.put(&(word as u64).to_ne_bytes()) };
     }
 }
 
-/// Write access to one entry's fixed-size fields, by the owner of its block.
+/// Write access to an entry's fixed-size fields, for the owner of its block.
 pub(super) struct EntryCell(NonNull<u8>);
 
 impl EntryCell {
     /// # Safety
-    /// As for [`EntryRef::from_ptr`], and nobody else reads the entry while the cell lives.
+    /// Same as for [`EntryRef::from_ptr`], and nothing else may read the entry while the cell exists.
     pub(super) unsafe fn from_ptr(at: NonNull<u8>) -> EntryCell {
         EntryCell(at)
     }
 
     #[inline]
     fn entry(&self) -> EntryRef<'_> {
-        // SAFETY: the promise of `from_ptr`.
+        // SAFETY: guaranteed by the caller of `from_ptr`.
         unsafe { EntryRef::from_ptr(self.0) }
     }
 
     #[inline]
     fn store(&mut self, offset: usize, bytes: &[u8]) {
-        // SAFETY: callers pass offsets of fields that the entry has; `self.0` is ours alone.
+        // SAFETY: callers pass the offsets of existing fields, and the cell has exclusive access to the entry.
         unsafe { BlockWriter(self.0.add(offset).as_ptr()).put(bytes) };
     }
 
@@ -505,14 +508,14 @@ impl EntryCell {
         self.store(0, &(flags as u32 | access << 8).to_ne_bytes());
     }
 
-    /// Only on an entry that has a stamp.
+    /// Overwrites the expiry metadata. Panics if the entry has no TTL.
     #[inline]
     pub(super) fn set_expire_meta(&mut self, meta: ExpireMeta) {
-        assert!(self.entry().flags() & HAS_TTL != 0, "the entry has room for a stamp");
+        assert!(self.entry().flags() & HAS_TTL != 0, "the entry has an expiry metadata field");
         self.store(HEAD, &meta.to_bytes());
     }
 
-    /// Replaces an integer by another; `false` when the entry holds something else.
+    /// Overwrites an integer value in place. Returns false if the value is not an integer.
     #[inline]
     pub(super) fn set_int(&mut self, value: i64) -> bool {
         let entry = self.entry();
@@ -524,7 +527,7 @@ impl EntryCell {
         true
     }
 
-    /// Edits the buffer of a Raw string in place, which counts as grown from then on; `None` for other kinds.
+    /// Edits the buffer of a raw string in place and sets the `GROWN` flag. Returns `None` for other kinds of value.
     pub(super) fn edit_buffer<R>(&mut self, edit: impl FnOnce(&mut Vec<u8>) -> R) -> Option<R> {
         let entry = self.entry();
         if entry.kind() != RAW {
@@ -532,12 +535,12 @@ impl EntryCell {
         }
         let (at, (ptr, len, cap)) = (entry.value_at(), entry.raw_parts());
         let flags = entry.flags() | GROWN;
-        // SAFETY: the parts of a Vec that this entry owns. The entry keeps the old parts while `edit` runs; a panic
-        // in there ends the process (the release profile aborts), so they are never used twice.
+        // SAFETY: these are the parts of a `Vec` that this entry owns. The entry keeps the old parts while `edit` runs,
+        // but a panic aborts the process in the release profile, so they are never used twice.
         let mut vec = unsafe { Vec::from_raw_parts(ptr, len, cap) };
         let result = edit(&mut vec);
         let mut writer = BlockWriter(self.0.as_ptr().wrapping_add(at));
-        // SAFETY: the three words stand where the old ones stood.
+        // SAFETY: the three words overwrite the old parts in place.
         unsafe { put_vec(&mut writer, vec) };
         self.store(0, &[flags]);
         Some(result)
@@ -545,11 +548,12 @@ impl EntryCell {
 
     pub(super) fn object_mut(&mut self) -> Option<&mut Value> {
         let entry = self.entry();
-        // SAFETY: the Box is owned by this entry, which the cell holds alone.
+        // SAFETY: the entry owns the `Box`, and the cell has exclusive access to the entry.
         (entry.kind() == OBJECT).then(|| unsafe { &mut *entry.object_ptr() })
     }
 
-    /// Takes what lies outside the block. The entry is dead afterwards: only its block may be freed or rewritten.
+    /// Takes ownership of the allocations outside the block. The entry is invalid afterwards: its block may only be
+    /// freed or rewritten.
     pub(super) fn take_external(&mut self) -> RemovedValue {
         let entry = self.entry();
         match entry.kind() {
@@ -558,20 +562,21 @@ impl EntryCell {
                 // SAFETY: the entry owned this Vec and is not read again.
                 RemovedValue::Buffer(unsafe { Vec::from_raw_parts(ptr, len, cap) })
             }
-            // SAFETY: likewise for the Box.
+            // SAFETY: the entry owned this `Box` and is not read again.
             OBJECT => RemovedValue::Object(unsafe { Box::from_raw(entry.object_ptr()) }),
             _ => RemovedValue::Plain,
         }
     }
 }
 
-/// Rewrites an entry's string in its own block when the new one takes the same form and block class.
+/// Overwrites the value in place if both the old and the new value are stored inline and the block's size class stays
+/// the same. Returns true on success.
 ///
 /// # Safety
-/// `at` is an entry that nobody else reads, in a block of `room` bytes; `value` does not overlap it.
+/// `at` must point to an exclusively borrowed entry in a block of `capacity` bytes, and `value` must not overlap it.
 #[inline]
 pub(super) unsafe fn overwrite_plain(at: NonNull<u8>, capacity: usize, access: u32, value: &NewValue<'_>) -> bool {
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     let entry = unsafe { EntryRef::from_ptr(at) };
     if matches!(entry.kind(), RAW | OBJECT) {
         return false;
@@ -589,7 +594,7 @@ pub(super) unsafe fn overwrite_plain(at: NonNull<u8>, capacity: usize, access: u
         _ => return false,
     };
     let total = value_at + len;
-    // The block is freed by the length that its entry has then, so the class must stay the same. A large block's
+    // A block is freed using its entry's current length, so the size class must not change. For a large block, the
     // class is its exact size.
     let same_class = if capacity <= SMALL_MAX { total <= capacity && total + 8 > capacity } else { total == capacity };
     if !same_class {
@@ -602,7 +607,7 @@ pub(super) unsafe fn overwrite_plain(at: NonNull<u8>, capacity: usize, access: u
         match value {
             NewValue::Int(i) => writer.put(&i.to_ne_bytes()),
             NewValue::Bytes(b) | NewValue::Small(_, b) => writer.put_length_prefixed(b),
-            _ => unreachable!("refused above"),
+            _ => unreachable!("other variants returned early"),
         }
     }
     true
@@ -621,7 +626,7 @@ mod tests {
         let size = encoded_len(key, meta.is_some(), &value());
         let mut block = vec![0u64; size.div_ceil(8)];
         let at = NonNull::new(block.as_mut_ptr().cast::<u8>()).unwrap();
-        // SAFETY: the block is large enough and ours.
+        // SAFETY: the block is large enough and exclusively owned.
         let (entry, mut cell) = unsafe {
             write(at, key, meta, 0xABCDEF, value());
             (EntryRef::from_ptr(at), EntryCell::from_ptr(at))
@@ -631,12 +636,12 @@ mod tests {
         check(entry.view());
         cell.set_access(7);
         assert_eq!((entry.access(), entry.expire_meta()), (7, meta));
-        // With a stamp where there was none, or the other way round, all else is the same.
+        // Adding or removing the TTL leaves all other fields unchanged.
         let other = if meta.is_some() { None } else { Some(ExpireMeta { expire_at: Millis(5), record: 9 }) };
         let size = len_with_expire_meta(entry, other);
         let mut block = vec![0u64; size.div_ceil(8)];
         let at = NonNull::new(block.as_mut_ptr().cast::<u8>()).unwrap();
-        // SAFETY: as above; the first block is not looked at any more.
+        // SAFETY: the block is large enough and exclusively owned, and the first block is not read again.
         let (copy, mut cell) = unsafe {
             copy_with_expire_meta(at, entry, other);
             (EntryRef::from_ptr(at), EntryCell::from_ptr(at))

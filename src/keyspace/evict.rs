@@ -1,14 +1,14 @@
-//! Eviction: which key goes next when memory is short.
+//! Eviction: chooses the next key to evict under a `maxmemory-policy`.
 //!
-//! *Duty:* [`Eviction::victim`] names a key by the policy, as the reference does: of a few random keys the best
-//! candidates are kept in a pool of 16 from one choice to the next, so that a choice is made among all keys sampled
-//! lately and comes close to the true order. *Does not know:* memory, limits, what follows from a key's end (the
-//! shell drives, `server::evict`). *Invariants:* the pool is in ascending order of [`Candidate::score`]; it holds
-//! names and not entries, so a candidate may be gone, or have lost its deadline, and is looked up before it is named.
-//! *Counterpart in C Redis:* `evictionPoolPopulate` and the choice in `performEvictions`.
+//! As in Redis 7.0, [`Eviction::victim`] samples a few random keys and keeps the 16 best candidates in a pool between
+//! calls, which approximates the exact order. The caller (`server::evict`) checks the memory limit and deletes the key.
+//! If few keys have a TTL, they are sampled through the timing wheel ([`super::db::Db::sample`]), so persistent keys do
+//! not slow down the volatile policies.
 //!
-//! Keys with a deadline are sampled through the timing wheel where they are few ([`super::db::Db::sample`]), so the
-//! volatile policies take no longer among keys that live for ever.
+//! Invariants: the pool is sorted by ascending [`Candidate::score`]. It holds key names, not entries, so a candidate
+//! may have been deleted or lost its TTL and is looked up again before it is returned.
+//!
+//! Counterpart in C Redis: `evictionPoolPopulate` and the selection in `performEvictions`.
 
 use super::access::AccessClock;
 use super::db::{Db, KeyScope};
@@ -17,50 +17,50 @@ use crate::base::rng::Rng;
 use crate::call::DbId;
 use crate::ds::table::Handle;
 
-/// What makes a key the next to go.
+/// The criterion by which keys are ranked for eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rank {
-    /// Not used for longest.
+    /// Least recently used first.
     Lru,
-    /// Used least often.
+    /// Least frequently used first.
     Lfu,
-    /// Nearest to its deadline.
+    /// Earliest expire time first.
     Ttl,
     Random,
 }
 
-/// A policy that evicts.
+/// A `maxmemory-policy` other than `noeviction`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     pub scope: KeyScope,
     pub rank: Rank,
 }
 
-/// A key that may go.
+/// A key in the eviction pool.
 struct Candidate {
-    /// Higher goes first.
+    /// Candidates with a higher score are evicted first.
     score: u64,
     db: DbId,
     key: Vec<u8>,
 }
 
 const POOL: usize = 16;
-/// Rounds of sampling without any candidate after which all keys are walked for one.
+/// The number of fruitless sampling rounds after which the keyspace is scanned for a victim.
 const MAX_SAMPLING_ROUNDS: usize = 8;
 
-/// The pool, and where a random choice was made last.
+/// The eviction state: the candidate pool, and the database that the last random victim came from.
 #[derive(Default)]
 pub struct Eviction {
     pool: Vec<Candidate>,
     policy: Option<Policy>,
     last_db: usize,
-    /// Buffers of candidates that went, to be used again.
+    /// Key buffers of discarded candidates, kept for reuse.
     names: Vec<Vec<u8>>,
     handles: Vec<Handle>,
 }
 
 impl Eviction {
-    /// The key to be evicted next. `None`: no key may go under this policy.
+    /// Returns the next key to evict, or `None` if no key is eligible under `policy`.
     pub fn victim(
         &mut self,
         dbs: &mut [Db],
@@ -70,7 +70,7 @@ impl Eviction {
         rng: &mut Rng,
     ) -> Option<(DbId, Vec<u8>)> {
         if self.policy != Some(policy) {
-            // Scores of another policy mean nothing here.
+            // Scores are not comparable across policies.
             self.pool.clear();
             self.policy = Some(policy);
         }
@@ -102,7 +102,7 @@ impl Eviction {
         None
     }
 
-    /// Hands the buffer of a victim's name back, to be used again.
+    /// Takes back a victim's key buffer for reuse.
     pub fn recycle(&mut self, name: Vec<u8>) {
         if self.names.len() < POOL {
             self.names.push(name);
@@ -127,7 +127,7 @@ impl Eviction {
         });
     }
 
-    /// A random key, from one database after the other.
+    /// Returns a random key, rotating through the databases.
     fn random_victim(&mut self, dbs: &[Db], scope: KeyScope, rng: &mut Rng) -> Option<(DbId, Vec<u8>)> {
         for _ in 0..dbs.len() {
             self.last_db = (self.last_db + 1) % dbs.len();
@@ -210,12 +210,12 @@ mod tests {
         fn evict(&mut self, scope: KeyScope, rank: Rank) -> Option<(u32, String)> {
             let Fixture { dbs, clock, rng, eviction } = self;
             let (db, key) = eviction.victim(dbs, Policy { scope, rank }, 5, clock, rng)?;
-            dbs[db.0 as usize].remove(&key).expect("a victim is there");
+            dbs[db.0 as usize].remove(&key).expect("the victim exists");
             Some((db.0, String::from_utf8(key).unwrap()))
         }
     }
 
-    /// The mean place, between 0 and 1, that the first tenth of the victims had in the true order.
+    /// Evicts 10% of the keys and returns their mean rank in the exact order, scaled to the range 0 to 1.
     fn mean_rank(scope: KeyScope, rank: Rank, make: impl Fn(&Fixture, u64) -> (Expire, u32)) -> f64 {
         let mut fixture = Fixture::new();
         let count = 10_000;
@@ -231,7 +231,7 @@ mod tests {
     fn eviction_approximates_the_exact_order() {
         let old_first = |w: &Fixture, i: u64| (Expire::Clear, w.clock.bits_for_idle(20_000 - i));
         let mean = mean_rank(KeyScope::All, Rank::Lru, old_first);
-        assert!(mean < 0.12, "{mean}; the first tenth would have 0.05");
+        assert!(mean < 0.12, "{mean}; exact LRU would give 0.05");
         let soon_first = |_: &Fixture, i: u64| (Expire::At(NOW.plus(1000 * (i as i64 + 1))), 0);
         let mean = mean_rank(KeyScope::Volatile, Rank::Ttl, soon_first);
         assert!(mean < 0.12, "{mean}");
@@ -250,7 +250,7 @@ mod tests {
         let victims: Vec<u32> =
             (0..100).map(|_| fixture.evict(KeyScope::All, Rank::Lfu).unwrap().1.parse().unwrap()).collect();
         let rare = victims.iter().filter(|i| **i < 200).count();
-        assert!(rare > 40, "{rare} of 100, where chance alone would take 10");
+        assert!(rare > 40, "{rare} of 100; random eviction would give 10");
     }
 
     #[test]
@@ -276,7 +276,8 @@ mod tests {
         }
     }
 
-    /// The table serves the dense cases and the timing wheel the sparse ones. The last has mostly stale records.
+    /// Dense cases are sampled through the table and sparse cases through the timing wheel. In the last case most wheel
+    /// records are stale.
     #[test]
     fn eviction_samples_eligible_keys_uniformly() {
         for (scope, every, stale) in [

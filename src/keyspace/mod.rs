@@ -1,11 +1,14 @@
-//! The keyspace: what an RDB file saves. Typed access to keys, expiry, access times.
+//! The keyspace: all databases, with typed access to keys, expiry and LRU/LFU tracking.
 //!
-//! *Duty:* every lookup and every change of a key goes through here, so that expiry, access bits, hit counts and
-//! deadlines are right whoever asks. *Does not know:* clients, files, sockets; what follows from a change is told
-//! through [`Effects`]. *Invariants:* every change happens inside a [`Call`]. A key that is
-//! overdue is never seen; looking at it takes it out, with the `DEL` and the event that belong to it. *Reading order:*
-//! `entry` (bytes), `entries` (ownership), `db` (deadlines), this file (rules), `typing` (collections). *Counterpart in
-//! C Redis:* `db.c`, `expire.c`.
+//! Every key lookup and modification goes through this module, which keeps expire times, access bits and hit counts
+//! consistent. Side effects such as propagation and notifications are recorded in [`Effects`]. Suggested reading order:
+//! `entry` (byte layout), `entries` (ownership), `db` (expire times), this file (lookup rules), `value_guard`
+//! (collections).
+//!
+//! Invariants: every modification happens inside a [`Call`]. An expired key is never visible; looking it up deletes it,
+//! propagates a `DEL` and raises the `expired` event.
+//!
+//! Counterpart in C Redis: `db.c`, `expire.c`.
 
 pub mod access;
 pub mod by_slot;
@@ -29,41 +32,43 @@ use crate::base::rng::Rng;
 use crate::call::{Call, Class, CmdError, DbId, Effects, Event, Garbage};
 use crate::value::{Limits, Typed};
 
-/// Appends the key of a text: texts are ordered as the bytes of their keys.
+/// A function that appends the collation key of a string. Strings sort in the byte order of their collation keys.
 pub type SortKey = fn(&[u8], &mut Vec<u8>);
 
-/// What the keyspace is told of the configuration and of the server's role.
+/// The parts of the configuration and of the server's role that the keyspace depends on.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// `lazyfree-lazy-user-del`: DEL does as UNLINK does.
+    /// `lazyfree-lazy-user-del`: DEL behaves like UNLINK.
     pub lazy_user_del: bool,
     /// `lazyfree-lazy-server-del`: values are freed on the background thread when a command replaces them.
     pub lazy_server_del: bool,
-    /// `lazyfree-lazy-expire`: the same for expired keys, which are propagated as UNLINK.
+    /// `lazyfree-lazy-expire`: expired values are freed on the background thread, and the deletion is propagated as
+    /// UNLINK.
     pub lazy_expire: bool,
     /// `rdbcompression`: DUMP compresses long strings.
     pub compress_dumps: bool,
-    /// An overdue key is hidden from readers but stays, until the master says DEL or somebody writes to it.
+    /// Replica behaviour: an expired key is hidden from reads but kept until the master deletes it or a client writes
+    /// to it.
     pub hide_expired: bool,
-    /// Access bits stay as they are (a child shares the memory).
+    /// Disables updates of the access bits, to avoid copy-on-write while a forked child is running.
     pub freeze_access: bool,
-    /// `proto-max-bulk-len`: no string grows beyond it, bytes.
+    /// `proto-max-bulk-len`: the maximum length of a string, in bytes.
     pub max_string: u64,
-    /// Integers below this are reported as shared (OBJECT REFCOUNT), as the reference shares them.
+    /// Integers below this value are reported as shared by OBJECT REFCOUNT, as in Redis 7.0.
     pub shared_integers: i64,
-    /// `cluster-enabled`: there is one database only.
+    /// `cluster-enabled`: only database 0 can be used.
     pub cluster: bool,
-    /// `active-expire`: DEBUG SET-ACTIVE-EXPIRE switches it.
+    /// Whether active expiry runs. Set by DEBUG SET-ACTIVE-EXPIRE.
     pub active_expire: bool,
-    /// Checksums of files and payloads count: DEBUG SET-SKIP-CHECKSUM-VALIDATION switches it.
+    /// Whether the checksums of files and payloads are verified. Set by DEBUG SET-SKIP-CHECKSUM-VALIDATION.
     pub checksums: bool,
-    /// `locale-collate`. Without it a text's own bytes are its key.
+    /// The collation for `locale-collate`. If `None`, strings are compared bytewise.
     pub sort_key: Option<SortKey>,
-    /// Up to where collections keep their small forms.
+    /// The size limits of the compact collection encodings.
     pub limits: Limits,
 }
 
-/// How many small integers the reference shares.
+/// The number of small integers that Redis 7.0 shares.
 pub const SHARED_INTEGERS: i64 = 10_000;
 
 impl Settings {
@@ -86,41 +91,41 @@ impl Settings {
     }
 }
 
-/// What a key is looked up for.
+/// The purpose of a key lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LookupMode {
     Read,
     Write,
-    /// Something else comes in its place: that is no use of it.
+    /// The value is about to be overwritten. Does not count as an access.
     Replace,
-    /// On behalf of the server, which is no use either.
+    /// An internal lookup by the server. Does not count as an access.
     Inspect,
 }
 
 pub struct Keyspace {
-    /// Those up to the last that was [asked for](Keyspace::database).
+    /// The allocated databases. Those beyond the initial ones are created on demand by [`Keyspace::database`].
     pub dbs: Vec<Db>,
-    /// `databases`.
+    /// The configured number of databases (`databases`).
     pub databases: usize,
     pub access: AccessClock,
     pub settings: Settings,
     pub rng: Rng,
     pub compaction: compact::Compaction,
-    /// See [`typing`].
+    /// A reusable buffer in which `ValueGuard` modifies inline collections.
     scratch: Vec<u8>,
 }
 
-/// So many databases are there from the beginning. Each costs some 2 KB, and a look twenty times a second.
+/// The number of databases allocated at startup. Each costs about 2 KB and is polled 20 times per second.
 const INITIAL_DATABASES: usize = 16;
 
-/// What takes more than so many frees is freed on the background thread: where lazy freeing is asked for, and where it
-/// is not, since nothing may stop the loop for longer than about a millisecond: a block that was not touched for a
-/// while takes up to 0.8 us.
+/// A value that takes more calls to `free` than this is freed on the background thread. `LAZY_EFFORT` applies when lazy
+/// freeing is enabled. `SYNC_FREE_EFFORT` applies otherwise, so that the event loop never stalls for more than about 1
+/// ms: freeing a cold block takes up to 0.8 us.
 const LAZY_EFFORT: usize = 64;
 const SYNC_FREE_EFFORT: usize = 1024;
-/// The same for buffers, in bytes.
+/// The size in bytes from which a string buffer is freed on the background thread when lazy freeing is enabled.
 const LAZY_BYTES: usize = 256 * 1024;
-/// Databases with more keys are never freed in the loop.
+/// A database with more keys than this is always freed on the background thread.
 const SYNC_FREE_KEYS: usize = 4096;
 const SYNC_FREE_BYTES: usize = 64 * 1024 * 1024;
 
@@ -152,14 +157,14 @@ impl Keyspace {
         }
     }
 
-    /// Once, before there are keys: this is a node of a cluster, which asks for the keys of slots.
+    /// Enables cluster mode, which indexes keys by hash slot. Must be called once, before any key is added.
     pub fn enable_cluster_mode(&mut self, slot_of: by_slot::SlotOf) {
         self.settings.cluster = true;
         self.dbs.iter_mut().for_each(|db| db.entries.enable_slot_index(slot_of));
     }
 
-    /// The database of this number, if there are so many. Every [`DbId`] of a number that somebody names comes from here,
-    /// where the database is made if it is not there yet.
+    /// Returns the id of database `number`, or `None` if it is out of range. Allocates the database on first use, so
+    /// every database number from external input must go through this function.
     pub fn database(&mut self, number: u64) -> Option<DbId> {
         let index = usize::try_from(number).ok().filter(|index| *index < self.databases)?;
         while self.dbs.len() <= index {
@@ -180,8 +185,9 @@ impl Keyspace {
         &mut self.dbs[id.0 as usize]
     }
 
-    /// Looks a key up to read it: counts the hit or miss, takes an overdue key out, marks the use.
-    // One function from here to the bucket: what it finds fits a register, what the steps between hand on does not.
+    /// Looks up a key for reading. Counts the hit or miss, deletes the key if it has expired, and records the access.
+    // The whole lookup is inlined into this function: its result fits in a register, while the intermediate results do
+    // not.
     #[inline(never)]
     pub fn read(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<EntryRef<'_>> {
         match self.lookup(call.db(), key, call, LookupMode::Read) {
@@ -197,13 +203,14 @@ impl Keyspace {
         }
     }
 
-    /// Looks a key up to change it: no hit or miss is counted. An overdue key is never hidden from who writes, but taken
-    /// out: where his change is repeated, the old key must be gone as well.
+    /// Looks up a key for writing, without counting a hit or miss. An expired key is always deleted, never just hidden,
+    /// so that the old key is also gone wherever the write is replayed.
     pub fn write(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<EntryMut<'_>> {
         self.lookup(call.db(), key, call, LookupMode::Write)
     }
 
-    /// Looks a key up without marking a use or counting anything (OBJECT, TTL, EXISTS on behalf of the server).
+    /// Looks up a key without recording an access or counting a hit or miss (for OBJECT, TTL and the server's own
+    /// existence checks).
     pub fn inspect(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<EntryRef<'_>> {
         self.lookup(call.db(), key, call, LookupMode::Inspect).map(EntryMut::into_entry)
     }
@@ -236,7 +243,7 @@ impl Keyspace {
         }
     }
 
-    /// The value of `key` as a `T`, or `WRONGTYPE`.
+    /// Returns the value of `key` as a `T`, or `WRONGTYPE`.
     #[inline]
     pub fn read_typed<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<Option<T::Ref<'_>>, CmdError> {
         match self.read(key, call).map(EntryRef::view) {
@@ -246,8 +253,9 @@ impl Keyspace {
         }
     }
 
-    /// The value of `key` as a `T` to be changed, or `WRONGTYPE`.
-    // This and its like are inlined, so that a loan, which is large, is made where it is used.
+    /// Returns the value of `key` as a mutable `T`, or `WRONGTYPE`.
+    // The functions that return a `ValueGuard` are inlined so that the large guard is constructed in the caller's
+    // frame.
     #[inline(always)]
     pub fn write_typed<'k, T: Typed>(
         &'k mut self,
@@ -261,7 +269,8 @@ impl Keyspace {
         }
     }
 
-    /// Whether [`Keyspace::write_typed`] would lend a value, or `WRONGTYPE`; nothing is copied out.
+    /// Returns whether `key` holds a `T`, or `WRONGTYPE`. Like [`Keyspace::write_typed`], but does not copy an inline
+    /// value.
     pub fn exists_for_write<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<bool, CmdError> {
         match self.write(key, call).map(|entry| entry.into_entry().view()) {
             None => Ok(false),
@@ -270,8 +279,8 @@ impl Keyspace {
         }
     }
 
-    /// As [`Keyspace::write_typed`]; for a key that is not there `T`'s empty value is lent, and the key is made when
-    /// the loan ends, if something is in it then. Raises `new` for such a key.
+    /// Like [`Keyspace::write_typed`], but returns an empty `T` and raises the `new` event if the key is missing. The
+    /// key is created when the guard is dropped, unless the value is still empty.
     #[inline(always)]
     pub fn write_or_create<'k, T: Typed + Default>(
         &'k mut self,
@@ -288,7 +297,8 @@ impl Keyspace {
         }
     }
 
-    /// The place of `key` in the selected database, with what [`ValueGuard`] needs besides; the bits are for a new key.
+    /// Returns the `KeyEntry` for `key` in the selected database, the scratch buffer for a `ValueGuard`, and the access
+    /// bits for a new key.
     #[inline(always)]
     fn key_entry<'k>(&'k mut self, key: &[u8], call: &mut Call<'_>) -> (KeyEntry<'k>, &'k mut Vec<u8>, u32) {
         let Keyspace { dbs, access, settings, rng, scratch, .. } = self;
@@ -306,7 +316,7 @@ impl Keyspace {
         (key_entry, scratch, access.initial_bits())
     }
 
-    /// Sets a key's value, making the key if it is not there. The caller raises the events.
+    /// Sets the value of a key, creating the key if needed. The caller raises the keyspace events.
     #[inline]
     pub fn put(&mut self, key: &[u8], value: NewValue<'_>, expire: Expire, call: &mut Call<'_>) {
         self.put_in(call.db(), key, value, expire, call);
@@ -314,7 +324,7 @@ impl Keyspace {
 
     pub fn put_in(&mut self, db: DbId, key: &[u8], value: NewValue<'_>, expire: Expire, call: &mut Call<'_>) {
         if self.settings.hide_expired {
-            // Whoever looked may not have seen it.
+            // An earlier read may have hidden an expired key without deleting it. Delete it now.
             self.lookup(db, key, call, LookupMode::Replace);
         }
         let access = self.access.initial_bits();
@@ -323,11 +333,11 @@ impl Keyspace {
         }
     }
 
-    /// Sets a key's value as SET does, in one lookup: an overdue key in its place expires first, a key that was not
-    /// there raises `new`, and one that was counts a use. The caller raises the event of the change itself.
+    /// Sets the value of a key with SET semantics, in a single lookup. An expired key is expired first, a new key
+    /// raises `new`, and overwriting a live key counts as an access. The caller raises the event for the write itself.
     #[inline]
     pub fn set(&mut self, key: &[u8], value: NewValue<'_>, expire: Expire, call: &mut Call<'_>) {
-        // An overdue key has no deadline to keep.
+        // KEEPTTL must not keep the TTL of an expired key.
         let lost = expire == Expire::Keep && self.lookup(call.db(), key, call, LookupMode::Replace).is_none();
         let expire = if lost { Expire::Clear } else { expire };
         let Keyspace { dbs, access, settings, rng, .. } = self;
@@ -357,7 +367,7 @@ impl Keyspace {
         }
     }
 
-    /// Takes a key out. `true`: it was there (and not overdue). The caller raises the events.
+    /// Deletes a key. Returns true if it existed and had not expired. The caller raises the keyspace events.
     pub fn delete(&mut self, key: &[u8], call: &mut Call<'_>) -> bool {
         self.delete_in(call.db(), key, call)
     }
@@ -366,7 +376,7 @@ impl Keyspace {
         self.delete_with_lazyfree(db, key, self.settings.lazy_server_del, call)
     }
 
-    /// As [`Keyspace::delete_in`], where another setting says whether the value is freed lazily.
+    /// Like [`Keyspace::delete_in`], but the caller decides whether the value is freed lazily.
     pub fn delete_with_lazyfree(&mut self, db: DbId, key: &[u8], lazy: bool, call: &mut Call<'_>) -> bool {
         let Some(removed) = self.existing_entry(db, key, call, false).and_then(|mut key_entry| key_entry.take()) else {
             return false;
@@ -375,17 +385,18 @@ impl Keyspace {
         true
     }
 
-    /// Sets or clears a key's deadline. The caller raises the events.
+    /// Sets or clears the expire time of a key. The caller raises the keyspace events.
     pub fn set_expire(&mut self, key: &[u8], expire_at: Option<Millis>, call: &mut Call<'_>) -> bool {
         self.dbs[call.db().0 as usize].set_expire(key, expire_at, call.now)
     }
 
-    /// The place of a key that is there, to change its deadline or to take it out: a use, as with [`Keyspace::write`].
+    /// Returns the `KeyEntry` of an existing key, to change its TTL or delete it. Counts as an access, like
+    /// [`Keyspace::write`].
     pub fn write_entry(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<KeyEntry<'_>> {
         self.existing_entry(call.db(), key, call, true)
     }
 
-    /// As [`Keyspace::lookup`], with what it takes to change more than the value.
+    /// Like [`Keyspace::lookup`], but returns a `KeyEntry`, which can also change the TTL or delete the key.
     fn existing_entry(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>, touch: bool) -> Option<KeyEntry<'_>> {
         let Keyspace { dbs, access, settings, rng, .. } = self;
         let id = db;
@@ -418,13 +429,13 @@ impl Keyspace {
         }
     }
 
-    /// Whether active expiry has anything to look at.
+    /// Returns true if active expiry is enabled and any database has expire times to process.
     pub fn may_expire(&self) -> bool {
         let any = || self.dbs.iter().any(|db| db.volatile() > 0 || !db.wheel_is_empty());
         self.settings.active_expire && !self.settings.hide_expired && any()
     }
 
-    /// One slice of active expiry over all databases. `true`: there is more to do at once.
+    /// Runs one slice of active expiry over all databases. Returns true if more work is already due.
     pub fn expire_slice(&mut self, now: Millis, budget: usize, fx: &mut Effects) -> bool {
         if self.settings.hide_expired || !self.settings.active_expire {
             return false;
@@ -455,22 +466,22 @@ impl Keyspace {
         more
     }
 
-    /// Throws out what deadlines that count no more have left behind, where it is much, in the first database of
-    /// which that is so; `budget` bounds the work. It is nobody's business but ours, so it is done where nothing may
-    /// expire, too. `true`: there is more.
+    /// Removes stale timing wheel records from databases that have many, stopping at the first that needs more than
+    /// `budget` steps. Clients cannot observe this, so it may run even while expiry is disabled. Returns true if work
+    /// remains.
     pub fn sweep_stale_records(&mut self, budget: usize) -> bool {
         self.dbs.iter_mut().any(|db| db.sweep(budget))
     }
 
-    /// The time by which the fields of hashes are overdue for this caller: never for who repeats what happened
-    /// elsewhere or before.
+    /// Returns the time against which hash field TTLs are checked. For commands from the master or the AOF this is the
+    /// minimum time, so no field counts as expired.
     #[inline]
     pub fn field_clock(call: &Call<'_>) -> Millis {
         if call.caller.must_obey() { Millis(i64::MIN) } else { call.now }
     }
 
-    /// Empties databases. What was in them goes to the background thread, unless it is little and freeing lazily was
-    /// not asked for. Returns the number of keys removed.
+    /// Empties the given databases and returns the number of keys removed. The contents are freed on the background
+    /// thread, unless they are small and `lazy` is false.
     pub fn flush(&mut self, which: std::ops::Range<usize>, lazy: bool, fx: &mut Effects) -> u64 {
         let mut removed = 0;
         for db in self.dbs[which].iter_mut().filter(|db| !db.is_empty() || !db.wheel_is_empty()) {
@@ -485,7 +496,7 @@ impl Keyspace {
         removed
     }
 
-    /// Whether a hash anywhere has fields with deadlines.
+    /// Returns true if any database has a hash with field TTLs.
     pub fn has_expiring_hashes(&self) -> bool {
         self.dbs.iter().any(|db| db.expiring_hashes() > 0)
     }
@@ -494,20 +505,20 @@ impl Keyspace {
         self.dbs.iter().map(Db::len).sum()
     }
 
-    /// Tells all tables to put off growing and shrinking, and keys to keep their access bits, while a child lives.
+    /// Pauses or resumes table resizing and access bit updates, to limit copy-on-write while a forked child is running.
     pub fn set_fork_child_active(&mut self, active: bool) {
         self.settings.freeze_access = active;
         self.dbs.iter_mut().for_each(|db| db.entries.set_resize_paused(active));
     }
 
-    /// Bytes of arenas, also of those in values, that hold nothing at the moment: to be taken off the allocator's count of
-    /// used memory.
+    /// Returns the unused bytes in all arenas, including those of values. They are subtracted from the allocator's
+    /// count of used memory.
     pub fn spare_bytes(&self) -> usize {
         self.dbs.iter().map(|db| db.entries.spare_bytes()).sum()
     }
 }
 
-/// A string on its way in: an integer if its text is exactly how an integer prints.
+/// Converts a string to a value for insertion, using the integer encoding if the string is a canonical integer.
 #[inline]
 pub fn string(bytes: &[u8]) -> NewValue<'_> {
     match bytes.first() {
@@ -519,7 +530,7 @@ pub fn string(bytes: &[u8]) -> NewValue<'_> {
     }
 }
 
-/// The hash of a key, which came with the request perhaps.
+/// Returns the hash of a key, reusing the hash precomputed for the request if there is one.
 #[inline(always)]
 fn hash_of(db: &Db, key: &[u8], call: &Call<'_>) -> u64 {
     let hash = call.args.hash_of(key).unwrap_or_else(|| db.entries.hash(key));
@@ -544,7 +555,7 @@ fn lookup_hiding_expired<'a>(db: &'a mut Db, key: &[u8], now: Millis) -> Option<
     db.entries.get_mut(hash, key).filter(|e| !e.entry().is_expired(now))
 }
 
-/// What follows from a key's expiry, whoever found it: the operation, the event, the count.
+/// Records the side effects of a key's expiry: the statistic, the propagated DEL or UNLINK, and the notifications.
 fn on_key_expired(lazy: bool, db: DbId, key: &[u8], fx: &mut Effects) {
     fx.counts.expired += 1;
     fx.propagate_deletion(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, key]);
@@ -552,8 +563,8 @@ fn on_key_expired(lazy: bool, db: DbId, key: &[u8], fx: &mut Effects) {
     fx.touch_expired(db, key);
 }
 
-/// Frees what an entry owned: here if that is quick, else on the background thread. `lazy`: whether the setting that
-/// belongs to the occasion asks for the latter where there is a choice.
+/// Frees a removed value, synchronously if that is cheap and otherwise on the background thread. `lazy` is the
+/// applicable `lazyfree-*` setting, which lowers the threshold.
 #[inline]
 pub fn discard(removed: RemovedValue, lazy: bool, fx: &mut Effects) {
     if !matches!(removed, RemovedValue::Plain) {
@@ -561,7 +572,7 @@ pub fn discard(removed: RemovedValue, lazy: bool, fx: &mut Effects) {
     }
 }
 
-/// The same for a value whose time was over.
+/// Like `discard`, for an expired value.
 #[inline]
 fn discard_expired(removed: RemovedValue, lazy: bool, fx: &mut Effects) {
     if !matches!(removed, RemovedValue::Plain) {

@@ -1,10 +1,13 @@
-//! [`ValueGuard`]: a collection borrowed for writing.
+//! `ValueGuard`: mutable, typed access to a collection.
 //!
-//! *Duty:* hide from commands and types where a collection lies. A big one is lent where it is; a small one, which
-//! rests as bytes in its entry, is copied out, lent, and copied back when the loan ends.
-//! *Invariants:* a key whose collection is empty when the loan ends is gone; a key that was made for the loan appears
-//! only then, and only if something is in it. Raising the events is the caller's affair.
-//! *Counterpart in C Redis:* `hashTypeLookupWriteOrCreate` and its kin, `dbDelete` of an emptied key.
+//! The guard hides where the collection is stored. A heap-allocated collection is borrowed in place. An inline
+//! collection is copied out of its entry and written back when the guard is dropped. The caller raises the keyspace
+//! events.
+//!
+//! Invariants: a key whose collection is empty when the guard is dropped is deleted. A new key is inserted only when
+//! the guard is dropped, and only if its collection is not empty.
+//!
+//! Counterpart in C Redis: `hashTypeLookupWriteOrCreate` and similar functions, and `dbDelete` of an emptied key.
 
 use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
@@ -15,21 +18,21 @@ use crate::value::{InlineEncoding, Typed, Value};
 
 pub struct ValueGuard<'a, T: Typed> {
     key_entry: KeyEntry<'a>,
-    /// The value, unless it is lent where it lies.
+    /// The copied or newly created value. `None` if the value is borrowed in place.
     held: Option<Value>,
-    /// Where the bytes of small collections are changed, one after the other.
+    /// The reusable buffer in which inline collections are modified.
     scratch: &'a mut Vec<u8>,
-    /// The key that will be made, and its access bits.
+    /// The name and access bits to use if the key has to be created.
     key: &'a [u8],
     access: u32,
     changed: bool,
-    /// The spare bytes that a value had when it was lent where it lies.
+    /// The initial spare byte count of a value that is borrowed in place.
     spare: usize,
     kind: PhantomData<T>,
 }
 
 impl<'a, T: Typed> ValueGuard<'a, T> {
-    /// Lends what is in `place`; `None` if it is of another type.
+    /// Creates a guard for an existing key. Returns `None` if the value is not a `T`.
     #[inline(always)]
     pub(super) fn existing(
         key_entry: KeyEntry<'a>,
@@ -45,7 +48,7 @@ impl<'a, T: Typed> ValueGuard<'a, T> {
         Some(ValueGuard { key_entry, held, scratch, key, access: 0, changed: false, spare, kind: PhantomData })
     }
 
-    /// Lends an empty value for a key that is not there.
+    /// Creates a guard holding an empty value for a key that does not exist.
     #[inline(always)]
     pub(super) fn new(key_entry: KeyEntry<'a>, key: &'a [u8], access: u32, empty: T, scratch: &'a mut Vec<u8>) -> Self {
         ValueGuard {
@@ -60,12 +63,13 @@ impl<'a, T: Typed> ValueGuard<'a, T> {
         }
     }
 
-    /// The value has ended, and what is put in now is another one.
+    /// Clears the key's TTL. Used when the old value has logically ceased to exist and a new one is stored under the
+    /// key.
     pub fn clear_expire(&mut self) {
         self.key_entry.set_expire(None);
     }
 
-    /// Puts a value back that was taken out.
+    /// Writes a copied or new value back to the key, or deletes the key if the value is empty.
     fn write_back(&mut self, mut value: Value) {
         if !self.changed {
             *self.scratch = value.into_buffer();
@@ -84,7 +88,7 @@ impl<'a, T: Typed> ValueGuard<'a, T> {
     }
 }
 
-/// A copy of a small collection in the scratch buffer, if it is a `T`.
+/// Copies an inline collection into the scratch buffer. Returns `None` if it is not a `T`.
 #[inline]
 fn copy_inline<T: Typed>(encoding: InlineEncoding, bytes: &[u8], scratch: &mut Vec<u8>) -> Option<Value> {
     let mut buffer = std::mem::take(scratch);
@@ -114,9 +118,13 @@ impl<T: Typed> Deref for ValueGuard<'_, T> {
     fn deref(&self) -> &T {
         let value = match &self.held {
             Some(value) => value,
-            None => self.key_entry.entry().and_then(|e| e.object()).expect("what is not held lies in the entry"),
+            None => self
+                .key_entry
+                .entry()
+                .and_then(|e| e.object())
+                .expect("a value not held by the guard is owned by the entry"),
         };
-        T::of_owned(value).expect("checked when it was borrowed")
+        T::of_owned(value).expect("the type was checked when the guard was created")
     }
 }
 
@@ -125,9 +133,13 @@ impl<T: Typed> DerefMut for ValueGuard<'_, T> {
         self.changed = true;
         let value = match (&mut self.held, &mut self.key_entry.state) {
             (Some(value), _) => value,
-            (None, KeyEntryState::Occupied(entry)) => entry.object_mut().expect("what is not held lies in the entry"),
-            (None, KeyEntryState::Vacant(_) | KeyEntryState::Removed) => unreachable!("a new value is held"),
+            (None, KeyEntryState::Occupied(entry)) => {
+                entry.object_mut().expect("a value not held by the guard is owned by the entry")
+            }
+            (None, KeyEntryState::Vacant(_) | KeyEntryState::Removed) => {
+                unreachable!("the guard holds the value of a new key")
+            }
         };
-        T::of_mut(value).expect("checked when it was borrowed")
+        T::of_mut(value).expect("the type was checked when the guard was created")
     }
 }

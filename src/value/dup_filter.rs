@@ -1,36 +1,37 @@
-//! [`Seen`]: which members a small collection that is being filled has surely not been given yet.
+//! `DupFilter`: a duplicate filter for bulk-loading a small collection.
 //!
-//! *Duty:* spare most members the search among all that came before, which would take the square of their number.
-//! *Does not know:* the members: 32 bits of its hash stand for each.
+//! The filter stores 32 bits of each member's hash and has no false negatives. Most members therefore need no linear
+//! search for duplicates, which would make loading quadratic.
 
 use crate::base::hash::HashSeed;
 use crate::ds::element::Elem;
 use crate::ds::pack::ForwardListpackRef;
 
-/// Where most slots are free the processor foresees that the first one is.
+/// A low load factor keeps the first probe almost always empty, so that its branch is predictable.
 const SLOTS_PER_MEMBER: usize = 4;
 
 pub struct DupFilter {
-    /// 0 is free. A power of two of them, from the first member on.
+    /// An open-addressing table of hashes, where 0 means empty. Allocated on first use, with a power-of-two length.
     slots: Vec<u32>,
-    /// For how many more members they are.
+    /// The number of members that can be added before the table must grow.
     left: usize,
     expected: usize,
 }
 
 impl DupFilter {
-    /// More members than are `expected` may come.
+    /// Creates a filter. `expected` is only a hint for the number of members.
     pub fn new(expected: usize) -> DupFilter {
         DupFilter { slots: Vec::new(), left: 0, expected }
     }
 
-    /// Notes a member, as [`Elem::parse`] gives it. `false`: it may have come before.
+    /// Records a canonical member (see [`Elem::parse`]). Returns true if it is certainly new, and false if it may be a
+    /// duplicate.
     #[inline(always)]
     pub(super) fn insert(&mut self, member: Elem<'_>, seed: &HashSeed) -> bool {
         self.insert_hash(member.hash(seed))
     }
 
-    /// The same by a hash, for who takes all of them in another way.
+    /// Like `insert`, for a caller that computes the hashes of all members itself.
     #[inline(always)]
     pub fn insert_hash(&mut self, hash: u64) -> bool {
         if self.left == 0 {
@@ -63,7 +64,7 @@ impl DupFilter {
     }
 }
 
-/// Whether no field comes twice in a pack of fields and values.
+/// Returns true if a listpack of field-value pairs has no duplicate field.
 pub(super) fn has_unique_fields(pairs: ForwardListpackRef<'_>, seed: &HashSeed) -> bool {
     let mut seen = DupFilter::new(pairs.len() / 2);
     pairs.iter().step_by(2).all(|(at, field)| {
@@ -89,7 +90,8 @@ mod tests {
         }
     }
 
-    /// Integers first, some twice, some too long, some out of order; more than the small forms hold, or not.
+    /// The input starts with integers and includes duplicates, over-long members and unsorted scores. Some rounds
+    /// exceed the limits of the compact encodings.
     #[test]
     fn bulk_loading_matches_individual_inserts() {
         let mut rng = Rng::new(1);

@@ -1,10 +1,12 @@
-//! Hashes: fields with values.
+//! The hash type and its encodings.
 //!
-//! *Duty:* a hash in one of its forms, and when one becomes another: a [`Pack`] of field, value, field, value while it
-//! has few and short ones, [`ListpackEx`] of field, value, deadline from the first deadline of a field on, a [`Dict`] with
-//! [`Deadlines`] beside it beyond the limits. It never goes back. *Does not know:* keys, events, replies.
-//! *Invariants:* a field is there once; a packed hash is within the [`Limits`] that held when it was last changed.
-//! *Counterpart in C Redis:* the first half of `t_hash.c`; `hash-max-listpack-entries`, `hash-max-listpack-value`.
+//! A hash with few, short fields is a `ForwardListpack` of alternating fields and values. It becomes a `ListpackEx` of
+//! (field, value, expire time) when a field first gets a TTL. Beyond the size limits it becomes a [`Dict`], with TTLs
+//! in a separate `FieldExpires`. Conversions are never reversed.
+//!
+//! Invariants: fields are unique. A packed hash is within the [`Limits`] that applied when it was last modified.
+//!
+//! Counterpart in C Redis: the first half of `t_hash.c`; `hash-max-listpack-entries`, `hash-max-listpack-value`.
 
 use super::{InlineEncoding, Limits, dup_filter};
 use crate::base::hash::HashSeed;
@@ -25,46 +27,47 @@ use expires::FieldExpires;
 use listpack_ex::{ListpackEx, ListpackExRef};
 pub use lookup::Lookup;
 
-/// A pack does not grow beyond this, whatever the limits say.
+/// The maximum size of a packed hash in bytes, regardless of the configured limits.
 const PACK_MAX: usize = 1 << 30;
 
-/// A hash.
+/// An owned hash value.
 #[derive(Clone, Debug)]
 pub enum Hash {
     Packed(ForwardListpack),
-    /// As small, but fields have deadlines, or had.
+    /// A small hash in which some field has, or once had, a TTL.
     ListpackEx(ListpackEx),
     Table(Box<TableHash>),
 }
 
-/// The form of large hashes.
+/// The `hashtable` encoding, used for large hashes.
 #[derive(Clone, Debug)]
 pub struct TableHash {
     fields: Dict,
-    /// There once a field was given a deadline; may be empty for a while after the last has gone.
+    /// The field TTLs, allocated when the first one is set. May remain allocated for a while after the last one is
+    /// removed.
     expires: Option<Box<FieldExpires>>,
 }
 
-/// A hash, borrowed.
+/// A borrowed hash value.
 #[derive(Clone, Copy, Debug)]
 pub enum HashRef<'a> {
     Packed(ForwardListpackRef<'a>),
     ListpackEx(ListpackExRef<'a>),
     Table(&'a TableHash),
-    /// A table in which some fields are overdue at this time: they are not seen.
+    /// A hash table that hides the fields that have expired at the given time.
     TableAt(&'a TableHash, Millis),
 }
 
 impl Default for Hash {
     fn default() -> Hash {
-        // Room for a few fields: what is made is about to be filled.
+        // Preallocate space for a few fields, because a new hash is about to be filled.
         Hash::Packed(ForwardListpack::with_capacity(126))
     }
 }
 
 impl Hash {
-    /// The hash of these fields and values; `None` if a field comes twice, which is looked for unless `all_differ`. What was
-    /// packed stays so, however long its values: only their number is held against the limits.
+    /// Creates a hash from alternating fields and values. Returns `None` if a field is duplicated; `known_unique` skips
+    /// that check for a packed result. Only the number of fields is checked against the limits, not their lengths.
     pub fn from_pairs(mut pairs: ForwardListpack, known_unique: bool, limits: &Limits) -> Option<Hash> {
         let fields = pairs.len() / 2;
         if fields > limits.hash_max_listpack_entries || pairs.as_ref().byte_len() > PACK_MAX {
@@ -88,21 +91,21 @@ impl Hash {
         self.as_ref().is_empty()
     }
 
-    /// So many fields are about to be set. If a small hash could not hold them it is a large one from now on: while it is
-    /// small, each field is looked for among all.
+    /// Prepares for setting `fields` fields. Converts to a hash table up front if they would exceed the listpack limit,
+    /// which avoids a linear search per field.
     pub fn reserve(&mut self, fields: usize, limits: &Limits) {
         if fields > limits.hash_max_listpack_entries && !matches!(self, Hash::Table(_)) {
             self.convert_to_table(limits.seed).fields.reserve(fields);
         }
     }
 
-    /// Gives a field its value and takes its deadline away. `true`: the field is new.
+    /// Sets the value of a field and clears its TTL. Returns true if the field is new.
     pub fn set(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> bool {
         self.clear_expire(field);
         self.set_value(field, value, limits)
     }
 
-    /// [`set`](Hash::set), but the field keeps its deadline.
+    /// Like [`set`](Hash::set), but keeps the field's TTL.
     pub fn set_value(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> bool {
         let fits = |packed: usize| may_pack(field.len(), value.len(), packed, limits);
         let (is_new, fields) = match self {
@@ -119,7 +122,7 @@ impl Hash {
         is_new
     }
 
-    /// [`set`](Hash::set), and a deadline for the field.
+    /// Like [`set`](Hash::set), but also sets the field's expire time.
     pub fn set_with_expire(&mut self, field: &[u8], value: &[u8], at: Millis, limits: &Limits) -> bool {
         if let Hash::ListpackEx(listpack) = self
             && may_pack(field.len(), value.len(), listpack.as_ref().bytes().len(), limits)
@@ -133,7 +136,7 @@ impl Hash {
         is_new
     }
 
-    /// Takes a field out; `false` if it was not there.
+    /// Removes a field. Returns false if it did not exist.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         match self {
             Hash::Packed(pack) => match pack.as_ref().find(field, 2) {
@@ -153,7 +156,8 @@ impl Hash {
         }
     }
 
-    /// Gives a field a deadline, another one, or none. `false`: it is not there, or had none and has none.
+    /// Sets or clears the expire time of a field. Returns false if the field does not exist, or if there was no TTL to
+    /// clear.
     pub fn set_expire(&mut self, field: &[u8], expire_at: Option<Millis>, seed: HashSeed) -> bool {
         let Some(at) = expire_at else { return self.clear_expire(field) };
         if let Hash::Packed(pack) = self
@@ -173,8 +177,9 @@ impl Hash {
         }
     }
 
-    /// Gives many fields one deadline, if that is quicker than one by one; `false`: it is not, and nothing was done.
-    /// `decide` is asked for each in turn, with the deadline that it has by then, or `None` if there is no such field.
+    /// Sets the same expire time on many fields in one pass. Returns false, without changing anything, if that is not
+    /// faster than setting them individually. `decide` is called for each field in order with its current expire time,
+    /// or with `None` if the field does not exist, and returns whether to set it.
     pub fn try_set_expires_batched<'f>(
         &mut self,
         fields: &[&'f [u8]],
@@ -202,12 +207,12 @@ impl Hash {
         }
     }
 
-    /// Takes a field out if it is overdue.
+    /// Removes a field if it has expired. Returns true if it was removed.
     pub fn remove_if_expired(&mut self, field: &[u8], now: Millis) -> bool {
         self.as_ref().is_expired(field, now) && self.remove(field)
     }
 
-    /// Takes overdue fields out, at most `budget`, which it counts down; shows `each` of them.
+    /// Removes up to `budget` expired fields, calling `each` and decrementing `budget` for every one.
     pub fn expire(&mut self, now: Millis, budget: &mut usize, mut each: impl FnMut(&[u8])) {
         let table = match self {
             Hash::Packed(_) => return,
@@ -223,7 +228,8 @@ impl Hash {
         }
     }
 
-    /// Notes what [`HashRef::filed`] tells. A hash whose fields never had deadlines has no place for it.
+    /// Stores the timing wheel record that `HashRef::wheel_record` returns. Does nothing if the hash has no storage for
+    /// field TTLs.
     pub fn set_wheel_record(&mut self, record: Option<(Millis, u16)>) {
         match self {
             Hash::Packed(_) => {}
@@ -236,14 +242,14 @@ impl Hash {
         }
     }
 
-    /// Forgets the books of deadlines when there are none left.
+    /// Frees the TTL index of a hash table if no field has a TTL.
     pub fn drop_empty_expires(&mut self) {
         if let Hash::Table(table) = self {
             table.expires = table.expires.take().filter(|expires| !expires.is_empty());
         }
     }
 
-    /// The form of large hashes, into which a small one changes here.
+    /// Converts the hash to the `hashtable` encoding if needed, and returns the table.
     fn convert_to_table(&mut self, seed: HashSeed) -> &mut TableHash {
         if !matches!(self, Hash::Table(_)) {
             let small = self.as_ref();
@@ -264,7 +270,7 @@ impl Hash {
         }
         match self {
             Hash::Table(table) => table,
-            Hash::Packed(_) | Hash::ListpackEx(_) => unreachable!("it was changed just now"),
+            Hash::Packed(_) | Hash::ListpackEx(_) => unreachable!("the hash was just converted to a table"),
         }
     }
 
@@ -292,7 +298,7 @@ impl Hash {
     }
 }
 
-/// Whether a field and a value of these lengths may join so many bytes that are packed.
+/// Returns true if a field and value of these lengths may be added to a packed hash of `packed` bytes.
 #[inline]
 fn may_pack(field: usize, value: usize, packed: usize, limits: &Limits) -> bool {
     field.max(value) <= limits.hash_max_listpack_value && packed + field + value <= PACK_MAX
@@ -322,7 +328,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// The hash as it is at this time: without the fields that are overdue.
+    /// Returns a view that hides the fields that have expired at `now`.
     #[inline]
     pub fn at(self, now: Millis) -> HashRef<'a> {
         match self {
@@ -334,7 +340,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// How many fields there are.
+    /// Returns the number of fields.
     #[inline]
     pub fn len(self) -> usize {
         match self {
@@ -357,7 +363,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// A field's value.
+    /// Returns the value of a field.
     #[inline]
     pub fn get(self, field: &[u8]) -> Option<Elem<'a>> {
         match self {
@@ -381,7 +387,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// When a field expires, if it does.
+    /// Returns the expire time of a field, if it has one.
     pub fn expire_at(self, field: &[u8]) -> Option<Millis> {
         match self {
             HashRef::Packed(_) => None,
@@ -390,8 +396,8 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// The first deadline of a field, if any has one. Looks at all fields of a small hash; see
-    /// [`HashRef::expire_lower_bound`].
+    /// Returns the earliest expire time of any field. This scans a small hash completely; `HashRef::expire_lower_bound`
+    /// is cheaper.
     pub fn first_expire(self) -> Option<Millis> {
         match self {
             HashRef::Packed(_) => None,
@@ -408,8 +414,8 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// No deadline is before this one, the first as far as is known without a look at all fields. `None`: there are no
-    /// deadlines.
+    /// Returns a lower bound on the fields' expire times without scanning the hash. `None` means that no field has a
+    /// TTL.
     #[inline]
     pub fn expire_lower_bound(self) -> Option<Millis> {
         match self {
@@ -418,18 +424,18 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// Some field's time has come.
+    /// Returns true if any field has expired at `now`.
     #[inline]
     pub fn is_due(self, now: Millis) -> bool {
         self.expire_lower_bound().is_some_and(|at| at <= now) && self.first_expire().is_some_and(|at| at <= now)
     }
 
-    /// This field's time has come.
+    /// Returns true if `field` has expired at `now`.
     pub fn is_expired(self, field: &[u8], now: Millis) -> bool {
         self.expire_at(field).is_some_and(|at| at <= now)
     }
 
-    /// The record in the database's wheel that stands for the first deadline: when it fires, and its id.
+    /// Returns the firing time and id of the hash's record in the database's timing wheel.
     pub fn wheel_record(self) -> Option<(Millis, u16)> {
         match self {
             HashRef::Packed(_) => None,
@@ -438,7 +444,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// All fields with their values.
+    /// Iterates over all fields and values.
     pub fn iter(self) -> Pairs<'a> {
         match self {
             HashRef::Packed(pack) => Pairs::Packed(pack.iter()),
@@ -448,7 +454,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// All fields with their values and, where they have one, their deadlines.
+    /// Iterates over all fields with their values and optional expire times.
     pub fn iter_with_expires(self) -> impl Iterator<Item = (Elem<'a>, Elem<'a>, Option<Millis>)> {
         let mut pairs = self.iter();
         std::iter::from_fn(move || match &mut pairs {
@@ -460,8 +466,8 @@ impl<'a> HashRef<'a> {
         })
     }
 
-    /// One step of HSCAN: calls `visit` for some fields and returns the next cursor, 0 at the end. A small hash is
-    /// visited whole, whatever the cursor.
+    /// Runs one step of HSCAN: calls `visit` for some fields. Returns the next cursor, or 0 at the end. A small hash is
+    /// visited completely, regardless of the cursor.
     pub fn scan(self, cursor: u64, mut visit: impl FnMut(Elem<'a>, Elem<'a>)) -> u64 {
         match self {
             HashRef::Packed(_) | HashRef::ListpackEx(_) => {
@@ -479,7 +485,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// A random field, each as likely as any other.
+    /// Returns a uniformly chosen field and its value.
     pub fn random(self, rng: &mut Rng) -> Option<(Elem<'a>, Elem<'a>)> {
         match self {
             HashRef::Packed(pack) => {
@@ -493,12 +499,13 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// Fields are drawn one by one at no cost that grows with the hash; else they are better drawn from a list.
+    /// Returns true if `random` takes constant time. Otherwise, a caller that needs many fields should collect them
+    /// first and sample from that list.
     pub fn has_fast_random(self) -> bool {
         matches!(self, HashRef::Table(_))
     }
 
-    /// What OBJECT ENCODING says.
+    /// Returns the name reported by OBJECT ENCODING.
     pub fn encoding(self) -> &'static str {
         match self {
             HashRef::Packed(_) => "listpack",
@@ -507,7 +514,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// Heap bytes.
+    /// Returns the heap usage in bytes.
     pub fn memory(self) -> usize {
         match self {
             HashRef::Packed(pack) => pack.byte_len(),
@@ -518,7 +525,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// About how many frees it takes to drop it.
+    /// Returns the approximate number of `free` calls needed to drop the hash.
     pub fn free_effort(self) -> usize {
         match self {
             HashRef::Packed(_) | HashRef::ListpackEx(_) => 1,
@@ -528,7 +535,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// The hash table, if it is one: for DEBUG HTSTATS-KEY.
+    /// Returns the underlying hash table, if any, for DEBUG HTSTATS-KEY.
     pub fn dict(self) -> Option<&'a Dict> {
         match self {
             HashRef::Packed(_) | HashRef::ListpackEx(_) => None,
@@ -550,7 +557,7 @@ impl TableHash {
             || self.expires.as_mut().is_some_and(|expires| expires.at.compact(percent, moves))
     }
 
-    /// The books of deadlines, opened if there are none.
+    /// Returns the TTL index, creating it if needed.
     fn expires_mut(&mut self, seed: HashSeed) -> &mut FieldExpires {
         self.expires.get_or_insert_with(|| Box::new(FieldExpires::new(seed)))
     }

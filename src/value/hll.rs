@@ -1,22 +1,24 @@
-//! HyperLogLogs: how many different elements were seen, within about one percent, in at most 12 KiB.
+//! HyperLogLog: estimates the number of distinct elements to about 1% in at most 12 KiB.
 //!
-//! *Duty:* the bytes of the string that is a HyperLogLog, both forms of it, and what can be done to them. They are the
-//! same as Redis' own to the last bit, since clients GET and SET them and files carry them.
-//! *Does not know:* keys, commands. *Invariants:* a string that [`encoding`] names may still hold nonsense behind its
-//! header; whoever walks over it finds that out and says [`Corrupt`], and reads nothing beyond its end.
-//! *Counterpart in C Redis:* the first two thirds of `hyperloglog.c`.
+//! A HyperLogLog is a string in a dense or sparse encoding. Both are bit-identical to those of Redis, because clients
+//! can GET and SET them and RDB files contain them.
+//!
+//! Invariants: [`encoding`] checks only the header, so the body may still be invalid. Functions that traverse the body
+//! report that as [`Corrupt`] and never read out of bounds.
+//!
+//! Counterpart in C Redis: the first two thirds of `hyperloglog.c`.
 //!
 //! ```text
 //! bytes 0..4   HYLL
 //! byte  4      0: dense, 1: sparse
-//! bytes 5..8   not used
-//! bytes 8..16  the estimate, little endian; its highest bit says that it is out of date
+//! bytes 5..8   unused
+//! bytes 8..16  the cached estimate, little endian; the highest bit marks it as stale
 //! from 16      dense:  16,384 registers of 6 bits, lowest bits first, in 12,288 bytes
-//!              sparse: runs of registers, see `sparse`
+//!              sparse: run-length encoded registers, see `sparse`
 //! ```
 //!
-//! An element's hash chooses a register by its low 14 bits; the register keeps the longest run of zeros, plus one, that
-//! the other 50 bits of such a hash began with.
+//! The low 14 bits of an element's hash select a register. The register stores the maximum number of trailing zeros
+//! seen in the other 50 bits, plus one.
 
 mod dense;
 mod estimate;
@@ -30,7 +32,7 @@ pub use sparse::{Run, runs};
 pub const HEADER: usize = 16;
 pub const REGISTERS: usize = 1 << INDEX_BITS;
 pub const DENSE_LEN: usize = HEADER + REGISTERS / 4 * 3;
-/// The highest number that a dense register holds; no hash gives it.
+/// The largest value that a dense register can hold. No hash produces it.
 pub const REGISTER_MAX: u8 = 63;
 
 const INDEX_BITS: u32 = 14;
@@ -40,9 +42,9 @@ const ENCODING_AT: usize = 4;
 const ESTIMATE: std::ops::Range<usize> = 8..16;
 const STALE: u8 = 0x80;
 
-/// One byte per register.
+/// All registers, unpacked to one byte each.
 pub type Registers = [u8; REGISTERS];
-/// How many registers have each value.
+/// The number of registers that have each value.
 pub type Histogram = [u32; REGISTER_MAX as usize + 1];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,11 +53,11 @@ pub enum Encoding {
     Sparse,
 }
 
-/// The string says that it is a HyperLogLog, and is none.
+/// The error for a string that has a HyperLogLog header but an invalid body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corrupt;
 
-/// The form of a string that looks like a HyperLogLog.
+/// Returns the encoding of a string with a valid HyperLogLog header, or `None`.
 pub fn encoding(hll: &[u8]) -> Option<Encoding> {
     if hll.len() < HEADER || !hll.starts_with(MAGIC) {
         return None;
@@ -71,7 +73,7 @@ fn is_dense(hll: &[u8]) -> bool {
     hll[ENCODING_AT] == 0
 }
 
-/// A HyperLogLog that has seen nothing.
+/// Returns an empty HyperLogLog in the sparse encoding.
 pub fn empty() -> Vec<u8> {
     let mut hll = vec![0; HEADER];
     hll[..MAGIC.len()].copy_from_slice(MAGIC);
@@ -80,9 +82,9 @@ pub fn empty() -> Vec<u8> {
     hll
 }
 
-/// The estimate that was kept, unless something changed since.
+/// Returns the cached estimate, or `None` if it is stale.
 pub fn cached_estimate(hll: &[u8]) -> Option<u64> {
-    let bytes: [u8; 8] = hll[ESTIMATE].try_into().expect("a header has eight bytes of it");
+    let bytes: [u8; 8] = hll[ESTIMATE].try_into().expect("the cached estimate has eight bytes");
     (bytes[7] & STALE == 0).then_some(u64::from_le_bytes(bytes))
 }
 
@@ -94,27 +96,27 @@ pub fn invalidate_estimate(hll: &mut [u8]) {
     hll[ESTIMATE.end - 1] |= STALE;
 }
 
-/// Counts an element in. `true`: a register changed. `sparse_max`: `hll-sparse-max-bytes`.
+/// Adds an element. Returns true if a register changed. `sparse_max` is `hll-sparse-max-bytes`.
 pub fn add(hll: &mut Vec<u8>, element: &[u8], sparse_max: usize) -> Result<bool, Corrupt> {
     let (index, value) = register_for(element);
     raise(hll, index, value, sparse_max)
 }
 
-/// The register that an element's hash chooses, and the value that it gives it.
+/// Returns the register index and register value for an element.
 pub fn register_for(element: &[u8]) -> (usize, u8) {
     let hash = murmur64a(element, 0xadc8_3b19);
-    // A bit behind the last of the run ends it at the latest.
+    // A sentinel bit limits the count of zeros to `RUN_BITS`.
     let run = hash >> INDEX_BITS | 1 << RUN_BITS;
     (hash as usize & (REGISTERS - 1), run.trailing_zeros() as u8 + 1)
 }
 
-/// Raises a register to `value`, unless it is that high already. `true`: it was lower.
+/// Sets a register to `value` if its current value is lower. Returns true if it changed.
 pub fn raise(hll: &mut Vec<u8>, index: usize, value: u8, sparse_max: usize) -> Result<bool, Corrupt> {
     let mut from = sparse::RunPos::FIRST;
     raise_from(hll, &mut from, index, value, sparse_max)
 }
 
-/// [`raise`] for one register after the other, in ascending order.
+/// Like [`raise`], but resumes the sparse search at `from`. For updates in ascending register order.
 fn raise_from(
     hll: &mut Vec<u8>,
     from: &mut sparse::RunPos,
@@ -138,7 +140,7 @@ fn raise_from(
     }
 }
 
-/// Gives a HyperLogLog the dense form. `true`: it had the other.
+/// Converts a HyperLogLog to the dense encoding. Returns true if it was sparse.
 pub fn make_dense(hll: &mut Vec<u8>) -> Result<bool, Corrupt> {
     if is_dense(hll) {
         return Ok(false);
@@ -149,24 +151,24 @@ pub fn make_dense(hll: &mut Vec<u8>) -> Result<bool, Corrupt> {
     Ok(true)
 }
 
-/// Leaves `registers` in the dense form, under the header that is there.
+/// Stores `registers` in the dense encoding, keeping the rest of the header.
 fn store_dense(hll: &mut Vec<u8>, registers: &Registers) {
     hll[ENCODING_AT] = 0;
     if hll.len() != DENSE_LEN {
         hll.reserve_exact(DENSE_LEN.saturating_sub(hll.len()));
         hll.resize(DENSE_LEN, 0);
     }
-    dense::pack(registers, (&mut hll[HEADER..]).try_into().expect("it is that long now"));
+    dense::pack(registers, (&mut hll[HEADER..]).try_into().expect("the buffer was resized to the dense length"));
 }
 
-/// The four registers in three bytes of the dense form.
+/// Unpacks four dense registers from three bytes.
 #[inline]
 fn unpack(three: &[u8]) -> [u8; 4] {
     let packed = three[0] as u32 | (three[1] as u32) << 8 | (three[2] as u32) << 16;
     [packed as u8 & 63, (packed >> 6) as u8 & 63, (packed >> 12) as u8 & 63, (packed >> 18) as u8]
 }
 
-/// One register of the dense form.
+/// Returns one register of the dense encoding.
 pub fn dense_register(registers: &[u8], index: usize) -> u8 {
     unpack(&registers[index / 4 * 3..][..3])[index % 4]
 }
@@ -179,7 +181,7 @@ pub fn set_dense_register(registers: &mut [u8], index: usize, value: u8) {
     three.copy_from_slice(&packed.to_le_bytes()[..3]);
 }
 
-/// [`raise`] for the registers of the dense form, header cut off.
+/// Like [`raise`], for dense registers without the header.
 pub fn raise_dense(registers: &mut [u8], index: usize, value: u8) -> bool {
     let lower = dense_register(registers, index) < value;
     if lower {
@@ -188,7 +190,7 @@ pub fn raise_dense(registers: &mut [u8], index: usize, value: u8) -> bool {
     lower
 }
 
-/// Raises each of `registers` to what `hll` has in its place.
+/// Merges `hll` into `registers`, taking the maximum of each register.
 pub fn merge(registers: &mut Registers, hll: &[u8]) -> Result<(), Corrupt> {
     if is_dense(hll) {
         dense::raise(registers, hll[HEADER..].try_into().map_err(|_| Corrupt)?);
@@ -196,14 +198,15 @@ pub fn merge(registers: &mut Registers, hll: &[u8]) -> Result<(), Corrupt> {
     }
     sparse::for_each_run(hll, |at, run| {
         let values = &mut registers[at..at + run.len];
-        // Written so that a run of zeros, which most of them are, costs nothing.
+        // Most runs are zeros and can be skipped.
         if run.value > 0 {
             values.iter_mut().for_each(|register| *register = (*register).max(run.value));
         }
     })
 }
 
-/// Gives a HyperLogLog, one of those that `registers` were merged from, all of them. `dense`: in that form.
+/// Writes merged `registers` back to `hll`, which must be one of the merge's inputs. `force_dense` selects the dense
+/// encoding.
 pub fn store(hll: &mut Vec<u8>, registers: &Registers, force_dense: bool, sparse_max: usize) -> Result<(), Corrupt> {
     if force_dense {
         store_dense(hll, registers);
@@ -214,7 +217,8 @@ pub fn store(hll: &mut Vec<u8>, registers: &Registers, force_dense: bool, sparse
     Ok(())
 }
 
-/// Raises those registers that are higher in `registers`, which few are: most are zero in both.
+/// Updates only the registers that are higher in `registers`. There are usually few, because most registers are zero in
+/// both.
 fn raise_all(hll: &mut Vec<u8>, registers: &Registers, sparse_max: usize) -> Result<(), Corrupt> {
     const CHUNK_LEN: usize = 64;
     let mut own = [0; REGISTERS];
@@ -229,11 +233,11 @@ fn raise_all(hll: &mut Vec<u8>, registers: &Registers, sparse_max: usize) -> Res
     Ok(())
 }
 
-/// How many different elements were counted in, about.
+/// Returns the estimated number of distinct elements.
 pub fn count(hll: &[u8]) -> Result<u64, Corrupt> {
     let mut histogram = [0; 64];
     if is_dense(hll) {
-        // A histogram for each of four registers: equal neighbours need not wait for each other.
+        // Use four histograms, so that adjacent registers with equal values do not stall on the same counter.
         let mut partial = [[0u32; 64]; 4];
         for three in hll[HEADER..].chunks_exact(3) {
             let values = unpack(three);
@@ -248,10 +252,10 @@ pub fn count(hll: &[u8]) -> Result<u64, Corrupt> {
     Ok(estimate(&histogram))
 }
 
-/// [`count`] for registers that were merged.
+/// Like [`count`], for unpacked registers.
 pub fn count_registers(registers: &Registers) -> u64 {
-    // Registers have a dozen different values or so. To count each of them in many lanes at once is quicker than to
-    // count one register after the other.
+    // There are only about a dozen distinct register values, so one vectorised pass per value is faster than a scalar
+    // pass over the registers.
     const LANES: usize = 64;
     const ROWS: usize = 32;
     let mut histogram = [0; 64];
@@ -268,7 +272,7 @@ pub fn count_registers(registers: &Registers) -> u64 {
     estimate(&histogram)
 }
 
-/// MurmurHash2 in its 64-bit form for 64-bit machines (Austin Appleby's MurmurHash64A).
+/// Computes Austin Appleby's MurmurHash64A, the 64-bit variant of MurmurHash2.
 fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
     const M: u64 = 0xc6a4_a793_5bd1_e995;
     const R: u32 = 47;

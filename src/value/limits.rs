@@ -1,7 +1,9 @@
-//! [`Limits`]: up to where a collection keeps its small form, as the configuration says.
+//! [`Limits`]: the configured thresholds for the compact collection encodings.
 //!
-//! *Duty:* the thresholds, in one `Copy` struct that commands read before they borrow a value. Fields are named as the
-//! directives. *Counterpart in C Redis:* `server.hash_max_listpack_entries` and its kin.
+//! The struct is `Copy`, so that a command can read it before borrowing a value. Its fields are named after the
+//! directives.
+//!
+//! Counterpart in C Redis: `server.hash_max_listpack_entries` and similar fields.
 
 use crate::base::hash::HashSeed;
 use crate::ds::quicklist::NodeLimits;
@@ -9,28 +11,30 @@ use crate::ds::quicklist::NodeLimits;
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub hash_max_listpack_entries: usize,
-    /// Bytes of the longest field or value.
+    /// The maximum length of a field or value, in bytes.
     pub hash_max_listpack_value: usize,
     pub set_max_intset_entries: usize,
     pub set_max_listpack_entries: usize,
     pub set_max_listpack_value: usize,
     pub zset_max_listpack_entries: usize,
     pub zset_max_listpack_value: usize,
-    /// Elements of a node, or, below zero, its bytes: -1 is 4 KiB, each step doubles it, up to -5.
+    /// If positive, the maximum number of elements per node. If negative, the node size: -1 is 4 KiB, and each step
+    /// down to -5 doubles it.
     pub list_max_listpack_size: i32,
-    /// Nodes at each end of a list that are never compressed; 0: none is compressed.
+    /// The number of nodes at each end of a list that are never compressed. 0 disables compression.
     pub list_compress_depth: u32,
-    /// List elements of so many bytes have a node of their own. No directive: DEBUG QUICKLIST-PACKED-THRESHOLD.
+    /// List elements of at least this many bytes get their own node. Set by DEBUG QUICKLIST-PACKED-THRESHOLD, not by a
+    /// directive.
     pub list_packed_threshold: usize,
     pub stream_node_max_bytes: usize,
     pub stream_node_max_entries: usize,
     pub hll_sparse_max_bytes: usize,
-    /// For the hash tables of big collections.
+    /// The seed for the hash tables of large collections.
     pub seed: HashSeed,
 }
 
 impl Limits {
-    /// The defaults of 7.0.15, and of 7.2 where 7.0.15 has no such directive.
+    /// Returns the defaults of Redis 7.0.15, or those of 7.2 for directives that 7.0.15 lacks.
     pub fn new(seed: HashSeed) -> Limits {
         Limits {
             hash_max_listpack_entries: 512,

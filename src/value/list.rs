@@ -1,11 +1,12 @@
-//! Lists: elements in order, pushed and popped at both ends.
+//! The list type: the operations behind the list commands.
 //!
-//! *Duty:* the operations behind the list commands. A short list is a pack, which lies in its key's entry; a longer one
-//! a [`Quicklist`]. *Does not know:* keys, waiting clients.
-//! *Invariants:* a pack holds at most [`PACKED_BYTES`] and is never cut into more than one node by
-//! `list-max-listpack-size`; a quicklist that was emptied to [`REPACKED_BYTES`] becomes a pack again. OBJECT ENCODING
-//! says `quicklist` either way, as 7.0.15 does.
-//! *Counterpart in C Redis:* the `listType...` functions of `t_list.c`.
+//! A short list is a `ForwardListpack` stored inline in its key's entry, and a longer one is a [`Quicklist`]. OBJECT
+//! ENCODING reports `quicklist` for both, as Redis 7.0.15 does.
+//!
+//! Invariants: a packed list has at most [`PACKED_BYTES`] bytes and fits in one node under `list-max-listpack-size`. A
+//! quicklist that shrinks to [`REPACKED_BYTES`] is converted back.
+//!
+//! Counterpart in C Redis: the `listType...` functions of `t_list.c`.
 
 use std::ops::ControlFlow;
 
@@ -15,9 +16,10 @@ use crate::ds::pack::{ForwardListpack, ForwardListpackRef};
 pub use crate::ds::quicklist::{End, Removed};
 use crate::ds::quicklist::{NodeLimits, PackRun, Quicklist};
 
-/// The longest list that is one pack.
+/// The maximum size of a packed list in bytes.
 const PACKED_BYTES: usize = 512;
-/// Down to this many bytes a list is not made a pack again: no list goes to and fro with each push and pop.
+/// The size in bytes at which a quicklist is converted back to a packed list. It is well below `PACKED_BYTES`, so that
+/// alternating pushes and pops do not convert every time.
 const REPACKED_BYTES: usize = 128;
 
 #[derive(Clone, Debug)]
@@ -26,7 +28,7 @@ pub enum List {
     Quick(Box<Quicklist>),
 }
 
-/// A list, borrowed.
+/// A borrowed list value.
 #[derive(Clone, Copy, Debug)]
 pub enum ListRef<'a> {
     Packed(ForwardListpackRef<'a>),
@@ -91,7 +93,7 @@ impl List {
         }
     }
 
-    /// Makes sure that an element can be added: a pack that would become too long becomes a quicklist.
+    /// Converts a packed list to a quicklist if adding `elem` would exceed the limits.
     #[inline]
     fn convert_if_full(&mut self, elem: Elem<'_>, limits: &Limits) {
         let List::Packed(pack) = self else { return };
@@ -103,7 +105,7 @@ impl List {
         }
     }
 
-    /// Back to a pack, if there is little left.
+    /// Converts a quicklist back to a packed list if it has become small enough.
     #[inline]
     fn pack_if_small(&mut self) {
         if let List::Quick(list) = self
@@ -132,7 +134,7 @@ impl List {
         }
     }
 
-    /// As if each element were pushed on the right.
+    /// Appends all elements of `more`, as if each were pushed on the right.
     pub fn append(&mut self, more: ForwardListpackRef<'_>, limits: &Limits) {
         for (at, elem) in more.iter() {
             match self {
@@ -142,7 +144,7 @@ impl List {
         }
     }
 
-    /// Takes the outermost element off and shows it to `take` before it goes.
+    /// Removes the element at one end and returns the result of calling `take` on it.
     #[inline]
     pub fn pop<R>(&mut self, end: End, take: impl FnOnce(Elem<'_>) -> R) -> Option<R> {
         match self {
@@ -161,7 +163,7 @@ impl List {
         }
     }
 
-    /// Inserts an element that then has the number `index`, at most the length.
+    /// Inserts an element at `index`, which must not exceed the length.
     pub fn insert(&mut self, index: usize, string: &[u8], limits: &Limits) {
         let elem = Elem::parse(string);
         self.convert_if_full(elem, limits);
@@ -174,7 +176,7 @@ impl List {
         }
     }
 
-    /// Puts another element in the place of number `index`. `false`: there is none.
+    /// Replaces the element at `index`. Returns false if the index is out of range.
     pub fn replace(&mut self, index: usize, string: &[u8], limits: &Limits) -> bool {
         if index >= self.len() {
             return false;
@@ -184,14 +186,14 @@ impl List {
         match self {
             List::Quick(list) => list.replace(index, elem),
             List::Packed(pack) => {
-                let at = pack.as_ref().nth(index).expect("there are so many");
+                let at = pack.as_ref().nth(index).expect("the index was checked against the length");
                 pack.replace_elem(at, elem);
             }
         }
         true
     }
 
-    /// Removes elements from number `index` on: `elements` in all, or as many as there are.
+    /// Removes up to `elements` elements starting at `index`.
     pub fn remove(&mut self, index: usize, elements: usize) -> Removed {
         match self {
             List::Quick(list) => {
@@ -208,7 +210,7 @@ impl List {
         }
     }
 
-    /// Removes the elements with this text, at most `max` of them, searching from one end. Returns how many.
+    /// Removes up to `max` elements equal to `string`, searching from the given end. Returns the number removed.
     pub fn remove_matching(&mut self, string: &[u8], max: usize, from: End) -> usize {
         match self {
             List::Quick(list) => {
@@ -221,7 +223,7 @@ impl List {
                 let skip = if from == End::Right { positions.len().saturating_sub(max) } else { 0 };
                 positions.drain(..skip);
                 positions.truncate(max);
-                // From the back, so that the places in front stay what they are.
+                // Remove from the back, so that the earlier positions stay valid.
                 positions.iter().rev().for_each(|at| pack.remove(*at, 1));
                 positions.len()
             }
@@ -247,7 +249,7 @@ impl<'a> ListRef<'a> {
         self.len() == 0
     }
 
-    /// The index of the first element with this text.
+    /// Returns the index of the first element equal to `string`.
     pub fn index_of(self, string: &[u8]) -> Option<usize> {
         if let ListRef::Packed(pack) = self {
             return pack.find(string, 1).map(|at| pack.index_of(at));
@@ -265,7 +267,7 @@ impl<'a> ListRef<'a> {
         found
     }
 
-    /// Shows `visit` the elements from number `index` on, to the right or to the left, until it breaks.
+    /// Calls `visit` for each element from `index` towards the given end, until it returns `Break`.
     #[inline]
     pub fn walk(self, index: usize, towards: End, mut visit: impl FnMut(Elem<'_>) -> ControlFlow<()>) {
         match (self, towards) {
@@ -280,7 +282,7 @@ impl<'a> ListRef<'a> {
         }
     }
 
-    /// Shows `visit` so many elements from number `index` on, or as many as there are.
+    /// Calls `visit` for up to `elements` elements from `index` towards the given end.
     #[inline]
     pub fn range(self, index: usize, elements: usize, towards: End, mut visit: impl FnMut(Elem<'_>)) {
         let mut left = elements;
@@ -294,12 +296,12 @@ impl<'a> ListRef<'a> {
         });
     }
 
-    /// All elements from left to right.
+    /// Calls `visit` for every element, from left to right.
     pub fn for_each(self, visit: impl FnMut(Elem<'_>)) {
         self.range(0, usize::MAX, End::Right, visit);
     }
 
-    /// Hands out the nodes, each a run of elements.
+    /// Calls `visit` with the encoded elements of each node. A packed list counts as one node.
     pub fn each_node<E>(self, mut visit: impl FnMut(PackRun<'_>) -> Result<(), E>) -> Result<(), E> {
         match self {
             ListRef::Quick(list) => list.each_node(visit),
@@ -315,7 +317,7 @@ impl<'a> ListRef<'a> {
         }
     }
 
-    /// The shape of its nodes, or what it would be if the list became long.
+    /// Returns the list's node limits, or for a packed list the limits it would get as a quicklist.
     pub fn node_limits(self, limits: &Limits) -> NodeLimits {
         match self {
             ListRef::Quick(list) => list.limits(),
@@ -323,7 +325,7 @@ impl<'a> ListRef<'a> {
         }
     }
 
-    /// Bytes of all elements as they are coded, uncompressed.
+    /// Returns the total uncompressed size of the encoded elements in bytes.
     pub fn encoded_len(self) -> usize {
         match self {
             ListRef::Quick(list) => list.uncompressed(),

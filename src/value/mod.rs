@@ -1,13 +1,13 @@
-//! The types of values beside strings, each with its own encodings.
+//! The value types other than strings, and their encodings.
 //!
-//! *Duty:* one owned form ([`Value`]) and one borrowed form ([`ValueRef`]) for all types, and the bytes of those that
-//! are small enough to lie in their key's entry ([`Rest`]). *Does not know:* keys, databases, commands.
-//! *Invariant:* a `Value` is `Send` and owns all that it holds, so that freeing it may move to another thread.
-//! *Counterpart in C Redis:* `robj` and the type halves of `t_*.c`.
+//! [`Value`] is the owned representation of any type and [`ValueRef`] the borrowed one. Each type is read through its
+//! `...Ref`, a copyable view that hides where the bytes are stored, and modified through its owned type. A small
+//! collection has no allocation of its own: it is stored and read inline in its key's entry (`InlineEncoding`), and
+//! becomes an owned value only while it is being modified.
 //!
-//! A type reads through its `...Ref` (a copyable borrow, which does not say where the bytes are) and changes through
-//! its owned form. A small collection has no allocation of its own: it rests as plain bytes inside the entry of its
-//! key, is read there, and becomes an owned value only while it is changed.
+//! Invariants: a `Value` is `Send` and owns all its data, so it can be freed on another thread.
+//!
+//! Counterpart in C Redis: `robj` and the data structure code in `t_*.c`.
 
 mod dup_filter;
 pub mod hash;
@@ -38,7 +38,7 @@ pub enum Value {
     Stream(Stream),
 }
 
-/// A value borrowed from where it lies.
+/// A borrowed collection, stored either inline or on the heap.
 #[derive(Clone, Copy, Debug)]
 pub enum ValueRef<'a> {
     List(ListRef<'a>),
@@ -48,7 +48,7 @@ pub enum ValueRef<'a> {
     Stream(&'a Stream),
 }
 
-/// Anything that a key can hold, borrowed.
+/// A borrowed value of any type, including strings.
 #[derive(Clone, Copy, Debug)]
 pub enum View<'a> {
     Int(i64),
@@ -56,20 +56,20 @@ pub enum View<'a> {
     Object(ValueRef<'a>),
 }
 
-/// The forms whose content is one run of bytes, which can lie inside an entry.
+/// The encodings that consist of one contiguous byte string and can therefore be stored inside an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InlineEncoding {
-    /// [`crate::ds::pack`]: elements.
+    /// A `ForwardListpack` of list elements.
     List,
-    /// [`crate::ds::intset`]
+    /// A set stored as an intset.
     Ints,
-    /// [`crate::ds::pack`]: members.
+    /// A `ForwardListpack` of set members.
     Set,
-    /// [`crate::ds::pack`]: field, value, field, value.
+    /// A `ForwardListpack` of alternating fields and values.
     Hash,
-    /// [`crate::ds::pack`]: a hash whose fields have deadlines, as [`hash`] has it.
+    /// A hash with field TTLs, stored as a `ListpackEx`.
     ListpackEx,
-    /// [`crate::ds::pack`]: member, score, member, score.
+    /// A `ForwardListpack` of alternating members and scores.
     Zset,
 }
 
@@ -84,7 +84,7 @@ impl Value {
         }
     }
 
-    /// The bytes that stand for this value, if it is in a form that has such.
+    /// Returns the value's encoding and bytes, if that encoding can be stored inline.
     pub fn as_inline(&self) -> Option<(InlineEncoding, &[u8])> {
         match self {
             Value::List(list) => list.as_inline(),
@@ -95,7 +95,7 @@ impl Value {
         }
     }
 
-    /// The value that `bytes` stand for.
+    /// Creates a value from its inline representation.
     pub fn from_inline(encoding: InlineEncoding, bytes: Vec<u8>) -> Value {
         match encoding {
             InlineEncoding::List => Value::List(List::from_inline(bytes)),
@@ -105,7 +105,7 @@ impl Value {
         }
     }
 
-    /// The buffer behind [`Value::rest`], to be used again; empty for other forms.
+    /// Returns the buffer of an inline encoding for reuse, or an empty buffer for other encodings.
     pub fn into_buffer(self) -> Vec<u8> {
         match self {
             Value::List(list) => list.into_buffer(),
@@ -116,7 +116,8 @@ impl Value {
         }
     }
 
-    /// A collection that has become empty and whose key goes with it. Streams may be empty.
+    /// Returns true if the collection is empty and its key must be deleted. Always false for streams, which may be
+    /// empty.
     pub fn should_delete(&self) -> bool {
         match self {
             Value::List(list) => list.is_empty(),
@@ -127,12 +128,12 @@ impl Value {
         }
     }
 
-    /// Heap bytes, the `Value` itself included.
+    /// Returns the heap usage in bytes, including the `Value` itself.
     pub fn memory(&self) -> usize {
         std::mem::size_of::<Value>() + self.as_ref().memory()
     }
 
-    /// Of these, what removed members have left in an arena.
+    /// Returns the arena bytes left unused by removed members.
     #[inline]
     pub fn spare_bytes(&self) -> usize {
         match self {
@@ -143,7 +144,7 @@ impl Value {
         }
     }
 
-    /// A step towards giving that back; see [`Dict::compact`](crate::ds::dict::Dict::compact).
+    /// Runs one defragmentation step. See [`Dict::compact`](crate::ds::dict::Dict::compact).
     pub fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool {
         match self {
             Value::Set(Set::Table(dict)) => dict.compact(percent, moves),
@@ -153,14 +154,15 @@ impl Value {
         }
     }
 
-    /// How many frees it takes to drop it: what decides whether the background thread does.
+    /// Returns the number of `free` calls needed to drop the value, which decides whether it is freed on the background
+    /// thread.
     pub fn free_effort(&self) -> usize {
         self.as_ref().free_effort()
     }
 }
 
 impl<'a> ValueRef<'a> {
-    /// A value that rests as bytes in its entry.
+    /// Creates a view of a value that is stored inline in its entry.
     pub fn from_inline(encoding: InlineEncoding, bytes: &'a [u8]) -> ValueRef<'a> {
         match encoding {
             InlineEncoding::List => ValueRef::List(ListRef::from_inline(bytes)),
@@ -180,7 +182,7 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// What OBJECT ENCODING says.
+    /// Returns the name reported by OBJECT ENCODING.
     pub fn encoding(self) -> &'static str {
         match self {
             ValueRef::List(list) => list.encoding(),
@@ -191,7 +193,7 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// Heap bytes behind the value.
+    /// Returns the heap usage of the value's contents in bytes.
     pub fn memory(self) -> usize {
         match self {
             ValueRef::List(list) => list.memory(),
@@ -213,9 +215,9 @@ impl<'a> ValueRef<'a> {
     }
 }
 
-/// A type that a key can hold and a command can ask for.
+/// A collection type that a command can request from the keyspace.
 pub trait Typed: Sized {
-    /// Its borrowed form.
+    /// The borrowed view of the type.
     type Ref<'a>: Copy;
 
     fn of(value: ValueRef<'_>) -> Option<Self::Ref<'_>>;

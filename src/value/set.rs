@@ -1,15 +1,15 @@
-//! Sets: members without order.
+//! The set type and its three encodings.
 //!
-//! *Duty:* the three forms, when one becomes another, and what commands ask of a set whatever its form. *Does not
-//! know:* keys. *Invariants:* no member twice. A form is never left for a smaller one: a set that lost its only text
-//! stays what it is. Members that are integers lie as such in the first two forms and as text in the third.
-//! *Counterpart in C Redis:* the type half of `t_set.c`.
-//!
-//! | form | OBJECT ENCODING | while |
+//! | variant | OBJECT ENCODING | used when |
 //! |---|---|---|
 //! | `Ints` | intset | all members are integers, at most `set-max-intset-entries` |
-//! | `Packed` | hashtable | at most 128 of at most 64 bytes (`Limits`; no directive of 7.0.15) |
-//! | `Table` | hashtable | else |
+//! | `Packed` | hashtable | at most 128 members of at most 64 bytes (`Limits`; not configurable in 7.0.15) |
+//! | `Table` | hashtable | otherwise |
+//!
+//! Invariants: members are unique. A set never converts back to a more compact encoding, even if its only non-integer
+//! member is removed. Integer members are stored as integers in `Ints` and `Packed`, and as strings in `Table`.
+//!
+//! Counterpart in C Redis: the `setType...` functions of `t_set.c`.
 
 mod batch;
 
@@ -25,14 +25,15 @@ use crate::ds::element::{Elem, encoded_len};
 use crate::ds::intset::{Intset, IntsetRef};
 use crate::ds::pack::{self, ForwardListpack, ForwardListpackRef};
 
-/// With fewer members to add it is quicker to look for each.
+/// The minimum number of remaining members for a batched insert. For fewer, a linear search per member is faster.
 const MIN_BATCH: usize = 8;
-/// More members than this are not gathered for a set: it will be a table, and find them itself.
+/// The maximum number of members collected in a temporary `DistinctMembers`. A larger set becomes a hash table, which
+/// removes duplicates itself.
 pub const MAX_BATCH: usize = 1024;
-/// Above this many the reference has no sets of integers, whatever the limit says.
+/// The maximum size of an intset regardless of the configured limit, as in Redis 7.0.
 const INTS_MAX: usize = 1 << 30;
 
-/// A set.
+/// An owned set value.
 #[derive(Clone, Debug)]
 pub enum Set {
     Ints(Intset),
@@ -40,7 +41,7 @@ pub enum Set {
     Table(Box<Dict>),
 }
 
-/// A set, borrowed.
+/// A borrowed set value.
 #[derive(Clone, Copy, Debug)]
 pub enum SetRef<'a> {
     Ints(IntsetRef<'a>),
@@ -55,7 +56,8 @@ impl Default for Set {
 }
 
 impl Set {
-    /// An empty one for so many members: a table, if no other form holds them.
+    /// Creates an empty set for `members` members. It is a presized hash table if no compact encoding could hold that
+    /// many.
     pub fn sized(members: usize, limits: &Limits) -> Set {
         if members <= limits.set_max_intset_entries.max(limits.set_max_listpack_entries) {
             return Set::default();
@@ -86,7 +88,7 @@ impl Set {
         }
     }
 
-    /// Adds a member. `false`: it was there.
+    /// Adds a member. Returns false if it was already present.
     #[inline]
     pub fn insert(&mut self, member: &[u8], limits: &Limits) -> bool {
         match self {
@@ -95,7 +97,7 @@ impl Set {
         }
     }
 
-    /// [`insert`](Set::insert) for a member of another set.
+    /// Like [`insert`](Set::insert), for an element read from another set.
     pub fn insert_elem(&mut self, member: Elem<'_>, limits: &Limits) -> bool {
         match (&mut *self, member) {
             (Set::Ints(ints), Elem::Int(value)) => {
@@ -129,7 +131,8 @@ impl Set {
         }
     }
 
-    /// [`insert`](Set::insert) for a set that has all its members from here, with this `seen`.
+    /// Like [`insert`](Set::insert), for bulk loading. Every member of the set must be added through this method with
+    /// the same `seen` filter.
     #[inline(always)]
     pub fn fill(&mut self, member: Elem<'_>, seen: &mut DupFilter, limits: &Limits) -> bool {
         if !matches!(self, Set::Table(_))
@@ -143,7 +146,7 @@ impl Set {
         self.insert_elem(member, limits)
     }
 
-    /// Adds members. Returns how many were not there.
+    /// Adds several members. Returns the number that were new.
     pub fn insert_all<'a>(&mut self, mut members: impl ExactSizeIterator<Item = &'a [u8]>, limits: &Limits) -> usize {
         let mut added = 0;
         while let Some(member) = members.next() {
@@ -153,7 +156,7 @@ impl Set {
                 Set::Packed(_) => true,
             };
             if searches && members.len() >= MIN_BATCH && self.len() <= MAX_BATCH / 2 {
-                // So many make a table, if they are new.
+                // If they are all new, this many members convert the set to a hash table.
                 let batch_len = (limits.set_max_listpack_entries + 1).saturating_sub(self.len());
                 let batch_len = batch_len.clamp(MIN_BATCH, MAX_BATCH / 2).min(members.len() + 1);
                 let capacity = self.len() + members.len() + 1;
@@ -166,8 +169,8 @@ impl Set {
         added
     }
 
-    /// Adds `some` members at once, which takes a step for each, where looking for each in a pack takes a step for each
-    /// pair. `room`: how many members the set may have soon.
+    /// Adds a batch of `batch_len` members in linear time, where searching the listpack for each would be quadratic.
+    /// `capacity` is the size that the set may reach soon. Returns the number of new members.
     fn insert_batch<'a>(
         &mut self,
         members: impl Iterator<Item = &'a [u8]>,
@@ -182,13 +185,13 @@ impl Set {
         let all = distinct.into_members();
         let added = all.len() - before;
         if added > 0 {
-            // Where most are there already, the rest may be so too.
+            // If most of this batch were duplicates, the rest probably are too, so do not presize for them.
             *self = Set::from_strings(&all, if 2 * added >= batch_len { capacity } else { all.len() }, limits);
         }
         added
     }
 
-    /// The set of these members, of which none comes twice, in the form that it has when they are inserted in turn.
+    /// Creates a set from distinct members, in the encoding that inserting them one by one would produce.
     pub fn from_distinct(members: &[Elem<'_>], limits: &Limits) -> Set {
         if members.iter().any(|member| member.as_int().is_none()) {
             return Set::from_strings(members, members.len(), limits);
@@ -198,7 +201,7 @@ impl Set {
         set
     }
 
-    /// The same in a form that can hold texts; a table gets room for so many members.
+    /// Creates a packed set or a hash table from distinct members. A hash table is presized for `capacity` members.
     fn from_strings(members: &[Elem<'_>], capacity: usize, limits: &Limits) -> Set {
         let fit = members.len() <= limits.set_max_listpack_entries
             && members.iter().all(|member| member.str_len() <= limits.set_max_listpack_value);
@@ -213,7 +216,8 @@ impl Set {
         Set::Table(Box::new(dict))
     }
 
-    /// Gives up the form of integers, for the packed one if that will also hold a text of so many bytes.
+    /// Converts an intset to a listpack if that can also hold a new member of `member_len` bytes, and otherwise to a
+    /// hash table.
     fn convert_from_intset(&mut self, member_len: usize, limits: &Limits) {
         let fits = self.len() < limits.set_max_listpack_entries && member_len <= limits.set_max_listpack_value;
         if !fits {
@@ -233,7 +237,7 @@ impl Set {
         *self = Set::Table(Box::new(dict));
     }
 
-    /// Takes a member out. `false`: it was not there.
+    /// Removes a member. Returns false if it was not present.
     #[inline]
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match self {
@@ -249,7 +253,7 @@ impl Set {
         }
     }
 
-    /// Takes members out. Returns how many were there.
+    /// Removes several members. Returns the number that were present.
     pub fn remove_all<'a>(&mut self, members: impl ExactSizeIterator<Item = &'a [u8]>, seed: HashSeed) -> usize {
         if let Set::Packed(pack) = self
             && let Some(mut index) = pack::Index::<1>::new(pack.as_ref(), members.len(), seed)
@@ -257,14 +261,14 @@ impl Set {
             let mut positions: Vec<_> = members.filter_map(|member| index.find(Elem::parse(member))).collect();
             positions.sort_unstable();
             positions.dedup();
-            // From the back, so that the other places stay what they are.
+            // Remove from the back, so that the remaining positions stay valid.
             positions.iter().rev().for_each(|at| pack.remove(*at, 1));
             return positions.len();
         }
         members.filter(|member| self.remove(member)).count()
     }
 
-    /// Takes a random member out, which `taken` sees.
+    /// Removes a random member and returns the result of calling `take` on it.
     pub fn pop<R>(&mut self, rng: &mut Rng, take: impl FnOnce(Elem<'_>) -> R) -> Option<R> {
         match self {
             Set::Ints(ints) => {
@@ -282,7 +286,7 @@ impl Set {
             Set::Table(dict) => {
                 let member = dict.random(rng)?.0;
                 let result = take(Elem::Str(member));
-                // The record goes while its own bytes say which: so they are copied.
+                // `member` borrows the record that is about to be freed, so copy it first.
                 let mut small = [0; 64];
                 match small.get_mut(..member.len()) {
                     Some(copy) => {
@@ -300,7 +304,7 @@ impl Set {
         }
     }
 
-    /// The set that an RDB file or a DUMP payload holds as a set of integers.
+    /// Creates a set from an intset loaded from an RDB file or a DUMP payload, converting it if it exceeds the limit.
     pub fn from_ints(ints: Intset, limits: &Limits) -> Set {
         let mut set = Set::Ints(ints);
         if set.len() > limits.set_max_intset_entries.min(INTS_MAX) {
@@ -354,7 +358,7 @@ impl<'a> SetRef<'a> {
         self.len() == 0
     }
 
-    /// Whether both are one set, and not two that are alike.
+    /// Returns true if both refer to the same set in memory, not merely to equal sets.
     pub fn ptr_eq(self, other: SetRef<'_>) -> bool {
         match (self, other) {
             (SetRef::Ints(one), SetRef::Ints(other)) => std::ptr::eq(one.bytes(), other.bytes()),
@@ -381,7 +385,7 @@ impl<'a> SetRef<'a> {
         }
     }
 
-    /// A random member, each as likely as any other.
+    /// Returns a uniformly chosen member.
     pub fn random(self, rng: &mut Rng) -> Option<Elem<'a>> {
         match self {
             SetRef::Ints(ints) => ints.random(rng).map(Elem::Int),
@@ -390,24 +394,25 @@ impl<'a> SetRef<'a> {
         }
     }
 
-    /// So many different random members, or all.
+    /// Returns `count` distinct random members, or all members if there are fewer.
     pub fn sample(self, count: usize, rng: &mut Rng) -> Vec<Elem<'a>> {
         let len = self.len();
         match self {
-            // So few of so many are found by drawing; else it is quicker to shuffle all.
+            // For a small fraction of the set, draw until enough are distinct. Otherwise a partial shuffle of all
+            // members is faster.
             SetRef::Table(dict) if count <= len / 3 => {
                 let mut members = Vec::new();
                 let mut drawn = BTreeSet::new();
                 while members.len() < count {
-                    let (member, _) = dict.random(rng).expect("it has three times as many as are wanted");
-                    // A member is known by where it lies.
+                    let (member, _) = dict.random(rng).expect("the set has at least three times the requested members");
+                    // The address identifies a member.
                     if drawn.insert(member.as_ptr() as usize) {
                         members.push(Elem::Str(member));
                     }
                 }
                 members
             }
-            // To pass over a member takes less than to read it.
+            // Shuffle positions, because skipping a member is cheaper than decoding it.
             SetRef::Packed(pack) => {
                 let mut positions = pack.positions();
                 keep_random(&mut positions, count, rng);
@@ -426,7 +431,7 @@ impl<'a> SetRef<'a> {
         }
     }
 
-    /// One step of SSCAN; a small set is visited whole, in one.
+    /// Runs one step of SSCAN and returns the next cursor. A small set is visited completely in one step.
     pub fn scan(self, cursor: u64, mut visit: impl FnMut(Elem<'a>)) -> u64 {
         match self {
             SetRef::Table(dict) => dict.scan(cursor, |member, _| visit(Elem::Str(member))),
@@ -441,7 +446,7 @@ impl<'a> SetRef<'a> {
         if matches!(self, SetRef::Ints(_)) { "intset" } else { "hashtable" }
     }
 
-    /// Heap bytes.
+    /// Returns the heap usage in bytes.
     pub fn memory(self) -> usize {
         match self {
             SetRef::Ints(ints) => ints.byte_len(),
@@ -462,7 +467,7 @@ fn has_room(pack: &ForwardListpack, member_len: usize, limits: &Limits) -> bool 
     pack.len() < limits.set_max_listpack_entries && member_len <= limits.set_max_listpack_value
 }
 
-/// Leaves so many of them, by lot; or all, in their order.
+/// Keeps `count` randomly chosen items. If there are no more than `count`, keeps all in their original order.
 fn keep_random<T>(all: &mut Vec<T>, count: usize, rng: &mut Rng) {
     let len = all.len();
     if count < len {
@@ -471,7 +476,7 @@ fn keep_random<T>(all: &mut Vec<T>, count: usize, rng: &mut Rng) {
     all.truncate(count);
 }
 
-/// The members of a set, in no order that means anything.
+/// An iterator over the members of a set, in arbitrary order.
 pub enum Members<'a> {
     Ints(IntsetRef<'a>, usize),
     Packed(pack::Iter<'a>),
@@ -495,7 +500,7 @@ impl<'a> Iterator for Members<'a> {
     }
 }
 
-/// A member to be looked for in several sets: read as an integer and hashed at most once.
+/// A member to look up in several sets. It is parsed as an integer and hashed at most once.
 pub struct MemberProbe<'a> {
     member: Elem<'a>,
     hash: Option<u64>,
@@ -507,7 +512,7 @@ impl<'a> MemberProbe<'a> {
         MemberProbe { member: member.canonical(), hash: None }
     }
 
-    /// As an integer, if it is one.
+    /// Returns the member in canonical form: as an integer if it is one.
     pub fn member(&self) -> Elem<'a> {
         self.member
     }

@@ -1,10 +1,12 @@
-//! Sorted sets: members in the order of their scores.
+//! The sorted set type and its two encodings.
 //!
-//! *Duty:* one type over both forms, a [`Pack`] of members and scores in order while it is small, a [`Ranked`] beyond
-//! that; the rules of `zset-max-listpack-*`. *Does not know:* keys, bounds as commands write them.
-//! *Invariants:* in a pack each member is followed by its score, as `score.rs` codes it; pairs are sorted by score, then
-//! by the member's bytes. Scores are no NaN.
-//! *Counterpart in C Redis:* `zsetAdd`, `zsetDel`, `zsetRank` and their kin in `t_zset.c`.
+//! A small sorted set is a `ForwardListpack` of members and scores. Beyond the `zset-max-listpack-*` limits it is a
+//! `ZsetTree`.
+//!
+//! Invariants: in a listpack each member is followed by its score, encoded as in `score.rs`, and the pairs are sorted
+//! by score and then by member bytes. No score is NaN.
+//!
+//! Counterpart in C Redis: `zsetAdd`, `zsetDel`, `zsetRank` and related functions in `t_zset.c`.
 
 mod score;
 #[cfg(test)]
@@ -20,17 +22,17 @@ use crate::ds::listpack::{self, Listpack};
 use crate::ds::pack::{self, ForwardListpack, ForwardListpackRef};
 use crate::ds::zset_tree::{self, ZsetTree};
 
-/// A pack stays below this size whatever the thresholds are.
+/// The maximum size of a packed sorted set in bytes, regardless of the configured limits.
 const PACK_BYTES_MAX: usize = 1 << 30;
 
-/// A sorted set.
+/// An owned sorted set value.
 #[derive(Clone, Debug)]
 pub enum Zset {
     Packed(ForwardListpack),
     Tree(Box<ZsetTree>),
 }
 
-/// A sorted set, borrowed.
+/// A borrowed sorted set value.
 #[derive(Clone, Copy, Debug)]
 pub enum ZsetRef<'a> {
     Packed(ForwardListpackRef<'a>),
@@ -48,7 +50,7 @@ impl Zset {
         Zset::Packed(ForwardListpack::new())
     }
 
-    /// An empty one in the form that so many members, the longest of so many bytes, will have.
+    /// Creates an empty sorted set in the encoding needed for `members` members of at most `longest` bytes.
     pub fn sized(members: usize, longest: usize, limits: &Limits) -> Zset {
         if members <= limits.zset_max_listpack_entries && longest <= limits.zset_max_listpack_value {
             return Zset::new();
@@ -56,14 +58,14 @@ impl Zset {
         Zset::new_tree(members, limits)
     }
 
-    /// An empty one in the big form, with room for so many members.
+    /// Creates an empty sorted set in the tree encoding, presized for `members` members.
     pub fn new_tree(members: usize, limits: &Limits) -> Zset {
         let mut tree = ZsetTree::new(limits.seed);
         tree.reserve(members);
         Zset::Tree(Box::new(tree))
     }
 
-    /// Of members that come in order, none twice, in the form that they need.
+    /// Creates a sorted set in the appropriate encoding from sorted, distinct members.
     pub fn from_sorted(members: &[(Elem<'_>, f64)], limits: &Limits) -> Zset {
         let lens = members.iter().map(|(member, _)| member.to_bytes(&mut DigitBuf::default()).len());
         let longest = lens.take(limits.zset_max_listpack_entries).max().unwrap_or(0);
@@ -72,7 +74,7 @@ impl Zset {
         builder.finish()
     }
 
-    /// Takes the small form, if the limits allow it.
+    /// Converts a tree to the listpack encoding if the limits allow it.
     pub fn pack_if_small(&mut self, limits: &Limits) {
         let Zset::Tree(tree) = self else { return };
         if !ZsetRef::Tree(tree).is_small(limits) {
@@ -117,8 +119,8 @@ impl Zset {
         }
     }
 
-    /// Sets the score of a member to what `decide` makes of the present one (`None`: not a member); leaves all as it
-    /// is when `decide` gives `None`. Returns what `decide` was given and gave.
+    /// Inserts or updates a member. `decide` receives the current score (`None` if the member is absent) and returns
+    /// the new score, or `None` to change nothing. Returns the old score and the result of `decide`.
     pub fn update(
         &mut self,
         member: &[u8],
@@ -144,12 +146,12 @@ impl Zset {
         (old, new)
     }
 
-    /// Gives a member this score. Returns the one it had.
+    /// Inserts a member or sets its score. Returns the previous score.
     pub fn insert(&mut self, member: &[u8], score: f64, limits: &Limits) -> Option<f64> {
         self.update(member, limits, |_| Some(score)).0
     }
 
-    /// Adds a member that is not in it.
+    /// Adds a member that is not in the set yet.
     fn add(&mut self, member: &[u8], score: f64, limits: &Limits) {
         if let Zset::Packed(pack) = self {
             if has_room(pack, member.len(), limits) {
@@ -157,11 +159,11 @@ impl Zset {
             }
             self.convert_to_tree(limits);
         }
-        let Zset::Tree(tree) = self else { unreachable!("just made so") };
+        let Zset::Tree(tree) = self else { unreachable!("the set was just converted to a tree") };
         tree.insert(member, score);
     }
 
-    /// Takes the big form.
+    /// Converts the set to the tree encoding.
     pub fn convert_to_tree(&mut self, limits: &Limits) {
         if let Zset::Packed(pack) = self {
             let mut tree = Box::new(ZsetTree::new(limits.seed));
@@ -172,7 +174,7 @@ impl Zset {
         }
     }
 
-    /// Takes a member out. Returns its score.
+    /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match self {
             Zset::Tree(tree) => tree.remove(member),
@@ -185,7 +187,7 @@ impl Zset {
         }
     }
 
-    /// Takes the members of these ranks out, each shown to `removed` first, the lowest first.
+    /// Removes the members in a range of ranks, calling `removed` for each in ascending order.
     pub fn remove_range(&mut self, ranks: Range<usize>, mut removed: impl FnMut(Elem<'_>, f64)) {
         match self {
             Zset::Tree(tree) => tree.remove_range(ranks, |member, score| removed(Elem::Str(member), score)),
@@ -201,23 +203,24 @@ impl Zset {
     }
 }
 
-/// A sorted set that gets all its members in a row. Where they come in order, none is searched for in a pack.
+/// A builder for bulk-loading a sorted set. While members arrive in order, they are appended to the listpack without a
+/// search.
 pub struct ZsetBuilder {
     zset: Zset,
     seen: DupFilter,
-    /// Where the last member of the pack is, and its score.
+    /// The position and score of the listpack's last member.
     last: Option<(Pos, f64)>,
     in_order: bool,
 }
 
 impl ZsetBuilder {
-    /// More members than are `expected` may come, or fewer.
+    /// Creates a builder from an empty set. `expected` is only a hint for the number of members.
     pub fn new(empty: Zset, expected: usize) -> ZsetBuilder {
         debug_assert!(empty.is_empty());
         ZsetBuilder { zset: empty, seen: DupFilter::new(expected), last: None, in_order: true }
     }
 
-    /// Adds a member. `false`: it was there.
+    /// Adds a member. Returns false if it is a duplicate.
     pub fn add(&mut self, member: Elem<'_>, score: f64, limits: &Limits) -> bool {
         match &mut self.zset {
             Zset::Tree(tree) => tree.insert(member.to_bytes(&mut DigitBuf::default()), score).is_none(),
@@ -225,7 +228,8 @@ impl ZsetBuilder {
         }
     }
 
-    /// The same for a score as a listpack has it. `None`: it is no number.
+    /// Like `add`, with the score as stored in an RDB listpack: an integer or a decimal string. Returns `None` if the
+    /// score is not a number.
     #[inline(always)]
     pub fn add_serialized(&mut self, member: Elem<'_>, score: Elem<'_>, limits: &Limits) -> Option<bool> {
         let mut buf = [0; 8];
@@ -263,7 +267,7 @@ impl ZsetBuilder {
     }
 }
 
-/// Appends a small sorted set as files have it, with scores that are not whole as texts.
+/// Appends a packed sorted set to a listpack in the RDB format, in which non-integer scores are decimal strings.
 pub fn write_listpack(pack: ForwardListpackRef<'_>, listpack: &mut Listpack) {
     let (mut run, mut buf) = (pack.run(), score::FormatBuf::default());
     let extra_per_pair = 2 * listpack::MAX_BACKLEN_WIDTH + size_of::<DigitBuf>();
@@ -286,7 +290,7 @@ fn has_room(pack: &ForwardListpack, member_len: usize, limits: &Limits) -> bool 
         && pack.as_ref().byte_len() + member_len < PACK_BYTES_MAX
 }
 
-/// The score of the member at `at`.
+/// Returns the score of the member at position `at`.
 #[inline(always)]
 pub fn score_at(pack: ForwardListpackRef<'_>, at: Pos) -> f64 {
     score::read(pack.get(pack.next(at).expect("a member is followed by its score")))
@@ -297,14 +301,15 @@ fn insert_in_pack(pack: &mut ForwardListpack, member: &[u8], score: f64) {
     pack.insert_pair(at, [Elem::parse(member), score::element(score, &mut [0; 8])]);
 }
 
-/// Whether the other one stands behind a member of this score.
+/// Returns true if `other` sorts after `member` with `score`.
 #[inline(always)]
 fn sorts_after((other, other_score): (Elem<'_>, f64), member: &[u8], score: f64) -> bool {
     other_score > score || other_score == score && other.to_bytes(&mut DigitBuf::default()) > member
 }
 
-/// The rank and the place of the first member that `is_far` holds for, with its score; it holds for all behind that one.
-/// To read a score takes longer than to pass it, so most are passed.
+/// Returns the rank and position of the first member that satisfies `is_after`, which must also hold for all later
+/// members. Decoding a score costs more than skipping it, so the search tests only every fifth member until it is
+/// close.
 #[inline]
 fn partition_point(pack: ForwardListpackRef<'_>, is_after: impl Fn((Elem<'_>, f64)) -> bool) -> (usize, Pos) {
     const STRIDE: usize = 5;
@@ -344,7 +349,7 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// Whether both are one sorted set, and not two that are alike.
+    /// Returns true if both refer to the same sorted set in memory, not merely to equal sets.
     pub fn ptr_eq(self, other: ZsetRef<'_>) -> bool {
         match (self, other) {
             (ZsetRef::Packed(one), ZsetRef::Packed(other)) => std::ptr::eq(one.bytes(), other.bytes()),
@@ -353,7 +358,7 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// Whether the limits allow the small form.
+    /// Returns true if the set is within the limits of the listpack encoding.
     pub fn is_small(self, limits: &Limits) -> bool {
         self.len() <= limits.zset_max_listpack_entries
             && self.iter().all(|(member, _)| member.str_len() <= limits.zset_max_listpack_value)
@@ -366,7 +371,7 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// The rank of a member, counted from the lowest score, and its score.
+    /// Returns a member's rank, counted from the lowest score, and its score.
     pub fn rank(self, member: &[u8]) -> Option<(usize, f64)> {
         match self {
             ZsetRef::Tree(tree) => tree.rank(member),
@@ -377,7 +382,7 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// How many members have a score below `bound`, or at most `bound` if `inclusive`.
+    /// Returns the number of members whose score is below `bound`, or also equal to it if `inclusive`.
     pub fn count_below(self, bound: f64, inclusive: bool) -> usize {
         match self {
             ZsetRef::Tree(tree) => tree.count_below(bound, inclusive),
@@ -389,7 +394,8 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// How many members, from the first on, `below` holds for. Whether it holds for a later one is not asked.
+    /// Returns the number of leading members that satisfy `below`, which must be true for a prefix of the members and
+    /// false for the rest.
     pub fn partition(self, mut below: impl FnMut(&[u8]) -> bool) -> usize {
         match self {
             ZsetRef::Tree(tree) => tree.partition(|_, member| below(member)),
@@ -399,7 +405,7 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// The members of these ranks, from the highest down if `reverse`.
+    /// Iterates over the members in a range of ranks, in descending order if `reverse`.
     pub fn range(self, ranks: Range<usize>, reverse: bool) -> Items<'a> {
         let end = ranks.end.min(self.len());
         let ranks = ranks.start.min(end)..end;
@@ -427,7 +433,7 @@ impl<'a> ZsetRef<'a> {
         self.range(rank..rank + 1, false).next()
     }
 
-    /// One step of ZSCAN; a small set is handed out whole.
+    /// Runs one step of ZSCAN and returns the next cursor. A packed set is visited completely in one step.
     pub fn scan(self, cursor: u64, mut visit: impl FnMut(Elem<'a>, f64)) -> u64 {
         match self {
             ZsetRef::Tree(tree) => tree.scan(cursor, |member, score| visit(Elem::Str(member), score)),
@@ -445,7 +451,7 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// Heap bytes.
+    /// Returns the heap usage in bytes.
     pub fn memory(self) -> usize {
         match self {
             ZsetRef::Packed(pack) => pack.byte_len(),
@@ -461,10 +467,10 @@ impl<'a> ZsetRef<'a> {
     }
 }
 
-/// Members with their scores; see [`ZsetRef::range`].
+/// An iterator over members and their scores. See [`ZsetRef::range`].
 #[derive(Clone)]
 pub enum Items<'a> {
-    /// Elements, and how many pairs of them are still wanted.
+    /// The listpack iterator and the number of pairs left to yield.
     Packed(pack::Iter<'a>, usize),
     Listed(Rev<std::vec::IntoIter<(Elem<'a>, f64)>>),
     Tree(zset_tree::Iter<'a>),

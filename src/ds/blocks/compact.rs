@@ -1,35 +1,37 @@
-//! Better places for blocks that stand in sparse pages, so that pages and chunks fall empty and go back.
+//! Defragmentation for `Blocks`: relocates blocks from sparse pages so that pages and chunks can be released.
 //!
-//! *Duty:* says where a block should go; its owner copies it, points to the new one and frees the old one. *Does not know:*
-//! who points to a block. *Invariants:* a block moves to a fuller page, or to a chunk with a lower number, so that moving
-//! comes to an end.
+//! This module only chooses the destination. The block's owner copies the data, updates its pointer and frees the old
+//! block.
+//!
+//! Invariants: a block moves only to a fuller page or to a lower-numbered chunk, which guarantees termination.
 #![allow(unsafe_code)]
 
 use std::ptr::NonNull;
 
 use super::{Blocks, HEAD, PAGE, Page, SMALL_MAX, SPARE_PAGES, class_of};
 
-/// Pages with less room than this share of theirs are full enough.
+/// A page counts as full if at most 1/`FREE_FRACTION` of its blocks are free.
 const FREE_FRACTION: u16 = 16;
-/// Pages without room for new blocks that are passed over before a class gets another one.
+/// The number of pages in evacuated chunks to skip before a size class gets a new page.
 const MAX_SKIPPED_PAGES: usize = 16;
 
-/// Chunks from this number on are to fall empty.
+/// A chunk number. This chunk and all later ones are to be evacuated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EvacuationBoundary(u32);
 
 impl EvacuationBoundary {
-    /// All chunks may stay: blocks only gather in fewer pages. That comes first, since it makes room before a border.
+    /// Evacuates no chunk and only consolidates blocks into fewer pages. This phase runs first because it frees pages
+    /// below the later boundary.
     pub const NONE: EvacuationBoundary = EvacuationBoundary(u32::MAX);
 }
 
 impl Blocks {
-    /// Bytes in blocks that stand in pages.
+    /// Returns the total size of the blocks allocated from pages.
     pub fn small_bytes(&self) -> usize {
         self.small_bytes
     }
 
-    /// Where the blocks that are alive would find room if all pages before it were full.
+    /// Returns the lowest boundary below which all live blocks would fit, with some slack.
     pub fn evacuation_boundary(&self) -> EvacuationBoundary {
         let full_pages = self.small_bytes / (PAGE - HEAD);
         let mut missing = full_pages + full_pages / usize::from(FREE_FRACTION) + self.classes_in_use() + SPARE_PAGES;
@@ -42,16 +44,17 @@ impl Blocks {
         EvacuationBoundary(self.chunks.len() as u32)
     }
 
-    /// Each needs a page of its own, however little is in it.
+    /// Returns the number of size classes with a partly filled page. Each needs its own page, however few blocks it
+    /// has.
     fn classes_in_use(&self) -> usize {
         self.pages.iter().flatten().count()
     }
 
-    /// A block for the content of one that stands badly; `None`: it can stay. The border yields if there is no room
-    /// before it.
+    /// Allocates a destination for a block that is in a sparse page or an evacuated chunk. Returns `None` if the block
+    /// should stay. Raises `boundary` if there is no space below it.
     ///
     /// # Safety
-    /// `block` came from `alloc` of this arena for `size` bytes and is alive.
+    /// `block` must be a live allocation of `size` bytes from this arena.
     pub unsafe fn alloc_for_relocation(
         &mut self,
         block: NonNull<u8>,
@@ -62,7 +65,7 @@ impl Blocks {
             return None;
         }
         let class = class_of(size);
-        // SAFETY: a small block that is alive, so it lies in a page of this arena.
+        // SAFETY: a live small block is always inside a page of this arena.
         let page = unsafe { Page::of(block) };
         let head = page.head();
         if head.chunk >= boundary.0 {
@@ -73,7 +76,7 @@ impl Blocks {
                 return None;
             }
             if first.head().live < head.live || first.head().chunk >= boundary.0 {
-                // The fuller one is filled.
+                // This page is the better destination, so allocate from it next.
                 self.unlink(class, page);
                 self.link_first(class, page);
                 return None;
@@ -82,8 +85,8 @@ impl Blocks {
         Some(self.alloc(size))
     }
 
-    /// Sees to it that the next block of a class comes from a chunk before the border, and before `from`; `None`: there is
-    /// no room.
+    /// Ensures that the next block of `class` comes from a chunk below both `boundary` and `from`. Returns `None` if
+    /// there is no space.
     fn select_page_below(&mut self, boundary: &mut EvacuationBoundary, class: usize, from: u32) -> Option<()> {
         for _ in 0..MAX_SKIPPED_PAGES {
             let Some(first) = self.pages[class] else { break };
@@ -94,7 +97,7 @@ impl Blocks {
             self.pages[class] = Some(head.next);
         }
         let number = Some(self.first_with_room()? as u32).filter(|number| *number < from)?;
-        // Since the border was drawn, blocks may have come, or a chunk before it have gone back.
+        // Since the boundary was computed, blocks may have been allocated or a chunk below it may have been released.
         boundary.0 = boundary.0.max(number + 1);
         self.add_page(class);
         Some(())

@@ -1,4 +1,5 @@
-//! The arena against a list of live blocks, each filled with a pattern of its own: no two overlap, none is lost.
+//! Tests the arena against a list of live blocks. Each block has its own fill pattern, which detects overlaps and
+//! corruption.
 
 use super::*;
 use crate::base::rng::Rng;
@@ -11,7 +12,7 @@ struct LiveBlock {
     pattern: u8,
 }
 
-/// An arena and what is alive in it.
+/// An arena and its live blocks.
 #[derive(Default)]
 struct Fixture {
     blocks: Blocks,
@@ -24,18 +25,18 @@ impl Fixture {
         self.made += 1;
         let (block, pattern) = (self.blocks.alloc(size), (self.made * 37) as u8);
         assert_eq!(block.as_ptr().addr() % ALIGN, 0);
-        // SAFETY: the block has that many bytes.
+        // SAFETY: the block is as large as its size class.
         unsafe { block.write_bytes(pattern, Blocks::class_size(size)) }
         self.live.push(LiveBlock { block, size, pattern });
     }
 
-    /// Frees the n-th live block after seeing that its bytes are untouched.
+    /// Checks the fill pattern of the n-th live block and frees it.
     fn free(&mut self, n: usize) {
         let LiveBlock { block, size, pattern } = self.live.swap_remove(n);
-        // SAFETY: the block is alive and was filled.
+        // SAFETY: the block is live and initialised.
         let bytes = unsafe { std::slice::from_raw_parts(block.as_ptr(), Blocks::class_size(size)) };
         assert!(bytes.iter().all(|&byte| byte == pattern), "block of {size} bytes was overwritten");
-        // SAFETY: alive, of this size, and forgotten here.
+        // SAFETY: the block is live, has this size and was just removed from the list.
         unsafe { self.blocks.free(block, size) }
     }
 
@@ -134,8 +135,7 @@ fn overhead_is_small_when_many_blocks_are_alive() {
     fixture.free_all();
 }
 
-/// Every eighth block survives a wave of deletions; then as much is allocated again as was freed. The holes are
-/// filled before anything more is asked for.
+/// Frees seven of every eight blocks and then allocates as many again. The gaps must be reused before the arena grows.
 #[test]
 fn holes_are_filled_and_emptied_chunks_returned() {
     let mut fixture = Fixture::default();
@@ -159,7 +159,7 @@ fn holes_are_filled_and_emptied_chunks_returned() {
     fixture.free_all();
 }
 
-/// Each block is asked about in a random order, as the owner's table has them.
+/// Relocates the blocks in random order, as a scan of the owner's hash table would.
 #[test]
 fn relocation_consolidates_pages_and_preserves_contents() {
     let mut rng = Rng::new(11);
@@ -176,7 +176,7 @@ fn relocation_consolidates_pages_and_preserves_contents() {
                 let Some(better) = (unsafe { fixture.blocks.alloc_for_relocation(block, size, &mut boundary) }) else {
                     continue;
                 };
-                // SAFETY: both blocks are as large; the old one is not used any more.
+                // SAFETY: both blocks have the same size, and the old one is not used again.
                 unsafe {
                     better.copy_from_nonoverlapping(block, Blocks::class_size(size));
                     fixture.blocks.free(block, size);
@@ -216,7 +216,7 @@ fn large_blocks_are_freed_in_any_order_or_on_drop() {
             live.push((block, size, round as u8));
         } else {
             let (block, size, mark) = live.swap_remove(rng.index(live.len()));
-            // SAFETY: written in full above; freed once.
+            // SAFETY: the block was fully initialised above and is freed only once.
             unsafe {
                 assert!(std::slice::from_raw_parts(block.as_ptr(), size).iter().all(|&byte| byte == mark));
                 large.free(block);
@@ -226,7 +226,7 @@ fn large_blocks_are_freed_in_any_order_or_on_drop() {
     }
     assert_eq!(large.bytes(), live.iter().map(|(_, size, _)| size + size_of::<Link>()).sum::<usize>());
     for (block, ..) in live.drain(..live.len() / 2) {
-        // SAFETY: freed once.
+        // SAFETY: each block is freed only once.
         unsafe { large.free(block) };
     }
 }

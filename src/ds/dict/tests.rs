@@ -1,4 +1,4 @@
-//! The dict against `HashMap`, the promise of SCAN under growth and shrinking, and what records cost.
+//! Tests `Dict` against `HashMap`, the SCAN guarantee during resizing, and the memory cost of records.
 
 use super::*;
 use std::collections::{HashMap, HashSet};
@@ -11,7 +11,7 @@ fn key(n: u64) -> Vec<u8> {
     format!("key:{n:012}").into_bytes()
 }
 
-/// Asserts that the dict holds just what the model does, by lookup and by iteration.
+/// Asserts that the dict and the model have the same contents, by lookup and by iteration.
 fn assert_same(dict: &Dict, model: &HashMap<Vec<u8>, Vec<u8>>) {
     assert_eq!(dict.len(), model.len());
     for (key, payload) in model {
@@ -21,7 +21,7 @@ fn assert_same(dict: &Dict, model: &HashMap<Vec<u8>, Vec<u8>>) {
     assert_eq!(&all, model);
 }
 
-/// What the dict's books say about its blocks, counted anew from the records.
+/// Asserts that the dict's memory accounting matches a recount of its records.
 fn assert_accounting(dict: &Dict) {
     let lens: Vec<usize> = dict.table.iter().map(|h| dict.record(h).len(dict.has_payloads)).collect();
     let large: Vec<usize> = lens.iter().copied().filter(|&len| len > SMALL_MAX).collect();
@@ -72,7 +72,7 @@ fn dict_matches_hash_map_model() {
             assert_accounting(&dict);
         }
     }
-    assert!(had_arena, "the model must see the move to an arena");
+    assert!(had_arena, "the test must cover the migration to an arena");
     assert_same(&dict, &model);
     assert_same(&dict.clone(), &model);
     for key in model.keys() {
@@ -185,7 +185,7 @@ fn large_dict_migrates_to_an_arena_with_low_overhead() {
     assert_accounting(&dict);
     let per_record = dict.memory() as f64 / 100_000.0;
     assert!(per_record <= 32.0 + 11.0, "{per_record}");
-    assert!(dict.free_effort() < 20_000, "an arena goes as a whole: {}", dict.free_effort());
+    assert!(dict.free_effort() < 20_000, "an arena is freed as a whole: {}", dict.free_effort());
     (1..100_000).for_each(|n| assert!(dict.remove(&key(n))));
     assert!(dict.memory() < 300_000, "{}", dict.memory());
 }
@@ -195,7 +195,7 @@ fn mixed_record_sizes_delay_the_arena_migration() {
     let mut dict = Dict::new(seed());
     let fill = |n: u64| vec![b'x'; (n * 37 % 480) as usize];
     (0..2_000).for_each(|n| _ = dict.insert(&key(n), &fill(n)));
-    assert!(dict.arena.is_none(), "sixty classes of a page each would double it");
+    assert!(dict.arena.is_none(), "one page for each of 60 size classes would double the memory usage");
     (2_000..10_000).for_each(|n| _ = dict.insert(&key(n), &fill(n)));
     assert!(dict.arena.is_some());
     assert!((0..10_000).all(|n| dict.get(&key(n)) == Some(fill(n).as_slice())));
@@ -213,7 +213,7 @@ fn dict_works_while_resize_is_paused_and_rebalances_afterwards() {
     assert!((0..5_000).all(|n| dict.contains(&key(n))));
 }
 
-/// Whoever deletes a dict decides by this figure whether it goes in the loop or on the background thread.
+/// The free effort decides whether a dict is freed in the event loop or on the background thread.
 #[test]
 fn free_effort_tracks_inserts_and_removals() {
     let mut dict = Dict::new(seed());
@@ -235,7 +235,7 @@ fn compaction_releases_memory_while_the_dict_is_modified() {
         dict.insert(&key(n), &payload(n));
         model.insert(key(n), payload(n));
     }
-    assert!(dict.spare_bytes() == 0 && !dict.compact(25, &mut moves), "what has only grown has nothing to spare");
+    assert!(dict.spare_bytes() == 0 && !dict.compact(25, &mut moves), "a dict that has only grown has no spare bytes");
     for (kept, has_arena) in [(10, true), (500, false)] {
         model
             .retain(|key, _| (dict.hash(key) >> 20).is_multiple_of(kept) || key.ends_with(b"000") || !dict.remove(key));

@@ -1,20 +1,21 @@
-//! The way through a run of elements: to the one of a number, or of a text.
+//! Searching and skipping in a run of encoded elements, without decoding them.
 //!
-//! *Duty:* get there without decoding anything. Each step waits for the length that the one before has led to, some six
-//! cycles of the processor; so steps are spared, or their lengths foreseen, where that can be done. *Does not know:* what
-//! stands around the run. *Invariant:* elements are coded as [`encode`](super::encode) does it, from what [`Elem::parse`]
-//! gave: one has a text if its bytes are those of the text's coding.
+//! Each step depends on the length read in the previous one, which costs about six CPU cycles. Where consecutive
+//! elements have the same length, a fixed stride removes that dependency.
+//!
+//! Invariants: elements are canonical, as produced by [`Elem::parse`] and [`encode`](super::encode), so two elements
+//! are equal exactly if their encodings are.
 
 use std::iter::zip;
 
 use super::{Elem, head, skip};
 use crate::base::bytes::is_same;
 
-/// Fewer bytes or elements than this are passed step by step: nothing else pays.
+/// Below these sizes, stepping one element at a time is faster than using a stride.
 const FEW_BYTES: usize = 256;
 const FEW_ELEMENTS: usize = 16;
 
-/// The place, from `at` on, of the first among the elements number 0, `step`, 2 `step`, … that has this text.
+/// Returns the offset of the first element equal to `string`, checking every `step`-th element from offset `at`.
 pub fn find(run: &[u8], mut at: usize, string: &[u8], step: usize) -> Option<usize> {
     let (elem, mut buf) = (Elem::parse(string), [0; 9]);
     let head_len = head(elem, &mut buf);
@@ -39,19 +40,19 @@ pub fn find(run: &[u8], mut at: usize, string: &[u8], step: usize) -> Option<usi
     }
 }
 
-/// The first byte of the element that is looked for, and two more in which others are likely to differ: so few are compared
-/// whole.
+/// A cheap filter for a search: the target's first byte, and two more bytes in which other elements are likely to
+/// differ. Only elements that pass are compared in full.
 #[derive(Clone, Copy)]
 struct Probe {
     head: u8,
-    /// Of an element of one byte there are none.
+    /// The two extra bytes, or `None` for a one-byte element.
     pair: Option<[u8; 2]>,
-    /// How far behind the head these begin.
+    /// The offset of `pair` from the start of the element.
     distance: usize,
 }
 
 impl Probe {
-    /// The end of a text, where numbers mostly stand; the low bytes of an integer.
+    /// Picks the last two bytes of a string, where ids usually differ, or the low bytes of an integer.
     #[inline(always)]
     fn of(head: &[u8], string: &[u8]) -> Probe {
         let end = (head.len() + string.len()).saturating_sub(2);
@@ -63,7 +64,7 @@ impl Probe {
         Probe { head: head[0], pair, distance }
     }
 
-    /// Another text has passed for the wanted one: from now on the place counts where the two part.
+    /// Adapts to a false positive: moves the probe to the first position where `other` differs from the target.
     fn refine(&mut self, head_len: usize, string: &[u8], other: &[u8]) {
         let Some(last) = string.len().checked_sub(2) else { return };
         let words = zip(string.as_chunks::<8>().0, other.as_chunks::<8>().0).take_while(|(a, b)| a == b).count();
@@ -72,7 +73,7 @@ impl Probe {
         (self.pair, self.distance) = (Some([string[at], string[at + 1]]), head_len + at);
     }
 
-    /// The first element that has these bytes.
+    /// Returns the offset of the first element that passes the filter.
     #[inline(always)]
     fn first(self, run: &[u8], mut at: usize, step: usize) -> Option<usize> {
         let Some(pair) = self.pair else {
@@ -88,7 +89,7 @@ impl Probe {
         Some(at)
     }
 
-    /// Passes elements that have other bytes, where that takes less than a step for each.
+    /// Skips non-matching elements with a fixed stride, if they have equal lengths. Returns the offset reached.
     #[inline(never)]
     fn skip_by_stride(self, run: &[u8], at: usize, step: usize) -> usize {
         let (Some(pair), Some(stride)) = (self.pair, Stride::of(&run[at..], step)) else { return at };
@@ -102,17 +103,18 @@ impl Probe {
     }
 }
 
-/// One element or two, of which many like them may follow: ids, digests and times are all of one length. As long as the
-/// heads are the same, where the next begins is known before they have been read.
+/// The layout of a group of one or two elements that is expected to repeat, as with ids, digests or timestamps of equal
+/// length. While the header bytes match, the next group's offset is known without a dependent load.
 struct Stride {
     heads: [u8; 2],
-    /// Where the last of them begins, and where it ends.
+    /// The offset of the group's last element. `len` is the length of the whole group.
     last: usize,
     len: usize,
 }
 
 impl Stride {
-    /// Of so many elements at the beginning of `run`, if their first bytes tell how long they are.
+    /// Returns the layout of the first `elements` elements of `run`. Returns `None` for more than two elements, or if a
+    /// first byte alone does not determine the length.
     #[inline(always)]
     fn of(run: &[u8], elements: usize) -> Option<Stride> {
         let head = |at: usize| run.get(at).copied().filter(|head| !matches!(head, 0xe0..=0xf0));
@@ -121,14 +123,14 @@ impl Stride {
         Some(Stride { heads: [first, head(last)?], last, len: last + skip(&run[last..]) })
     }
 
-    /// As many of them as `run` begins with.
+    /// Iterates over the leading groups of `run` that have this layout.
     #[inline(always)]
     fn groups<'a>(&self, run: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
         run.chunks_exact(self.len).take_while(|group| group[0] == self.heads[0] && group[self.last] == self.heads[1])
     }
 }
 
-/// Where the element begins that is `elements` behind the one at `at`; the end of the run if there are not so many.
+/// Returns the offset reached by skipping `elements` elements from `at`, or the end of the run if there are fewer.
 #[inline]
 pub fn after(run: &[u8], at: usize, elements: usize) -> usize {
     if elements < FEW_ELEMENTS { skip_each(run, at, elements) } else { far_after(run, at, elements) }
@@ -159,7 +161,8 @@ mod tests {
     use crate::base::rng::Rng;
     use crate::ds::element::encode;
 
-    /// Most kinds are of one length; some hold what looks like elements, some differ in their middle only.
+    /// Returns a random string of the given kind. Most kinds have a fixed length; some contain bytes that look like
+    /// element headers, and some differ only in the middle.
     fn random_string(kind: u64, rng: &mut Rng) -> Vec<u8> {
         match kind {
             0 => format!("id:{:03}", rng.below(200)).into_bytes(),

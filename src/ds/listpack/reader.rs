@@ -1,7 +1,9 @@
-//! [`Reader`]: the elements of bytes that may be a listpack.
+//! [`Reader`]: a validating parser for untrusted listpack bytes.
 //!
-//! *Duty:* hand them out one by one or as a pack, and say what is wrong. *Does not know:* what they mean. *Invariant:*
-//! nothing in the bytes is believed; who has read to the end without a reason has read a listpack.
+//! The reader yields the elements one at a time or converts them to a `ForwardListpack`, and reports the reason for any
+//! error.
+//!
+//! Invariants: every field is checked, so input that is read to the end without an error is a valid listpack.
 
 use super::{AMBIGUOUS_LENGTHS, END, MAX_BACKLEN_WIDTH, SHORT_COPY, backlen_width, write_backlen};
 use crate::ds::element::{self, Elem};
@@ -11,7 +13,7 @@ type Checked<T> = Result<T, &'static str>;
 
 pub struct Reader<'a> {
     rest: &'a [u8],
-    /// How many elements the header says there are, and how many were read.
+    /// The element count in the header. `count` is the number of elements read so far.
     header_count: usize,
     count: usize,
 }
@@ -20,47 +22,48 @@ impl<'a> Reader<'a> {
     #[inline]
     pub fn new(bytes: &'a [u8]) -> Checked<Reader<'a>> {
         let [a, b, c, d, e, f, rest @ .., END] = bytes else {
-            return Err("a listpack has no header or no end");
+            return Err("listpack header or terminator is missing");
         };
         if u32::from_le_bytes([*a, *b, *c, *d]) as usize != bytes.len() {
-            return Err("a listpack is longer or shorter than it says");
+            return Err("listpack size does not match its header");
         }
         Ok(Reader { rest, header_count: usize::from(u16::from_le_bytes([*e, *f])), count: 0 })
     }
 
-    /// Bytes of the elements that are still to come; each takes two at least.
+    /// Returns the size of the unread elements in bytes. Each element takes at least two.
     pub fn bytes_left(&self) -> usize {
         self.rest.len()
     }
 
-    /// For how many elements to make room.
+    /// Returns the number of elements to preallocate for: the header's count, capped by what the remaining bytes can
+    /// hold.
     pub fn capacity_hint(&self) -> usize {
         self.header_count.min(self.rest.len() / 2)
     }
 
-    /// The next element; `None` at the end.
+    /// Returns the next element, or `None` at the end.
     #[inline(always)]
     pub fn read(&mut self) -> Checked<Option<Elem<'a>>> {
         if self.rest.is_empty() {
             let is_right = self.header_count == self.count || self.header_count == COUNT_UNKNOWN;
-            return if is_right { Ok(None) } else { Err("the number of packed elements is not what is stated") };
+            return if is_right { Ok(None) } else { Err("listpack element count does not match its header") };
         }
-        let (elem, len) = element::decode(self.rest).ok_or("a listpack element is damaged")?;
+        let (elem, len) = element::decode(self.rest).ok_or("listpack element has an invalid encoding")?;
         let width = match starts_with_backlen(&self.rest[len..], len) {
             true => backlen_width(len),
             false => {
-                short_backlen_width(&self.rest[len..], len).ok_or("the length behind a listpack element is wrong")?
+                short_backlen_width(&self.rest[len..], len).ok_or("listpack element has an invalid back-length")?
             }
         };
         (self.rest, self.count) = (&self.rest[len + width..], self.count + 1);
         Ok(Some(elem))
     }
 
-    /// A pack of all elements. `each` is shown the number of each and how it is coded there: alike for those with the same
-    /// text.
+    /// Converts all elements to a `ForwardListpack`. Calls `each` with the index and canonical encoding of every
+    /// element; equal strings have equal encodings.
     #[inline(always)]
     pub fn into_pack(mut self, mut each: impl FnMut(usize, &[u8])) -> Checked<ForwardListpack> {
-        // No element grows: an integer takes fewer bytes than its text.
+        // Canonicalising never grows an element, because an integer is smaller than its decimal string.
         let (mut packed, mut at) = (vec![0; pack::HEADER + self.rest.len()], pack::HEADER);
         loop {
             let number = self.count;
@@ -86,7 +89,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether `bytes` begin with what [`write_back`] writes.
+/// Returns true if `bytes` starts with the back-length for `len`.
 #[inline(always)]
 fn starts_with_backlen(bytes: &[u8], len: usize) -> bool {
     if backlen_width(len) == 1 {

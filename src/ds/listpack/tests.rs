@@ -1,4 +1,4 @@
-//! Listpacks against vectors of strings, and against bytes that are none.
+//! Tests listpacks against a vector of strings, and against malformed input.
 
 use super::*;
 use crate::base::rng::Rng;
@@ -36,7 +36,7 @@ fn check(pack: &Listpack, model: &[Vec<u8>]) {
     assert_eq!((view.nth(model.len()), view.nth_back(model.len())), (None, None));
 }
 
-/// One random change of both.
+/// Applies the same random modification to the listpack and the model.
 fn change(rng: &mut Rng, pack: &mut Listpack, model: &mut Vec<Vec<u8>>) {
     let string = random_string(rng);
     let i = rng.index(model.len() + 1);
@@ -97,7 +97,7 @@ fn listpack_matches_vector_model() {
     }
 }
 
-/// The node of `RPUSH k a 1 300 <70 x>` in a DUMP of 7.0.15.
+/// The expected bytes are the list node in a Redis 7.0.15 DUMP after `RPUSH k a 1 300 <70 x>`.
 #[test]
 fn listpack_bytes_match_redis() {
     let mut pack = Listpack::new();
@@ -166,7 +166,7 @@ fn listpack_validation_rejects_malformed_bytes() {
         assert!(!Listpack::validate(bytes), "{}", bytes.escape_ascii());
     }
     assert!(Listpack::validate(b"\x09\0\0\0\x01\0\x01\x01\xff"));
-    assert!(Listpack::validate(b"\x09\0\0\0\xff\xff\x01\x01\xff"), "a count of 65535 promises nothing");
+    assert!(Listpack::validate(b"\x09\0\0\0\xff\xff\x01\x01\xff"), "a count of 65535 means that the count is unknown");
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn append_run_matches_individual_pushes() {
     }
 }
 
-/// Also with integers as texts and in more bytes than they need, as other writers may leave them, and with damage.
+/// Includes integers stored as strings or in over-long encodings, as other writers may produce, and corrupted bytes.
 #[test]
 fn into_pack_accepts_exactly_the_valid_listpacks() {
     let mut rng = Rng::new(8);

@@ -1,6 +1,6 @@
-//! [`Writer`]: many elements in a row, into room that a listpack has made for them.
+//! [`Writer`]: bulk appends into space that a listpack has reserved.
 //!
-//! *Duty:* each element with its length behind it. *Does not know:* the header, which is written once afterwards.
+//! The writer emits each element with its back-length. The listpack updates its header once afterwards.
 
 use super::{SHORT_COPY, backlen_width, element_len, fill_with_backlen, write_backlen};
 use crate::ds::element::{self, Elem, Head};
@@ -16,7 +16,7 @@ impl<'a> Writer<'a> {
         Writer { dst, at: 0, count: 0 }
     }
 
-    /// Bytes and elements.
+    /// Returns the number of bytes and the number of elements written.
     pub(super) fn written(&self) -> (usize, usize) {
         (self.at, self.count)
     }
@@ -42,12 +42,12 @@ impl<'a> Writer<'a> {
         };
     }
 
-    /// The first of some elements as [`element`] codes them: its bytes are taken as they are. Returns the others.
+    /// Copies the first encoded element of `run` verbatim and adds its back-length. Returns the rest of `run`.
     #[inline(always)]
     pub fn push_first<'r>(&mut self, run: &'r [u8]) -> &'r [u8] {
         let (len, dst) = (element::skip(run), &mut self.dst[self.at..]);
         self.count += 1;
-        // A copy of a fixed size is two instructions; what it writes too much is overwritten by the next.
+        // A fixed-size copy takes two instructions. The next element overwrites the excess bytes.
         self.at += match (run.first_chunk::<SHORT_COPY>(), dst.first_chunk_mut()) {
             (Some(encoded), Some(dst)) if len < SHORT_COPY => {
                 *dst = *encoded;
@@ -59,7 +59,7 @@ impl<'a> Writer<'a> {
         &run[len..]
     }
 
-    /// All of them. Returns how many they were.
+    /// Copies all encoded elements of `run`. Returns their number.
     #[inline(always)]
     pub fn run(&mut self, mut run: &[u8]) -> usize {
         let before = self.count;
@@ -70,7 +70,8 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Returns how many bytes it has written. Apart, or the compiler makes one call of both kinds of copies.
+/// Copies an encoded element and adds its back-length. Returns the number of bytes written. Not inlined, because the
+/// compiler would merge this copy and the fixed-size one into a single `memcpy` call.
 #[inline(never)]
 fn copy_with_backlen(dst: &mut [u8], encoded: &[u8]) -> usize {
     dst[..encoded.len()].copy_from_slice(encoded);

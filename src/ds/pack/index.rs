@@ -1,30 +1,31 @@
-//! [`Index`]: the elements of a pack by their hash, while one command looks for many of them.
+//! [`Index`]: a temporary hash index over a `ForwardListpack`, for a command that looks up many elements.
 //!
-//! *Duty:* a pack is searched from the front, so as many questions as it has elements would take the square of them. Here
-//! each element is passed once, and only when an answer depends on it: who asks may have enough after the first ones.
-//! *Does not know:* what the elements mean. *Invariant:* those that are looked at are canonical and differ.
+//! A linear search for each lookup would take quadratic time. The index visits each element at most once, and lazily,
+//! so a command that finds its elements early does not scan the rest.
+//!
+//! Invariants: the indexed elements are canonical and distinct.
 
 use super::{ForwardListpackRef, HEADER};
 use crate::base::hash::HashSeed;
 use crate::ds::element::{self, Elem, Pos};
 
-/// With fewer questions than this, or fewer elements, the search is quicker.
+/// With fewer lookups or elements than this, a linear search is faster.
 const MIN_LOOKUPS: usize = 6;
 
-/// Of the elements number 0, `STEP`, 2 `STEP`, …
+/// A lazily built hash index over every `STEP`-th element of a listpack.
 pub struct Index<'a, const STEP: usize> {
     pack: ForwardListpackRef<'a>,
     seed: HashSeed,
-    /// The place of an element, and in the bits that no place needs some of its hash; 0 is free. A power of two of them,
-    /// more than twice as many as elements.
+    /// An open-addressing table. Each slot holds an element's offset, with hash bits in the remaining high bits; 0
+    /// means empty. The length is a power of two and more than twice the number of elements.
     slots: Vec<u32>,
     offset_mask: u32,
-    /// Where the elements begin that have no slot yet.
+    /// The offset of the first element that has not been indexed yet.
     unindexed: usize,
 }
 
 impl<'a, const STEP: usize> Index<'a, STEP> {
-    /// `None`: it does not pay for so few questions.
+    /// Creates an index for `lookups` expected lookups. Returns `None` if a linear search would be faster.
     pub fn new(pack: ForwardListpackRef<'a>, lookups: usize, seed: HashSeed) -> Option<Self> {
         let len = pack.len().div_ceil(STEP);
         (lookups.min(len) >= MIN_LOOKUPS).then(|| Index {
@@ -36,7 +37,7 @@ impl<'a, const STEP: usize> Index<'a, STEP> {
         })
     }
 
-    /// The element at this place is number 0, not the first. Before any question.
+    /// Makes the index start at `start` instead of the first element. Must be called before any lookup.
     pub fn starting_at(self, start: Pos) -> Self {
         Index { unindexed: start.offset(), ..self }
     }
@@ -45,7 +46,7 @@ impl<'a, const STEP: usize> Index<'a, STEP> {
         self.pack
     }
 
-    /// Where an element is, given as [`Elem::parse`] does.
+    /// Returns the position of `wanted`, which must be canonical (see [`Elem::parse`]).
     #[inline(always)]
     pub fn find(&mut self, wanted: Elem<'_>) -> Option<Pos> {
         let hash = wanted.hash(&self.seed);
@@ -71,7 +72,7 @@ impl<'a, const STEP: usize> Index<'a, STEP> {
         (hash >> 32) as u32 & !self.offset_mask
     }
 
-    /// Gives slots to further elements, up to one with this hash.
+    /// Indexes further elements until one has the hash `wanted`, and returns its position.
     #[inline(never)]
     fn add_until(&mut self, wanted: u64) -> Option<Pos> {
         let (bytes, mask, mut next) = (self.pack.bytes, self.slots.len() - 1, self.unindexed);

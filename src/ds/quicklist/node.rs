@@ -1,12 +1,13 @@
-//! [`Node`]: a run of elements of a list, with room in front of it as well as behind.
+//! [`Node`]: one quicklist node, a run of encoded elements with spare capacity at both ends.
 //!
-//! *Duty:* elements one after the other, as [`element`] codes them, without counts, lengths or
-//! ends between them; grow and shrink at both ends without moving what is there; be compressed. *Does not know:* how
-//! large a node should be, or its neighbours.
-//! *Invariants:* all offsets are relative to the first element. A node whose `raw_len` is not 0 is compressed and is
-//! only read (through a buffer) until it is unpacked. At the [`Mark`] the element of its number begins, or the run ends.
-//! *Counterpart in C Redis:* `quicklistNode` and its listpack. Ours has no lengths behind its elements: one byte less
-//! for each, which is what a list of short elements mostly wastes.
+//! A node can grow and shrink at either end without moving its elements, and can be compressed.
+//!
+//! Invariants: offsets are relative to the first element. A node with a non-zero `raw_len` is compressed, and can only
+//! be read through a scratch buffer until it is decompressed. The `SeekHint` points at the start of the element with
+//! its index, or at the end of the run.
+//!
+//! Counterpart in C Redis: `quicklistNode` and its listpack. This node omits the back-lengths, which saves one byte per
+//! element, the main overhead for short elements.
 
 use std::cell::Cell;
 
@@ -14,24 +15,24 @@ use crate::base::lzf;
 use crate::ds::element::{self, Elem, make_room};
 use crate::ds::pack::fill;
 
-/// Shorter runs are not worth compressing, as in the reference.
+/// Smaller nodes are not compressed, as in Redis 7.0.
 const MIN_COMPRESSED: usize = 48;
-/// What compressing must save.
+/// The minimum number of bytes that compression must save.
 const MIN_GAIN: usize = 8;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Node {
     buf: Vec<u8>,
-    /// Where the first element begins.
+    /// The position of the first element in `buf`.
     start: u32,
     count: u32,
-    /// How long the elements are when they are not compressed; 0: they are not.
+    /// The uncompressed size if the node is compressed, otherwise 0.
     raw_len: u32,
     hint: Cell<SeekHint>,
 }
 
-/// An element a little in front of the one that was last asked for by its number. The next is mostly near that: the
-/// newest of a list, the one at which it is trimmed, the next page. It lies in bytes that a node had to spare.
+/// The cached index and offset of an element slightly before the one last accessed by index. The next access is usually
+/// nearby: the newest element, the trim point or the next page. The hint fits in the node's padding.
 #[derive(Clone, Copy, Debug, Default)]
 struct SeekHint {
     index: u16,
@@ -39,7 +40,7 @@ struct SeekHint {
 }
 
 impl SeekHint {
-    /// That of the first element, if the numbers are too large.
+    /// Creates a hint. Falls back to the first element if the values do not fit in 16 bits.
     #[inline]
     fn new(index: usize, offset: usize) -> SeekHint {
         match (index.try_into(), offset.try_into()) {
@@ -54,7 +55,8 @@ impl SeekHint {
     }
 }
 
-/// So many elements are near one: the mark is set so far in front of it, and who walks backwards looks at these first.
+/// The distance, in elements, at which the seek hint is placed before an accessed element. Also the size of the first
+/// batch of a backward walk.
 pub(super) const NEAR: usize = 16;
 
 impl Node {
@@ -71,7 +73,7 @@ impl Node {
         self.count as usize
     }
 
-    /// How many bytes the elements take, uncompressed.
+    /// Returns the uncompressed size of the elements in bytes.
     #[inline]
     pub(super) fn size(&self) -> usize {
         if self.raw_len == 0 { self.buf.len() - self.start as usize } else { self.raw_len as usize }
@@ -85,7 +87,7 @@ impl Node {
         self.raw_len != 0
     }
 
-    /// The elements; a compressed node's in `scratch`.
+    /// Returns the encoded elements, decompressing them into `scratch` if needed.
     #[inline]
     pub(super) fn elements<'s>(&'s self, scratch: &'s mut Vec<u8>) -> &'s [u8] {
         if self.raw_len != 0 {
@@ -95,15 +97,15 @@ impl Node {
         &self.buf[self.start as usize..]
     }
 
-    /// The elements of a node that is not compressed.
+    /// Returns the encoded elements of an uncompressed node.
     #[inline]
     pub(super) fn run(&self) -> &[u8] {
-        debug_assert!(self.raw_len == 0, "a node is unpacked before it is changed");
+        debug_assert!(self.raw_len == 0, "a node must be decompressed before it is modified");
         &self.buf[self.start as usize..]
     }
 
     fn expand(&self) -> Vec<u8> {
-        lzf::decompress(&self.buf, self.raw_len as usize).expect("compressed here and not changed since")
+        lzf::decompress(&self.buf, self.raw_len as usize).expect("the node holds valid LZF data")
     }
 
     pub(super) fn decompress(&mut self) {
@@ -113,7 +115,7 @@ impl Node {
         }
     }
 
-    /// Compresses the node if that is worth while.
+    /// Compresses the node if that saves enough space.
     pub(super) fn compress(&mut self) {
         let size = self.size();
         if self.raw_len != 0 || size < MIN_COMPRESSED {
@@ -126,7 +128,7 @@ impl Node {
         }
     }
 
-    /// Gives back room if there is more than a little.
+    /// Releases spare capacity if it exceeds an eighth of the size plus 64 bytes.
     pub(super) fn shrink(&mut self) {
         let size = self.size();
         if self.raw_len == 0 && self.buf.capacity() - size > size / 8 + 64 {
@@ -135,8 +137,8 @@ impl Node {
         }
     }
 
-    /// Makes room for so many bytes in front or behind, growing to no more than `target` bytes unless it must.
-    /// `true`: the elements were moved.
+    /// Reserves `front` bytes before and `back` bytes after the elements. The buffer grows beyond `target` bytes only
+    /// if necessary. Returns true if the elements were moved.
     #[inline]
     fn reserve(&mut self, front: usize, back: usize, target: usize) -> bool {
         let fits = front <= self.start as usize && back <= self.buf.capacity() - self.buf.len();
@@ -146,7 +148,8 @@ impl Node {
         !fits
     }
 
-    /// Room goes to the side that needs it; half of it to the other if that had some, since then both are in use.
+    /// Moves the elements so that the spare capacity is on the side that needs it. If the other side had spare capacity
+    /// too, both ends are in use and each gets half.
     #[cold]
     fn rearrange(&mut self, front: usize, back: usize, target: usize) {
         let (start, len, capacity) = (self.start as usize, self.buf.len(), self.buf.capacity());
@@ -176,7 +179,7 @@ impl Node {
         self.start = new_start as u32;
     }
 
-    /// `true`: the elements were moved.
+    /// Appends an element. Returns true if the existing elements were moved.
     #[inline]
     pub(super) fn push_back(&mut self, elem: Elem<'_>, target: usize) -> bool {
         let moved = self.reserve(0, element::encoded_len(elem), target);
@@ -185,7 +188,7 @@ impl Node {
         moved
     }
 
-    /// `true`: the elements were moved.
+    /// Prepends an element. Returns true if the existing elements were moved.
     #[inline]
     pub(super) fn push_front(&mut self, elem: Elem<'_>, target: usize) -> bool {
         let len = element::encoded_len(elem);
@@ -198,14 +201,14 @@ impl Node {
         moved
     }
 
-    /// Appends so many elements as they are coded.
+    /// Appends a run of `elements` encoded elements.
     pub(super) fn push_run(&mut self, run: &[u8], elements: usize, target: usize) {
         self.reserve(0, run.len(), target);
         self.buf.extend_from_slice(run);
         self.count += elements as u32;
     }
 
-    /// Drops so many elements in front, which take `len` bytes.
+    /// Removes the first `elements` elements, whose total size is `len` bytes.
     #[inline]
     pub(super) fn drop_front(&mut self, elements: usize, len: usize) {
         self.start += len as u32;
@@ -214,7 +217,7 @@ impl Node {
         self.hint.set(SeekHint::new(index.saturating_sub(elements), offset.saturating_sub(len)));
     }
 
-    /// Drops the last element, which begins at this place of the buffer.
+    /// Removes the last element, which starts at buffer position `pos`.
     #[inline]
     pub(super) fn drop_back(&mut self, pos: usize) {
         self.invalidate_hint_after(pos - self.start as usize);
@@ -222,13 +225,14 @@ impl Node {
         self.count -= 1;
     }
 
-    /// Places of the buffer: what [`Node::drop_back`] understands, and what stays the same until elements move.
+    /// Collects the buffer position of every element, for [`Node::drop_back`]. The positions are valid until the
+    /// elements move.
     pub(super) fn positions(&self, positions: &mut Vec<u32>) {
         offsets(self.run(), positions);
         positions.iter_mut().for_each(|pos| *pos += self.start);
     }
 
-    /// Where the next element pushed behind will begin in the buffer, if nothing moves.
+    /// Returns the buffer position of the next appended element, provided that the elements do not move.
     #[inline]
     pub(super) fn next_pos(&self) -> u32 {
         self.buf.len() as u32
@@ -236,15 +240,15 @@ impl Node {
 
     #[inline]
     pub(super) fn elem_at(&self, pos: usize) -> Elem<'_> {
-        element::decode(&self.buf[pos..]).expect("an element begins there").0
+        element::decode(&self.buf[pos..]).expect("an element starts at this position").0
     }
 
-    /// Where the element with so many in front of it begins; the end of the run for the one behind the last.
+    /// Returns the offset of element `index`, or the end of the run if `index` equals the count.
     pub(super) fn offset(&self, index: usize) -> usize {
         self.offset_among(self.run(), index)
     }
 
-    /// The same in what [`Node::elements`] gave.
+    /// Like `offset`, for the run returned by [`Node::elements`].
     pub(super) fn offset_among(&self, run: &[u8], index: usize) -> usize {
         let (mut from, mut at) = Some(self.hint.get().parts()).filter(|(from, _)| *from <= index).unwrap_or_default();
         if index - from > 2 * NEAR {
@@ -255,7 +259,7 @@ impl Node {
         element::after(run, at, index - from)
     }
 
-    /// Elements behind this offset move or go.
+    /// Resets the seek hint if it is after `offset`, where elements are about to move or be removed.
     #[inline]
     fn invalidate_hint_after(&mut self, offset: usize) {
         if usize::from(self.hint.get().offset) > offset {
@@ -272,7 +276,7 @@ impl Node {
         self.count += 1;
     }
 
-    /// Puts another element in the place of the one at this offset.
+    /// Replaces the element at `offset`.
     pub(super) fn replace(&mut self, offset: usize, elem: Elem<'_>) {
         self.invalidate_hint_after(offset);
         let at = self.start as usize + offset;
@@ -292,7 +296,7 @@ impl Node {
         self.count -= elements as u32;
     }
 
-    /// Takes the elements from number `index` on into a node of their own.
+    /// Moves the elements from `index` onwards into a new node.
     pub(super) fn split_off(&mut self, index: usize) -> Node {
         let offset = self.offset(index);
         let tail = Node::from_run(&self.run()[offset..], self.count() - index);
@@ -307,10 +311,10 @@ impl Node {
         self.count += other.count;
     }
 
-    /// The way to the last `wanted` elements with this text in what [`Node::elements`] gave: where one with it begins, and
-    /// how many from there on are not among them.
+    /// Locates the last `wanted` elements equal to `string` in the run returned by [`Node::elements`]. Returns the
+    /// offset of a match and the number of matches to skip from there.
     pub(super) fn last_matches(&self, run: &[u8], string: &[u8], wanted: usize) -> Option<(usize, usize)> {
-        // Among more and more of the last elements, so that not all are counted where many have the text.
+        // Search a growing suffix, to avoid counting every match when there are many.
         let mut last = wanted.max(NEAR);
         loop {
             let from = self.offset_among(run, self.count().saturating_sub(last));
@@ -322,12 +326,12 @@ impl Node {
         }
     }
 
-    /// Removes elements with this text, the first of which begins at `first`: not the first `skip` ones, and at most
-    /// `max`. Returns how many.
+    /// Removes elements equal to `string`, starting from the match at offset `first`. Skips the first `skip` matches
+    /// and removes at most `max`. Returns the number removed.
     pub(super) fn remove_matching(&mut self, string: &[u8], first: usize, mut skip: usize, max: usize) -> usize {
         self.invalidate_hint_after(first);
         let start = self.start as usize;
-        // What is kept lies before `write`, and from `read` on.
+        // The bytes to keep are those before `write` and those from `read` onwards.
         let (mut write, mut read, mut removed) = (start + first, start + first, 0);
         let mut next = Some(start + first);
         while let Some(found) = next {
@@ -346,7 +350,7 @@ impl Node {
     }
 }
 
-/// Where the elements of a run begin.
+/// Collects the offset of every element of a run.
 pub(super) fn offsets(run: &[u8], out: &mut Vec<u32>) {
     out.clear();
     let mut at = 0;
@@ -356,12 +360,12 @@ pub(super) fn offsets(run: &[u8], out: &mut Vec<u32>) {
     }
 }
 
-/// Where the element of a run begins that has so many in front of it.
+/// Returns the offset of element `index` in a run.
 pub(super) fn offset_in(run: &[u8], index: usize) -> usize {
     element::after(run, 0, index)
 }
 
-/// How many elements of a run have this text; the first of them begins at `first`.
+/// Counts the elements equal to `string`, given the offset `first` of the first match.
 fn count_matches(run: &[u8], first: usize, string: &[u8]) -> usize {
     let next = |at: &usize| element::find(run, element::after(run, *at, 1), string, 1);
     std::iter::successors(Some(first), next).count()

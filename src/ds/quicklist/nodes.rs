@@ -1,10 +1,12 @@
-//! [`Nodes`]: the row of nodes of a long list, in chunks.
+//! [`Nodes`]: the sequence of nodes of a quicklist, stored in chunks.
 //!
-//! *Duty:* what a ring of nodes can do, without a step that takes as long as there are nodes: the row grows chunk by
-//! chunk, and a node or an element is found by stepping over whole chunks. *Does not know:* what is in a node, but how
-//! many elements. *Invariants:* no chunk is empty or has more than [`CHUNK`] nodes; `elements` of a chunk is the sum
-//! over its nodes, and so nodes are changed through `edit` only. *Counterpart in C Redis:* the links of
-//! `quicklistNode`, and the bookmarks that jump over some.
+//! It behaves like a deque of nodes, but no operation has to visit or copy every node: it grows one chunk at a time,
+//! and lookups skip whole chunks.
+//!
+//! Invariants: a chunk holds between 1 and [`CHUNK`] nodes. A chunk's `elements` is the sum of its nodes' counts, so
+//! nodes are modified only through the `edit` methods.
+//!
+//! Counterpart in C Redis: the links between `quicklistNode`s, and the quicklist bookmarks.
 
 use std::collections::VecDeque;
 use std::ops::Index;
@@ -70,7 +72,7 @@ impl Nodes {
         }
     }
 
-    /// Lets `change` at the outermost node.
+    /// Calls `change` on the node at the given end.
     #[inline]
     pub(super) fn edit_end<R>(&mut self, end: End, change: impl FnOnce(&mut Node) -> R) -> Option<R> {
         match end {
@@ -79,13 +81,13 @@ impl Nodes {
         }
     }
 
-    /// Lets `change` at the node number `at`, of which there is one.
+    /// Calls `change` on node `at`, which must exist.
     pub(super) fn edit<R>(&mut self, at: usize, change: impl FnOnce(&mut Node) -> R) -> R {
         let (chunk, at) = self.locate_node(at);
         self.chunks[chunk].edit(at, change)
     }
 
-    /// The chunk of the node number `at`, and its number there.
+    /// Returns the chunk index and the index within that chunk for node `at`.
     fn locate_node(&self, at: usize) -> (usize, usize) {
         if at <= self.len / 2 {
             let mut left = at;
@@ -104,10 +106,11 @@ impl Nodes {
                 from_end -= chunk.nodes.len();
             }
         }
-        unreachable!("whoever asks has compared with the number of nodes")
+        unreachable!("the node index is in range")
     }
 
-    /// The node of the element number `index` of `total`, and its number there. `index` is less than `total`.
+    /// Returns the node index and the index within that node for element `index`. `total` is the list's length and must
+    /// be greater than `index`.
     pub(super) fn locate(&self, index: usize, total: usize) -> (usize, usize) {
         if index <= total / 2 {
             let (mut left, mut before) = (index, 0);
@@ -142,7 +145,7 @@ impl Nodes {
                 from_end -= node.count();
             }
         }
-        unreachable!("the nodes hold as many elements as the list is long")
+        unreachable!("the node counts add up to the list length")
     }
 
     pub(super) fn push(&mut self, end: End, node: Node) {
@@ -172,7 +175,7 @@ impl Nodes {
         }
     }
 
-    /// Puts a node in front of number `at`, or at the end.
+    /// Inserts a node at index `at`, which may be the end.
     pub(super) fn insert(&mut self, at: usize, node: Node) {
         if at == self.len {
             return self.push(End::Right, node);
@@ -197,11 +200,11 @@ impl Nodes {
         self.take(at);
     }
 
-    /// Takes the node number `at` out.
+    /// Removes and returns node `at`.
     pub(super) fn take(&mut self, at: usize) -> Node {
         let (i, at) = self.locate_node(at);
         let chunk = &mut self.chunks[i];
-        let node = chunk.nodes.remove(at).expect("there is one at this place");
+        let node = chunk.nodes.remove(at).expect("the node index is in range");
         chunk.elements -= node.count();
         self.len -= 1;
         if chunk.nodes.is_empty() {
@@ -210,7 +213,7 @@ impl Nodes {
         node
     }
 
-    /// Takes `count` nodes out from number `at` on: most of them as the chunks that they are in.
+    /// Removes `count` nodes starting at index `at`. Fully covered chunks are moved out whole.
     pub(super) fn take_many(&mut self, at: usize, count: usize) -> Vec<VecDeque<Node>> {
         let (mut taken, mut left) = (Vec::new(), count);
         if count == 0 {
@@ -236,8 +239,7 @@ impl Nodes {
         taken
     }
 
-    /// Lets `change` at one node after the other, from one end, until it says that it is enough. Nodes that it leaves
-    /// without elements go.
+    /// Calls `change` on each node from the given end until it returns true. Nodes that become empty are removed.
     pub(super) fn edit_each(&mut self, from: End, mut change: impl FnMut(&mut Node) -> bool) {
         let mut seen = 0;
         while seen < self.chunks.len() {
@@ -266,14 +268,14 @@ impl Nodes {
         self.chunks.iter().flat_map(|chunk| chunk.nodes.iter())
     }
 
-    /// The nodes from number `at` on, to the right. There is one of this number.
+    /// Iterates from node `at`, which must exist, to the last node.
     pub(super) fn rightwards(&self, at: usize) -> impl Iterator<Item = &Node> {
         let (first, within) = self.locate_node(at);
         let skip = move |i| if i == 0 { within } else { 0 };
         self.chunks.range(first..).enumerate().flat_map(move |(i, chunk)| chunk.nodes.range(skip(i)..))
     }
 
-    /// The nodes from number `at` on, to the left.
+    /// Iterates backwards from node `at` to the first node.
     pub(super) fn leftwards(&self, at: usize) -> impl Iterator<Item = &Node> {
         let (first, within) = self.locate_node(at);
         let upto = move |i, chunk: &Chunk| if i == 0 { within + 1 } else { chunk.nodes.len() };
@@ -281,7 +283,7 @@ impl Nodes {
         chunks.flat_map(move |(i, chunk)| chunk.nodes.range(..upto(i, chunk)).rev())
     }
 
-    /// Heap bytes, judged by some nodes.
+    /// Estimates the heap usage in bytes from a sample of nodes.
     pub(super) fn memory(&self) -> usize {
         const SAMPLES: usize = 64;
         let step = self.chunks.len().div_ceil(SAMPLES).max(1);

@@ -1,4 +1,4 @@
-//! Lists of nodes against vectors of strings, in every shape.
+//! Tests quicklists against a vector of strings, with various node limits.
 
 use super::*;
 use crate::base::rng::Rng;
@@ -34,7 +34,7 @@ fn check(list: &Quicklist, model: &[Vec<u8>], rng: &mut Rng) {
         assert!(!node.is_compressed() || (depth > 0 && i >= depth && i + depth < list.nodes.len()), "{i}");
         let run_len = node::offset_in(node.elements(&mut Vec::new()), node.count());
         assert_eq!(run_len, node.size());
-        // On a copy, so that the mark stays where the changes have left it.
+        // Use a clone, so that the check does not move the node's seek hint.
         assert_eq!(node.clone().offset_among(node.elements(&mut Vec::new()), node.count()), run_len);
     }
     if !list.tail.is_empty() {
@@ -48,7 +48,7 @@ fn end(rng: &mut Rng) -> End {
     if rng.below(2) == 0 { End::Left } else { End::Right }
 }
 
-/// One random change of both.
+/// Applies the same random modification to the list and the model.
 fn change(rng: &mut Rng, list: &mut Quicklist, model: &mut VecDeque<Vec<u8>>, longest: usize) {
     let mut string = random_string(rng);
     string.truncate(longest);
@@ -117,7 +117,7 @@ fn quicklist_matches_vector_model_for_all_node_limits() {
     }
 }
 
-/// Only nodes of many elements have marks.
+/// Uses short elements, because only nodes with many elements use the seek hint.
 #[test]
 fn seek_hints_stay_valid_after_every_modification() {
     let mut rng = Rng::new(3);
@@ -154,7 +154,7 @@ fn bulk_append_builds_the_same_nodes_as_single_pushes() {
     }
 }
 
-/// Long runs of pushes and pops at the ends: room in front and behind, and the noted places.
+/// Long sequences of pushes and pops exercise the spare capacity at both ends and the cached tail offsets.
 #[test]
 fn queues_and_stacks_keep_their_order() {
     let mut rng = Rng::new(2);

@@ -1,5 +1,5 @@
-//! The table against `HashMap`, and the promise of SCAN. Handles are plain numbers here and their hash is a mix of
-//! them, so that no memory stands behind them.
+//! Tests `Table` against `HashMap`, and the SCAN guarantee. Handles here are plain numbers that are hashed directly and
+//! point to no memory.
 
 use super::*;
 use crate::base::rng::Rng;
@@ -15,7 +15,7 @@ fn hash_of(handle: Handle) -> u64 {
     mix(handle.bits())
 }
 
-/// Hashes that differ in two bits of the bucket number only: chains get long.
+/// Returns a poor hash with only two varying bucket bits, which produces long chains.
 fn poor_hash_of(handle: Handle) -> u64 {
     mix(handle.bits()) & 0xff_0000_0009
 }
@@ -120,7 +120,7 @@ fn stale_slot_panics() {
     table.get(slot);
 }
 
-/// Random inserts and removes in waves, so that the table grows and shrinks over several doublings.
+/// Runs alternating phases of random inserts and removals, so that the table grows and shrinks over several doublings.
 fn model_run(seed: u64, operations: u64, key_space: u64, hash: fn(Handle) -> u64) {
     let mut rng = Rng::new(seed);
     let mut table = Table::new();

@@ -1,39 +1,43 @@
-//! The ways through a [`Table`] other than looking a key up: SCAN, iteration, random entries, statistics.
+//! Traversal of a [`Table`]: SCAN, iteration, random sampling and statistics.
 //!
-//! *Duty:* reads only (but for [`Table::remap`]), and only through [`Node`]'s methods; the guarantee of SCAN is argued
-//! at [`Table::scan`]. *Invariants:* a chain is always visited whole, so that entries may move inside it between two
-//! calls. *Counterpart in C Redis:* `dictScan`, `dictNext`, `dictGetFairRandomKey`, `dictGetSomeKeys`, `dictGetStats`.
+//! All functions except [`Table::remap`] are read-only, and all access goes through [`Node`]'s methods. See
+//! [`Table::scan`] for the proof of the SCAN guarantee.
+//!
+//! Invariants: a chain is always visited as a whole, so entries may move within it between calls.
+//!
+//! Counterpart in C Redis: `dictScan`, `dictNext`, `dictGetFairRandomKey`, `dictGetSomeKeys`, `dictGetStats`.
 
 use super::{Handle, Node, Table, lanes};
 
-/// Entries a chain may have and still be drawn from without bias by [`Table::random`].
+/// The maximum chain length for which [`Table::random`] is unbiased.
 const FAIR_CHAIN: u64 = 32;
-/// Draws after which [`Table::random`] takes the next entry it finds.
+/// The number of failed draws after which [`Table::random`] falls back to the next non-empty bucket.
 const FAIR_DRAWS: usize = 256;
 
-/// Figures for `DEBUG HTSTATS` and INFO.
+/// Statistics for `DEBUG HTSTATS` and INFO.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableStats {
     pub len: usize,
     pub buckets: usize,
     pub overflow_nodes: usize,
-    /// Entries beyond their bucket's own line.
+    /// The number of entries stored in overflow nodes.
     pub overflow_entries: usize,
     pub memory_bytes: usize,
     /// Entries in the longest chain.
     pub longest_chain: usize,
-    /// `chains[n]`: buckets whose chain has n entries; the last counts all longer ones.
+    /// A histogram of chain lengths: `chains[n]` is the number of buckets with `n` entries. The last element includes
+    /// all longer chains.
     pub chains: [usize; 32],
 }
 
 impl Table {
-    /// All handles, in no useful order. What they point at is prefetched a node ahead.
+    /// Iterates over all handles in arbitrary order, prefetching the entries of each node.
     pub fn iter(&self) -> Iter<'_> {
         Iter { table: self, next_bucket: 0, node: None, lanes: 0 }
     }
 
-    /// Calls `f` with all entries whose hash ends in these low `bits`, and with others that share their bucket. It is one
-    /// bucket, unless the table has more than so many bits can tell apart.
+    /// Calls `f` for every entry in the buckets that can hold a hash whose low `bits` bits equal `low`. That is a
+    /// single bucket, unless the table has more than `2^bits` buckets.
     pub fn for_each_candidate(&self, low: u32, bits: u32, mut f: impl FnMut(Handle)) {
         if self.buckets == 0 {
             return;
@@ -46,29 +50,29 @@ impl Table {
         }
     }
 
-    /// One step of SCAN: calls `f` with every entry of one bucket and returns the cursor of the next, 0 at the end.
+    /// Runs one step of SCAN: calls `f` for every entry of one bucket. Returns the next cursor, or 0 at the end.
     ///
-    /// # Why nothing is missed
-    /// Reverse the bits of a hash and read them as a fraction between 0 and 1. Bucket b at a level of k bits holds
-    /// exactly the hashes whose fraction starts with the k reversed bits of b: an interval of length 2^-k. So the
-    /// buckets of the table, whatever N is, cut [0, 1) into neighbouring intervals: buckets that have been split,
-    /// and the ones split off them, are intervals of length 2^-(L+1), the others of length 2^-L. A split halves
-    /// one interval, a merge joins two halves; nothing else ever moves an entry from one interval to another.
+    /// # Why no entry is missed
+    /// Reverse the bits of a hash and read them as a fraction between 0 and 1. A bucket b that is addressed by k bits
+    /// holds exactly the hashes whose fraction starts with the k reversed bits of b: an interval of length 2^-k. For
+    /// any N, the buckets therefore partition `[0, 1)` into adjacent intervals: of length 2^-(L+1) for both halves of a
+    /// split bucket, and 2^-L for the others. A split halves an interval and a merge joins two halves. Nothing else
+    /// moves an entry between intervals.
     ///
-    /// The cursor is such a fraction (bit-reversed, so that it stays a small number): everything left of it has been
-    /// handed out. A step visits the interval the cursor is in, chain included, and moves the cursor to the
-    /// interval's right end: set the bits the level does not use, add one in reversed order. After merges the
-    /// cursor may find itself inside an interval; then that interval is visited whole and a part of it is seen
-    /// twice. An entry that stays in the table has one fixed fraction, and the cursor passes over all fractions from
-    /// 0 to 1 without a gap, so the entry is handed out at least once, however often the table was resized in between.
+    /// The cursor is such a fraction, stored bit-reversed so that it stays a small number. Everything to its left has
+    /// been returned. A step visits the whole interval that contains the cursor and moves the cursor to the interval's
+    /// right end: it sets the unused bits and increments in reversed bit order. After a merge the cursor may be inside
+    /// an interval, in which case some entries are returned twice. An entry has a fixed fraction and the cursor covers
+    /// 0 to 1 without gaps, so an entry that stays in the table is returned at least once, however often the table is
+    /// resized.
     pub fn scan(&self, cursor: u64, mut f: impl FnMut(Handle)) -> u64 {
         if self.buckets == 0 {
             return 0;
         }
         let bucket = self.bucket(self.index(cursor));
         let next = self.next_cursor(cursor);
-        // Most callers come back for the next bucket at once, and then for the one after it: the entries of the one and
-        // the line of the other are fetched while this one is visited.
+        // Most callers continue the scan immediately, so prefetch the entries of the next bucket and the cache line of
+        // the one after it.
         self.prefetch_bucket(self.next_cursor(next));
         for node in bucket.chain().chain(self.bucket(self.index(next)).chain()) {
             node.prefetch_entries();
@@ -79,7 +83,7 @@ impl Table {
         next
     }
 
-    /// Where the interval ends that `cursor` is in; 0 behind the last.
+    /// Returns the end of the interval that contains `cursor`, or 0 after the last interval.
     fn next_cursor(&self, cursor: u64) -> u64 {
         let index = self.index(cursor);
         let low = (self.mask >> 1) as usize;
@@ -88,12 +92,12 @@ impl Table {
         ((cursor | !level_mask).reverse_bits().wrapping_add(1)).reverse_bits()
     }
 
-    /// A random entry, every one as likely as the others.
+    /// Returns a uniformly chosen entry.
     ///
-    /// A bucket drawn at random and then an entry of it would favour the entries of short chains. So a place is
-    /// drawn out of `FAIR_CHAIN` in a random bucket, and drawn again if nobody is there: some five tries. Two
-    /// exceptions: chains longer than that (about one in 10^5) share their places, and a table that is nearly empty
-    /// because it is held back takes the next entry after a number of tries.
+    /// Choosing a bucket and then one of its entries would favour short chains. Instead, rejection sampling draws a
+    /// bucket and one of `FAIR_CHAIN` positions until the position is occupied, which takes about five tries. There are
+    /// two exceptions to uniformity: entries in longer chains (about one chain in 10^5) are slightly less likely, and a
+    /// table that is nearly empty because resizing is paused falls back to the next non-empty bucket.
     pub fn random(&self, rng: impl FnMut() -> u64) -> Option<Handle> {
         let (index, position) = self.random_position(rng)?;
         self.bucket(index).nth(position)
@@ -118,8 +122,9 @@ impl Table {
         Some((index, (rng() % self.bucket(index).chain_len() as u64) as usize))
     }
 
-    /// Appends up to `n` consecutive entries to `out` and prefetches them, for eviction. They start at a uniformly chosen
-    /// entry, so every entry is equally likely: the first entries of a chain are its oldest. A sparse table may give fewer.
+    /// Appends up to `n` consecutive entries to `out` and prefetches them, for eviction. The run starts at a uniformly
+    /// chosen entry, because starting at the head of a chain would favour its oldest entries. A sparse table may yield
+    /// fewer than `n`.
     pub fn sample(&self, n: usize, rng: impl FnMut() -> u64, out: &mut Vec<Handle>) {
         let Some((mut index, mut skip)) = self.random_position(rng) else { return };
         let (buckets, wanted) = (self.buckets as usize, out.len() + n.min(self.len));
@@ -141,7 +146,7 @@ impl Table {
         }
     }
 
-    /// Replaces every handle by what `f` makes of it: for an owner that moves its entries. Hashes stay.
+    /// Replaces every handle with `f(handle)`, for an owner that relocates its entries. The hashes must not change.
     pub fn remap(&mut self, mut f: impl FnMut(Handle) -> Handle) {
         for index in 0..self.buckets as usize {
             for node in self.bucket(index).chain() {
@@ -153,7 +158,7 @@ impl Table {
         }
     }
 
-    /// Walks the whole table; for debugging commands only.
+    /// Computes statistics by scanning the whole table. For debugging commands only.
     pub fn stats(&self) -> TableStats {
         let mut stats = TableStats {
             len: self.len,
@@ -183,7 +188,7 @@ impl Node {
         self.chain().map(|node| node.used_lanes().count_ones() as usize).sum()
     }
 
-    /// The n-th entry of the chain.
+    /// Returns the n-th entry of the chain.
     fn nth(self, n: usize) -> Option<Handle> {
         self.chain().flat_map(|node| lanes(node.used_lanes()).map(move |lane| node.handle(lane))).nth(n)
     }
@@ -194,7 +199,7 @@ pub struct Iter<'a> {
     table: &'a Table,
     next_bucket: usize,
     node: Option<Node>,
-    /// Lanes of `node` still to be handed out.
+    /// A bitmask of the lanes of `node` that have not been yielded yet.
     lanes: u32,
 }
 

@@ -1,29 +1,29 @@
-//! [`Levels`]: the wheel proper.
+//! [`Levels`]: the slots of the timing wheel.
 //!
-//! *Duty:* keeps records by deadline in four levels of slots and a far list, and moves them down as time comes near.
-//! *Does not know:* ids of keys, clocks that go back (the owner starts a new one then), negative times.
+//! Records are stored by deadline in four levels of slots and a far list, and cascade to lower levels as their deadline
+//! approaches. Times are unsigned and must not go backwards; the owner starts a new `Levels` if the clock is set back.
 //!
 //! # Levels
 //! ```text
-//!  level        slot            the 24 bits of a record           reach
+//!  level        slot width      the 24 bits of a record           range
 //!  0            16 ms           low bits of the deadline          4 to 8 seconds
 //!  1            4,096 ms        low bits of the deadline          17 to 35 minutes
 //!  2            2^20 ms         low bits of the deadline          3 to 6 days
 //!  3            2^28 ms         low bits of the deadline / 16     2 to 4 years
-//!  4: far list  -               the deadline / 2^28               for ever
+//!  4: far list  -               the deadline / 2^28               unlimited
 //! ```
-//! The upper bits of a deadline follow from the slot. Number n of a level covers the deadlines d with
-//! `d >> shift == n`; it stands at index `n mod 512`. 256 slots of a level make one of the level above, so a level has
-//! room for two of those: the current one, and the next, which is moved down ahead of time.
+//! The slot determines the upper bits of a deadline. Slot number n of a level covers the deadlines d with
+//! `d >> shift == n` and is stored at index `n mod 512`. 256 slots span one slot of the level above, so a level covers
+//! two such slots: the current one, and the next one, which is cascaded ahead of time.
 //!
 //! # Invariants
-//! * `tick` is the position in ticks of 16 ms; nothing earlier than it is in level 0. It runs up to the tick of
-//!   the last `now` and waits there, or earlier when the budget does not suffice.
-//! * `bound[k]` is one more than the last slot number of level k that is being or has been moved down: 1 or 2 above the
+//! * `tick` is the wheel's position in 16 ms ticks, and level 0 holds nothing earlier. It advances up to the tick of
+//!   the latest `now`, or stops earlier if the budget runs out.
+//! * `bound[k]` is one more than the last slot number of level k whose cascade has started. It is 1 or 2 above the
 //!   current number `tick >> 8k`. A record is placed in the lowest level k with `d >> shift(k + 1) < bound[k + 1]`.
-//! * So each level k > 0 holds numbers from `bound[k] - 1` (what is left of the slot being moved down) to below
-//!   `256 * bound[k + 1]`, which is less than 512 numbers: no index stands for two of them.
-//! * The position does not enter a slot of any level before that has been moved down entirely.
+//! * Each level k > 0 therefore holds slot numbers from `bound[k] - 1` (the slot being cascaded) to below
+//!   `256 * bound[k + 1]`. That is fewer than 512 numbers, so no two share an index.
+//! * The position enters a slot of any level only after that slot has been cascaded completely.
 
 use super::pool::{Pool, Queue};
 use super::{Fired, HASH_MASK, SlotId};
@@ -33,12 +33,12 @@ const TICK_BITS: u32 = 4;
 const LEVEL_BITS: u32 = 8;
 const LEVELS: usize = 4;
 const FAR: usize = LEVELS;
-/// Two slots' worth of the level above.
+/// The number of slots per level, which spans two slots of the level above.
 const SLOTS: usize = 2 << LEVEL_BITS;
 const REMAINDER: u64 = (1 << 24) - 1;
 const HASH_BITS: u32 = 40;
 
-/// A record with its deadline spelt out.
+/// An unpacked record with its full deadline.
 #[derive(Clone, Copy)]
 pub(super) struct Record {
     pub(super) deadline: u64,
@@ -51,7 +51,7 @@ impl Record {
         Fired { hash40: self.hash40, id: SlotId((tick ^ tick >> 16 ^ tick >> 32) as u16) }
     }
 
-    /// As stored in a level.
+    /// Packs the record into the 64 bits stored at `level`.
     fn pack(self, level: usize) -> u64 {
         let remainder = match level {
             0..=2 => self.deadline,
@@ -61,7 +61,7 @@ impl Record {
         (remainder & REMAINDER) << HASH_BITS | self.hash40
     }
 
-    /// The record packed as `bits` in slot `number` of a level.
+    /// Unpacks a record stored in slot `number` of `level`.
     fn unpack(bits: u64, level: usize, number: u64) -> Record {
         let remainder = bits >> HASH_BITS;
         let low = |remainder: u64| remainder & ((1 << shift(level)) - 1);
@@ -73,7 +73,7 @@ impl Record {
         Record { deadline, hash40: bits & HASH_MASK }
     }
 
-    /// What packing and unpacking leave of it.
+    /// Returns the record with its deadline rounded down to the precision of `level`.
     fn rounded(self, level: usize) -> Record {
         let deadline = match level {
             0..=2 => self.deadline,
@@ -84,18 +84,18 @@ impl Record {
     }
 }
 
-/// Where a sweep over all records stands.
+/// The cursor of an incremental sweep over all records.
 #[derive(Default)]
 pub(super) struct Sweep {
     level: usize,
     index: usize,
-    /// Records of this slot not looked at yet; `None` before the slot is entered.
+    /// The number of records in the current slot still to examine. `None` until the sweep enters the slot.
     left: Option<usize>,
 }
 
 #[derive(Default)]
 struct Level {
-    /// Empty until used.
+    /// The slots, allocated on first use.
     slots: Box<[Queue]>,
     occupied: [u64; SLOTS / 64],
 }
@@ -122,7 +122,7 @@ impl Level {
         }
     }
 
-    /// The first occupied slot with a number of `base` or more.
+    /// Returns the first occupied slot whose number is at least `base`.
     fn first_from(&self, base: u64) -> Option<u64> {
         let start = base as usize % SLOTS;
         let words = self.occupied.len();
@@ -143,11 +143,11 @@ impl Level {
     }
 }
 
-/// A look at all records of the current tick's slot, which may take several calls: at its end nothing due is left.
+/// A scan of the current tick's slot, which may span several calls. When it ends, the slot holds no due record.
 struct Pass {
-    /// Records from the front of the slot not looked at yet.
+    /// The number of records at the front of the slot still to examine.
     left: usize,
-    /// No record behind them has an earlier deadline.
+    /// A lower bound on the deadlines of the records after the unexamined ones.
     floor: u64,
 }
 
@@ -155,15 +155,16 @@ pub(super) struct Levels {
     pool: Pool,
     levels: [Level; LEVELS],
     far: Queue,
-    /// Records of the far list still to be looked at for the number `bound[FAR] - 1`.
+    /// The number of far list records still to examine in the cascade of slot `bound[FAR] - 1`.
     far_left: usize,
     len: usize,
     tick: u64,
-    /// No record in the slot of the current tick has an earlier deadline.
+    /// A lower bound on the deadlines in the current tick's slot.
     floor: u64,
-    /// Goes on from call to call, or else a budget smaller than the slot would be spent on the same records again.
+    /// The scan in progress. It persists across calls, so that a small budget is not spent on the same records
+    /// repeatedly.
     pass: Option<Pass>,
-    /// Index 0 is not used.
+    /// For each level, one more than the last slot number whose cascade has started. Index 0 is unused.
     bound: [u64; LEVELS + 1],
 }
 
@@ -188,12 +189,12 @@ impl Levels {
         self.len
     }
 
-    /// The first millisecond that records can be placed at.
+    /// Returns the earliest deadline, in ms, that can be inserted.
     pub(super) fn position(&self) -> u64 {
         self.tick << TICK_BITS
     }
 
-    /// Starts at `now`; there must be no records.
+    /// Resets the position to `now`. The wheel must be empty.
     pub(super) fn restart(&mut self, now: u64) {
         debug_assert_eq!(self.len, 0);
         self.set_tick(now >> TICK_BITS);
@@ -203,7 +204,8 @@ impl Levels {
         self.far_left = 0;
     }
 
-    /// Moves the position back to `now` if that takes no more than that, or if it is not ahead of `now` at all.
+    /// Moves the position back to `now` if both are in the same level 1 slot. Returns true if the position is then not
+    /// ahead of `now`.
     pub(super) fn step_back(&mut self, now: u64) -> bool {
         let tick = now >> TICK_BITS;
         if tick < self.tick && tick >> LEVEL_BITS == self.current(1) {
@@ -212,13 +214,13 @@ impl Levels {
         tick >= self.tick
     }
 
-    /// Whether a record, placed here, would keep its id.
+    /// Returns true if the record can be inserted without changing its id.
     pub(super) fn can_keep(&self, record: Record) -> bool {
         let is_far = record.deadline >> shift(FAR) >= self.bound[FAR];
         record.deadline >= self.position() && (!is_far || record.rounded(FAR).deadline == record.deadline)
     }
 
-    /// Files a record whose deadline is not before the position.
+    /// Inserts a record, whose deadline must not be before the current position.
     pub(super) fn insert(&mut self, record: Record) -> SlotId {
         debug_assert!(record.deadline >= self.position());
         let is_home = |&level: &usize| record.deadline >> shift(level + 1) < self.bound[level + 1];
@@ -242,7 +244,7 @@ impl Levels {
         record.fired().id
     }
 
-    /// A lower bound of all deadlines.
+    /// Returns a lower bound on all deadlines, or `None` if the wheel is empty.
     pub(super) fn earliest(&self) -> Option<u64> {
         let far_number = self.bound[FAR] - u64::from(self.far_left > 0);
         let far = (!self.far.is_empty()).then(|| far_number << shift(FAR));
@@ -254,7 +256,7 @@ impl Levels {
         (1..LEVELS).filter_map(start_of).chain(far).chain(nearest).min()
     }
 
-    /// Fires what is due and moves down what comes near. True if there is more to do.
+    /// Fires due records and cascades upcoming ones to lower levels. Returns true if work remains.
     pub(super) fn advance(&mut self, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) -> bool {
         let now_tick = now >> TICK_BITS;
         if self.len == 0 || now_tick < self.tick {
@@ -293,7 +295,7 @@ impl Levels {
         (1..=FAR).any(|level| self.is_cascading(level)) || self.earliest().is_some_and(|earliest| earliest <= now)
     }
 
-    /// Takes out any record.
+    /// Removes and returns an arbitrary record.
     pub(super) fn pop_any(&mut self) -> Option<Record> {
         for level in 0..LEVELS {
             if let Some(number) = self.levels[level].first_from(self.base(level)) {
@@ -305,7 +307,8 @@ impl Levels {
         Some(Record::unpack(bits, FAR, 0))
     }
 
-    /// Looks at about `budget` records from where `sweep` stands and drops those not to be kept. False at the end.
+    /// Examines about `budget` records from the `sweep` cursor and drops those for which `keep` returns false. Returns
+    /// false when the sweep is complete.
     pub(super) fn sweep(&mut self, sweep: &mut Sweep, budget: usize, mut keep: impl FnMut(Record) -> bool) -> bool {
         let mut budget = budget;
         while sweep.level <= FAR {
@@ -326,7 +329,8 @@ impl Levels {
             }
             let examined = self.sweep_chunk(level, number, &mut keep);
             if level == 0 && number == self.tick {
-                // What was at the front is at the end, unseen by the pass.
+                // The sweep moved records from the front of the slot to the back, where the scan in progress would miss
+                // them.
                 self.pass = None;
             }
             budget = budget.saturating_sub(examined);
@@ -335,7 +339,7 @@ impl Levels {
         false
     }
 
-    /// The hash of a random record; see [`Pool::random`].
+    /// Returns the hash of a random record. See [`Pool::random`].
     pub(super) fn random(&self, rng: &mut Rng) -> Option<u64> {
         self.pool.random(rng).map(|bits| bits & HASH_MASK)
     }
@@ -345,12 +349,12 @@ impl Levels {
         self.pool.memory_usage() + slots * size_of::<Queue>()
     }
 
-    /// The slot number of the current tick.
+    /// Returns the number of the slot at `level` that contains the current tick.
     fn current(&self, level: usize) -> u64 {
         self.tick >> (LEVEL_BITS * level as u32)
     }
 
-    /// The lowest number that can be in a level.
+    /// Returns the lowest slot number that `level` can hold.
     fn base(&self, level: usize) -> u64 {
         if level == 0 { self.tick } else { self.bound[level] - 1 }
     }
@@ -360,7 +364,7 @@ impl Levels {
         base + ((index + SLOTS - base as usize % SLOTS) % SLOTS) as u64
     }
 
-    /// Whether a slot of this level has been begun to be moved down, and not finished.
+    /// Returns true if a cascade of this level has started and not finished.
     fn is_cascading(&self, level: usize) -> bool {
         if level == FAR { self.far_left > 0 } else { self.levels[level].len(self.bound[level] - 1) > 0 }
     }
@@ -371,8 +375,8 @@ impl Levels {
         self.pass = None;
     }
 
-    /// Sets the position, beyond which there are no records, to a later tick; the slots this enters are to be moved
-    /// down next.
+    /// Advances the position to `tick` and starts cascading the slots that it enters. No record may be earlier than
+    /// `tick`.
     fn step_to(&mut self, tick: u64) {
         self.set_tick(tick);
         for level in 1..=FAR {
@@ -383,7 +387,7 @@ impl Levels {
         }
     }
 
-    /// Begins to move down the slot after the current one of every level where this has not happened yet.
+    /// Starts cascading the next slot of every level, unless that has already begun.
     fn cascade_ahead(&mut self) {
         for level in 1..=FAR {
             let next = self.current(level) + 1;
@@ -400,7 +404,7 @@ impl Levels {
         }
     }
 
-    /// Moves records of the slot being moved down to where they belong now.
+    /// Fires or reinserts records from the slot that is being cascaded, within `budget`.
     fn cascade(&mut self, level: usize, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) {
         if level == FAR {
             return self.cascade_far(now, budget, fired);
@@ -433,7 +437,7 @@ impl Levels {
         }
     }
 
-    /// Fires what is due in the slot of the current tick.
+    /// Fires the due records in the current tick's slot.
     fn fire(&mut self, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) {
         let number = self.tick;
         if number < now >> TICK_BITS {
@@ -474,7 +478,8 @@ impl Levels {
         Some(Record::unpack(bits, level, number))
     }
 
-    /// Takes the first chunk of a slot and puts back, at its end, what is to be kept. How many there were.
+    /// Removes the first chunk of a slot and re-appends the records for which `keep` returns true. Returns the number
+    /// of records examined.
     fn sweep_chunk(&mut self, level: usize, number: u64, keep: &mut impl FnMut(Record) -> bool) -> usize {
         let queue = if level == FAR { &mut self.far } else { self.levels[level].queue(number) };
         let (records, len) = self.pool.pop_chunk(queue);
@@ -488,14 +493,14 @@ impl Levels {
         if level != FAR {
             self.levels[level].update_occupied(number);
         } else if self.far_left > 0 {
-            // The order has changed, so what was looked at is no longer known.
+            // The order of the far list has changed, so its cascade must start over.
             self.far_left = self.far.len();
         }
         len
     }
 }
 
-/// Bits of a deadline below the slot number of a level.
+/// Returns the number of low deadline bits below the slot number at `level`.
 fn shift(level: usize) -> u32 {
     TICK_BITS + LEVEL_BITS * level as u32
 }

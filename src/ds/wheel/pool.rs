@@ -1,23 +1,23 @@
-//! Queues of 8-byte records in chunks from a common pool.
+//! Queues of 8-byte records, stored in chunks from a shared pool.
 //!
-//! *Duty:* thousands of queues, most of them short, at 128 bytes per 15 records.
-//! *Does not know:* what a record means.
-//! *Invariants:* a [`Queue`] belongs to one [`Pool`] and is passed to no other. Only a queue's first and last chunks
-//! have room. Chunks are handed out from the segments with the lowest numbers, so that the others fall empty; a
-//! segment without chunks in use holds no memory.
+//! Designed for thousands of mostly short queues. A chunk holds 15 records in 128 bytes.
+//!
+//! Invariants: a [`Queue`] is used with only one [`Pool`]. Only the first and last chunks of a queue have free space.
+//! Chunks are allocated from the lowest-numbered segments, so that the others can become empty. An empty segment holds
+//! no memory.
 
 use std::collections::BTreeSet;
 
 use crate::base::rng::Rng;
 
 pub(super) const CHUNK_RECORDS: usize = 15;
-/// 32 KiB.
+/// The number of chunks per segment (32 KiB).
 const SEGMENT_CHUNKS: usize = 256;
 const NONE: u32 = u32::MAX;
 /// Draws after which [`Pool::random`] treats the pool as sparse.
 const DRAWS: usize = 64;
 
-/// First in, first out by chunks; the order within a chunk is not kept.
+/// A queue that is FIFO at chunk granularity. The order within a chunk is not preserved.
 #[derive(Clone, Copy)]
 pub(super) struct Queue {
     first: u32,
@@ -81,7 +81,7 @@ impl Pool {
         queue.len += 1;
     }
 
-    /// Any record of the first chunk.
+    /// Removes and returns an arbitrary record of the first chunk.
     pub(super) fn pop(&mut self, queue: &mut Queue) -> Option<u64> {
         if queue.first == NONE {
             return None;
@@ -96,7 +96,7 @@ impl Pool {
         Some(record)
     }
 
-    /// All records of the first chunk: the array and how many of it count.
+    /// Removes the first chunk. Returns its record array and the number of valid records.
     pub(super) fn pop_chunk(&mut self, queue: &mut Queue) -> ([u64; CHUNK_RECORDS], usize) {
         if queue.first == NONE {
             return ([0; CHUNK_RECORDS], 0);
@@ -160,7 +160,7 @@ impl Pool {
         &mut self.segments[number / SEGMENT_CHUNKS].chunks[number % SEGMENT_CHUNKS]
     }
 
-    /// An empty chunk.
+    /// Allocates an empty chunk and returns its number.
     fn alloc_chunk(&mut self) -> u32 {
         let number = match self.with_room.first() {
             Some(&number) => number,

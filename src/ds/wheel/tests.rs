@@ -1,4 +1,4 @@
-//! The wheel against a map of everything filed: each record fires once, with its id, in time.
+//! Tests the wheel against a map of all scheduled records: each must fire once, on time and with its id.
 
 use super::*;
 use crate::base::rng::Rng;
@@ -12,20 +12,21 @@ const START: i64 = 1_700_000_000_000;
 const ROUNDING: i64 = 16;
 const FAR_ROUNDING: i64 = 1 << 28;
 
-/// A span of time.
+/// Returns a random duration below `n`.
 fn below(rng: &mut Rng, n: i64) -> i64 {
     rng.below(n as u64) as i64
 }
 
-/// A wheel, the records that should be in it, and a clock.
+/// A wheel, a model of the records it should hold, and a clock.
 struct Fixture {
     wheel: Wheel,
     now: i64,
-    /// By hash and id: deadline and the time of filing.
+    /// Maps a hash and id to the deadline and the time of scheduling of each such record.
     scheduled: HashMap<(u64, SlotId), Vec<(i64, i64)>>,
     by_deadline: BTreeMap<i64, usize>,
     fired: usize,
-    /// Records may then have been placed anew from an earlier point in time, and rounded for it.
+    /// Whether the clock was set back. Records may then have been reinserted relative to an earlier time, with coarser
+    /// rounding.
     was_set_back: bool,
 }
 
@@ -48,9 +49,10 @@ impl Fixture {
         id
     }
 
-    /// Takes a record out: its deadline and the time of filing.
+    /// Removes a record from the model. Returns its deadline and the time of scheduling.
     fn take(&mut self, hash40: u64, id: SlotId) -> (i64, i64) {
-        let records = self.scheduled.get_mut(&(hash40, id)).expect("a record fires as it was filed");
+        let records =
+            self.scheduled.get_mut(&(hash40, id)).expect("a record fires with the hash and id it was scheduled with");
         let record = records.pop().unwrap();
         if records.is_empty() {
             self.scheduled.remove(&(hash40, id));
@@ -71,7 +73,7 @@ impl Fixture {
         self.by_deadline.values().sum()
     }
 
-    /// Advances until nothing is left to do, and files again what came early, as an owner does.
+    /// Advances until no work remains, and reschedules records that fired early, as a real owner does.
     fn advance(&mut self, budget: usize) {
         let mut fired = Vec::new();
         while self.wheel.advance(Millis(self.now), budget, &mut fired).more {
@@ -100,7 +102,7 @@ impl Fixture {
         assert_eq!(self.wheel.lag(Millis(self.now)), 0);
     }
 
-    /// Goes where the wheel says something is due, until it is empty. The number of stops.
+    /// Repeatedly advances the clock to `next_due` until the wheel is empty. Returns the number of steps.
     fn run_until_empty(&mut self) -> usize {
         let mut stops = 0;
         while let Some(due) = self.wheel.next_due(Millis(self.now)) {
@@ -114,7 +116,7 @@ impl Fixture {
     }
 }
 
-/// Spans from milliseconds to decades, evenly in magnitude.
+/// Returns a log-uniform random duration, from milliseconds to decades.
 fn span(rng: &mut Rng) -> i64 {
     let bits = below(rng, 41);
     below(rng, 2 << bits)
@@ -280,7 +282,7 @@ fn records_scheduled_or_swept_during_a_tick_scan_fire_on_time() {
         }
         wheel.schedule(Millis(START + 3), 500, Millis(START + 4));
         for now in [START + 3, START + 4] {
-            (0..60).find(|_| !wheel.advance(Millis(now), 20, &mut fired).more).expect("it comes to rest");
+            (0..60).find(|_| !wheel.advance(Millis(now), 20, &mut fired).more).expect("advance runs out of work");
         }
         assert_eq!(fired.iter().map(|record| record.hash40).collect::<Vec<_>>(), [499, 500], "{compact}");
     }
@@ -313,7 +315,7 @@ fn clock_set_back_does_not_delay_new_deadlines() {
                 fixture.schedule(rng.next_u64(), fixture.now + ahead);
             }
             fixture.advance(50);
-            // What is already due in the wheel's eyes stays so; the clock alone moves.
+            // Only the clock moves back; the wheel keeps its position.
             fixture.now -= if round < 3 { back } else { 0 };
             for _ in 0..300 {
                 let ahead = span(&mut rng).min(2 * YEAR);
@@ -398,7 +400,7 @@ fn sweep_corrects_a_wrong_stale_count() {
     }
     while wheel.compact(30, |_, _| true).more {}
     assert_eq!((wheel.stale(), wheel.len()), (0, 100));
-    // What is noted in the middle of a sweep may have been passed already.
+    // A record marked stale during a sweep may already have been visited, so it stays counted.
     assert!(wheel.compact(30, |_, _| true).more);
     wheel.mark_stale();
     while wheel.compact(30, |_, _| true).more {}
@@ -409,7 +411,7 @@ fn sweep_corrects_a_wrong_stale_count() {
 fn stale_count_follows_the_owners_reports() {
     let mut wheel = Wheel::new();
     wheel.mark_stale();
-    assert_eq!(wheel.stale(), 0, "never more than there are records");
+    assert_eq!(wheel.stale(), 0, "the stale count never exceeds the number of records");
     wheel.schedule(Millis(START), 1, Millis(START + 5));
     wheel.schedule(Millis(START), 1, Millis(START + 900));
     assert_eq!(wheel.stale(), 1);

@@ -1,11 +1,12 @@
-//! [`Leaf`]: up to [`LEAF`] handles in order, six bytes each, in a block of 384 bytes.
+//! [`Leaf`]: a B+ tree leaf, a sorted array of up to [`LEAF`] six-byte handles in a 384-byte block.
 //!
-//! *Duty:* arrays of handles: insert, remove, split, join, search. *Does not know:* what the order is; a predicate
-//! comes in. *Invariant:* `handles[..len]` are in use.
+//! The caller defines the order by passing a predicate.
+//!
+//! Invariants: only `handles[..len]` are in use.
 
 use crate::ds::table::Handle;
 
-/// Handles in a leaf: as many as 384 bytes, a size class of the allocator, have room for.
+/// The capacity of a leaf: the number of handles that fit in the allocator's 384-byte size class.
 pub(super) const LEAF: usize = 63;
 
 pub(super) struct Leaf {
@@ -57,13 +58,13 @@ impl Leaf {
         handle
     }
 
-    /// Where a handle is. Looks at no record.
+    /// Returns the index of a handle, without reading any record.
     pub fn index_of(&self, handle: Handle) -> Option<usize> {
         let wanted = pack(handle);
         self.handles[..self.len()].iter().position(|h| *h == wanted)
     }
 
-    /// The handles from `at` on, in a leaf of their own.
+    /// Moves the handles from index `at` onwards into a new leaf.
     pub fn split_off(&mut self, at: usize) -> Box<Leaf> {
         let mut right = Leaf::new();
         right.append(&self.handles[at..self.len()]);
@@ -71,7 +72,7 @@ impl Leaf {
         right
     }
 
-    /// Moves the first `n` handles of the leaf to the right of this one here.
+    /// Moves the first `n` handles of the right sibling to the end of this leaf.
     pub fn take_from_right(&mut self, right: &mut Leaf, n: usize) {
         self.append(&right.handles[..n]);
         let len = right.len();
@@ -79,7 +80,7 @@ impl Leaf {
         right.len -= n as u16;
     }
 
-    /// Moves the last `n` handles to the front of the leaf to the right.
+    /// Moves the last `n` handles of this leaf to the front of the right sibling.
     pub fn give_to_right(&mut self, right: &mut Leaf, n: usize) {
         let (len, right_len) = (self.len(), right.len());
         right.handles.copy_within(..right_len, n);
@@ -94,17 +95,18 @@ impl Leaf {
         self.len += handles.len() as u16;
     }
 
-    /// How many records `below` holds for; it holds for all up to some place and for none behind it.
+    /// Returns the number of records that satisfy `below`, which must be true for a prefix of the leaf and false for
+    /// the rest.
     ///
-    /// Each record that is looked at is a cache miss, so the seven that the next three steps of a binary search may
-    /// look at are asked for at once.
+    /// Each record access is a cache miss, so the search prefetches all seven records that the next three binary search
+    /// steps may read.
     pub fn partition(&self, mut below: impl FnMut(Handle) -> bool) -> usize {
         let (mut low, mut high) = (0, self.len());
         while high - low >= 8 {
             let width = high - low;
             let probe = |k: usize| low + width * k / 8;
             (1..8).for_each(|k| self.get(probe(k)).prefetch());
-            // `below` holds before probe `first`, not at probe `last`.
+            // `below` is true up to probe `first` and false from probe `last` on.
             let (mut first, mut last) = (0, 8);
             while last - first > 1 {
                 let middle = (first + last) / 2;

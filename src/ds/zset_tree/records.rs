@@ -1,12 +1,15 @@
-//! [`Records`]: the members of a [`Ranked`](super::Ranked) with their scores, one block each.
+//! [`Records`]: the storage for the members and scores of a `ZsetTree`, one block per member.
 //!
-//! *Duty:* layout, ownership. A record is `[score 8][length 1][member]`, for members of 255 bytes and more `[score
-//! 8][255][length 4][member]`; the score stands first, so that comparing touches one cache line. *Does not know:*
-//! order, hashes. *Invariants:* a handle is the address of a record that [`Records::make`] wrote and [`Records::free`]
-//! has not taken back. The methods that follow one are safe to call inside `ds::ranked` because only live handles are
-//! in its table and tree. Records too long for the pages of an arena are `large`. Of the others few come from the global
-//! allocator, many from an arena. That and `large` go with this object, without a walk. *Counterpart in C Redis:*
-//! `zskiplistNode` and the sds in it.
+//! A record is `[score 8][length 1][member]`, or `[score 8][255][length 4][member]` for members of 255 bytes or more.
+//! The score comes first so that a comparison touches one cache line. Records too large for an arena page belong to
+//! `large`. The others come from the global allocator while the set is small, and from an arena once it is large.
+//! Dropping frees the arena and `large` without visiting the records in the arena.
+//!
+//! Invariants: a handle is the address of a record created by [`Records::make`] and not yet passed to
+//! [`Records::free`]. The methods that dereference a handle are safe within the parent module, because its table and
+//! tree hold only live handles.
+//!
+//! Counterpart in C Redis: `zskiplistNode` and its `sds`.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
@@ -16,7 +19,7 @@ use crate::ds::arena::Arena;
 use crate::ds::blocks::{LargeBlocks, SMALL_MAX};
 use crate::ds::table::Handle;
 
-/// The first value of the length byte that means that four bytes of length follow.
+/// The marker byte for a length that is stored in the next four bytes.
 const LONG: usize = 255;
 const SCORE: usize = size_of::<f64>();
 const ALIGN: usize = 8;
@@ -25,11 +28,11 @@ const ALIGN: usize = 8;
 pub(super) struct Records {
     arena: Option<Box<Arena>>,
     large: LargeBlocks,
-    /// Bytes in blocks of the global allocator while there is no arena.
+    /// The bytes in small records from the global allocator, which is used while there is no arena.
     loose_bytes: usize,
 }
 
-/// Where the member starts.
+/// Returns the offset of the member within its record.
 fn head_len(member_len: usize) -> usize {
     SCORE + if member_len < LONG { 1 } else { 5 }
 }
@@ -65,13 +68,13 @@ impl Records {
     pub fn free(&mut self, record: Handle) {
         let (block, size) = self.block(record);
         match &mut self.arena {
-            // SAFETY: so long a record came from `large`.
+            // SAFETY: a record of this size was allocated from `large`.
             _ if size > SMALL_MAX => unsafe { self.large.free(block) },
-            // SAFETY: all others come from the arena if there is one; made with the same size.
+            // SAFETY: if there is an arena, every small record was allocated from it with this size.
             Some(arena) => unsafe { arena.free(block, size) },
             None => {
                 self.loose_bytes -= size;
-                // SAFETY: as above, from the global allocator.
+                // SAFETY: without an arena, a small record was allocated from the global allocator with this size.
                 unsafe { dealloc(block.as_ptr(), layout(size)) }
             }
         }
@@ -79,20 +82,21 @@ impl Records {
 
     #[inline]
     pub fn score(&self, record: Handle) -> f64 {
-        // SAFETY: a live record, see the module's header.
+        // SAFETY: the handle points to a live record (see the module's invariants).
         unsafe { pointer(record).cast::<f64>().read() }
     }
 
     #[inline]
     pub fn set_score(&mut self, record: Handle, score: f64) {
-        // SAFETY: a live record, and no reference to its score is ever made.
+        // SAFETY: the handle points to a live record, and no reference to its score is ever created.
         unsafe { pointer(record).cast::<f64>().write(score) }
     }
 
     #[inline]
     pub fn member(&self, record: Handle) -> &[u8] {
         let at = pointer(record);
-        // SAFETY: a live record; it lives until `free`, which takes `&mut self`.
+        // SAFETY: the handle points to a live record. Freeing it requires `&mut self`, so it outlives the returned
+        // slice.
         unsafe {
             let short = at.add(SCORE).read() as usize;
             if short < LONG {
@@ -111,8 +115,8 @@ impl Records {
         self.arena.as_deref_mut()
     }
 
-    /// From now on records come from this arena, or from none. Those that exist are to be moved, unless they are large: the
-    /// returned store still holds them.
+    /// Switches future allocations to `arena`, or to the global allocator. Returns the old store, which still owns the
+    /// existing small records; the caller must migrate them.
     pub fn switch_arena(&mut self, arena: Option<Box<Arena>>) -> Records {
         let large = std::mem::take(&mut self.large);
         std::mem::replace(self, Records { arena, large, loose_bytes: 0 })
@@ -122,10 +126,11 @@ impl Records {
         self.block(record).1 > SMALL_MAX
     }
 
-    /// A copy of a record that stands in a sparse page; `None`: it can stay.
+    /// Copies a record out of a sparse page and returns the copy, or `None` if the record should stay.
     pub fn relocate(&mut self, record: Handle) -> Option<Handle> {
         let (block, size) = self.block(record);
-        // SAFETY: a live record; if there is an arena, all but the large ones are of it, and those stay.
+        // SAFETY: the record is live. If there is an arena, every small record belongs to it, and large records are
+        // never relocated.
         let new = unsafe { self.arena.as_mut()?.relocate(block, size) }?;
         Some(Handle::new(new.as_ptr().expose_provenance() as u64))
     }
@@ -136,18 +141,19 @@ impl Records {
         self.arena.as_ref().map_or(0, |arena| arena.spare_bytes())
     }
 
-    /// Every record must be freed one by one before this goes; else dropping it frees them all.
+    /// Returns true if the owner must free each record before dropping this store. With an arena, dropping frees them
+    /// all.
     pub fn needs_walk(&self) -> bool {
         self.arena.is_none()
     }
 
-    /// Heap bytes.
+    /// Returns the heap usage in bytes.
     pub fn memory(&self) -> usize {
         let arena = self.arena.as_ref().map_or(0, |arena| size_of::<Arena>() + arena.held_bytes());
         self.loose_bytes + arena + self.large.bytes()
     }
 
-    /// About how many frees it takes to drop so many records.
+    /// Returns the approximate number of `free` calls needed to drop `records` records.
     pub fn free_effort(&self, records: usize) -> usize {
         match &self.arena {
             None => records,
@@ -155,7 +161,7 @@ impl Records {
         }
     }
 
-    /// Where a record lies, and its size.
+    /// Returns the address and size of a record.
     #[inline]
     fn block(&self, record: Handle) -> (NonNull<u8>, usize) {
         let len = self.member(record).len();
@@ -168,7 +174,7 @@ impl Records {
             Some(arena) => arena.alloc(size),
             None => {
                 self.loose_bytes += size;
-                // SAFETY: the layout has a size.
+                // SAFETY: the layout has a non-zero size.
                 NonNull::new(unsafe { alloc(layout(size)) }).unwrap_or_else(|| handle_alloc_error(layout(size)))
             }
         }

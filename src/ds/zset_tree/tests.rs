@@ -1,11 +1,11 @@
-//! [`Ranked`] against a plain model: a sorted vector.
+//! Tests `ZsetTree` against a sorted vector.
 
 use std::collections::BTreeMap;
 
 use super::*;
 use crate::base::rng::Rng;
 
-/// Members and scores, sorted as a `Ranked` sorts them.
+/// The model: a map of members to scores that can be listed in sorted set order.
 #[derive(Default)]
 struct Model {
     scores: BTreeMap<Vec<u8>, f64>,
@@ -65,7 +65,7 @@ fn member(rng: &mut Rng, names: u64) -> Vec<u8> {
     }
 }
 
-/// Runs random operations: `grow` of 100 insert or change a score, the others remove.
+/// Runs random operations. `grow` percent of them insert a member or change a score; most others remove members.
 fn run(rng: &mut Rng, zset: &mut ZsetTree, model: &mut Model, steps: usize, grow: u64, names: u64, scores: u64) {
     for _ in 0..steps {
         let score = rng.below(scores) as f64 - scores as f64 / 2.0;
@@ -74,7 +74,7 @@ fn run(rng: &mut Rng, zset: &mut ZsetTree, model: &mut Model, steps: usize, grow
             n if n < grow => {
                 let (old, new) = zset.update(&name, |old| Some(old.map_or(score, |old| old + (score - old) / 2.0)));
                 assert_eq!(old, model.scores.get(&name).copied());
-                model.scores.insert(name, new.expect("given"));
+                model.scores.insert(name, new.expect("the closure always returns a score"));
             }
             n if n % 4 == 0 && !zset.is_empty() => {
                 let start = rng.index(zset.len());

@@ -1,24 +1,26 @@
-//! [`Tree`]: handles in an order that a predicate knows, with ranks: a B+ tree of counted arrays.
+//! [`Tree`]: an order-statistic B+ tree of record handles.
 //!
-//! *Duty:* insert by order, remove by order or by rank, rank ↔ handle. *Does not know:* what a handle stands for; the
-//! score of one and the comparison of two come from [`Records`].
-//! *Invariants:* an inner node's entry i ≥ 1 holds the score and the handle of the first record below it, exactly;
-//! entry 0's are not kept and never read (what is below it is bounded by the entry of the node above). `counts` are
-//! the records below. All leaves are equally deep; only the root may be an empty leaf.
-//! *Counterpart in C Redis:* `zskiplist` with its spans.
+//! It supports insertion by key, removal by key or rank, and conversion between ranks and handles. Scores and members
+//! are read from [`Records`].
 //!
-//! # Fill
-//! A full leaf first shares with a neighbour that has room, and is split only if there is none: some 80 % fill under
-//! random inserts. Inserting at either end of all starts a new leaf and leaves the old one full. A leaf or node that
-//! falls below a quarter joins a neighbour if both together stay below three quarters.
+//! Invariants: entry i ≥ 1 of an inner node holds exactly the score and handle of the first record in its subtree. The
+//! key of entry 0 is neither maintained nor read, because the parent's entry bounds that subtree. `counts` holds the
+//! number of records in each subtree. All leaves are at the same depth, and only the root may be an empty leaf.
+//!
+//! Counterpart in C Redis: `zskiplist` with its spans.
+//!
+//! # Fill factor
+//! A full leaf first moves records to a sibling with free space, and splits only if there is none. This gives about 80%
+//! fill under random inserts. An insert at either end of the tree starts a new leaf and leaves the old one full. A node
+//! that falls below a quarter full merges with a sibling if the result is at most three quarters full.
 
 use super::leaf::{LEAF, Leaf};
 use super::records::Records;
 use crate::ds::table::Handle;
 
-/// Children of an inner node.
+/// The maximum number of children of an inner node.
 const FANOUT: usize = 64;
-/// Room that a neighbour must have for a full leaf to share with it.
+/// The number of free slots that a sibling needs to take records from a full leaf.
 const MIN_SIBLING_SPACE: usize = LEAF / 8;
 
 pub(super) struct Tree {
@@ -38,7 +40,7 @@ struct Inner {
     children: Vec<Node>,
 }
 
-/// A node on its way into an inner node, with what its entry says.
+/// A child node with its separator key and record count, as inserted into or removed from an inner node.
 struct Entry {
     score: f64,
     first: Handle,
@@ -46,21 +48,21 @@ struct Entry {
     child: Node,
 }
 
-/// What is to be removed.
+/// Identifies the record to remove.
 #[derive(Clone, Copy)]
 pub(super) enum Target<'a> {
     Rank(usize),
-    /// This record, which has this score and member.
+    /// A record's handle, score and member.
     Record(Handle, f64, &'a [u8]),
 }
 
 struct Removed {
     handle: Handle,
-    /// The first record below the node is another one now.
+    /// Whether the subtree's first record changed.
     first_changed: bool,
 }
 
-/// `(score, record)` stands before `(other_score, other)`.
+/// Returns true if `(score, record)` sorts before `(other_score, other)`.
 #[inline]
 fn precedes(records: &Records, score: f64, record: Handle, other_score: f64, other: &[u8]) -> bool {
     score < other_score || score == other_score && records.member(record) < other
@@ -87,18 +89,18 @@ impl Tree {
             }
             self.raise_root(records);
         }
-        let Node::Inner(root) = &mut self.root else { unreachable!("a full leaf was raised") };
+        let Node::Inner(root) = &mut self.root else { unreachable!("a full root leaf was just given a parent") };
         let split = root.insert(handle, records.score(handle), records.member(handle), records);
         self.len += 1;
         if let Some(entry) = split {
             self.raise_root(records);
-            let Node::Inner(root) = &mut self.root else { unreachable!("just raised") };
+            let Node::Inner(root) = &mut self.root else { unreachable!("the new root is an inner node") };
             root.counts[0] -= entry.count;
             root.add(1, entry);
         }
     }
 
-    /// Takes a record out that is in the tree.
+    /// Removes a record, which must be in the tree, and returns its handle.
     pub fn remove(&mut self, target: Target<'_>, records: &Records) -> Handle {
         self.len -= 1;
         let handle = match &mut self.root {
@@ -111,12 +113,13 @@ impl Tree {
         while let Node::Inner(root) = &mut self.root
             && root.children.len() == 1
         {
-            self.root = root.children.pop().expect("it has one");
+            self.root = root.children.pop().expect("the root has one child");
         }
         handle
     }
 
-    /// How many records `below` holds for; it holds for all up to some rank and for none from there on.
+    /// Returns the number of records that satisfy `below`, which must be true for a prefix of the records and false for
+    /// the rest.
     pub fn partition(&self, records: &Records, mut below: impl FnMut(f64, Handle) -> bool) -> usize {
         let (mut node, mut rank) = (&self.root, 0);
         loop {
@@ -131,7 +134,7 @@ impl Tree {
         }
     }
 
-    /// The leaf with this record, which has this score and member, its index there, and its rank.
+    /// Finds a record by its score and member. Returns its leaf, its index in the leaf and its rank.
     pub fn find(&self, record: Handle, score: f64, member: &[u8], records: &Records) -> (&Leaf, usize, usize) {
         let (mut node, mut rank) = (&self.root, 0);
         loop {
@@ -149,7 +152,7 @@ impl Tree {
         }
     }
 
-    /// The leaf with the record of this rank, and its index there. Panics if there is none.
+    /// Returns the leaf and the index within it for `rank`. Panics if the rank is out of range.
     pub fn leaf_at(&self, mut rank: usize) -> (&Leaf, usize) {
         let mut node = &self.root;
         loop {
@@ -168,7 +171,7 @@ impl Tree {
         self.root.for_each(f);
     }
 
-    /// Puts a copy of a record that is in the tree in its place.
+    /// Replaces the handle of a record with that of its relocated copy.
     pub fn replace(&mut self, old: Handle, new: Handle, records: &Records) {
         let (score, member, mut node) = (records.score(old), records.member(old), &mut self.root);
         loop {
@@ -185,12 +188,12 @@ impl Tree {
         }
     }
 
-    /// Puts other handles in the place of all.
+    /// Replaces every handle with `f(handle)`.
     pub fn replace_all(&mut self, f: &mut impl FnMut(Handle) -> Handle) {
         self.root.replace_all(f);
     }
 
-    /// Heap bytes, roughly; see [`Tree::leaves`].
+    /// Estimates the heap usage in bytes from the estimated number of leaves.
     pub fn memory(&self) -> usize {
         let entry = size_of::<f64>() + size_of::<Handle>() + size_of::<usize>() + size_of::<Node>();
         let inner = size_of::<Inner>() + FANOUT * entry;
@@ -198,14 +201,14 @@ impl Tree {
         leaves * size_of::<Leaf>().next_multiple_of(64) + inner_nodes(leaves) * inner
     }
 
-    /// About how many frees it takes to drop it.
+    /// Returns the approximate number of `free` calls needed to drop the tree.
     pub fn blocks(&self) -> usize {
         let leaves = self.leaves();
         leaves + inner_nodes(leaves) * 5
     }
 
-    /// About how many leaves there are, from some nodes above leaves and not from all: whoever asks is about to delete
-    /// the set and must not walk it first.
+    /// Estimates the number of leaves by sampling four bottom-level inner nodes. Deleting a set calls this, so it must
+    /// not traverse the tree.
     fn leaves(&self) -> usize {
         let Node::Inner(root) = &self.root else { return 1 };
         let (mut leaves, mut records) = (0, 0);
@@ -220,7 +223,7 @@ impl Tree {
         (self.len * leaves).div_ceil(records)
     }
 
-    /// Puts a new root above the present one.
+    /// Inserts a new root above the current one.
     fn raise_root(&mut self, records: &Records) {
         let child = std::mem::replace(&mut self.root, Node::Leaf(Leaf::new()));
         let first = child.first();
@@ -239,7 +242,7 @@ impl Target<'_> {
     }
 }
 
-/// How many nodes stand above so many leaves, three quarters full.
+/// Estimates the number of inner nodes above `leaves` leaves, assuming that they are three quarters full.
 fn inner_nodes(leaves: usize) -> usize {
     leaves / (FANOUT * 3 / 4 - 1) + usize::from(leaves > 1)
 }
@@ -252,7 +255,7 @@ impl Node {
         }
     }
 
-    /// Handles or children.
+    /// Returns the number of handles in a leaf, or of children in an inner node.
     fn width(&self) -> usize {
         match self {
             Node::Leaf(leaf) => leaf.len(),
@@ -299,7 +302,7 @@ impl Inner {
         self.add(self.children.len(), entry);
     }
 
-    /// Adds an entry; there is room.
+    /// Inserts an entry at index `i`. The node must not be full.
     fn add(&mut self, i: usize, entry: Entry) {
         self.scores.insert(i, entry.score);
         self.firsts.insert(i, entry.first);
@@ -316,7 +319,7 @@ impl Inner {
         }
     }
 
-    /// The last child whose first record `below` holds for, or child 0.
+    /// Returns the index of the last child whose first record satisfies `below`, or 0.
     fn descend(&self, below: &mut impl FnMut(f64, Handle) -> bool) -> usize {
         let (mut low, mut high) = (1, self.children.len());
         while low < high {
@@ -330,12 +333,12 @@ impl Inner {
         low - 1
     }
 
-    /// The child that a record with this score and member is in.
+    /// Returns the index of the child that contains this score and member.
     fn child_of(&self, score: f64, member: &[u8], records: &Records) -> usize {
         self.descend(&mut |s, h| s < score || s == score && records.member(h) <= member)
     }
 
-    /// The child that the record of this rank is in; the rank becomes that within the child.
+    /// Returns the index of the child that contains `rank`, and makes `rank` relative to that child.
     fn child_at(&self, rank: &mut usize) -> usize {
         let mut i = 0;
         while *rank >= self.counts[i] {
@@ -345,7 +348,7 @@ impl Inner {
         i
     }
 
-    /// Adds a record below this node. Returns a node to stand to the right of this one, if it was split.
+    /// Inserts a record into this subtree. Returns the new right sibling if this node was split.
     fn insert(&mut self, handle: Handle, score: f64, member: &[u8], records: &Records) -> Option<Entry> {
         let i = self.descend(&mut |s, h| precedes(records, s, h, score, member));
         self.counts[i] += 1;
@@ -365,8 +368,8 @@ impl Inner {
         self.add_or_split(i + 1, split)
     }
 
-    /// Adds a handle at index `at` of the full leaf `i`. Returns a leaf to stand to its right, whose records are
-    /// counted with leaf `i`, if sharing with a neighbour was not possible.
+    /// Inserts a handle at index `at` of the full leaf `i`. If no sibling has space, splits the leaf and returns the
+    /// new right leaf, whose records are still included in `counts[i]`.
     fn insert_in_full(&mut self, i: usize, at: usize, handle: Handle, records: &Records) -> Option<Entry> {
         if i > 0 && at > 0 && self.share_left(i, at, handle, records) {
             return None;
@@ -375,7 +378,9 @@ impl Inner {
             return None;
         }
         self.counts[i] += 1;
-        let Node::Leaf(leaf) = &mut self.children[i] else { unreachable!("the caller met a leaf") };
+        let Node::Leaf(leaf) = &mut self.children[i] else {
+            unreachable!("the caller checked that the child is a leaf")
+        };
         let right = if at == LEAF && i + 1 == self.counts.len() {
             let mut right = Leaf::new();
             right.insert(0, handle);
@@ -397,11 +402,12 @@ impl Inner {
         Some(Entry { score: records.score(first), first, count: right.len(), child: Node::Leaf(right) })
     }
 
-    /// Moves records of the full leaf `i` to its left neighbour, if that has room, and inserts.
+    /// Moves records from the full leaf `i` to its left sibling and inserts the handle. Returns false if the sibling
+    /// has too little space.
     fn share_left(&mut self, i: usize, at: usize, handle: Handle, records: &Records) -> bool {
         let (left, right) = self.leaves(i - 1);
         let room = LEAF - left.len();
-        // At the right end of all, full leaves are to stay full.
+        // Do not top up a nearly full sibling.
         if room < MIN_SIBLING_SPACE {
             return false;
         }
@@ -416,7 +422,8 @@ impl Inner {
         true
     }
 
-    /// Moves records of the full leaf `i` to its right neighbour, if that has room, and inserts.
+    /// Moves records from the full leaf `i` to its right sibling and inserts the handle. Returns false if there is no
+    /// sibling with enough space.
     fn share_right(&mut self, i: usize, at: usize, handle: Handle, records: &Records) -> bool {
         if i + 1 == self.children.len() {
             return false;
@@ -437,7 +444,7 @@ impl Inner {
         true
     }
 
-    /// Leaf `i` and the next.
+    /// Returns leaves `i` and `i + 1`.
     fn leaves(&mut self, i: usize) -> (&mut Leaf, &mut Leaf) {
         let [Node::Leaf(left), Node::Leaf(right)] = &mut self.children[i..i + 2] else {
             unreachable!("all leaves are equally deep");
@@ -445,7 +452,7 @@ impl Inner {
         (left, right)
     }
 
-    /// After records moved between leaf `i` and the next: their counts, and the first of the second.
+    /// Updates the counts of leaves `i` and `i + 1`, and their separator key, after records moved between them.
     fn recount(&mut self, i: usize, records: &Records) {
         let (left, right) = self.leaves(i);
         let (left_len, right_len, first) = (left.len(), right.len(), right.get(0));
@@ -453,7 +460,8 @@ impl Inner {
         (self.firsts[i + 1], self.scores[i + 1]) = (first, records.score(first));
     }
 
-    /// Adds an entry, `at` > 0. A full node is split and the right part returned.
+    /// Inserts an entry at index `at`, which must be positive. If the node is full, splits it and returns the right
+    /// part.
     fn add_or_split(&mut self, at: usize, entry: Entry) -> Option<Entry> {
         if self.children.len() < FANOUT {
             self.add(at, entry);
@@ -505,7 +513,7 @@ impl Inner {
         Removed { first_changed: removed.first_changed && i == 0, ..removed }
     }
 
-    /// Joins child `i` and a neighbour, if together they leave room.
+    /// Merges child `i` with a sibling if the result is at most three quarters full.
     fn join(&mut self, i: usize) {
         let limit = self.children[i].capacity() * 3 / 4;
         let fits = |left: usize| {
@@ -538,7 +546,7 @@ impl Inner {
 
 #[cfg(test)]
 impl Tree {
-    /// Panics if an invariant does not hold. Returns the share of the leaves' places that is in use.
+    /// Panics if an invariant does not hold. Returns the fill factor of the leaves.
     pub fn check(&self, records: &Records) -> f64 {
         let mut leaves = 0;
         let (len, _) = check_node(&self.root, records, &mut leaves);
@@ -547,7 +555,7 @@ impl Tree {
     }
 }
 
-/// Records below the node, and its height.
+/// Checks a subtree. Returns its number of records and its height.
 #[cfg(test)]
 fn check_node(node: &Node, records: &Records, leaves: &mut usize) -> (usize, usize) {
     match node {

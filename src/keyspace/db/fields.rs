@@ -1,10 +1,14 @@
-//! Deadlines of hash fields, on time: a second wheel of the database, with one record for each hash that has any.
+//! Active expiry of hash fields.
 //!
-//! *Duty:* when the first deadline of a hash has come, take its overdue fields out, and the hash with its last field.
-//! *Does not know:* which field is next; the hash itself does. *Invariants:* a hash with field deadlines has
-//! a record that fires at the first of them or before, and remembers which one it is; all others are leftovers, as in
-//! the wheel of keys. Hashes without field deadlines do not appear here at all.
-//! *Counterpart in C Redis:* `db->hexpires` of 7.4, `hashTypeDbActiveExpireFields`.
+//! Each database has a second timing wheel, with one live record for each hash that has field TTLs. When the record
+//! fires, the hash's expired fields are deleted, and the key is deleted with its last field. The hash itself tracks
+//! which field expires next.
+//!
+//! Invariants: a hash with field TTLs has a record that fires at or before its earliest expire time, and stores the id
+//! of that record. All other records are stale, as in the wheel for keys. Hashes without field TTLs have no live
+//! record.
+//!
+//! Counterpart in C Redis: `db->hexpires` of 7.4, `hashTypeDbActiveExpireFields`.
 
 use super::{Db, Entries, ExpireIndex, sweep};
 use crate::base::millis::Millis;
@@ -12,25 +16,26 @@ use crate::ds::wheel::{Fired, SlotId, Wheel};
 use crate::keyspace::entry::{EntryRef, NewValue, RemovedValue, View};
 use crate::value::{Hash, InlineEncoding, Typed, Value, ValueRef};
 
-/// The wheel of hashes.
+/// The timing wheel for hashes with field TTLs.
 #[derive(Default)]
 pub(super) struct HashWheel {
     wheel: Wheel,
 }
 
-/// What happens to a hash whose fields expire, in this order.
+/// The steps of expiring the fields of one hash, in the order in which they are reported.
 pub enum FieldExpireStep<'a> {
-    /// A field of this key went.
+    /// A field was deleted. Holds the key and the field.
     Field(&'a [u8], &'a [u8]),
-    /// So much for this key.
+    /// This key has no more field deletions in the current batch.
     Hash(&'a [u8]),
-    /// With its last field the key went.
+    /// The key was deleted because its last field expired.
     Key(&'a [u8]),
     Value(RemovedValue),
 }
 
 impl HashWheel {
-    /// Sees to it that the hash's record fires in time. `hash` is that of its key.
+    /// Ensures that the hash has a record that fires no later than its earliest field expire time. `hash` is the hash
+    /// of its key.
     pub(super) fn schedule(&mut self, fields: &mut Hash, hash: u64, now: Millis) {
         let Some(first) = fields.as_ref().expire_lower_bound().filter(|_| fields.as_ref().has_expiring_field()) else {
             // The last expiring field is gone, so INFO must not count the hash any more.
@@ -48,12 +53,12 @@ impl HashWheel {
         fields.set_wheel_record(Some((first, self.wheel.schedule(now, hash, first).0)));
     }
 
-    /// A value comes to this key, from another one perhaps.
+    /// Schedules a value that is about to be stored under this key. Any record from its previous key is discarded.
     #[inline]
     pub(super) fn adopt(&mut self, value: &mut NewValue<'_>, hash: u64, now: Millis) {
         debug_assert!(
             !matches!(value, NewValue::Small(InlineEncoding::ListpackEx, _)),
-            "its record would be that of another key"
+            "the wheel record would belong to another key"
         );
         if let NewValue::Object(object) = value
             && let Value::Hash(fields) = &mut **object
@@ -63,7 +68,7 @@ impl HashWheel {
         }
     }
 
-    /// The value of this entry is about to leave its key.
+    /// Marks the entry's record as stale. Called before its value is removed or replaced.
     #[inline]
     pub(super) fn on_remove(&mut self, entry: EntryRef<'_>) {
         if !entry.is_string() && record_id(entry).is_some() {
@@ -75,7 +80,7 @@ impl HashWheel {
         self.wheel.is_empty()
     }
 
-    /// Hashes that have a record: those with deadlines.
+    /// Returns the number of live records, which is the number of hashes with field TTLs.
     pub(super) fn hashes(&self) -> usize {
         self.wheel.len().saturating_sub(self.wheel.stale())
     }
@@ -94,7 +99,7 @@ impl HashWheel {
     }
 }
 
-/// The record that counts for this entry, if it is a hash that has one.
+/// Returns the id of the entry's live record, if the entry is a hash that has one.
 fn record_id(entry: EntryRef<'_>) -> Option<u16> {
     match entry.view() {
         View::Object(ValueRef::Hash(hash)) => hash.wheel_record().map(|(_, record)| record),
@@ -103,7 +108,7 @@ fn record_id(entry: EntryRef<'_>) -> Option<u16> {
 }
 
 impl Db {
-    /// Takes overdue fields out of hashes, in at most `budget` steps of work. `true`: there may be more.
+    /// Deletes expired hash fields, doing at most `budget` steps of work. Returns true if more may be due.
     pub fn expire_fields(&mut self, now: Millis, budget: usize, mut report: impl FnMut(FieldExpireStep<'_>)) -> bool {
         if self.hashes.is_empty() {
             return false;
@@ -134,10 +139,10 @@ impl Db {
         let key = entry.entry().key().to_vec();
         let (meta, access, before) = (entry.entry().expire_meta(), entry.entry().access(), *budget);
         let spare = entry.entry().object().map_or(0, Value::spare_bytes);
-        // What lies in the entry is changed in a copy.
+        // An inline hash is modified in a copy and then written back.
         let mut copy = entry.entry().small().map(|(encoding, bytes)| Value::from_inline(encoding, bytes.to_vec()));
         let value = copy.as_mut().or_else(|| entry.object_mut());
-        let hash = value.and_then(Hash::of_mut).expect("only hashes are filed");
+        let hash = value.and_then(Hash::of_mut).expect("only hashes have a record in this wheel");
         hash.expire(now, budget, |field| report(FieldExpireStep::Field(&key, field)));
         if *budget < before {
             report(FieldExpireStep::Hash(&key));
@@ -225,7 +230,7 @@ mod tests {
         let (mut db, limits) = (Db::new(HashSeed::new(1)), Limits::new(HashSeed::new(1)));
         let mut scratch = Vec::new();
         put(&mut db, "key", 5, |n| (1 << 30) + n);
-        // Small in its entry, small outside of it, and a table.
+        // Covers an inline listpack, a heap-allocated listpack and a hash table.
         for fields in [10, 400, 600] {
             for n in 0..fields {
                 let (key_entry, _) = db.key_entry(db.entries.hash(b"key"), b"key", Millis(0), Millis(0));
@@ -235,7 +240,7 @@ mod tests {
             }
             assert_eq!((db.hashes.wheel.len(), db.hashes.wheel.stale()), (1, 0));
         }
-        // Another value has a record of its own, and the old one counts no more.
+        // A replacement value gets its own record, and the old record becomes stale.
         put(&mut db, "key", 5, |n| (1 << 29) + n);
         assert_eq!((db.hashes.wheel.len(), db.hashes.hashes()), (2, 1));
         db.remove(b"key");

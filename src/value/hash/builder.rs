@@ -1,7 +1,6 @@
-//! [`Filling`]: a hash that gets all its fields in a row, as from a file.
+//! `HashBuilder`: bulk construction of a hash, for example while loading an RDB file.
 //!
-//! *Duty:* make what single commands would make, without a search among the fields before for each new one. *Does not
-//! know:* where they come from.
+//! The result is the same as from individual commands, but without a linear duplicate search for each field.
 
 use super::{Hash, ListpackEx, may_pack};
 use crate::base::millis::Millis;
@@ -11,19 +10,19 @@ use crate::value::{DupFilter, Limits};
 pub struct HashBuilder {
     hash: Hash,
     seen: DupFilter,
-    /// While the hash is a pack of pairs: the deadlines that it lacks, each with the number of its field.
+    /// The expire times, with their field indexes, that are pending while the hash is still a plain listpack.
     expires: Vec<(usize, Millis)>,
 }
 
 impl HashBuilder {
-    /// More fields than are `expected` may come, or fewer.
+    /// Creates a builder. `expected` is only a hint for the number of fields.
     pub fn new(expected: usize, limits: &Limits) -> HashBuilder {
         let mut hash = Hash::default();
         hash.reserve(expected, limits);
         HashBuilder { hash, seen: DupFilter::new(expected), expires: Vec::new() }
     }
 
-    /// `false`: the field was there.
+    /// Adds a field. Returns false if it is a duplicate.
     #[inline(always)]
     pub fn add(&mut self, field: Elem<'_>, value: Elem<'_>, expire_at: Option<Millis>, limits: &Limits) -> bool {
         if let Hash::Packed(pack) = &mut self.hash {

@@ -1,11 +1,14 @@
-//! [`Deadlines`]: when the fields of one hash expire.
+//! `FieldExpires`: the field TTLs of one hash in the `hashtable` encoding.
 //!
-//! *Duty:* a field's deadline, and which deadline comes first. A hash without field deadlines has none of this.
-//! *Does not know:* the fields' values, events; who calls when the first deadline has come: the database's wheel of
-//! hashes does (`keyspace/db/fields.rs`), which keeps what it needs for that in [`Deadlines::filed`].
-//! *Invariants:* `order` holds the deadline and the hash of every field in `at`. (Of two fields that share both, which
-//! is one chance in 2^64, the second has no place of its own there: it is hidden on time and removed late.)
-//! *Counterpart in C Redis:* the private `ebuckets` of a hash in 7.4, `hashTypeSetEx`.
+//! It maps fields to expire times and finds the earliest one. A hash without field TTLs does not allocate it. Active
+//! expiry is driven by the database's timing wheel for hashes (`keyspace/db/fields.rs`), which stores its record in
+//! `wheel_record`.
+//!
+//! Invariants: `order` holds the expire time and hash of every field in `at`. If two fields have the same expire time
+//! and hash (a probability of 1 in 2^64), they share one element of `order`; the second field is then hidden on time
+//! but deleted late.
+//!
+//! Counterpart in C Redis: the private `ebuckets` of a hash in 7.4, `hashTypeSetEx`.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +18,10 @@ use crate::ds::dict::Dict;
 
 #[derive(Clone, Debug)]
 pub struct FieldExpires {
-    /// Field → deadline, eight bytes.
+    /// Maps each field to its expire time, stored in eight bytes.
     pub(super) at: Dict,
     order: BTreeSet<(i64, u64)>,
-    /// The one record in the database's wheel that counts, and when it fires: at the first deadline or before.
+    /// The firing time and id of the hash's live timing wheel record. It fires at or before the earliest expire time.
     pub wheel_record: Option<(Millis, u16)>,
 }
 
@@ -32,12 +35,12 @@ impl FieldExpires {
         self.order.is_empty()
     }
 
-    /// The first deadline of all.
+    /// Returns the earliest expire time.
     pub fn first(&self) -> Option<Millis> {
         self.order.first().map(|&(at, _)| Millis(at))
     }
 
-    /// Some field's time has come.
+    /// Returns true if any field has expired at `now`.
     #[inline]
     pub fn is_due(&self, now: Millis) -> bool {
         self.first().is_some_and(|at| at <= now)
@@ -51,7 +54,7 @@ impl FieldExpires {
         self.is_due(now) && self.get(field).is_some_and(|at| at <= now)
     }
 
-    /// How many fields are overdue: takes as long as they are many.
+    /// Returns the number of expired fields, in time proportional to that number.
     pub fn count_expired(&self, now: Millis) -> usize {
         self.order.range(..=(now.0, u64::MAX)).count()
     }
@@ -67,7 +70,7 @@ impl FieldExpires {
         self.order.insert((expire_at.0, hash));
     }
 
-    /// Takes a field's deadline away; `false` if it had none.
+    /// Clears the TTL of a field. Returns false if it had none.
     pub(super) fn clear(&mut self, field: &[u8]) -> bool {
         let hash = self.at.hash(field);
         let Some(expire_at) = self.at.get_hashed(hash, field).map(read) else {
@@ -77,7 +80,7 @@ impl FieldExpires {
         self.at.remove_hashed(hash, field)
     }
 
-    /// Takes the field out whose deadline was first, if it has come.
+    /// Removes and returns the field with the earliest expire time, if that field has expired.
     pub(super) fn pop_expired(&mut self, now: Millis) -> Option<Vec<u8>> {
         while self.is_due(now) {
             let (expire_at, hash) = self.order.pop_first()?;
@@ -90,7 +93,7 @@ impl FieldExpires {
         None
     }
 
-    /// Heap bytes, roughly: a set's nodes are two thirds full.
+    /// Estimates the heap usage in bytes, assuming that the B-tree nodes are two thirds full.
     pub(super) fn memory(&self) -> usize {
         size_of::<FieldExpires>() + self.at.memory() + self.order.len() * 3 / 2 * size_of::<(i64, u64)>()
     }
@@ -101,5 +104,5 @@ impl FieldExpires {
 }
 
 fn read(bytes: &[u8]) -> Millis {
-    Millis(i64::from_le_bytes(bytes.try_into().expect("a deadline has eight bytes")))
+    Millis(i64::from_le_bytes(bytes.try_into().expect("an expire time has eight bytes")))
 }

@@ -1,19 +1,20 @@
-//! [`ListpackEx`]: a small hash in which fields have deadlines: a pack of field, value, deadline.
+//! `ListpackEx`: a small hash with field TTLs, stored as a `ForwardListpack` of (field, value, expire time) triples.
 //!
-//! *Duty:* what a [`Pack`] of pairs does, for triples. A deadline takes as many bytes as its distance from the first one
-//! needs: one if they are the same, four within two hours, five within 24 days. *Does not know:* limits, events; the
-//! clock is told by who reads.
-//! *Invariants:* one element for all, the [`Head`], then whole triples, in the order in which the fields came. No
-//! deadline is before the head's `bound`, so whoever changes or reads fields before that time need not look at the
-//! deadlines. The last deadline may have gone: that costs a byte for each field, and the hash stays in this form.
-//! *Counterpart in C Redis:* `listpackEx` of 7.4, which is sorted by deadline.
+//! Expire times are stored relative to a lower bound in the header. One takes a single byte if it equals the bound, at
+//! most four bytes within two hours of it, and at most five within 24 days.
+//!
+//! Invariants: the first element is the [`Head`], followed by complete triples in insertion order. No expire time is
+//! earlier than the header's `bound`, so TTLs need no checking before that time. The hash keeps this encoding after its
+//! last TTL is removed, at a cost of one byte per field.
+//!
+//! Counterpart in C Redis: `listpackEx` of 7.4, which is sorted by expire time.
 //!
 //! ```text
-//! head | field | value | deadline | field | value | deadline | ...
+//! head | field | value | expiry | field | value | expiry | ...
 //!
-//! head       bound in ms (8); id of the hash's record in the wheel of hashes (2), if it has one; a zero byte if that
-//!            fires after the bound, until the hash is filed again; numbers are little endian
-//! deadline   empty, or an integer: ms after the bound
+//! head     lower bound in ms (8); id of the hash's timing wheel record (2), if it has one; a zero byte if that
+//!          record fires after the bound and has not been rescheduled yet; numbers are little endian
+//! expiry   an empty string for no TTL, or an integer: ms after the bound
 //! ```
 
 use crate::base::hash::HashSeed;
@@ -22,29 +23,29 @@ use crate::ds::element::{Elem, Pos};
 use crate::ds::pack::{self, ForwardListpack, ForwardListpackRef, Index};
 
 const NO_TTL: Elem<'static> = Elem::Str(b"");
-/// The bound of a hash whose fields have no deadlines.
+/// The lower bound of a hash without field TTLs.
 const NEVER: Millis = Millis(i64::MAX);
-/// The clock of who wants to see all fields.
+/// The value of `now` that makes all fields visible, including expired ones.
 const IGNORE_TTL: Millis = Millis(i64::MIN);
 
 #[derive(Clone, Debug)]
 pub struct ListpackEx(ForwardListpack);
 
-/// Triples as they are at a point of time: overdue fields are not seen.
+/// A borrowed view of a `ListpackEx` that hides the fields that have expired at `now`.
 #[derive(Clone, Copy, Debug)]
 pub struct ListpackExRef<'a> {
     pack: ForwardListpackRef<'a>,
     now: Millis,
 }
 
-/// What the first element holds.
+/// The header, stored as the first element.
 #[derive(Clone, Copy, Debug)]
 struct Head {
-    /// No deadline is before it. It may lie before the first one, until [`ListpackEx::expire`] finds out.
+    /// A lower bound on all expire times. It may be earlier than the earliest one until `expire` recomputes it.
     bound: Millis,
-    /// The record in the wheel of hashes.
+    /// The id of the hash's timing wheel record.
     record: Option<u16>,
-    /// The record fires after the bound: a deadline has come since that is earlier.
+    /// Whether the record fires after the bound, because an earlier expire time was set after it was scheduled.
     is_late: bool,
 }
 
@@ -77,7 +78,7 @@ impl Head {
         }
     }
 
-    /// Distances wrap around, so that every point of time has one.
+    /// Encodes an expire time as its distance from the bound. The subtraction wraps, so every time is representable.
     fn pack(self, expire_at: Option<Millis>) -> Elem<'static> {
         expire_at.map_or(NO_TTL, |at| Elem::Int(at.0.wrapping_sub(self.bound.0)))
     }
@@ -88,7 +89,7 @@ impl Head {
 }
 
 impl ListpackEx {
-    /// The triples of these fields. Those that have a deadline are named by their numbers, which ascend.
+    /// Converts a listpack of field-value pairs. `expires` lists the expire times by ascending field index.
     pub(super) fn from_pairs(pairs: ForwardListpackRef<'_>, expires: &[(usize, Millis)]) -> ListpackEx {
         let mut pack = ForwardListpack::with_capacity(pairs.byte_len() + pairs.len() / 2 + 2 * Head::LEN);
         let bound = expires.iter().map(|(_, at)| *at).min().unwrap_or(NEVER);
@@ -102,8 +103,8 @@ impl ListpackEx {
             }
         }
         if bound != NEVER {
-            // Deadlines take more than the byte that was kept for each, so the room may have doubled. It would double again
-            // if there were none for the head, which grows when the hash is filed.
+            // Only one byte per expire time was reserved, so the buffer may have doubled. Shrink it, but leave space
+            // for the header to grow when the hash is scheduled, or it would double again.
             let mut bytes = pack.into_bytes();
             bytes.reserve_exact(Head::LEN);
             bytes.shrink_to(bytes.len() + Head::LEN);
@@ -120,13 +121,13 @@ impl ListpackEx {
         self.0.into_bytes()
     }
 
-    /// As they are whatever the time.
+    /// Returns a view that includes expired fields.
     #[inline]
     pub(super) fn as_ref(&self) -> ListpackExRef<'_> {
         ListpackExRef::new(self.0.as_ref().bytes())
     }
 
-    /// Gives a field its value; it keeps its deadline. `true`: the field is new.
+    /// Sets the value of a field and keeps its TTL. Returns true if the field is new.
     pub(super) fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
         let found = self.as_ref().find(field);
         match found {
@@ -140,7 +141,8 @@ impl ListpackEx {
         found.is_none()
     }
 
-    /// Gives a field that is there another value and deadline, if that is not before the bound. `false`: nothing was done.
+    /// Replaces the value and expire time of an existing field. Returns false, without changing anything, if the field
+    /// is missing or `at` is before the bound.
     pub(super) fn replace(&mut self, field: &[u8], value: &[u8], at: Millis) -> bool {
         let (own, head) = (self.as_ref(), self.as_ref().head());
         let Some(found) = (at >= head.bound).then(|| own.find(field)).flatten() else { return false };
@@ -158,7 +160,7 @@ impl ListpackEx {
         found.is_some()
     }
 
-    /// As [`Hash::set_expire`](super::Hash::set_deadline).
+    /// Sets or clears the expire time of a field. See `Hash::set_expire`.
     pub(super) fn set_expire(&mut self, field: &[u8], expire_at: Option<Millis>) -> bool {
         if let Some(at) = expire_at
             && at < self.as_ref().head().bound
@@ -174,7 +176,8 @@ impl ListpackEx {
         had || expire_at.is_some()
     }
 
-    /// As [`Hash::try_set_expires_batched`](super::Hash::set_deadlines_together). `at` is not before the bound.
+    /// Sets the same expire time on many fields. See `Hash::try_set_expires_batched`. `at` must not be before the
+    /// bound.
     pub(super) fn set_expires<'f>(
         &mut self,
         fields: &[&'f [u8]],
@@ -185,7 +188,7 @@ impl ListpackEx {
         let (own, pack) = (self.as_ref(), self.0.as_ref());
         let Some(mut index) = own.index(fields.len(), seed) else { return false };
         let head = own.head();
-        // Places of deadlines, in order.
+        // The sorted positions of the expire times to overwrite.
         let mut chosen = Vec::with_capacity(fields.len());
         for field in fields {
             let Some(pos) = index.find(Elem::parse(field)).map(|field| own.advance(field, 2)) else {
@@ -198,12 +201,13 @@ impl ListpackEx {
                 Err(_) => {}
             }
         }
-        // From the back, so that the other places stay what they are.
+        // Replace from the back, so that the remaining positions stay valid.
         chosen.into_iter().rev().for_each(|pos| self.0.replace_elem(pos, head.pack(Some(at))));
         true
     }
 
-    /// As [`Hash::expire`](super::Hash::expire). The bound is the first deadline afterwards.
+    /// Removes expired fields like [`Hash::expire`](super::Hash::expire), and raises the bound to the earliest
+    /// remaining expire time.
     pub(super) fn expire(&mut self, now: Millis, budget: &mut usize, mut each: impl FnMut(&[u8])) {
         let mut first = NEVER;
         self.rewrite(self.as_ref().head().bound, |field, expire_at| {
@@ -219,7 +223,7 @@ impl ListpackEx {
         self.rewrite(first, |_, _| true);
     }
 
-    /// Counts deadlines from another bound, and drops the fields that `keep` denies.
+    /// Re-encodes the expire times relative to a new `bound`, dropping the fields for which `keep` returns false.
     fn rewrite(&mut self, bound: Millis, mut keep: impl FnMut(Elem<'_>, Option<Millis>) -> bool) {
         let old = self.as_ref().head();
         let head = Head { bound, is_late: old.is_late || bound < old.bound, ..old };
@@ -241,7 +245,7 @@ impl ListpackEx {
 }
 
 impl<'a> ListpackExRef<'a> {
-    /// The triples in these bytes, whatever the time.
+    /// Creates a view that includes expired fields.
     #[inline]
     pub(super) fn new(bytes: &'a [u8]) -> ListpackExRef<'a> {
         ListpackExRef { pack: ForwardListpackRef::new(bytes), now: IGNORE_TTL }
@@ -258,32 +262,32 @@ impl<'a> ListpackExRef<'a> {
     }
 
     fn head(self) -> Head {
-        Head::read(self.pack.get(self.pack.first().expect("the head is always there")))
+        Head::read(self.pack.get(self.pack.first().expect("a ListpackEx starts with its header")))
     }
 
-    /// How many fields there are.
+    /// Returns the number of visible fields.
     pub(super) fn len(self) -> usize {
         if self.now == IGNORE_TTL { self.pack.len() / 3 } else { self.iter().count() }
     }
 
-    /// Where a field is, overdue or not.
+    /// Returns the position of a field, even if it has expired.
     fn find(self, field: &[u8]) -> Option<Pos> {
         self.pack.find_from(self.first_field(), field, 3)
     }
 
-    /// For so many questions after fields, if that pays.
+    /// Returns a field index for `lookups` expected lookups, or `None` if a linear search would be faster.
     pub(super) fn index(self, lookups: usize, seed: HashSeed) -> Option<Index<'a, 3>> {
         Index::new(self.pack, lookups, seed).map(|index| index.starting_at(self.first_field()))
     }
 
-    /// The place behind the head.
+    /// Returns the position after the header.
     fn first_field(self) -> Pos {
         self.pack.first().and_then(|head| self.pack.next(head)).unwrap_or(self.pack.end())
     }
 
-    /// The place of a field's value (1) or deadline (2).
+    /// Returns the position of a field's value (`elements` = 1) or expire time (`elements` = 2).
     fn advance(self, field: Pos, elements: usize) -> Pos {
-        (0..elements).fold(field, |at, _| self.pack.next(at).expect("a field is followed by value and deadline"))
+        (0..elements).fold(field, |at, _| self.pack.next(at).expect("a field is followed by its value and expire time"))
     }
 
     fn expire_at_pos(self, field: Pos) -> Option<Millis> {
@@ -294,29 +298,29 @@ impl<'a> ListpackExRef<'a> {
         self.entry_at(self.find(field)?).map(|(value, _)| value)
     }
 
-    /// The value and the deadline of the field at this place, unless it is overdue.
+    /// Returns the value and expire time of the field at position `at`, or `None` if the field has expired.
     #[inline]
     pub(super) fn entry_at(self, at: Pos) -> Option<(Elem<'a>, Option<Millis>)> {
         let expire_at = self.expire_at_pos(at);
         (!is_hidden(expire_at, self.now)).then(|| (self.pack.get(self.advance(at, 1)), expire_at))
     }
 
-    /// A field's deadline, if it has one, past or not.
+    /// Returns the expire time of a field, even if it has passed.
     pub(super) fn expire_at(self, field: &[u8]) -> Option<Millis> {
         self.expire_at_pos(self.find(field)?)
     }
 
-    /// The first deadline of all, past or not: looks at every field.
+    /// Returns the earliest expire time, even if it has passed. Scans all fields.
     pub(super) fn first_expire(self) -> Option<Millis> {
         ListpackExRef::new(self.bytes()).iter().filter_map(|(_, _, expire_at)| expire_at).min()
     }
 
-    /// See [`HashRef::expire_lower_bound`](super::HashRef::deadline_bound).
+    /// Returns a lower bound on the expire times. See `HashRef::expire_lower_bound`.
     pub(super) fn expire_lower_bound(self) -> Option<Millis> {
         Some(self.head().bound).filter(|&bound| bound != NEVER)
     }
 
-    /// See [`HashRef::filed`](super::HashRef::filed).
+    /// Returns the firing time and id of the hash's timing wheel record. See `HashRef::wheel_record`.
     pub(super) fn wheel_record(self) -> Option<(Millis, u16)> {
         let head = self.head();
         Some((if head.is_late { NEVER } else { head.bound }, head.record?))
@@ -330,13 +334,13 @@ impl<'a> ListpackExRef<'a> {
     }
 }
 
-/// Who reads at this time does not see a field with this deadline.
+/// Returns true if a field with this expire time is invisible at `now`.
 #[inline]
 fn is_hidden(expire_at: Option<Millis>, now: Millis) -> bool {
     now != IGNORE_TTL && expire_at.is_some_and(|at| at <= now)
 }
 
-/// Fields with value and deadline, without those that are overdue.
+/// An iterator over the unexpired fields with their values and expire times.
 pub struct Iter<'a> {
     elements: pack::Iter<'a>,
     head: Head,

@@ -1,6 +1,6 @@
-//! [`Lookup`]: a hash in which one command looks for many fields.
+//! [`Lookup`]: a view of a hash for a command that looks up many fields.
 //!
-//! *Duty:* the answers of [`HashRef`], in a small hash without a search from the front for each. *Does not know:* who asks.
+//! It returns the same results as [`HashRef`], but indexes a small hash to avoid a linear search for each field.
 
 use super::{HashRef, ListpackExRef};
 use crate::base::hash::HashSeed;
@@ -15,7 +15,7 @@ pub enum Lookup<'a> {
 }
 
 impl<'a> Lookup<'a> {
-    /// `questions`: how many fields will be looked for.
+    /// Creates a view for `lookups` expected lookups.
     pub fn new(hash: HashRef<'a>, lookups: usize, seed: HashSeed) -> Lookup<'a> {
         let indexed = match hash {
             HashRef::Packed(pack) => Index::new(pack, lookups, seed).map(Lookup::Pairs),
@@ -27,7 +27,7 @@ impl<'a> Lookup<'a> {
         indexed.unwrap_or(Lookup::Hash(hash))
     }
 
-    /// A field's value.
+    /// Returns the value of a field.
     #[inline]
     pub fn get(&mut self, field: &[u8]) -> Option<Elem<'a>> {
         match self {
@@ -42,7 +42,7 @@ impl<'a> Lookup<'a> {
         }
     }
 
-    /// When a field expires, if it does. `None`: there is no such field.
+    /// Returns the optional expire time of a field, or `None` if the field does not exist.
     pub fn expire_at(&mut self, field: &[u8]) -> Option<Option<Millis>> {
         match self {
             Lookup::Hash(hash) => hash.contains(field).then(|| hash.expire_at(field)),

@@ -1,4 +1,4 @@
-//! Hashes against `HashMap` in both forms, and the thresholds between them.
+//! Tests hashes in every encoding against `HashMap`, and the conversion thresholds.
 
 use super::*;
 use std::collections::{HashMap, HashSet};
@@ -92,7 +92,7 @@ fn random_field_is_uniform() {
     }
 }
 
-/// What a hash whose fields have deadlines must hold: field → value, deadline.
+/// The model of a hash with field TTLs: maps each field to its value and expire time.
 type Model = HashMap<Vec<u8>, (Vec<u8>, Option<Millis>)>;
 
 fn check_expires(hash: &Hash, model: &Model, now: Millis) {
@@ -197,7 +197,8 @@ fn wheel_record_stays_valid_until_an_earlier_ttl_is_set() {
     hash.set_expire(b"c", Some(Millis(50)), limits().seed);
     let (fires_at, record) = hash.as_ref().wheel_record().unwrap();
     assert_eq!((fires_at > Millis(50), record, hash.as_ref().expire_lower_bound()), (true, 7, Some(Millis(50))));
-    // The first deadline went without a look at the others: the record fires early, and finds the next.
+    // Removing the earliest field does not rescan the others, so the record fires early and `expire` finds the next
+    // expire time.
     hash.set_wheel_record(Some((Millis(50), 8)));
     hash.remove(b"c");
     assert_eq!((hash.as_ref().is_due(Millis(50)), hash.as_ref().wheel_record()), (false, Some((Millis(50), 8))));
@@ -273,10 +274,9 @@ fn batched_field_ttls_match_individual_updates() {
     for _ in 0..300 {
         let fields: Vec<_> = (0..6 + rng.below(70)).map(|_| names[rng.index(names.len())].as_bytes()).collect();
         let at = Millis(1000 + (rng.next_u64() >> (20 + rng.below(44))) as i64);
-        assert!(
-            !together
-                .try_set_expires_batched(&fields, Millis(999), limits.seed, |_, _| unreachable!("it is before all"))
-        );
+        assert!(!together.try_set_expires_batched(&fields, Millis(999), limits.seed, |_, _| unreachable!(
+            "a time before the lower bound is not batched"
+        )));
         let mut asked = fields.iter();
         assert!(together.try_set_expires_batched(&fields, at, limits.seed, |field, old| {
             assert_eq!(asked.next(), Some(&field));

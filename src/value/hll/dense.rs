@@ -1,38 +1,39 @@
-//! The dense registers, many at a time.
+//! Bulk merging and packing of the dense HyperLogLog registers.
 //!
-//! *Duty:* 16,384 registers of 6 bits as bytes, and back: [`raise`] and [`pack`]. *Does not know:* headers.
-//! *Invariants:* the vector instructions that a processor may lack are chosen when it runs, and give what the plain way
-//! gives, which a test compares.
-//! *Counterpart in C Redis:* `hllMerge`, `hllDenseSet`; the vector instructions are as those of valkey 8.1.
-//!
-//! Four registers lie in three bytes, and are moved apart as one number of 32 bits:
+//! [`raise`] and [`pack`] convert between 16,384 packed 6-bit registers and one byte per register. Four registers
+//! occupy three bytes and are expanded as one 32-bit number:
 //!
 //! ```text
 //! 00000000 ddddddcc ccccbbbb bbaaaaaa   ↔   00dddddd 00cccccc 00bbbbbb 00aaaaaa
 //! ```
+//!
+//! Invariants: the AVX2 code is selected at run time and gives the same results as the scalar code, which a test
+//! verifies.
+//!
+//! Counterpart in C Redis: `hllMerge`, `hllDenseSet`; the SIMD approach follows Valkey 8.1.
 
 #![allow(unsafe_code)]
 
 use super::{REGISTERS, Registers};
 
-/// Bytes of the registers in the dense form.
+/// The size of the packed dense registers in bytes.
 pub const PACKED: usize = REGISTERS / 4 * 3;
 
-/// Raises each of `registers` to what `packed` has in its place.
+/// Merges the `packed` registers into `registers`, taking the maximum of each.
 pub fn raise(registers: &mut Registers, packed: &[u8; PACKED]) {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
-        // SAFETY: the processor has these instructions.
+        // SAFETY: AVX2 support was just detected.
         return unsafe { avx2::raise(registers, packed) };
     }
     raise_scalar(registers, packed);
 }
 
-/// Writes the registers in the dense form.
+/// Packs `registers` into the dense encoding.
 pub fn pack(registers: &Registers, packed: &mut [u8; PACKED]) {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
-        // SAFETY: the processor has these instructions.
+        // SAFETY: AVX2 support was just detected.
         return unsafe { avx2::pack(registers, packed) };
     }
     pack_scalar(registers, packed);
@@ -54,7 +55,8 @@ fn pack_scalar(registers: &[u8], packed: &mut [u8]) {
     }
 }
 
-/// 32 registers, which are 24 bytes, in each step; the last ones plainly, as 16 bytes are moved where 12 are meant.
+/// AVX2 implementations that process 32 registers (24 bytes) per step. The last step uses scalar code, because each
+/// 16-byte access extends four bytes past the 12 that it needs.
 #[cfg(target_arch = "x86_64")]
 mod avx2 {
     use std::arch::x86_64::*;
@@ -65,13 +67,13 @@ mod avx2 {
 
     #[target_feature(enable = "avx2")]
     pub fn raise(registers: &mut Registers, packed: &[u8; PACKED]) {
-        // The first two bytes of each three, and the last two: each pair holds two registers whole.
+        // Select the first two and the last two bytes of each triple. Each such pair contains two complete registers.
         let pairs = _mm256_broadcastsi128_si256(_mm_setr_epi8(0, 1, 1, 2, 3, 4, 4, 5, 6, 7, 7, 8, 9, 10, 10, 11));
-        // Multiplied, the first pair has its registers where the last one has them: in its upper twelve bits.
+        // The multiplication shifts the first pair's registers into its upper 12 bits, where the second pair has them.
         let align = _mm256_set1_epi32(1 << 16 | 16);
         for step in 0..STEPS {
             let (from, to) = (&packed[24 * step..][..28], &mut registers[32 * step..][..32]);
-            // SAFETY: both halves, and the registers, lie within the slices.
+            // SAFETY: both 16-byte loads and the 32-byte register accesses are within the slices.
             unsafe {
                 let halves = _mm256_loadu2_m128i(from[12..].as_ptr().cast(), from.as_ptr().cast());
                 let x = _mm256_mullo_epi16(_mm256_shuffle_epi8(halves, pairs), align);
@@ -89,11 +91,11 @@ mod avx2 {
         let gather = _mm256_broadcastsi128_si256(_mm_setr_epi8(0, 1, 2, 4, 5, 6, 8, 9, 10, 12, 13, 14, -1, -1, -1, -1));
         for step in 0..STEPS {
             let (from, to) = (&registers[32 * step..][..32], &mut packed[24 * step..][..28]);
-            // SAFETY: the registers, and both halves, lie within the slices. The lower half is written first, as its last
-            // four bytes are those of the upper one.
+            // SAFETY: the 32-byte load and both 16-byte stores are within the slices. The lower half is stored first,
+            // because its last four bytes overlap the upper half.
             unsafe {
                 let x = _mm256_loadu_si256(from.as_ptr().cast());
-                // Two registers are joined by a product and a sum, then two such pairs.
+                // One multiply-add joins two registers, and a second one joins two such pairs.
                 let pairs = _mm256_maddubs_epi16(x, _mm256_set1_epi16(64 << 8 | 1));
                 let joined = _mm256_madd_epi16(pairs, _mm256_set1_epi32(4096 << 16 | 1));
                 let bytes = _mm256_shuffle_epi8(joined, gather);

@@ -1,16 +1,18 @@
-//! From a histogram of registers to the number of elements.
+//! Estimates the cardinality from a histogram of register values.
 //!
-//! *Duty:* Ertl's improved estimator (Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches",
-//! arXiv:1702.01284, algorithm 6), which needs no table and no switch between ranges.
-//! *Invariant:* the same operations on doubles in the same order as Redis, so that the result is the same number.
-//! *Counterpart in C Redis:* `hllCount`, `hllSigma`, `hllTau`.
+//! Uses Ertl's improved estimator (Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches",
+//! arXiv:1702.01284, algorithm 6), which needs no bias table and no switching between ranges.
+//!
+//! Invariants: the floating-point operations and their order are the same as in Redis, so the results are identical.
+//!
+//! Counterpart in C Redis: `hllCount`, `hllSigma`, `hllTau`.
 
 use super::{Histogram, REGISTERS, RUN_BITS};
 
 /// 1 / (2 ln 2)
 const ALPHA: f64 = 0.721_347_520_444_481_7;
 
-/// The number of elements that registers of this histogram stand for.
+/// Returns the estimated cardinality for a register histogram.
 pub fn estimate(histogram: &Histogram) -> u64 {
     let m = REGISTERS as f64;
     let full = histogram[RUN_BITS as usize + 1] as f64;
@@ -20,11 +22,12 @@ pub fn estimate(histogram: &Histogram) -> u64 {
     }
     z += m * sigma(histogram[0] as f64 / m);
     let estimate = (ALPHA * m * m / z).round();
-    // Registers with values that no hash gives may say "infinitely many", which C converts to this.
+    // Register values that no hash can produce may yield an infinite estimate. Return what the C cast yields in that
+    // case.
     if estimate < i64::MAX as f64 { estimate as u64 } else { i64::MIN as u64 }
 }
 
-/// The part of the registers that are still zero.
+/// Computes the correction term for the fraction `x` of registers that are zero.
 fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
@@ -41,7 +44,7 @@ fn sigma(mut x: f64) -> f64 {
     }
 }
 
-/// The part of the registers that are full.
+/// Computes the correction term for saturated registers. `x` is the fraction of registers that are not saturated.
 fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;

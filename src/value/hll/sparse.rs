@@ -1,32 +1,33 @@
-//! The sparse form: registers as runs of equal values.
+//! The sparse HyperLogLog encoding, which run-length encodes the registers.
 //!
-//! *Duty:* walk over the runs, and raise one register among them. *Invariants:* a value above [`VALUE_MAX`] has no
-//! place here; a string never grows beyond the limit that the caller gives. What is left behind is what Redis leaves,
-//! neighbours that could be one run but are not included: only those near the change are looked at.
-//! *Counterpart in C Redis:* `hllSparseSet` and its opcodes.
+//! Invariants: values above [`VALUE_MAX`] cannot be represented, and the string never grows beyond the caller's limit.
+//! The output is byte-identical to that of Redis, which merges only the runs near a change and leaves other mergeable
+//! runs as they are.
+//!
+//! Counterpart in C Redis: `hllSparseSet` and its opcodes.
 //!
 //! ```text
-//! 00llllll            1 to 64 registers are 0
-//! 01llllll llllllll   1 to 16,384 registers are 0
-//! 1vvvvvll            1 to 4 registers are 1 to 32
+//! 00llllll            ZERO:  1 to 64 registers are 0
+//! 01llllll llllllll   XZERO: 1 to 16,384 registers are 0
+//! 1vvvvvll            VAL:   1 to 4 registers have a value from 1 to 32
 //! ```
 
 use super::{Corrupt, HEADER, REGISTERS};
 
-/// The highest value of a run.
+/// The largest register value that the sparse encoding can represent.
 const VALUE_MAX: u8 = 32;
-/// The longest runs: of zeros in one byte, of a value.
+/// The maximum length of a one-byte run of zeros. `VALUES_MAX` is the maximum for a non-zero run.
 const SHORT_ZEROS_MAX: usize = 64;
 const VALUES_MAX: usize = 4;
-/// How many runs are looked at after a change, in search of two that can be one.
+/// The number of runs examined for merging after a change.
 const MERGE_STEPS: usize = 5;
 
-/// Registers side by side with the same value.
+/// A run of consecutive registers with the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
     pub value: u8,
     pub len: usize,
-    /// Bytes that it takes.
+    /// The encoded size in bytes.
     size: usize,
 }
 
@@ -39,7 +40,7 @@ impl Run {
         if value == 0 { Run::zeros(len) } else { Run { value, len, size: 1 } }
     }
 
-    /// A run of zeros in two bytes, however few they are.
+    /// Returns true for the two-byte XZERO opcode, regardless of the run's length.
     pub fn is_long(&self) -> bool {
         self.size == 2
     }
@@ -49,13 +50,13 @@ impl Run {
         let low = (first & 0x3f) as usize;
         Some(match first >> 6 {
             0 => Run { value: 0, len: low + 1, size: 1 },
-            // A second byte that was cut off reads as 0.
+            // A truncated second byte is read as 0.
             1 => Run { value: 0, len: (low << 8 | rest.first().map_or(0, |&b| b as usize)) + 1, size: 2 },
             _ => Run { value: (first >> 2 & 0x1f) + 1, len: (first & 3) as usize + 1, size: 1 },
         })
     }
 
-    /// Its bytes are the first `size` of these.
+    /// Encodes the run. Only the first `size` bytes of the result are used.
     fn encode(self) -> [u8; 2] {
         let len = self.len - 1;
         match self.value {
@@ -70,7 +71,7 @@ impl Run {
     }
 }
 
-/// The runs of a sparse HyperLogLog, each with the place of its first byte.
+/// Iterates over the runs of a sparse HyperLogLog and their byte offsets.
 pub fn runs(hll: &[u8]) -> impl Iterator<Item = (usize, Run)> {
     let mut at = HEADER;
     std::iter::from_fn(move || {
@@ -80,8 +81,8 @@ pub fn runs(hll: &[u8]) -> impl Iterator<Item = (usize, Run)> {
     })
 }
 
-/// Calls `visit` for each run with the index of its first register. They must be exactly as many as there are; a run
-/// is only visited when it lies within them.
+/// Calls `visit` with the first register index of each run and the run. Fails unless the runs cover exactly `REGISTERS`
+/// registers. A run that extends past the last register is not visited.
 pub(super) fn for_each_run(hll: &[u8], mut visit: impl FnMut(usize, Run)) -> Result<(), Corrupt> {
     let mut index = 0;
     for (_, run) in runs(hll) {
@@ -97,11 +98,11 @@ pub(super) fn for_each_run(hll: &[u8], mut visit: impl FnMut(usize, Run)) -> Res
 pub(super) enum Raised {
     No,
     Yes,
-    /// Only the dense form can hold it.
+    /// The update requires the dense encoding.
     TooLarge,
 }
 
-/// A run's first byte and first register.
+/// The byte offset and first register index of a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct RunPos {
     at: usize,
@@ -112,7 +113,8 @@ impl RunPos {
     pub(super) const FIRST: RunPos = RunPos { at: HEADER, index: 0 };
 }
 
-/// A place some runs in front of the one with this register, or `from`.
+/// Skips quickly to a position a few runs before the one that contains register `index`. Returns `from` if it is
+/// already close.
 fn seek_near(hll: &[u8], from: RunPos, index: usize) -> RunPos {
     let (mut before, mut pos) = (from, from);
     while let Some((bytes, registers)) = hll.get(pos.at..).and_then(<[u8]>::first_chunk).and_then(skip_eight_bytes)
@@ -123,8 +125,9 @@ fn seek_near(hll: &[u8], from: RunPos, index: usize) -> RunPos {
     before
 }
 
-/// The bytes and the registers of the runs that begin in eight bytes, without a branch on the kind of each, which the
-/// processor cannot foresee. `None` where three bytes in a row look like the first of two: no writer leaves that.
+/// Returns the total bytes and registers of the runs that start in the first eight bytes. Branch-free, because the
+/// opcode types are unpredictable. Returns `None` if three consecutive bytes look like the start of an XZERO, which no
+/// writer produces.
 #[inline(always)]
 fn skip_eight_bytes(bytes: &[u8; 9]) -> Option<(usize, usize)> {
     const ONES: u64 = u64::MAX / 0xff;
@@ -132,7 +135,7 @@ fn skip_eight_bytes(bytes: &[u8; 9]) -> Option<(usize, usize)> {
     let sum = |word: u64| ((word & (0xff * PAIRS)) + (word >> 8 & (0xff * PAIRS))).wrapping_mul(PAIRS) >> 48;
     let ([first @ .., _], [_, next @ ..]) = (*bytes, *bytes);
     let (word, next) = (u64::from_le_bytes(first), u64::from_le_bytes(next));
-    // A 1 in each byte of that kind.
+    // Each of these masks has a 1 in every byte that looks like that opcode.
     let values = word >> 7 & ONES;
     let like_long = word >> 6 & !values & ONES;
     if like_long & like_long << 8 & like_long << 16 != 0 {
@@ -146,7 +149,8 @@ fn skip_eight_bytes(bytes: &[u8; 9]) -> Option<(usize, usize)> {
     Some((8 + (long >> 56) as usize, registers as usize))
 }
 
-/// Raises one register. The search begins at `from`, which then says where the one for a higher register may begin.
+/// Raises one register. The search starts at `from`, which is updated so that a search for a higher register can resume
+/// there.
 pub(super) fn raise(
     hll: &mut Vec<u8>,
     from: &mut RunPos,
@@ -166,8 +170,8 @@ pub(super) fn raise(
         (earlier, before) = (before, pos);
         pos = RunPos { at: pos.at + run.size, index: pos.index + run.len };
     };
-    // The run before may grow over this register and those behind it. Who raises one of them must know which run is in
-    // front of that one.
+    // Merging may extend the previous run over this register and later ones. The next search needs that run's
+    // predecessor, so it resumes two runs back.
     *from = if before == *from { RunPos::FIRST } else { earlier };
     let (at, first) = (pos.at, pos.index);
     if run.value >= value {
@@ -186,7 +190,7 @@ pub(super) fn raise(
     if split.len() > run.size && hll.len() + split.len() - run.size > max_bytes {
         return Ok(Raised::TooLarge);
     }
-    // A last run whose second byte was missing counts with it, as it does in the reference.
+    // A truncated final XZERO counts as two bytes, as in Redis 7.0.
     let len = hll.len() + split.len() - run.size;
     let tail = old_end..hll.len();
     hll.resize(hll.len().max(at + split.len() + tail.len()), 0);
@@ -197,7 +201,7 @@ pub(super) fn raise(
     Ok(Raised::Yes)
 }
 
-/// Makes one run of two with the same value where that fits, among the first few from `at` on.
+/// Merges adjacent runs with the same value where possible, within `MERGE_STEPS` steps from `at`.
 fn join_neighbours(hll: &mut Vec<u8>, mut at: usize) {
     for _ in 0..MERGE_STEPS {
         let Some(run) = hll.get(at..).and_then(Run::read) else {

@@ -1,4 +1,4 @@
-//! The forms against each other, and against what they must never do.
+//! Tests the sparse and dense encodings against each other and against corrupt input.
 
 use super::*;
 use crate::base::rng::Rng;
@@ -70,7 +70,7 @@ fn sparse_runs_agree_with_a_model_register_by_register() {
     let mut rng = Rng::new(5);
     let (mut hll, mut model) = (empty(), [0u8; REGISTERS]);
     for _ in 0..4000 {
-        // Close together, so that runs are split, filled up and joined.
+        // Use a narrow index range, so that runs are split, filled and merged.
         let (index, value) = (8000 + rng.index(300), 1 + rng.index(4) as u8);
         assert_eq!(raise(&mut hll, index, value, NO_LIMIT), Ok(value > model[index]));
         model[index] = model[index].max(value);

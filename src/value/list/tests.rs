@@ -1,4 +1,4 @@
-//! Lists that grow, shrink and change their form, against a vector.
+//! Tests lists against a vector while they grow, shrink and change encoding.
 
 use super::*;
 use crate::base::hash::HashSeed;

@@ -1,24 +1,24 @@
-//! Members of several sets, gathered or looked for in many steps.
+//! Helpers for set operations that involve many members.
 //!
-//! *Duty:* [`DistinctMembers`], each member once, found by its hash; [`Lookup`], a set in which many members will be looked
-//! for. *Does not know:* what the members are gathered for. *Invariants:* members lie where they lay; only places are kept.
+//! `DistinctMembers` deduplicates members by hash, borrowing them instead of copying. [`Lookup`] speeds up many
+//! membership tests on one set.
 
 use super::{MemberProbe, SetRef};
 use crate::base::hash::HashSeed;
 use crate::ds::element::Elem;
 use crate::ds::pack::Index;
 
-/// Some members, each once, in the order in which they came.
+/// A temporary set of borrowed members, in insertion order.
 pub struct DistinctMembers<'a> {
     seed: HashSeed,
     members: Vec<Elem<'a>>,
-    /// The number of a member from 1 on, and above it what its hash has beside the number of a slot; 0 is free. A power
-    /// of two of them, more than twice as many as members.
+    /// An open-addressing table. Each slot holds a member's index plus one in its low bits and the upper bits of its
+    /// hash; 0 means empty. The length is a power of two and more than twice the number of members.
     slots: Vec<u64>,
 }
 
 impl<'a> DistinctMembers<'a> {
-    /// With room for so many members.
+    /// Creates an empty set with space for `capacity` members.
     pub fn new(capacity: usize, seed: HashSeed) -> DistinctMembers<'a> {
         DistinctMembers {
             seed,
@@ -27,7 +27,7 @@ impl<'a> DistinctMembers<'a> {
         }
     }
 
-    /// The number of the member, or the free slot where it would be, and what to write there.
+    /// Returns `Ok` with the member's index, or `Err` with a free slot and the value to store there.
     #[inline(always)]
     fn find(&self, member: Elem<'_>) -> Result<usize, (usize, u64)> {
         let (hash, mask) = (member.hash(&self.seed), self.slots.len() - 1);
@@ -46,7 +46,7 @@ impl<'a> DistinctMembers<'a> {
         }
     }
 
-    /// Adds a member. If it is there already, tells its number instead.
+    /// Adds a member and returns `None`, or returns its index if it is already present.
     #[inline(always)]
     pub fn insert(&mut self, member: Elem<'a>) -> Option<usize> {
         let member = member.canonical();
@@ -63,7 +63,7 @@ impl<'a> DistinctMembers<'a> {
         None
     }
 
-    /// How many came before this one, if it is among them.
+    /// Returns the insertion index of a member, if it is present.
     pub fn index_of(&self, member: Elem<'_>) -> Option<usize> {
         self.find(member.canonical()).ok()
     }
@@ -80,14 +80,14 @@ impl<'a> DistinctMembers<'a> {
     }
 }
 
-/// A set in which members are looked for.
+/// A view of a set for many membership tests. A packed set gets a temporary index.
 pub enum Lookup<'a> {
     Set(SetRef<'a>),
     Indexed(Index<'a, 1>),
 }
 
 impl<'a> Lookup<'a> {
-    /// `questions`: how many members will be looked for.
+    /// Creates a view for `lookups` expected lookups.
     pub fn new(set: SetRef<'a>, lookups: usize, seed: HashSeed) -> Lookup<'a> {
         match set {
             SetRef::Packed(pack) => Index::new(pack, lookups, seed).map_or(Lookup::Set(set), Lookup::Indexed),
@@ -102,7 +102,7 @@ impl<'a> Lookup<'a> {
         }
     }
 
-    /// [`Lookup::contains`] for a member that is looked for in several sets.
+    /// Like [`Lookup::contains`], for a member that is looked up in several sets.
     #[inline]
     pub fn has(&mut self, wanted: &mut MemberProbe<'a>) -> bool {
         match self {

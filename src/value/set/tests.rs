@@ -1,4 +1,4 @@
-//! All forms against a `BTreeSet`, and the thresholds between them.
+//! Tests sets in every encoding against a `BTreeSet`, and the conversion thresholds.
 
 use std::collections::BTreeSet;
 
@@ -69,7 +69,7 @@ fn set_matches_btree_set_model() {
             Set::Table(_) => 2,
         });
     }
-    assert_eq!(encodings.len(), 3, "each form was tried");
+    assert_eq!(encodings.len(), 3, "every encoding was covered");
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn from_distinct_matches_individual_inserts() {
                 _ => format!("{number:070}"),
             };
             let string = &*string.into_bytes().leak();
-            // A member of a table comes as a text, whatever it is.
+            // A hash table yields even its integer members as strings.
             distinct.insert(if rng.below(2) == 0 { Elem::Str(string) } else { Elem::parse(string) });
             set.insert(string, &limits);
         }

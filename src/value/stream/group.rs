@@ -1,9 +1,9 @@
-//! [`Group`]: a consumer group, what it has delivered, and to whom.
+//! [`Group`]: a consumer group with its consumers and pending entries list (PEL).
 //!
-//! *Duty:* keep consumers and pending entries in step: who has what, since when, how often. *Does not know:* the
-//! entries themselves, the clock. *Invariants:* every pending entry belongs to one consumer and stands in that
-//! consumer's set; a [`ConsumerId`] is good until its consumer is removed. *Counterpart in C Redis:* `streamCG`,
-//! `streamConsumer`, `streamNACK`.
+//! Invariants: every pending entry belongs to exactly one consumer and is also in that consumer's PEL. A [`ConsumerId`]
+//! is valid until its consumer is removed.
+//!
+//! Counterpart in C Redis: `streamCG`, `streamConsumer`, `streamNACK`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,42 +14,42 @@ pub const UNKNOWN: i64 = -1;
 
 #[derive(Clone, Debug, Default)]
 pub struct Group {
-    /// The greatest id delivered.
+    /// The last delivered id.
     pub last_id: StreamId,
-    /// How many entries were read, or [`UNKNOWN`].
+    /// The number of entries that the group has read, or [`UNKNOWN`].
     pub entries_read: i64,
     pub(super) pending: BTreeMap<StreamId, Pending>,
-    /// The pending entries by the time of their delivery, from the first question for it on.
+    /// An index of the pending entries by delivery time, built on first use.
     by_time: Option<BTreeSet<(i64, StreamId)>>,
     consumers: Vec<Option<Consumer>>,
-    /// The consumers in the order of their names.
+    /// The consumer ids, sorted by consumer name.
     order: Vec<ConsumerId>,
     free: Vec<ConsumerId>,
 }
 
-/// A consumer's place in its group.
+/// The index of a consumer within its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerId(u32);
 
 impl ConsumerId {
-    /// The owner of an entry that has none yet, while a group is being loaded.
+    /// The placeholder owner of a pending entry while its group is being loaded.
     pub(super) const NONE: ConsumerId = ConsumerId(u32::MAX);
 }
 
-/// An entry delivered and not acknowledged.
+/// An entry that was delivered but not yet acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
-    /// Unix milliseconds.
+    /// The time of the last delivery, in Unix milliseconds.
     pub delivery_time: i64,
     pub delivery_count: u64,
     pub consumer: ConsumerId,
 }
 
-/// The greatest number of deliveries that a command can say. XNACK FATAL marks with it what nobody can handle.
+/// The largest delivery count that a command can set. XNACK FATAL uses it to mark an entry that cannot be processed.
 pub const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
 impl Pending {
-    /// How many deliveries there are after one more; the mark stays.
+    /// Returns the delivery count after one more delivery, saturating at `DELIVERIES_MAX`.
     pub fn next_delivery_count(&self) -> u64 {
         self.delivery_count.saturating_add(1).min(DELIVERIES_MAX)
     }
@@ -58,9 +58,9 @@ impl Pending {
 #[derive(Clone, Debug)]
 pub struct Consumer {
     name: Box<[u8]>,
-    /// When it last asked for something, Unix milliseconds.
+    /// The time of the consumer's last attempted read or claim, in Unix milliseconds.
     pub seen_time: i64,
-    /// When it last got something, Unix milliseconds; below zero: never.
+    /// The time of the consumer's last successful read or claim, in Unix milliseconds. Negative if there was none.
     pub active_time: i64,
     pub(super) pending: BTreeSet<StreamId>,
 }
@@ -70,7 +70,7 @@ impl Consumer {
         &self.name
     }
 
-    /// What is pending with it, in order.
+    /// Returns the ids in this consumer's PEL.
     pub fn pending(&self) -> &BTreeSet<StreamId> {
         &self.pending
     }
@@ -81,18 +81,19 @@ impl Group {
         Group { last_id, entries_read, ..Group::default() }
     }
 
-    /// What is pending, in order.
+    /// Returns the group's PEL, sorted by id.
     pub fn pending(&self) -> &BTreeMap<StreamId, Pending> {
         &self.pending
     }
 
-    /// The times of delivery of what is pending, with the ids; the earliest first.
+    /// Returns the delivery times and ids of the pending entries, earliest first. Builds the index on first use.
     pub fn by_time(&mut self) -> &BTreeSet<(i64, StreamId)> {
         let pending = &self.pending;
         self.by_time.get_or_insert_with(|| pending.iter().map(|(id, entry)| (entry.delivery_time, *id)).collect())
     }
 
-    /// A pending entry has another time of delivery; `None`: it was not, or is not any more, pending.
+    /// Updates the delivery time index for `id`. `from` is `None` for a new pending entry, and `to` is `None` for a
+    /// removed one.
     fn update_time_index(&mut self, id: StreamId, from: Option<i64>, to: Option<i64>) {
         if let Some(by_time) = &mut self.by_time {
             if let Some(time) = from {
@@ -106,17 +107,17 @@ impl Group {
         self.order.len()
     }
 
-    /// The consumers in the order of their names.
+    /// Iterates over the consumers, sorted by name.
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = &Consumer> {
         self.order.iter().map(|id| self.consumer(*id))
     }
 
     pub fn consumer(&self, id: ConsumerId) -> &Consumer {
-        self.consumers[id.0 as usize].as_ref().expect("an id outlives its consumer nowhere")
+        self.consumers[id.0 as usize].as_ref().expect("a consumer id is used only while its consumer exists")
     }
 
     pub fn consumer_mut(&mut self, id: ConsumerId) -> &mut Consumer {
-        self.consumers[id.0 as usize].as_mut().expect("an id outlives its consumer nowhere")
+        self.consumers[id.0 as usize].as_mut().expect("a consumer id is used only while its consumer exists")
     }
 
     fn search(&self, name: &[u8]) -> Result<usize, usize> {
@@ -127,7 +128,7 @@ impl Group {
         self.search(name).ok().map(|at| self.order[at])
     }
 
-    /// A new consumer, seen at `now`; none if there is one of that name.
+    /// Adds a consumer with `now` as its seen time. Returns `None` if the name is already in use.
     pub fn add_consumer(&mut self, name: &[u8], now: i64) -> Option<ConsumerId> {
         let at = self.search(name).err()?;
         let consumer = Consumer { name: name.into(), seen_time: now, active_time: -1, pending: BTreeSet::new() };
@@ -143,11 +144,12 @@ impl Group {
         Some(id)
     }
 
-    /// Removes a consumer and what is pending with it, and tells how much that was.
+    /// Removes a consumer and its pending entries. Returns the number of those entries, or `None` if the consumer does
+    /// not exist.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let at = self.search(name).ok()?;
         let id = self.order.remove(at);
-        let consumer = self.consumers[id.0 as usize].take().expect("it was just found");
+        let consumer = self.consumers[id.0 as usize].take().expect("the consumer was just found");
         self.free.push(id);
         for id in &consumer.pending {
             let before = self.pending.remove(id);
@@ -156,14 +158,14 @@ impl Group {
         Some(consumer.pending.len())
     }
 
-    /// An entry was delivered for the first time, or anew after the group was set back: its count begins at one.
+    /// Records a first delivery, or a new one after the group's last id was set back. The delivery count starts at 1.
     pub fn deliver(&mut self, id: StreamId, consumer: ConsumerId, now: i64) -> Pending {
         let pending = Pending { delivery_time: now, delivery_count: 1, consumer };
         self.set_pending(id, pending);
         pending
     }
 
-    /// Makes `pending` what is known of `id`, whoever had it before.
+    /// Inserts or replaces the PEL entry for `id`, transferring it from any previous consumer.
     pub fn set_pending(&mut self, id: StreamId, pending: Pending) {
         let before = self.pending.insert(id, pending);
         self.update_time_index(id, before.map(|before| before.delivery_time), Some(pending.delivery_time));
@@ -177,7 +179,7 @@ impl Group {
         self.consumer_mut(pending.consumer).pending.insert(id);
     }
 
-    /// Takes an entry off the pending ones.
+    /// Removes an entry from the PEL and returns it.
     pub fn acknowledge(&mut self, id: StreamId) -> Option<Pending> {
         let pending = self.pending.remove(&id)?;
         self.update_time_index(id, Some(pending.delivery_time), None);
@@ -185,7 +187,7 @@ impl Group {
         Some(pending)
     }
 
-    /// Notes that an entry was delivered once more to the consumer that has it.
+    /// Records another delivery of a pending entry to its current consumer.
     pub fn deliver_again(&mut self, id: StreamId, now: i64) {
         if let Some(pending) = self.pending.get_mut(&id) {
             let before = std::mem::replace(&mut pending.delivery_time, now);
@@ -194,9 +196,9 @@ impl Group {
         }
     }
 
-    /// Heap bytes.
+    /// Estimates the heap usage in bytes.
     pub fn memory(&self) -> usize {
-        /// What a map takes for an entry, at the filling that ascending keys give it.
+        /// The bytes per pending entry in both PELs. Ascending inserts leave the B-tree nodes half full.
         const PENDING: usize = (size_of::<StreamId>() * 2 + size_of::<Pending>()) * 2;
         const SAMPLES: usize = 16;
         let (sampled, count) = (self.consumers().take(SAMPLES), self.consumer_count());

@@ -1,8 +1,8 @@
-//! [`StreamId`]: a point in a stream, milliseconds and a number within them.
+//! [`StreamId`]: a stream entry id, consisting of a millisecond time and a sequence number.
 //!
-//! *Duty:* order, neighbours and texts of ids. *Does not know:* entries, commands.
-//! *Invariants:* the order is that of the 128-bit number `ms:seq`. *Counterpart in C Redis:* `streamID`,
-//! `streamCompareID`, `streamGenericParseIDOrReply`.
+//! Ids are ordered like the 128-bit number `ms:seq`.
+//!
+//! Counterpart in C Redis: `streamID`, `streamCompareID`, `streamGenericParseIDOrReply`.
 
 use crate::base::num;
 
@@ -12,10 +12,10 @@ pub struct StreamId {
     pub seq: u64,
 }
 
-/// Longer texts are no ids.
+/// The maximum length of an id argument in bytes.
 const MAX_ARG_LEN: usize = 127;
 
-/// Room for the longest text of an id.
+/// A buffer large enough for any formatted id.
 pub type IdBuf = [u8; 41];
 
 impl StreamId {
@@ -30,7 +30,7 @@ impl StreamId {
         self == StreamId::MIN
     }
 
-    /// The id that follows; none after the last one.
+    /// Returns the next id, or `None` for the maximum id.
     pub fn next(self) -> Option<StreamId> {
         match self.seq.checked_add(1) {
             Some(seq) => Some(StreamId { ms: self.ms, seq }),
@@ -38,7 +38,7 @@ impl StreamId {
         }
     }
 
-    /// The id before; none before the first one.
+    /// Returns the previous id, or `None` for the minimum id.
     pub fn previous(self) -> Option<StreamId> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(StreamId { ms: self.ms, seq }),
@@ -46,7 +46,7 @@ impl StreamId {
         }
     }
 
-    /// As it stands in RDB files: both halves, most significant byte first.
+    /// Returns the RDB representation: `ms` and then `seq`, both big endian.
     pub fn to_bytes(self) -> [u8; 16] {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&self.ms.to_be_bytes());
@@ -59,7 +59,7 @@ impl StreamId {
         StreamId { ms: half(0), seq: half(8) }
     }
 
-    /// The text, in `buf`.
+    /// Formats the id as `ms-seq` into `buf`.
     pub fn format(self, buf: &mut IdBuf) -> &[u8] {
         let mut digits = [0; num::MAX_DECIMAL_LEN];
         let ms = num::format_u64(self.ms, &mut digits);
@@ -76,7 +76,7 @@ impl StreamId {
         self.format(&mut [0; 41]).to_vec()
     }
 
-    /// An id as commands give it: `ms-seq`, or `ms` alone with `missing` as its sequence.
+    /// Parses an id argument: `ms-seq`, or just `ms`, in which case `missing` is the sequence number.
     pub fn parse(arg: &[u8], missing: u64) -> Option<StreamId> {
         match IdArg::parse(arg, missing)? {
             IdArg::Full(id) => Some(id),
@@ -84,7 +84,7 @@ impl StreamId {
         }
     }
 
-    /// [`StreamId::parse`] that takes `-` and `+` too: the least and the greatest id.
+    /// Like [`StreamId::parse`], but also accepts `-` and `+` for the minimum and maximum id.
     pub fn parse_or_end(arg: &[u8], missing: u64) -> Option<StreamId> {
         match arg {
             b"-" => Some(StreamId::MIN),
@@ -94,16 +94,16 @@ impl StreamId {
     }
 }
 
-/// What an id argument of XADD says.
+/// The parsed id argument of XADD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IdArg {
     Full(StreamId),
-    /// `ms-*`: the sequence is the stream's to choose.
+    /// `ms-*`: the stream chooses the sequence number.
     Milliseconds(u64),
 }
 
 impl IdArg {
-    /// Quirk: a zero byte ends the text, since the reference reads it as a C string.
+    /// Parses an id argument. A zero byte ends the input, because Redis 7.0 reads it as a C string.
     pub fn parse(arg: &[u8], missing: u64) -> Option<IdArg> {
         if arg.len() > MAX_ARG_LEN {
             return None;

@@ -1,9 +1,10 @@
-//! [`Loading`]: a stream put together from the parts that an RDB file or a DUMP payload holds.
+//! `StreamLoader`: builds a stream from the decoded parts of an RDB file or a DUMP payload.
 //!
-//! *Duty:* take the parts in the order in which they stand there, and refuse what no stream could be. *Does not
-//! know:* how the parts are coded. *Invariants:* what [`Loading::finish`] gives is a stream whose invariants hold; the
-//! room taken is in proportion to the bytes that came in. *Counterpart in C Redis:* the stream part of
-//! `rdbLoadObject`.
+//! The caller decodes the parts and passes them in file order. The loader rejects inconsistent input.
+//!
+//! Invariants: `finish` returns a valid stream, and memory use is proportional to the input size.
+//!
+//! Counterpart in C Redis: the stream part of `rdbLoadObject`.
 
 use std::collections::btree_map::Entry as Slot;
 
@@ -19,12 +20,12 @@ pub struct StreamLoader {
     stream: Stream,
 }
 
-/// The figures behind the nodes.
+/// The stream metadata that follows the nodes in a file.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamMeta {
     pub length: u64,
     pub last_id: StreamId,
-    /// Missing in files of 6.2 and before: greatest deleted id and number of entries added.
+    /// The maximum deleted id and the number of entries ever added. Absent in files from Redis 6.2 and earlier.
     pub added: Option<(StreamId, u64)>,
 }
 
@@ -33,7 +34,7 @@ impl StreamLoader {
         StreamLoader::default()
     }
 
-    /// The next node.
+    /// Validates and appends the next node.
     pub fn node(&mut self, first: StreamId, listpack: &[u8]) -> Result<(), Reason> {
         let node = Node::from_listpack(first, listpack)?;
         let before = self.log.last_id;
@@ -44,12 +45,12 @@ impl StreamLoader {
         });
         if let Some((first_entry, last_entry)) = walk.next() {
             if self.log.length > 0 && first_entry <= before {
-                return Err("nodes do not ascend");
+                return Err("node IDs are not in ascending order");
             }
             self.log.last_id = last_entry;
         }
         self.log.length += entries;
-        if self.log.push_node(node) { Ok(()) } else { Err("nodes do not ascend") }
+        if self.log.push_node(node) { Ok(()) } else { Err("node IDs are not in ascending order") }
     }
 
     /// Returns the number of entries in the nodes so far.
@@ -57,14 +58,14 @@ impl StreamLoader {
         self.log.length
     }
 
-    /// What follows the nodes.
+    /// Validates and applies the metadata. Called after the last node.
     pub fn meta(&mut self, meta: StreamMeta) -> Result<(), Reason> {
         let log = &mut self.log;
         if meta.length != log.length {
-            return Err("the length is not the number of entries");
+            return Err("the stream length does not match the number of entries");
         }
         if log.length > 0 && meta.last_id < log.last_id {
-            return Err("the last id is below that of the last entry");
+            return Err("the last ID is smaller than the ID of the last entry");
         }
         log.last_id = meta.last_id;
         (log.max_deleted_id, log.entries_added) = meta.added.unwrap_or((StreamId::MIN, meta.length));
@@ -72,7 +73,8 @@ impl StreamLoader {
         Ok(())
     }
 
-    /// The next group; `entries_read` is missing in files of 6.2 and before. Its parts are given to it.
+    /// Adds a consumer group and returns a loader for its PEL and consumers. `entries_read` is absent in files from
+    /// Redis 6.2 and earlier.
     pub fn group(
         &mut self,
         name: &[u8],
@@ -81,7 +83,7 @@ impl StreamLoader {
     ) -> Result<GroupLoader<'_>, Reason> {
         let entries_read = entries_read.unwrap_or_else(|| self.log.added_up_to(last_id).unwrap_or(UNKNOWN));
         match self.stream.body.groups.entry(name.into()) {
-            Slot::Occupied(_) => Err("two groups of one name"),
+            Slot::Occupied(_) => Err("duplicate consumer group name"),
             Slot::Vacant(slot) => Ok(GroupLoader { group: slot.insert(Group::new(last_id, entries_read)), owned: 0 }),
         }
     }
@@ -92,7 +94,7 @@ impl StreamLoader {
     }
 }
 
-/// A group on its way in: first all that is pending, then the consumers, each with what is pending with it.
+/// The loader for one consumer group. It receives the group's PEL first, and then each consumer with its own PEL.
 #[derive(Debug)]
 pub struct GroupLoader<'a> {
     group: &'a mut Group,
@@ -105,20 +107,21 @@ impl GroupLoader<'_> {
         let pending = Pending { delivery_time, delivery_count, consumer: ConsumerId::NONE };
         match self.group.pending.insert(id, pending) {
             None => Ok(()),
-            Some(_) => Err("an id is pending twice"),
+            Some(_) => Err("duplicate ID in a group's PEL"),
         }
     }
 
-    /// The next consumer; `active_time` is missing in files of 7.0 and before.
+    /// Adds a consumer. `active_time` is absent in files from Redis 7.0 and earlier.
     pub fn consumer(&mut self, name: &[u8], seen_time: i64, active_time: Option<i64>) -> Result<ConsumerId, Reason> {
         let id = self.group.add_consumer(name, seen_time).ok_or("Duplicate stream consumer detected")?;
         self.group.consumer_mut(id).active_time = active_time.unwrap_or(seen_time);
         Ok(id)
     }
 
-    /// An id that is pending with `consumer`.
+    /// Assigns the pending entry `id` to `consumer`.
     pub fn assign(&mut self, consumer: ConsumerId, id: StreamId) -> Result<(), Reason> {
-        let pending = self.group.pending.get_mut(&id).ok_or("a consumer has what is not pending")?;
+        let pending =
+            self.group.pending.get_mut(&id).ok_or("a consumer's PEL entry is missing from the group's PEL")?;
         if pending.consumer != ConsumerId::NONE {
             return Err("Stream consumer PEL entry already has a consumer assigned");
         }
@@ -128,8 +131,8 @@ impl GroupLoader<'_> {
         Ok(())
     }
 
-    /// An id that XNACK of Redis 8.8 took from its consumer. It belongs to the consumer without a name, as XPENDING
-    /// shows it there, so that XCLAIM and XAUTOCLAIM find it.
+    /// Assigns a pending entry that XNACK in Redis 8.8 released from its consumer. It goes to the consumer with the
+    /// empty name, which is how XPENDING shows it in Redis, so that XCLAIM and XAUTOCLAIM can find it.
     pub fn assign_released(&mut self, id: StreamId) -> Result<(), Reason> {
         let unnamed = match self.group.find(b"") {
             Some(unnamed) => unnamed,
@@ -139,6 +142,6 @@ impl GroupLoader<'_> {
     }
 
     pub fn finish(self) -> Result<(), Reason> {
-        if self.owned == self.group.pending.len() { Ok(()) } else { Err("an entry is pending with nobody") }
+        if self.owned == self.group.pending.len() { Ok(()) } else { Err("a group's PEL entry has no consumer") }
     }
 }

@@ -1,12 +1,12 @@
-//! [`Log`]: the entries of a stream, in the order of their ids.
+//! [`Log`]: the entries of a stream in id order, with the stream's metadata.
 //!
-//! *Duty:* append, find, remove and trim entries, and keep the figures that belong to them. *Does not know:* consumer
-//! groups, keys, the clock. *Invariants:* nodes are ordered by their first id; the last node, which grows, stands apart
-//! from the map of the others, so that appending looks nothing up and a short stream needs no map; `length` is the
-//! number of entries in all nodes. *Counterpart in C Redis:* the radix tree of `stream` in `t_stream.c`.
+//! The last node is kept outside the map of sealed nodes, so appending needs no lookup and a short stream needs no map.
+//! A node can be empty: trimming by MINID keeps a node whose last id, although deleted, is not below the threshold.
+//! This matches Redis, and clients can observe the number of nodes.
 //!
-//! A node may be empty of entries: trimming by id can leave one whose last entry was deleted before and is not below
-//! the bound, and then it stays, since clients can count nodes.
+//! Invariants: nodes are ordered by their first id, and `length` is the total number of entries in all nodes.
+//!
+//! Counterpart in C Redis: the radix tree of `stream` in `t_stream.c`.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +17,12 @@ use super::refs::DeletionSteps;
 use super::walk::{Backward, Forward, Nodes};
 use crate::value::Limits;
 
-/// Entries of more bytes than this are refused.
+/// The maximum size of an entry's fields and values in bytes.
 const MAX_ITEM_BYTES: usize = 1 << 30;
-/// An entry of so many bytes says nothing of the next one, and gets all its room at once.
+/// An entry of at least this size gets its space allocated up front, and is not used to predict the size of the next
+/// node.
 const LARGE_ENTRY: usize = 16 * 1024;
-/// Nodes that are freed at once; more go to whoever asked for the trimming.
+/// The maximum number of trimmed nodes that are freed immediately. If there are more, they are returned to the caller.
 const MAX_SYNC_FREE_NODES: usize = 16;
 
 #[derive(Clone, Debug, Default)]
@@ -35,27 +36,27 @@ pub struct Log {
     pub(super) entries_added: u64,
 }
 
-/// What a stream is cut to.
+/// The threshold of a trim operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrimThreshold {
-    /// To so many entries.
+    /// MAXLEN: keep at most this many entries.
     MaxLen(u64),
-    /// To entries from this id on.
+    /// MINID: keep the entries with this id or a greater one.
     MinId(StreamId),
 }
 
-/// What [`Log::trim`] did.
+/// The result of [`Log::trim`].
 #[derive(Debug, Default)]
 pub struct Trimmed {
     pub removed: u64,
-    /// Nodes that went whole, if they are many: to be freed elsewhere.
+    /// The removed nodes, if there are many, for the caller to free in the background.
     pub garbage: Vec<Node>,
-    /// What was done besides, or instead, when references counted.
+    /// The individual acknowledgements and deletions performed for DELREF or ACKED.
     pub steps: DeletionSteps,
 }
 
 impl Log {
-    /// Entries.
+    /// Returns the number of entries.
     pub fn len(&self) -> u64 {
         self.length
     }
@@ -64,22 +65,22 @@ impl Log {
         self.length == 0
     }
 
-    /// The id of the first entry; zero when there is none.
+    /// Returns the id of the first entry, or `0-0` if the stream is empty.
     pub fn first_id(&self) -> StreamId {
         self.first_id
     }
 
-    /// The greatest id ever given.
+    /// Returns the last generated id.
     pub fn last_id(&self) -> StreamId {
         self.last_id
     }
 
-    /// The greatest id that XDEL has deleted.
+    /// Returns the greatest id that XDEL has deleted.
     pub fn max_deleted_id(&self) -> StreamId {
         self.max_deleted_id
     }
 
-    /// How many entries were ever added.
+    /// Returns the number of entries ever added.
     pub fn entries_added(&self) -> u64 {
         self.entries_added
     }
@@ -88,7 +89,7 @@ impl Log {
         self.sealed.len() + usize::from(self.tail.is_some())
     }
 
-    /// How many nodes the reference's radix tree would have; an estimate when they are many.
+    /// Returns the number of nodes that the radix tree in Redis 7.0 would have. Extrapolated for large streams.
     pub fn radix_nodes(&self) -> usize {
         const COUNTED: usize = 4096;
         let counted = radix::nodes(self.nodes().take(COUNTED).map(|node| node.first));
@@ -98,23 +99,23 @@ impl Log {
         }
     }
 
-    /// The nodes in order.
+    /// Iterates over the nodes in id order.
     pub fn nodes(&self) -> Nodes<'_> {
         Nodes::new(self.sealed.range(..), self.tail.as_ref())
     }
 
-    /// Entries from `start` to `end`, both included.
+    /// Iterates over the entries from `start` to `end`, inclusive.
     pub fn range(&self, start: StreamId, end: StreamId) -> Forward<'_> {
         Forward::new(self.nodes_from(start), start, end)
     }
 
-    /// Entries from `end` back to `start`, both included.
+    /// Iterates backwards over the entries from `end` to `start`, inclusive.
     pub fn range_back(&self, start: StreamId, end: StreamId) -> Backward<'_> {
         let tail = self.tail.as_ref().filter(|tail| tail.first <= end);
         Backward::new(Nodes::new(self.sealed.range(..=end), tail), start, end)
     }
 
-    /// The node that holds `start`, or would, and those behind it.
+    /// Iterates over the nodes, beginning with the one that would contain `start`.
     fn nodes_from(&self, start: StreamId) -> Nodes<'_> {
         match &self.tail {
             Some(tail) if tail.first <= start => Nodes::new(Default::default(), Some(tail)),
@@ -136,39 +137,40 @@ impl Log {
         }
     }
 
-    /// The id of the last entry that is there.
+    /// Returns the id of the last existing entry.
     pub fn last_entry_id(&self) -> Option<StreamId> {
         self.range_back(StreamId::MIN, StreamId::MAX).next().map(|entry| entry.id)
     }
 
-    /// Where the oldest node begins, whose first entry may be deleted by now; the greatest id when there is no node.
+    /// Returns the first id of the oldest node, even if that entry was deleted, or the maximum id if there are no
+    /// nodes.
     pub fn edge_id(&self) -> StreamId {
         self.nodes().next().map_or(StreamId::MAX, |node| node.first)
     }
 
-    /// The id that an entry added at `now` (milliseconds) gets; none after the last one.
+    /// Returns the id for an entry added at `now` (in ms), or `None` if the ids are exhausted.
     pub fn next_id(&self, now: u64) -> Option<StreamId> {
         if now > self.last_id.ms { Some(StreamId { ms: now, seq: 0 }) } else { self.last_id.next() }
     }
 
-    /// Appends an entry. `id` is greater than [`Log::last_id`]. `false`: it is too large.
+    /// Appends an entry, whose `id` must be greater than [`Log::last_id`]. Returns false if the entry is too large.
     pub fn append<'a>(&mut self, id: StreamId, item: impl Item<'a>, limits: &Limits) -> bool {
         debug_assert!(id > self.last_id);
         let item_bytes = item.clone().map(<[u8]>::len).sum::<usize>();
         if item_bytes > MAX_ITEM_BYTES {
             return false;
         }
-        // What the next node will need, judged by the last one.
+        // The capacity for a new node, estimated from the previous one.
         let mut capacity = 0;
         let full = self.tail.take_if(|tail| tail.is_full(item_bytes, limits) || id <= tail.first);
-        // A node behind the new id has no entries any more (XSETID went back), and is given up.
+        // A tail node that starts at or after the new id must be empty (XSETID lowered the last id), so it is dropped.
         if let Some(mut full) = full.filter(|full| id > full.first) {
             capacity = full.byte_len().min(LARGE_ENTRY);
             full.shrink();
             self.sealed.insert(full.first, full);
         }
         if item_bytes >= LARGE_ENTRY {
-            // Else the last bytes of the entry would have all before them copied.
+            // Leave some slack, or appending the entry's last bytes would reallocate and copy the whole entry.
             capacity = item_bytes + item_bytes / 64;
         }
         let names = item.clone().step_by(2).map(crate::ds::element::Elem::parse);
@@ -183,7 +185,7 @@ impl Log {
         true
     }
 
-    /// Takes over a node from outside; `false`: it does not belong behind those there are.
+    /// Appends a loaded node. Returns false if its first id is not greater than that of the last node.
     pub(super) fn push_node(&mut self, node: Node) -> bool {
         if self.tail.as_ref().is_some_and(|tail| tail.first >= node.first) {
             return false;
@@ -194,13 +196,13 @@ impl Log {
         true
     }
 
-    /// Deletes an entry. `false`: there is none with this id.
+    /// Deletes an entry. Returns false if it does not exist.
     pub fn delete(&mut self, id: StreamId) -> bool {
         self.delete_all(&[id]) > 0
     }
 
-    /// Deletes those of these entries that are there, and tells how many it were. `ids` ascend, so that what stays of a
-    /// node is moved once.
+    /// Deletes the given entries and returns the number that existed. `ids` must be ascending, so that each node is
+    /// compacted only once.
     pub fn delete_all(&mut self, mut ids: &[StreamId]) -> u64 {
         let (length, mut last) = (self.length, None);
         while let Some(id) = ids.first() {
@@ -240,8 +242,8 @@ impl Log {
         self.first_id = self.range(StreamId::MIN, StreamId::MAX).next().map_or(StreamId::MIN, |entry| entry.id);
     }
 
-    /// Cuts the log at its old end. `whole` keeps to nodes that go as a whole; a `limit` above zero bounds the entries
-    /// removed, and is heeded node by node.
+    /// Removes the oldest entries down to `threshold`. With `approx` (the `~` option), only whole nodes are removed. A
+    /// non-zero `limit` caps the number of removed entries and is checked per node.
     pub fn trim(&mut self, threshold: TrimThreshold, approx: bool, limit: u64) -> Trimmed {
         let mut done = Trimmed::default();
         while let Some(node) = self.first_node() {
@@ -302,20 +304,21 @@ impl Log {
         removed
     }
 
-    /// XSETID: what was ever given, added, deleted. The caller has checked them.
+    /// Implements XSETID: sets the last id and optionally the other counters. The caller must have validated them.
     pub fn set_ids(&mut self, last_id: StreamId, entries_added: Option<u64>, max_deleted_id: Option<StreamId>) {
         self.last_id = last_id;
         self.entries_added = entries_added.unwrap_or(self.entries_added);
         self.max_deleted_id = max_deleted_id.unwrap_or(self.max_deleted_id);
     }
 
-    /// Whether all entries behind `id`, which was read, are still there: then who counts on from it counts right.
+    /// Returns true if no entry after `id` has been deleted or trimmed, so that a group's read counter stays exact when
+    /// incremented from `id`.
     pub fn has_no_gaps_after(&self, id: StreamId) -> bool {
         id >= self.first_id && (self.max_deleted_id.is_zero() || id > self.max_deleted_id)
     }
 
-    /// How many entries there are behind `id`, if as many as `read` were read up to it. Unknown when some of them may
-    /// have been deleted out of the middle.
+    /// Returns the number of entries after `id`, given that `read` entries were read up to it. Returns `None` if
+    /// deletions in the middle of the stream make that unknown.
     pub fn entries_after(&self, id: StreamId, read: Option<i64>) -> Option<i64> {
         let added = self.entries_added as i64;
         if added == 0 || self.length == 0 {
@@ -328,7 +331,7 @@ impl Log {
         Some(added.wrapping_sub(read.or_else(|| self.added_up_to(id))?).max(0))
     }
 
-    /// How many entries were ever added up to and including `id`, where that can be known.
+    /// Returns the number of entries ever added up to and including `id`, or `None` if that cannot be determined.
     pub fn added_up_to(&self, id: StreamId) -> Option<i64> {
         let added = self.entries_added as i64;
         if added == 0 {
@@ -354,9 +357,9 @@ impl Log {
         }
     }
 
-    /// Heap bytes, judged by a few nodes.
+    /// Estimates the heap usage in bytes from a sample of nodes.
     pub fn memory(&self) -> usize {
-        /// Key and node in the map, at the filling that ascending keys give it.
+        /// The bytes per key and node in the map. Ascending inserts leave the B-tree nodes half full.
         const SLOT: usize = (16 + size_of::<Node>()) * 2;
         const SAMPLES: usize = 8;
         let sampled: usize = self.sealed.values().take(SAMPLES).map(Node::memory).sum();

@@ -1,14 +1,15 @@
-//! [`Stream`]: entries with ascending ids, and the groups that read them.
+//! [`Stream`]: entries with ascending ids, and the consumer groups that read them.
 //!
-//! *Duty:* bring together the entries ([`Log`]) and the consumer groups ([`Group`]), which change apart from each
-//! other: a read through a group walks the one and changes the other. *Does not know:* keys, commands, the clock.
-//! *Invariants:* a stream may be empty and stays; groups are in the order of their names.
-//! *Reading order:* `id`, `node` (bytes of some entries), `log` (all entries), `walk`, `group`, `exchange` and `load`
-//! (RDB). *Counterpart in C Redis:* `stream.h`, the type's half of `t_stream.c`.
+//! The entries ([`Log`]) and the groups ([`Group`]) can be borrowed separately, because a group read iterates over the
+//! former and modifies the latter. Suggested reading order: `id`, `node` (the bytes of a few entries), `log` (all
+//! entries), `walk`, `group`, and `serialize` and `load` (RDB).
 //!
-//! What lies where, and what an entry costs: each node has the entries' bytes and 72 bytes of figures, of which a
-//! hundred entries share one; an entry has 4 to 6 bytes besides its elements. The reference has 7 bytes or more, and
-//! one per element.
+//! A node of about 100 entries has 72 bytes of metadata, and each entry has 4 to 6 bytes of overhead besides its
+//! elements. Redis 7.0 uses at least 7 bytes per entry, plus one per element.
+//!
+//! Invariants: an empty stream keeps its key. Groups are sorted by name.
+//!
+//! Counterpart in C Redis: `stream.h` and the data structure code in `t_stream.c`.
 
 mod group;
 mod id;
@@ -35,7 +36,7 @@ pub use walk::{Backward, Forward, Nodes};
 
 pub type Groups = BTreeMap<Box<[u8]>, Group>;
 
-/// A stream. One pointer wide, as other types of values are small.
+/// A stream value. It is boxed so that it does not enlarge `Value`.
 #[derive(Clone, Debug, Default)]
 pub struct Stream {
     body: Box<Body>,
@@ -52,7 +53,7 @@ impl Stream {
         Stream::default()
     }
 
-    /// The entries.
+    /// Returns the stream's entries.
     #[inline]
     pub fn log(&self) -> &Log {
         &self.body.log
@@ -71,12 +72,12 @@ impl Stream {
         &mut self.body.groups
     }
 
-    /// The entries to be read while groups change.
+    /// Borrows the entries for reading and the groups for writing.
     pub fn split(&mut self) -> (&Log, &mut Groups) {
         (&self.body.log, &mut self.body.groups)
     }
 
-    /// How far `group` is behind, where that can be known.
+    /// Returns the number of entries that `group` has yet to read, or `None` if that cannot be determined.
     pub fn lag(&self, group: &Group) -> Option<i64> {
         self.log().entries_after(group.last_id, Some(group.entries_read).filter(|read| *read != UNKNOWN))
     }
@@ -85,7 +86,7 @@ impl Stream {
         "stream"
     }
 
-    /// Heap bytes.
+    /// Estimates the heap usage in bytes from a sample of nodes and groups.
     pub fn memory(&self) -> usize {
         const SAMPLES: usize = 16;
         let sampled = self.groups().iter().take(SAMPLES).map(|(name, group)| name.len() + group.memory());
@@ -93,9 +94,9 @@ impl Stream {
         size_of::<Body>() + self.log().memory() + groups
     }
 
-    /// About how many frees it takes to drop it.
+    /// Returns the approximate number of `free` calls needed to drop the stream.
     pub fn free_effort(&self) -> usize {
-        /// With so many groups it is much anyhow.
+        /// With this many groups the effort is high anyway, so further groups count as one each.
         const MAX_COUNTED_GROUPS: usize = 1024;
         let effort = |group: &Group| 1 + group.pending().len() + group.consumer_count();
         let counted: usize = self.groups().values().take(MAX_COUNTED_GROUPS).map(effort).sum();

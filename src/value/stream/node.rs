@@ -1,25 +1,26 @@
-//! [`Node`]: some tens of consecutive entries of a stream, in one string of bytes.
+//! [`Node`]: a few dozen consecutive stream entries in one byte buffer.
 //!
-//! *Duty:* append, find, walk and remove entries; and tell how long the node would be as the listpack that the
-//! reference keeps, because that decides where one node ends and the next begins, which clients can see (`~`, LIMIT,
-//! XINFO). *Does not know:* other nodes, groups, the listpack's own form (`exchange`).
-//! *Invariants:* ids ascend; entries that are deleted take no room, only their number is kept; `bytes` were written
-//! here, so reading them back cannot fail. *Counterpart in C Redis:* the listpacks in `t_stream.c`.
+//! A node also tracks the size of the equivalent Redis 7.0 listpack. That size determines the node boundaries, which
+//! clients can observe (`~`, LIMIT, XINFO).
 //!
-//! The listpack of the reference spends a byte behind each element and keeps two numbers per entry that can be had
-//! from others. Here the same elements stand without back lengths, a quarter smaller, and an entry can be jumped over
-//! either way without a look at its elements:
+//! The Redis listpack has a back-length after each element and two redundant numbers per entry. This format omits both,
+//! which makes it a quarter smaller, and an entry can be skipped in either direction without decoding its elements:
 //!
 //! ```text
 //! node     | n | name … name | entry | entry | entry | …
 //!            └─ the fields of the first entry ─┘ (n: varint; names: elements as in ds/element.rs)
 //!
 //! entry    | len | kind | ms | seq | element … element | nel |
-//!            │     │      │    └ sequence less the node's, zigzag varint
-//!            │     │      └ milliseconds less the node's, varint
-//!            │     └ 0: values of the node's fields; n+1: n pairs of own field and value; varint
-//!            └ bytes up to `nel`, varint; `nel` is the same number, its bytes in reverse order
+//!            │     │      │    └ sequence minus the node's, zigzag varint
+//!            │     │      └ milliseconds minus the node's, varint
+//!            │     └ 0: values for the node's fields; n+1: n field-value pairs; varint
+//!            └ bytes up to `nel`, varint; `nel` is the same varint with its bytes reversed
 //! ```
+//!
+//! Invariants: ids are ascending. Deleted entries take no space and are only counted. `bytes` is written only by this
+//! module, so decoding it cannot fail.
+//!
+//! Counterpart in C Redis: the listpacks in `t_stream.c`.
 
 use std::ops::Range;
 
@@ -28,11 +29,11 @@ use crate::ds::element::{self, Elem};
 use crate::ds::listpack::element_len;
 use crate::value::Limits;
 
-/// No node grows beyond this many bytes, whatever the configuration says.
+/// The maximum size of a node in bytes, regardless of the configuration.
 const MAX_NODE_BYTES: usize = 1 << 30;
-/// Header and end of a listpack.
+/// The size of a listpack's header and terminator in bytes.
 pub(super) const LISTPACK_FRAME: usize = 7;
-/// The elements of an entry that are always there: flags and two parts of the id.
+/// The number of listpack elements that every entry has: the flags and the two parts of the id.
 pub(super) const FIXED_ELEMENTS: usize = 3;
 /// Flags of an entry in a listpack.
 pub(super) const DELETED: i64 = 1;
@@ -40,25 +41,26 @@ pub(super) const SAME_FIELDS: i64 = 2;
 
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// What the ids of the entries are told from: the id of the first entry there ever was.
+    /// The id of the first entry ever added to the node. Entry ids are stored as deltas from it.
     pub(super) first: StreamId,
-    /// The id of the last entry there ever was.
+    /// The id of the last entry ever added to the node.
     pub(super) last: StreamId,
     live: u32,
     deleted: u32,
-    /// Where the entries begin.
+    /// The offset of the first entry in `bytes`.
     entries_at: u32,
-    /// Bytes of the elements in the reference's listpack, those of deleted entries included, without the two counts.
+    /// The size in bytes of the elements in the equivalent Redis listpack, including deleted entries but not the two
+    /// counts.
     listpack: u32,
     bytes: Vec<u8>,
 }
 
-/// Fields and values of an entry on its way in: field, value, field, value.
+/// The alternating fields and values of an entry to append.
 pub trait Item<'a>: ExactSizeIterator<Item = &'a [u8]> + Clone {}
 impl<'a, I: ExactSizeIterator<Item = &'a [u8]> + Clone> Item<'a> for I {}
 
 impl Node {
-    /// A node for an entry with these fields; the entry itself is appended afterwards.
+    /// Creates an empty node with the given master fields. The caller then appends the first entry.
     pub(super) fn new<'a>(first: StreamId, names: impl ExactSizeIterator<Item = Elem<'a>>, capacity: usize) -> Node {
         let mut bytes = Vec::with_capacity(capacity);
         let count = names.len();
@@ -76,7 +78,7 @@ impl Node {
         self.first
     }
 
-    /// Entries that are there.
+    /// Returns the number of live entries.
     pub fn len(&self) -> usize {
         self.live as usize
     }
@@ -85,7 +87,7 @@ impl Node {
         self.live == 0
     }
 
-    /// Heap bytes.
+    /// Returns the heap usage in bytes.
     pub fn memory(&self) -> usize {
         self.bytes.capacity()
     }
@@ -94,12 +96,12 @@ impl Node {
         self.bytes.len()
     }
 
-    /// How long the reference's listpack of these entries is.
+    /// Returns the size of the equivalent Redis 7.0 listpack in bytes.
     pub(super) fn listpack_len(&self) -> usize {
         LISTPACK_FRAME + int_len(i64::from(self.live)) + int_len(i64::from(self.deleted)) + self.listpack as usize
     }
 
-    /// Whether an entry of so many bytes belongs into a node of its own.
+    /// Returns true if an entry of `item_bytes` bytes must start a new node.
     pub(super) fn is_full(&self, item_bytes: usize, limits: &Limits) -> bool {
         let max_bytes = match limits.stream_node_max_bytes {
             0 => MAX_NODE_BYTES,
@@ -114,7 +116,7 @@ impl Node {
         self.bytes.shrink_to_fit();
     }
 
-    /// How many fields the node has, and their names.
+    /// Returns the number of master fields and their encoded names.
     pub(super) fn names(&self) -> (usize, &[u8]) {
         let (count, width) = read_varint(&self.bytes);
         (count as usize, &self.bytes[width..self.entries_at as usize])
@@ -130,7 +132,7 @@ impl Node {
             })
     }
 
-    /// Appends an entry of `item_bytes`; its id is greater than all there are.
+    /// Appends an entry whose fields and values total `item_bytes` bytes. `id` must be greater than all existing ids.
     pub(super) fn append<'a>(&mut self, id: StreamId, item: impl Item<'a>, item_bytes: usize) {
         if self.has_fields(&item) {
             self.push(id, None, item.skip(1).step_by(2).map(Elem::parse), item_bytes);
@@ -139,8 +141,9 @@ impl Node {
         }
     }
 
-    /// Appends an entry of the node's fields, or of `own` fields that stand before their values. If they take `about`
-    /// as many bytes as they are said to, they are not moved again.
+    /// Appends an entry. If `own` is `None`, `elements` are the values for the master fields; otherwise they are `own`
+    /// field-value pairs. `size_hint` sizes the length prefix, so that an accurate hint avoids moving the entry
+    /// afterwards.
     pub(super) fn push<'a>(
         &mut self,
         id: StreamId,
@@ -173,7 +176,7 @@ impl Node {
         self.last = id;
     }
 
-    /// Notes the length of the last entry at both its ends; `len_at` is the room for that at its beginning.
+    /// Writes the length of the last entry at both of its ends. `len_at` is the space reserved for the prefix.
     #[inline(always)]
     fn close_entry(&mut self, len_at: Range<usize>) {
         let len = self.bytes.len() - len_at.end;
@@ -190,14 +193,14 @@ impl Node {
         self.bytes.extend(encoded[..width].iter().rev());
     }
 
-    /// Counts an entry that was deleted before it came here.
+    /// Accounts for a deleted entry in a loaded listpack. `listpack` is its size there in bytes.
     pub(super) fn record_deleted(&mut self, id: StreamId, listpack: usize) {
         self.listpack += listpack as u32;
         self.deleted += 1;
         self.last = id;
     }
 
-    /// Where the first entry begins, and where the last one ends.
+    /// Returns the start offset of the first entry and the end offset of the last.
     pub(super) fn span(&self) -> (usize, usize) {
         (self.entries_at as usize, self.bytes.len())
     }
@@ -218,7 +221,7 @@ impl Node {
         Head { id, own: (kind as usize).checked_sub(1), elements: from, elements_end, end: elements_end + width }
     }
 
-    /// The entry at `at`, and where the next one begins.
+    /// Returns the entry at offset `at` and the offset of the next one.
     #[inline]
     pub(super) fn entry(&self, at: usize) -> (Entry<'_>, usize) {
         let head = self.head(at);
@@ -233,13 +236,13 @@ impl Node {
         (Entry { id: head.id, fields, names, elements }, head.end)
     }
 
-    /// Where the entry begins that ends at `end`.
+    /// Returns the start offset of the entry that ends at `end`.
     pub(super) fn before(&self, end: usize) -> usize {
         let (len, width) = read_varint_back(&self.bytes[..end]);
         end - 2 * width - len as usize
     }
 
-    /// Where the first entry begins whose id is not below `id`; the end if there is none.
+    /// Returns the offset of the first entry whose id is at least `id`, or the end offset if there is none.
     pub(super) fn seek(&self, id: StreamId) -> usize {
         let (mut at, end) = self.span();
         if id <= self.first {
@@ -255,13 +258,13 @@ impl Node {
         at
     }
 
-    /// Where the entry `id` is.
+    /// Returns the offset of the entry with this id.
     pub(super) fn find(&self, id: StreamId) -> Option<usize> {
         let at = self.seek(id);
         (at < self.bytes.len() && self.head(at).id == id).then_some(at)
     }
 
-    /// Removes the entries that lie between these two offsets, `count` of them.
+    /// Removes the byte range `from..to` and counts `count` entries as deleted.
     fn cut(&mut self, from: usize, to: usize, count: u32) {
         self.bytes.drain(from..to);
         self.live -= count;
@@ -271,7 +274,7 @@ impl Node {
         }
     }
 
-    /// Removes those of these entries that are there, and tells the last of them. `ids` ascend.
+    /// Removes the entries with the given ascending ids. Returns the last id that was actually removed.
     pub(super) fn remove_all(&mut self, ids: &[StreamId]) -> Option<StreamId> {
         let mut ids = ids.iter().copied().peekable();
         let mut at = self.seek(*ids.peek()?);
@@ -294,7 +297,7 @@ impl Node {
         last
     }
 
-    /// Removes entries from the front as long as `goes` says so of an id, and tells how many it were.
+    /// Removes entries from the front while `should_remove` returns true for their id. Returns the number removed.
     pub(super) fn trim(&mut self, mut should_remove: impl FnMut(StreamId) -> bool) -> u32 {
         let (start, end) = self.span();
         let (mut at, mut count) = (start, 0);
@@ -315,36 +318,36 @@ impl Node {
 
 struct Head {
     id: StreamId,
-    /// The number of its own fields, if it does not have the node's.
+    /// The number of fields stored in the entry, or `None` if it uses the master fields.
     own: Option<usize>,
     elements: usize,
     elements_end: usize,
     end: usize,
 }
 
-/// An entry, read where it lies.
+/// A borrowed view of a stream entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'a> {
     pub id: StreamId,
-    /// How many fields it has.
+    /// The number of fields.
     pub fields: usize,
-    /// The names, if they do not stand with the values.
+    /// The node's master field names, or `None` if the entry stores its own names with the values.
     names: Option<&'a [u8]>,
     elements: &'a [u8],
 }
 
 impl<'a> Entry<'a> {
-    /// It has the fields of its node.
+    /// Returns true if the entry uses its node's master fields.
     pub(super) fn has_node_fields(&self) -> bool {
         self.names.is_some()
     }
 
-    /// The elements as they are kept: values, or fields and values.
+    /// Returns the encoded elements: only values, or alternating fields and values.
     pub(super) fn encoded(&self) -> &'a [u8] {
         self.elements
     }
 
-    /// Fields with their values.
+    /// Iterates over the field-value pairs.
     pub fn pairs(&self) -> impl Iterator<Item = (Elem<'a>, Elem<'a>)> {
         let (mut names, mut elements) = (self.names.map(Elements), Elements(self.elements));
         std::iter::from_fn(move || {
@@ -357,7 +360,7 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// Elements one behind the other.
+/// An iterator over a run of encoded elements.
 #[derive(Clone)]
 struct Elements<'a>(&'a [u8]);
 
@@ -377,10 +380,10 @@ impl<'a> Iterator for Elements<'a> {
 
 #[inline]
 fn read_element(bytes: &[u8]) -> (Elem<'_>, usize) {
-    element::decode(bytes).expect("written by this module")
+    element::decode(bytes).expect("a stream node contains only valid elements")
 }
 
-/// Bytes of an integer in a listpack.
+/// Returns the size of an integer in a listpack, in bytes.
 #[inline(always)]
 pub(super) fn int_len(value: i64) -> usize {
     element_len(Elem::Int(value))
@@ -405,7 +408,7 @@ fn write_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// A number, seven bits a byte, low ones first, all but the last byte marked; and how many bytes that takes.
+/// Encodes a LEB128 varint. Returns the buffer and the number of bytes used.
 fn varint(mut value: u64) -> ([u8; 10], usize) {
     let (mut buf, mut width) = ([0; 10], 0);
     loop {
@@ -419,7 +422,7 @@ fn varint(mut value: u64) -> ([u8; 10], usize) {
     }
 }
 
-/// The number that `bytes` begin with, and how many of them it takes.
+/// Decodes the varint at the start of `bytes`. Returns its value and length.
 #[inline]
 fn read_varint(bytes: &[u8]) -> (u64, usize) {
     let first = bytes[0];
@@ -437,7 +440,7 @@ fn read_varint(bytes: &[u8]) -> (u64, usize) {
     }
 }
 
-/// The number that `bytes` end with, its bytes in reverse order.
+/// Decodes the byte-reversed varint at the end of `bytes`. Returns its value and length.
 #[inline]
 fn read_varint_back(bytes: &[u8]) -> (u64, usize) {
     let (mut value, mut width) = (0, 0);

@@ -1,20 +1,20 @@
-//! How many nodes the reference's radix tree would have, which XINFO STREAM tells.
+//! Computes the number of nodes that the radix tree in Redis 7.0 would have, for XINFO STREAM.
 //!
-//! *Duty:* that number, from the keys alone. *Does not know:* any tree; there is none here.
-//! *Counterpart in C Redis:* `rax->numnodes`.
+//! No tree is built; the count follows from the keys, which are the 16-byte first ids of the stream's nodes. In a radix
+//! tree with keys of equal length, each key has a leaf, and each prefix at which keys diverge has a branch node that
+//! holds the diverging bytes. Each remaining run of bytes between the root or a branch and the next branch or leaf is
+//! one more node.
 //!
-//! A key is the 16 bytes of a node's first id. In a radix tree over keys of one length each key has a leaf; each
-//! prefix behind which two keys part has a branching node, which holds the bytes they part by; and each run of bytes
-//! that no branching node holds, from the root or a branch to the next branch or leaf, is a node of its own.
+//! Counterpart in C Redis: `rax->numnodes`.
 
 use super::id::StreamId;
 
 const KEY: usize = 16;
 
-/// The nodes of a tree over these keys, which ascend.
+/// Returns the number of nodes in a radix tree over these ascending keys.
 pub(super) fn nodes(keys: impl Iterator<Item = StreamId>) -> usize {
     let mut nodes = 0;
-    // How many bytes in the branches on the way to the latest key are.
+    // The depths, in bytes, of the branch nodes on the path to the previous key.
     let mut open: Vec<usize> = Vec::new();
     let mut previous: Option<[u8; KEY]> = None;
     for key in keys.map(StreamId::to_bytes) {
@@ -34,7 +34,7 @@ pub(super) fn nodes(keys: impl Iterator<Item = StreamId>) -> usize {
     }
 }
 
-/// The nodes of all branches deeper than `down_to`: what comes next parts from the path there.
+/// Pops the branches deeper than `down_to`, where the next key leaves the current path. Returns their number of nodes.
 fn close(open: &mut Vec<usize>, down_to: Option<usize>) -> usize {
     let mut nodes = 0;
     while let Some(depth) = open.pop_if(|depth| Some(*depth) > down_to) {
@@ -43,7 +43,8 @@ fn close(open: &mut Vec<usize>, down_to: Option<usize>) -> usize {
     nodes
 }
 
-/// A branch or leaf `depth` bytes in, with the run of bytes between it and the branch above, or the root.
+/// Counts a branch or leaf at `depth`, plus one node if a run of bytes separates it from the branch `above` or the
+/// root.
 fn nodes_for_edge(above: Option<usize>, depth: usize) -> usize {
     1 + usize::from(depth > above.map_or(0, |above| above + 1))
 }
@@ -52,7 +53,7 @@ fn nodes_for_edge(above: Option<usize>, depth: usize) -> usize {
 mod tests {
     use super::*;
 
-    /// What XINFO STREAM of 7.0.15 says with `stream-node-max-entries 1` and these ids.
+    /// The expected counts come from XINFO STREAM in Redis 7.0.15 with `stream-node-max-entries 1`.
     #[test]
     fn radix_node_counts_match_redis() {
         let count = |ids: &[(u64, u64)]| nodes(ids.iter().map(|(ms, seq)| StreamId::new(*ms, *seq)));

@@ -1,8 +1,9 @@
-//! Deleting entries with an eye on the groups that still refer to them.
+//! Deleting and trimming stream entries that consumer groups may still reference (KEEPREF, DELREF, ACKED).
 //!
-//! *Duty:* what KEEPREF, DELREF and ACKED mean. *Does not know:* commands, who is told. *Invariant:* under
-//! [`RefPolicy::Acked`] nothing goes that some group has pending, or has not been delivered yet. *Counterpart in C Redis:*
-//! `streamEntryIsReferenced` and `streamCleanupEntryCGroupRefs` of 8.2, which keep an index; here groups are asked.
+//! Invariants: with `Acked`, no entry is deleted while it is pending in a group or not yet delivered to one.
+//!
+//! Counterpart in C Redis: `streamEntryIsReferenced` and `streamCleanupEntryCGroupRefs` of 8.2. Redis keeps an index of
+//! references, while this module queries each group.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,19 +12,19 @@ use super::id::StreamId;
 use super::log::{TrimThreshold, Trimmed};
 use super::{Group, Stream};
 
-/// What becomes of an entry that groups refer to.
+/// How a deletion treats an entry that consumer groups reference.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RefPolicy {
-    /// It goes, and what is pending stays as it is.
+    /// KEEPREF: delete the entry and leave the PELs unchanged.
     #[default]
     Keep,
-    /// It goes, and is pending nowhere any more.
+    /// DELREF: delete the entry and remove it from every PEL.
     Drop,
-    /// It goes only when every group has got and acknowledged it.
+    /// ACKED: delete the entry only if every group has read and acknowledged it.
     Acked,
 }
 
-/// How a deletion ended.
+/// The outcome of deleting one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deletion {
     Missing,
@@ -31,10 +32,11 @@ pub enum Deletion {
     Referenced,
 }
 
-/// A deletion as the single steps that XACK and XDEL repeat, for those who know no more than these.
+/// The effects of a deletion as plain XACK and XDEL operations, for propagation to servers that support only those
+/// commands.
 #[derive(Debug, Default)]
 pub struct DeletionSteps {
-    /// What is pending no more, by group.
+    /// The ids removed from each group's PEL.
     pub acknowledged: BTreeMap<Box<[u8]>, Vec<StreamId>>,
     pub deleted: Vec<StreamId>,
 }
@@ -49,14 +51,14 @@ impl DeletionSteps {
 }
 
 impl Stream {
-    /// Whether a group has `id` pending, or will be delivered it.
+    /// Returns true if `id` is pending in some group, or has not been delivered to some group yet.
     pub fn is_referenced(&self, id: StreamId) -> bool {
         let refers = |group: &Group| group.last_id < id || group.pending().contains_key(&id);
         self.groups().values().any(refers)
     }
 
-    /// Deletes an entry, and notes in `steps` what was done. [`RefPolicy::Drop`] also takes away what refers to one that is
-    /// gone already.
+    /// Deletes an entry and records the effects in `steps`. With DELREF, references are removed even if the entry no
+    /// longer exists.
     pub fn delete(&mut self, id: StreamId, refs: RefPolicy, steps: &mut DeletionSteps) -> Deletion {
         if refs == RefPolicy::Drop {
             for (name, group) in self.groups_mut() {
@@ -76,8 +78,9 @@ impl Stream {
         Deletion::Done
     }
 
-    /// [`Log::trim`](super::Log::trim) with an eye on references. Under [`RefPolicy::Acked`] entries are looked at one by
-    /// one, whole nodes or not, and those behind one that stays may go: only then [`Steps::deleted`] names them.
+    /// Like [`Log::trim`](super::Log::trim), but applies a reference policy. With ACKED, entries are checked
+    /// individually regardless of `approx`, and entries after a referenced one may still be deleted. Only ACKED fills
+    /// `deleted` in the returned steps.
     pub fn trim(&mut self, refs: RefPolicy, threshold: TrimThreshold, approx: bool, limit: u64) -> Trimmed {
         match refs {
             RefPolicy::Keep => self.log_mut().trim(threshold, approx, limit),

@@ -1,29 +1,32 @@
-//! Nodes as the listpacks of RDB files and DUMP payloads, both ways.
+//! Conversion between stream nodes and the listpacks in RDB files and DUMP payloads.
 //!
-//! *Duty:* write a node as the listpack that the reference would keep, and read one of unknown origin. *Does not
-//! know:* files, other nodes. *Invariants:* whatever the bytes say, reading them ends with a node whose invariants
-//! hold or with a reason, and takes no more room than the bytes have. *Counterpart in C Redis:*
-//! `streamValidateListpackIntegrity`, `streamIteratorGetID`.
+//! A node is written as the listpack that Redis 7.0 would use. Loading drops deleted entries and keeps only their
+//! count.
 //!
 //! ```text
 //! master   | live | deleted | n | name … name | 0 |
-//! entry    | flags | ms | seq |             value … value       | elements before this one |
-//! entry    | flags | ms | seq | n | name value … name value     | elements before this one |
+//! entry    | flags | ms | seq |             value … value       | number of preceding elements |
+//! entry    | flags | ms | seq | n | name value … name value     | number of preceding elements |
 //! ```
 //!
-//! Flags: 1 deleted, 2 same fields as the master. Ids are differences to the node's. Deleted entries are dropped when
-//! a node is read, and only counted.
+//! The flags are 1 for deleted and 2 for the same fields as the master entry. Ids are stored as deltas from the node's
+//! id.
+//!
+//! Invariants: loading any input yields either a valid node or an error, and allocates memory only in proportion to the
+//! input size.
+//!
+//! Counterpart in C Redis: `streamValidateListpackIntegrity`, `streamIteratorGetID`.
 
 use super::id::StreamId;
 use super::node::{DELETED, FIXED_ELEMENTS, Node, SAME_FIELDS};
 use crate::ds::element::Elem;
 use crate::ds::listpack::{self, Listpack, element_len};
 
-/// Why a node or a stream was refused.
+/// The reason why a serialized node or stream was rejected.
 pub type Reason = &'static str;
 
 impl Node {
-    /// Fills an empty listpack with the node. Entries that were deleted are not in it.
+    /// Writes the node into an empty listpack, omitting deleted entries.
     pub fn write_listpack(&self, listpack: &mut Listpack) {
         listpack.append_with(self.listpack_len(), |out| {
             let (count, names) = self.names();
@@ -47,9 +50,9 @@ impl Node {
         });
     }
 
-    /// The node that a listpack holds whose ids are differences to `first`. Nothing in the bytes is believed.
+    /// Parses and fully validates an untrusted listpack whose ids are deltas from `first`.
     pub fn from_listpack(first: StreamId, bytes: &[u8]) -> Result<Node, Reason> {
-        // Of several faults that of the listpack is told.
+        // If the listpack itself is malformed, report that instead of the stream-level error.
         Node::read(first, bytes).map_err(|reason| Listpack::check(bytes).err().unwrap_or(reason))
     }
 
@@ -58,28 +61,28 @@ impl Node {
         let (live, deleted, fields) = (reader.count()?, reader.count()?, reader.count()?);
         let mut node = Node::new(first, reader.take(fields)?.iter().copied(), bytes.len());
         if reader.int()? != 0 {
-            return Err("no end of the master entry");
+            return Err("the master entry has no terminator");
         }
         let mut last = None;
         for _ in 0..live + deleted {
             reader.entry(&mut node, fields, &mut last)?;
         }
         if reader.listpack.read()?.is_some() {
-            return Err("more elements than entries");
+            return Err("the node has extra elements after its last entry");
         }
         if node.len() != live {
-            return Err("the number of entries is wrong");
+            return Err("the number of entries does not match the master entry");
         }
         node.shrink();
         Ok(node)
     }
 }
 
-const TRUNCATED: Reason = "an entry is cut short";
+const TRUNCATED: Reason = "an entry is truncated";
 
 struct Reader<'a> {
     listpack: listpack::Reader<'a>,
-    /// What [`Reader::take`] gave last.
+    /// The elements returned by the last call to [`Reader::take`].
     taken: Vec<Elem<'a>>,
 }
 
@@ -95,17 +98,17 @@ impl<'a> Reader<'a> {
 
     #[inline(always)]
     fn int(&mut self) -> Result<i64, Reason> {
-        self.listpack.read()?.ok_or(TRUNCATED)?.as_int().ok_or("not an integer")
+        self.listpack.read()?.ok_or(TRUNCATED)?.as_int().ok_or("an entry header element is not an integer")
     }
 
-    /// A number of things of which each takes an element at least.
+    /// Reads a count of items that each take at least one element, and checks it against the remaining bytes.
     #[inline(always)]
     fn count(&mut self) -> Result<usize, Reason> {
-        let count = usize::try_from(self.int()?).map_err(|_| "a negative number")?;
-        if count > self.listpack.bytes_left() / 2 { Err("a number beyond the elements there are") } else { Ok(count) }
+        let count = usize::try_from(self.int()?).map_err(|_| "a count is negative")?;
+        if count > self.listpack.bytes_left() / 2 { Err("a count exceeds the remaining elements") } else { Ok(count) }
     }
 
-    /// The next entry, into `node` unless it is deleted. `last` is the greatest id that is there.
+    /// Reads the next entry and appends it to `node`, unless it is deleted. `last` is the greatest live id so far.
     #[inline(always)]
     fn entry(&mut self, node: &mut Node, fields: usize, last: &mut Option<StreamId>) -> Result<(), Reason> {
         let (flags, ms, seq) = (self.int()?, self.int()?, self.int()?);
@@ -113,7 +116,7 @@ impl<'a> Reader<'a> {
         let own = if flags & SAME_FIELDS != 0 { None } else { Some(self.count()?) };
         let before = FIXED_ELEMENTS + usize::from(own.is_some()) + self.take(own.map_or(fields, |own| own * 2))?.len();
         if self.int()? != before as i64 {
-            return Err("the number of an entry's elements is wrong");
+            return Err("an entry's element count is wrong");
         }
         let elements = self.taken.iter().copied();
         if flags & DELETED != 0 {
@@ -122,7 +125,7 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
         if id < node.first || last.is_some_and(|last| id <= last) {
-            return Err("ids do not ascend");
+            return Err("entry IDs are not in ascending order");
         }
         *last = Some(id);
         node.push(id, own, elements, 0);

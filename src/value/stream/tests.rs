@@ -1,4 +1,4 @@
-//! The log against a map of the standard library, and nodes there and back through their listpacks.
+//! Tests the stream log against a `BTreeMap`, and the round trip of nodes through listpacks.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,8 @@ fn random_fields(rng: &mut Rng) -> Fields {
     fields
 }
 
-/// The length before an entry takes one byte or more, and is guessed from the names, too, which are not written.
+/// An entry's length prefix takes one or more bytes. Its width is estimated from a size that includes field names, even
+/// when those are not stored.
 #[test]
 fn entries_of_any_length_are_found_from_both_ends() {
     let (mut log, mut all) = (Log::default(), Vec::new());
@@ -89,7 +90,7 @@ impl Model {
         }
     }
 
-    /// Several at once, some of them not there or named twice.
+    /// Deletes several ids at once, including missing and repeated ones.
     fn delete_all(&mut self, rng: &mut Rng) {
         let (from, step) = (rng.index(self.oracle.len() + 1), 1 + rng.index(4));
         let some = self.oracle.keys().skip(from).step_by(step).take(rng.index(6));
@@ -100,7 +101,7 @@ impl Model {
         self.max_deleted = there.last().copied().unwrap_or_default().max(self.max_deleted);
     }
 
-    /// An exact trim does what the map does; one by whole nodes takes no more than that, and from the front.
+    /// An exact trim must match the model. An approximate trim must remove no more than that, and only from the front.
     fn trim(&mut self, rng: &mut Rng) {
         let len = self.oracle.len();
         let threshold = match rng.index(2) {
@@ -152,7 +153,7 @@ impl Model {
         }
     }
 
-    /// Through listpacks and back, nothing is lost, and each node is as long as it said.
+    /// Checks that a round trip through listpacks loses nothing, and that `listpack_len` is accurate.
     fn check_round_trip(&self) {
         let mut loader = StreamLoader::new();
         for node in self.log.nodes() {
@@ -172,7 +173,7 @@ impl Model {
         assert_eq!(entries(back.log()), entries(&self.log));
         assert_eq!(back.log().first_id(), self.log.first_id());
         for node in back.log().nodes() {
-            assert_eq!(listpack_of(node).len(), node.listpack_len(), "nothing is deleted in a node just read");
+            assert_eq!(listpack_of(node).len(), node.listpack_len(), "a freshly loaded node has no deleted entries");
         }
     }
 }
@@ -201,8 +202,7 @@ fn stream_log_matches_btree_map_model() {
     }
 }
 
-/// Nodes end where those of 7.0.15 end: its listpack of one field `f` and value `v` is 10 bytes at first (frame 7,
-/// counts and fields 3 × 2, name 3, end 2), and an entry takes 12.
+/// Node boundaries depend on `listpack_len`, so it must equal the size of the listpack that Redis 7.0.15 would use.
 #[test]
 fn stream_node_size_matches_the_redis_listpack() {
     let limits = limits(4096, 100);
@@ -257,7 +257,7 @@ fn corrupted_node_is_rejected_or_loads_consistently() {
             assert_eq!(again.len(), node.len());
         }
     }
-    assert!(survivors > 0, "some changes hit nothing but text");
+    assert!(survivors > 0, "some corruptions affect only string contents");
 }
 
 #[test]

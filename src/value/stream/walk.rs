@@ -1,14 +1,15 @@
-//! Walks through a log: node by node, and entry by entry in either direction.
+//! Iterators over the nodes and entries of a stream, in both directions.
 //!
-//! *Duty:* iterators that start and end at ids. *Does not know:* how nodes are found; the log hands them out.
-//! *Invariants:* an entry outside the bounds is never given out. *Counterpart in C Redis:* `streamIterator`.
+//! Invariants: no entry outside the requested id range is yielded.
+//!
+//! Counterpart in C Redis: `streamIterator`.
 
 use std::collections::btree_map;
 
 use super::id::StreamId;
 use super::node::{Entry, Node};
 
-/// Nodes in the order of their ids, from either end.
+/// A double-ended iterator over nodes in id order.
 #[derive(Clone)]
 pub struct Nodes<'a> {
     sealed: btree_map::Range<'a, StreamId, Node>,
@@ -35,10 +36,10 @@ impl<'a> DoubleEndedIterator for Nodes<'a> {
     }
 }
 
-/// Entries in ascending order.
+/// An iterator over entries in ascending id order.
 pub struct Forward<'a> {
     nodes: Nodes<'a>,
-    /// The node we are in, where its next entry begins, and where its entries end.
+    /// The current node, the offset of its next entry and the end offset of its entries.
     at: Option<(&'a Node, usize, usize)>,
     start: StreamId,
     end: StreamId,
@@ -76,10 +77,10 @@ impl<'a> Iterator for Forward<'a> {
     }
 }
 
-/// Entries in descending order.
+/// An iterator over entries in descending id order.
 pub struct Backward<'a> {
     nodes: Nodes<'a>,
-    /// The node we are in, where its entries begin, and where the next one to be given out ends.
+    /// The current node, the offset of its first entry and the end offset of the next entry to yield.
     at: Option<(&'a Node, usize, usize)>,
     start: StreamId,
     end: StreamId,

@@ -1,24 +1,26 @@
-//! A score as the element of a pack.
+//! The compact encoding of scores in a packed sorted set.
 //!
-//! *Duty:* few bytes for the scores that people have, which become a double without being parsed and a text without being
-//! rounded. *Does not know:* members, order. *Invariants:* [`read`] gives back the very double that [`element`] was given,
-//! but 0 for -0, as in the reference; so does its [`text`].
+//! Typical scores take few bytes, convert to a double without parsing, and format as a string without rounding.
 //!
 //! ```text
-//! integer        a whole score
-//! 1 to 7 bytes   digits (51 bits), decimals (4), sign (1): the score is digits / 10^decimals; little endian, without the
-//!                zeros at the end. 0 decimals stand for infinity
+//! integer        an integer score
+//! 1 to 7 bytes   digits (51 bits), decimals (4), sign (1): the score is digits / 10^decimals; little endian, with
+//!                trailing zero bytes omitted. 0 decimals means infinity
 //! 8 bytes        the double
 //! ```
+//!
+//! Invariants: [`read`] returns exactly the double that was passed to [`element`], except that -0 becomes 0 as in Redis
+//! 7.0. The output of `format` also parses back to that double.
 
 use crate::base::float::{parse_f64, plain_digits, write_f64};
 use crate::ds::element::{DigitBuf, Elem};
 
-/// Whole scores up to this are kept as integers, which ZSCAN shows.
+/// Integer scores up to this magnitude are stored as integers, which is visible in the output of ZSCAN.
 const INT_MAX: f64 = (1u64 << 62) as f64;
 const DIGIT_BITS: i32 = 51;
 const DECIMALS_MAX: usize = 15;
-/// By the number of decimals. Each is a double exactly, as the digits are: so only the division rounds.
+/// Powers of ten, indexed by the number of decimals. Both they and the digits are exact as doubles, so only the
+/// division rounds. Index 0 yields infinity.
 const DIVISORS: [f64; DECIMALS_MAX + 1] =
     [0.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
 
@@ -30,7 +32,7 @@ struct Decimal {
 }
 
 impl Decimal {
-    /// Of a score that is no integer, if it has few enough digits.
+    /// Converts a non-integer score. Returns `None` if it has too many digits.
     #[inline]
     fn of(score: f64) -> Option<Decimal> {
         let (size, negative) = (score.abs(), score < 0.0);
@@ -38,7 +40,7 @@ impl Decimal {
             return Some(Decimal { digits: 1, decimals: 0, negative });
         }
         let whole_bits = (size.to_bits() >> (f64::MANTISSA_DIGITS - 1)) as i32 - (f64::MAX_EXP - 2);
-        // As many as the other bits hold: log10(2) is 1233/4096 from below.
+        // Use as many decimals as the remaining bits can hold. 1233/4096 is slightly below log10(2).
         let mut decimals = (((DIGIT_BITS - whole_bits) * 1233) >> 12).clamp(0, DECIMALS_MAX as i32) as usize;
         let mut digits = (size * DIVISORS[decimals] + 0.5) as i64 as u64;
         if digits as i64 as f64 / DIVISORS[decimals] != size {
@@ -56,7 +58,7 @@ impl Decimal {
     #[inline(always)]
     fn read(bytes: &[u8]) -> Decimal {
         let last = bytes.len() - 1;
-        // Pieces that overlap, so that there is no loop.
+        // Overlapping loads avoid a loop.
         let word = match (bytes.first_chunk(), bytes.last_chunk()) {
             (Some(low), Some(high)) => {
                 u64::from(u32::from_le_bytes(*low)) | u64::from(u32::from_le_bytes(*high)) << (8 * (last - 3))
@@ -106,7 +108,8 @@ pub(super) fn element(score: f64, buf: &mut [u8; 8]) -> Elem<'_> {
     })
 }
 
-/// The score that a text spells, and its [`element`]. Most texts tell their digits, which need not be found again.
+/// Parses a score string. Returns the score and its [`element`]. A plain decimal is encoded directly from its digits,
+/// without going through a double.
 #[inline(always)]
 pub(super) fn parse<'a>(string: &[u8], buf: &'a mut [u8; 8]) -> Option<(f64, Elem<'a>)> {
     let unsigned = string.strip_prefix(b"-").unwrap_or(string);
@@ -120,14 +123,14 @@ pub(super) fn parse<'a>(string: &[u8], buf: &'a mut [u8; 8]) -> Option<(f64, Ele
     parse_f64(string).map(|score| (score, element(score, buf)))
 }
 
-/// Where a [`text`] is written.
+/// The scratch buffers for `format`.
 #[derive(Default)]
 pub(super) struct FormatBuf {
     short: DigitBuf,
     any: Vec<u8>,
 }
 
-/// The text of a score that is kept in these bytes: 3.1 as it was given, as Redis writes it from 7.2 on.
+/// Formats an encoded non-integer score in its shortest representation, so 3.1 stays `3.1`, as in Redis 7.2 and later.
 #[inline(always)]
 pub(super) fn format<'a>(bytes: &[u8], buf: &'a mut FormatBuf) -> &'a [u8] {
     let short = (bytes.len() < size_of::<f64>()).then(|| Decimal::read(bytes));
@@ -156,7 +159,7 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
 
-    /// How many bytes it takes, and its text.
+    /// Encodes a score and checks the round trip. Returns the encoded length and the formatted score.
     fn round_trip(score: f64) -> (usize, String) {
         let mut buf = [0; 8];
         let elem = element(score, &mut buf);

@@ -1,4 +1,4 @@
-//! Both forms of a sorted set answer alike.
+//! Tests that both sorted set encodings behave identically.
 
 use super::*;
 use crate::base::hash::HashSeed;
@@ -98,11 +98,11 @@ fn zset_scores_round_trip_exactly() {
 
 #[test]
 fn write_listpack_serializes_scores_as_strings() {
-    // The bytes of the last are digits.
+    // The raw bytes of the last score are all ASCII digits.
     for string in ["1.5", "-inf", "0.1", "1234.25", "1.0300843656201408e-71"] {
         let mut zset = Zset::new();
         zset.insert(b"m", string.parse().unwrap(), &limits());
-        let ZsetRef::Packed(pack) = zset.as_ref() else { panic!("one member is packed") };
+        let ZsetRef::Packed(pack) = zset.as_ref() else { panic!("a single member uses the listpack encoding") };
         let mut printed = Listpack::new();
         write_listpack(pack, &mut printed);
         assert!(printed.as_ref().iter().map(|(_, elem)| elem).eq([Elem::Str(b"m"), Elem::Str(string.as_bytes())]));
