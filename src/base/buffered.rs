@@ -1,21 +1,23 @@
-//! [`Buffered`]: what the writers of data files have in common: a buffer before the sink, and how far they have come.
+//! [`Buffered`]: the output buffer shared by the writers of data files.
 //!
-//! *Duty:* gather small pieces, let large ones pass, count. *Does not know:* what is written, or where to.
-//! *Invariants:* nothing is allocated once the buffer exists. After an error the sink's content is worthless.
-//! *Counterpart in C Redis:* `rio.c`.
+//! Small writes are collected in the buffer, large writes go directly to the sink, and all bytes are counted.
+//!
+//! Invariants: nothing is allocated after the buffer is created. After an error, the sink's contents are invalid.
+//!
+//! Counterpart in C Redis: `rio.c`.
 
 use std::io::{self, Write};
 
 use super::copy;
 
-/// Small enough to be still in the cache when it is summed up and written.
+/// The buffer size: small enough that the data is still in the CPU cache when it is checksummed and written.
 pub const BUFFER_BYTES: usize = 128 * 1024;
 
 pub struct Buffered<W> {
     pub sink: W,
-    /// Never grows: its capacity is its size.
+    /// The buffer. Its capacity is fixed.
     buf: Vec<u8>,
-    /// Bytes that have left the buffer.
+    /// The number of bytes passed to the sink.
     flushed: u64,
 }
 
@@ -24,7 +26,7 @@ impl<W: Write> Buffered<W> {
         Buffered { sink, buf: Vec::with_capacity(capacity), flushed: 0 }
     }
 
-    /// Bytes put so far.
+    /// Returns the number of bytes written so far, including buffered bytes.
     #[inline]
     pub fn position(&self) -> u64 {
         self.flushed + self.buf.len() as u64
@@ -39,7 +41,7 @@ impl<W: Write> Buffered<W> {
         Ok(())
     }
 
-    /// What does not fit: empties the buffer first, and lets large texts pass it by.
+    /// Slow path of `put` for data that does not fit. Flushes the buffer, then writes large data directly to the sink.
     #[cold]
     fn put_slow(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.flush()?;
@@ -51,7 +53,8 @@ impl<W: Write> Buffered<W> {
         self.sink.write_all(bytes)
     }
 
-    /// The buffer, with room for `most` bytes, which is less than its size.
+    /// Returns the buffer with room for at least `len` more bytes, flushing it if needed. `len` must be less than the
+    /// buffer's capacity.
     #[inline]
     pub fn room(&mut self, len: usize) -> io::Result<&mut Vec<u8>> {
         if self.buf.capacity() - self.buf.len() < len {
@@ -60,7 +63,7 @@ impl<W: Write> Buffered<W> {
         Ok(&mut self.buf)
     }
 
-    /// Hands the sink what there is.
+    /// Writes the buffered bytes to the sink.
     pub fn flush(&mut self) -> io::Result<()> {
         self.flushed += self.buf.len() as u64;
         let result = self.sink.write_all(&self.buf);
@@ -68,7 +71,7 @@ impl<W: Write> Buffered<W> {
         result
     }
 
-    /// Gives the sink back, with the number of bytes it got.
+    /// Flushes and returns the sink, with the total number of bytes written.
     pub fn finish(mut self) -> io::Result<(W, u64)> {
         self.flush()?;
         self.sink.flush()?;
@@ -76,7 +79,7 @@ impl<W: Write> Buffered<W> {
     }
 }
 
-/// How far a writer has come.
+/// The number of keys and bytes that a writer has written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     pub keys: u64,
@@ -84,7 +87,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Moves on to `now`, if that is `keys` keys or `bytes` bytes more.
+    /// Updates the progress to `now` and returns it, if at least `keys` keys or `bytes` bytes were written since the
+    /// last update.
     #[inline]
     pub fn step(&mut self, now: Progress, keys: u64, bytes: u64) -> Option<Progress> {
         if now.keys - self.keys < keys && now.bytes - self.bytes < bytes {

@@ -1,8 +1,8 @@
-//! Comparing short texts.
+//! Fast equality test for short byte strings.
 //!
-//! *Duty:* spare keys, fields and members the call of the C library, which takes longer than to compare them.
+//! For typical keys, fields and members, calling `memcmp` costs more than the comparison itself.
 
-/// `a == b`. Up to 32 bytes are compared by their beginning and their end, which overlap.
+/// Returns `a == b`. Strings of up to 32 bytes are compared inline, as an overlapping prefix and suffix.
 #[inline(always)]
 pub fn is_same(a: &[u8], b: &[u8]) -> bool {
     match a.len() {

@@ -1,19 +1,19 @@
-//! Copying short texts without a call, and texts of kilobytes without meeting a weakness of some processors.
+//! Fast copying: inline for short byte strings, and avoiding a CPU slow path for strings of several kilobytes.
 //!
-//! *Duty:* [`append`] is `extend_from_slice` for whoever writes a short head and then a text that may be large,
-//! [`append_short`] for a text of a few bytes. *Does not know:* what is copied.
+//! [`append`] replaces `extend_from_slice` where a short header is followed by data that may be large. [`append_short`]
+//! is for data of a few bytes.
 //!
-//! The C library copies from some 2 KiB on with `rep movsb`. On AMD's Zen 3 and its successors that takes about twenty
-//! times as long when the target begins up to 31 bytes further into its page than the source. That is how a large value
-//! lies behind `$100000\r\n` in a new buffer: both begin with a page. Copied in short pieces it is as fast as any other.
+//! libc uses `rep movsb` for copies of about 2 KiB or more. On AMD Zen 3 and later, that is about twenty times slower
+//! if the destination's page offset is 1 to 31 bytes greater than the source's. This happens when a large value follows
+//! `$100000\r\n` in a new buffer, since both allocations are page-aligned. Copying in small pieces avoids the slowdown.
 
 #![allow(unsafe_code)]
 
-/// Texts up to this length are copied without `rep movsb`, whatever the registers the C library uses.
+/// libc copies up to this many bytes without `rep movsb`, whichever vector registers it uses.
 const PIECE: usize = 1024;
 
-/// On these processors glibc does without `rep movsb` from the size of the second cache on, which is this at most. Pieces
-/// would then take a quarter longer.
+/// An upper bound on the L2 cache size of the affected CPUs. glibc does not use `rep movsb` for copies larger than the
+/// L2 cache, and copying those in pieces would take 25% longer.
 const L2_CACHE_BYTES: usize = 1 << 20;
 
 const PAGE: usize = 4096;
@@ -28,14 +28,15 @@ pub fn append(out: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
-/// Copies without a call what has up to 32 bytes: as its beginning and its end, which overlap.
+/// Copies `bytes` to `to`. Up to 32 bytes are copied inline, as an overlapping prefix and suffix.
 ///
 /// # Safety
-/// `to` has room for `bytes`, and they lie elsewhere.
+/// `to` must be valid for writing `bytes.len()` bytes and must not overlap `bytes`.
 #[inline(always)]
 pub unsafe fn short(bytes: &[u8], to: *mut u8) {
     let (from, len) = (bytes.as_ptr(), bytes.len());
-    // SAFETY: each piece is one of `bytes`, and goes to its place in the room that the caller has promised.
+    // SAFETY: every read is within `bytes`, and every write goes to the same offset of `to`, which the caller
+    // guarantees to be valid.
     unsafe {
         match len {
             8..=16 => ends::<8>(from, to, len),
@@ -53,22 +54,22 @@ pub unsafe fn short(bytes: &[u8], to: *mut u8) {
 /// Copies the first and the last `N` of `len` bytes.
 ///
 /// # Safety
-/// As for [`short`]; they are `N` at least.
+/// The requirements of [`short`] apply, and `len` must be at least `N`.
 #[inline(always)]
 unsafe fn ends<const N: usize>(from: *const u8, to: *mut u8, len: usize) {
-    // SAFETY: handed on to the caller.
+    // SAFETY: the caller guarantees that both ranges are valid and do not overlap.
     unsafe {
         to.copy_from_nonoverlapping(from, N);
         to.add(len - N).copy_from_nonoverlapping(from.add(len - N), N);
     }
 }
 
-/// Appends a byte and a text that is likely to be [`short`].
+/// Appends the byte `head` followed by `bytes`, using the inline copy of [`short`].
 #[inline(always)]
 pub fn append_short(out: &mut Vec<u8>, head: u8, bytes: &[u8]) {
     out.reserve(1 + bytes.len());
-    // SAFETY: there is room for both, and every byte up to the new length is written. `bytes` cannot lie in memory that is
-    // borrowed exclusively.
+    // SAFETY: capacity for both was reserved, and every byte up to the new length is written. `bytes` cannot overlap
+    // `out`, which is borrowed exclusively.
     unsafe {
         let end = out.as_mut_ptr().add(out.len());
         end.write(head);
@@ -82,14 +83,14 @@ fn append_large(out: &mut Vec<u8>, bytes: &[u8]) {
     pieces(bytes, out.as_ptr_range().end).for_each(|piece| out.extend_from_slice(piece));
 }
 
-/// The pieces in which `bytes` are best copied to this address: mostly one.
+/// Splits `bytes` into the pieces that are fastest to copy to `target`. Usually this is a single piece.
 #[inline]
 pub fn pieces(bytes: &[u8], target: *const u8) -> std::slice::Chunks<'_, u8> {
     let in_pieces = is_slow(bytes.as_ptr().addr(), target.addr()) && bytes.len() < L2_CACHE_BYTES;
     bytes.chunks(if in_pieces { PIECE } else { usize::MAX })
 }
 
-/// Whether `rep movsb` may be slow from the one address to the other.
+/// Returns true if `rep movsb` may be slow for this source and target address.
 #[inline]
 fn is_slow(source: usize, target: usize) -> bool {
     SLOW_OFFSETS.contains(&(target.wrapping_sub(source) % PAGE))

@@ -1,22 +1,24 @@
-//! CRC-64 with the Jones polynomial: the checksum at the end of an RDB file and of a DUMP payload.
+//! CRC-64 with the Jones polynomial: the checksum at the end of an RDB file or a DUMP payload.
 //!
-//! *Duty:* an incremental checksum, fast enough not to show beside a file read.
-//! *Does not know:* where the sum is stored, or that zero there means "not summed".
-//! *Invariants:* `update(update(0, a), b)` is the sum of `a` followed by `b`. No initial or final inversion.
-//! *Method:* sixteen bytes a step. The sum is linear, so each byte contributes its own term, looked up in the table
-//! of its distance from the end of the step; the old sum is folded into the first eight bytes. Longer texts are first
-//! shrunk by `folded`, where the processor has what that takes.
-//! *Counterpart in C Redis:* `crc64`.
+//! The checksum is incremental, and its cost is negligible compared with reading a file. The table-driven version uses
+//! slicing-by-16: a CRC is linear, so each byte of a 16-byte step contributes a term from the table for its distance to
+//! the end of the step, and the previous CRC is XORed into the first eight bytes. Longer inputs are first reduced by
+//! `folded` if the CPU supports carry-less multiplication.
+//!
+//! Invariants: `update(update(0, a), b)` is the checksum of `a` followed by `b`. There is no initial or final
+//! inversion.
+//!
+//! Counterpart in C Redis: `crc64`.
 
 #[cfg(target_arch = "x86_64")]
 mod folded;
 
-/// 0xad93d23594c935a9 with its bits in reverse: the sum shifts to the right.
+/// The polynomial 0xad93d23594c935a9, bit-reversed because the CRC shifts right.
 const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
 
 const STEP: usize = 16;
 
-/// `TABLES[d][b]`: what byte `b` contributes when `d` more bytes follow it.
+/// `TABLES[d][b]` is the contribution of byte `b` when `d` more bytes follow it.
 static TABLES: [[u64; 256]; STEP] = make_tables();
 
 const fn make_tables() -> [[u64; 256]; STEP] {
@@ -45,7 +47,7 @@ const fn make_tables() -> [[u64; 256]; STEP] {
     tables
 }
 
-/// The checksum of what `crc` is the checksum of, followed by `bytes`. Begin with 0.
+/// Extends the checksum `crc` with `bytes`. The initial checksum is 0.
 pub fn update(crc: u64, bytes: &[u8]) -> u64 {
     #[cfg(target_arch = "x86_64")]
     if let Some((folded, rest)) = folded::fold(crc, bytes) {
@@ -70,7 +72,7 @@ fn by_tables(mut crc: u64, bytes: &[u8]) -> u64 {
     crc
 }
 
-/// Which byte's term in `TABLES[0]` begins with these eight bits: no two do.
+/// Maps the top byte of an entry of `TABLES[0]` to the entry's index. The top bytes are all distinct.
 static ORIGINS: [u8; 256] = {
     let mut origins = [0; 256];
     let mut byte = 0;
@@ -81,7 +83,7 @@ static ORIGINS: [u8; 256] = {
     origins
 };
 
-/// The sum that became `crc` with a zero byte.
+/// Undoes the update with one zero byte: returns the `c` for which `update(c, &[0]) == crc`.
 pub fn undo_zero_byte(crc: u64) -> u64 {
     let origin = ORIGINS[(crc >> 56) as usize];
     (crc ^ TABLES[0][usize::from(origin)]) << 8 | u64::from(origin)
@@ -115,7 +117,8 @@ mod tests {
         assert_eq!(update(7, b""), 7);
     }
 
-    /// `SET k hello`, `DUMP k` on 7.0.15: the last eight bytes sum up all before them.
+    /// The payload is from `SET k hello` and `DUMP k` on Redis 7.0.15. Its last eight bytes are the checksum of the
+    /// rest.
     #[test]
     fn crc64_matches_redis_dump_payload() {
         assert_eq!(&update(0, b"\x00\x05hello\x0a\x00").to_le_bytes(), b"cr\xdfve4 \n");

@@ -1,11 +1,12 @@
-//! What the operating system says of a failure, in the words of C: `No space left on device`.
+//! Operating system error messages as C formats them, such as `No space left on device`.
 //!
-//! *Duty:* one wording for the log, for replies and for the tools: that of 7.0.15, which people search for and scripts
-//! look at. *Counterpart in C Redis:* `strerror`.
+//! Logs, replies and tools all use the same wording as Redis 7.0.15, because people search for it and scripts match it.
+//!
+//! Counterpart in C Redis: `strerror`.
 
 use std::io;
 
-/// The system's words, without the number that Rust adds.
+/// Returns the system's error message without the `(os error N)` suffix that Rust adds.
 pub fn reason(error: &io::Error) -> String {
     let mut text = error.to_string();
     if let Some(number) = error.raw_os_error().and_then(|_| text.rfind(" (os error ")) {

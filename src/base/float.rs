@@ -1,20 +1,22 @@
-//! Doubles as text: scores, INCRBYFLOAT's cousins in scripts, RESP3 doubles.
+//! Parsing and formatting of doubles, for scores, numbers in scripts and RESP3 doubles.
 //!
-//! *Duty:* accept what Redis accepts as a double; print it as Redis 7.0 does, to the byte.
-//! *Does not know:* long doubles (see `longdouble`), or who forbids infinities.
-//! *Invariants:* what [`write_f64`] prints parses back to the same double.
-//! *Counterpart in C Redis:* `string2d`, `addReplyDouble` (`%.17g`), `d2string`, `fixedpoint_d2string`.
+//! Accepts the same input as Redis, and produces byte-for-byte the same output as Redis 7.0. The caller decides whether
+//! infinities are allowed. See `longdouble` for long doubles.
+//!
+//! Invariants: the output of [`write_f64`] parses back to the same double.
+//!
+//! Counterpart in C Redis: `string2d`, `addReplyDouble` (`%.17g`), `d2string`, `fixedpoint_d2string`.
 
 use super::float_text::{Magnitude, scan};
 use super::num::{IntBuf, digits10_u64, format_u64, shift_right_half_even, write_i64, write_u64, write_u64_padded};
 use std::fmt::{self, Write};
 
-/// `%.17g` shows this many digits: enough to tell any two doubles apart.
+/// The number of significant digits of `%.17g`, which is enough to distinguish any two doubles.
 const DIGITS: i32 = 17;
 const TEN_TO_16: u128 = 10u128.pow(16);
 const TEN_TO_17: u128 = 10u128.pow(17);
 
-/// So many digits always fit 64 bits.
+/// The largest number of decimal digits that always fits in 64 bits.
 const PLAIN_DIGITS: usize = 19;
 
 static POWERS_OF_TEN: [u128; 24] = {
@@ -27,14 +29,14 @@ static POWERS_OF_TEN: [u128; 24] = {
     powers
 };
 
-/// Bits of the fraction field of a double.
+/// The width of a double's fraction field in bits.
 const FRACTION_BITS: u32 = 52;
 
-/// Two to this is the place of the last bit of the smallest doubles.
+/// The binary exponent of the least significant bit of a subnormal double.
 const MIN_LAST_BIT: i64 = -1074;
 
-/// The double nearest to what `text` spells: decimal, `0x1.8p3`, `inf`. Refused are "nan", blanks, and finite
-/// numbers so large or small that they would become infinity or zero.
+/// Parses a decimal, hexadecimal (`0x1.8p3`) or infinite (`inf`) number to the nearest double. Rejects NaN, whitespace,
+/// and finite numbers that overflow to infinity or underflow to zero.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
     match text {
         [b'-', unsigned @ ..] => parse_plain(unsigned).map(|size| -size),
@@ -43,15 +45,17 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     .or_else(|| parse_any(text))
 }
 
-/// Up to nineteen digits and maybe a point, as nearly all numbers are: the quotient of two integers of 64 bits.
+/// Fast path for up to 19 digits with an optional decimal point, which covers nearly all input. The result is the
+/// quotient of two 64-bit integers.
 fn parse_plain(text: &[u8]) -> Option<f64> {
     let (digits, decimals) = plain_digits(text)?;
     let scale = POWERS_OF_TEN[decimals] as u64;
     if digits >> f64::MANTISSA_DIGITS == 0 {
-        // Both are doubles exactly, so only the division rounds.
+        // Both operands are exact doubles, so only the division rounds.
         return Some(digits as f64 / scale as f64);
     }
-    // A quotient of 63 or 64 bits that is odd if something is left over rounds as the true one does.
+    // Compute a 63- or 64-bit quotient and set its lowest bit if there is a remainder (a sticky bit), so that it rounds
+    // like the exact quotient.
     let shift = 63 + digits.leading_zeros() - scale.leading_zeros();
     let dividend = u128::from(digits) << shift;
     let quotient = dividend / u128::from(scale);
@@ -60,7 +64,8 @@ fn parse_plain(text: &[u8]) -> Option<f64> {
     Some((quotient as u64 | u64::from(left_over)) as f64 * unit)
 }
 
-/// The digits of such a number without its point, and how many stand behind that.
+/// Parses up to 19 digits with an optional decimal point. Returns the digits as an integer and the number of decimal
+/// places.
 #[inline]
 pub fn plain_digits(text: &[u8]) -> Option<(u64, usize)> {
     let (mut digits, mut decimals) = (0u64, None);
@@ -104,7 +109,7 @@ fn parse_any(text: &[u8]) -> Option<f64> {
     Some(if number.negative { -size } else { size })
 }
 
-/// The double nearest to `mantissa * 2^exponent`.
+/// Returns the double nearest to `mantissa * 2^exponent`.
 fn from_binary(mantissa: u128, exponent: i64) -> f64 {
     if mantissa == 0 {
         return 0.0;
@@ -121,20 +126,20 @@ fn from_binary(mantissa: u128, exponent: i64) -> f64 {
         Ok(shift) => shift_right_half_even(mantissa, shift),
         Err(_) => mantissa << (exponent - last_bit),
     };
-    // The leading bit of a normal number, and the carry of one rounded up, count the exponent field up by one.
+    // The leading bit of a normal number, and any carry from rounding up, each add one to the exponent field.
     let exponent_field = (last_bit - MIN_LAST_BIT) as u64;
     f64::from_bits((exponent_field << FRACTION_BITS) + significand as u64)
 }
 
-/// The integer whose digits [`write_f64`] prints for `value`, if there is one.
+/// Returns `value` as an integer if [`write_f64`] would print it as that integer.
 #[inline]
 pub fn as_whole(value: f64) -> Option<i64> {
     let whole = value as i64;
     ((whole as f64).to_bits() == value.to_bits() && value.abs() < TEN_TO_17 as f64).then_some(whole)
 }
 
-/// Appends `value` as Redis 7.0 puts doubles in replies: as `%.17g`, so `3.1` becomes `3.1000000000000001` and 10^17
-/// `1e+17`.
+/// Appends `value` in the `%.17g` format of Redis 7.0 replies. For example, `3.1` becomes `3.1000000000000001` and
+/// 10^17 becomes `1e+17`.
 pub fn write_f64(out: &mut Vec<u8>, value: f64) {
     if value == 0.0 || as_whole(value).is_some() {
         return write_whole(out, value);
@@ -160,8 +165,8 @@ pub fn write_f64(out: &mut Vec<u8>, value: f64) {
     }
 }
 
-/// Appends `value` as Redis 7.0 stores it in a listpack and writes it to an AOF, and as ZSCAN of a small set shows
-/// it: whole numbers up to 2^62 without an exponent, all else as [`write_f64`].
+/// Appends `value` in the format that Redis 7.0 uses in listpacks, in the AOF and in ZSCAN of a small set: integers up
+/// to 2^62 have no exponent, and other values are formatted by [`write_f64`].
 pub fn write_f64_stored(out: &mut Vec<u8>, value: f64) {
     if value as i64 as f64 == value && value.abs() <= (1i64 << 62) as f64 {
         write_whole(out, value);
@@ -170,8 +175,8 @@ pub fn write_f64_stored(out: &mut Vec<u8>, value: f64) {
     }
 }
 
-/// Appends `value` with exactly `decimals` digits after the point, rounded as GEODIST rounds: the product with
-/// ten to `decimals` to the nearest whole number.
+/// Appends `value` with exactly `decimals` decimal places. As in GEODIST, `value * 10^decimals` is rounded to the
+/// nearest integer.
 pub fn write_f64_fixed(out: &mut Vec<u8>, value: f64, decimals: u32) {
     let scale = 10u64.pow(decimals);
     let scaled = (value * scale as f64).round_ties_even() as i64;
@@ -200,7 +205,7 @@ fn write_non_finite(out: &mut Vec<u8>, value: f64) {
     });
 }
 
-/// The first digit of `digits` counts ten to `exponent`.
+/// Appends `digits` in positional notation. The first digit has the place value `10^exponent`.
 fn write_positional(out: &mut Vec<u8>, digits: u64, exponent: i32) {
     let after_first = digits10_u64(digits) as i32 - 1;
     let decimals = after_first - exponent;
@@ -226,21 +231,23 @@ fn write_scientific(out: &mut Vec<u8>, digits: u64, exponent: i32) {
     write_u64_padded(out, u64::from(exponent.unsigned_abs()), 2);
 }
 
-/// The first seventeen digits of a positive finite `value`, correctly rounded, and the power of ten of the first.
+/// Returns the first 17 significant digits of a positive finite `value`, correctly rounded, and the decimal exponent of
+/// the first digit.
 ///
-/// `value * 10^k` is a number of seventeen digits for the right `k`. For scores of everyday size, times in nanoseconds and
-/// small probabilities, integers of 128 bits tell it exactly; the standard library, some ten times slower, does the rest.
+/// For the right `k`, `value * 10^k` is a 17-digit number. 128-bit integer arithmetic computes it exactly for typical
+/// scores, nanosecond timestamps and small probabilities. Other values use the standard library, which is about ten
+/// times slower.
 fn seventeen_digits(value: f64) -> (u64, i32) {
     if !(1e-37..1e37).contains(&value) {
         let mut text = FormatBuf::default();
-        write!(text, "{value:.16e}").expect("17 digits, a point and an exponent");
+        write!(text, "{value:.16e}").expect("the buffer fits 17 digits, a point and an exponent");
         return text.digits_and_exponent();
     }
     let bits = value.to_bits();
     let binary_exponent = (bits >> FRACTION_BITS) as i32 - f64::MAX_EXP + 1;
     let mantissa = u128::from(bits & ((1 << FRACTION_BITS) - 1) | 1 << FRACTION_BITS);
     let shift = FRACTION_BITS as i32 - binary_exponent;
-    // log10(2) is 1233/4096 from below: the guess is right or one too low.
+    // 1233/4096 is slightly less than log10(2), so the estimate is exact or one too low.
     let mut exponent = (binary_exponent * 1233) >> 12;
     loop {
         let digits = match DIGITS - 1 - exponent {
@@ -255,7 +262,7 @@ fn seventeen_digits(value: f64) -> (u64, i32) {
     }
 }
 
-/// `mantissa / 2^shift * 10^k`, rounded, for a whole number or a very small one.
+/// Returns `mantissa / 2^shift * 10^k`, rounded, for a value that is a large integer or very small.
 fn far_from_one(mantissa: u128, shift: i32, k: i32) -> u128 {
     if shift < 0 {
         let (whole, divisor) =
@@ -263,7 +270,7 @@ fn far_from_one(mantissa: u128, shift: i32, k: i32) -> u128 {
         let (quotient, rest) = (whole / divisor, whole % divisor);
         return quotient + u128::from(2 * rest + quotient % 2 > divisor);
     }
-    // The twos of the power go into the shift. Of the product's 181 bits the low 64 only say whether something is left.
+    // Fold the factor 2^k of 10^k into the shift. The low 64 bits of the 181-bit product only serve as a sticky bit.
     let fives = 5u128.pow(k as u32);
     let (fives, shift) = (fives << fives.leading_zeros(), (shift - k) as u32 + fives.leading_zeros());
     let low = mantissa * u128::from(fives as u64);
@@ -271,7 +278,7 @@ fn far_from_one(mantissa: u128, shift: i32, k: i32) -> u128 {
     shift_right_half_even(high | u128::from(low as u64 != 0), shift - 64)
 }
 
-/// What the standard library prints, without the heap.
+/// A stack buffer for the standard library's formatting output.
 #[derive(Default)]
 struct FormatBuf {
     bytes: [u8; 32],
@@ -279,7 +286,7 @@ struct FormatBuf {
 }
 
 impl FormatBuf {
-    /// Of `d.ddddde-x`: the digits as one number, and `-x`.
+    /// Parses the buffer as `d.ddddde-x`. Returns the digits as one integer, and the exponent.
     fn digits_and_exponent(&self) -> (u64, i32) {
         let text = &self.bytes[..self.len];
         let mark = text.iter().position(|&b| b == b'e').unwrap_or(self.len);
@@ -312,7 +319,7 @@ mod tests {
         String::from_utf8(out).unwrap()
     }
 
-    /// `ZADD z <text> a`, `ZSCORE z a` on 7.0.15.
+    /// The expected replies are from `ZADD z <text> a` and `ZSCORE z a` on Redis 7.0.15.
     #[test]
     fn doubles_are_formatted_like_redis_scores() {
         for (text, reply) in [
@@ -439,7 +446,7 @@ mod tests {
         }
     }
 
-    /// `GEODIST Sicily Palermo Catania km` and made-up neighbours.
+    /// The first case is from `GEODIST Sicily Palermo Catania km`; the others are synthetic.
     #[test]
     fn write_f64_fixed_rounds_to_given_decimals() {
         for (value, decimals, expected) in [
@@ -459,7 +466,7 @@ mod tests {
     #[test]
     fn parse_f64_fast_path_matches_std() {
         let mut rng = crate::base::rng::Rng::new(9);
-        // Halfway between two doubles, and next to that.
+        // Values at and near the midpoint between two doubles.
         let close = ["9007199254740993", "9007199254740993.001", "4503599627370496.5", "4503599627370497.499"];
         let odd = ["", ".", "-", "-.", "5.", ".5", "-0", "-0.0", "1..2", "--1", "99999999999999999999"];
         let random = (0..200_000).map(|_| {

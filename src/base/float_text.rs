@@ -1,11 +1,13 @@
-//! The grammar of floating-point numbers, as C's `strtod` and `strtold` have it.
+//! A scanner for the floating-point syntax of C's `strtod` and `strtold`.
 //!
-//! *Duty:* say what a text spells, without yet rounding it to some width: decimal, hexadecimal or infinity.
-//! *Does not know:* the range or precision of the type it will become.
-//! *Invariants:* the whole text is one number, with no blank before or after; "nan" is none.
-//! *Counterpart in C Redis:* the common part of `string2d` and `string2ld`.
+//! Classifies a string as a decimal number, a hexadecimal number or infinity. The caller rounds the number to the
+//! target type and checks its range.
+//!
+//! Invariants: the whole string must be one number, without surrounding whitespace. NaN is rejected.
+//!
+//! Counterpart in C Redis: the common part of `string2d` and `string2ld`.
 
-/// A sign and what follows it.
+/// A scanned number: its sign and its magnitude.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct FloatText<'a> {
     pub(super) negative: bool,
@@ -15,24 +17,25 @@ pub(super) struct FloatText<'a> {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Magnitude<'a> {
     Infinity,
-    /// The digits `whole` and `fraction` with the point between them, times ten to `exponent`.
+    /// The value `whole.fraction * 10^exponent`.
     Decimal {
         whole: &'a [u8],
         fraction: &'a [u8],
         exponent: i64,
     },
-    /// `mantissa` times two to `exponent`. Digits that no longer fitted are remembered by making `mantissa` odd;
-    /// it then has over 120 significant bits.
+    /// The value `mantissa * 2^exponent`. If nonzero digits did not fit, the lowest bit of `mantissa` is set as a
+    /// sticky bit; `mantissa` then has more than 120 significant bits.
     Binary {
         mantissa: u128,
         exponent: i64,
     },
 }
 
-/// Exponents are cut here: far outside every type, yet safe to add lengths to.
+/// The limit to which exponents are clamped: far outside the range of any float type, but small enough that adding a
+/// length cannot overflow.
 const EXPONENT_LIMIT: i64 = 1 << 40;
 
-/// What `text` spells.
+/// Scans `text` as a number. Returns `None` if the syntax is invalid.
 pub(super) fn scan(text: &[u8]) -> Option<FloatText<'_>> {
     let (negative, unsigned) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -85,7 +88,8 @@ fn scan_hexadecimal(text: &[u8]) -> Option<Magnitude<'_>> {
     Some(Magnitude::Binary { mantissa, exponent })
 }
 
-/// The digits before and after the point, and what follows. There is at least one digit.
+/// Splits `text` into the digits before the point, the digits after it, and the rest. Returns `None` if there are no
+/// digits.
 fn split_number(text: &[u8], is_digit: fn(&u8) -> bool) -> Option<(&[u8], &[u8], &[u8])> {
     let (whole, mut rest) = split_digits(text, is_digit);
     let mut fraction: &[u8] = b"";

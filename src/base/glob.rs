@@ -1,32 +1,34 @@
-//! Glob patterns: `*`, `?`, `[a-z]`, `[^a-z]` and `\x`, with the edges Redis gives them.
+//! Glob matching with `*`, `?`, `[a-z]`, `[^a-z]` and `\x`, including Redis' edge cases.
 //!
-//! *Duty:* does a whole text match a pattern. KEYS, SCAN MATCH, PSUBSCRIBE, ACL key and channel patterns and CONFIG
-//! GET ask.
-//! *Does not know:* what is matched; bytes only, no UTF-8.
-//! *Invariants:* time is at most pattern length times text length, whatever the stars; no recursion, no allocation.
-//! One star is remembered at a time: when the tail after the *last* star cannot be matched further on, giving an
-//! earlier star more text cannot help, because that leaves the tail less to choose from.
-//! *Counterpart in C Redis:* `stringmatchlen`.
+//! Used by KEYS, SCAN MATCH, PSUBSCRIBE, ACL key and channel patterns, and CONFIG GET. Matching works on bytes and is
+//! not UTF-8 aware. The matcher backtracks only to the most recent star: letting an earlier star consume more input
+//! cannot help, because it leaves less input for the rest of the pattern.
+//!
+//! Invariants: the time is at most the pattern length times the input length, regardless of the number of stars. There
+//! is no recursion and no allocation.
+//!
+//! Counterpart in C Redis: `stringmatchlen`.
 
-/// Do `a` and `A` match?
+/// Whether matching distinguishes ASCII uppercase from lowercase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Case {
     Sensitive,
     Insensitive,
 }
 
-/// How many stars with something behind them a pattern has that matches anything.
+/// The maximum number of stars in a pattern that can match. A run of stars counts once, and trailing stars do not
+/// count.
 const STARS_MAX: usize = 1000;
 
-/// Does `pattern` match all of `text`?
+/// Returns true if `pattern` matches the whole of `text`.
 ///
-/// Quirk: a pattern of more than [`STARS_MAX`] stars matches nothing, as Redis gives up so deep.
-/// Quirk: an empty text matches only the empty pattern, not `*` (`empty_text_matches_only_the_empty_pattern`).
+/// Quirks: a pattern with more than [`STARS_MAX`] stars matches nothing, because Redis stops at that nesting depth. An
+/// empty string matches only the empty pattern, not `*` (see the test `empty_text_matches_only_the_empty_pattern`).
 #[inline]
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     match (pattern.first(), text.first()) {
         (first, None) => first.is_none(),
-        // Of many patterns most fail here.
+        // Fast path: when many patterns are tried, most fail on the first byte.
         (Some(first), Some(byte)) if first != byte && case == Case::Sensitive && is_literal(&[*first]) => false,
         _ => matches_whole(pattern, text, case),
     }
@@ -49,7 +51,7 @@ fn matches_whole(pattern: &[u8], text: &[u8], case: Case) -> bool {
             continue;
         }
         if p < pattern.len() {
-            // Most of a pattern is text.
+            // Fast path: most pattern bytes are literals.
             if pattern[p] == text[t] && !matches!(pattern[p], b'[' | b'\\') {
                 (p, t) = (p + 1, t + 1);
                 continue;
@@ -70,7 +72,7 @@ fn matches_whole(pattern: &[u8], text: &[u8], case: Case) -> bool {
     skip_stars(pattern, p) == pattern.len()
 }
 
-/// Is there nothing in `pattern` but itself to match? Then a lookup can replace the search.
+/// Returns true if `pattern` has no special characters, so that a direct lookup can replace a scan.
 pub fn is_literal(pattern: &[u8]) -> bool {
     !pattern.iter().any(|b| matches!(b, b'*' | b'?' | b'[' | b'\\'))
 }
@@ -79,8 +81,8 @@ fn skip_stars(pattern: &[u8], from: usize) -> usize {
     from + pattern[from..].iter().take_while(|&&b| b == b'*').count()
 }
 
-/// Matches one byte against the element at the head of `pattern` (not empty, not a star); also says how long that
-/// element is, which depends on the pattern alone.
+/// Matches one byte against the first element of `pattern`, which must not be empty or start with a star. Returns
+/// whether it matched and the element's length, which does not depend on `byte`.
 #[inline]
 fn match_one(pattern: &[u8], byte: u8, case: Case) -> (bool, usize) {
     match pattern {
@@ -94,10 +96,11 @@ fn match_one(pattern: &[u8], byte: u8, case: Case) -> (bool, usize) {
     }
 }
 
-/// Matches a class whose `[` is already gone; the length includes the `]`, which may be missing at the end.
+/// Matches one byte against a character class, given without its opening `[`. The returned length includes the closing
+/// `]`, which may be missing at the end of the pattern.
 ///
-/// Quirks, all pinned by `character_class_edge_cases_match_redis`: an escaped member is compared with its case; `]` right after
-/// `[` closes an empty class; a `-` takes any byte after it as the end of a range, even `]`.
+/// Quirks, all covered by the test `character_class_edge_cases_match_redis`: an escaped member is always compared
+/// case-sensitively, a `]` directly after `[` closes an empty class, and any byte after `-` ends a range, even `]`.
 fn match_class(class: &[u8], byte: u8, case: Case) -> (bool, usize) {
     let negated = class.first() == Some(&b'^');
     let mut at = usize::from(negated);
@@ -126,9 +129,11 @@ fn match_class(class: &[u8], byte: u8, case: Case) -> (bool, usize) {
     (hit != negated, at)
 }
 
-/// Quirk: bytes are ordered as signed, `0x80` lowest, as C's `char` is here; and ends the wrong way round are
-/// swapped before their case is folded. (Redis orders bytes above `0x7f` otherwise when it ignores case; that is
-/// asked only of names in ASCII, and not followed.)
+/// Returns true if `byte` is in the range from `start` to `end`.
+///
+/// Quirks: bytes are compared as signed values, like C's `char` on x86, so `0x80` is the lowest. Reversed bounds are
+/// swapped before case folding. Redis orders bytes above `0x7f` differently when it ignores case; that is not
+/// reproduced, because case-insensitive matching is used only for ASCII names.
 fn in_range(start: u8, end: u8, byte: u8, case: Case) -> bool {
     let (low, high) = if start as i8 > end as i8 { (end, start) } else { (start, end) };
     let signed = |b| fold(b, case) as i8;

@@ -1,15 +1,16 @@
-//! The seeded hash of keys and members.
+//! The seeded hash function for keys and members.
 //!
-//! *Duty:* 64 well mixed bits of a byte string under a secret seed, so that a client who does not know the seed
-//! cannot aim keys at one bucket. *Why this function:* rapidhash takes some 2 ns for a 16-byte key, SipHash 10 ns.
-//! *Counterpart in C Redis:* `dictGenHashFunction`.
+//! Produces a well-mixed 64-bit hash of a byte string. The seed is secret, so a client cannot choose keys that collide
+//! in one bucket. rapidhash is used because it takes about 2 ns for a 16-byte key, where SipHash takes 10 ns.
+//!
+//! Counterpart in C Redis: `dictGenHashFunction`.
 
 use std::hash::Hasher;
 
 use rapidhash::fast::RapidHasher;
 use rapidhash::v3::{RapidSecrets, rapidhash_v3_nano_inline};
 
-/// A secret seed; one per process, chosen at start.
+/// A secret hash seed, chosen once per process at startup.
 #[derive(Clone, Copy, Debug)]
 pub struct HashSeed(RapidSecrets);
 
@@ -20,11 +21,12 @@ impl HashSeed {
 
     #[inline]
     pub fn hash(&self, bytes: &[u8]) -> u64 {
-        // The variant for short texts: the general one takes a long way from 17 bytes on.
+        // Use the variant for short inputs, because the general one takes a slower path from 17 bytes on.
         rapidhash_v3_nano_inline::<true, false>(bytes, &self.0)
     }
 
-    /// Without a call for up to 16 bytes, and less well mixed: for the members that one command tells apart.
+    /// Returns a faster, less well mixed hash that is fully inlined for up to 16 bytes. Used to deduplicate members
+    /// within one command.
     #[inline(always)]
     pub fn quick_hash(&self, bytes: &[u8]) -> u64 {
         let mut hasher = RapidHasher::new(self.0.seed);

@@ -1,24 +1,24 @@
-//! [`Histogram`]: how often which duration occurred, to two significant digits, from 1 ns to 1 s.
+//! [`Histogram`]: a latency histogram with two significant digits, from 1 ns to 1 s.
 //!
-//! *Duty:* record a value with a shift and an addition, and answer percentiles and cumulative counts from what was
-//! recorded. Recorded is whatever unit is at hand; who asks converts the whole first ([`Histogram::in_ns`]), so that
-//! no call pays for it. *Does not know:* whose durations these are, and how long a tick is.
-//! *Invariants:* values below 256 have a counter each; above, each doubling has 128 counters, so a counter stands for
-//! values that differ by less than 1 %. The values reported are those that an HDR histogram of range 1 to 10^9 and two
-//! significant digits reports for the same input, because that is what 7.0.15 shows.
-//! *Counterpart in C Redis:* `deps/hdr_histogram`, `updateCommandLatencyHistogram`.
+//! Recording a value takes a shift and an addition. Values are recorded in the caller's clock ticks and converted to
+//! nanoseconds only when they are queried ([`Histogram::in_ns`]), so commands do not pay for the conversion. Memory is
+//! allocated in pages of 128 buckets, one page per power of two, and few pages are used in practice.
 //!
-//! Memory is taken page by page: a page holds the 128 counters of one doubling, and few doublings occur in practice.
+//! Invariants: each value below 256 has its own bucket. Above that, each power of two has 128 buckets, so the values in
+//! a bucket differ by less than 1%. The reported values equal those of an HDR histogram with range 1 to 10^9 and two
+//! significant digits, which is what Redis 7.0.15 reports.
+//!
+//! Counterpart in C Redis: `deps/hdr_histogram`, `updateCommandLatencyHistogram`.
 
-/// Counters of a page.
+/// The number of buckets per page.
 const PAGE: usize = 128;
-/// Counters that are added up at once when a rank is looked for.
+/// The number of buckets that are summed at once when searching for a rank.
 const ROW: usize = 16;
-/// The first two pages hold 0 to 255, each further one a doubling.
+/// The number of pages. The first two cover 0 to 255, and each further page covers one power of two.
 const PAGES: usize = 28;
-/// What is counted apart at most: some seconds of the quickest tick there is.
+/// The largest value that can be recorded without clamping: several seconds at the fastest tick rate.
 const MAX_TICKS: u64 = (1 << 34) - 1;
-/// A second, in nanoseconds: the range of what is reported, and the pages that it takes.
+/// The largest reported value, one second in nanoseconds. `PAGES_NS` is the number of pages needed to cover it.
 const MAX_NS: u64 = 1_000_000_000;
 const PAGES_NS: usize = 24;
 
@@ -29,14 +29,14 @@ pub struct Histogram {
     pages: [Option<Box<Page>>; PAGES],
 }
 
-/// Where a value is counted.
+/// Returns the index of the bucket that counts `value`.
 #[inline]
 fn bucket_of(value: u64) -> usize {
     let doubling = 56 - (value | 255).leading_zeros() as usize;
     (doubling << 7) + (value >> doubling) as usize
 }
 
-/// The least and the greatest value counted at a place.
+/// Returns the smallest and the largest value of a bucket.
 fn values_at(bucket: usize) -> (u64, u64) {
     let doubling = (bucket >> 7).saturating_sub(1);
     let least = ((bucket - (doubling << 7)) as u64) << doubling;
@@ -44,7 +44,7 @@ fn values_at(bucket: usize) -> (u64, u64) {
 }
 
 impl Histogram {
-    /// Counts a value; what is out of range counts as the greatest.
+    /// Records a value. Values above the maximum are clamped.
     #[inline]
     pub fn record(&mut self, value: u64) {
         self.add(bucket_of(value.min(MAX_TICKS)), 1);
@@ -58,7 +58,7 @@ impl Histogram {
         }
     }
 
-    /// The same durations in nanoseconds, each at least 1 and at most a second: what is reported.
+    /// Returns the histogram converted to nanoseconds for reporting, with each value clamped to between 1 ns and 1 s.
     pub fn in_ns(&self, to_ns: impl Fn(u64) -> u64) -> Histogram {
         let mut converted = Histogram::default();
         for (from, count) in self.nonempty_buckets() {
@@ -67,43 +67,43 @@ impl Histogram {
         converted
     }
 
-    /// The values in nanoseconds that these percentages of the recorded ones do not exceed, as [`Histogram::percentile`]
-    /// of the converted whole has them: a greater value is not less when it is converted.
+    /// Returns the given percentiles in nanoseconds. The results equal [`Histogram::percentile`] of the converted
+    /// histogram, because the conversion is monotonic.
     pub fn percentiles_in_ns(&self, percents: &[f64], to_ns: impl Fn(u64) -> u64) -> Vec<u64> {
         let pages = self.page_counts();
         let converted = |from: usize| values_at(bucket_of(middle_in_ns(from, &to_ns)));
         percents.iter().map(|&percent| self.value_at_percentile(&pages, percent, converted)).collect()
     }
 
-    /// How many values were recorded.
+    /// Returns the number of recorded values.
     pub fn count(&self) -> u64 {
         self.page_counts().iter().sum()
     }
 
-    /// How many values each page has counted.
+    /// Returns the number of values in each page.
     fn page_counts(&self) -> [u64; PAGES] {
         self.pages.each_ref().map(|page| page.as_ref().map_or(0, |page| page.iter().sum()))
     }
 
-    /// The places with a count, in rising order.
+    /// Returns the index and count of each non-empty bucket, in ascending order.
     fn nonempty_buckets(&self) -> impl Iterator<Item = (usize, u64)> {
         let pages = self.pages.iter().enumerate().filter_map(|(i, page)| Some((i, page.as_deref()?)));
         let counts = pages.flat_map(|(i, page)| page.iter().enumerate().map(move |(j, n)| (i * PAGE + j, *n)));
         counts.filter(|(_, count)| *count > 0)
     }
 
-    /// The value that `percent` of those recorded do not exceed; 0 when there is none.
+    /// Returns the value at the given percentile, or 0 if the histogram is empty.
     pub fn percentile(&self, percent: f64) -> u64 {
         self.value_at_percentile(&self.page_counts(), percent, values_at)
     }
 
-    /// The value that `percent` of those recorded do not exceed, by the place where it was counted; 0 when there is
-    /// none. INFO asks for three of each command that was ever called, so whole pages and rows are passed over by
-    /// their sums.
+    /// Returns the value at the given percentile, or 0 if the histogram is empty. `values` maps a bucket to its value
+    /// range. INFO requests three percentiles for every command that has been called, so whole pages and rows are
+    /// skipped by their sums.
     fn value_at_percentile(&self, pages: &[u64; PAGES], percent: f64, values: impl Fn(usize) -> (u64, u64)) -> u64 {
         let total: u64 = pages.iter().sum();
         let mut rank = ((percent.min(100.0) / 100.0 * total as f64 + 0.5) as u64).max(1);
-        // Goes on to the part in which the rank lies.
+        // Skips a group of buckets if the rank lies beyond it, and reduces the rank by the group's count.
         let mut passes = |count: u64| {
             count < rank && {
                 rank -= count;
@@ -111,20 +111,22 @@ impl Histogram {
             }
         };
         let Some(at) = pages.iter().position(|&count| !passes(count)) else { return 0 };
-        let page = self.pages[at].as_ref().expect("it has counted something");
-        let row = page.chunks(ROW).position(|row| !passes(row.iter().sum())).expect("the page's sum says so") * ROW;
-        let column = page[row..].iter().position(|&count| !passes(count)).expect("the row's sum says so");
+        let page = self.pages[at].as_ref().expect("a page with a nonzero count is allocated");
+        let row =
+            page.chunks(ROW).position(|row| !passes(row.iter().sum())).expect("the rank is within this page") * ROW;
+        let column = page[row..].iter().position(|&count| !passes(count)).expect("the rank is within this row");
         let (least, greatest) = values(at * PAGE + row + column);
         if percent == 0.0 { least } else { greatest }
     }
 
-    /// For each power of two from 1,024 on, as far as there are values: the greatest value counted together with it,
-    /// and how many values are that or less. Left out when no value came in since the one before. Of nanoseconds.
+    /// Returns the cumulative distribution of a histogram in nanoseconds. For each power of two from 1,024 upwards, the
+    /// entry is the upper bound of that power's bucket and the number of values up to that bound. Entries that add no
+    /// values are omitted.
     pub fn cumulative_counts(&self) -> Vec<(u64, u64)> {
         let mut counted = self.nonempty_buckets().peekable();
         let (mut found, mut upto) = (Vec::new(), 0);
         for power in (10..=30).map(|log2| 1u64 << log2) {
-            // There is no place for 2^30 itself: the last is the one below.
+            // 2^30 is outside the reported range, so use the last bucket below it.
             let last = bucket_of(power).min(PAGES_NS * PAGE - 1);
             let previous = upto;
             while let Some((_, count)) = counted.next_if(|(bucket, _)| *bucket <= last) {
@@ -138,7 +140,7 @@ impl Histogram {
     }
 }
 
-/// What a place of ticks stands for.
+/// Returns the midpoint of a bucket of ticks, converted to nanoseconds.
 fn middle_in_ns(bucket: usize, to_ns: impl Fn(u64) -> u64) -> u64 {
     let (least, greatest) = values_at(bucket);
     to_ns(least + (greatest - least) / 2).clamp(1, MAX_NS)
@@ -184,7 +186,7 @@ mod tests {
             assert_eq!((converted.count(), ticks.count()), (10, 10));
             assert!(converted.percentile(50.0).abs_diff(ns) <= ns / 64 + 1, "{ns}");
         }
-        // None is too short or too long to be counted.
+        // Out-of-range values are clamped, not dropped.
         let mut ends = Histogram::default();
         [0, u64::MAX].into_iter().for_each(|ticks| ends.record(ticks));
         let ends = ends.in_ns(|ticks| ticks / 4);
@@ -206,7 +208,7 @@ mod tests {
         }
     }
 
-    /// The figures are those of 7.0.15 for calls of 114, 0, 3, 4 and 43 microseconds.
+    /// The expected values are what Redis 7.0.15 reports for calls of 114, 0, 3, 4 and 43 microseconds.
     #[test]
     fn percentiles_match_hdr_histogram() {
         let one = of([114_000]);
@@ -223,7 +225,7 @@ mod tests {
         let histogram = of([0, 5_000, 30_000, 30_000, 60_000].map(|us| us * 1000));
         let expected = [(1_031, 1), (8_454_143, 2), (33_816_575, 4), (67_633_151, 5)];
         assert_eq!(histogram.cumulative_counts(), expected);
-        // A value just above a power of two is counted with it.
+        // A value just above a power of two is in the same bucket as that power.
         assert_eq!(of([1_030]).cumulative_counts(), [(1_031, 1)]);
         assert_eq!(of([1_032]).cumulative_counts(), [(2_063, 1)]);
         assert_eq!(of([999_999_999]).cumulative_counts(), [((1 << 30) - 1, 1)]);

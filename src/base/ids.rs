@@ -1,32 +1,33 @@
-//! [`RunId`]: forty hexadecimal digits that name one run of a server.
+//! [`RunId`]: an identifier of 40 hexadecimal digits.
 //!
-//! *Duty:* run ids, replication ids and cluster node names share this shape: fixed size, so that it is copied and
-//! compared without allocation, and always valid, so that it can be printed anywhere.
-//! *Does not know:* which of the three it is.
-//! *Invariants:* only `0-9 a-f`.
-//! *Counterpart in C Redis:* `CONFIG_RUN_ID_SIZE`, `getRandomHexChars`.
+//! Run IDs, replication IDs and cluster node IDs all use this type. Its size is fixed, so copying and comparing do not
+//! allocate, and it is always valid, so it can be printed without escaping.
+//!
+//! Invariants: an ID contains only `0-9` and `a-f`.
+//!
+//! Counterpart in C Redis: `CONFIG_RUN_ID_SIZE`, `getRandomHexChars`.
 
 use super::rng::Rng;
 use std::fmt;
 
-/// A random 160-bit name in lower-case hexadecimal.
+/// A random 160-bit identifier in lowercase hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RunId([u8; RunId::LEN]);
 
 impl RunId {
     pub const LEN: usize = 40;
 
-    /// Forty zeros: how "none" is written where an id must stand.
+    /// The all-zero ID, which represents "none" where an ID is required.
     pub const ZERO: RunId = RunId([b'0'; RunId::LEN]);
 
-    /// A new id. Two generators with the same seed give the same one; a server takes [`RunId::from_bytes`].
+    /// Generates an ID from `rng`. Equal seeds give equal IDs, so a real server uses [`RunId::from_bytes`] instead.
     pub fn random(rng: &mut Rng) -> RunId {
         let mut bytes = [0; RunId::LEN / 2];
         rng.fill(&mut bytes);
         RunId::from_bytes(&bytes)
     }
 
-    /// The id that spells these bytes.
+    /// Returns the hexadecimal encoding of `bytes` as an ID.
     pub fn from_bytes(bytes: &[u8; RunId::LEN / 2]) -> RunId {
         const HEX: &[u8; 16] = b"0123456789abcdef";
         RunId(std::array::from_fn(|i| {
@@ -35,7 +36,7 @@ impl RunId {
         }))
     }
 
-    /// Forty lower-case hexadecimal digits, nothing else.
+    /// Parses exactly 40 lowercase hexadecimal digits.
     pub fn parse(text: &[u8]) -> Option<RunId> {
         let digits = <[u8; RunId::LEN]>::try_from(text).ok()?;
         digits.iter().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')).then_some(RunId(digits))

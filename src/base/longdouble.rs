@@ -1,13 +1,13 @@
-//! [`LongDouble`]: the 80-bit float of the x87, for INCRBYFLOAT and HINCRBYFLOAT.
+//! [`LongDouble`]: a software x87 80-bit float, for INCRBYFLOAT and HINCRBYFLOAT.
 //!
-//! *Duty:* Redis on x86-64 adds in `long double`, so `0.1 + 0.2` is `0.3` and not `0.30000000000000004`, and replicas
-//! and AOF files hold what it printed. Rust has no such type; this one gives the same digits with integers.
-//! *Does not know:* which command adds, or how its refusal reads.
-//! *Invariants:* a finite value is `mantissa * 2^exponent` with the top bit of the mantissa set, or with the lowest
-//! exponent there is. Each operation rounds once, to the nearest, ties to even.
-//! *Method:* exact integers, rounded by [`rounded`]. Everyday sizes fit 128 bits; the rest goes through
-//! [`big::Big`].
-//! *Counterpart in C Redis:* `string2ld`, `ld2string` with `LD_STR_HUMAN`, and the compiler's `long double`.
+//! Redis on x86-64 adds in `long double`, so `0.1 + 0.2` gives `0.3` rather than `0.30000000000000004`, and that output
+//! ends up in replicas and AOF files. Rust has no such type, so this one produces the same digits with exact integer
+//! arithmetic, rounded by [`rounded`]. Typical values fit in 128 bits; others use [`big::Big`].
+//!
+//! Invariants: a finite value is `mantissa * 2^exponent`, where either the mantissa's top bit is set or the exponent is
+//! the minimum. Each operation rounds once, to nearest with ties to even.
+//!
+//! Counterpart in C Redis: `string2ld`, `ld2string` with `LD_STR_HUMAN`, and the compiler's `long double`.
 
 mod big;
 
@@ -15,27 +15,28 @@ use super::float_text::{Magnitude as TextMagnitude, scan};
 use super::num::{shift_right_half_even, write_u64, write_u64_padded};
 use big::Big;
 
-/// Longer texts are refused, as by Redis' buffer.
+/// The maximum input length, which matches the size of Redis' parse buffer.
 const MAX_TEXT_LEN: usize = 5 * 1024 - 1;
 
 const MANTISSA_BITS: i64 = 64;
 
-/// The first bit of the largest numbers counts 2^16383.
+/// The binary exponent of the most significant bit of the largest finite values.
 const MAX_FIRST_BIT: i64 = 16383;
 
-/// The last bit of the smallest numbers counts 2^-16445.
+/// The binary exponent of the least significant bit of subnormal values.
 const MIN_LAST_BIT: i64 = -16445;
 
-/// Ten to this lies above all finite values, and ten to its opposite below half of the smallest.
+/// A decimal exponent `n` such that 10^n exceeds all finite values and 10^-n is less than half of the smallest positive
+/// value.
 const DECIMAL_RANGE: i64 = 4970;
 
-/// The largest power of five below 2^64.
+/// The exponent of the largest power of five below 2^64.
 const MAX_FIVES: u32 = 27;
 
-/// Digits that fit 64 bits.
+/// The largest number of decimal digits that always fits in 64 bits.
 const SHORT_DIGITS: usize = 19;
 
-/// `%.17Lf`.
+/// The number of decimal places printed, as in `%.17Lf`.
 const DECIMALS: usize = 17;
 const TEN_TO_DECIMALS: u128 = 10u128.pow(DECIMALS as u32);
 
@@ -56,8 +57,8 @@ enum Magnitude {
 const ZERO: Magnitude = Magnitude::Finite { mantissa: 0, exponent: MIN_LAST_BIT as i32 };
 
 impl LongDouble {
-    /// The number nearest to what `text` spells. Refused are "nan", blanks, and finite numbers so large or small
-    /// that they would become infinity or zero.
+    /// Parses `text` to the nearest value. Rejects NaN, whitespace, and finite numbers that overflow to infinity or
+    /// underflow to zero.
     pub fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() > MAX_TEXT_LEN {
             return None;
@@ -71,7 +72,7 @@ impl LongDouble {
         Some(LongDouble { negative: number.negative, magnitude })
     }
 
-    /// Exactly `value`.
+    /// Converts an `f64` exactly.
     pub fn from_f64(value: f64) -> LongDouble {
         const FRACTION_BITS: u32 = f64::MANTISSA_DIGITS - 1;
         let fraction = value.to_bits() & ((1 << FRACTION_BITS) - 1);
@@ -85,7 +86,7 @@ impl LongDouble {
         LongDouble { negative: value.is_sign_negative(), magnitude }
     }
 
-    /// Exactly `value`.
+    /// Converts an `i64` exactly.
     pub fn from_i64(value: i64) -> LongDouble {
         LongDouble { negative: value < 0, magnitude: rounded(value.unsigned_abs().into(), 0) }
     }
@@ -94,8 +95,11 @@ impl LongDouble {
         matches!(self.magnitude, Magnitude::Finite { .. })
     }
 
-    /// The sum, rounded once; infinity when it is too large, NaN for opposite infinities.
-    #[expect(clippy::should_implement_trait, reason = "an operator would promise all of arithmetic")]
+    /// Returns the sum, rounded once. Overflow gives infinity, and opposite infinities give NaN.
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "implementing Add would suggest that the other operators exist too"
+    )]
     pub fn add(self, other: LongDouble) -> LongDouble {
         use Magnitude::{Finite, Infinity, Nan};
         let same_sign = self.negative == other.negative;
@@ -122,19 +126,19 @@ impl LongDouble {
         }
     }
 
-    /// The difference, rounded once; NaN for equal infinities.
+    /// Returns the difference, rounded once. Equal infinities give NaN.
     pub fn minus(self, other: LongDouble) -> LongDouble {
         self.add(LongDouble { negative: !other.negative, ..other })
     }
 
-    /// Whether this number is less than `other`; NaN is less than none.
+    /// Returns true if this number is less than `other`. Returns false if either is NaN.
     pub fn is_below(self, other: LongDouble) -> bool {
         let difference = self.minus(other);
         difference.negative && !matches!(difference.magnitude, Magnitude::Nan | Magnitude::Finite { mantissa: 0, .. })
     }
 
-    /// Appends the number in positional notation with at most seventeen decimals and no trailing zeros, as
-    /// INCRBYFLOAT replies: `3.1`, `5000`, `-0.00000000000000001`; what rounds to nothing is `0`.
+    /// Appends the number as INCRBYFLOAT formats it: positional notation with at most 17 decimal places and no trailing
+    /// zeros, such as `3.1`, `5000` or `-0.00000000000000001`. A value that rounds to zero is `0`.
     pub fn write_human(self, out: &mut Vec<u8>) {
         let (mantissa, exponent) = match self.magnitude {
             Magnitude::Finite { mantissa, exponent } => (mantissa, exponent),
@@ -165,7 +169,7 @@ impl LongDouble {
     }
 }
 
-/// Brings `mantissa * 2^exponent` to 64 bits.
+/// Rounds `mantissa * 2^exponent` to a 64-bit mantissa.
 fn rounded(mantissa: u128, exponent: i64) -> Magnitude {
     if mantissa == 0 {
         return ZERO;
@@ -192,15 +196,15 @@ fn rounded(mantissa: u128, exponent: i64) -> Magnitude {
     Magnitude::Finite { mantissa: kept as u64, exponent: last_bit as i32 }
 }
 
-/// As [`rounded`], but none if a finite number other than zero would become infinity or zero.
+/// Like [`rounded`], but returns `None` if a nonzero number overflows to infinity or underflows to zero.
 fn in_range(mantissa: u128, exponent: i64) -> Option<Magnitude> {
     let magnitude = rounded(mantissa, exponent);
     let lost = magnitude == Magnitude::Infinity || (magnitude == ZERO && mantissa != 0);
     (!lost).then_some(magnitude)
 }
 
-/// Two mantissas brought to one exponent, the lower of the two minus spare bits. Bits of `low` that drop out make it
-/// odd, which is all that rounding needs to know of them: the result then has far more than 64 bits.
+/// Aligns two mantissas to a common exponent: `high_exponent` minus some guard bits. Bits shifted out of `low` set a
+/// sticky bit, which is enough for correct rounding because the result then has far more than 64 bits.
 fn aligned(high: u64, low: u64, high_exponent: i32, low_exponent: i32) -> (u128, u128, i64) {
     const SPARE_BITS: u32 = 62;
     let distance = high_exponent.abs_diff(low_exponent);
@@ -240,8 +244,8 @@ fn short_value(digits: &[u8]) -> u64 {
     digits.iter().fold(0, |value, &b| value * 10 + u64::from(b - b'0'))
 }
 
-/// `dividend / divisor` as at least 65 bits of quotient, one bit that tells of a remainder, and their exponent. The
-/// divisor has between 2 and 63 bits.
+/// Divides `dividend` by `divisor`. Returns at least 65 quotient bits followed by a sticky bit for the remainder, and
+/// their binary exponent. The divisor must have 2 to 63 bits.
 fn divided_short(dividend: u64, divisor: u128) -> (u128, i64) {
     let shift = u128::from(dividend).leading_zeros();
     let wide = u128::from(dividend) << shift;

@@ -1,42 +1,44 @@
-//! LZF: the compression of strings in RDB files and of inner list nodes.
+//! LZF compression, used for strings in RDB files and for interior list nodes.
 //!
-//! *Duty:* read every valid stream, refuse every other, write streams that any Redis can read.
-//! *Does not know:* when compressing is worth while; the caller says how short the result must be.
-//! *Invariants:* decompression neither reads nor writes out of bounds, and reserves at most what the input could
-//! expand to. Compression touches `out` only when it succeeds.
-//! *Counterpart in C Redis:* `lzf_c.c`, `lzf_d.c`. Our streams may differ from theirs: which repeats are found is
-//! the compressor's choice.
+//! The decompressor accepts every valid stream and rejects all others. The compressor writes streams that any Redis can
+//! read, and the caller sets the maximum compressed size. The format is:
 //!
 //! ```text
 //! 000nnnnn <n+1 bytes>           literal run of 1 to 32 bytes
 //! nnnooooo oooooooo              copy n+2 bytes (3 to 8) from o+1 bytes back
 //! 111ooooo nnnnnnnn oooooooo     copy n+9 bytes (9 to 264) from o+1 bytes back
 //! ```
+//!
+//! Invariants: decompression never reads or writes out of bounds, and allocates no more than the input could expand to.
+//! Compression changes `out` only if it succeeds.
+//!
+//! Counterpart in C Redis: `lzf_c.c`, `lzf_d.c`. The compressed bytes may differ from Redis', because the compressor
+//! chooses which matches to use.
 
 const MAX_LITERAL: usize = 1 << 5;
 const MAX_DISTANCE: usize = 1 << 13;
 const MAX_MATCH: usize = 264;
 
-/// Lengths from here on need a byte of their own.
+/// The shortest match length that needs an extra length byte.
 const LONG_MATCH: usize = 9;
 
-/// Three bytes of input can become 264.
+/// The maximum expansion ratio: three input bytes can produce 264 output bytes.
 const MAX_EXPANSION: usize = MAX_MATCH / 3;
 
-/// Below this gain an RDB file stores the bytes as they are.
+/// The minimum number of bytes that compression must save. Otherwise an RDB file stores the string uncompressed.
 const MIN_GAIN: usize = 4;
 
-/// After each so many tries without a repeat the search skips one byte more.
+/// The number of consecutive misses after which the match search increases its step by one byte.
 const MISSES_PER_SKIP: usize = 32;
 
-/// Why a stream was refused.
+/// The reason why an LZF stream is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LzfError {
     /// The input ends inside an element.
     Truncated,
-    /// A copy reaches back before the beginning.
+    /// A back-reference points before the start of the output.
     BadDistance,
-    /// The stream expands to another length than announced.
+    /// The decompressed length differs from the expected length.
     WrongLength,
 }
 
@@ -45,26 +47,28 @@ impl std::fmt::Display for LzfError {
         f.write_str(match self {
             LzfError::Truncated => "LZF data ends in the middle of an element",
             LzfError::BadDistance => "LZF data refers to bytes before its beginning",
-            LzfError::WrongLength => "LZF data does not expand to the announced length",
+            LzfError::WrongLength => "LZF data does not expand to the declared length",
         })
     }
 }
 
 impl std::error::Error for LzfError {}
 
-/// Appends the compressed form of `input` to `out` if that saves at least four bytes, as RDB files ask.
+/// Compresses `input` and appends the result to `out` if that saves at least four bytes, as RDB files require. Returns
+/// true on success.
 pub fn compress(input: &[u8], out: &mut Vec<u8>) -> bool {
     compress_within(input, input.len().saturating_sub(MIN_GAIN), out)
 }
 
-/// Appends the compressed form of `input` to `out` if it has at most `max_len` bytes. Nothing is no compressed form.
+/// Compresses `input` and appends the result to `out` if it has at most `max_len` bytes. Returns true on success. Empty
+/// input always fails.
 pub fn compress_within(input: &[u8], max_len: usize, out: &mut Vec<u8>) -> bool {
     let start = out.len();
     let longest = input.len() + input.len().div_ceil(MAX_LITERAL);
     let limit = start.saturating_add(max_len.min(longest));
     out.resize(limit.min(start + INITIAL_OUTPUT_LEN) + SLACK, 0);
     let mut stream = Stream { input, out, limit, len: start, done: 0 };
-    // A small table is cleared faster and leaves the cache alone; a large one remembers more of a long input.
+    // A small hash table is faster to clear and uses less cache. A large one finds more matches in a long input.
     let end = match input.len() {
         0 => None,
         1..=512 => search::<512>(&mut stream),
@@ -76,10 +80,12 @@ pub fn compress_within(input: &[u8], max_len: usize, out: &mut Vec<u8>) -> bool 
     end.is_some()
 }
 
-/// Finds repeats from left to right, greedily, and says where the result ends, or that there was no room. Each slot of
-/// the table holds the place where a group of four bytes was seen last, cut to 16 bits: that is enough to name a place
-/// within reach, and a slot that is stale, was never filled or belongs to another group is found out when the bytes are
-/// compared. That is done with eight at once, so no repeat begins in the last seven.
+/// Compresses the input with a greedy left-to-right match search. Returns the end of the output, or `None` if it does
+/// not fit.
+///
+/// Each hash table slot holds the last position of a four-byte sequence, truncated to 16 bits, which is enough within
+/// the maximum distance. Stale, empty or colliding slots are detected by comparing the bytes. Eight bytes are compared
+/// at once, so no match starts in the last seven bytes.
 fn search<const SLOTS: usize>(stream: &mut Stream) -> Option<usize> {
     let input = stream.input;
     let mut last_seen = [0u16; SLOTS];
@@ -92,7 +98,7 @@ fn search<const SLOTS: usize>(stream: &mut Stream) -> Option<usize> {
         stream.literals(at)?;
         stream.copy(distance, len)?;
         at += len;
-        // Two copies from one distance are the sign of records of one length.
+        // Two consecutive matches at the same distance suggest fixed-length records.
         if distance == period && (MIN_RECORD_MATCH..MAX_MATCH).contains(&len) {
             at = compress_records(stream, distance, at)?;
         }
@@ -108,17 +114,18 @@ fn search<const SLOTS: usize>(stream: &mut Stream) -> Option<usize> {
     Some(stream.len)
 }
 
-/// Moves `at` to the next group that was seen within reach. Returns how far back, and where the eight bytes differ.
+/// Advances `at` to the next four-byte sequence that also occurs within the maximum distance. Returns the distance and
+/// the XOR of the eight bytes at both positions.
 #[inline(always)]
 fn next_match<const SLOTS: usize>(input: &[u8], at: &mut usize, last_seen: &mut [u16; SLOTS]) -> Option<(usize, u64)> {
     let last = input.len().checked_sub(8)?;
-    let word = |at: usize| u64::from_le_bytes(*input[at..at + 8].first_chunk().expect("so many were taken"));
+    let word = |at: usize| u64::from_le_bytes(*input[at..at + 8].first_chunk().expect("the slice has eight bytes"));
     let mut pace = MISSES_PER_SKIP;
     while *at <= last {
         let here = word(*at);
         let seen = std::mem::replace(&mut last_seen[slot::<SLOTS>(here)], *at as u16);
         let distance = usize::from((*at as u16).wrapping_sub(seen));
-        // No distance is larger than `at`: `min` only spares the check of bounds.
+        // The distance never exceeds `at`. The `min` only lets the compiler remove the bounds check.
         let difference = here ^ word((*at - distance).min(last));
         if difference & MATCH_MASK == 0 && (1..=MAX_DISTANCE).contains(&distance) {
             return Some((distance, difference));
@@ -129,15 +136,16 @@ fn next_match<const SLOTS: usize>(input: &[u8], at: &mut usize, last_seen: &mut 
     None
 }
 
-/// Goes on with copies from one distance, without a search, while no more than four bytes differ between them: records
-/// of one length are mostly alike. Returns where that ends; `at` is where a copy has ended, at a byte that differs.
-// Apart, so that the search stays as short as it is for texts without records.
+/// Fast path for fixed-length records, which are usually similar. Keeps emitting matches at the same distance without
+/// searching, as long as at most four bytes differ between matches. `at` is the differing byte at which the previous
+/// match ended. Returns the position reached.
+// Not inlined, to keep the search loop small for input without records.
 #[inline(never)]
 fn compress_records(stream: &mut Stream, distance: usize, mut at: usize) -> Option<usize> {
     let input = stream.input;
     while let (Some(old), Some(new)) = (word_at(input, at - distance), word_at(input, at)) {
         let difference = old ^ new;
-        // Mostly it is one byte. To know so by a branch is quicker than to count.
+        // Usually only one byte differs, and a branch for that case is faster than counting.
         let (differing, len) = if difference >> 8 == 0 {
             (1, 7 + extend_match(input, at + 8 - distance, at + 8))
         } else {
@@ -150,7 +158,7 @@ fn compress_records(stream: &mut Stream, distance: usize, mut at: usize) -> Opti
         if len < MIN_RECORD_MATCH {
             break;
         }
-        // All before `at` is in the stream: so the few literals and the copy are one piece.
+        // All input before `at` has been emitted, so the literals and the match can be written together.
         let room = stream.room::<{ 1 + 4 + 3 }>()?;
         room[0] = differing as u8 - 1;
         room[1..5].copy_from_slice(&(new as u32).to_le_bytes());
@@ -160,18 +168,19 @@ fn compress_records(stream: &mut Stream, distance: usize, mut at: usize) -> Opti
         at += differing + len;
         stream.done = at;
         if len >= MAX_MATCH - 4 {
-            // It ends where a copy must end, not at a difference.
+            // The match ended at the length limit, not at a differing byte.
             break;
         }
     }
     Some(at)
 }
 
-/// A shorter copy is not taken without a search, which may find a longer one.
+/// The minimum length of a match that is accepted without a search. For a shorter one, a search may find a longer
+/// match.
 const MIN_RECORD_MATCH: usize = 5;
 
-/// The four bytes that must be equal for a repeat, within a word of [`word_at`]. A copy of three between literals would
-/// save nothing.
+/// Mask of the four bytes of a [`word_at`] word that must be equal for a match. A three-byte match between literals
+/// would save nothing.
 const MATCH_MASK: u64 = 0xffff_ffff;
 
 #[inline(always)]
@@ -189,14 +198,15 @@ fn first_byte_set(difference: u64) -> usize {
     difference.trailing_zeros() as usize / 8
 }
 
-/// How many more bytes at `earlier` repeat at `at`, when eight before them do, as far as one copy can say.
+/// Extends a match whose first eight bytes are equal. Returns the number of further equal bytes at `earlier` and `at`,
+/// up to the maximum match length.
 #[inline]
 fn extend_match(input: &[u8], earlier: usize, at: usize) -> usize {
     const MOST: usize = MAX_MATCH - 8;
     let mut len = 0;
     while len < MOST {
         let (Some(old), Some(new)) = (word_at(input, earlier + len), word_at(input, at + len)) else {
-            // The last few bytes of the input.
+            // Fewer than eight input bytes remain, so compare them one by one.
             return len + input[at + len..].iter().zip(&input[earlier + len..]).take_while(|(a, b)| a == b).count();
         };
         if old != new {
@@ -207,26 +217,27 @@ fn extend_match(input: &[u8], earlier: usize, at: usize) -> usize {
     MOST
 }
 
-/// What is being written.
+/// The compressor's output state.
 struct Stream<'a> {
     input: &'a [u8],
-    /// Written up to `len`. What is behind that is room.
+    /// The output buffer. The bytes after `len` are scratch space.
     out: &'a mut Vec<u8>,
     len: usize,
-    /// Where the result must end at the latest.
+    /// The maximum allowed value of `len` at the end of compression.
     limit: usize,
-    /// How much of the input is in `out`.
+    /// The number of input bytes encoded so far.
     done: usize,
 }
 
-/// Pieces of a fixed size are written up to the end; what was too much is overwritten by the next one or cut off.
+/// Extra output space for fixed-size writes near the end. The excess bytes are overwritten by the next write or
+/// truncated.
 const SLACK: usize = 1 + MAX_LITERAL;
 
-/// More room is made when it is needed, as long inputs may shrink to little.
+/// The initial output size. The buffer grows on demand, because a long input may compress to very little.
 const INITIAL_OUTPUT_LEN: usize = 64 * 1024;
 
 impl Stream<'_> {
-    /// Is there room for everything before `at`, if no repeat is found in it?
+    /// Returns true if the input up to `at` could still fit within the limit as literals.
     #[inline(always)]
     fn may_still_fit(&self, at: usize) -> bool {
         self.len + (at - self.done) <= self.limit
@@ -246,7 +257,7 @@ impl Stream<'_> {
         (self.out.len() < all).then(|| self.out.resize(all.min(2 * self.out.len()), 0))
     }
 
-    /// Writes what was not repeated, up to `to`.
+    /// Emits the input up to position `to` as literal runs.
     #[inline(always)]
     fn literals(&mut self, to: usize) -> Option<()> {
         while self.done < to {
@@ -274,7 +285,7 @@ impl Stream<'_> {
     }
 }
 
-/// A copy as it is written: two or three bytes.
+/// Encodes a back-reference. Returns the bytes and their count, which is two or three.
 #[inline(always)]
 fn copy_code(distance: usize, len: usize) -> ([u8; 3], usize) {
     let [high, low] = ((distance - 1) as u16).to_be_bytes();
@@ -285,7 +296,7 @@ fn copy_code(distance: usize, len: usize) -> ([u8; 3], usize) {
     }
 }
 
-/// The `expected_len` bytes that `input` stands for.
+/// Decompresses `input`, which must expand to exactly `expected_len` bytes.
 pub fn decompress(input: &[u8], expected_len: usize) -> Result<Vec<u8>, LzfError> {
     if expected_len > input.len().saturating_mul(MAX_EXPANSION) {
         return Err(LzfError::WrongLength);
@@ -310,7 +321,8 @@ pub fn decompress(input: &[u8], expected_len: usize) -> Result<Vec<u8>, LzfError
     if at == expected_len { Ok(out) } else { Err(LzfError::WrongLength) }
 }
 
-/// Copies the first `len` bytes. A piece of a fixed size takes no call; what is too much of it is overwritten later.
+/// Copies the first `len` bytes of `bytes` to `room`. Where possible, a fixed-size copy avoids a `memcpy` call; the
+/// excess bytes are overwritten later.
 #[inline(always)]
 fn copy_literals(room: &mut [u8], bytes: &[u8], len: usize) -> Result<(), LzfError> {
     match (room.first_chunk_mut::<MAX_LITERAL>(), bytes.first_chunk()) {
@@ -320,8 +332,8 @@ fn copy_literals(room: &mut [u8], bytes: &[u8], len: usize) -> Result<(), LzfErr
     Ok(())
 }
 
-/// Writes `len` bytes from `distance` back. They may reach into themselves, which repeats the last `distance` bytes:
-/// each round then has a longer piece to copy from.
+/// Copies `len` bytes from `distance` bytes back. If the ranges overlap, the last `distance` bytes repeat, and each
+/// iteration can copy a longer piece.
 #[inline(always)]
 fn copy_back(out: &mut [u8], mut at: usize, distance: usize, len: usize) -> Result<(), LzfError> {
     const SHORT: usize = 16;
@@ -403,7 +415,7 @@ mod tests {
         }
     }
 
-    /// From DUMP on 7.0.15.
+    /// The streams are from DUMP on Redis 7.0.15.
     #[test]
     fn lzf_decompresses_redis_streams() {
         let long = [&b"hello world, hello world, hello there world"[..], &[b'x'; 300]].concat();

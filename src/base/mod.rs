@@ -1,6 +1,7 @@
-//! Values and algorithms with no Redis state: time, numbers, patterns, quoting, checksums, randomness.
+//! Basic types and algorithms without Redis state: time, numbers, patterns, quoting, checksums and randomness.
 //!
-//! *Does not know:* anything else in this crate; no clock, no I/O of its own, no global.
+//! This module depends on nothing else in the crate. It does not read the clock, perform its own I/O or use global
+//! state.
 
 pub mod buffered;
 pub mod bytes;

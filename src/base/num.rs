@@ -1,22 +1,24 @@
-//! Integers as decimal text, exactly as Redis accepts and prints them.
+//! Parsing and formatting of decimal integers, exactly as Redis does it.
 //!
-//! *Duty:* the strict grammar that decides whether a value is an integer (`-?[1-9][0-9]*` or `0`, in range), the
-//! lax one of stream ids, and printing without a formatter. It runs for every length on the wire and every INCR.
-//! *Does not know:* what an integer is used for, and which error its refusal becomes.
-//! *Invariants:* [`parse_i64`] accepts a text if and only if [`write_i64`] can print it, so a value that parses may
-//! be stored as an integer and given back byte for byte.
-//! *Counterpart in C Redis:* `string2ll`, `string2ull`, `ll2string`, `sdigits10`.
+//! The strict grammar (`-?[1-9][0-9]*` or `0`, within range) decides whether a value is an integer. Stream IDs use a
+//! lenient grammar. Formatting avoids `std::fmt`, because this code runs for every length in the protocol and every
+//! INCR.
+//!
+//! Invariants: [`parse_i64`] accepts exactly the strings that [`write_i64`] can produce, so a value that parses can be
+//! stored as an integer and returned byte for byte.
+//!
+//! Counterpart in C Redis: `string2ll`, `string2ull`, `ll2string`, `sdigits10`.
 
-/// Room for the longest 64-bit integer: `i64::MIN` with its sign, or `u64::MAX`.
+/// The length of the longest 64-bit integer in decimal: `i64::MIN` with its sign, or `u64::MAX`.
 pub const MAX_DECIMAL_LEN: usize = 20;
 
-/// Where [`format_i64`] and [`format_u64`] print.
+/// The output buffer of [`format_i64`] and [`format_u64`].
 pub type IntBuf = [u8; MAX_DECIMAL_LEN];
 
-/// Digits that always fit a `u64`: no overflow check is needed up to here.
+/// The number of digits that always fit in a `u64` and therefore need no overflow check.
 const SAFE_DIGITS: usize = 19;
 
-/// `"00" "01" … "99"`.
+/// The two-digit strings `"00"` to `"99"`.
 static PAIRS: [[u8; 2]; 100] = {
     let mut pairs = [[0; 2]; 100];
     let mut i = 0;
@@ -27,7 +29,7 @@ static PAIRS: [[u8; 2]; 100] = {
     pairs
 };
 
-/// The integer that `text` spells canonically: no `+`, no leading zero, no space, no `-0`.
+/// Parses an integer in canonical form: no `+`, leading zeros, whitespace or `-0`.
 #[inline]
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     match text {
@@ -42,7 +44,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// The unsigned integer that `text` spells canonically.
+/// Parses an unsigned integer in canonical form.
 #[inline]
 pub fn parse_u64(text: &[u8]) -> Option<u64> {
     let (&first, rest) = text.split_first()?;
@@ -53,7 +55,7 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     accumulate(u64::from(first), rest)
 }
 
-/// An unsigned integer as stream ids spell it: blanks, a plus sign and zeros may stand in front.
+/// Parses an unsigned integer as in a stream ID: leading whitespace, a plus sign and leading zeros are allowed.
 pub fn parse_u64_lax(text: &[u8]) -> Option<u64> {
     let blanks = text.iter().take_while(|&&b| b == b' ' || (9..=13).contains(&b)).count();
     let digits = &text[blanks..];
@@ -65,7 +67,7 @@ pub fn parse_u64_lax(text: &[u8]) -> Option<u64> {
     accumulate(0, &digits[zeros..])
 }
 
-/// `value` followed by the decimal `digits`; none if one is not a digit or the result leaves 64 bits.
+/// Appends the decimal `digits` to `value`. Returns `None` if a byte is not a digit or the result overflows 64 bits.
 #[inline]
 fn accumulate(mut value: u64, digits: &[u8]) -> Option<u64> {
     let (safe, last) = digits.split_at(digits.len().min(SAFE_DIGITS - 1));
@@ -105,14 +107,14 @@ pub fn write_u64(out: &mut Vec<u8>, value: u64) {
     }
 }
 
-/// Appends `value` in decimal with zeros in front, `len` digits in all or more.
+/// Appends `value` in decimal, zero-padded to at least `len` digits.
 pub fn write_u64_padded(out: &mut Vec<u8>, value: u64, len: usize) {
     let zeros = len.saturating_sub(digits10_u64(value));
     out.resize(out.len() + zeros, b'0');
     write_u64(out, value);
 }
 
-/// `value` in decimal, in the tail of `buf`.
+/// Formats `value` in decimal at the end of `buf` and returns that part of the buffer.
 #[inline]
 pub fn format_i64(value: i64, buf: &mut IntBuf) -> &[u8] {
     let mut start = fill_from_end(value.unsigned_abs(), buf);
@@ -123,7 +125,7 @@ pub fn format_i64(value: i64, buf: &mut IntBuf) -> &[u8] {
     &buf[start..]
 }
 
-/// `value` in decimal, in the tail of `buf`.
+/// Formats `value` in decimal at the end of `buf` and returns that part of the buffer.
 #[inline]
 pub fn format_u64(value: u64, buf: &mut IntBuf) -> &[u8] {
     let start = fill_from_end(value, buf);
@@ -132,7 +134,8 @@ pub fn format_u64(value: u64, buf: &mut IntBuf) -> &[u8] {
 
 const EIGHT_DIGITS: u64 = 100_000_000;
 
-/// Eight digits of a long number: cut in halves and quarters, so that no pair waits for the one behind it.
+/// Formats exactly eight digits. Splitting the value into halves and then quarters lets the CPU compute the pairs in
+/// parallel.
 #[inline]
 fn eight_digits(value: u32) -> [u8; 8] {
     let (high, low) = (value / 10_000, value % 10_000);
@@ -141,7 +144,7 @@ fn eight_digits(value: u32) -> [u8; 8] {
     [a, b, c, d, e, f, g, h]
 }
 
-/// Prints two digits at a time, last ones first; returns where the number begins.
+/// Writes `value` backwards from the end of `buf`, two digits at a time. Returns the index of the first digit.
 #[inline]
 fn fill_from_end(mut value: u64, buf: &mut IntBuf) -> usize {
     let mut start = MAX_DECIMAL_LEN;
@@ -165,19 +168,19 @@ fn fill_from_end(mut value: u64, buf: &mut IntBuf) -> usize {
     start
 }
 
-/// How many bytes [`write_i64`] appends, the sign included.
+/// Returns the number of bytes that [`write_i64`] appends, including the sign.
 #[inline]
 pub fn digits10_i64(value: i64) -> usize {
     digits10_u64(value.unsigned_abs()) + usize::from(value < 0)
 }
 
-/// How many bytes [`write_u64`] appends.
+/// Returns the number of bytes that [`write_u64`] appends.
 #[inline]
 pub fn digits10_u64(value: u64) -> usize {
     value.checked_ilog10().map_or(1, |log| log as usize + 1)
 }
 
-/// `value / 2^shift` rounded to the nearest, ties to even: the rounding of every float conversion here.
+/// Returns `value / 2^shift`, rounded to nearest with ties to even. All float conversions in `base` use this rounding.
 #[inline]
 pub(super) fn shift_right_half_even(value: u128, shift: u32) -> u128 {
     if shift == 0 {
@@ -194,7 +197,7 @@ pub(super) fn shift_right_half_even(value: u128, shift: u32) -> u128 {
 mod tests {
     use super::*;
 
-    /// Each power of ten, its neighbours, and the ends of the range.
+    /// Returns each power of ten with its neighbours, and the limits of the `i64` range.
     fn edge_values() -> Vec<i64> {
         let mut values = vec![0, i64::MAX, i64::MAX - 1, i64::MIN, i64::MIN + 1];
         let mut power: i64 = 1;
@@ -291,7 +294,7 @@ mod tests {
         }
     }
 
-    /// What 7.0.15 answers to `XADD k <text>-1 f v` on a fresh key.
+    /// The expected results follow the replies of Redis 7.0.15 to `XADD k <text>-1 f v` on a new key.
     #[test]
     fn parse_u64_lax_matches_redis_stream_ids() {
         assert_eq!(parse_u64_lax(b"5"), Some(5));

@@ -1,16 +1,17 @@
-//! Quoting: a line into arguments, and bytes into a quoted string.
+//! Splitting a line into quoted arguments, and quoting bytes for output.
 //!
-//! *Duty:* the one syntax of inline commands, configuration lines and redis-cli input, and its inverse as MONITOR,
-//! CONFIG REWRITE and error messages print it.
-//! *Does not know:* where the line comes from, comments, or how long a line may be.
-//! *Invariants:* splitting what [`repr`] prints gives the same bytes back, for every input.
-//! *Counterpart in C Redis:* `sdssplitargs`, `sdscatrepr`.
+//! Inline commands, configuration lines and redis-cli input share this syntax. MONITOR, CONFIG REWRITE and error
+//! messages print its inverse. The caller handles comments and line length limits.
+//!
+//! Invariants: for any input, splitting the output of [`repr`] yields the original bytes.
+//!
+//! Counterpart in C Redis: `sdssplitargs`, `sdscatrepr`.
 
-/// Splits `line` at blanks. Quotes may begin anywhere in an argument and end it. `"…"` takes the escapes
-/// `\n \r \t \b \a \xHH`, and `\` before any other byte for that byte; `'…'` takes only `\'`. None if a quote stays
-/// open or has text right behind it.
+/// Splits `line` at whitespace. A quoted section may start anywhere in an argument and ends the argument. Double quotes
+/// support the escapes `\n \r \t \b \a \xHH`, and `\` before any other byte yields that byte. Single quotes support
+/// only `\'`. Returns `None` if a quote is not closed or is directly followed by other characters.
 ///
-/// Quirk: a zero byte ends the line, and leaves an open quote open (`a_zero_byte_ends_the_line`).
+/// Quirk: a NUL byte ends the line, even inside quotes (see the test `a_zero_byte_ends_the_line`).
 pub fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let end = line.iter().position(|&b| b == 0).unwrap_or(line.len());
     let mut rest = skip_blanks(&line[..end]);
@@ -23,7 +24,7 @@ pub fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(args)
 }
 
-/// Blanks as C's `isspace` has them, the vertical tab included.
+/// Skips leading whitespace as defined by C's `isspace`, which includes the vertical tab.
 fn skip_blanks(line: &[u8]) -> &[u8] {
     let blanks = line.iter().take_while(|&&b| is_blank(b)).count();
     &line[blanks..]
@@ -33,9 +34,9 @@ fn is_blank(byte: u8) -> bool {
     byte == b' ' || (9..=13).contains(&byte)
 }
 
-/// Moves one argument from the head of `line` to `arg` and returns what follows.
+/// Parses one argument from the start of `line` into `arg` and returns the rest of the line.
 ///
-/// Quirk: a vertical tab or form feed separates arguments only at their start.
+/// Quirk: a vertical tab or form feed is skipped before an argument but does not end an unquoted one.
 fn take_arg<'a>(mut line: &'a [u8], arg: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         match line {
@@ -79,7 +80,7 @@ fn take_single_quoted<'a>(mut line: &'a [u8], arg: &mut Vec<u8>) -> Option<&'a [
     }
 }
 
-/// Behind a closing quote only a blank or the end may stand.
+/// Checks that a closing quote is followed by whitespace or the end of the line.
 fn after_quote(line: &[u8]) -> Option<&[u8]> {
     line.first().is_none_or(|&b| is_blank(b)).then_some(line)
 }
@@ -122,7 +123,7 @@ pub fn repr(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
 }
 
-/// Appends `bytes` as a string of JSON. What is no UTF-8 stays as it is.
+/// Appends `bytes` as a JSON string. Invalid UTF-8 is copied unchanged.
 pub fn json(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
     for &byte in bytes {

@@ -1,13 +1,13 @@
-//! [`Rng`]: small, fast, seeded randomness.
+//! [`Rng`]: a small, fast, seeded pseudorandom number generator.
 //!
-//! *Duty:* RANDOMKEY, SPOP, eviction samples, skiplist levels, run ids, election delays. The same seed gives the
-//! same sequence for ever, which is what makes a simulated run repeatable.
-//! *Does not know:* where seeds come from; the shell takes them from the kernel. Not for secrets: 64 bits of seed and
-//! a few outputs tell all others.
-//! *Method:* xoshiro256** by Blackman and Vigna, its state filled by SplitMix64.
-//! *Counterpart in C Redis:* `random()`, `genrandom`, `redisLrand48`.
+//! The algorithm is `xoshiro256**` by Blackman and Vigna, with its state initialized by SplitMix64. It is used for
+//! RANDOMKEY, SPOP, eviction samples, run IDs and election delays. A seed always gives the same sequence, which makes
+//! simulations reproducible. The shell obtains seeds from the kernel. Do not use it for secrets: the seed has only 64
+//! bits, and a few outputs reveal all the others.
+//!
+//! Counterpart in C Redis: `random()`, `genrandom`, `redisLrand48`.
 
-/// A generator. A clone repeats the sequence from where it was taken.
+/// A pseudorandom number generator. A clone produces the same sequence as the original from the point of cloning.
 #[derive(Clone, Debug)]
 pub struct Rng {
     state: [u64; 4],
@@ -26,7 +26,7 @@ impl Rng {
         Rng { state }
     }
 
-    /// Sixty-four even bits.
+    /// Returns 64 uniformly distributed bits.
     #[inline]
     pub fn next_u64(&mut self) -> u64 {
         let [a, b, c, d] = self.state;
@@ -36,10 +36,10 @@ impl Rng {
         result
     }
 
-    /// A number below `n`, each equally likely; 0 when `n` is 0.
+    /// Returns a uniformly distributed number below `n`, or 0 if `n` is 0.
     ///
-    /// The high word of a 128-bit product maps 2^64 values onto `n`; the few low words that would give some results
-    /// one chance more are drawn again (Lemire's method).
+    /// Uses Lemire's method: the high word of a 128-bit product maps 2^64 values onto `n`, and the few samples that
+    /// would bias the result are rejected.
     #[inline]
     pub fn below(&mut self, n: u64) -> u64 {
         loop {
@@ -51,13 +51,13 @@ impl Rng {
         }
     }
 
-    /// [`below`](Rng::below) for an index: a place in a sequence of `len` elements.
+    /// Returns a uniformly distributed index into a sequence of `len` elements. See [`below`](Rng::below).
     #[inline]
     pub fn index(&mut self, len: usize) -> usize {
         self.below(len as u64) as usize
     }
 
-    /// Random bytes.
+    /// Fills `bytes` with random bytes.
     pub fn fill(&mut self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
             chunk.copy_from_slice(&self.next_u64().to_le_bytes()[..chunk.len()]);
@@ -69,7 +69,7 @@ impl Rng {
 mod tests {
     use super::*;
 
-    /// The first outputs of the authors' C code, state filled by their SplitMix64 from seed 42.
+    /// The expected values are the first outputs of the authors' C implementation, seeded with 42 through SplitMix64.
     #[test]
     fn rng_sequence_matches_upstream_xoshiro() {
         let mut rng = Rng::new(42);

@@ -1,10 +1,11 @@
-//! Sizes with units, and file modes, as configuration files spell them.
+//! Memory sizes with units: parsing configuration values such as `100mb`, and human-readable formatting.
 //!
-//! *Duty:* `100mb` to bytes and back, bytes for human eyes, octal modes.
-//! *Does not know:* which directive asks, its range, or `%` (see config).
-//! *Invariants:* what is accepted is read exactly. Redis takes a missing number (`gb`) as 0 and lets large products
-//! wrap around; both are refused here, while fractions that come to whole bytes (`12.5gb`) are read.
-//! *Counterpart in C Redis:* `memtoull`, `bytesToHuman`, `rewriteConfigFormatMemory`.
+//! The `config` module handles percentages and the range of each directive.
+//!
+//! Invariants: an accepted size is exact. Redis reads a missing number (`gb`) as 0 and lets large products wrap around;
+//! both are rejected here. Fractions that amount to whole bytes (`12.5gb`) are accepted.
+//!
+//! Counterpart in C Redis: `memtoull`, `bytesToHuman`, `rewriteConfigFormatMemory`.
 
 use super::num::{shift_right_half_even, write_u64};
 
@@ -12,8 +13,8 @@ const KB: u64 = 1 << 10;
 const MB: u64 = 1 << 20;
 const GB: u64 = 1 << 30;
 
-/// Bytes that `text` names: a number, perhaps with a fraction, and a unit in any case: none or `b`, `k m g`
-/// (powers of 1000), `kb mb gb` (powers of 1024).
+/// Parses a size in bytes: a number with an optional fraction, followed by a case-insensitive unit. The units are `b`
+/// or none, `k m g` (powers of 1000) and `kb mb gb` (powers of 1024).
 pub fn parse_memory(text: &[u8]) -> Option<u64> {
     let number_len = text.iter().take_while(|b| b.is_ascii_digit() || **b == b'.').count();
     let (number, unit) = text.split_at(number_len);
@@ -38,7 +39,7 @@ pub fn parse_memory(text: &[u8]) -> Option<u64> {
     u64::try_from(whole_bytes.checked_add(fraction_bytes(fraction.unwrap_or(b""), scale)?)?).ok()
 }
 
-/// `0.digits * scale`, if that is a whole number.
+/// Returns `0.digits * scale`, or `None` if that is not a whole number.
 fn fraction_bytes(digits: &[u8], scale: u64) -> Option<u128> {
     let trailing_zeros = digits.iter().rev().take_while(|&&b| b == b'0').count();
     let digits = &digits[..digits.len() - trailing_zeros];
@@ -54,7 +55,8 @@ fn digits_value(digits: &[u8]) -> Option<u128> {
     })
 }
 
-/// Appends `bytes` with two decimals and a unit: `1.05M`; below 1024 and from 1024P on the bare count: `512B`.
+/// Appends a size with two decimal places and a unit, such as `1.05M`. Sizes below 1024 or of at least 1024P are
+/// written as a byte count, such as `512B`.
 pub fn write_human(out: &mut Vec<u8>, bytes: u64) {
     let step = bytes.checked_ilog2().map_or(0, |bit| bit / 10);
     if step == 0 || step > 5 {

@@ -1,11 +1,12 @@
-//! Bitmap commands: strings read as bits, bit 0 being the highest of the first byte.
+//! Bitmap commands, which treat a string as an array of bits. Bit 0 is the most significant bit of the first byte.
 //!
-//! *Duty:* the family's table, and how an offset of a bit is written. *Does not know:* how a string lies in its entry;
-//! it is edited through the keyspace as SETRANGE edits it.
-//! *Invariants:* a string written here reports the encoding `raw`, whether a bit of it changed or not. No bit at or
-//! beyond `proto-max-bulk-len` bytes is addressed, save by the master or the append only file.
-//! *Reading order:* `bit`, `range` (counting and searching), `op`, `field`; `words` holds the loops.
-//! *Counterpart in C Redis:* `bitops.c`.
+//! This file has the family's command table and parses bit offsets. Strings are edited through the keyspace, as in
+//! SETRANGE. The inner loops are in `words`.
+//!
+//! Invariants: a string written by these commands reports the encoding `raw`, even if no bit changed. Only the master
+//! or the AOF may address a bit at or beyond `proto-max-bulk-len` bytes.
+//!
+//! Counterpart in C Redis: `bitops.c`.
 
 use super::spec::*;
 use crate::base::num;
@@ -20,7 +21,7 @@ mod words;
 pub const COMMANDS: &[DataCommand] =
     &[range::BITCOUNT, field::BITFIELD, field::BITFIELD_RO, op::BITOP, range::BITPOS, bit::GETBIT, bit::SETBIT];
 
-/// What the rows of this family have in common.
+/// Default specification fields for the bitmap commands.
 const BITMAP_SPEC: Spec = Spec {
     flags: READONLY,
     keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
@@ -30,17 +31,17 @@ const BITMAP_SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-/// The event of every command that changes bits in place.
+/// The keyspace event of every command that changes bits in place.
 const BITS_SET: Event = Event::new(Class::STRING, "setbit");
 
-/// The offset of a bit. `#n` counts in fields of `width` bits, where fields have a width.
+/// Parses a bit offset. If `width` is given, the form `#n` means `n` fields of `width` bits.
 fn bit_offset(arg: &[u8], width: Option<u32>, limit: u64, call: &Call<'_>) -> Result<u64, CmdError> {
     let bad = CmdError::Fixed("ERR bit offset is not an integer or out of range");
     let (digits, unit) = match (arg.strip_prefix(b"#"), width) {
         (Some(digits), Some(width)) => (digits, width as i64),
         _ => (arg, 1),
     };
-    // A product that overflows wraps, as it does in the reference: it may become an offset that is allowed.
+    // As in Redis 7.0, the multiplication wraps on overflow and may produce a valid offset.
     let offset = num::parse_i64(digits).map(|n| n.wrapping_mul(unit));
     match offset.and_then(|n| u64::try_from(n).ok()) {
         Some(offset) if call.caller.must_obey() || offset >> 3 < limit => Ok(offset),

@@ -1,8 +1,9 @@
-//! Geo commands: places as the scores of a sorted set.
+//! Geo commands, which store coordinates as the scores of a sorted set.
 //!
-//! *Duty:* the family's table, GEOADD and the commands that look members up; `search` has the others.
-//! *Reading order:* `hash` (places as numbers), `area` (distances, what a search covers), `search`.
-//! *Counterpart in C Redis:* `geo.c`.
+//! This file has the family's command table, GEOADD and the member lookups. `hash` encodes coordinates as scores,
+//! `area` computes distances and search areas, and `search` has the search commands.
+//!
+//! Counterpart in C Redis: `geo.c`.
 
 mod area;
 mod hash;
@@ -33,7 +34,7 @@ pub const COMMANDS: &[DataCommand] = &[
     search::GEOSEARCHSTORE,
 ];
 
-/// What all rows of the family share.
+/// Default specification fields for the geo commands.
 const BASE: Spec = Spec {
     flags: READONLY,
     keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
@@ -50,10 +51,10 @@ pub const GEOADD: DataCommand = Command::new(
         arity: -5,
         flags: WRITE.or(DENYOOM),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
-        complexity: "O(log(N)) for each member, N being the size of the set.",
-        summary: "Adds members with their places to a sorted set, making the set if there is none.",
+        complexity: "O(log(N)) per member, for a sorted set of N members.",
+        summary: "Adds members with their coordinates to a sorted set, creating the key if needed.",
         syntax: "key [<NX|XX>@6.2.0] [CH:change@6.2.0] longitude latitude member [longitude latitude member ...]",
-        history: &[("6.2.0", "Options `CH`, `NX` and `XX`.")],
+        history: &[("6.2.0", "New options: `CH`, `NX` and `XX`.")],
         ..BASE
     },
 );
@@ -64,7 +65,7 @@ pub const GEODIST: DataCommand = Command::new(
         name: "geodist",
         arity: -4,
         complexity: "O(1)",
-        summary: "Tells how far two members are from each other.",
+        summary: "Returns the great-circle distance between two members.",
         syntax: "key member1 member2 [<M|KM|FT|MI>]",
         ..BASE
     },
@@ -75,8 +76,8 @@ pub const GEOHASH: DataCommand = Command::new(
     Spec {
         name: "geohash",
         arity: -2,
-        complexity: "O(1) for each member asked for.",
-        summary: "Returns members' places as geohash texts.",
+        complexity: "O(1) per requested member.",
+        summary: "Returns the standard geohash string of each given member.",
         syntax: "key [member [member ...]]",
         ..BASE
     },
@@ -87,14 +88,14 @@ pub const GEOPOS: DataCommand = Command::new(
     Spec {
         name: "geopos",
         arity: -2,
-        complexity: "O(1) for each member asked for.",
-        summary: "Returns members' longitudes and latitudes.",
+        complexity: "O(1) per requested member.",
+        summary: "Returns the longitude and latitude of each given member.",
         syntax: "key [member [member ...]]",
         ..BASE
     },
 );
 
-/// Reads a longitude and the latitude behind it.
+/// Parses the longitude at argument `at` and the latitude that follows it.
 fn point_arg(args: Args<'_>, at: usize) -> Result<GeoPoint, CmdError> {
     let (longitude, latitude) = (score_arg(args.get(at))?, score_arg(args.get(at + 1))?);
     if !LONGITUDE.contains(longitude) || !LATITUDE.contains(latitude) {
@@ -104,7 +105,7 @@ fn point_arg(args: Args<'_>, at: usize) -> Result<GeoPoint, CmdError> {
     Ok(GeoPoint { longitude, latitude })
 }
 
-/// Metres in a unit.
+/// Parses a distance unit and returns its length in metres.
 fn unit_arg(arg: &[u8]) -> Result<f64, CmdError> {
     let units: [(&[u8], f64); 4] = [(b"m", 1.0), (b"km", 1000.0), (b"ft", 0.3048), (b"mi", 1609.34)];
     let unit = units.iter().find(|(name, _)| arg.eq_ignore_ascii_case(name));
@@ -112,17 +113,17 @@ fn unit_arg(arg: &[u8]) -> Result<f64, CmdError> {
     unit.map(|(_, metres)| *metres).ok_or(unknown)
 }
 
-/// Bytes that suffice for the text of nearly every distance and coordinate.
+/// A buffer capacity that fits nearly every formatted distance and coordinate.
 const NUMBER_CAPACITY: usize = 64;
 
-/// A distance, with four digits behind the point.
+/// Replies with a distance, formatted with four decimal places.
 fn reply_distance(reply: &mut ReplyBuf, distance: f64) {
     let mut text = Vec::with_capacity(NUMBER_CAPACITY);
     float::write_f64_fixed(&mut text, distance, 4);
     reply.bulk(&text);
 }
 
-/// Longitude and latitude, with all digits that a long double of the reference shows.
+/// Replies with the longitude and latitude, with the same digits that Redis 7.0 prints for a `long double`.
 fn reply_point(reply: &mut ReplyBuf, point: GeoPoint) {
     reply.array(2);
     let mut text = Vec::with_capacity(NUMBER_CAPACITY);
@@ -144,7 +145,8 @@ fn point_of(zset: ZsetRef<'_>, member: &[u8]) -> Option<GeoPoint> {
     zset.score(member).map(GeoPoint::from_score)
 }
 
-/// Quirk: goes on as ZADD in all respects: it is replicated as one, and its name stands in the errors that ZADD finds.
+/// Handles GEOADD. Quirk: after parsing, the command behaves as ZADD. It is propagated as ZADD, and errors from that
+/// stage name ZADD.
 fn geoadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let args = call.args;
     let mut options = add::Options::default();

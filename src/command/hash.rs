@@ -1,11 +1,12 @@
 //! Hash commands.
 //!
-//! *Duty:* the family's table, and what its files share: the events, how a field or value is replied, and that fields
-//! whose time has passed are not there: who reads does not see them, who changes fields takes those he names out first.
-//! *Does not know:* in which form a hash is or where it lies; see `value::Hash`. *Invariants:* a command
-//! either refuses before it has changed or written anything, or it succeeds. *Reading order:* `get`, `set`, `incr`,
-//! `random`, `scan`; then deadlines of fields: `fields` (the arguments), `expire`, `ttl`, `extended`. *Counterpart in C
-//! Redis:* the second half of `t_hash.c`.
+//! This file has the family's command table and the shared events and helpers. Readers do not see expired fields, and a
+//! command that modifies fields first deletes the expired ones among them. `value::Hash` handles the encodings. Field
+//! TTLs are in `fields` (argument parsing), `expire`, `ttl` and `extended`.
+//!
+//! Invariants: a command either fails before it modifies data or writes a reply, or it succeeds.
+//!
+//! Counterpart in C Redis: the second half of `t_hash.c`.
 
 use super::spec::*;
 use crate::call::{Call, Class, CmdError, Event};
@@ -32,7 +33,7 @@ pub const COMMANDS: &[DataCommand] = &[
     random::HRANDFIELD, scan::HSCAN, set::HSET, extended::HSETEX, set::HSETNX, get::HSTRLEN, ttl::HTTL, get::HVALS,
 ];
 
-/// What the rows of this family have in common.
+/// Default specification fields for the hash commands.
 const HASH_SPEC: Spec =
     Spec { acl: Categories::HASH, group: Group::Hash, since: "2.0.0", complexity: "O(1)", ..Spec::BASE };
 
@@ -41,13 +42,13 @@ const REMOVED: Event = Event::new(Class::HASH, "hdel");
 const EXPIRES: Event = Event::new(Class::HASH, "hexpire");
 const PERSISTED: Event = Event::new(Class::HASH, "hpersist");
 
-/// The hash of the key that was named first, as it is now.
+/// Looks up the hash at argument 1 for reading, with expired fields hidden.
 fn read<'k>(ks: &'k mut Keyspace, call: &mut Call<'_>) -> Result<Option<HashRef<'k>>, CmdError> {
     let now = Keyspace::field_clock(call);
     Ok(ks.read_typed::<Hash>(call.arg(1), call)?.map(|hash| hash.at(now)))
 }
 
-/// Takes out those of `fields` whose time has passed, with the operation and the event that belong to it.
+/// Deletes the expired fields among `fields`, propagates an HDEL for each and emits the keyspace event.
 fn delete_expired_fields<'f>(
     hash: &mut ValueGuard<'_, Hash>,
     key: &[u8],
@@ -68,15 +69,16 @@ fn delete_expired_fields<'f>(
     }
     if any {
         call.modified(key, event::FIELD_EXPIRED, 0);
-        // Who repeats the removal of the last field has no key then, and no deadline of it.
+        // On a replica or in the AOF, the HDEL of the last field also deletes the key and its TTL. Clear the TTL here
+        // to match.
         if hash.is_empty() {
             hash.clear_expire();
         }
     }
 }
 
-/// Takes out a field whose time has passed before a command of another family writes somewhere what it finds here: who
-/// repeats that command sees every field that nobody has taken out.
+/// Deletes `field` if it has expired. A non-hash command must call this before it stores a value derived from the
+/// field, because a replica or an AOF load sees every field that has not been explicitly deleted.
 pub(super) fn expire_field_if_needed(ks: &mut Keyspace, key: &[u8], field: &[u8], call: &mut Call<'_>) {
     let now = Keyspace::field_clock(call);
     let is_expired = match ks.inspect_in(call.db(), key, call).map(EntryRef::view) {

@@ -1,15 +1,14 @@
-//! What commands with subcommands have in common: the HELP reply and the refusal of a subcommand there is not.
+//! Helpers for container commands: the HELP reply and the errors for unknown subcommands.
 //!
-//! *Does not know:* which subcommands there are; the lines come from the command.
-//! *Counterpart in C Redis:* `addReplyHelp`, the unknown-subcommand error of `processCommand`.
+//! Counterpart in C Redis: `addReplyHelp` and the unknown-subcommand error of `processCommand`.
 
 use crate::call::{Call, CmdError};
 
-/// Bytes of an unknown subcommand that its error repeats.
+/// The maximum number of bytes of an unknown subcommand that the error message quotes.
 const MAX_QUOTED_LEN: usize = 128;
 
-/// Replies with a head line, `lines`, and the lines of HELP itself. A line is a subcommand with its arguments, or text
-/// about it, indented by four blanks.
+/// Replies with a header, `lines` and the entry for HELP itself. Each line is either a subcommand with its arguments or
+/// a description indented by four spaces.
 pub fn reply(call: &mut Call<'_>, lines: &[&str]) {
     let head = format!("{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", container(call));
     call.reply.array(lines.len() + 3);
@@ -19,7 +18,7 @@ pub fn reply(call: &mut Call<'_>, lines: &[&str]) {
     call.reply.status("    Prints this help.");
 }
 
-/// The refusal of `argv[1]`.
+/// Returns the error for an unknown subcommand in `argv[1]`.
 pub fn unknown_subcommand(call: &Call<'_>) -> CmdError {
     let given = call.args.opt(1).unwrap_or_default();
     let shown = &given[..given.len().min(MAX_QUOTED_LEN)];
@@ -27,7 +26,7 @@ pub fn unknown_subcommand(call: &Call<'_>) -> CmdError {
     CmdError::text([b"ERR unknown subcommand '", shown, b"'. Try ", container.as_bytes(), b" HELP."].concat())
 }
 
-/// The refusal of `argv[1]` with so many arguments, or of a name that one command with many jobs does not know.
+/// Returns the error for a subcommand in `argv[1]` that is unknown or has the wrong number of arguments.
 pub fn unknown_or_misused(call: &Call<'_>) -> CmdError {
     let given = call.args.opt(1).unwrap_or_default();
     let shown = &given[..given.len().min(MAX_QUOTED_LEN)];
@@ -44,7 +43,7 @@ pub fn unknown_or_misused(call: &Call<'_>) -> CmdError {
     )
 }
 
-/// The name by which the command was called, in capitals.
+/// Returns the command name of the request in uppercase.
 fn container(call: &Call<'_>) -> String {
     String::from_utf8_lossy(call.arg(0)).to_ascii_uppercase()
 }

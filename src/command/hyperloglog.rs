@@ -1,9 +1,11 @@
 //! HyperLogLog commands.
 //!
-//! *Duty:* the family's table, and what makes a string a HyperLogLog for it. *Does not know:* registers and how they
-//! are packed; that is `value::hll`. *Invariant:* to the rest of the server a HyperLogLog is a string like any other.
-//! *Reading order:* `count` (PFADD, PFCOUNT, PFMERGE), `debug`. *Counterpart in C Redis:* the last third of
-//! `hyperloglog.c`.
+//! This file has the family's command table and checks that a string is a HyperLogLog. `value::hll` implements the
+//! registers and their encodings.
+//!
+//! Invariants: the rest of the server treats a HyperLogLog as an ordinary string.
+//!
+//! Counterpart in C Redis: the commands in `hyperloglog.c`.
 
 use super::spec::*;
 use crate::call::{Class, CmdError, Event};
@@ -15,10 +17,10 @@ mod debug;
 
 pub const COMMANDS: &[DataCommand] = &[count::PFADD, count::PFCOUNT, debug::PFDEBUG, count::PFMERGE, debug::PFSELFTEST];
 
-/// What the rows of this family have in common.
+/// Default specification fields for the HyperLogLog commands.
 const HLL_SPEC: Spec = Spec { acl: Categories::HYPERLOGLOG, group: Group::HyperLogLog, since: "2.8.9", ..Spec::BASE };
 
-/// The event of every change, PFMERGE's too.
+/// The keyspace event of both PFADD and PFMERGE.
 const ADDED: Event = Event::new(Class::STRING, "pfadd");
 
 const CORRUPT: CmdError = CmdError::Fixed("INVALIDOBJ Corrupted HLL object detected");
@@ -29,7 +31,7 @@ impl From<Corrupt> for CmdError {
     }
 }
 
-/// The bytes of a value that looks like a HyperLogLog.
+/// Returns the bytes and the encoding of a value, or an error if the value has no valid HyperLogLog header.
 fn hll_of(value: View<'_>) -> Result<(&[u8], Encoding), CmdError> {
     const INVALID: CmdError = CmdError::Fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");
     match value {

@@ -1,10 +1,9 @@
 //! List commands.
 //!
-//! *Does not know:* who waits for a list; a push only says that the key was touched, and a blocking pop that finds
-//! nothing only says what it wants to wait for.
-//! *Reading order:* `ends` (push and pop), `look` (LLEN, LRANGE, LINDEX, LPOS), `edit` (inner elements), `transfer`
-//! (from one list to another, blocking or not), `first_of` (the first of several lists, blocking or not).
-//! *Counterpart in C Redis:* `t_list.c`.
+//! The server manages blocked clients: a push only marks the key as modified, and a blocking pop that finds no list
+//! only records the keys to wait for.
+//!
+//! Counterpart in C Redis: `t_list.c`.
 
 mod edit;
 mod multi_pop;
@@ -35,12 +34,12 @@ const fn popped(end: End) -> Event {
     Event::new(Class::LIST, if matches!(end, End::Left) { "lpop" } else { "rpop" })
 }
 
-/// The name of the command that pops at this end.
+/// Returns the name of the command that pops from `end`.
 fn pop_name(end: End) -> &'static [u8] {
     if end == End::Left { b"LPOP" } else { b"RPOP" }
 }
 
-/// The argument at `i`: LEFT or RIGHT.
+/// Parses argument `i` as LEFT or RIGHT.
 fn end_arg(call: &Call<'_>, i: usize) -> Result<End, CmdError> {
     if call.args.is(i, "LEFT") {
         Ok(End::Left)
@@ -59,8 +58,8 @@ fn write_element(reply: &mut ReplyBuf, elem: Elem<'_>) {
     }
 }
 
-/// Where elements `start..=stop` begin and how many there are: indices below zero count from the end, and both are
-/// cut to what there is.
+/// Converts the inclusive range `start..=stop` to `(first index, count)`. Negative indices count from the end, and the
+/// range is clamped to the list.
 fn clip(start: i64, stop: i64, len: usize) -> (usize, usize) {
     let len = len as i64;
     let from_end = |i: i64| if i < 0 { i.saturating_add(len) } else { i };
@@ -69,8 +68,8 @@ fn clip(start: i64, stop: i64, len: usize) -> (usize, usize) {
     if start > end { (0, 0) } else { (start as usize, (end - start + 1) as usize) }
 }
 
-/// Takes elements off one end of a list and answers with them, the outermost first. Returns whether the list is empty
-/// now.
+/// Pops `count` elements from one end of a list and writes them to the reply in that order. Returns true if the list is
+/// then empty.
 fn pop_into_reply(list: &mut List, end: End, count: usize, reply: &mut ReplyBuf) -> bool {
     for _ in 0..count {
         list.pop(end, |elem| write_element(reply, elem));
@@ -78,7 +77,7 @@ fn pop_into_reply(list: &mut List, end: End, count: usize, reply: &mut ReplyBuf)
     list.is_empty()
 }
 
-/// What is told of a list that lost elements: the event, and the end of the key if it went with them.
+/// Records the removal of elements: emits the event `change` and, if the list became empty, also `del`.
 fn notify_removed(call: &mut Call<'_>, key: &[u8], change: Event, changes: usize, emptied: bool) {
     call.modified(key, change, changes as u64);
     if emptied {
@@ -86,10 +85,10 @@ fn notify_removed(call: &mut Call<'_>, key: &[u8], change: Event, changes: usize
     }
 }
 
-/// Freeing this many nodes takes too long for the loop.
+/// The maximum number of nodes that are freed on the event loop. Freeing more would take too long.
 const LAZYFREE_THRESHOLD: usize = 64;
 
-/// Frees nodes here if they are few, else on the background thread.
+/// Frees removed nodes: immediately if there are few, otherwise on the background thread.
 fn discard(removed: Removed, call: &mut Call<'_>) {
     if removed.free_effort() > LAZYFREE_THRESHOLD {
         call.fx.garbage.push(Garbage { objects: 0, bytes: removed.memory(), what: Box::new(removed), timed: false });

@@ -1,8 +1,11 @@
-//! Data commands: those that need the keyspace and nothing else.
+//! Data commands: the commands that need only the keyspace.
 //!
-//! *Invariant:* nothing here can name the server, a connection or another client. *Reading order:* `spec` (the row),
-//! then a family: the row stands above its handler, `COMMANDS` lists the family.
-//! *Counterpart in C Redis:* `t_string.c`, `db.c` and their like.
+//! `spec` defines a command table entry. Each family module defines its entries above their handlers and lists them in
+//! `COMMANDS`.
+//!
+//! Invariants: code in this module has no access to the server, connections or other clients.
+//!
+//! Counterpart in C Redis: `t_string.c`, `db.c` and similar files.
 
 pub mod bitmap;
 pub mod generic;
@@ -20,7 +23,7 @@ pub mod zset;
 
 use spec::DataCommand;
 
-/// All data commands, family by family.
+/// All data commands, grouped by family.
 #[rustfmt::skip]
 pub const FAMILIES: &[&[DataCommand]] = &[
     bitmap::COMMANDS,

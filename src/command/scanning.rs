@@ -1,7 +1,8 @@
-//! What SCAN, SSCAN, HSCAN and ZSCAN share: the cursor, the options, when a call has done enough, the reply.
+//! Shared code of SCAN, SSCAN, HSCAN and ZSCAN: cursor and option parsing, the work limit per call, and the reply.
 //!
-//! *Does not know:* what is walked through. *Invariant:* a step visits a whole bucket, so that a cursor never points
-//! into the middle of one. *Counterpart in C Redis:* `scanGenericCommand`, `parseScanCursorOrReply`.
+//! Invariants: each step visits a whole bucket, so a cursor never points into the middle of a bucket.
+//!
+//! Counterpart in C Redis: `scanGenericCommand`, `parseScanCursorOrReply`.
 
 use crate::base::glob::{self, Case};
 use crate::base::num;
@@ -12,21 +13,21 @@ use crate::resp::ReplyBuf;
 /// The options of the SCAN family.
 pub struct Filter<'a> {
     pattern: Option<&'a [u8]>,
-    /// Of SCAN alone.
+    /// The TYPE option, which only SCAN accepts.
     pub type_name: Option<&'a [u8]>,
     count: u64,
-    /// NOVALUES of HSCAN, NOSCORES of ZSCAN: only names are asked for.
+    /// Whether to return only names: NOVALUES of HSCAN, or NOSCORES of ZSCAN.
     pub names_only: bool,
 }
 
 impl<'a> Filter<'a> {
-    /// SCAN's options, which follow the cursor.
+    /// Parses the options of SCAN, which follow the cursor.
     pub fn parse_for_keyspace(call: &Call<'a>) -> Result<Filter<'a>, CmdError> {
         Filter::parse(call, 2, true, None)
     }
 
-    /// The options of SSCAN, HSCAN and ZSCAN, which follow the key and the cursor. `names_only`: the word that leaves
-    /// out what belongs to each name.
+    /// Parses the options of SSCAN, HSCAN and ZSCAN, which follow the key and the cursor. `names_only` is the command's
+    /// option for omitting values or scores, if it has one.
     pub fn parse_for_collection(call: &Call<'a>, names_only: Option<&str>) -> Result<Filter<'a>, CmdError> {
         Filter::parse(call, 3, false, names_only)
     }
@@ -58,7 +59,7 @@ impl<'a> Filter<'a> {
         Ok(filter)
     }
 
-    /// There is no pattern.
+    /// Returns true if no MATCH pattern was given.
     pub fn matches_all(&self) -> bool {
         self.pattern.is_none()
     }
@@ -72,9 +73,9 @@ impl<'a> Filter<'a> {
         self.pattern.is_none() || self.matches(name.to_bytes(&mut Default::default()))
     }
 
-    /// Repeats `step`, which visits one bucket, adds to the number of elements visited and returns the next cursor,
-    /// until COUNT elements were visited, the end is reached, or too many buckets were empty. `parts`: how many
-    /// replies an element makes.
+    /// Calls `step` until COUNT elements have been visited, the scan is complete or too many buckets were empty, and
+    /// returns the next cursor. `step` visits one bucket, adds to the count of visited elements and returns the next
+    /// cursor. `parts` is the number of reply items per element.
     pub fn walk(&self, mut cursor: u64, parts: u64, mut step: impl FnMut(u64, &mut u64) -> u64) -> u64 {
         let (mut visited, mut steps) = (0, self.count.saturating_mul(10 * parts));
         loop {
@@ -87,13 +88,14 @@ impl<'a> Filter<'a> {
     }
 }
 
-/// Quirk: `*` takes an empty name too, which no other pattern with a star does (`tests/commands/keys_scan.txt`).
+/// Returns true if `name` matches the glob pattern. Quirk: a lone `*` matches the empty name, but no other pattern with
+/// a star does (`tests/commands/keys_scan.txt`).
 #[inline]
 pub fn name_matches(pattern: &[u8], name: &[u8]) -> bool {
     pattern == b"*" || glob::matches(pattern, name, Case::Sensitive)
 }
 
-/// The next cursor, and the head of an array of `len` replies, which the caller writes.
+/// Writes the next cursor and the header of an array of `len` items. The caller writes the items.
 pub fn reply_head(reply: &mut ReplyBuf, cursor: u64, len: usize) {
     reply.array(2);
     let mut digits = [0; 20];
@@ -101,12 +103,12 @@ pub fn reply_head(reply: &mut ReplyBuf, cursor: u64, len: usize) {
     reply.array(len);
 }
 
-/// The reply for a key that is not there.
+/// Writes the empty scan reply, which is used for a missing key.
 pub fn reply_empty(reply: &mut ReplyBuf) {
     reply_head(reply, 0, 0);
 }
 
-/// A cursor as C's `strtoul` reads it: a sign is taken (minus counts down from 2^64), an empty text is 0.
+/// Parses a cursor like C's `strtoul`: a sign is allowed, a negative value wraps modulo 2^64, and an empty string is 0.
 pub fn parse_cursor(arg: &[u8]) -> Result<u64, CmdError> {
     let invalid = CmdError::Fixed("ERR invalid cursor");
     let (negative, digits) = match arg {

@@ -1,10 +1,12 @@
 //! Set commands.
 //!
-//! *Duty:* the family's table, and what its files share: how members are answered, how several sets are read at once,
-//! how a result is stored. *Does not know:* the forms of a set (`value::set`).
-//! *Invariants:* an emptied set is no key: the loan that emptied it takes the key out, the command raises the event.
-//! *Reading order:* `members` (one key), `random`, `algebra` (several keys), `scan`.
-//! *Counterpart in C Redis:* the command half of `t_set.c`.
+//! This file has the family's command table and shared helpers for replying with members, reading several sets and
+//! storing a result. `value::set` handles the encodings.
+//!
+//! Invariants: an empty set is never stored. The value guard deletes the key of a set that becomes empty, and the
+//! command emits the `del` event.
+//!
+//! Counterpart in C Redis: the commands in `t_set.c`.
 
 use super::spec::*;
 use crate::call::{Call, Class, CmdError, Event};
@@ -38,7 +40,7 @@ pub const COMMANDS: &[DataCommand] = &[
     algebra::SUNIONSTORE,
 ];
 
-/// What the rows of this family have in common.
+/// Default specification fields for the set commands.
 const SET_SPEC: Spec = Spec { acl: Categories::SET, group: Group::Set, ..Spec::BASE };
 
 /// The keys of a command that reads one set.
@@ -56,14 +58,14 @@ fn reply_member(reply: &mut ReplyBuf, member: Elem<'_>) {
     }
 }
 
-/// All members, as a set.
+/// Replies with all members as a RESP set.
 fn reply_set(reply: &mut ReplyBuf, set: SetRef<'_>) {
     reply.set(set.len());
     set.iter().for_each(|member| reply_member(reply, member));
 }
 
-/// The sets behind several keys at once, `None` where there is no key. Each key is looked up as one that is read
-/// before any of the sets is lent.
+/// Returns the sets stored at several keys, with `None` for a missing key. A read lookup needs mutable access to the
+/// keyspace, so all keys are looked up before any set is borrowed.
 fn read_sets<'a>(
     ks: &'a mut Keyspace,
     keys: impl Iterator<Item = &'a [u8]> + Clone,
@@ -81,7 +83,7 @@ fn read_sets<'a>(
     Ok(keys.zip(visible).map(|(key, visible)| if visible { borrow(key) } else { None }).collect())
 }
 
-/// Puts a result into `target` and replies with its size; an empty one is no key.
+/// Stores `result` at `target` and replies with its size. An empty result deletes the key.
 fn store(ks: &mut Keyspace, call: &mut Call<'_>, target: &[u8], result: Set, stored: Event) {
     call.reply.len_of(result.len());
     if !result.is_empty() {
@@ -92,7 +94,7 @@ fn store(ks: &mut Keyspace, call: &mut Call<'_>, target: &[u8], result: Set, sto
     }
 }
 
-/// Frees a set that no key holds any more.
+/// Frees a set that is not stored in the keyspace, in the background if it is large.
 fn drop_set(set: Set, call: &mut Call<'_>) {
     discard(RemovedValue::Object(Box::new(set.into_value())), true, call.fx);
 }

@@ -1,14 +1,16 @@
-//! [`Command`]: a command's specification with its handler, as it stands in the source of each command.
+//! [`Command`]: a command's specification paired with its handler.
 //!
-//! *Duty:* the pair, and taking it apart again while compiling, so that there are tables of specifications which lead
-//! to no handler. *Does not know:* what runs the command: [`Command`] is generic over the handler's type, so this layer
-//! needs no server. *Counterpart in C Redis:* `struct redisCommand`.
+//! The pairs are split at compile time into a table of specifications and a table of handlers, so the specifications
+//! can be used without linking the handlers. [`Command`] is generic over the handler type, which keeps this module
+//! independent of the server.
+//!
+//! Counterpart in C Redis: `struct redisCommand`.
 
 use crate::call::{Call, CmdResult};
 use crate::keyspace::Keyspace;
 pub use crate::spec::*;
 
-/// A command that needs nothing but the keyspace.
+/// The handler of a command that needs only the keyspace.
 pub type DataHandler = fn(&mut Keyspace, &mut Call<'_>) -> CmdResult;
 pub type DataCommand = Command<DataHandler>;
 
@@ -23,7 +25,7 @@ impl<H: Copy> Command<H> {
         Command { spec, run }
     }
 
-    /// How many commands there are in all families.
+    /// Returns the total number of commands in all families.
     pub const fn count(families: &[&[Command<H>]]) -> usize {
         let (mut count, mut family) = (0, 0);
         while family < families.len() {
@@ -33,7 +35,7 @@ impl<H: Copy> Command<H> {
         count
     }
 
-    /// The specifications of all families, one behind the other. `N` is their [`count`](Command::count).
+    /// Returns the specifications of all families, concatenated. `N` must be their [`count`](Command::count).
     pub const fn specs<const N: usize>(families: &[&[Command<H>]]) -> [Spec; N] {
         let mut specs = [Spec::BASE; N];
         let (mut at, mut family) = (0, 0);
@@ -48,7 +50,7 @@ impl<H: Copy> Command<H> {
         specs
     }
 
-    /// The handlers in the same order.
+    /// Returns the handlers in the same order as `specs`.
     pub const fn handlers<const N: usize>(families: &[&[Command<H>]]) -> [H; N] {
         let mut handlers = [families[0][0].run; N];
         let (mut at, mut family) = (0, 0);

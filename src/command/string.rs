@@ -1,12 +1,13 @@
 //! String commands.
 //!
-//! *Duty:* the family's table, and what its files share: how a value reads as bytes, the limit of a string's length.
-//! *Does not know:* how a string lies in its entry; that a value may be an integer is all that shows of it.
-//! *Invariants:* a command either refuses before it has changed or written anything, or it succeeds. GET, SET on an
-//! old key and INCR look the key up once.
-//! *Reading order:* `get`, `set` (with the options that SET and GETEX share), `compare`, `range`, `incr`, `increx`,
-//! `multi`, `lcs`.
-//! *Counterpart in C Redis:* `t_string.c`.
+//! This file has the family's command table and shared helpers for reading a value as bytes and checking the length
+//! limit. The only storage detail visible here is that a value may be an integer. `set` has the expiry options that SET
+//! and GETEX share.
+//!
+//! Invariants: a command either fails before it modifies data or writes a reply, or it succeeds. GET, INCR and SET of
+//! an existing key look up the key only once.
+//!
+//! Counterpart in C Redis: `t_string.c`.
 
 use super::spec::*;
 use crate::base::num::{self, IntBuf};
@@ -55,13 +56,13 @@ pub const COMMANDS: &[DataCommand] = &[
     range::SUBSTR,
 ];
 
-/// What the rows of this family have in common.
+/// Default specification fields for the string commands.
 const STRING_SPEC: Spec = Spec { acl: Categories::STRING, group: Group::String, complexity: "O(1)", ..Spec::BASE };
 
-/// The event of every command that replaces a string.
+/// The keyspace event of every command that replaces a string.
 pub(super) const SET_EVENT: Event = Event::new(Class::STRING, "set");
 
-/// Replies with a string's bytes; another type is refused, and nothing is written.
+/// Replies with a string value. For another type, returns WRONGTYPE without writing a reply.
 #[inline]
 fn reply_string(reply: &mut ReplyBuf, value: View<'_>) -> CmdResult {
     match value {
@@ -72,7 +73,7 @@ fn reply_string(reply: &mut ReplyBuf, value: View<'_>) -> CmdResult {
     Ok(())
 }
 
-/// The same for a command that leaves the string as it is: a large one may be sent from where it lies.
+/// Like `reply_string`, but may send a large string as a zero-copy reply. The command must not modify the string.
 #[inline(always)]
 fn reply_string_zero_copy(call: &mut Call<'_>, key: &[u8], value: View<'_>) -> CmdResult {
     match value {
@@ -82,7 +83,7 @@ fn reply_string_zero_copy(call: &mut Call<'_>, key: &[u8], value: View<'_>) -> C
     Ok(())
 }
 
-/// A string's bytes; those of an integer are printed into `digits`.
+/// Returns the bytes of a string value. An integer is formatted into `digits`.
 pub(super) fn bytes_of<'a>(value: View<'a>, digits: &'a mut IntBuf) -> Result<&'a [u8], CmdError> {
     match value {
         View::Int(i) => Ok(num::format_i64(i, digits)),
@@ -99,8 +100,8 @@ fn len_of(value: View<'_>) -> Result<usize, CmdError> {
     }
 }
 
-/// Refuses a string of `len` and `added` bytes when that is more than `limit`. What the append only file or the
-/// master says is obeyed all the same: it was within the limit where it was first said.
+/// Returns an error if `len + added` exceeds `limit`. Commands from the master or the AOF are exempt, because they were
+/// within the limit on the originating server.
 fn check_len(len: usize, added: usize, limit: u64, call: &Call<'_>) -> CmdResult {
     let fits = len.checked_add(added).is_some_and(|total| total as u64 <= limit);
     if fits || call.caller.must_obey() {

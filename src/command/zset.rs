@@ -1,8 +1,9 @@
 //! Sorted set commands.
 //!
-//! *Duty:* the table of the family, its events, and how members and scores are written in replies. The commands
-//! stand in the files below. *Does not know:* which form a set has; see [`crate::value::zset`].
-//! *Counterpart in C Redis:* `t_zset.c`.
+//! This file has the family's command table, its events, and helpers that write members and scores to replies.
+//! [`crate::value::zset`] handles the encodings.
+//!
+//! Counterpart in C Redis: `t_zset.c`.
 
 pub(super) mod add;
 mod algebra;
@@ -59,14 +60,14 @@ pub const COMMANDS: &[DataCommand] = &[
     combine::ZUNIONSTORE,
 ];
 
-/// What all rows of the family share.
+/// Default specification fields for the sorted set commands.
 const BASE: Spec = Spec { acl: Categories::SORTEDSET, group: Group::SortedSet, ..Spec::BASE };
 
 pub(super) const fn event(name: &'static str) -> Event {
     Event::new(Class::ZSET, name)
 }
 
-/// A member as a bulk string.
+/// Replies with a member as a bulk string.
 #[inline(always)]
 pub(super) fn bulk(reply: &mut ReplyBuf, member: Elem<'_>) {
     match member {
@@ -75,13 +76,13 @@ pub(super) fn bulk(reply: &mut ReplyBuf, member: Elem<'_>) {
     }
 }
 
-/// Members, or members with scores: an array of pairs in RESP3, all in one array in RESP2. The head of the array.
+/// Writes the array header for a list of members. With scores, the pairs are nested in RESP3 and flat in RESP2.
 fn pairs_head(reply: &mut ReplyBuf, members: usize, with_scores: bool) {
     let flat = with_scores && reply.proto == Proto::Resp2;
     reply.array(if flat { 2 * members } else { members });
 }
 
-/// One of those that [`pairs_head`] announced.
+/// Writes one member, and optionally its score, after [`pairs_head`].
 #[inline]
 fn pair(reply: &mut ReplyBuf, member: Elem<'_>, score: f64, with_scores: bool) {
     if with_scores && reply.proto == Proto::Resp3 {
@@ -94,7 +95,7 @@ fn pair(reply: &mut ReplyBuf, member: Elem<'_>, score: f64, with_scores: bool) {
 }
 
 pub(super) fn score_arg(arg: &[u8]) -> Result<f64, CmdError> {
-    // Most scores are whole, and a double holds these exactly.
+    // Fast path: most scores are integers, which a double represents exactly up to 2^53.
     const EXACT: u64 = 1 << 53;
     match num::parse_i64(arg) {
         Some(whole) if whole.unsigned_abs() <= EXACT => Ok(whole as f64),
@@ -102,7 +103,7 @@ pub(super) fn score_arg(arg: &[u8]) -> Result<f64, CmdError> {
     }
 }
 
-/// An integer of at least `least`; everything else is refused with `otherwise`.
+/// Parses argument `at` as an integer of at least `min`. Any other value fails with the message `error`.
 pub(super) fn int_at_least(call: &Call<'_>, at: usize, min: i64, error: &'static str) -> Result<i64, CmdError> {
     num::parse_i64(call.arg(at)).filter(|&n| n >= min).ok_or(CmdError::Fixed(error))
 }

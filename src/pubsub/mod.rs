@@ -1,8 +1,11 @@
-//! Who listens to which channel.
+//! Pub/Sub subscription tables.
 //!
-//! *Duty:* the tables of channels and patterns, and the answer to "who gets this message, and under which pattern".
-//! *Does not know:* connections beyond their [`ClientRef`], how a message is written. *Invariant:* a channel or
-//! pattern without subscribers is not in the tables. *Counterpart in C Redis:* `pubsub.c`.
+//! Maps channels and patterns to their subscribers, and finds the receivers of a message together with the pattern that
+//! matched. Clients are identified by [`ClientRef`], and the caller writes the messages.
+//!
+//! Invariants: a channel or pattern without subscribers is not in the tables.
+//!
+//! Counterpart in C Redis: `pubsub.c`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -11,7 +14,7 @@ use crate::call::ClientRef;
 
 type Channels = HashMap<Box<[u8]>, Vec<ClientRef>>;
 
-/// Names in the order in which they came. Each is found, added and removed in the same time, however many there are.
+/// A map from names to values that iterates in insertion order. Lookup, insertion and removal do not scan the entries.
 #[derive(Debug)]
 struct InsertionOrderMap<T> {
     positions: HashMap<Box<[u8]>, u64>,
@@ -42,7 +45,7 @@ impl<T: Default> InsertionOrderMap<T> {
         self.positions.contains_key(name)
     }
 
-    /// What stands under a name, made if there is nothing.
+    /// Returns the value for `name`, inserting a default value if there is none.
     fn entry(&mut self, name: &[u8]) -> &mut T {
         let position = *self.positions.entry(name.into()).or_insert_with(|| {
             self.next += 1;
@@ -56,7 +59,7 @@ impl<T: Default> InsertionOrderMap<T> {
         self.entries.get_mut(position).map(|(_, value)| value)
     }
 
-    /// `false`: there was none.
+    /// Removes `name`. Returns false if it was not present.
     fn remove(&mut self, name: &[u8]) -> bool {
         self.positions.remove(name).is_some_and(|position| self.entries.remove(&position).is_some())
     }
@@ -65,15 +68,16 @@ impl<T: Default> InsertionOrderMap<T> {
 #[derive(Default)]
 pub struct PubSub {
     channels: Channels,
-    /// Channels that belong to the slot of a cluster which their name hashes to: another space of names.
+    /// Shard channels, which belong to the cluster slot that their name hashes to. Their namespace is separate from
+    /// `channels`.
     shard_channels: Channels,
-    /// In the order of their first subscription, in which they are served.
+    /// The patterns in the order of their first subscription, which is also the delivery order.
     patterns: InsertionOrderMap<Vec<ClientRef>>,
-    /// Connections with a subscription of any kind.
+    /// The number of clients with at least one subscription of any kind.
     pub clients: usize,
 }
 
-/// One connection's own list; most connections have none.
+/// The subscriptions of one client. Most clients have none.
 #[derive(Default, Debug)]
 pub struct Subscriptions {
     pub channels: BTreeSet<Box<[u8]>>,
@@ -81,11 +85,12 @@ pub struct Subscriptions {
     patterns: InsertionOrderMap<()>,
 }
 
-/// What one subscription takes, here and in the table, roughly and without its name.
+/// The approximate memory of one subscription in the client's set and in the global table, excluding its name.
 const SUBSCRIPTION_BYTES: usize = 64;
 
 impl Subscriptions {
-    /// The number that a confirmation for `kind` tells: shard channels are counted by themselves.
+    /// Returns the subscription count for a subscribe or unsubscribe reply. Shard channels are counted separately from
+    /// channels and patterns.
     pub fn count(&self, kind: Kind) -> usize {
         match kind {
             Kind::Channel | Kind::Pattern => self.channels.len() + self.patterns.len(),
@@ -97,7 +102,8 @@ impl Subscriptions {
         self.channels.is_empty() && self.patterns.is_empty() && self.shard_channels.is_empty()
     }
 
-    /// The names of one kind, in the order in which they are given up when all are.
+    /// Returns the subscribed names of one kind, in the order in which an unsubscribe command without arguments removes
+    /// them.
     pub fn names(&self, kind: Kind) -> Vec<Box<[u8]>> {
         match kind {
             Kind::Channel => self.channels.iter().cloned().collect(),
@@ -114,14 +120,14 @@ impl Subscriptions {
         self.patterns.iter().map(|(name, ())| name)
     }
 
-    /// Bytes held for a client's subscriptions.
+    /// Returns the approximate memory used by the client's subscriptions, in bytes.
     pub fn memory(&self) -> usize {
         let count = self.channels.len() + self.patterns.len() + self.shard_channels.len();
         size_of::<Subscriptions>() + count * SUBSCRIPTION_BYTES
     }
 }
 
-/// Channels by their full name, all that match a pattern, or a cluster's shard channels.
+/// The kind of a subscription: a channel, a pattern or a shard channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Channel,
@@ -130,12 +136,12 @@ pub enum Kind {
 }
 
 impl PubSub {
-    /// Nobody listens to what PUBLISH sends.
+    /// Returns true if there are no channel or pattern subscribers. Shard channels are not considered.
     pub fn is_empty(&self) -> bool {
         self.channels.is_empty() && self.patterns.is_empty()
     }
 
-    /// Adds a subscription. `false`: it was there.
+    /// Adds a subscription. Returns false if the client was already subscribed.
     pub fn subscribe(&mut self, kind: Kind, client: ClientRef, subscriptions: &mut Subscriptions, name: &[u8]) -> bool {
         self.clients += usize::from(subscriptions.is_empty());
         let (table, set) = match kind {
@@ -159,7 +165,7 @@ impl PubSub {
         true
     }
 
-    /// Ends a subscription. `false`: there was none.
+    /// Removes a subscription. Returns false if the client was not subscribed.
     pub fn unsubscribe(
         &mut self,
         kind: Kind,
@@ -179,7 +185,7 @@ impl PubSub {
         was_subscribed
     }
 
-    /// Takes a connection that goes away out of the tables.
+    /// Removes all subscriptions of a disconnecting client from the tables.
     pub fn drop_client(&mut self, client: ClientRef, subscriptions: &Subscriptions) {
         self.clients -= usize::from(!subscriptions.is_empty());
         subscriptions.channels.iter().for_each(|name| self.remove_subscriber(Kind::Channel, client, name));
@@ -208,8 +214,8 @@ impl PubSub {
         }
     }
 
-    /// Calls `deliver` for each receiver of a message: first those of the channel, then those of each pattern that
-    /// matches, with the pattern. Returns how many there were.
+    /// Calls `deliver` for each receiver of a message: first the channel's subscribers, then the subscribers of each
+    /// matching pattern, along with that pattern. Returns the number of deliveries.
     pub fn receivers(&self, channel: &[u8], mut deliver: impl FnMut(ClientRef, Option<&[u8]>)) -> usize {
         let mut count = 0;
         for client in self.channels.get(channel).into_iter().flatten() {
@@ -225,7 +231,7 @@ impl PubSub {
         count
     }
 
-    /// The receivers of a message to a shard channel.
+    /// Returns the subscribers of a shard channel.
     pub fn shard_receivers(&self, channel: &[u8]) -> &[ClientRef] {
         self.shard_channels.get(channel).map_or(&[], Vec::as_slice)
     }
@@ -234,13 +240,13 @@ impl PubSub {
         if kind == Kind::Shard { &self.shard_channels } else { &self.channels }
     }
 
-    /// PUBSUB CHANNELS and SHARDCHANNELS.
+    /// Returns the active channels that match `pattern`, for PUBSUB CHANNELS and SHARDCHANNELS.
     pub fn channels(&self, kind: Kind, pattern: Option<&[u8]>) -> impl Iterator<Item = &[u8]> {
         let wanted = move |name: &&[u8]| pattern.is_none_or(|p| glob::matches(p, name, Case::Sensitive));
         self.table(kind).keys().map(|name| &**name).filter(wanted)
     }
 
-    /// PUBSUB NUMSUB and SHARDNUMSUB.
+    /// Returns the number of subscribers of a channel, for PUBSUB NUMSUB and SHARDNUMSUB.
     pub fn subscribers(&self, kind: Kind, channel: &[u8]) -> usize {
         self.table(kind).get(channel).map_or(0, Vec::len)
     }
@@ -249,7 +255,7 @@ impl PubSub {
         self.table(kind).len()
     }
 
-    /// PUBSUB NUMPAT: patterns, each counted once.
+    /// Returns the number of distinct subscribed patterns, for PUBSUB NUMPAT.
     pub fn pattern_count(&self) -> usize {
         self.patterns.len()
     }
@@ -301,7 +307,7 @@ mod tests {
 
     #[test]
     fn pubsub_subscribe_and_unsubscribe_scale_to_many_patterns() {
-        // Where each is looked for among all others, this takes minutes.
+        // With a linear search per pattern, this test would take minutes.
         let (mut table, mut subscriptions) = (PubSub::default(), Subscriptions::default());
         for step in [PubSub::subscribe, PubSub::unsubscribe] {
             for n in 0..200_000 {

@@ -1,9 +1,12 @@
-//! Keys that a row cannot describe: where they are depends on the meaning of the other arguments.
+//! Key extraction for commands whose key specifications are not sufficient.
 //!
-//! *Duty:* SORT, SORT_RO, GEORADIUS and its kin, XREAD, XREADGROUP, MIGRATE (where), BITFIELD, DELEX and SET (what is
-//! done to the key). All others follow from the specifications of their rows. *Invariant:* options are walked as the
-//! command itself walks them, so that a word which is another one's operand is not taken for an option. *Counterpart in
-//! C Redis:* the `getkeys_proc` functions of `db.c`.
+//! The key positions of SORT, SORT_RO, GEORADIUS, GEORADIUSBYMEMBER, XREAD, XREADGROUP and MIGRATE depend on their
+//! other arguments, as do the key flags of BITFIELD, DELEX and SET.
+//!
+//! Invariants: options are parsed the same way as in the command itself, so an option's value is never mistaken for an
+//! option.
+//!
+//! Counterpart in C Redis: the `getkeys_proc` functions of `db.c`.
 
 use crate::call::Args;
 use crate::spec::{KeyFlags, Spec};
@@ -15,7 +18,7 @@ const OVERWRITE: KeyFlags = KeyFlags::OW.or(KeyFlags::UPDATE);
 const CHANGE: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE);
 const REMOVE: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE);
 
-/// `None`: the row says it all.
+/// Returns the position and flags of each key, or `None` if the command's key specifications are sufficient.
 pub fn keys(spec: &Spec, args: Args<'_>) -> Option<KeyRefs> {
     match spec.name {
         "bitfield" => Some(vec![(1, if only_reads(args) { READ } else { CHANGE })]),
@@ -37,7 +40,7 @@ pub fn keys(spec: &Spec, args: Args<'_>) -> Option<KeyRefs> {
     }
 }
 
-/// Whether BITFIELD has nothing but GETs. What cannot be read may be a write.
+/// Returns true if a BITFIELD request only reads. A malformed request counts as a write.
 fn only_reads(args: Args<'_>) -> bool {
     let mut at = 2;
     while at < args.len() {
@@ -53,7 +56,7 @@ fn only_reads(args: Args<'_>) -> bool {
     true
 }
 
-/// The key to sort, and the one behind the last STORE.
+/// Returns the key to sort and the destination of the last STORE option.
 fn sort(args: Args<'_>) -> KeyRefs {
     let (mut at, mut target) = (2, None);
     while at < args.len() {
@@ -70,7 +73,8 @@ fn sort(args: Args<'_>) -> KeyRefs {
     std::iter::once((1, READ)).chain(target.map(|at| (at, OVERWRITE))).collect()
 }
 
-/// The key that is searched, and the one behind the last STORE or STOREDIST. The options begin at `at`.
+/// Returns the key to search and the destination of the last STORE or STOREDIST option. The options start at index
+/// `at`.
 fn georadius(args: Args<'_>, mut at: usize) -> KeyRefs {
     let mut target = None;
     while at < args.len() {
@@ -85,7 +89,7 @@ fn georadius(args: Args<'_>, mut at: usize) -> KeyRefs {
     std::iter::once((1, READ)).chain(target.map(|at| (at, OVERWRITE))).collect()
 }
 
-/// The first half of what stands behind STREAMS.
+/// Returns the stream keys, which are the first half of the arguments after STREAMS.
 fn streams(args: Args<'_>) -> KeyRefs {
     let mut at = 1;
     while at < args.len() && !args.is(at, "streams") {
@@ -102,7 +106,8 @@ fn streams(args: Args<'_>) -> KeyRefs {
     (at + 1..).take(remaining / 2).map(|at| (at, READ)).collect()
 }
 
-/// The one key, or those behind KEYS if the one is empty. Both together are an error of the request, so there is none.
+/// Returns the single key or, if that argument is empty, the keys after KEYS. A request with both is invalid and yields
+/// no keys.
 fn migrate(args: Args<'_>) -> KeyRefs {
     let mut at = 6;
     while at < args.len() {
@@ -126,12 +131,12 @@ mod tests {
     use super::*;
     use crate::resp::Argv;
 
-    /// The keys of a line, each with the first letters of its flags.
+    /// Formats the keys of a command line as `position:access` pairs.
     fn describe_keys(line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(|word| if word == "''" { b"" } else { word.as_bytes() }).collect();
         let argv = Argv::from_args(&words);
         let name: &'static str = Box::leak(String::from_utf8_lossy(words[0]).into_owned().into_boxed_str());
-        let keys = keys(&Spec { name, ..Spec::BASE }, Args::of(&argv)).expect("done by hand");
+        let keys = keys(&Spec { name, ..Spec::BASE }, Args::of(&argv)).expect("the command has custom key extraction");
         let name_of = |flags: KeyFlags| match flags {
             READ => "read",
             OVERWRITE => "overwrite",

@@ -1,14 +1,15 @@
-//! Where the keys of a request are, and what the command does with them.
+//! Key specifications: where the keys of a request are, and how the command accesses them.
 //!
-//! *Duty:* the key specifications of a command, and [`extract_keys`], which reads a request by them. The rights of users,
-//! client-side caching and COMMAND GETKEYS ask it. *Invariant:* what it finds are the keys that the command itself takes
-//! (`tests/commands/keys.rs` compares them). *Counterpart in C Redis:* `keySpec`, `getKeysFromCommandWithSpecs` in
-//! `db.c`.
+//! ACL checks, client-side caching and COMMAND GETKEYS use [`extract_keys`] to find the keys of a request.
+//!
+//! Invariants: the extracted keys are those that the command itself accesses (`tests/commands/keys.rs` compares them).
+//!
+//! Counterpart in C Redis: `keySpec`, `getKeysFromCommandWithSpecs` in `db.c`.
 
 use super::{Spec, getkeys};
 use crate::call::Args;
 
-/// Where the keys are, with what is done to each; nothing when the arguments are malformed.
+/// Returns the position and flags of each key in a request. The result is empty if the arguments are malformed.
 pub fn extract_keys(spec: &Spec, args: Args<'_>) -> Vec<(usize, KeyFlags)> {
     if let Some(found) = getkeys::keys(spec, args) {
         return found;
@@ -19,7 +20,7 @@ pub fn extract_keys(spec: &Spec, args: Args<'_>) -> Vec<(usize, KeyFlags)> {
             Some(positions) if !positions.is_empty() => {
                 found.extend(positions.into_iter().map(|at| (at, keys.flags)));
             }
-            // The word may be left out; and what cannot be known beforehand is left out here.
+            // Not an error: a keyword may be absent, and keys at unknown positions are skipped.
             _ if !matches!(keys.begin, Begin::Index(_)) => {}
             _ => return Vec::new(),
         }
@@ -27,7 +28,7 @@ pub fn extract_keys(spec: &Spec, args: Args<'_>) -> Vec<(usize, KeyFlags)> {
     found
 }
 
-/// What a command does with the keys of one key specification.
+/// How a command accesses the keys of one key specification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyFlags(pub u16);
 
@@ -74,11 +75,11 @@ impl KeyFlags {
     }
 }
 
-/// Where the keys begin.
+/// How to find the first key of a key specification (`begin_search` in Redis).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Begin {
     Index(i16),
-    /// Behind this word, looked for from argument `from` on (backwards when negative).
+    /// After the keyword `word`. The search starts at argument `from` and runs backwards if `from` is negative.
     Keyword {
         word: &'static str,
         from: i16,
@@ -86,17 +87,18 @@ pub enum Begin {
     Unknown,
 }
 
-/// How the keys go on from there.
+/// How to find the keys, starting from the `Begin` position (`find_keys` in Redis).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Find {
-    /// Up to `last` (relative to the first key; negative: from the end), every `step`th; with a negative `last`,
-    /// `limit` of 2 or more takes only that fraction of the rest.
+    /// Every `step`th argument up to `last`, which is relative to the first key or, if negative, to the end of the
+    /// request. With a negative `last` and a `limit` of 2 or more, only `1/limit` of the remaining arguments are keys.
     Range {
         last: i16,
         step: i16,
         limit: i16,
     },
-    /// Argument `count_at` (relative) holds the number of keys, which start at `first` (relative).
+    /// Argument `count_at` holds the number of keys, and the keys start at `first`. Both are relative to the `Begin`
+    /// position.
     KeyNum {
         count_at: i16,
         first: i16,
@@ -123,7 +125,7 @@ impl KeySpec {
         KeySpec { begin: Begin::Index(index), find: Find::Range { last, step, limit: 0 }, flags }
     }
 
-    /// A count at argument `index`, the keys behind it.
+    /// A key count at argument `index`, followed by that many keys.
     pub const fn numkeys(index: i16, flags: KeyFlags) -> KeySpec {
         KeySpec { begin: Begin::Index(index), find: Find::KeyNum { count_at: 0, first: 1, step: 1 }, flags }
     }
@@ -132,8 +134,8 @@ impl KeySpec {
         KeySpec { begin: Begin::Unknown, find: Find::Unknown, flags }
     }
 
-    /// The argument indices of this specification's keys; `None` when they cannot be known or the arguments are
-    /// malformed.
+    /// Returns the argument indices of this specification's keys, or `None` if the positions are unknown or the
+    /// arguments are malformed.
     pub fn positions(&self, args: Args<'_>) -> Option<Vec<usize>> {
         let argc = args.len() as i64;
         let begin = match self.begin {
@@ -150,7 +152,7 @@ impl KeySpec {
                 let at = begin + count_at as i64;
                 let count = crate::base::num::parse_i64(args.opt(at as usize)?)?;
                 let first = begin + first as i64;
-                // No count can exceed the arguments there are; checked before it is multiplied.
+                // Bound the count by the number of arguments, so that the multiplication below cannot overflow.
                 if count < 0 || count > argc {
                     return None;
                 }

@@ -1,11 +1,11 @@
-//! [`Spec`]: what is known of a command without running it: COMMAND, ACL categories, keys, help and the gates follow
-//! from it.
+//! Command specifications: the static metadata of each command.
 //!
-//! *Duty:* the words of a specification, and what can be told from one: the arguments as a tree ([`syntax`]), the keys
-//! of a request ([`extract_keys`]), the specification that a name means ([`Table`]). *Does not know:* handlers, replies,
-//! the keyspace, the server; so a program that needs no more than this is not linked with them. Each command's own
-//! specification stands above its handler; `server::specs` has them all. *Reading order:* this file, `keys`, `syntax`,
-//! `table`. *Counterpart in C Redis:* `commands/*.json`, and what `struct redisCommand` has of them.
+//! COMMAND, ACL categories, key extraction, help and the pre-execution checks are all derived from a [`Spec`]. This
+//! module also provides the argument tree ([`syntax`]), the keys of a request ([`extract_keys`]) and lookup by name
+//! ([`Table`]). It does not depend on handlers, the keyspace or the server, so tools can use it without linking those.
+//! Each command's specification is defined above its handler, and `server::specs` collects them all.
+//!
+//! Counterpart in C Redis: `commands/*.json` and the corresponding fields of `struct redisCommand`.
 
 mod getkeys;
 mod keys;
@@ -16,7 +16,7 @@ pub mod table;
 pub use keys::{Begin, Find, KeyFlags, KeySpec, extract_keys};
 pub use table::Table;
 
-/// Command flags, as COMMAND names them (see [`Flags::NAMES`]).
+/// Command flags. [`Flags::NAMES`] has the names that COMMAND reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flags(pub u32);
 
@@ -60,8 +60,8 @@ flags! {
     17, ALLOW_BUSY, "allow_busy";
 }
 
-/// Finds keys that no argument names, and may meet overdue ones among them. Their removals are no transaction. COMMAND
-/// does not show this flag.
+/// The command reads keys that are not among its arguments and may expire them lazily. The resulting DELs are
+/// propagated without MULTI/EXEC. COMMAND does not report this flag.
 pub const TOUCHES_ARBITRARY_KEYS: Flags = Flags(1 << 20);
 
 impl Flags {
@@ -81,7 +81,7 @@ impl Flags {
     }
 }
 
-/// The group of the manual, as COMMAND DOCS names it; it also decides an ACL category.
+/// The documentation group of a command, as reported by COMMAND DOCS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
     Generic,
@@ -127,7 +127,7 @@ impl Group {
     }
 }
 
-/// Extra ACL categories: those that do not follow from flags and group.
+/// A set of ACL categories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Categories(pub u32);
 
@@ -155,7 +155,7 @@ impl Categories {
     pub const TRANSACTION: Categories = Categories(1 << 19);
     pub const SCRIPTING: Categories = Categories(1 << 20);
 
-    /// In the order of the bits.
+    /// The category names, indexed by bit number.
     pub const NAMES: [&'static str; 21] = [
         "keyspace",
         "read",
@@ -188,7 +188,7 @@ impl Categories {
         self.0 & other.0 != 0
     }
 
-    /// The names of the set bits.
+    /// Returns the names of the categories in this set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         (0..21).filter(move |bit| self.0 & (1 << bit) != 0).map(|bit| Categories::NAMES[bit])
     }
@@ -196,25 +196,25 @@ impl Categories {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// Lower case; a subcommand is `container|name`.
+    /// The lowercase name. A subcommand is named `container|name`.
     pub name: &'static str,
-    /// Arguments, the name included; negative: at least that many.
+    /// The number of arguments, including the command name. A negative value `-n` means at least `n`.
     pub arity: i16,
     pub flags: Flags,
     pub keys: &'static [KeySpec],
-    /// ACL categories beyond those that follow from flags and group.
+    /// ACL categories in addition to those implied by the flags.
     pub acl: Categories,
     pub group: Group,
     pub since: &'static str,
     pub complexity: &'static str,
     pub summary: &'static str,
-    /// The arguments as the manual writes them; the argument tree of COMMAND DOCS is parsed from it.
+    /// The argument syntax in documentation notation. The argument tree of COMMAND DOCS is parsed from this string.
     pub syntax: &'static str,
-    /// Hints for clients, `request_policy:all_nodes` and the like.
+    /// Command tips for clients, such as `request_policy:all_nodes`.
     pub tips: &'static [&'static str],
-    /// Releases that changed it, with what they changed.
+    /// The releases that changed the command, each with a description of the change.
     pub history: &'static [(&'static str, &'static str)],
-    /// Since when it is deprecated, and what to call instead.
+    /// The release that deprecated the command, and its replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
 }
 
@@ -235,7 +235,7 @@ impl Spec {
         deprecated: None,
     };
 
-    /// A container's HELP, less its name and since when.
+    /// Template for the HELP subcommand of a container command. Each use sets `name` and `since`.
     pub const HELP: Spec = Spec {
         arity: 2,
         flags: LOADING.or(STALE),
@@ -244,7 +244,7 @@ impl Spec {
         ..Spec::BASE
     };
 
-    /// The name without its container: `set` of `config|set`.
+    /// Returns the name without the container prefix, for example `set` for `config|set`.
     pub fn short_name(&self) -> &'static str {
         self.name.rsplit('|').next().unwrap_or(self.name)
     }
@@ -254,7 +254,7 @@ impl Spec {
         if self.arity >= 0 { argc == self.arity as usize } else { argc >= self.arity.unsigned_abs() as usize }
     }
 
-    /// All ACL categories: what flags and group imply, and the row's own.
+    /// Returns all ACL categories of the command: the explicit ones and those implied by its flags.
     pub fn categories(&self) -> Categories {
         let mut set = self.acl;
         let implied = [
@@ -276,19 +276,20 @@ impl Spec {
         set
     }
 
-    /// Whether an append only file may hold it: what changes data, and what says where and together with what. The
-    /// replay refuses all others. `is_data`: it needs nothing but the keyspace.
+    /// Returns true if the command may appear in an AOF: it modifies data, selects a database or delimits a
+    /// transaction. AOF loading rejects all other commands. `is_data` is true for a command that needs only the
+    /// keyspace.
     pub fn belongs_in_aof(&self, is_data: bool) -> bool {
         let frames = ["select", "multi", "exec", "discard"].contains(&self.name);
-        // Up to 6.2 scripts went there as they were, and what became of them.
+        // Redis 6.2 and earlier wrote scripts and script cache changes to the AOF verbatim.
         let scripts = ["eval", "evalsha", "script|load", "script|flush"].contains(&self.name);
-        // Valkey marks the start and the end of a slot import there.
+        // Valkey marks the start and the end of a slot import in the AOF.
         let marks = self.name == "cluster|syncslots";
         frames || scripts || marks || is_data || self.flags.has(WRITE)
     }
 
-    /// The legacy triple of COMMAND: first key, last key, step; zeros when there is none. `shard_channels`: they count
-    /// as keys, as COMMAND has it.
+    /// Returns the legacy `(first key, last key, step)` triple of COMMAND, or zeros if the command has none. With
+    /// `shard_channels`, shard channels count as keys, as they do in the COMMAND reply.
     pub fn key_range(&self, shard_channels: bool) -> (i64, i64, i64) {
         let spans = self.keys.iter().filter(|k| shard_channels || !k.flags.has(KeyFlags::NOT_KEY));
         let mut range: Option<(i64, i64, i64)> = None;
@@ -300,7 +301,7 @@ impl Spec {
             let last = if last < 0 { last } else { first + last };
             range = Some(match range {
                 None => (first, last, step),
-                // Keys side by side read as one range, as SMOVE's two and BITOP's target and sources do.
+                // Merge adjacent key specs into one range, such as SMOVE's two keys or BITOP's destination and sources.
                 Some((f, l, s)) if l >= 0 && first == l + 1 => (f, last, s),
                 Some(r) => r,
             });

@@ -1,40 +1,40 @@
-//! [`Names`]: which place of a table a command's name means, in any case.
+//! A case-insensitive hash index from command names to table indices.
 //!
-//! *Duty:* the index. *Does not know:* the table: whoever asks compares names there. *Counterpart in C Redis:* the
-//! dictionary `server.commands`.
+//! The first eight bytes of a name are loaded as one lowercase `u64` word. The word and the name's length select a slot
+//! in a table of a few KiB that has few collisions. The caller owns the command table and compares the names: first the
+//! word, then any remaining bytes.
 //!
-//! The first eight bytes of a name are taken as one word in lower case: with the length it gives the place in a table of
-//! a few KiB in which most names stand alone, and it is what is compared first. What a name has beyond these bytes is
-//! compared as text.
+//! Counterpart in C Redis: the dictionary `server.commands`.
 
 use crate::call::args::word_of;
 
-/// Open addressing; 0 is free, else the place + 1.
+/// An open-addressing hash table. A slot holds the command's index plus one, or 0 if the slot is empty.
 pub struct NameIndex(Box<[u16; SIZE]>);
 
 const SIZE: usize = 2048;
 
-/// How many bytes of a name are in its word.
+/// The number of leading bytes of a name that fit in one `u64` word.
 const WORD: usize = 8;
 
-/// The word of a name that is written in any case.
+/// Returns the first eight bytes of `name` as a lowercase `u64` word.
 pub fn lowercase_word(name: &[u8]) -> u64 {
     lower_case(word_of(name))
 }
 
-/// Eight ASCII letters at once. Other bytes stay what they are.
+/// Converts eight ASCII bytes to lowercase at once. Bytes other than uppercase letters are unchanged.
 #[inline]
 pub fn lower_case(word: u64) -> u64 {
     const EACH: u64 = 0x0101_0101_0101_0101;
     const HIGH: u64 = 0x80 * EACH;
     let low = word & !HIGH;
-    // The high bit of a byte of these says: from 'A' on, behind 'Z'.
+    // The high bit of each byte is set in `from_a` if the byte is at least 'A', and in `after_z` if it is above 'Z'.
     let from_a = low + EACH * (0x80 - b'A' as u64);
     let after_z = low + EACH * (0x7f - b'Z' as u64);
     word | (from_a & !after_z & !word & HIGH) >> 2
 }
 
-/// Whether two names of the same length and word are the same in any case.
+/// Returns true if two names are equal after their first eight bytes, ignoring case. The names must have the same
+/// length.
 #[inline]
 pub fn tails_match(one: &[u8], other: &[u8]) -> bool {
     other.len() <= WORD || one[WORD..].eq_ignore_ascii_case(&other[WORD..])
@@ -46,7 +46,7 @@ fn slot(word: u64, len: usize) -> usize {
 }
 
 impl NameIndex {
-    /// Of names in lower case, each with its place.
+    /// Builds the index from `(table index, lowercase name)` pairs.
     pub fn new<'n>(names: impl Iterator<Item = (usize, &'n [u8])>) -> NameIndex {
         let mut slots = Box::new([0; SIZE]);
         for (index, name) in names {
@@ -59,7 +59,7 @@ impl NameIndex {
         NameIndex(slots)
     }
 
-    /// The place of a name of this word and length for which `is_it` says yes.
+    /// Probes the entries for this word and length, and returns the first table index that `is_match` accepts.
     #[inline(always)]
     pub fn find(&self, word: u64, len: usize, is_match: impl Fn(usize) -> bool) -> Option<usize> {
         let mut at = slot(word, len);

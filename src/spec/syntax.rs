@@ -1,22 +1,23 @@
-//! The argument tree of a command, parsed from the line of its row that a manual would print.
+//! The argument tree of a command, parsed from the syntax string in its specification.
 //!
-//! *Duty:* what COMMAND DOCS answers and redis-cli hints are made of, from one readable line. *Does not know:*
-//! handlers, replies. *Counterpart in C Redis:* the `arguments` of `commands/*.json`.
+//! The tree is the source of the COMMAND DOCS reply and of the redis-cli hints. The notation is:
 //!
 //! ```text
-//! key            an argument; its type follows from its name (`type_of_name`), a key's from the key specifications
-//! NX             a word to be typed as it stands: anything without small letters (`*`, `$`, `""` too)
-//! [ ... ]        may be left out; several arguments in it form one block
-//! < a | b >      one of them
-//! ( ... )        a block where no other bracket makes one
-//! x y [x y ...]  once or several times (a block when more than one); also `x ...`
+//! key            an argument; its type comes from its name (`type_of_name`) or from the key specifications
+//! NX             a literal token: any word without lowercase letters (including `*`, `$` and `""`)
+//! [ ... ]        optional; several arguments inside form one block
+//! < a | b >      one of the alternatives
+//! ( ... )        an explicit block
+//! x y [x y ...]  one or more repetitions (a block if several arguments repeat); also `x ...`
 //! ```
 //!
-//! A word to be typed belongs to what follows it: at the head of `[ ]`, of a choice or of a repetition to all of the
-//! rest, elsewhere to the next argument. Notes stand behind an argument or closing bracket without a blank: `:integer`
-//! (type of an argument), `:name` (name of a bracket or word), `#1` (index of its key specification), `@7.0.0` (the
-//! release it came with), `!2.8.12` (the release that deprecated it), in this order. Brackets without a name are named
+//! A token at the start of `[ ]`, of an alternative or of a repetition applies to the whole rest of that group.
+//! Elsewhere it applies to the next argument. Annotations directly follow an argument or a closing bracket, in this
+//! order: `:integer` (type of an argument) or `:name` (name of a group or token), `#1` (index of the key
+//! specification), `@7.0.0` (release that added it), `!2.8.12` (release that deprecated it). Unnamed groups are named
 //! after their contents (`group_name`).
+//!
+//! Counterpart in C Redis: the `arguments` of `commands/*.json`.
 
 mod notation;
 #[cfg(test)]
@@ -53,7 +54,7 @@ impl ArgumentType {
         ("block", ArgumentType::Block),
     ];
 
-    /// As COMMAND DOCS writes it.
+    /// Returns the type name used by COMMAND DOCS.
     pub fn name(self) -> &'static str {
         ArgumentType::NAMES.iter().find(|(_, kind)| *kind == self).expect("every type has a name").0
     }
@@ -63,14 +64,14 @@ impl ArgumentType {
     }
 }
 
-/// One argument, with those it consists of when it is a choice or a block.
+/// A node of the argument tree. Choices and blocks have child arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Argument {
     pub name: Cow<'static, str>,
     pub kind: ArgumentType,
-    /// The word typed before it, or, for a pure token, as it.
+    /// The literal token that precedes the argument. For a pure token, this is the argument itself.
     pub token: Option<&'static str>,
-    /// Which of the row's key specifications tells where it is.
+    /// The index of the key specification that locates this argument.
     pub key_spec: Option<usize>,
     pub since: Option<&'static str>,
     pub deprecated_since: Option<&'static str>,
@@ -82,13 +83,14 @@ pub struct Argument {
 }
 
 impl Argument {
-    /// How the argument is shown to people; tokens and groups show their words and parts.
+    /// Returns the text to display for the argument, or `None` for pure tokens and groups, which display their token
+    /// and children instead.
     pub fn display_text(&self) -> Option<&str> {
         let shown = !matches!(self.kind, ArgumentType::PureToken | ArgumentType::OneOf | ArgumentType::Block);
         shown.then_some(&*self.name)
     }
 
-    /// The flags that are set, as COMMAND DOCS names them.
+    /// Returns the COMMAND DOCS names of the flags that are set.
     pub fn flags(&self) -> impl Iterator<Item = &'static str> {
         let flags = [(self.optional, "optional"), (self.multiple, "multiple"), (self.multiple_token, "multiple_token")];
         flags.into_iter().filter_map(|(set, name)| set.then_some(name))
@@ -113,7 +115,7 @@ impl Argument {
         Argument { arguments, ..Argument::new("", kind) }
     }
 
-    /// Applies what the line notes about a bracket or word.
+    /// Applies the annotation of a group or word.
     fn annotated(mut self, annotation: Annotation) -> Argument {
         if let Some(text) = annotation.text {
             self.name = text.into();
@@ -125,7 +127,8 @@ impl Argument {
     }
 }
 
-/// The arguments of a row. Every row's line is parsed by a test; one that is wrong has no arguments.
+/// Parses the argument tree of a command. An invalid syntax string yields no arguments; a test checks the string of
+/// every command.
 pub fn parse(spec: &Spec) -> Vec<Argument> {
     try_parse(spec).unwrap_or_default()
 }
@@ -139,7 +142,7 @@ fn try_parse(spec: &Spec) -> Result<Vec<Argument>, String> {
     Ok(arguments)
 }
 
-/// The arguments that items side by side make.
+/// Converts a sequence of items to arguments.
 fn sequence(items: &[Item]) -> Result<Vec<Argument>, String> {
     let mut arguments = Vec::new();
     let mut rest = items;
@@ -164,7 +167,7 @@ fn sequence(items: &[Item]) -> Result<Vec<Argument>, String> {
     Ok(arguments)
 }
 
-/// The argument that one item makes by itself.
+/// Converts a single item to an argument.
 fn single(item: &Item) -> Result<Argument, String> {
     Ok(match item {
         Item::Token(word, annotation) => {
@@ -188,8 +191,8 @@ fn single(item: &Item) -> Result<Argument, String> {
     })
 }
 
-/// The one argument that the contents of a bracket make: what it is, or a block of all; a token at its head belongs to
-/// everything behind it.
+/// Converts the contents of a bracket to one argument, which is a block if there are several. A leading token applies
+/// to the whole contents.
 fn enclosed(items: &[Item]) -> Result<Argument, String> {
     if let [Item::Token(word, annotation), rest @ ..] = items
         && !rest.is_empty()
@@ -213,7 +216,7 @@ fn enclosed(items: &[Item]) -> Result<Argument, String> {
     }
 }
 
-/// Names that brackets were not given in the line.
+/// Assigns names to the groups that the syntax string leaves unnamed.
 fn name_groups(argument: &mut Argument) {
     argument.arguments.iter_mut().for_each(name_groups);
     if argument.name.is_empty() {
@@ -224,7 +227,7 @@ fn name_groups(argument: &mut Argument) {
     }
 }
 
-/// The usual names of often used choices; else the names of the parts.
+/// Returns the conventional name of a common choice, or else the names of the parts joined by `_`.
 fn group_name(parts: &[Argument]) -> Cow<'static, str> {
     let joined = parts.iter().map(|part| &*part.name).collect::<Vec<_>>().join("_");
     Cow::Borrowed(match joined.as_str() {
@@ -243,7 +246,7 @@ fn group_name(parts: &[Argument]) -> Cow<'static, str> {
     })
 }
 
-/// The type that an argument of this name has, unless the line says otherwise; digits at the end do not count.
+/// Returns the default type of an argument with this name, ignoring trailing digits. An annotation can override it.
 fn type_of_name(name: &str) -> ArgumentType {
     match name.trim_end_matches(|c: char| c.is_ascii_digit()) {
         "pattern" => ArgumentType::Pattern,
@@ -260,8 +263,8 @@ fn type_of_name(name: &str) -> ArgumentType {
     }
 }
 
-/// Makes keys of the arguments that the key specifications place. `at` is the index that the first of `arguments` has
-/// in a request, `None` when that depends on the request; returns it for what follows.
+/// Marks the arguments that the key specifications identify as keys. `at` is the request index of the first of
+/// `arguments`, or `None` if that index varies between requests. Returns the index of the argument that follows them.
 fn find_keys(arguments: &mut [Argument], spec: &Spec, mut at: Option<usize>) -> Option<usize> {
     for argument in arguments {
         if argument.token.is_some() && argument.kind != ArgumentType::PureToken {
@@ -296,7 +299,8 @@ fn mark_as_key(argument: &mut Argument, key_spec: usize) {
     argument.key_spec = Some(key_spec);
 }
 
-/// The key specification that finds a key at argument index `at` of each request, the first of many included.
+/// Returns the index of the key specification that always has a key at argument `at`. The first key of a
+/// variable-length list counts.
 fn key_spec_at(spec: &Spec, at: usize) -> Option<usize> {
     spec.keys.iter().position(|key| {
         let Begin::Index(begin) = key.begin else { return false };
@@ -314,7 +318,7 @@ fn key_spec_at(spec: &Spec, at: usize) -> Option<usize> {
     })
 }
 
-/// Makes keys of the arguments behind the words that key specifications look for.
+/// Marks as keys the arguments that follow the keyword of a key specification.
 fn find_keyword_keys(arguments: &mut [Argument], spec: &Spec) {
     for (index, key) in spec.keys.iter().enumerate() {
         let Begin::Keyword { word, .. } = key.begin else {

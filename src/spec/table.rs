@@ -1,34 +1,36 @@
-//! [`Table`]: all specifications, found by name, for programs that run no command.
+//! Lookup of command specifications by name, for tools that do not execute commands.
 //!
-//! *Duty:* the command or subcommand that a request means, as the server itself would find it. *Does not know:*
-//! `rename-command`, handlers, statistics: those are in the server's registry. *Counterpart in C Redis:* the help
-//! tables of `redis-cli.c`.
+//! [`Table`] resolves a request to a command or subcommand the same way the server does. `rename-command`, handlers and
+//! statistics exist only in the server's registry.
+//!
+//! Counterpart in C Redis: the help tables of `redis-cli.c`.
 
 use super::Spec;
 use super::names::{self, NameIndex};
 
 pub struct Table {
     entries: Vec<Entry>,
-    /// Of commands, without subcommands.
+    /// The index of top-level commands. Subcommands are not included.
     names: NameIndex,
 }
 
 pub struct Entry {
     pub spec: &'static Spec,
-    /// Whether it needs nothing but the keyspace.
+    /// Whether the command needs only the keyspace.
     pub is_data: bool,
     subcommands: Vec<usize>,
 }
 
-/// What Redis 8.6 writes of the producers of a stream, and nothing else: they are not kept here.
+/// Commands that Redis 8.6 propagates only to record the state of idempotent stream producers, which Redstart does not
+/// store.
 const STREAM_PRODUCER_COMMANDS: [&str; 2] = ["XCFGSET", "XIDMPRECORD"];
 
-/// Whether a file or a master may say this, although there is no such command: no data are in it.
+/// Returns true for an unimplemented command that carries no data and can be skipped in an AOF or a replication stream.
 pub fn is_ignorable(name: &[u8]) -> bool {
     STREAM_PRODUCER_COMMANDS.iter().any(|command| name.eq_ignore_ascii_case(command.as_bytes()))
 }
 
-/// Why a name leads to no specification.
+/// The reason why a lookup failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LookupError {
     UnknownCommand,
@@ -36,7 +38,7 @@ pub enum LookupError {
 }
 
 impl Table {
-    /// Of the commands that need nothing but the keyspace, and all others.
+    /// Builds the table from the data commands, which need only the keyspace, and all other commands.
     pub fn new(data: &'static [Spec], others: &'static [Spec]) -> Table {
         let entry = |spec, is_data| Entry { spec, is_data, subcommands: Vec::new() };
         let data = data.iter().map(|spec| entry(spec, true));
@@ -44,7 +46,7 @@ impl Table {
         for i in 0..entries.len() {
             if let Some((container, _)) = entries[i].spec.name.split_once('|') {
                 let container = entries.iter_mut().find(|entry| entry.spec.name == container);
-                container.expect("a subcommand's container is a row").subcommands.push(i);
+                container.expect("every subcommand's container is in the table").subcommands.push(i);
             }
         }
         let commands = entries.iter().enumerate().filter(|(_, entry)| !entry.spec.name.contains('|'));
@@ -52,12 +54,13 @@ impl Table {
         Table { entries, names }
     }
 
-    /// In the order in which the server lists them; a container comes with its subcommands somewhere behind it.
+    /// Returns the entries in the order in which the server lists them. Subcommands come after their container, though
+    /// not always directly.
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }
 
-    /// What a request means that begins with these words: a command, or the subcommand of a container.
+    /// Looks up the command `name` or, if that is a container command, its subcommand `first`.
     pub fn lookup(&self, name: &[u8], first: Option<&[u8]>) -> Result<&Entry, LookupError> {
         let is_match = |index: usize| self.entries[index].spec.name.as_bytes().eq_ignore_ascii_case(name);
         let index =

@@ -1,12 +1,15 @@
-//! [`Keys`]: the keys that clients have read, and by whom, until they change or the client goes away.
+//! [`Keys`]: the keys that each tracking client has read, kept until the key changes or the client leaves.
 //!
-//! *Duty:* remember a pair of key and client once; give a key's clients and forget it; forget a client, in a time that
-//! depends on what it has read and not on the size of the table. *Does not know:* databases (a name is one key in all
-//! of them, as in 7.0), values, limits. *Invariants:* a client stands in a key's list at most once. A tracker's own
-//! list names every key it is in, and perhaps some that were forgotten meanwhile (their birth number tells); whenever
-//! it grows by one entry, two are looked at and thrown out if they are stale, so it stays below about twice what it
-//! must be, without a long step. So forgetting a key, which every write may do, touches no tracker's list. *Counterpart
-//! in C Redis:* `TrackingTable`, a radix tree of radix trees, in which dead clients stay until their keys change.
+//! Removing a client takes time proportional to the number of keys it has read, not to the size of the table. As in
+//! Redis 7.0, key names are tracked without their database.
+//!
+//! Invariants: a client appears at most once in a key's readers. A tracker's own list has all the keys that it reads,
+//! and may also have stale entries, which are detected by their generation. Each insertion checks two entries and
+//! removes the stale ones, so the list stays below about twice its minimum size without long pauses. Invalidating a
+//! key, which any write may do, therefore touches no tracker's list.
+//!
+//! Counterpart in C Redis: `TrackingTable`, a radix tree of radix trees, in which disconnected clients stay until their
+//! keys change.
 
 use slab::Slab;
 
@@ -14,21 +17,21 @@ use crate::base::hash::HashSeed;
 use crate::call::ClientRef;
 use crate::ds::table::{Handle, Table};
 
-/// A client that has read something.
+/// Identifies a tracking client in the key table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrackerId(u32);
 
 pub struct Keys {
-    /// Names to numbers in `keys`. A handle is the number plus 1.
+    /// Maps key names to indices in `keys`. A handle is the index plus 1.
     table: Table,
     seed: HashSeed,
     keys: Slab<Key>,
     trackers: Slab<Tracker>,
-    /// Trackers that were dismissed and are still in some keys.
+    /// Unregistered trackers that have not been removed from all their keys yet.
     pending_removal: Vec<u32>,
-    /// Pairs of key and client.
+    /// The number of (key, client) pairs.
     items: usize,
-    /// Where the search for a key to give up goes on.
+    /// The position in `keys` at which the search for an eviction candidate resumes.
     eviction_cursor: usize,
     last_generation: u32,
 }
@@ -36,7 +39,7 @@ pub struct Keys {
 struct Key {
     name: Box<[u8]>,
     readers: Readers,
-    /// Tells this key from one that had its number before.
+    /// Distinguishes this key from earlier keys that had the same index.
     generation: u32,
 }
 
@@ -46,7 +49,7 @@ impl Key {
     }
 }
 
-/// The numbers of a key's trackers, in order. Nearly all keys have one.
+/// The sorted indices of the trackers that have read a key. Nearly all keys have only one.
 enum Readers {
     One(u32),
     Many(Vec<u32>),
@@ -60,7 +63,7 @@ impl Readers {
         }
     }
 
-    /// `false`: it was there.
+    /// Adds a tracker. Returns false if it was already present.
     fn add(&mut self, tracker: u32) -> bool {
         let Err(at) = self.as_slice().binary_search(&tracker) else { return false };
         match self {
@@ -77,13 +80,13 @@ impl Readers {
 
 struct Tracker {
     client: ClientRef,
-    /// Numbers and births of keys.
+    /// The index and generation of each key that the client has read.
     keys: Vec<(u32, u32)>,
-    /// Where the look for stale entries goes on.
+    /// The position in `keys` at which the search for stale entries resumes.
     cursor: usize,
 }
 
-/// All keys that were forgotten together. Dropping it takes a while, and any thread will do.
+/// The keys removed by `Keys::clear`. Dropping them can be slow and may be done on any thread.
 pub struct ClearedKeys {
     _table: Table,
     _keys: Slab<Key>,
@@ -96,7 +99,7 @@ impl Default for Keys {
 }
 
 impl Keys {
-    /// `seed`: a secret, so that nobody can choose keys that fall into one bucket.
+    /// Creates an empty table. `seed` must be secret, so that clients cannot choose keys that collide in one bucket.
     pub fn new(seed: u64) -> Keys {
         Keys {
             table: Table::new(),
@@ -118,7 +121,7 @@ impl Keys {
         self.keys.len()
     }
 
-    /// Pairs of key and client.
+    /// Returns the number of (key, client) pairs.
     pub fn items(&self) -> usize {
         self.items
     }
@@ -127,12 +130,13 @@ impl Keys {
         TrackerId(self.trackers.insert(Tracker { client, keys: Vec::new(), cursor: 0 }) as u32)
     }
 
-    /// A client goes away: [`Keys::forget_leavers`] takes it out, and the keys that only it had read.
+    /// Schedules a tracker for removal. `purge_unregistered` later removes it, along with the keys that only it had
+    /// read.
     pub fn unregister(&mut self, tracker: TrackerId) {
         self.pending_removal.push(tracker.0);
     }
 
-    /// Takes dismissed clients out of at most `budget` keys. `true`: there is more to do.
+    /// Removes unregistered trackers from at most `budget` keys. Returns true if more work remains.
     pub fn purge_unregistered(&mut self, mut budget: usize) -> bool {
         while let Some(tracker) = self.pending_removal.last().copied() {
             if budget == 0 {
@@ -165,13 +169,13 @@ impl Keys {
             _ => {
                 let hash = self.seed.hash(&key.name);
                 let found = self.table.find(hash, |other| number_of(other) == number as usize);
-                self.table.remove(found.expect("a key that is kept is in the table"));
+                self.table.remove(found.expect("every tracked key is in the hash table"));
                 self.keys.remove(number as usize);
             }
         }
     }
 
-    /// A client has read a key.
+    /// Records that a client has read a key.
     pub fn remember(&mut self, tracker: TrackerId, name: &[u8]) {
         let hash = self.seed.hash(name);
         let keys = &mut self.keys;
@@ -198,7 +202,7 @@ impl Keys {
         self.trackers[tracker.0 as usize].keys.push((number as u32, generation));
     }
 
-    /// Looks at two entries of a tracker's list, and throws out what is stale.
+    /// Checks two entries of a tracker's list and removes them if they are stale.
     fn prune_stale(&mut self, tracker: u32) {
         let Tracker { keys: tracked, cursor, .. } = &mut self.trackers[tracker as usize];
         for _ in 0..tracked.len().min(2) {
@@ -215,7 +219,7 @@ impl Keys {
         }
     }
 
-    /// Forgets a key that changed and returns who had read it.
+    /// Removes a modified key and returns the clients that had read it.
     pub fn invalidate(&mut self, name: &[u8]) -> Vec<ClientRef> {
         let keys = &self.keys;
         let found = self.table.find(self.seed.hash(name), |handle| *keys[number_of(handle)].name == *name);
@@ -227,7 +231,7 @@ impl Keys {
         readers.iter().map(|tracker| self.trackers[*tracker as usize].client).collect()
     }
 
-    /// The name of a key to give up, as the table is too large; another one each time it is asked.
+    /// Returns the name of a key to evict when the table is over its limit. Successive calls cycle through the keys.
     pub fn eviction_candidate(&mut self) -> Option<Box<[u8]>> {
         if self.keys.is_empty() {
             return None;
@@ -241,7 +245,7 @@ impl Keys {
         }
     }
 
-    /// Forgets all keys (but no client).
+    /// Removes all keys. The trackers stay registered.
     pub fn clear(&mut self) -> ClearedKeys {
         (self.items, self.eviction_cursor) = (0, 0);
         for (_, tracker) in &mut self.trackers {
@@ -303,7 +307,7 @@ mod tests {
         assert_eq!((evicted.len(), keys.items()), (100, 0));
     }
 
-    /// Random reads, changes, departures and flushes, beside maps that do the same without shortcuts.
+    /// Compares random reads, writes, disconnects and flushes with a simple map-based model.
     #[test]
     fn tracking_table_matches_map_model() {
         let (mut rng, mut keys) = (Rng::new(7), Keys::new(7));
@@ -338,6 +342,6 @@ mod tests {
             assert_eq!(keys.items(), model.values().map(BTreeSet::len).sum::<usize>());
         }
         let longest = keys.trackers.iter().map(|(_, t)| t.keys.len()).max();
-        assert!(longest < Some(700), "a list of what was read is not tidied: {longest:?}");
+        assert!(longest < Some(700), "stale entries are not pruned from a tracker's key list: {longest:?}");
     }
 }

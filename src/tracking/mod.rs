@@ -1,8 +1,9 @@
-//! Client-side caching: who must be told when a key changes.
+//! Client-side caching: the tables of clients that need an invalidation message when a key changes.
 //!
-//! *Duty:* two pure tables: [`Keys`], the keys that clients have read, and [`Prefixes`], for clients that want to hear
-//! of every key that begins in some way (BCAST). *Does not know:* connections beyond their `ClientRef`, the options of
-//! a client, how a message is written or when it is sent (`server/track.rs`). *Counterpart in C Redis:* `tracking.c`.
+//! [`Keys`] records the keys that clients have read. [`Prefixes`] records the clients that track every key with a given
+//! prefix (BCAST). Both are plain data structures; the server handles client options and sends the messages.
+//!
+//! Counterpart in C Redis: `tracking.c`.
 
 mod keys;
 mod prefixes;
@@ -14,14 +15,14 @@ pub use prefixes::{Broadcast, Prefixes};
 pub struct Tracking {
     pub keys: Keys,
     pub prefixes: Prefixes,
-    /// Clients that have switched tracking on.
+    /// The number of clients that have tracking enabled.
     pub clients: usize,
-    /// How often in a row the table of keys stayed too large although some were taken out.
+    /// The number of consecutive eviction rounds after which the key table was still over its limit.
     pub too_large: u32,
 }
 
 impl Tracking {
-    /// Somebody may have to be told of a change.
+    /// Returns true if a key change may require an invalidation message.
     pub fn is_active(&self) -> bool {
         self.clients > 0 || !self.keys.is_empty()
     }

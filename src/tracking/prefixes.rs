@@ -1,9 +1,12 @@
-//! [`Prefixes`]: clients that want to hear of every changed key that begins with one of their prefixes (BCAST).
+//! [`Prefixes`]: clients that track every key starting with one of their prefixes (BCAST).
 //!
-//! *Duty:* gather the changed keys of each prefix until the loop sleeps, with who changed each last; hand them out as
-//! one message a prefix. *Does not know:* who wants to be spared its own changes (NOLOOP).
-//! *Invariants:* a prefix that nobody listens to is not in the table. A key is compared only with prefixes of the
-//! lengths there are, however many prefixes have each length. *Counterpart in C Redis:* `PrefixTable`, `bcastState`.
+//! Modified keys are collected per prefix, along with the client that modified them, until the end of the event loop
+//! iteration. They are then returned as one message per prefix. The caller applies NOLOOP.
+//!
+//! Invariants: a prefix without clients is not in the table. A key needs one lookup per distinct prefix length,
+//! regardless of the number of prefixes.
+//!
+//! Counterpart in C Redis: `PrefixTable`, `bcastState`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,20 +15,20 @@ use crate::call::{ClientId, ClientRef};
 #[derive(Default)]
 pub struct Prefixes {
     prefixes: BTreeMap<Box<[u8]>, Prefix>,
-    /// The lengths of prefixes, and how many have each.
+    /// The number of prefixes of each length.
     lengths: BTreeMap<usize, usize>,
-    /// Prefixes for which a changed key has been gathered.
+    /// The prefixes that have modified keys waiting to be broadcast.
     pending: BTreeSet<Box<[u8]>>,
 }
 
 #[derive(Default)]
 struct Prefix {
     clients: BTreeSet<ClientRef>,
-    /// Changed keys, and the client that changed each last, if it was one.
+    /// The modified keys, each with the client that modified it if exactly one client did.
     keys: BTreeMap<Box<[u8]>, Option<ClientId>>,
 }
 
-/// The changed keys of one prefix, and who listens to it.
+/// The modified keys of one prefix and the clients that track the prefix.
 pub struct Broadcast {
     pub clients: Vec<ClientRef>,
     pub keys: BTreeMap<Box<[u8]>, Option<ClientId>>,
@@ -63,7 +66,7 @@ impl Prefixes {
         }
     }
 
-    /// A key changed.
+    /// Records that `key` was modified, optionally by the client `by`.
     pub fn record_change(&mut self, key: &[u8], by: Option<ClientId>) {
         for length in self.lengths.keys().take_while(|length| **length <= key.len()) {
             let prefix = &key[..*length];
@@ -71,7 +74,7 @@ impl Prefixes {
                 if state.keys.is_empty() {
                     self.pending.insert(prefix.into());
                 }
-                // What several have changed is nobody's own.
+                // A key modified by several clients is attributed to none, so NOLOOP does not suppress it.
                 let entry = state.keys.entry(key.into()).or_insert(by);
                 if *entry != by {
                     *entry = None;
@@ -84,7 +87,7 @@ impl Prefixes {
         !self.pending.is_empty()
     }
 
-    /// What has been gathered, in the order of the prefixes.
+    /// Takes the pending broadcasts, ordered by prefix.
     pub fn take_pending(&mut self) -> Vec<Broadcast> {
         let mut messages = Vec::new();
         for prefix in std::mem::take(&mut self.pending) {

@@ -1,10 +1,11 @@
-//! CRC-64 by carry-less multiplication: ten times as fast as by tables, where the processor can do it.
+//! CRC-64 by carry-less multiplication (PCLMULQDQ), which is ten times as fast as the tables.
 //!
-//! *Duty:* shrink a long text to sixteen bytes that have the same sum. *Does not know:* the sum of these; the tables have
-//! it. *Invariants:* what comes out is exactly what the tables would have said.
-//! *Method:* a text is a polynomial, and its sum the rest of a division. Sixteen bytes in front of others may be replaced
-//! by their product with a power of x, taken modulo the polynomial of the sum, which is added to those behind. Four such
-//! lanes go on side by side, 64 bytes a step, and are joined at the end.
+//! Folds a long input into 16 bytes that have the same checksum, which the caller then computes with the tables. The
+//! input is a polynomial and its CRC is the remainder of a division. A 16-byte block can therefore be replaced by its
+//! product with a power of x, modulo the CRC polynomial, added to a later block. Four such lanes run in parallel, 64
+//! bytes per step, and are combined at the end.
+//!
+//! Invariants: the resulting checksum is identical to that of the table-driven version.
 
 #![allow(unsafe_code)]
 
@@ -12,22 +13,22 @@ use std::arch::x86_64::*;
 
 use super::POLYNOMIAL;
 
-/// From this length on it is worth while.
+/// The minimum input length for which folding is faster than the tables.
 const MIN_FOLD_LEN: usize = 128;
 
 const LANES: usize = 4;
 const LANE: usize = 16;
 
-/// Sixteen bytes, and those that are left of `bytes`: one behind the other they have the sum, begun with 0, that `bytes` have
-/// after `crc`. `None`: the processor cannot, or the text is too short.
+/// Returns 16 folded bytes and the unprocessed tail of `bytes`. The checksum of their concatenation, starting from 0,
+/// equals that of `bytes` starting from `crc`. Returns `None` if the CPU lacks PCLMULQDQ or the input is too short.
 #[inline]
 pub fn fold(crc: u64, bytes: &[u8]) -> Option<([u8; LANE], &[u8])> {
     let can_fold = bytes.len() >= MIN_FOLD_LEN && is_x86_feature_detected!("pclmulqdq");
-    // SAFETY: the processor has this instruction, and all of this architecture have SSE2.
+    // SAFETY: PCLMULQDQ was detected above, and every x86-64 CPU has SSE2.
     can_fold.then(|| unsafe { by_multiplication(crc, bytes) })
 }
 
-/// x to the power of `n`, modulo the polynomial. The highest power stands in the lowest bit, as in a sum.
+/// Returns x^n modulo the polynomial, bit-reversed like a CRC: the highest power is in the lowest bit.
 const fn power(n: usize) -> i64 {
     let (mut value, mut done) = (1u64 << 63, 0);
     while done < n {
@@ -37,8 +38,8 @@ const fn power(n: usize) -> i64 {
     value as i64
 }
 
-/// Factors for the two halves of sixteen bytes that move `bytes` further to the front. A product of two such numbers stands
-/// one bit too far to the right, so each has one power less.
+/// Returns the factors for the two halves of a 16-byte block that fold it over a distance of `bytes`. A product of
+/// bit-reversed numbers is off by one bit, so each exponent is reduced by one.
 const fn fold_factors(bytes: usize) -> [i64; 2] {
     [power(8 * bytes + 63), power(8 * bytes - 1)]
 }
@@ -59,7 +60,7 @@ fn by_multiplication(crc: u64, bytes: &[u8]) -> ([u8; LANE], &[u8]) {
 
     let (lanes, rest) = bytes.as_chunks::<LANE>();
     let (steps, single) = lanes.as_chunks::<LANES>();
-    let [first, steps @ ..] = steps else { unreachable!("a text that is worth while has several steps") };
+    let [first, steps @ ..] = steps else { unreachable!("an input of at least MIN_FOLD_LEN bytes has several steps") };
     let mut sums = first.each_ref().map(load);
     sums[0] = _mm_xor_si128(sums[0], _mm_set_epi64x(0, crc as i64));
     for step in steps {

@@ -1,21 +1,21 @@
-//! [`Big`]: unsigned integers of any size, with just what exact decimal conversion of long doubles needs.
+//! [`Big`]: minimal arbitrary-precision unsigned integers for the exact decimal conversion of long doubles.
 //!
-//! *Duty:* numbers of hundreds of digits or exponents of thousands; rare, so plain loops. Texts are at most 5 kB and
-//! exponents below 2^14, which keeps everything under 40,000 bits.
-//! *Does not know:* signs, rounding, floats.
-//! *Invariants:* the last limb is not zero.
+//! Only numbers with hundreds of digits or exponents in the thousands need this type. They are rare, so the algorithms
+//! are simple loops. Inputs are at most 5 kB and exponents are below 2^14, which keeps all values under 40,000 bits.
+//!
+//! Invariants: the most significant limb is not zero.
 
 use crate::base::num::{write_u64, write_u64_padded};
 
-/// Least significant limb first.
+/// An unsigned integer as 64-bit limbs, least significant first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Big(Vec<u64>);
 
-/// The largest powers below 2^64.
+/// The exponents of the largest powers of five and of ten below 2^64.
 const FIVES_PER_STEP: u32 = 27;
 const DIGITS_PER_STEP: usize = 19;
 
-/// Quotients are computed to this many bits: 64, one to round by, and some to spare.
+/// The precision of a quotient: 64 bits, a rounding bit and some guard bits.
 const QUOTIENT_BITS: u32 = 70;
 
 impl From<u64> for Big {
@@ -25,7 +25,7 @@ impl From<u64> for Big {
 }
 
 impl Big {
-    /// The number that ASCII `digits` spell.
+    /// Parses ASCII decimal digits.
     pub(super) fn from_digits(digits: &[u8]) -> Big {
         let mut value = Big(Vec::with_capacity(digits.len() / DIGITS_PER_STEP + 1));
         for step in digits.chunks(DIGITS_PER_STEP) {
@@ -51,7 +51,8 @@ impl Big {
         shifted
     }
 
-    /// The first 64 to 128 bits and their exponent; the last bit is set if bits that do not fit were.
+    /// Returns the most significant 64 to 128 bits and their binary exponent. The lowest bit is set if any discarded
+    /// bit was set.
     pub(super) fn top_bits(&self) -> (u128, i64) {
         let dropped = self.0.len().saturating_sub(2);
         let (below, top) = self.0.split_at(dropped);
@@ -59,7 +60,7 @@ impl Big {
         let Some(&next) = below.last() else {
             return (value, 0);
         };
-        // A short first limb leaves room for the first bits of the next.
+        // If the top limb has leading zeros, fill the space with bits from the next limb.
         let room = value.leading_zeros();
         let (into, rest) = (next.checked_shr(u64::BITS - room).unwrap_or(0), next.checked_shl(room).unwrap_or(0));
         let inexact = rest != 0 || below[..dropped - 1].iter().any(|&limb| limb != 0);
@@ -67,8 +68,8 @@ impl Big {
         (value << room | u128::from(into) | u128::from(inexact), exponent)
     }
 
-    /// `self / divisor` as about 70 bits of quotient, one bit that tells of a remainder, and their exponent: long
-    /// division, bit by bit.
+    /// Divides by `divisor` with bitwise long division. Returns about 70 quotient bits followed by a sticky bit for the
+    /// remainder, and their binary exponent.
     pub(super) fn divided_by(self, divisor: Big) -> (u128, i64) {
         let (own_bits, divisor_bits) = (self.bit_len(), divisor.bit_len());
         let bits = own_bits.max(divisor_bits);
@@ -131,7 +132,7 @@ impl Big {
         self.0.len().cmp(&other.0.len()).then_with(|| self.0.iter().rev().cmp(other.0.iter().rev())).is_ge()
     }
 
-    /// Takes `other` away; it is not the larger one.
+    /// Subtracts `other`, which must not be greater than `self`.
     fn subtract(&mut self, other: &Big) {
         let mut borrow = false;
         for (i, limb) in self.0.iter_mut().enumerate() {

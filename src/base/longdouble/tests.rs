@@ -1,7 +1,7 @@
-//! Long doubles against what Redis 7.0.15 on x86-64 replied, and against themselves.
+//! Tests of long doubles against the replies of Redis 7.0.15 on x86-64, and for internal consistency.
 //!
-//! The table of sums was taken from a running server; the last bits at the ends of the range follow from the format
-//! of the x87. Larger random comparisons with the C library were made when this was written, not on every run.
+//! The table of sums was recorded from a running server. The expected values at the ends of the range follow from the
+//! x87 format. Larger random comparisons with libc are not part of this suite.
 
 use super::*;
 use crate::base::rng::Rng;
@@ -13,7 +13,8 @@ fn sum(value: &str, increment: &str) -> Option<String> {
     Some(String::from_utf8(out).unwrap())
 }
 
-/// `SET k <value>`, `INCRBYFLOAT k <increment>` on 7.0.15 for x86-64; the last eight pairs were drawn at random.
+/// The expected sums are from `SET k <value>` and `INCRBYFLOAT k <increment>` on Redis 7.0.15 for x86-64. The last
+/// eight pairs were generated randomly.
 #[test]
 fn long_double_sums_match_redis() {
     for (value, increment, reply) in [

@@ -1,7 +1,9 @@
-//! Single bits: SETBIT, GETBIT.
+//! Single-bit commands: SETBIT and GETBIT.
 //!
-//! *Invariant:* SETBIT that neither changes the bit nor makes the string longer is not a change: no event, no
-//! operation. *Counterpart in C Redis:* `setbitCommand`, `getbitCommand`.
+//! Invariants: a SETBIT that neither changes the bit nor extends the string emits no keyspace event and is not
+//! propagated.
+//!
+//! Counterpart in C Redis: `setbitCommand`, `getbitCommand`.
 
 use super::{BITMAP_SPEC, BITS_SET, bit_offset};
 use crate::base::num;
@@ -18,7 +20,8 @@ pub const SETBIT: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
         since: "2.2.0",
-        summary: "Sets or clears one bit of a string, making the string long enough, and returns what the bit was.",
+        summary: "Sets one bit of a string to 0 or 1, extending the string if needed, and returns the bit's previous \
+                  value.",
         syntax: "key offset value:integer",
         ..BITMAP_SPEC
     },
@@ -66,7 +69,7 @@ pub const GETBIT: DataCommand = Command::new(
         arity: 3,
         flags: READONLY.or(FAST),
         since: "2.2.0",
-        summary: "Returns one bit of a string; bits beyond its end are 0.",
+        summary: "Returns one bit of a string. Bits past the end of the string read as 0.",
         syntax: "key offset",
         ..BITMAP_SPEC
     },

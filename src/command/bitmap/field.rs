@@ -1,8 +1,9 @@
-//! Integers of any width at any bit of a string: BITFIELD, BITFIELD_RO.
+//! BITFIELD and BITFIELD_RO: integers of arbitrary width at arbitrary bit offsets of a string.
 //!
-//! *Invariants:* the whole request is parsed before the key is looked at; a string that is written to is made long
-//! enough for all of the operations before the first of them runs, even when that one then fails.
-//! *Counterpart in C Redis:* `bitfieldGeneric`.
+//! Invariants: the whole request is parsed before the key is looked up. The string is extended to fit all write
+//! operations before the first one runs, even if they then fail.
+//!
+//! Counterpart in C Redis: `bitfieldGeneric`.
 
 use super::{BITMAP_SPEC, BITS_SET, bit_offset};
 use crate::base::num;
@@ -21,7 +22,7 @@ pub const BITFIELD: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE).or(KeyFlags::VARIABLE))],
         since: "3.2.0",
-        summary: "Reads, sets and increments integers of any width that lie at given bits of a string.",
+        summary: "Reads, sets or increments integer fields of a given width and bit offset in a string.",
         syntax: "key [<GET encoding offset|([OVERFLOW <WRAP|SAT|FAIL>] \
                  <SET encoding offset value:integer|INCRBY encoding offset increment>:write_operation):write>:operation ...]",
         ..FIELD_SPEC
@@ -34,13 +35,13 @@ pub const BITFIELD_RO: DataCommand = Command::new(
         name: "bitfield_ro",
         flags: READONLY.or(FAST),
         since: "6.0.0",
-        summary: "Reads integers of any width that lie at given bits of a string.",
+        summary: "Reads integer fields of a given width and bit offset from a string.",
         syntax: "key [GET encoding offset [GET encoding offset ...]]",
         ..FIELD_SPEC
     },
 );
 
-/// What happens to a result that the field is too narrow for.
+/// How to handle a result that does not fit in the field.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Overflow {
     Wrap,
@@ -55,11 +56,11 @@ enum Action {
     IncrBy(i64),
 }
 
-/// Where an integer lies, and how it reads.
+/// The position and integer type of a bit field.
 #[derive(Clone, Copy)]
 struct Field {
     signed: bool,
-    /// 1 to 64, unsigned 1 to 63.
+    /// The width in bits: 1 to 64 if signed, 1 to 63 if unsigned.
     width: u32,
     offset: u64,
 }
@@ -107,8 +108,8 @@ fn bitfield(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResul
     if changes.written > 0 && (grown || changes.different > 0) {
         call.modified(key, BITS_SET, if grown { changes.written } else { changes.different });
     } else if grown {
-        // All operations failed, but the string became longer. The reference tells nobody; the file and the replicas
-        // must have the same string all the same.
+        // All operations failed, but the string was extended. Redis 7.0 neither notifies nor propagates this. Propagate
+        // it anyway, so that the AOF and the replicas have the same string.
         call.fx.dirty += 1;
     }
     Ok(())
@@ -148,7 +149,7 @@ fn parse(call: &Call<'_>, limit: u64) -> Result<Vec<Operation>, CmdError> {
     Ok(operations)
 }
 
-/// Reads `i16`, `u8` and the like: signed?, width.
+/// Parses a field type such as `i16` or `u8` into `(signed, width)`.
 fn encoding(arg: &[u8]) -> Result<(bool, u32), CmdError> {
     let bad = CmdError::Fixed(
         "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
@@ -158,7 +159,7 @@ fn encoding(arg: &[u8]) -> Result<(bool, u32), CmdError> {
         Some((b'u', digits)) => (false, digits),
         _ => return Err(bad),
     };
-    // The reference reads it as a C string.
+    // Redis 7.0 parses the type as a C string, so stop at the first NUL.
     let digits = digits.split(|&b| b == 0).next().unwrap_or(digits);
     match num::parse_i64(digits) {
         Some(width) if (1..=if signed { 64 } else { 63 }).contains(&width) => Ok((signed, width as u32)),
@@ -166,7 +167,7 @@ fn encoding(arg: &[u8]) -> Result<(bool, u32), CmdError> {
     }
 }
 
-/// How many fields were written, and how many of them have another value than before.
+/// The number of fields written, and the number of those whose value changed.
 #[derive(Default)]
 struct Changes {
     written: u64,
@@ -199,12 +200,13 @@ fn run(operations: &[Operation], bytes: &mut [u8], reply: &mut ReplyBuf) -> Chan
 }
 
 impl Field {
-    /// The byte behind its last bit.
+    /// Returns the index one past the last byte that the field occupies.
     fn end_byte(self) -> usize {
         ((self.offset + self.width as u64 - 1) >> 3) as usize + 1
     }
 
-    /// The up to nine bytes that it touches, as one number, and how far its last bit is from that number's end.
+    /// Returns the bytes that the field spans (at most nine) as one big-endian number, and the right shift that aligns
+    /// the field in that number.
     fn window(self, bytes: &[u8]) -> (u128, u32) {
         let first = (self.offset >> 3) as usize;
         let end = self.end_byte();
@@ -216,19 +218,19 @@ impl Field {
         u64::MAX >> (64 - self.width)
     }
 
-    /// The lowest `width` bits of `bits`, as the field's kind of integer.
+    /// Sign-extends or zero-extends the lowest `width` bits of `bits`, according to the field's type.
     fn extended(self, bits: u64) -> i64 {
         let spare = 64 - self.width;
         if self.signed { (bits << spare) as i64 >> spare } else { (bits & self.mask()) as i64 }
     }
 
-    /// Its value; what lies beyond the end reads as zeros.
+    /// Reads the field. Bits past the end of `bytes` read as zero.
     fn get(self, bytes: &[u8]) -> i64 {
         let (number, shift) = self.window(bytes);
         self.extended((number >> shift) as u64)
     }
 
-    /// Writes it; `bytes` is long enough.
+    /// Writes the field. `bytes` must be long enough.
     fn set(self, bytes: &mut [u8], value: i64) {
         let (number, shift) = self.window(bytes);
         let mask = (self.mask() as u128) << shift;
@@ -239,7 +241,8 @@ impl Field {
         }
     }
 
-    /// `value + increment` as the field can hold it; `None` when it cannot and must not pretend to.
+    /// Computes `value + increment` under the overflow policy. Returns `None` if the result overflows and the policy is
+    /// FAIL.
     fn add_with_overflow(self, value: i64, increment: i64, overflow: Overflow) -> Option<i64> {
         let Some(nearest) = self.exceeded_limit(value, increment) else {
             return Some(value.wrapping_add(increment));
@@ -251,10 +254,10 @@ impl Field {
         }
     }
 
-    /// The field's end that `value + increment` is beyond, if it is.
+    /// Returns the field's minimum or maximum if `value + increment` exceeds that limit.
     ///
-    /// Quirk: to set a signed field to a value so far below its range that the distance from the highest value
-    /// overflows counts as too high. A negative value for an unsigned field is read as a huge one.
+    /// Quirk: setting a signed field to a value so low that `max - value` overflows counts as exceeding the maximum. A
+    /// negative value for an unsigned field is treated as a very large one.
     fn exceeded_limit(self, value: i64, increment: i64) -> Option<i64> {
         if !self.signed {
             let max = self.mask() as i64;

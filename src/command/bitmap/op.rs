@@ -1,8 +1,11 @@
-//! Bitwise combinations of whole strings: BITOP.
+//! BITOP: bitwise operations on whole strings.
 //!
-//! *Invariants:* the result is as long as the longest source, shorter ones read as if zero bytes followed; an empty
-//! result is no key. Sources are folded into the result one after the other, so none but the first is copied.
-//! *Counterpart in C Redis:* `bitopCommand`.
+//! The sources are folded into the result one at a time, so only the first one is copied.
+//!
+//! Invariants: the result is as long as the longest source, and shorter sources are treated as zero-padded. An empty
+//! result deletes the destination key.
+//!
+//! Counterpart in C Redis: `bitopCommand`.
 
 use super::{BITMAP_SPEC, words};
 use crate::base::num;
@@ -23,7 +26,7 @@ pub const BITOP: DataCommand = Command::new(
         ],
         since: "2.6.0",
         complexity: "O(N)",
-        summary: "Stores a bitwise combination of strings.",
+        summary: "Combines strings with a bitwise operation and stores the result in a key.",
         history: &[("8.2.0", "Added `DIFF`, `DIFF1`, `ANDOR` and `ONE`.")],
         syntax: "operation destkey key [key ...]",
         ..BITMAP_SPEC
@@ -36,13 +39,13 @@ enum Operation {
     Or,
     Xor,
     Not,
-    /// In the first source and in no other.
+    /// Bits set in the first source and in no other source.
     Diff,
-    /// In another source and not in the first.
+    /// Bits set in at least one other source but not in the first.
     Diff1,
-    /// In the first source and in another.
+    /// Bits set in the first source and in at least one other source.
     AndOr,
-    /// In exactly one source.
+    /// Bits set in exactly one source.
     One,
 }
 
@@ -63,17 +66,17 @@ impl Operation {
         all.find_map(|(name, operation)| word.eq_ignore_ascii_case(name.as_bytes()).then_some(operation))
     }
 
-    /// Whether what stands in the first source counts otherwise than what stands in the others.
+    /// Returns true if the operation treats the first source differently from the others.
     fn is_asymmetric(self) -> bool {
         matches!(self, Operation::Diff | Operation::Diff1 | Operation::AndOr)
     }
 
-    /// Whether 7.0 does not know it: then AOF and replicas get the result.
+    /// Returns true if Redis 7.0 lacks this operation. Such an operation is propagated as a SET or DEL of its result.
     fn is_new(self) -> bool {
         self.is_asymmetric() || self == Operation::One
     }
 
-    /// Whether so many sources do.
+    /// Checks that `count` is a valid number of sources for this operation.
     fn check_sources(self, count: usize) -> CmdResult {
         let few = |text| if count < 2 { Err(CmdError::Fixed(text)) } else { Ok(()) };
         match self {
@@ -87,7 +90,7 @@ impl Operation {
         }
     }
 
-    /// Combines the first source with what all others have together.
+    /// Combines `first` with `others`, the OR of all other sources, and leaves the result in `others`.
     fn combine_with_first(self, others: &mut Vec<u8>, first: &[u8]) {
         if others.len() < first.len() {
             others.resize(first.len(), 0);
@@ -107,11 +110,11 @@ impl Operation {
         }
     }
 
-    /// Combines `result`, which is what all sources before make, with one more.
+    /// Folds one more source into the accumulated `result`.
     fn fold(self, result: &mut Vec<u8>, source: &[u8]) {
         let common = result.len().min(source.len());
         if result.len() < source.len() {
-            // What lies beyond the sources before is combined with zeros.
+            // The previous sources are shorter, so treat them as zero-padded.
             match self {
                 Operation::And => result.resize(source.len(), 0),
                 _ => result.extend_from_slice(&source[common..]),
@@ -125,12 +128,12 @@ impl Operation {
             Operation::Or => words::or(&mut result[..common], source),
             Operation::Xor => words::xor(&mut result[..common], source),
             Operation::Not => unreachable!("NOT has one source"),
-            _ => unreachable!("those that set the first source apart, and ONE, are folded as OR"),
+            _ => unreachable!("DIFF, DIFF1, ANDOR and ONE are folded as OR"),
         }
     }
 }
 
-/// The bits of exactly one of some sources.
+/// Accumulator for BITOP ONE: finds the bits that are set in exactly one source.
 #[derive(Default)]
 struct ExactlyOne {
     any: Vec<u8>,

@@ -1,7 +1,9 @@
-//! Counting and searching in a range of bytes or bits: BITCOUNT, BITPOS.
+//! BITCOUNT and BITPOS: counting and searching bits in a range of bytes or bits.
 //!
-//! *Invariants:* a missing key is answered before the rest of the request is looked at; a range is inclusive, and cut
-//! to what there is. *Counterpart in C Redis:* `bitcountCommand`, `bitposCommand`.
+//! Invariants: the arguments are validated before the key is looked up. Ranges are inclusive and are clamped to the
+//! string.
+//!
+//! Counterpart in C Redis: `bitcountCommand`, `bitposCommand`.
 
 use std::ops::RangeInclusive;
 
@@ -21,7 +23,7 @@ pub const BITCOUNT: DataCommand = Command::new(
         arity: -2,
         since: "2.6.0",
         complexity: "O(N)",
-        summary: "Counts the bits of a string that are set, or those of a range of it.",
+        summary: "Returns the number of 1 bits in a string or in a range of it.",
         syntax: "key [(start end [<BYTE|BIT>:index_unit@7.0.0]):index]",
         history: UNIT_HISTORY,
         ..BITMAP_SPEC
@@ -29,7 +31,7 @@ pub const BITCOUNT: DataCommand = Command::new(
 );
 
 fn bitcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    // What is wrong with the request is said whatever the key holds, as since 7.2.
+    // As in Redis 7.2 and later, report invalid arguments regardless of what the key holds.
     let range = match call.args.len() {
         2 => None,
         4 | 5 => Some((call.args.int(2)?, call.args.int(3)?, unit_is_bit(call.args, 4)?)),
@@ -42,7 +44,7 @@ fn bitcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     let count = match range {
         None => words::count_ones(bytes),
-        // Two ends before the beginning are not the first byte.
+        // A reversed range of negative indices is empty, even if both ends would be clamped to the first byte.
         Some((start @ ..0, end @ ..0, _)) if start > end => 0,
         Some((start, end, in_bits)) => {
             bit_range(start, end, bytes.len(), in_bits).map_or(0, |range| words::count_ones_in(bytes, range))
@@ -59,7 +61,7 @@ pub const BITPOS: DataCommand = Command::new(
         arity: -3,
         since: "2.8.7",
         complexity: "O(N)",
-        summary: "Finds the first bit of a string, or of a range of it, that is set or clear.",
+        summary: "Returns the position of the first 1 or 0 bit in a string or in a range of it.",
         syntax: "key bit [(start [(end [<BYTE|BIT>:index_unit@7.0.0]):end_index]):index]",
         history: UNIT_HISTORY,
         ..BITMAP_SPEC
@@ -93,14 +95,14 @@ fn bitpos(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let open_end = args.len() < 5;
     let position = match range {
         None => None,
-        // Without an end, a string goes on with clear bits for ever.
+        // Without an explicit end, the string is treated as padded with zero bits on the right.
         Some(range) => words::find(bytes, range, bit).or((open_end && !bit).then_some(bytes.len() as u64 * 8)),
     };
     call.reply.int(position.map_or(-1, |at| at as i64));
     Ok(())
 }
 
-/// Whether argument `i`, if it is there, says BIT; anything but BYTE otherwise is refused.
+/// Parses the optional BYTE or BIT argument at index `i`. Returns true for BIT.
 fn unit_is_bit(args: Args<'_>, i: usize) -> Result<bool, CmdError> {
     match args.opt(i) {
         None => Ok(false),
@@ -110,7 +112,8 @@ fn unit_is_bit(args: Args<'_>, i: usize) -> Result<bool, CmdError> {
     }
 }
 
-/// The bits of a range whose ends count bytes or bits, from the back when negative; `None` when it is empty.
+/// Converts a byte or bit range to bit offsets. Negative indices count from the end. Returns `None` if the range is
+/// empty.
 fn bit_range(start: i64, end: i64, len: usize, in_bits: bool) -> Option<RangeInclusive<u64>> {
     let total = if in_bits { len as i64 * 8 } else { len as i64 };
     let from_start = |i: i64| if i < 0 { (i + total).max(0) } else { i };

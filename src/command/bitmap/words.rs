@@ -1,9 +1,9 @@
-//! The loops over many bits, a machine word or more at a time.
+//! Inner loops of the bitmap commands, which process a machine word or more at a time.
 //!
-//! *Does not know:* commands, ranges as users write them. *Method:* plain loops over chunks of eight bytes or over
-//! zipped bytes, in the form that the compiler turns into vector instructions of the baseline processor. Bits are counted
-//! by a loop that is there twice: for that processor, and for one with AVX2, which is asked for when it runs.
-//! *Counterpart in C Redis:* `redisPopcount`, `redisBitpos`.
+//! The loops run over eight-byte chunks or zipped bytes, so that the compiler auto-vectorizes them for the baseline
+//! CPU. The popcount loop is also compiled for AVX2, which is detected at run time.
+//!
+//! Counterpart in C Redis: `redisPopcount`, `redisBitpos`.
 
 #![allow(unsafe_code)]
 
@@ -11,17 +11,17 @@ use std::ops::RangeInclusive;
 
 const WORD: usize = 8;
 
-/// How many bits are set.
+/// Returns the number of set bits.
 pub fn count_ones(bytes: &[u8]) -> u64 {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
-        // SAFETY: the processor has these instructions.
+        // SAFETY: the CPU supports AVX2, as checked above.
         return unsafe { count_ones_avx2(bytes) };
     }
     count_ones_portable(bytes)
 }
 
-/// A third of the time of the same loop for the baseline processor.
+/// The same loop compiled for AVX2, which is three times as fast as the baseline version.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2")]
 fn count_ones_avx2(bytes: &[u8]) -> u64 {
@@ -35,18 +35,18 @@ fn count_ones_portable(bytes: &[u8]) -> u64 {
     words.map(|word| word_of(word).count_ones() as u64).sum::<u64>() + rest
 }
 
-/// How many bits of a range that lies within `bytes` are set.
+/// Returns the number of set bits in a range, which must lie within `bytes`.
 pub fn count_ones_in(bytes: &[u8], bits: RangeInclusive<u64>) -> u64 {
     let (whole, first_mask, last_mask) = spanned_bytes(bytes, &bits);
     let outside = |byte: Option<&u8>, mask: u8| byte.map_or(0, |b| (b & !mask).count_ones() as u64);
     count_ones(whole) - outside(whole.first(), first_mask) - outside(whole.last(), last_mask)
 }
 
-/// The first bit equal to `bit` in a range that lies within `bytes`.
+/// Returns the position of the first bit equal to `bit` in a range, which must lie within `bytes`.
 pub fn find(bytes: &[u8], bits: RangeInclusive<u64>, bit: bool) -> Option<u64> {
     let (whole, first_mask, _) = spanned_bytes(bytes, &bits);
     let base = bits.start() & !7;
-    // Looking for a clear bit is looking for a set one among inverted bytes.
+    // To find a clear bit, invert the bytes and search for a set bit.
     let invert = if bit { 0 } else { 0xff };
     let first = (whole.first()? ^ invert) & first_mask;
     let at = if first != 0 {
@@ -59,20 +59,20 @@ pub fn find(bytes: &[u8], bits: RangeInclusive<u64>, bit: bool) -> Option<u64> {
     Some(base + at).filter(|at| bits.contains(at))
 }
 
-/// The bytes that a range of bits touches, and which bits of the first and of the last belong to it.
+/// Returns the bytes that a bit range spans, and masks that select the range's bits in the first and last of them.
 fn spanned_bytes<'a>(bytes: &'a [u8], bits: &RangeInclusive<u64>) -> (&'a [u8], u8, u8) {
     let (first, last) = (*bits.start(), *bits.end());
     (&bytes[(first >> 3) as usize..=(last >> 3) as usize], 0xff >> (first & 7), 0xff << (7 - (last & 7)))
 }
 
-/// How many bytes at the front equal `byte`.
+/// Returns the number of leading bytes that equal `byte`.
 fn skip(bytes: &[u8], byte: u8) -> usize {
-    // Long runs first: bytes are all the same if each equals the next, and the C library compares with the widest
-    // vectors that the processor has.
+    // Skip long runs first. A chunk is uniform if it equals itself shifted by one byte, and libc's `memcmp` checks that
+    // with the widest vectors the CPU has.
     const LONG: usize = 1024;
     let long = bytes.chunks_exact(LONG).take_while(|chunk| chunk[0] == byte && chunk[1..] == chunk[..LONG - 1]).count();
     let bytes = &bytes[long * LONG..];
-    // Four words per step: one comparison for all of them leaves room for vectors.
+    // Check four words per step with a single comparison, so that the loop can be vectorized.
     const STEP: usize = 4 * WORD;
     let same = |chunk: &[u8]| chunk.iter().fold(0, |difference, b| difference | (b ^ byte)) == 0;
     let steps = bytes.chunks_exact(STEP).take_while(|chunk| same(chunk)).count();
@@ -96,7 +96,7 @@ pub fn xor(target: &mut [u8], source: &[u8]) {
     target.iter_mut().zip(source).for_each(|(t, s)| *t ^= s);
 }
 
-/// Clears what is set in `source`.
+/// Clears the bits of `target` that are set in `source`.
 pub fn and_not(target: &mut [u8], source: &[u8]) {
     target.iter_mut().zip(source).for_each(|(t, s)| *t &= !*s);
 }
@@ -114,7 +114,7 @@ mod tests {
         bytes[(at / 8) as usize] & (0x80 >> (at % 8)) != 0
     }
 
-    /// Mostly runs of equal bytes, so that skipping is tried too.
+    /// Generates mostly runs of equal bytes, to exercise `skip`.
     fn sample(rng: &mut Rng) -> Vec<u8> {
         let mut bytes = Vec::new();
         for _ in 0..1 + rng.index(4) {

@@ -1,8 +1,12 @@
-//! DUMP and RESTORE: a value as bytes, and back.
+//! DUMP and RESTORE: serializing and deserializing a value.
 //!
-//! *Duty:* the options, the deadline and access bits beside the value. *Does not know:* the payload's format
-//! ([`crate::rdb::dump_payload`]). *Invariants:* nothing is replaced before the payload has been read to its end; a
-//! RESTORE travels with an absolute deadline. *Counterpart in C Redis:* `dumpCommand`, `restoreCommand`.
+//! This file handles the options, the expire time and the LRU/LFU data. [`crate::rdb::dump_payload`] defines the
+//! payload format.
+//!
+//! Invariants: an existing key is replaced only after the whole payload has been parsed. RESTORE is propagated with an
+//! absolute expire time.
+//!
+//! Counterpart in C Redis: `dumpCommand`, `restoreCommand`.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +31,7 @@ pub const DUMP: DataCommand = Command::new(
         group: Group::Generic,
         since: "2.6.0",
         complexity: "O(1) to find the key, O(N) for a value of N elements or bytes.",
-        summary: "Gives a key's value as bytes that RESTORE takes.",
+        summary: "Serializes the value of a key in the format that RESTORE accepts.",
         syntax: "key",
         tips: &["nondeterministic_output"],
         ..Spec::BASE
@@ -48,8 +52,8 @@ const RESTORE_SPEC: Spec = Spec {
     flags: WRITE.or(DENYOOM),
     keys: &[KeySpec::one(1, KeyFlags::OW.or(KeyFlags::UPDATE))],
     acl: Categories::KEYSPACE.or(Categories::DANGEROUS),
-    complexity: "O(1) to make the key, O(N) for a value of N elements, times log(N) for a sorted set.",
-    summary: "Makes a key of what DUMP gave.",
+    complexity: "O(1) to create the key, plus O(N) for a value of N elements, or O(N*log(N)) for a sorted set.",
+    summary: "Deserializes a DUMP payload and stores it in a key.",
     syntax: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
     ..Spec::BASE
 };
@@ -76,7 +80,7 @@ pub const RESTORE_ASKING: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM).or(ASKING),
         group: Group::Server,
         since: "3.0.0",
-        summary: "As RESTORE, into a slot of a cluster that is being imported.",
+        summary: "Like RESTORE, but also accepted for a cluster slot that is being imported.",
         history: &[
             ("3.0.0", "Added the `REPLACE` modifier."),
             ("5.0.0", "Added the `ABSTTL` modifier."),
@@ -86,7 +90,7 @@ pub const RESTORE_ASKING: DataCommand = Command::new(
     },
 );
 
-/// What stands beside the payload.
+/// The arguments of RESTORE other than the key and the payload.
 #[derive(Default)]
 pub struct Options {
     ttl: i64,
@@ -122,7 +126,8 @@ impl Options {
         Ok(options)
     }
 
-    /// The access bits of the new key: what was said, where the policy in force can use it.
+    /// Returns the LRU/LFU bits for the new key. IDLETIME and FREQ apply only if they match the current maxmemory
+    /// policy.
     fn access(&self, ks: &Keyspace) -> u32 {
         match (ks.access.lfu, self.frequency, self.idle) {
             (true, Some(frequency), _) => ks.access.bits_for_frequency(frequency),
@@ -138,12 +143,12 @@ fn restore(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     store(ks, call, &options, value)
 }
 
-/// Returns true if RESTORE must verify the checksum. Only a master or the append only file may leave it out.
+/// Returns true if RESTORE must verify the checksum. Only payloads from the master or the AOF may omit it.
 pub fn verifies_checksum(ks: &Keyspace, call: &Call<'_>) -> bool {
     ks.settings.checksums && !(call.caller.must_obey() && rdb::lacks_checksum(call.arg(3)))
 }
 
-/// What RESTORE looks at before it reads the payload, which may take long.
+/// Runs the checks of RESTORE that precede parsing the payload, which can be slow.
 pub fn check_restore_args(ks: &mut Keyspace, call: &mut Call<'_>) -> Result<Options, CmdError> {
     let mut options = Options::parse(call.args)?;
     if !options.replace && ks.write(call.arg(1), call).is_some() {
@@ -156,7 +161,7 @@ pub fn check_restore_args(ks: &mut Keyspace, call: &mut Call<'_>) -> Result<Opti
     Ok(options)
 }
 
-/// The end of RESTORE: `value` is what its payload holds.
+/// Completes RESTORE with `value`, the result of parsing the payload.
 pub fn store(
     ks: &mut Keyspace,
     call: &mut Call<'_>,
@@ -170,7 +175,7 @@ pub fn store(
     let value = value.map_err(|error| match error {
         PayloadError::VersionOrChecksum => CmdError::Fixed("ERR DUMP payload version or checksum are wrong"),
         PayloadError::BadData(damage) => {
-            log::debug!("RESTORE refused a payload: {damage}");
+            log::debug!("RESTORE rejected an invalid payload: {damage}");
             CmdError::Fixed("ERR Bad data format")
         }
     })?;
@@ -207,13 +212,15 @@ pub fn store(
     Ok(())
 }
 
-/// As for EXPIRE: on a replica and while the AOF is read, the end comes as a command of its own.
+/// Returns true if the key should be deleted immediately. As with EXPIRE, a replica or a server loading the AOF waits
+/// for the explicit DEL instead.
 fn has_passed(expire_at: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
     expire_at <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
 }
 
-/// The same command with its deadline as a point in time, and with a payload that 7.0 reads if the one given is of a
-/// newer release. Expire times of hash fields follow as HPEXPIREAT, because no payload with them suits both Redis and Valkey.
+/// Propagates RESTORE with an absolute expire time. A payload from a newer release is converted to one that Redis 7.0
+/// can read. Hash field expire times follow as HPEXPIREAT commands, because no payload format for them works in both
+/// Redis and Valkey.
 fn propagate(ks: &mut Keyspace, call: &mut Call<'_>, expire_at: Option<Millis>) {
     if !call.needs_propagation() {
         return;

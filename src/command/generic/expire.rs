@@ -1,9 +1,11 @@
-//! Setting deadlines: EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT.
+//! EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT: setting a key's expire time.
 //!
-//! *Duty:* one command in four spellings: how the time is given, and from when it counts. *Does not know:* how a key
-//! is found when its time has come (`keyspace::db`).
-//! *Invariant:* what goes to AOF and replicas is absolute: PEXPIREAT, or a deletion when the time has passed.
-//! *Counterpart in C Redis:* `expireGenericCommand`.
+//! The four commands share one handler and differ only in the time unit and in whether the time is relative.
+//! `keyspace::db` tracks the keys that are due to expire.
+//!
+//! Invariants: the command is propagated as PEXPIREAT, or as a deletion if the time has already passed.
+//!
+//! Counterpart in C Redis: `expireGenericCommand`.
 
 use crate::base::millis::Millis;
 use crate::base::num;
@@ -19,7 +21,7 @@ const EXPIRE_SPEC: Spec = Spec {
     acl: Categories::KEYSPACE,
     group: Group::Generic,
     complexity: "O(1)",
-    history: &[("7.0.0", "The options `NX`, `XX`, `GT` and `LT`.")],
+    history: &[("7.0.0", "Added the `NX`, `XX`, `GT` and `LT` options.")],
     ..Spec::BASE
 };
 
@@ -28,7 +30,7 @@ pub const EXPIRE: DataCommand = Command::new(
     Spec {
         name: "expire",
         since: "1.0.0",
-        summary: "Lets a key expire in so many seconds.",
+        summary: "Sets a key's TTL in seconds.",
         syntax: "key seconds [<NX|XX|GT|LT>@7.0.0]",
         ..EXPIRE_SPEC
     },
@@ -39,7 +41,7 @@ pub const PEXPIRE: DataCommand = Command::new(
     Spec {
         name: "pexpire",
         since: "2.6.0",
-        summary: "Lets a key expire in so many milliseconds.",
+        summary: "Sets a key's TTL in milliseconds.",
         syntax: "key milliseconds [<NX|XX|GT|LT>@7.0.0]",
         ..EXPIRE_SPEC
     },
@@ -50,7 +52,7 @@ pub const EXPIREAT: DataCommand = Command::new(
     Spec {
         name: "expireat",
         since: "1.2.0",
-        summary: "Lets a key expire at a Unix time in seconds.",
+        summary: "Makes a key expire at a given Unix time in seconds.",
         syntax: "key unix-time-seconds [<NX|XX|GT|LT>@7.0.0]",
         ..EXPIRE_SPEC
     },
@@ -61,22 +63,22 @@ pub const PEXPIREAT: DataCommand = Command::new(
     Spec {
         name: "pexpireat",
         since: "2.6.0",
-        summary: "Lets a key expire at a Unix time in milliseconds.",
+        summary: "Makes a key expire at a given Unix time in milliseconds.",
         syntax: "key unix-time-milliseconds [<NX|XX|GT|LT>@7.0.0]",
         ..EXPIRE_SPEC
     },
 );
 
-/// On which keys a deadline is set. Without options on all; options add up, as far as they may meet.
+/// The NX, XX, GT and LT options. The expire time is set only if all given options are satisfied.
 #[derive(Clone, Copy, Debug, Default)]
 struct Condition {
-    /// NX: the key has no deadline yet.
+    /// NX: the key has no expire time.
     absent: bool,
-    /// XX: it has one.
+    /// XX: the key has an expire time.
     present: bool,
-    /// GT: it has an earlier one. No deadline is as good as an endless one.
+    /// GT: the new expire time is later than the current one. A key without a TTL counts as having an infinite TTL.
     later: bool,
-    /// LT: it has a later one, or none.
+    /// LT: the new expire time is earlier than the current one, or the key has no TTL.
     earlier: bool,
 }
 
@@ -135,13 +137,13 @@ fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'stat
     Ok(())
 }
 
-/// The key can go at once. Not on a replica and not while the AOF is read: there the deletion comes as a command of
-/// its own, and until then the key must be there for the commands between.
+/// Returns true if the key should be deleted immediately. A replica or a server loading the AOF keeps the key until the
+/// explicit DEL arrives, because the commands before that DEL may still use it.
 fn has_passed(expire_at: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
     expire_at <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
 }
 
-/// The same command with an absolute time; its options stay.
+/// Propagates the command as PEXPIREAT with the same options.
 fn propagate(call: &mut Call<'_>, unit: ExpireUnit, expire_at: Millis) {
     if unit == ExpireUnit::UnixMillis || !call.needs_propagation() {
         return;

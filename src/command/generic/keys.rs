@@ -1,19 +1,18 @@
-//! Keys one by one: DEL, UNLINK, EXISTS, TOUCH, TYPE, DBSIZE.
+//! DEL, UNLINK, EXISTS, TOUCH, TYPE and DBSIZE.
 //!
-//! *Duty:* the commands that take a list of keys and do the same to each of them, and the two that only tell.
-//! *Counterpart in C Redis:* `delGenericCommand`, `existsCommand`, `touchCommand`, `typeCommand`.
+//! Long key lists are processed in windows. The memory for all lookups of a window is prefetched first, so that their
+//! cache misses overlap.
 //!
-//! A long list of keys is worked off in windows: the memory that the lookups of one window will read is asked for
-//! before the first of them, so that they wait for it together and not one after the other.
+//! Counterpart in C Redis: `delGenericCommand`, `existsCommand`, `touchCommand`, `typeCommand`.
 
 use super::{LookupMode, read};
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, Keyspace, event};
 
-/// Keys whose lookups are prepared together.
+/// The number of keys that are prefetched together.
 const WINDOW: usize = 16;
-/// Below so many keys in the database the caches hold what a lookup reads.
+/// The minimum database size for prefetching. Smaller databases fit in the CPU caches.
 const PREFETCH_MIN_KEYS: usize = 4096;
 
 const MULTI_KEY_SPEC: Spec = Spec {
@@ -35,7 +34,7 @@ pub const DEL: DataCommand = Command::new(
         flags: WRITE,
         keys: DELETED_KEYS,
         since: "1.0.0",
-        complexity: "O(N) for N keys that hold strings; a key that holds a collection adds the number of its elements.",
+        complexity: "O(N) for N keys that hold strings, plus O(M) for each key that holds a collection of M elements.",
         summary: "Deletes keys.",
         ..MULTI_KEY_SPEC
     },
@@ -48,8 +47,9 @@ pub const UNLINK: DataCommand = Command::new(
         flags: WRITE.or(FAST),
         keys: DELETED_KEYS,
         since: "4.0.0",
-        complexity: "O(1) for each key, whatever its size; the memory is given back by another thread, in O(N) for N allocations.",
-        summary: "Deletes keys, leaving the work of freeing their memory to another thread.",
+        complexity: "O(1) per key, regardless of its size. A background thread then frees the memory, in O(N) for N \
+                     allocations.",
+        summary: "Deletes keys and frees their memory in a background thread.",
         ..MULTI_KEY_SPEC
     },
 );
@@ -83,8 +83,8 @@ pub const EXISTS: DataCommand = Command::new(
         keys: INSPECTED_KEYS,
         since: "1.0.0",
         complexity: "O(N) for N keys.",
-        summary: "Counts which of the given keys exist; a key given twice counts twice.",
-        history: &[("3.0.3", "Takes more than one `key`.")],
+        summary: "Returns how many of the given keys exist. A repeated key is counted each time.",
+        history: &[("3.0.3", "Accepts more than one `key`.")],
         ..MULTI_KEY_SPEC
     },
 );
@@ -97,7 +97,7 @@ pub const TOUCH: DataCommand = Command::new(
         keys: INSPECTED_KEYS,
         since: "3.2.1",
         complexity: "O(N) for N keys.",
-        summary: "Marks keys as used just now and counts those that exist.",
+        summary: "Updates the last access time of keys and returns how many of them exist.",
         ..MULTI_KEY_SPEC
     },
 );
@@ -109,7 +109,7 @@ fn count_found(ks: &mut Keyspace, call: &mut Call<'_>, mode: LookupMode) -> CmdR
     Ok(())
 }
 
-/// Visits every key from the first argument on.
+/// Calls `visit` for each key argument.
 fn for_each_key(ks: &mut Keyspace, call: &mut Call<'_>, mut visit: impl FnMut(&mut Keyspace, &[u8], &mut Call<'_>)) {
     let keys = call.args.from(1);
     let should_prefetch = keys.len() > 1 && ks.db(call.db()).len() >= PREFETCH_MIN_KEYS;
@@ -122,7 +122,7 @@ fn for_each_key(ks: &mut Keyspace, call: &mut Call<'_>, mut visit: impl FnMut(&m
     }
 }
 
-/// Asks for the buckets of up to [`WINDOW`] keys, then for the entries they point at.
+/// Prefetches the buckets of up to [`WINDOW`] keys, then the entries that the buckets point to.
 fn prefetch<'k>(ks: &Keyspace, keys: impl Iterator<Item = &'k [u8]>, call: &Call<'_>) {
     let entries = &ks.db(call.db()).entries;
     let mut hashes = [0; WINDOW];
@@ -146,7 +146,7 @@ pub const TYPE: DataCommand = Command::new(
         group: Group::Generic,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Tells which type of value a key holds.",
+        summary: "Returns the data type of a key's value.",
         syntax: "key",
         ..Spec::BASE
     },
@@ -168,13 +168,13 @@ pub const DBSIZE: DataCommand = Command::new(
         group: Group::Server,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Counts the keys of the selected database.",
+        summary: "Returns how many keys the selected database contains.",
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
         ..Spec::BASE
     },
 );
 
-/// Keys that are overdue but not yet taken out are counted, as the reference counts them.
+/// Handles DBSIZE. As in Redis 7.0, the count includes expired keys that have not been deleted yet.
 fn db_size(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     call.reply.len_of(ks.db(call.db()).len());
     Ok(())

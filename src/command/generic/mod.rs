@@ -1,9 +1,9 @@
-//! Commands on keys of any type: deleting, moving, expiring, listing and looking at them.
+//! Commands that work on keys of any type: deleting, moving, expiring, listing and inspecting them.
 //!
-//! *Does not know:* what a value holds beyond [`Value`](crate::value::Value)'s own methods; freeing large values, the
-//! stream to replicas and waiting clients are told through the effects. *Reading order:* `keys` (single keys),
-//! `relocate` (from one place to another), `expire` and `ttl`, `scan` (the whole keyspace), `object`, `dump`, `sort`.
-//! *Counterpart in C Redis:* `db.c`, `expire.c`, the OBJECT half of `object.c`.
+//! Values are handled only through the methods of [`Value`](crate::value::Value). Lazy freeing, propagation and waking
+//! blocked clients are requested through the call's effects.
+//!
+//! Counterpart in C Redis: `db.c`, `expire.c` and the OBJECT command in `object.c`.
 
 pub mod dump;
 mod expire;
@@ -29,15 +29,15 @@ pub const COMMANDS: &[DataCommand] = &[
     sort::SORT_RO, relocate::SWAPDB, keys::TOUCH, ttl::TTL, keys::TYPE, keys::UNLINK,
 ];
 
-/// Whether a lookup counts as a use of the key.
+/// Whether a lookup updates the key's LRU/LFU data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LookupMode {
     Touch,
-    /// The key keeps its access time: the command asks about the key, not for its value.
+    /// Leaves the LRU/LFU data unchanged, for commands that read only a key's metadata.
     NoTouch,
 }
 
-/// [`Keyspace::read`] with the choice of marking the use, whatever the connection asked for with CLIENT NO-TOUCH.
+/// Like [`Keyspace::read`], but `mode` overrides the client's CLIENT NO-TOUCH setting.
 fn read<'k>(ks: &'k mut Keyspace, key: &[u8], call: &mut Call<'_>, mode: LookupMode) -> Option<EntryRef<'k>> {
     let caller = Caller { no_touch: mode == LookupMode::NoTouch, ..*call.caller };
     let Call { args, now, woken_by, .. } = *call;

@@ -1,7 +1,8 @@
-//! OBJECT: how a value is kept, and how long ago or how often its key was used.
+//! OBJECT: reports a value's encoding and its key's idle time or access frequency.
 //!
-//! *Duty:* looking does not mark a use, raises no event, but counts as a hit or miss. *Does not know:* encodings; a
-//! value tells its own. *Counterpart in C Redis:* `objectCommand`.
+//! The lookup counts as a keyspace hit or miss, but does not update the LRU/LFU data or emit a keyspace event.
+//!
+//! Counterpart in C Redis: `objectCommand`.
 
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::help;
@@ -15,8 +16,8 @@ pub const OBJECT: DataCommand = Command::new(
         arity: -2,
         group: Group::Generic,
         since: "2.2.3",
-        complexity: "That of the subcommand.",
-        summary: "Holds the commands that tell how a key's value is kept.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that inspect how a key's value is stored.",
         ..Spec::BASE
     },
 );
@@ -34,7 +35,7 @@ const SUBCOMMAND_SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-/// The entry of the key asked about; `None` after a null reply.
+/// Looks up the key argument. If the key does not exist, replies with null and returns `None`.
 fn lookup_or_reply_null<'k>(ks: &'k mut Keyspace, call: &mut Call<'_>) -> Option<EntryRef<'k>> {
     let entry = ks.inspect(call.arg(2), call);
     match entry {
@@ -54,16 +55,20 @@ pub const ENCODING: DataCommand = Command::new(
         }
         Ok(())
     },
-    Spec { name: "object|encoding", summary: "Tells in which form a value is kept.", ..SUBCOMMAND_SPEC },
+    Spec {
+        name: "object|encoding",
+        summary: "Returns the encoding in which a key's value is stored.",
+        ..SUBCOMMAND_SPEC
+    },
 );
 
 pub const REFCOUNT: DataCommand = Command::new(
     refcount,
-    Spec { name: "object|refcount", summary: "Tells how many references there are to a value.", ..SUBCOMMAND_SPEC },
+    Spec { name: "object|refcount", summary: "Returns the number of references to a key's value.", ..SUBCOMMAND_SPEC },
 );
 
-/// No value is shared here. Small integers are reported as the reference does, which keeps one object of each and
-/// never counts its users.
+/// Handles OBJECT REFCOUNT. Redstart never shares values, but reports `i32::MAX` for small integers, as Redis 7.0 does
+/// for its shared integer objects.
 fn refcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let shared = 0..ks.settings.shared_integers;
     if let Some(entry) = lookup_or_reply_null(ks, call) {
@@ -75,7 +80,11 @@ fn refcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 
 pub const IDLETIME: DataCommand = Command::new(
     idle_time,
-    Spec { name: "object|idletime", summary: "Tells how many seconds ago a key was last used.", ..SUBCOMMAND_SPEC },
+    Spec {
+        name: "object|idletime",
+        summary: "Returns the number of seconds since a key was last accessed.",
+        ..SUBCOMMAND_SPEC
+    },
 );
 
 fn idle_time(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
@@ -96,7 +105,7 @@ pub const FREQ: DataCommand = Command::new(
     Spec {
         name: "object|freq",
         since: "4.0.0",
-        summary: "Tells how often a key was used lately, as a logarithm.",
+        summary: "Returns a key's LFU counter, a logarithmic measure of how often it was accessed recently.",
         ..SUBCOMMAND_SPEC
     },
 );
@@ -120,14 +129,14 @@ pub const HELP: DataCommand = Command::new(
             call,
             &[
                 "ENCODING <key>",
-                "    Tell in which form the value of <key> is kept.",
+                "    Return the encoding in which the value of <key> is stored.",
                 "FREQ <key>",
-                "    Tell how often <key> was used lately: a number that grows with the",
-                "    logarithm of the uses and falls with time.",
+                "    Return the LFU counter of <key>. It grows logarithmically with the number",
+                "    of accesses and decays over time.",
                 "IDLETIME <key>",
-                "    Tell how many seconds ago, about, <key> was last used.",
+                "    Return the approximate number of seconds since <key> was last accessed.",
                 "REFCOUNT <key>",
-                "    Tell how many references there are to the value of <key>.",
+                "    Return the number of references to the value of <key>.",
             ],
         );
         Ok(())

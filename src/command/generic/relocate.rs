@@ -1,9 +1,11 @@
-//! Keys to another place: RENAME, RENAMENX, COPY, MOVE, SWAPDB.
+//! RENAME, RENAMENX, COPY, MOVE and SWAPDB: moving or copying keys between names and databases.
 //!
-//! *Duty:* carry value, deadline and (unless it is a copy) access bits from one name or database to another. *Does not
-//! know:* who watches or waits for the keys of a swapped database; that is told as one effect.
-//! *Invariant:* a value that lies outside its entry moves without being copied.
-//! *Counterpart in C Redis:* `renameGenericCommand`, `copyCommand`, `moveCommand`, `swapdbCommand`.
+//! A key keeps its value and expire time and, unless it is copied, its LRU/LFU data. SWAPDB records a single effect,
+//! from which the server notifies watching and blocked clients.
+//!
+//! Invariants: a value that is stored outside its entry is moved without being copied.
+//!
+//! Counterpart in C Redis: `renameGenericCommand`, `copyCommand`, `moveCommand`, `swapdbCommand`.
 
 use crate::base::millis::Millis;
 use crate::base::num;
@@ -36,7 +38,7 @@ pub const RENAME: DataCommand = Command::new(
         name: "rename",
         flags: WRITE,
         keys: &[SOURCE_KEY, KeySpec::one(2, KeyFlags::OW.or(KeyFlags::UPDATE))],
-        summary: "Gives a key another name; a key of that name is overwritten.",
+        summary: "Changes the name of a key, replacing any existing key with the new name.",
         ..RENAME_SPEC
     },
 );
@@ -46,7 +48,8 @@ fn rename(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     ks.write(key, call).ok_or(CmdError::NoSuchKey)?;
     call.reply.ok();
     if key != newkey {
-        // An overdue key in the way expires, with all that follows from it, before it is overwritten.
+        // If the destination has expired, delete it through lazy expiration, with its side effects, before overwriting
+        // it.
         ks.write(newkey, call);
         rename_key(ks, call);
     }
@@ -59,8 +62,8 @@ pub const RENAMENX: DataCommand = Command::new(
         name: "renamenx",
         flags: WRITE.or(FAST),
         keys: &[SOURCE_KEY, KeySpec::one(2, KeyFlags::OW.or(KeyFlags::INSERT))],
-        summary: "Gives a key another name, unless there is a key of that name.",
-        history: &[("3.2.0", "Both names may be the same; that was an error.")],
+        summary: "Changes the name of a key if the new name is not in use.",
+        history: &[("3.2.0", "Using the same name for the source and the destination is no longer an error.")],
         ..RENAME_SPEC
     },
 );
@@ -95,7 +98,7 @@ pub const MOVE: DataCommand = Command::new(
         group: Group::Generic,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Moves a key to another database, unless it has a key of that name.",
+        summary: "Moves a key to another database if that database has no key with the same name.",
         syntax: "key db",
         ..Spec::BASE
     },
@@ -120,15 +123,16 @@ fn move_key(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Takes a key that is there out of one place and puts it in another; what stands there goes.
+/// Moves an existing key from one `(database, name)` to another, overwriting the destination.
 fn move_entry(ks: &mut Keyspace, from: (DbId, &[u8]), to: (DbId, &[u8]), call: &mut Call<'_>) {
     let source = ks.db_mut(from.0);
-    let entry = source.entries.get(source.entries.hash(from.1), from.1).expect("the caller has looked it up");
+    let entry =
+        source.entries.get(source.entries.hash(from.1), from.1).expect("the caller has checked that the key exists");
     let (access, expire) = (entry.access(), expire_of(entry));
-    // What lies in the entry is copied; what lies outside moves.
+    // An inline value is copied. A value stored outside the entry is moved.
     let mut buf = Vec::new();
     let plain = if entry.external_len() == 0 { duplicate(entry, &mut buf) } else { NewValue::Bytes(b"") };
-    let value = match source.remove(from.1).expect("just looked up") {
+    let value = match source.remove(from.1).expect("the key was just looked up") {
         RemovedValue::Plain => plain,
         RemovedValue::Buffer(buffer) => NewValue::Owned(buffer),
         RemovedValue::Object(object) => NewValue::Object(object),
@@ -187,7 +191,7 @@ fn copy(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Whether this is a hash of overdue fields only, which nobody has taken out yet.
+/// Returns true if the entry is a hash whose fields have all expired but have not been deleted yet.
 fn all_fields_expired(entry: EntryRef<'_>, now: Millis) -> bool {
     matches!(entry.view(), View::Object(ValueRef::Hash(hash)) if hash.at(now).is_empty())
 }
@@ -209,7 +213,7 @@ fn copy_options(ks: &mut Keyspace, call: &Call<'_>) -> Result<(DbId, bool), CmdE
     Ok((to, replace))
 }
 
-/// A second value like the entry's; `text` holds its bytes when they will lie in the new entry.
+/// Returns a copy of the entry's value. `buf` holds the bytes of a value that will be stored inline.
 fn duplicate<'t>(entry: EntryRef<'_>, buf: &'t mut Vec<u8>) -> NewValue<'t> {
     match entry.view() {
         View::Int(i) => NewValue::Int(i),
@@ -219,7 +223,7 @@ fn duplicate<'t>(entry: EntryRef<'_>, buf: &'t mut Vec<u8>) -> NewValue<'t> {
         }
         View::Str(s) => NewValue::Owned(s.to_vec()),
         View::Object(_) => match entry.small() {
-            // As an object it gets a record of its own for the deadlines of its fields.
+            // Store the copy as an object, so that it gets its own record for tracking field expire times.
             Some((encoding @ InlineEncoding::ListpackEx, bytes)) => {
                 NewValue::Object(Box::new(Value::from_inline(encoding, bytes.to_vec())))
             }
@@ -227,7 +231,9 @@ fn duplicate<'t>(entry: EntryRef<'_>, buf: &'t mut Vec<u8>) -> NewValue<'t> {
                 buf.extend_from_slice(bytes);
                 NewValue::Small(encoding, buf)
             }
-            None => NewValue::Object(Box::new(entry.object().expect("not small, so outside").clone())),
+            None => NewValue::Object(Box::new(
+                entry.object().expect("a collection that is not inline is an object").clone(),
+            )),
         },
     }
 }
@@ -241,8 +247,8 @@ pub const SWAPDB: DataCommand = Command::new(
         acl: Categories::KEYSPACE.or(Categories::DANGEROUS),
         group: Group::Server,
         since: "4.0.0",
-        complexity: "O(N) for N clients that watch keys of the two databases or wait for them.",
-        summary: "Lets two databases change places.",
+        complexity: "O(N) for N clients that are watching or blocked on keys in either database.",
+        summary: "Exchanges the contents of two databases.",
         syntax: "index1 index2",
         ..Spec::BASE
     },
@@ -265,7 +271,7 @@ fn swapdb(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// The database that an argument names.
+/// Parses a database index argument.
 fn database(ks: &mut Keyspace, arg: &[u8]) -> Result<DbId, CmdError> {
     database_at(ks, int32(arg)?)
 }

@@ -1,8 +1,9 @@
-//! Looking at the whole of a database: KEYS, SCAN, RANDOMKEY.
+//! KEYS, SCAN and RANDOMKEY: commands that iterate over or sample a whole database.
 //!
-//! *Duty:* filter what the table hands out; overdue keys are never among it. *Does not know:* how the table keeps its
-//! promise that SCAN misses nothing; see [`Table::scan`](crate::ds::table::Table::scan).
-//! *Counterpart in C Redis:* `keysCommand`, `scanGenericCommand`, `dbRandomKey`.
+//! These commands filter the hash table's entries and skip expired keys. See
+//! [`Table::scan`](crate::ds::table::Table::scan) for how SCAN avoids missing keys.
+//!
+//! Counterpart in C Redis: `keysCommand`, `scanGenericCommand`, `dbRandomKey`.
 
 use crate::base::glob;
 use crate::call::{Call, CmdResult};
@@ -19,7 +20,7 @@ pub const KEYS: DataCommand = Command::new(
         acl: Categories::KEYSPACE.or(Categories::DANGEROUS),
         group: Group::Generic,
         since: "1.0.0",
-        complexity: "O(N) for N keys in the database; O(1) when the pattern is a plain name.",
+        complexity: "O(N) for N keys in the database, or O(1) if the pattern has no wildcards.",
         summary: "Lists the keys whose names match a pattern.",
         syntax: "pattern",
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
@@ -27,7 +28,7 @@ pub const KEYS: DataCommand = Command::new(
     },
 );
 
-/// Overdue keys are left out but stay: KEYS changes nothing, not even the counts of hits and misses.
+/// Handles KEYS. Expired keys are skipped but not deleted, and the hit and miss counters are not updated.
 fn keys(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (pattern, now) = (call.arg(1), call.now);
     let entries = &ks.db(call.db()).entries;
@@ -46,7 +47,8 @@ fn keys(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// What all names that match begin with, if that holds a hash tag: in a cluster they have its slot.
+/// Returns the literal prefix of `pattern` up to the end of its hash tag, if there is one. In cluster mode, all
+/// matching keys are in that tag's slot.
 pub(super) fn tagged_prefix(pattern: &[u8]) -> Option<&[u8]> {
     let open = pattern.iter().position(|byte| *byte == b'{')?;
     let close = open + pattern[open..].iter().position(|byte| *byte == b'}')?;
@@ -77,16 +79,16 @@ pub const SCAN: DataCommand = Command::new(
         acl: Categories::KEYSPACE,
         group: Group::Generic,
         since: "2.8.0",
-        complexity: "O(1) for a call; O(N) for all the calls that visit N keys.",
-        summary: "Walks through the keys of a database, some at each call.",
+        complexity: "O(1) per call; O(N) for a full iteration over N keys.",
+        summary: "Iterates incrementally over the keys of the selected database, using a cursor.",
         syntax: "cursor [MATCH pattern] [COUNT count] [TYPE type@6.0.0]",
         tips: &["nondeterministic_output", "request_policy:special"],
-        history: &[("6.0.0", "The option `TYPE` filters by type.")],
+        history: &[("6.0.0", "Added the `TYPE` option to filter by type.")],
         ..Spec::BASE
     },
 );
 
-/// A name that no type has is no error; nothing is of that type.
+/// Returns true if the entry passes the TYPE filter. An unknown type name is not an error and matches nothing.
 fn type_matches(filter: &Filter<'_>, entry: EntryRef<'_>) -> bool {
     filter.type_name.is_none_or(|name| name.eq_ignore_ascii_case(entry.type_name().as_bytes()))
 }
@@ -106,7 +108,7 @@ fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
                 expired.push(entry.key().to_vec());
                 return;
             }
-            // Asking for the type is a lookup, and counted as one.
+            // Checking the type counts as a keyspace hit.
             call.fx.counts.hits += filter.type_name.is_some() as u64;
             if type_matches(&filter, entry) {
                 kept.push(entry);
@@ -135,13 +137,14 @@ pub const RANDOMKEY: DataCommand = Command::new(
         group: Group::Generic,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Returns the name of some key.",
+        summary: "Returns the name of a randomly chosen key.",
         tips: &["request_policy:all_shards", "nondeterministic_output"],
         ..Spec::BASE
     },
 );
 
-/// Draws before a replica, which may not take overdue keys out, answers with one of them if it has no others.
+/// The number of attempts after which RANDOMKEY on a replica returns an expired key, if all keys have a TTL. A replica
+/// cannot delete expired keys, so the loop might otherwise never end.
 const REPLICA_MAX_ATTEMPTS: usize = 100;
 
 fn random_key(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
@@ -160,7 +163,8 @@ fn random_key(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         attempts += 1;
         let may_all_be_expired = settings.hide_expired && db.volatile() == db.len();
         let key = entry.key().to_vec();
-        // For who only repeats a stream of commands (`Keyspace::inspect` still finds it) the key has not expired.
+        // For commands from the master or the AOF, the key does not count as expired, so `Keyspace::inspect` still
+        // finds it.
         if ks.inspect(&key, call).is_some() || (may_all_be_expired && attempts == REPLICA_MAX_ATTEMPTS) {
             call.reply.bulk(&key);
             return Ok(());

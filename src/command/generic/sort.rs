@@ -1,13 +1,15 @@
-//! SORT, SORT_RO.
+//! SORT and SORT_RO.
 //!
-//! *Duty:* lists, sets and sorted sets in another order, by their elements or by the values of other keys that the
-//! elements name, shown as they are or as such values. *Does not know:* the forms of collections.
-//! *Invariants:* the elements are copied out before another key is looked at, since a lookup may take overdue keys
-//! out. Equal weights are ordered by the elements' bytes, so that the result does not depend on where they lay; only
-//! equal texts of a BY pattern leave the order in which the elements were found, unless a set is sorted to be stored:
-//! its order is another one wherever the command is repeated. For the same reason only what is shown follows the locale.
-//! Overdue fields are taken out before what is found is
-//! stored. *Counterpart in C Redis:* `sort.c`.
+//! Sorts a list, set or sorted set by its elements or by the values of other keys (BY), and returns or stores the
+//! elements or the values of other keys (GET).
+//!
+//! Invariants: the elements are copied before any other key is looked up, because a lookup may delete expired keys.
+//! Ties are broken by the elements' bytes, so the result does not depend on the internal order. The exception is ALPHA
+//! with BY, where ties keep their original order unless a set is sorted with STORE, since a set's order differs on a
+//! replica or after an AOF load. For the same reason, STORE ignores the locale. Expired hash fields are deleted before
+//! their lookup affects a stored result.
+//!
+//! Counterpart in C Redis: `sort.c`.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -41,7 +43,7 @@ pub const SORT: DataCommand = Command::new(
         name: "sort",
         flags: WRITE.or(DENYOOM).or(MOVABLEKEYS),
         keys: &[SOURCE, PATTERN_KEYS, KeySpec::unknown(KeyFlags::OW.or(KeyFlags::UPDATE))],
-        summary: "Returns or stores the elements of a list, a set or a sorted set in order.",
+        summary: "Sorts a list, set or sorted set, and returns or stores the result.",
         syntax: "key [BY pattern#1] [LIMIT offset count] [GET pattern#1 [GET pattern#1 ...]] [<ASC|DESC>:order] [ALPHA:sorting] [STORE destination:key#2]",
         ..SORT_SPEC
     },
@@ -54,7 +56,7 @@ pub const SORT_RO: DataCommand = Command::new(
         flags: READONLY.or(MOVABLEKEYS),
         keys: &[SOURCE, PATTERN_KEYS],
         since: "7.0.0",
-        summary: "Returns the elements of a list, a set or a sorted set in order.",
+        summary: "Sorts a list, set or sorted set and returns the result, without modifying any key.",
         syntax: "key [BY pattern#1] [LIMIT offset count] [GET pattern#1 [GET pattern#1 ...]] [<ASC|DESC>:order] [ALPHA:sorting]",
         ..SORT_SPEC
     },
@@ -65,9 +67,9 @@ pub const SORT_RO: DataCommand = Command::new(
 enum Pattern<'a> {
     /// `#`: the element itself.
     Element,
-    /// The string, or the field of a hash, behind the key that an element makes between two texts.
+    /// The string value, or the hash field `field`, of the key named `before` + element + `after`.
     Key { before: &'a [u8], after: &'a [u8], field: Option<&'a [u8]> },
-    /// Without a star no key is named.
+    /// A pattern without `*`, which refers to no key.
     Nothing,
 }
 
@@ -88,8 +90,8 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// Appends to `out` what it stands for with this element; `false` when there is no such thing. `store`: it decides
-    /// what is written.
+    /// Appends the pattern's value for `element` to `out`. Returns false if there is no such value. `store` is true if
+    /// the command stores its result.
     fn look_up(self, ks: &mut Keyspace, call: &mut Call<'_>, element: &[u8], store: bool, out: &mut Vec<u8>) -> bool {
         let (before, after, field) = match self {
             Pattern::Element => {
@@ -120,19 +122,20 @@ impl<'a> Pattern<'a> {
 struct Options<'a> {
     descending: bool,
     alpha: bool,
-    /// LIMIT: the offset, and how many; below zero: all.
+    /// The LIMIT offset and count. A negative count means all elements.
     limit: (i64, i64),
     by: Option<Pattern<'a>>,
-    /// BY a text without a star: the order is the collection's own.
+    /// Set by a BY pattern without `*`: the collection's own order is kept.
     unsorted: bool,
     get: Vec<Pattern<'a>>,
     store: Option<&'a [u8]>,
-    /// Equal texts of a BY pattern are ordered by the elements' bytes too.
+    /// Whether ties between ALPHA BY values are broken by the elements' bytes.
     break_ties: bool,
 }
 
 impl<'a> Options<'a> {
-    /// `is_local` returns true for a pattern that may be used here.
+    /// Parses the options. `is_local` returns true if a BY or GET pattern is allowed; in cluster mode its keys must be
+    /// in the sorted key's slot.
     fn parse(args: Args<'a>, read_only: bool, is_local: impl Fn(&[u8]) -> bool) -> Result<Options<'a>, CmdError> {
         let mut options = Options {
             descending: false,
@@ -182,7 +185,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Which of `len` elements are wanted.
+    /// Returns the range of `len` elements that LIMIT selects.
     fn slice(&self, len: usize) -> Range<usize> {
         let most = len as i64;
         let (start, count) = (self.limit.0.clamp(0, most), self.limit.1.clamp(-1, most));
@@ -191,19 +194,19 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Elements copied out, one behind the other.
+/// A copy of the elements to sort, stored contiguously in one buffer.
 #[derive(Default)]
 struct Elements {
     bytes: Vec<u8>,
     items: Vec<Item>,
-    /// What texts are ordered by before their elements' bytes: values of a BY pattern, keys of a locale.
+    /// The ALPHA sort keys, stored contiguously: values of the BY pattern, or locale collation keys.
     by: Vec<u8>,
 }
 
 struct Item {
     element: Range<usize>,
     weight: f64,
-    /// The element is an integer, and weighs that.
+    /// Whether the element is an integer, in which case `weight` starts as its value.
     is_int: bool,
     by: Option<Range<usize>>,
 }
@@ -221,11 +224,11 @@ impl Elements {
         &self.bytes[item.element.clone()]
     }
 
-    /// Fills in what the elements are ordered by.
+    /// Computes the sort key of each element.
     fn compute_sort_keys(&mut self, ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>) -> CmdResult {
         let mut all_are_numbers = true;
         let store = options.store.is_some();
-        // What is stored must not depend on the locale of whoever repeats the command.
+        // A stored result must not depend on the locale of the server that replays the command.
         let sort_key = ks.settings.sort_key.filter(|_| options.alpha && !store);
         let mut value = Vec::new();
         for i in 0..self.items.len() {
@@ -238,7 +241,7 @@ impl Elements {
             value.clear();
             let bytes = match options.by {
                 Some(pattern) if pattern.look_up(ks, call, &self.bytes[element.clone()], store, &mut value) => &value,
-                // An element without a value weighs nothing.
+                // An element without a BY value keeps weight 0.
                 Some(_) => continue,
                 None => &self.bytes[element],
             };
@@ -269,7 +272,7 @@ impl Elements {
         if has_by && !options.break_ties { order } else { order.then_with(|| self.bytes_of(a).cmp(self.bytes_of(b))) }
     }
 
-    /// By numbers. Elements that are equal then are the same, so it does not matter which one comes first.
+    /// Sorts numerically. Only identical elements compare equal, so an unstable sort is sufficient.
     fn sort_by_weight(&mut self, descending: bool) {
         let mut order: Vec<(f64, usize)> = self.items.iter().enumerate().map(|(i, item)| (item.weight, i)).collect();
         let bytes = |(_, i): &(f64, usize)| self.bytes_of(&self.items[*i]);
@@ -297,7 +300,7 @@ impl Elements {
     }
 }
 
-/// A number as C's `strtod` reads it: blanks may stand before it, and nothing at all is 0.
+/// Parses a weight like C's `strtod`: leading whitespace is allowed, and an empty string is 0.
 fn weight(bytes: &[u8]) -> Option<f64> {
     let bytes = bytes.split(|&b| b == 0).next().unwrap_or(bytes);
     let is_blank = |b: &u8| b.is_ascii_whitespace() || *b == 0x0b;
@@ -305,7 +308,7 @@ fn weight(bytes: &[u8]) -> Option<f64> {
     if bytes.is_empty() {
         return Some(0.0);
     }
-    // Both zeros weigh the same.
+    // Adding 0.0 turns -0.0 into 0.0, so that both compare equal.
     float::parse_f64(&bytes[blanks..]).map(|weight| weight + 0.0)
 }
 
@@ -360,8 +363,8 @@ fn sort(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResult {
     Ok(())
 }
 
-/// Copies the elements out, and says which of them are wanted once they are in order. What has an order of its own
-/// and keeps it is only copied as far as it is wanted.
+/// Copies the elements and returns the range of them to output after sorting. If a list or sorted set keeps its own
+/// order, only the LIMIT range is copied.
 fn load(
     ks: &mut Keyspace,
     call: &mut Call<'_>,
@@ -388,7 +391,7 @@ fn load(
         }
         Some(View::Object(ValueRef::Set(set))) => {
             if options.unsorted && (options.store.is_some() || for_script) {
-                // What a set gives in no order must be the same wherever it is repeated.
+                // A set has no defined order, so sort it to get the same result on replicas and after an AOF load.
                 (options.unsorted, options.alpha, options.by) = (false, true, None);
             }
             options.break_ties = options.store.is_some();
@@ -409,7 +412,7 @@ fn load(
         Some(_) => return Err(CmdError::WrongType),
     };
     if is_zset {
-        // Quirk: a sorted set that was sorted has its large form from then on.
+        // Quirk: SORT converts a sorted set to the `skiplist` encoding.
         if let Some(mut zset) = ks.write_typed::<Zset>(key, call)?.filter(|zset| zset.as_ref().encoding() == "listpack")
         {
             zset.convert_to_tree(&limits);

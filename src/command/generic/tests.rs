@@ -1,4 +1,5 @@
-//! What transcripts cannot show: hits and misses, what is freed elsewhere, large databases, replicas, a replayed AOF.
+//! Tests of behaviour that transcripts cannot show: hit and miss counts, lazy freeing, large databases, replicas and
+//! AOF loading.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,7 @@ impl Fixture {
         self.ks.access.tick(self.now);
     }
 
-    /// The reply's bytes, and what followed.
+    /// Runs a command and returns its raw reply and its effects.
     fn run_args(&mut self, args: &[&[u8]]) -> (String, Effects) {
         let argv = Argv::from_args(args);
         let mut reply = ReplyBuf::new(Proto::Resp2);
@@ -63,7 +64,7 @@ impl Fixture {
         self.ks.dbs[0].put(key.as_bytes(), value, expire, self.ks.access.initial_bits(), self.now);
     }
 
-    /// A list with a node for each element.
+    /// Stores a list that has one node per element.
     fn put_list(&mut self, key: &str, len: usize) {
         let mut list = List::new();
         let limits = Limits { list_max_listpack_size: 1, ..self.ks.settings.limits };
@@ -118,7 +119,7 @@ fn scan_returns_every_key_present_for_whole_iteration() {
         cursor = found.remove(0);
         assert!(fx.counts.hits >= found.len() as u64 && fx.counts.misses == 0);
         seen.extend(found);
-        // Keys that come and go meanwhile do not hide the others.
+        // Keys that are added and deleted during the scan must not cause other keys to be missed.
         for i in 0..20 {
             let odd = (calls * 20 + i) * 2 + 1;
             fixture.reply(&format!("DEL key:{odd}"));
@@ -136,12 +137,16 @@ fn scan_returns_every_key_present_for_whole_iteration() {
 #[test]
 fn lazyfree_applies_to_large_values_only() {
     let mut fixture = Fixture::new();
-    // A node for each element, so that each is something to free.
+    // Use one node per element, so that each element adds to the cost of freeing the list.
     fixture.ks.settings.limits.list_max_listpack_size = 1;
     fixture.put_list("a", 1_000);
-    assert!(fixture.run("DEL a").1.garbage.is_empty(), "nobody asked for it, and it is quick");
+    assert!(fixture.run("DEL a").1.garbage.is_empty(), "lazyfree is off and the value is cheap to free");
     fixture.put_list("a", 20_000);
-    assert_eq!(fixture.run("DEL a").1.garbage[0].objects, 1, "that would take too long");
+    assert_eq!(
+        fixture.run("DEL a").1.garbage[0].objects,
+        1,
+        "a very large value is freed in the background even with lazyfree off"
+    );
     (fixture.ks.settings.lazy_user_del, fixture.ks.settings.lazy_server_del) = (true, true);
     let freed = |fixture: &mut Fixture, line: &str| fixture.run(line).1.garbage.len();
     for (len, lazy_frees) in [(10, 0), (1_000, 1)] {
@@ -170,7 +175,7 @@ fn metadata_lookups_count_hits_and_misses_without_touching_key() {
         assert_eq!(fixture.run(&command.replace('k', "missing")).1.counts.misses, 1, "{command}");
     }
     assert_eq!(fixture.reply("OBJECT IDLETIME k"), ":50\r\n");
-    // TOUCH is there to mark a use: a connection that asked for no marks gets this one.
+    // TOUCH updates the access time even with CLIENT NO-TOUCH.
     fixture.caller.no_touch = true;
     fixture.reply("TOUCH k");
     assert!(fixture.caller.no_touch);
@@ -186,7 +191,7 @@ fn expired_keys_are_not_deleted_on_replica_or_during_aof_load() {
         fixture.put("k", NewValue::Int(1), Expire::Clear);
         assert_eq!(fixture.reply("PEXPIREAT k 500"), ":1\r\n");
         assert_eq!(fixture.reply("DBSIZE"), ":1\r\n", "{origin:?}");
-        // Nothing but overdue keys: RANDOMKEY names one rather than searching on for ever.
+        // If all keys have expired, RANDOMKEY returns one of them instead of looping forever.
         assert_eq!(fixture.reply("RANDOMKEY"), "$1\r\nk\r\n");
         let visible = origin != Origin::Client;
         assert_eq!(fixture.reply("EXISTS k"), if visible { ":1\r\n" } else { ":0\r\n" }, "{origin:?}");
@@ -202,5 +207,5 @@ fn randomkey_reaches_every_key() {
     fixture.advance(10);
     let drawn: BTreeSet<String> = (0..1_000).flat_map(|_| elements(&fixture.reply("RANDOMKEY"))).collect();
     assert_eq!(drawn.len(), 20, "{drawn:?}");
-    assert_eq!(fixture.ks.dbs[0].len(), 20, "the overdue keys were met and taken out");
+    assert_eq!(fixture.ks.dbs[0].len(), 20, "RANDOMKEY deletes the expired keys that it samples");
 }

@@ -1,7 +1,6 @@
-//! Asking for deadlines and taking them away: TTL, PTTL, EXPIRETIME, PEXPIRETIME, PERSIST.
+//! TTL, PTTL, EXPIRETIME, PEXPIRETIME and PERSIST: reading and removing a key's expire time.
 //!
-//! *Does not know:* how deadlines are set (`expire`) or kept. *Counterpart in C Redis:* `ttlGenericCommand`,
-//! `persistCommand`.
+//! Counterpart in C Redis: `ttlGenericCommand`, `persistCommand`.
 
 use super::{LookupMode, read};
 use crate::base::millis::Millis;
@@ -20,21 +19,21 @@ const EXPIRETIME_SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-/// The answers that count down.
+/// Default specification fields for TTL and PTTL, whose replies depend on the current time.
 const TTL_SPEC: Spec = Spec {
     tips: &["nondeterministic_output"],
-    history: &[("2.8.0", "Answers -2 when there is no such key.")],
+    history: &[("2.8.0", "Returns -2 if the key does not exist.")],
     ..EXPIRETIME_SPEC
 };
 
 pub const TTL: DataCommand = Command::new(
     |ks, call| reply_ttl(ks, call, |at, now| seconds(remaining_ms(at, now))),
-    Spec { name: "ttl", since: "1.0.0", summary: "Tells in how many seconds a key expires.", ..TTL_SPEC },
+    Spec { name: "ttl", since: "1.0.0", summary: "Returns a key's remaining TTL in seconds.", ..TTL_SPEC },
 );
 
 pub const PTTL: DataCommand = Command::new(
     |ks, call| reply_ttl(ks, call, remaining_ms),
-    Spec { name: "pttl", since: "2.6.0", summary: "Tells in how many milliseconds a key expires.", ..TTL_SPEC },
+    Spec { name: "pttl", since: "2.6.0", summary: "Returns a key's remaining TTL in milliseconds.", ..TTL_SPEC },
 );
 
 pub const EXPIRETIME: DataCommand = Command::new(
@@ -42,7 +41,7 @@ pub const EXPIRETIME: DataCommand = Command::new(
     Spec {
         name: "expiretime",
         since: "7.0.0",
-        summary: "Tells when a key expires, in seconds of Unix time.",
+        summary: "Returns the Unix time in seconds at which a key expires.",
         ..EXPIRETIME_SPEC
     },
 );
@@ -52,22 +51,22 @@ pub const PEXPIRETIME: DataCommand = Command::new(
     Spec {
         name: "pexpiretime",
         since: "7.0.0",
-        summary: "Tells when a key expires, in milliseconds of Unix time.",
+        summary: "Returns the Unix time in milliseconds at which a key expires.",
         ..EXPIRETIME_SPEC
     },
 );
 
-/// Milliseconds left; an overdue key that a replica still holds has none.
+/// Returns the remaining TTL in milliseconds, or 0 for an expired key that a replica still holds.
 fn remaining_ms(at: Millis, now: Millis) -> i64 {
     at.since(now).max(0)
 }
 
-/// Rounded to the nearest second, halves up.
+/// Converts milliseconds to seconds, rounding half up.
 fn seconds(ms: i64) -> i64 {
     ms / 1000 + (ms % 1000 >= 500) as i64
 }
 
-/// -2: no such key; -1: it does not expire; else what `tell` makes of deadline and present time.
+/// Replies with -2 if the key does not exist, -1 if it has no TTL, and otherwise `convert(expire_at, now)`.
 fn reply_ttl(ks: &mut Keyspace, call: &mut Call<'_>, convert: fn(Millis, Millis) -> i64) -> CmdResult {
     let number = match read(ks, call.arg(1), call, LookupMode::NoTouch).map(EntryRef::expires_at) {
         None => -2,
@@ -89,7 +88,7 @@ pub const PERSIST: DataCommand = Command::new(
         group: Group::Generic,
         since: "2.2.0",
         complexity: "O(1)",
-        summary: "Takes a key's deadline away, so that it stays.",
+        summary: "Removes a key's TTL so that the key no longer expires.",
         syntax: "key",
         ..Spec::BASE
     },

@@ -1,15 +1,18 @@
-//! [`Area`]: what GEOSEARCH looks for, and distances.
+//! Search areas for GEOSEARCH, and distance calculations.
 //!
-//! *Duty:* whether a place is in a circle, a box or a polygon, how far it is from the middle, and which cells must be
-//! looked through. *Invariant:* arithmetic is done in the order of the reference, so that distances are the same to the
-//! last digit and cells come in its order, on which the order of unsorted replies depends. *Counterpart in C Redis:*
-//! `geohash_helper.c`, `geoWithinShape`.
+//! An [`Area`] tests whether a point is inside a circle, box or polygon, computes the point's distance from the center,
+//! and lists the geohash cells to scan.
+//!
+//! Invariants: floating-point operations are done in the same order as in Redis 7.0, so distances match to the last
+//! digit. Cells are also listed in the same order, which determines the order of unsorted replies.
+//!
+//! Counterpart in C Redis: `geohash_helper.c`, `geoWithinShape`.
 
 use super::hash::{Cell, FULL_STEP, GeoPoint, LATITUDE, LONGITUDE};
 
-/// The earth as a sphere, metres.
+/// The radius of the Earth, modelled as a sphere, in metres.
 const EARTH_RADIUS: f64 = 6372797.560856;
-/// Half the side of the Mercator square, metres.
+/// Half the side length of the Mercator square, in metres.
 const MERCATOR_MAX: f64 = 20037726.37;
 const DEGREE: f64 = std::f64::consts::PI / 180.0;
 
@@ -21,17 +24,17 @@ fn degrees(radians: f64) -> f64 {
     radians / DEGREE
 }
 
-/// Metres between two latitudes.
+/// Returns the distance in metres between two latitudes.
 fn latitude_distance(a: f64, b: f64) -> f64 {
     EARTH_RADIUS * (radians(b) - radians(a)).abs()
 }
 
-/// Metres between two places, along the great circle.
+/// Returns the great-circle distance in metres between two points.
 pub(super) fn distance(a: GeoPoint, b: GeoPoint) -> f64 {
     great_circle(sin_half_delta_lon(a, b), Parallel::of(a), Parallel::of(b))
 }
 
-/// The sine of half the difference between two longitudes.
+/// Returns the sine of half the difference between the longitudes of two points.
 fn sin_half_delta_lon(a: GeoPoint, b: GeoPoint) -> f64 {
     ((radians(b.longitude) - radians(a.longitude)) / 2.0).sin()
 }
@@ -49,7 +52,8 @@ impl Parallel {
     }
 }
 
-/// Metres between places on two parallels; `v`: their [`sin_half_delta_lon`].
+/// Returns the haversine distance in metres between points on the parallels `a` and `b`. `v` is the
+/// `sin_half_delta_lon` of the two points.
 fn great_circle(v: f64, a: Parallel, b: Parallel) -> f64 {
     if v == 0.0 {
         return latitude_distance(a.latitude, b.latitude);
@@ -59,7 +63,7 @@ fn great_circle(v: f64, a: Parallel, b: Parallel) -> f64 {
     2.0 * EARTH_RADIUS * h.sqrt().asin()
 }
 
-/// In the unit of the request.
+/// The shape of a search area. Lengths are in the request's unit.
 #[derive(Clone, Debug)]
 pub(super) enum Shape {
     Circle { radius: f64 },
@@ -71,13 +75,13 @@ pub(super) enum Shape {
 pub(super) struct Area {
     pub center: GeoPoint,
     pub shape: Shape,
-    /// Metres in a unit.
+    /// The length of the request's unit in metres.
     pub unit: f64,
 }
 
 impl Area {
-    /// How far from the middle a place is, if it is within. Opposite ends of the earth may have a distance that is no
-    /// number; such a place is within every circle.
+    /// Returns the point's distance from the center, or `None` if the point is outside the area. The distance between
+    /// antipodal points can be NaN; such a point is inside every circle.
     pub fn distance_within(&self, point: GeoPoint) -> Option<f64> {
         match self.shape {
             Shape::Polygon(ref polygon) => polygon.contains(point).then(|| distance(self.center, point)),
@@ -90,7 +94,7 @@ impl Area {
                 if latitude_distance(point.latitude, self.center.latitude) > height / 2.0 {
                     return None;
                 }
-                // The width is measured along the place's own parallel.
+                // The width is measured at the point's latitude.
                 let (v, parallel) = (sin_half_delta_lon(self.center, point), Parallel::of(point));
                 let beyond = great_circle(v, parallel, parallel) > width / 2.0;
                 (!beyond).then(|| great_circle(v, Parallel::of(self.center), parallel))
@@ -98,10 +102,10 @@ impl Area {
         }
     }
 
-    /// The cells that together cover it: the one in the middle, then those of its neighbours that are needed.
+    /// Returns the cells that cover the area: the center cell, followed by the neighbours that are needed.
     ///
-    /// Quirk: neighbours that are the same cell, as happens when an area is as large as the world, are left out only
-    /// if one follows the other and neither is the middle one; else places are found twice.
+    /// Quirk: for an area as large as the world, several neighbours can be the same cell. A duplicate is skipped only
+    /// if it directly follows the same cell and that cell is not the center one. Otherwise its points are found twice.
     pub fn cells(&self) -> Vec<Cell> {
         let (half_width, half_height) = match self.shape {
             Shape::Circle { radius } => (radius, radius),
@@ -137,7 +141,8 @@ impl Area {
         let GeoPoint { longitude, latitude } = self.center;
         let (width, height) = (self.unit * half_width, self.unit * half_height);
         let north_south = degrees(height / EARTH_RADIUS);
-        // The side that is nearer to the pole, where a metre is the most degrees; on the equator the northern one.
+        // Use the edge nearer to the pole, where a metre spans the most degrees of longitude. On the equator, use the
+        // northern edge.
         let outer = if latitude < 0.0 { latitude - north_south } else { latitude + north_south };
         let east_west = degrees(width / EARTH_RADIUS / radians(outer).cos());
         Bounds {
@@ -148,7 +153,7 @@ impl Area {
         }
     }
 
-    /// The step of cells that are about as large as the area.
+    /// Returns the geohash step (precision) whose cells are about as large as the area.
     fn step(&self, half_width: f64, half_height: f64) -> u32 {
         let mut range = self.unit
             * match self.shape {
@@ -164,15 +169,15 @@ impl Area {
             step += 1;
         }
         step -= 2;
-        // Towards the poles cells become narrow.
+        // Cells get narrower towards the poles, so use larger ones there.
         let latitude = self.center.latitude.abs();
         step -= (latitude > 66.0) as i32 + (latitude > 80.0) as i32;
         step.clamp(1, FULL_STEP as i32) as u32
     }
 }
 
-/// A closed row of corners, three at least, on the map: its sides are straight where degrees are a square grid, and it
-/// does not go round the back of the map.
+/// A closed polygon with at least three vertices. Its edges are straight lines in longitude/latitude space and do not
+/// wrap around the antimeridian.
 #[derive(Clone, Debug)]
 pub(super) struct Polygon(Vec<GeoPoint>);
 
@@ -182,7 +187,7 @@ impl Polygon {
         Polygon(corners)
     }
 
-    /// The mean of the corners as seen from the middle of the earth: from there distances are told.
+    /// Returns the mean of the vertices as 3D unit vectors. Distances are measured from this point.
     pub fn center(&self) -> GeoPoint {
         let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
         for corner in &self.0 {
@@ -194,7 +199,7 @@ impl Polygon {
         GeoPoint { longitude: degrees(y.atan2(x)), latitude: degrees(z.atan2(x.hypot(y))) }
     }
 
-    /// Whether a line from the place to the east crosses an odd number of sides.
+    /// Returns true if the point is inside the polygon: a ray going east from it crosses an odd number of edges.
     fn contains(&self, point: GeoPoint) -> bool {
         let sides = self.0.iter().zip(self.0.iter().cycle().skip(1));
         let crossed = sides.filter(|(a, b)| {
@@ -217,8 +222,8 @@ impl Polygon {
         }
     }
 
-    /// The cell in the middle of the bounds and its neighbours, as far as they are needed. Cells are as large as half
-    /// the bounds, so that there is no need for more.
+    /// Returns the cell at the center of the bounding box and the neighbours that overlap the box. Each cell is at
+    /// least half the size of the box, so these cells cover it.
     fn cells(&self) -> Vec<Cell> {
         let Bounds { west, south, east, north } = self.bounds();
         let halvings = |whole: f64, half: f64| (whole / half.max(f64::MIN_POSITIVE)).log2().floor();
@@ -241,7 +246,7 @@ impl Polygon {
     }
 }
 
-/// Degrees.
+/// A bounding box, in degrees.
 struct Bounds {
     west: f64,
     south: f64,
@@ -250,7 +255,7 @@ struct Bounds {
 }
 
 impl Bounds {
-    /// A cell and its neighbours do not cover them.
+    /// Returns true if `cell` and its neighbours do not cover this bounding box.
     fn extends_beyond(&self, cell: Cell) -> bool {
         let spans = |east, north| cell.neighbour(east, north).spans();
         spans(0, 1).1.max < self.north
@@ -283,7 +288,7 @@ mod tests {
         assert!(area(Shape::Box { width: 304.0, height: 137.0 }).distance_within(CATANIA).is_none());
     }
 
-    /// Corners anywhere in a part of the map; what a ray says is compared with the winding number.
+    /// Compares ray casting with the winding number, for random polygons of several sizes.
     #[test]
     fn polygon_matches_winding_number_and_is_covered_by_its_cells() {
         let mut rng = crate::base::rng::Rng::new(7);
@@ -319,7 +324,7 @@ mod tests {
         assert!(inside > 1000, "{inside}");
     }
 
-    /// Places and distances of Valkey's own description.
+    /// The points and distances are from the example in Valkey's documentation.
     #[test]
     fn polygon_center_matches_valkey() {
         let corners = [

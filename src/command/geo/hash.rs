@@ -1,15 +1,17 @@
-//! [`Cell`]: a place on earth as a number, the bits of its longitude and latitude one after the other.
+//! Geohash encoding: a point on Earth as the interleaved bits of its longitude and latitude.
 //!
-//! *Duty:* places to cells and back, neighbours of cells, and the range of scores that a cell covers in a sorted set.
-//! *Does not know:* distances. *Invariant:* arithmetic is done in the order of the reference, so that coordinates are
-//! the same to the last digit. *Counterpart in C Redis:* `geohash.c`.
+//! Converts between points and a [`Cell`], finds a cell's neighbours, and computes the range of sorted set scores that
+//! a cell covers. Each step of precision halves a cell in both directions. Bit 2i belongs to the latitude and bit 2i +
+//! 1 to the longitude, so the scores of all points in a cell start with the cell's bits.
 //!
-//! Each further step halves a cell in both directions. Bit 2i belongs to the latitude, bit 2i + 1 to the longitude, so
-//! all places of a cell have scores that begin with the cell's bits.
+//! Invariants: floating-point operations are done in the same order as in Redis 7.0, so coordinates match to the last
+//! digit.
+//!
+//! Counterpart in C Redis: `geohash.c`.
 
-/// Steps of a score: 52 bits, which a double holds exactly.
+/// The precision of a score: 26 steps, or 52 bits, which a double represents exactly.
 pub(super) const FULL_STEP: u32 = 26;
-/// Every other bit, from bit 0 on: those of the latitude.
+/// Mask of the even-numbered bits, which hold the latitude.
 const LATITUDE_BITS: u64 = 0x5555_5555_5555_5555;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -19,7 +21,7 @@ pub(super) struct Span {
 }
 
 pub(super) const LONGITUDE: Span = Span { min: -180.0, max: 180.0 };
-/// What the Mercator projection shows as a square.
+/// The latitude range in which the Mercator projection is a square.
 pub(super) const LATITUDE: Span = Span { min: -85.05112878, max: 85.05112878 };
 
 impl Span {
@@ -27,13 +29,13 @@ impl Span {
         (self.min..=self.max).contains(&x)
     }
 
-    /// Which of 2^`step` parts `x` is in.
+    /// Divides the span into `2^step` equal parts and returns the index of the part that contains `x`.
     fn part(self, x: f64, step: u32) -> u32 {
         ((x - self.min) / (self.max - self.min) * (1u64 << step) as f64) as u32
     }
 
     fn of_part(self, part: u32, step: u32) -> Span {
-        // A power of two: to multiply by its reciprocal gives what a division gives, and takes less.
+        // The divisor is a power of two, so multiplying by its reciprocal is exact and faster than dividing.
         let (size, share) = (self.max - self.min, 1.0 / (1u64 << step) as f64);
         let edge = |part: u32| self.min + (f64::from(part) * share) * size;
         Span { min: edge(part), max: edge(part.wrapping_add(1)) }
@@ -44,8 +46,8 @@ impl Span {
     }
 }
 
-/// The bits that a score stands for. What is no score of a place becomes one all the same, by the processor's own
-/// conversion, which the reference's compiler makes two of: where a half is out of its range it is the lowest integer.
+/// Converts a score to geohash bits. A score that is not a valid geohash gives the same bits as in Redis 7.0, whose C
+/// cast compiles to two signed conversions, each of which yields `i64::MIN` when out of range.
 fn bits_of(score: f64) -> u64 {
     const HALF: f64 = (1u64 << 63) as f64;
     let converted = |score: f64| if score.abs() < HALF { score as i64 as u64 } else { 1 << 63 };
@@ -60,7 +62,7 @@ pub(super) struct GeoPoint {
 }
 
 impl GeoPoint {
-    /// The middle of the smallest cell that a score stands for.
+    /// Returns the center of the full-precision cell that a score encodes.
     pub fn from_score(score: f64) -> GeoPoint {
         let (longitude, latitude) = Cell { bits: bits_of(score), step: FULL_STEP }.spans();
         GeoPoint {
@@ -73,8 +75,8 @@ impl GeoPoint {
         Cell::containing(self, FULL_STEP).bits as f64
     }
 
-    /// The 11 letters by which the rest of the world calls the place. There latitudes go from -90 to 90; the last
-    /// letter stands for bits that a score does not have.
+    /// Returns the standard 11-character geohash string, which uses the latitude range -90 to 90. The last character is
+    /// always `0`, because a score has too few bits for it.
     pub fn geohash_string(self) -> [u8; 11] {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let cell = Cell::within(self, Span { min: -90.0, max: 90.0 }, FULL_STEP);
@@ -92,7 +94,7 @@ pub(super) struct Cell {
 }
 
 impl Cell {
-    /// The cell of this step that a place is in.
+    /// Returns the cell that contains `point` at precision `step`.
     pub fn containing(point: GeoPoint, step: u32) -> Cell {
         Cell::within(point, LATITUDE, step)
     }
@@ -102,18 +104,18 @@ impl Cell {
         Cell { bits: spread(y) | spread(x) << 1, step }
     }
 
-    /// The longitudes and latitudes of its places.
+    /// Returns the longitude and latitude ranges of the cell.
     pub fn spans(self) -> (Span, Span) {
         let (x, y) = (gather(self.bits >> 1), gather(self.bits));
         (LONGITUDE.of_part(x, self.step), LATITUDE.of_part(y, self.step))
     }
 
-    /// The cell so many to the east and to the north, at most one each; the world is round in both directions.
+    /// Returns the adjacent cell at the offsets `east` and `north`, each -1, 0 or 1. Both axes wrap around.
     pub fn neighbour(self, east: i8, north: i8) -> Cell {
         let inside = u64::MAX >> (64 - 2 * self.step);
         let (latitude, longitude) = (LATITUDE_BITS & inside, !LATITUDE_BITS & inside);
         let moved = |own: u64, between: u64, by: i8| match by {
-            // Filling the bits between lets a carry or borrow run through them.
+            // Set the other axis's bits, so that the carry propagates across them.
             1 => (self.bits & own | between).wrapping_add(1) & own,
             -1 => (self.bits & own).wrapping_sub(own & own.wrapping_neg()) & own,
             _ => self.bits & own,
@@ -122,14 +124,14 @@ impl Cell {
         Cell { bits: x | y, step: self.step }
     }
 
-    /// The scores of its places: from the first to below the second.
+    /// Returns the half-open range of scores that the cell covers.
     pub fn scores(self) -> (f64, f64) {
         let shift = 52 - 2 * self.step;
         ((self.bits << shift) as f64, ((self.bits + 1) << shift) as f64)
     }
 }
 
-/// Puts a zero before each bit.
+/// Interleaves the bits of `x` with zeros, moving bit i to bit 2i.
 fn spread(x: u32) -> u64 {
     let mut x = u64::from(x);
     for (shift, mask) in [
@@ -144,7 +146,7 @@ fn spread(x: u32) -> u64 {
     x
 }
 
-/// Takes every other bit away: the reverse of [`spread`].
+/// Extracts the even-numbered bits. This is the inverse of [`spread`].
 fn gather(x: u64) -> u32 {
     let mut x = x & LATITUDE_BITS;
     for (shift, mask) in [
@@ -190,7 +192,7 @@ mod tests {
 
     #[test]
     fn geohash_score_matches_redis() {
-        // GEOADD and ZSCORE of 7.0.15.
+        // The expected score is from GEOADD and ZSCORE in Redis 7.0.15.
         let palermo = GeoPoint { longitude: 13.361389, latitude: 38.115556 };
         assert_eq!(palermo.score(), 3479099956230698.0);
         assert_eq!(&GeoPoint::from_score(palermo.score()).geohash_string(), b"sqc8b49rny0");

@@ -1,7 +1,8 @@
-//! GEOSEARCH, GEOSEARCHSTORE, and GEORADIUS with its kin, which they replace.
+//! GEOSEARCH, GEOSEARCHSTORE and the deprecated GEORADIUS commands.
 //!
-//! *Duty:* one request, one search, for all of them; what an old form lacks or adds is said by its [`Form`].
-//! *Counterpart in C Redis:* `georadiusGeneric`.
+//! All of them share one parser and one search. `Variant` describes how their arguments differ.
+//!
+//! Counterpart in C Redis: `georadiusGeneric`.
 
 use super::area::{Area, Polygon, Shape};
 use super::hash::GeoPoint;
@@ -16,9 +17,11 @@ use crate::keyspace::Keyspace;
 use crate::resp::ReplyBuf;
 use crate::value::{Limits, Zset, ZsetRef};
 
-const COMPLEXITY: &str = "O(N+log(M)) with N members in the cells around the area and M in the area.";
+const COMPLEXITY: &str =
+    "O(N+log(M)) for N members in the geohash cells that cover the area and M members inside the area.";
 
-/// The keys of a form that may store: what is read, and what STORE or STOREDIST names from argument `from` on.
+/// Returns the key specifications of a GEORADIUS command that can store: the source key, and the keys after STORE and
+/// STOREDIST, searched from argument `from`.
 const fn keys_and_store(from: i16) -> [KeySpec; 3] {
     const fn named(word: &'static str, from: i16) -> KeySpec {
         KeySpec {
@@ -38,9 +41,9 @@ pub const GEORADIUS: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM).or(MOVABLEKEYS),
         keys: &const { keys_and_store(6) },
         complexity: COMPLEXITY,
-        summary: "Finds or stores the members within a distance of a place.",
+        summary: "Returns or stores the members within a given distance of a point.",
         syntax: "key longitude latitude radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count [ANY@6.2.0]):count] [<ASC|DESC>] [STORE key:key#1] [STOREDIST key:key#2]",
-        history: &[("6.2.0", "Option `ANY`."), ("7.0.0", "Units in capital letters.")],
+        history: &[("6.2.0", "New option: `ANY`."), ("7.0.0", "Unit names may be uppercase.")],
         deprecated: Some(("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument")),
         ..BASE
     },
@@ -53,9 +56,9 @@ pub const GEORADIUS_RO: DataCommand = Command::new(
         arity: -6,
         since: "3.2.10",
         complexity: COMPLEXITY,
-        summary: "Finds the members within a distance of a place.",
+        summary: "Returns the members within a given distance of a point.",
         syntax: "key longitude latitude radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count [ANY@6.2.0]):count] [<ASC|DESC>]",
-        history: &[("6.2.0", "Option `ANY`.")],
+        history: &[("6.2.0", "New option: `ANY`.")],
         deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")),
         ..BASE
     },
@@ -69,9 +72,9 @@ pub const GEORADIUSBYMEMBER: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM).or(MOVABLEKEYS),
         keys: &const { keys_and_store(5) },
         complexity: COMPLEXITY,
-        summary: "Finds or stores the members within a distance of another member.",
+        summary: "Returns or stores the members within a given distance of another member.",
         syntax: "key member radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count [ANY]):count] [<ASC|DESC>] [STORE key:key#1] [STOREDIST key:key#2]",
-        history: &[("7.0.0", "Units in capital letters.")],
+        history: &[("7.0.0", "Unit names may be uppercase.")],
         deprecated: Some(("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments")),
         ..BASE
     },
@@ -84,7 +87,7 @@ pub const GEORADIUSBYMEMBER_RO: DataCommand = Command::new(
         arity: -5,
         since: "3.2.10",
         complexity: COMPLEXITY,
-        summary: "Finds the members within a distance of another member.",
+        summary: "Returns the members within a given distance of another member.",
         syntax: "key member radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count [ANY]):count] [<ASC|DESC>]",
         deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments")),
         ..BASE
@@ -98,11 +101,15 @@ pub const GEOSEARCH: DataCommand = Command::new(
         arity: -7,
         since: "6.2.0",
         complexity: COMPLEXITY,
-        summary: "Finds the members in a circle, a box or a polygon.",
+        summary: "Returns the members inside a circle, box or polygon.",
         syntax: "key <FROMMEMBER member|FROMLONLAT longitude latitude>:from <(BYRADIUS radius <M|KM|FT|MI>):circle|(BYBOX width height <M|KM|FT|MI>):box|(BYPOLYGON num-vertices longitude latitude [longitude latitude ...]):polygon>:by [<ASC|DESC>] [(COUNT count [ANY]):count] [WITHCOORD] [WITHDIST] [WITHHASH]",
         history: &[
-            ("7.0.0", "Units in capital letters."),
-            ("9.0.0", "Option `BYPOLYGON`, as in Valkey, which stands without `FROMMEMBER` and `FROMLONLAT`."),
+            ("7.0.0", "Unit names may be uppercase."),
+            (
+                "9.0.0",
+                "Added the `BYPOLYGON` option, as in Valkey. It cannot be combined with `FROMMEMBER` or \
+                 `FROMLONLAT`.",
+            ),
         ],
         ..BASE
     },
@@ -117,34 +124,38 @@ pub const GEOSEARCHSTORE: DataCommand = Command::new(
         keys: &[KeySpec::one(1, KeyFlags::OW.or(KeyFlags::UPDATE)), KeySpec::one(2, KeyFlags::RO.or(KeyFlags::ACCESS))],
         since: "6.2.0",
         complexity: COMPLEXITY,
-        summary: "Stores the members in a circle, a box or a polygon as a new sorted set.",
+        summary: "Stores the members inside a circle, box or polygon in a new sorted set.",
         syntax: "destination source <FROMMEMBER member|FROMLONLAT longitude latitude>:from <(BYRADIUS radius <M|KM|FT|MI>):circle|(BYBOX width height <M|KM|FT|MI>):box|(BYPOLYGON num-vertices longitude latitude [longitude latitude ...]):polygon>:by [<ASC|DESC>] [(COUNT count [ANY]):count] [STOREDIST]",
         history: &[
-            ("7.0.0", "Units in capital letters."),
-            ("9.0.0", "Option `BYPOLYGON`, as in Valkey, which stands without `FROMMEMBER` and `FROMLONLAT`."),
+            ("7.0.0", "Unit names may be uppercase."),
+            (
+                "9.0.0",
+                "Added the `BYPOLYGON` option, as in Valkey. It cannot be combined with `FROMMEMBER` or \
+                 `FROMLONLAT`.",
+            ),
         ],
         ..BASE
     },
 );
 
-/// What a command's name says of its arguments.
+/// The argument layout of one of the search commands.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Variant {
-    /// Where the key stands that is searched.
+    /// The argument index of the key to search.
     source: usize,
     positional: Positional,
-    /// STORE and STOREDIST name a key.
+    /// Whether the `STORE key` and `STOREDIST key` options are accepted.
     may_store: bool,
 }
 
-/// What follows the key.
+/// The positional arguments that follow the key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Positional {
-    /// longitude latitude radius unit
+    /// `longitude latitude radius unit`
     LonLat,
-    /// member radius unit
+    /// `member radius unit`
     Member,
-    /// Everything is said by options.
+    /// No positional arguments: options give the center and the shape.
     Options,
 }
 
@@ -170,7 +181,7 @@ enum Sort {
     Descending,
 }
 
-/// A request.
+/// The parsed arguments of a search command.
 struct Query<'a> {
     center: Option<GeoPoint>,
     shape: Option<Shape>,
@@ -179,18 +190,18 @@ struct Query<'a> {
     with_hash: bool,
     with_coord: bool,
     sort: Sort,
-    /// 0: all.
+    /// The maximum number of results, or 0 for no limit.
     count: usize,
     any: bool,
     store_at: Option<&'a [u8]>,
     store_distance: bool,
 }
 
-/// A member that was found.
+/// A member inside the search area.
 struct Found<'a> {
     member: Elem<'a>,
     point: GeoPoint,
-    /// Metres.
+    /// The distance from the center in metres.
     distance: f64,
     score: f64,
 }
@@ -226,8 +237,8 @@ fn member_point(zset: ZsetRef<'_>, member: &[u8]) -> Result<GeoPoint, CmdError> 
 }
 
 impl<'a> Query<'a> {
-    /// Quirk: without a key a member's place and, in the old forms, the radius behind it are not read, so that mistakes
-    /// in them go unnoticed.
+    /// Parses the arguments. Quirk: if the key does not exist, the center member is not looked up and GEORADIUSBYMEMBER
+    /// does not parse its radius, so errors in those arguments are not reported.
     fn parse(args: Args<'a>, variant: Variant, zset: Option<ZsetRef<'_>>) -> Result<Query<'a>, CmdError> {
         let mut query = Query {
             center: None,
@@ -271,7 +282,7 @@ impl<'a> Query<'a> {
         Ok(query)
     }
 
-    /// Reads a radius and its unit.
+    /// Parses a radius and its unit.
     fn circle(&mut self, args: Args<'a>, at: usize) -> Result<(), CmdError> {
         let radius = float_arg(args.get(at), "ERR need numeric radius")?;
         if radius < 0.0 {
@@ -282,7 +293,7 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// Reads a width, a height and their unit.
+    /// Parses a width, a height and their unit.
     fn rectangle(&mut self, args: Args<'a>, at: usize) -> Result<(), CmdError> {
         let width = float_arg(args.get(at), "ERR need numeric width")?;
         let height = float_arg(args.get(at + 1), "ERR need numeric height")?;
@@ -294,7 +305,7 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// Reads the corners of a polygon; its middle is given with them. Returns where the next option stands.
+    /// Parses the vertices of a polygon, which also determine the center. Returns the index of the next option.
     fn polygon(&mut self, args: Args<'a>, at: usize) -> Result<usize, CmdError> {
         let corners = args.int(at)?;
         if corners < 3 {
@@ -311,7 +322,8 @@ impl<'a> Query<'a> {
         Ok(end)
     }
 
-    /// Reads an option that all forms have. Returns where the next one stands.
+    /// Parses an option that all variants accept. Returns the index of the next option, or `None` if the argument is
+    /// not such an option.
     fn common_option(&mut self, args: Args<'a>, at: usize) -> Result<Option<usize>, CmdError> {
         match () {
             _ if args.is(at, "WITHDIST") => self.with_distance = true,
@@ -384,7 +396,7 @@ impl<'a> Query<'a> {
         Err(CmdError::Syntax)
     }
 
-    /// What must not stand together, and what must not be missing.
+    /// Rejects conflicting options and missing required options.
     fn check(&self, args: Args<'a>, variant: Variant, from: Option<CenterOption>) -> Result<(), CmdError> {
         if self.store_at.is_some() && (self.with_distance || self.with_hash || self.with_coord) {
             let subject = if variant.is_search() { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
@@ -412,7 +424,7 @@ impl<'a> Query<'a> {
         Some(Area { center, shape, unit: self.unit })
     }
 
-    /// Looks through the cells of the area; sorts, and cuts to the count.
+    /// Scans the cells that cover the area, then sorts the matches and applies COUNT.
     fn run<'z>(&self, zset: ZsetRef<'z>, area: Area) -> Vec<Found<'z>> {
         let enough = if self.any { self.count } else { usize::MAX };
         let mut found = Vec::new();
@@ -425,7 +437,7 @@ impl<'a> Query<'a> {
             }
             found.len() < enough
         };
-        // A small set has no order that can be searched: it is read once and not for each cell.
+        // A listpack does not support binary search, so decode it once instead of once per cell.
         let listed: Vec<_> = if let ZsetRef::Packed(_) = zset { zset.iter().collect() } else { Vec::new() };
         for cell in area.cells() {
             let (low, high) = cell.scores();
@@ -440,7 +452,7 @@ impl<'a> Query<'a> {
                 break;
             }
         }
-        // The nearest ones are meant by a count, unless any will do.
+        // COUNT without ANY returns the nearest members.
         let sort = if self.count > 0 && !self.any && self.sort == Sort::No { Sort::Ascending } else { self.sort };
         match sort {
             Sort::No => {}
@@ -474,7 +486,8 @@ impl<'a> Query<'a> {
     }
 
     fn result(&self, found: &[Found<'_>], limits: &Limits) -> Zset {
-        // They come in any order, and in a pack the place of each would be searched for.
+        // The matches are not in score order, and a listpack would need a linear search for each insertion. Build a
+        // tree and convert it afterwards.
         let mut result = Zset::new_tree(found.len(), limits);
         for found in found {
             let score = if self.store_distance { found.distance / self.unit } else { found.score };
@@ -485,7 +498,7 @@ impl<'a> Query<'a> {
     }
 }
 
-/// Which option gave the middle.
+/// The option that specified the center.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CenterOption {
     Member,

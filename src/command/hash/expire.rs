@@ -1,8 +1,9 @@
-//! Giving fields deadlines: HEXPIRE, HPEXPIRE, HEXPIREAT, HPEXPIREAT.
+//! HEXPIRE, HPEXPIRE, HEXPIREAT and HPEXPIREAT: setting the expire time of hash fields.
 //!
-//! *Invariants:* what goes to AOF and replicas is the point in time and the fields that got it, or, if that is past,
-//! the removal of the fields. Who repeats such a stream sets a past deadline like any other.
-//! *Counterpart in C Redis:* `hexpireGenericCommand` of 7.4.
+//! Invariants: the command is propagated as HPEXPIREAT for the fields that were updated, or as HDEL if the time is in
+//! the past. For commands from the master or the AOF, a past expire time is set like any other.
+//!
+//! Counterpart in C Redis: `hexpireGenericCommand` in Redis 7.4.
 
 use super::fields::{NOT_ABOVE_ZERO, parse_expire_time, parse_fields_and_options};
 use super::{EXPIRES, HASH_SPEC, REMOVED, delete_expired_fields};
@@ -17,7 +18,7 @@ use crate::keyspace::{Keyspace, event};
 use crate::resp::{Argv, ReplyBuf};
 use crate::value::{Hash, Limits};
 
-/// What is replied for each field.
+/// The per-field reply codes.
 const NO_FIELD: i64 = -2;
 const CONDITION_FAILED: i64 = 0;
 const SET: i64 = 1;
@@ -28,7 +29,7 @@ const EXPIRE_SPEC: Spec = Spec {
     flags: WRITE.or(FAST),
     keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
     since: "7.4.0",
-    complexity: "O(N) for N fields named.",
+    complexity: "O(N) for N given fields.",
     ..HASH_SPEC
 };
 
@@ -36,7 +37,7 @@ pub const HEXPIRE: DataCommand = Command::new(
     |ks, call| expire(ks, call, ExpireUnit::Seconds, "hexpire"),
     Spec {
         name: "hexpire",
-        summary: "Lets fields of a hash expire in so many seconds.",
+        summary: "Sets the TTL of hash fields in seconds.",
         syntax: "key seconds [<NX|XX|GT|LT>] FIELDS numfields field [field ...]",
         ..EXPIRE_SPEC
     },
@@ -46,7 +47,7 @@ pub const HPEXPIRE: DataCommand = Command::new(
     |ks, call| expire(ks, call, ExpireUnit::Millis, "hpexpire"),
     Spec {
         name: "hpexpire",
-        summary: "Lets fields of a hash expire in so many milliseconds.",
+        summary: "Sets the TTL of hash fields in milliseconds.",
         syntax: "key milliseconds [<NX|XX|GT|LT>] FIELDS numfields field [field ...]",
         ..EXPIRE_SPEC
     },
@@ -56,7 +57,7 @@ pub const HEXPIREAT: DataCommand = Command::new(
     |ks, call| expire(ks, call, ExpireUnit::UnixSeconds, "hexpireat"),
     Spec {
         name: "hexpireat",
-        summary: "Lets fields of a hash expire at a Unix time in seconds.",
+        summary: "Makes hash fields expire at a given Unix time in seconds.",
         syntax: "key unix-time-seconds [<NX|XX|GT|LT>] FIELDS numfields field [field ...]",
         ..EXPIRE_SPEC
     },
@@ -66,13 +67,14 @@ pub const HPEXPIREAT: DataCommand = Command::new(
     |ks, call| expire(ks, call, ExpireUnit::UnixMillis, "hpexpireat"),
     Spec {
         name: "hpexpireat",
-        summary: "Lets fields of a hash expire at a Unix time in milliseconds.",
+        summary: "Makes hash fields expire at a given Unix time in milliseconds.",
         syntax: "key unix-time-milliseconds [<NX|XX|GT|LT>] FIELDS numfields field [field ...]",
         ..EXPIRE_SPEC
     },
 );
 
-/// Whether a field's deadline may be replaced by a new one. No deadline counts as never.
+/// A predicate that decides whether a field's expire time may be replaced by a new one. `None` means that the field
+/// never expires.
 type Condition = fn(Option<Millis>, Millis) -> bool;
 
 fn condition(word: &[u8]) -> Option<Condition> {
@@ -121,7 +123,7 @@ fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'stat
     Ok(())
 }
 
-/// Gives the fields for which the condition holds their deadline, and answers for each.
+/// Sets the expire time of each field that meets the condition, and replies with a code per field.
 fn set_expire_times<'a>(
     hash: &mut Hash,
     mut fields: &[&'a [u8]],
@@ -158,10 +160,10 @@ fn set_expire_times<'a>(
     }
 }
 
-/// Fields that were given one and the same deadline.
+/// An expire time and the fields that it has been applied to.
 pub(super) struct ExpireUpdate<'a> {
     at: Millis,
-    /// The deadline has passed: fields go at once.
+    /// Whether the expire time is in the past, in which case the fields are deleted immediately.
     is_past: bool,
     seed: HashSeed,
     fields: Vec<&'a [u8]>,
@@ -180,7 +182,8 @@ impl<'a> ExpireUpdate<'a> {
         self.is_past
     }
 
-    /// Gives a field the deadline; if that is in the past, the field goes. `false`: there is no such field.
+    /// Sets the field's expire time, or deletes the field if that time is in the past. Returns false if the field does
+    /// not exist.
     pub(super) fn apply(&mut self, hash: &mut Hash, field: &'a [u8]) -> bool {
         let existed = if self.is_past { hash.remove(field) } else { hash.set_expire(field, Some(self.at), self.seed) };
         if existed {
@@ -189,7 +192,7 @@ impl<'a> ExpireUpdate<'a> {
         existed
     }
 
-    /// The same for a field that gets a value first, and so is there.
+    /// Like `apply`, but first sets the field to `value`.
     pub(super) fn apply_with(&mut self, hash: &mut Hash, field: &'a [u8], value: &[u8], limits: &Limits) {
         if self.is_past {
             hash.set_value(field, value, limits);
@@ -200,7 +203,7 @@ impl<'a> ExpireUpdate<'a> {
         self.fields.push(field);
     }
 
-    /// Raises the event, and replicates what was done as the point in time or the removal.
+    /// Emits the keyspace event and propagates the change as HPEXPIREAT or HDEL.
     pub(super) fn notify_and_propagate(&self, key: &[u8], call: &mut Call<'_>) {
         call.fx.replicate = Replicate::Rewritten;
         if self.fields.is_empty() {

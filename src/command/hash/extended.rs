@@ -1,9 +1,10 @@
-//! Values and deadlines in one command: HGETEX, HSETEX, HGETDEL.
+//! HGETEX, HSETEX and HGETDEL: commands that combine access to field values with a TTL change or a deletion.
 //!
-//! *Invariants:* the conditions of HSETEX look at all fields before one is set. What goes to AOF and replicas has no
-//! conditions, and is of the old commands as long as no deadline is in play: HDEL, HSET; else HPEXPIREAT, HPERSIST, and
-//! HSETEX with a point in time or KEEPTTL. *Counterpart in C Redis:* `hgetexCommand`, `hsetexCommand` and
-//! `hgetdelCommand` of 8.0; HSETEX takes the conditions on the key, NX and XX, as Valkey 9 does.
+//! Invariants: HSETEX checks its conditions on all fields before it sets any. Propagated commands have no conditions.
+//! They are HDEL or HSET if no TTL is involved, and otherwise HPEXPIREAT, HPERSIST, or HSETEX with PXAT or KEEPTTL.
+//!
+//! Counterpart in C Redis: `hgetexCommand`, `hsetexCommand` and `hgetdelCommand` in Redis 8.0. HSETEX also accepts the
+//! key conditions NX and XX, as in Valkey 9.
 
 use std::ops::Range;
 
@@ -21,14 +22,14 @@ use crate::resp::Argv;
 use crate::value::Hash;
 
 const EXTENDED_SPEC: Spec =
-    Spec { arity: -5, flags: WRITE.or(FAST), since: "8.0.0", complexity: "O(N) for N fields named.", ..HASH_SPEC };
+    Spec { arity: -5, flags: WRITE.or(FAST), since: "8.0.0", complexity: "O(N) for N given fields.", ..HASH_SPEC };
 
 pub const HGETDEL: DataCommand = Command::new(
     hgetdel,
     Spec {
         name: "hgetdel",
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
-        summary: "Returns the values of fields of a hash and removes them.",
+        summary: "Deletes hash fields and returns the values that they had.",
         syntax: "key FIELDS numfields field [field ...]",
         ..EXTENDED_SPEC
     },
@@ -73,7 +74,7 @@ pub const HGETEX: DataCommand = Command::new(
     Spec {
         name: "hgetex",
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
-        summary: "Returns the values of fields of a hash and changes their deadlines.",
+        summary: "Returns the values of hash fields and optionally sets or removes their TTL.",
         syntax: "key [<EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST>] FIELDS numfields field [field ...]",
         ..EXTENDED_SPEC
     },
@@ -124,7 +125,7 @@ fn hgetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Replicates a command as `head` and these fields.
+/// Propagates a command that consists of `head` followed by `fields`.
 fn replicate<'a>(call: &mut Call<'_>, head: &[&[u8]], fields: impl IntoIterator<Item = &'a [u8]>) {
     let mut argv = Argv::new();
     if call.needs_propagation() {
@@ -141,16 +142,16 @@ pub const HSETEX: DataCommand = Command::new(
         arity: -6,
         flags: WRITE.or(DENYOOM).or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
-        summary: "Gives fields of a hash their values and a deadline.",
+        summary: "Sets the values of hash fields, optionally with a TTL.",
         syntax: "key [<NX|XX>] [<FNX|FXX>] [<EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL>] FIELDS numfields field value [field value ...]",
         ..EXTENDED_SPEC
     },
 );
 
-/// The deadline that HGETEX and HSETEX give fields, or the word that stands in its place.
+/// The expiry option of HGETEX or HSETEX: an expire time, or the keyword PERSIST or KEEPTTL.
 struct TtlOption {
     command: &'static str,
-    /// PERSIST or KEEPTTL.
+    /// The keyword that the command accepts: PERSIST or KEEPTTL.
     keyword: &'static str,
     has_keyword: bool,
     at: Option<Millis>,
@@ -161,7 +162,8 @@ impl TtlOption {
         TtlOption { command, keyword, has_keyword: false, at: None }
     }
 
-    /// Takes the option that begins at argument `i`: how many arguments it has, 0 if it is another one.
+    /// Parses the expiry option at argument `i`. Returns the number of arguments consumed, or 0 if the argument is not
+    /// an expiry option.
     fn option(&mut self, call: &Call<'_>, i: usize) -> Result<usize, CmdError> {
         let (unit, is_keyword) = (ExpireUnit::of(call.arg(i)), call.args.is(i, self.keyword));
         if unit.is_none() && !is_keyword {
@@ -179,9 +181,9 @@ impl TtlOption {
     }
 }
 
-/// The options of HSETEX, and where its fields and their values are.
+/// The options of HSETEX and the argument range of its field-value pairs.
 struct Options {
-    /// Fields must (`true`) or must not be there, all of them.
+    /// `Some(true)` if all fields must exist (FXX), `Some(false)` if none may exist (FNX).
     fields_exist: Option<bool>,
     key_exists: Option<bool>,
     time: TtlOption,
@@ -213,7 +215,7 @@ impl Options {
         }
     }
 
-    /// The fields, each with its value behind it.
+    /// Returns the fields and their values, alternating.
     fn pairs<'a>(&self, call: &Call<'a>) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone + use<'a> {
         call.args.from(self.pairs.start).take(self.pairs.len())
     }
@@ -246,7 +248,7 @@ fn hsetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let is_empty = hash.is_empty();
     drop(hash);
     call.modified(key, SET_EVENT, options.pairs.len() as u64 / 2);
-    // From the word FIELDS on.
+    // The arguments `FIELDS numfields field value ...`.
     let counted = call.args.from(options.pairs.start - 2).take(options.pairs.len() + 2);
     match &update {
         Some(update) if update.is_past() => update.notify_and_propagate(key, call),
@@ -268,7 +270,8 @@ fn hsetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Whether the conditions hold. Fields that are overdue are not there, nor is a hash that has no others.
+/// Returns true if the conditions of HSETEX are met. Expired fields count as missing, as does a hash that has only
+/// expired fields.
 fn allowed(ks: &mut Keyspace, options: &Options, call: &mut Call<'_>) -> Result<bool, CmdError> {
     if options.key_exists.is_none() && options.fields_exist.is_none() {
         return Ok(true);

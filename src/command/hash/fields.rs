@@ -1,7 +1,9 @@
-//! The arguments of commands on the deadlines of fields: `FIELDS numfields field ...`, options, times.
+//! Argument parsing for the field TTL commands: `FIELDS numfields field ...`, options and expire times.
 //!
-//! *Invariant:* the number of fields is believed only if it is what is there. *Counterpart in C Redis:* the argument
-//! halves of `hexpireGenericCommand`, `httlGenericCommand` and their neighbours in 7.4 and 8.
+//! Invariants: `numfields` is always validated against the actual number of arguments.
+//!
+//! Counterpart in C Redis: the argument parsing in `hexpireGenericCommand`, `httlGenericCommand` and related functions
+//! of Redis 7.4 and 8.
 
 use std::ops::Range;
 
@@ -10,16 +12,17 @@ use crate::base::num;
 use crate::call::options::ExpireUnit;
 use crate::call::{Call, CmdError};
 
-/// No deadline of a field is later than this (2^46 ms, some 2,200 years): the reference keeps them in so many bits.
+/// The latest allowed expire time of a field: 2^46 ms, or about 2,200 years. Redis stores field expire times in that
+/// many bits.
 const MAX_EXPIRE_TIME: i64 = 0xffff_ffff_fffe >> 2;
 
-/// What HTTL and the like say to a wrong `numfields`.
+/// The error of HTTL and similar commands for an invalid `numfields`.
 pub(super) const NOT_POSITIVE: CmdError = CmdError::Fixed("ERR Number of fields must be a positive integer");
-/// What HEXPIRE and the like say to it.
+/// The error of HEXPIRE and similar commands for an invalid `numfields`.
 pub(super) const NOT_ABOVE_ZERO: CmdError = CmdError::Fixed("ERR Parameter `numFields` should be greater than 0");
 const WRONG_COUNT: CmdError = CmdError::Fixed("ERR The `numfields` parameter must match the number of arguments");
 
-/// The fields after the word FIELDS, which must be argument `at`.
+/// Parses `FIELDS numfields field ...` at argument `at` and returns the fields.
 pub(super) fn parse_fields<'a>(
     call: &Call<'a>,
     at: usize,
@@ -33,8 +36,9 @@ pub(super) fn parse_fields<'a>(
     if count as u64 == fields.len() as u64 { Ok(fields) } else { Err(WRONG_COUNT) }
 }
 
-/// The fields of a command whose options stand before or behind them, in any order, as since 8.8. Each field takes
-/// `width` arguments. `option` gets the place of a word and tells how many arguments belong to it, 0 if it is unknown.
+/// Parses `FIELDS numfields ...` with options before or after it in any order, as Redis 8.8 and later allow. Returns
+/// the argument range of the fields, each of which takes `width` arguments. `option` receives the index of an argument
+/// and returns the number of arguments it consumed, or 0 for an unknown option.
 pub(super) fn parse_fields_and_options(
     call: &Call<'_>,
     from: usize,
@@ -66,7 +70,7 @@ pub(super) fn parse_fields_and_options(
     fields.ok_or(CmdError::Fixed("ERR missing FIELDS argument"))
 }
 
-/// A point in time, as argument `at` gives it in this unit.
+/// Parses argument `at` in the given unit and returns the absolute expire time.
 pub(super) fn parse_expire_time(
     call: &Call<'_>,
     at: usize,

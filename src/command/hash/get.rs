@@ -1,7 +1,8 @@
-//! Reading hashes: HGET, HMGET, HGETALL, HKEYS, HVALS, HLEN, HEXISTS, HSTRLEN.
+//! Read-only hash commands: HGET, HMGET, HGETALL, HKEYS, HVALS, HLEN, HEXISTS and HSTRLEN.
 //!
-//! *Invariant:* a key that is not there reads as an empty hash. *Does not know:* the forms of a hash.
-//! *Counterpart in C Redis:* `hgetCommand`, `genericHgetallCommand` and their neighbours.
+//! Invariants: a missing key is treated as an empty hash.
+//!
+//! Counterpart in C Redis: `hgetCommand`, `genericHgetallCommand` and related functions.
 
 use super::{HASH_SPEC, read, reply_elem};
 use crate::call::{Call, CmdResult};
@@ -10,14 +11,14 @@ use crate::ds::element::Elem;
 use crate::keyspace::Keyspace;
 use crate::value::hash::Lookup;
 
-/// Rows of commands that hand out what a hash holds.
+/// Default specification fields for commands that return hash contents.
 const GET_SPEC: Spec =
     Spec { flags: READONLY.or(FAST), keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))], ..HASH_SPEC };
 
-/// Rows of commands that only tell about it.
+/// Default specification fields for commands that return only metadata.
 const METADATA_SPEC: Spec = Spec { keys: &[KeySpec::one(1, KeyFlags::RO)], ..GET_SPEC };
 
-/// Rows of commands that hand out everything.
+/// Default specification fields for commands that read the whole hash.
 const ALL_SPEC: Spec = Spec {
     arity: 2,
     flags: READONLY,
@@ -29,7 +30,7 @@ const ALL_SPEC: Spec = Spec {
 
 pub const HGET: DataCommand = Command::new(
     hget,
-    Spec { name: "hget", arity: 3, summary: "Returns the value of a hash's field.", syntax: "key field", ..GET_SPEC },
+    Spec { name: "hget", arity: 3, summary: "Returns the value of one hash field.", syntax: "key field", ..GET_SPEC },
 );
 
 fn hget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
@@ -46,7 +47,7 @@ pub const HMGET: DataCommand = Command::new(
     Spec {
         name: "hmget",
         arity: -3,
-        complexity: "O(N) for N fields asked for.",
+        complexity: "O(N) for N requested fields.",
         summary: "Returns the values of several fields of a hash.",
         syntax: "key field [field ...]",
         ..GET_SPEC
@@ -86,15 +87,15 @@ fn hgetall(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 
 pub const HKEYS: DataCommand = Command::new(
     |ks, call| list(ks, call, |call, field, _| reply_elem(call.reply, field)),
-    Spec { name: "hkeys", summary: "Returns all fields of a hash.", ..ALL_SPEC },
+    Spec { name: "hkeys", summary: "Lists the field names of a hash.", ..ALL_SPEC },
 );
 
 pub const HVALS: DataCommand = Command::new(
     |ks, call| list(ks, call, |call, _, value| reply_elem(call.reply, value)),
-    Spec { name: "hvals", summary: "Returns all values of a hash.", ..ALL_SPEC },
+    Spec { name: "hvals", summary: "Lists the field values of a hash, without the field names.", ..ALL_SPEC },
 );
 
-/// Replies with one half of each pair.
+/// Replies with either the field or the value of each pair, as chosen by `reply_half`.
 fn list(ks: &mut Keyspace, call: &mut Call<'_>, reply_half: impl Fn(&mut Call<'_>, Elem<'_>, Elem<'_>)) -> CmdResult {
     let Some(hash) = read(ks, call)? else {
         call.reply.array(0);
@@ -107,7 +108,13 @@ fn list(ks: &mut Keyspace, call: &mut Call<'_>, reply_half: impl Fn(&mut Call<'_
 
 pub const HLEN: DataCommand = Command::new(
     hlen,
-    Spec { name: "hlen", arity: 2, summary: "Tells how many fields a hash has.", syntax: "key", ..METADATA_SPEC },
+    Spec {
+        name: "hlen",
+        arity: 2,
+        summary: "Returns how many fields a hash contains.",
+        syntax: "key",
+        ..METADATA_SPEC
+    },
 );
 
 fn hlen(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
@@ -121,7 +128,7 @@ pub const HEXISTS: DataCommand = Command::new(
     Spec {
         name: "hexists",
         arity: 3,
-        summary: "Tells whether a hash has a field.",
+        summary: "Returns whether a hash contains a field.",
         syntax: "key field",
         ..METADATA_SPEC
     },
@@ -139,7 +146,7 @@ pub const HSTRLEN: DataCommand = Command::new(
         name: "hstrlen",
         arity: 3,
         since: "3.2.0",
-        summary: "Tells the length of a field's value.",
+        summary: "Returns the length in bytes of a hash field's value.",
         syntax: "key field",
         ..METADATA_SPEC
     },

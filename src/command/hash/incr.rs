@@ -1,8 +1,9 @@
-//! Counting in fields: HINCRBY, HINCRBYFLOAT.
+//! HINCRBY and HINCRBYFLOAT.
 //!
-//! *Invariant:* a sum of floats goes to AOF and replicas as the text it has here, so that nobody adds again on another
-//! machine. A field keeps its deadline while it is counted in. *Counterpart in C Redis:* `hincrbyCommand`,
-//! `hincrbyfloatCommand`.
+//! Invariants: HINCRBYFLOAT is propagated as a write of the resulting string, so that floating-point differences
+//! between machines cannot change the value. Incrementing a field keeps its TTL.
+//!
+//! Counterpart in C Redis: `hincrbyCommand`, `hincrbyfloatCommand`.
 
 use super::{HASH_SPEC, delete_expired_fields};
 use crate::base::longdouble::LongDouble;
@@ -27,7 +28,7 @@ pub const HINCRBY: DataCommand = Command::new(
     hincrby,
     Spec {
         name: "hincrby",
-        summary: "Adds a number to the integer in a field; a missing field counts as 0.",
+        summary: "Adds an integer to the value of a hash field. A missing field counts as 0.",
         syntax: "key field increment",
         ..COUNTER_SPEC
     },
@@ -56,7 +57,7 @@ pub const HINCRBYFLOAT: DataCommand = Command::new(
     Spec {
         name: "hincrbyfloat",
         since: "2.6.0",
-        summary: "Adds a number to the floating-point number in a field; a missing field counts as 0.",
+        summary: "Adds a floating-point number to the value of a hash field. A missing field counts as 0.",
         syntax: "key field increment:double",
         ..COUNTER_SPEC
     },

@@ -1,8 +1,9 @@
 //! HRANDFIELD.
 //!
-//! *Duty:* fields drawn with equal chances: one, some different ones, or (with a negative count) some that may repeat.
-//! *Does not know:* why a table draws fairly; see [`Table::random`](crate::ds::table::Table::random).
-//! *Counterpart in C Redis:* `hrandfieldCommand`.
+//! Selects fields uniformly at random: one field, several distinct fields or, with a negative count, several fields
+//! that may repeat. See [`Table::random`](crate::ds::table::Table::random) for why sampling a table is uniform.
+//!
+//! Counterpart in C Redis: `hrandfieldCommand`.
 
 use std::collections::HashSet;
 
@@ -24,14 +25,15 @@ pub const HRANDFIELD: DataCommand = Command::new(
         keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
         since: "6.2.0",
         complexity: "O(N) for N fields returned.",
-        summary: "Returns fields of a hash, drawn at random.",
+        summary: "Returns randomly chosen fields of a hash.",
         syntax: "key [(count [WITHVALUES]):options]",
         tips: &["nondeterministic_output"],
         ..HASH_SPEC
     },
 );
 
-/// A table with fewer fields than this times what is asked for is listed whole and drawn from the list.
+/// If a hash has fewer fields than this factor times the requested count, it is sampled in one full pass instead of by
+/// random lookups.
 const FULL_SCAN_FACTOR: usize = 3;
 
 type Pair<'a> = (Elem<'a>, Elem<'a>);
@@ -77,14 +79,14 @@ fn parse_count(call: &Call<'_>) -> Result<(i64, bool), CmdError> {
     }
 }
 
-/// Where drawn fields go.
+/// Writes the selected fields, and optionally their values, to the reply.
 struct Out<'a> {
     reply: &'a mut ReplyBuf,
     with_values: bool,
 }
 
 impl Out<'_> {
-    /// Pairs are nested in RESP3 and flat in RESP2.
+    /// Writes the array header. Field-value pairs are nested in RESP3 and flat in RESP2.
     fn open(&mut self, fields: usize) {
         let flat = self.with_values && self.reply.proto == Proto::Resp2;
         self.reply.array(if flat { 2 * fields } else { fields });
@@ -101,7 +103,7 @@ impl Out<'_> {
     }
 }
 
-/// `wanted` draws, each from the whole hash.
+/// Replies with `wanted` fields, sampled with replacement.
 fn sample_with_replacement(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Out<'_>) {
     out.open(wanted);
     if !hash.has_fast_random() && wanted > 1 {
@@ -121,14 +123,14 @@ fn sample_with_replacement(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out:
     }
 }
 
-/// `wanted` different fields, or all there are.
+/// Replies with `wanted` distinct fields, or with all fields if the hash has no more than that.
 fn sample_distinct(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Out<'_>) {
     let len = hash.len();
     out.open(wanted.min(len));
     if wanted >= len {
         hash.iter().for_each(|pair| out.put(pair));
     } else if !hash.has_fast_random() || wanted.saturating_mul(FULL_SCAN_FACTOR) > len {
-        // Each pair is taken with the chance (still wanted) : (still to come), which makes all choices equally likely.
+        // Selection sampling: taking each pair with probability `missing / left` makes all subsets equally likely.
         let (mut missing, mut left) = (wanted, len);
         for pair in hash.iter() {
             if rng.index(left) < missing {
@@ -144,7 +146,7 @@ fn sample_distinct(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Ou
         let mut drawn = HashSet::with_capacity(wanted);
         while drawn.len() < wanted {
             let pair = hash.random(rng).expect("a hash is never empty");
-            // A table's fields lie still while it is borrowed, so their addresses tell them apart.
+            // Fields do not move while the table is borrowed, so their addresses identify them.
             if drawn.insert(address(pair.0)) {
                 out.put(pair);
             }
@@ -155,6 +157,6 @@ fn sample_distinct(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Ou
 fn address(field: Elem<'_>) -> usize {
     match field {
         Elem::Str(bytes) => bytes.as_ptr() as usize,
-        Elem::Int(_) => unreachable!("a table keeps fields as texts"),
+        Elem::Int(_) => unreachable!("a hash table stores its fields as strings"),
     }
 }

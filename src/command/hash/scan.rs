@@ -1,8 +1,10 @@
 //! HSCAN.
 //!
-//! *Does not know:* how the cursor keeps its promise; see [`Table::scan`](crate::ds::table::Table::scan).
-//! *Invariant:* a small hash is handed out whole, and only fields are matched with the pattern.
-//! *Counterpart in C Redis:* `hscanCommand`.
+//! See [`Table::scan`](crate::ds::table::Table::scan) for the guarantees of the cursor.
+//!
+//! Invariants: a small hash is returned in a single call. MATCH applies only to fields, not to values.
+//!
+//! Counterpart in C Redis: `hscanCommand`.
 
 use super::{HASH_SPEC, read, reply_elem};
 use crate::call::{Call, CmdResult};
@@ -18,8 +20,8 @@ pub const HSCAN: DataCommand = Command::new(
         flags: READONLY,
         keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
         since: "2.8.0",
-        complexity: "O(1) for a call; O(N) for all the calls that visit N fields.",
-        summary: "Walks through the fields of a hash, some at each call.",
+        complexity: "O(1) per call; O(N) for a full iteration over N fields.",
+        summary: "Iterates incrementally over the fields of a hash, using a cursor.",
         syntax: "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
         tips: &["nondeterministic_output"],
         ..HASH_SPEC

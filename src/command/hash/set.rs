@@ -1,7 +1,8 @@
-//! Changing hashes: HSET, HMSET, HSETNX, HDEL.
+//! HSET, HMSET, HSETNX and HDEL.
 //!
-//! *Invariant:* a hash whose last field goes, goes with it. *Does not know:* the forms of a hash.
-//! *Counterpart in C Redis:* `hsetCommand`, `hsetnxCommand`, `hdelCommand`.
+//! Invariants: deleting the last field of a hash deletes the key.
+//!
+//! Counterpart in C Redis: `hsetCommand`, `hsetnxCommand`, `hdelCommand`.
 
 use super::{HASH_SPEC, REMOVED, SET_EVENT, delete_expired_fields};
 use crate::call::{Call, CmdError, CmdResult};
@@ -13,7 +14,7 @@ const SET_SPEC: Spec = Spec {
     arity: -4,
     flags: WRITE.or(DENYOOM).or(FAST),
     keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
-    complexity: "O(1) for each pair of a field and a value.",
+    complexity: "O(1) per field-value pair.",
     syntax: "key field value [field value ...]",
     ..HASH_SPEC
 };
@@ -22,7 +23,7 @@ pub const HSET: DataCommand = Command::new(
     hset,
     Spec {
         name: "hset",
-        summary: "Gives fields of a hash their values; tells how many of them are new.",
+        summary: "Sets the values of hash fields and returns the number of new fields.",
         history: &[("4.0.0", "Accepts multiple `field` and `value` arguments.")],
         ..SET_SPEC
     },
@@ -38,7 +39,7 @@ pub const HMSET: DataCommand = Command::new(
     hmset,
     Spec {
         name: "hmset",
-        summary: "Gives fields of a hash their values.",
+        summary: "Sets the values of hash fields.",
         deprecated: Some(("4.0.0", "`HSET` with multiple field-value pairs")),
         ..SET_SPEC
     },
@@ -50,7 +51,7 @@ fn hmset(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Sets all the pairs that were given; returns how many fields are new.
+/// Sets all field-value pairs of the request and returns the number of new fields.
 fn set_pairs(ks: &mut Keyspace, call: &mut Call<'_>, name: &'static str) -> Result<i64, CmdError> {
     if call.args.len() % 2 == 1 {
         return Err(CmdError::Arity(name.into()));
@@ -75,7 +76,7 @@ pub const HSETNX: DataCommand = Command::new(
         arity: 4,
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::INSERT))],
         complexity: "O(1)",
-        summary: "Gives a field of a hash its value, unless it has one.",
+        summary: "Sets a hash field if it does not exist yet.",
         syntax: "key field value",
         ..SET_SPEC
     },
@@ -104,7 +105,7 @@ pub const HDEL: DataCommand = Command::new(
         flags: WRITE.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::DELETE))],
         complexity: "O(N) for N fields to be removed.",
-        summary: "Removes fields from a hash, and the hash with its last field.",
+        summary: "Removes fields from a hash. The key is deleted when the hash becomes empty.",
         syntax: "key field [field ...]",
         history: &[("2.4.0", "Accepts multiple `field` arguments.")],
         ..HASH_SPEC

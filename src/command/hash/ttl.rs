@@ -1,7 +1,9 @@
-//! Asking for the deadlines of fields: HTTL, HPTTL, HEXPIRETIME, HPEXPIRETIME; and taking them away: HPERSIST.
+//! HTTL, HPTTL, HEXPIRETIME, HPEXPIRETIME and HPERSIST: reading and removing the expire time of hash fields.
 //!
-//! *Invariant:* a field that is not there answers -2, one without a deadline -1, and a key that is not there has no
-//! fields. *Counterpart in C Redis:* `httlGenericCommand`, `hpersistCommand` of 7.4.
+//! Invariants: the reply is -2 for a missing field and -1 for a field without a TTL. A missing key is treated as an
+//! empty hash.
+//!
+//! Counterpart in C Redis: `httlGenericCommand` and `hpersistCommand` in Redis 7.4.
 
 use super::fields::{NOT_POSITIVE, parse_fields};
 use super::{HASH_SPEC, PERSISTED, delete_expired_fields, read};
@@ -20,7 +22,7 @@ const TTL_SPEC: Spec = Spec {
     flags: READONLY.or(FAST),
     keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
     since: "7.4.0",
-    complexity: "O(N) for N fields asked for.",
+    complexity: "O(N) for N given fields.",
     syntax: "key FIELDS numfields field [field ...]",
     ..HASH_SPEC
 };
@@ -29,7 +31,7 @@ pub const HTTL: DataCommand = Command::new(
     |ks, call| reply_field_ttls(ks, call, |at, now| (at.since(now) + 999) / 1000),
     Spec {
         name: "httl",
-        summary: "Tells in how many seconds fields of a hash expire.",
+        summary: "Returns the remaining TTL of hash fields in seconds.",
         tips: &["nondeterministic_output"],
         ..TTL_SPEC
     },
@@ -39,7 +41,7 @@ pub const HPTTL: DataCommand = Command::new(
     |ks, call| reply_field_ttls(ks, call, |at, now| at.since(now)),
     Spec {
         name: "hpttl",
-        summary: "Tells in how many milliseconds fields of a hash expire.",
+        summary: "Returns the remaining TTL of hash fields in milliseconds.",
         tips: &["nondeterministic_output"],
         ..TTL_SPEC
     },
@@ -47,12 +49,16 @@ pub const HPTTL: DataCommand = Command::new(
 
 pub const HEXPIRETIME: DataCommand = Command::new(
     |ks, call| reply_field_ttls(ks, call, |at, _| (at.0 + 999) / 1000),
-    Spec { name: "hexpiretime", summary: "Tells when fields of a hash expire, as Unix seconds.", ..TTL_SPEC },
+    Spec { name: "hexpiretime", summary: "Returns the Unix time in seconds at which hash fields expire.", ..TTL_SPEC },
 );
 
 pub const HPEXPIRETIME: DataCommand = Command::new(
     |ks, call| reply_field_ttls(ks, call, |at, _| at.0),
-    Spec { name: "hpexpiretime", summary: "Tells when fields of a hash expire, as Unix milliseconds.", ..TTL_SPEC },
+    Spec {
+        name: "hpexpiretime",
+        summary: "Returns the Unix time in milliseconds at which hash fields expire.",
+        ..TTL_SPEC
+    },
 );
 
 fn reply_field_ttls(ks: &mut Keyspace, call: &mut Call<'_>, convert: fn(Millis, Millis) -> i64) -> CmdResult {
@@ -77,7 +83,7 @@ pub const HPERSIST: DataCommand = Command::new(
         arity: -5,
         flags: WRITE.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
-        summary: "Takes the deadlines of fields of a hash away.",
+        summary: "Removes the TTL of hash fields so that they no longer expire.",
         ..TTL_SPEC
     },
 );

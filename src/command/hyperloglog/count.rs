@@ -1,8 +1,9 @@
-//! Counting different elements: PFADD, PFCOUNT, PFMERGE.
+//! PFADD, PFCOUNT and PFMERGE: estimating the number of distinct elements.
 //!
-//! *Invariants:* an estimate is kept in the string until a register changes. To keep one is a change of the data set,
-//! though PFCOUNT reads: replicas and the append only file get the same bytes by running it too.
-//! *Counterpart in C Redis:* `pfaddCommand`, `pfcountCommand`, `pfmergeCommand`.
+//! Invariants: the estimate is cached in the string until a register changes. Caching it modifies the dataset, so
+//! PFCOUNT is propagated although it is a read command. Replicas and the AOF then have the same bytes.
+//!
+//! Counterpart in C Redis: `pfaddCommand`, `pfcountCommand`, `pfmergeCommand`.
 
 use super::{ADDED, HLL_SPEC, hll_of};
 use crate::call::{Call, CmdResult};
@@ -18,7 +19,7 @@ pub const PFADD: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM).or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::INSERT))],
         complexity: "O(1) to add every element.",
-        summary: "Counts elements into a HyperLogLog, making it if there is none.",
+        summary: "Records elements in a HyperLogLog, creating the key if needed.",
         syntax: "key [element [element ...]]",
         ..HLL_SPEC
     },
@@ -28,7 +29,8 @@ fn pfadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
     let sparse_max = ks.settings.limits.hll_sparse_max_bytes;
     let elements = call.args.from(2);
-    // An element before one that meets nonsense stays counted in: the value is lost anyhow.
+    // If the value turns out to be corrupt, the elements already added are not rolled back, since the value is unusable
+    // anyway.
     let add_all = |hll: &mut Vec<u8>| -> Result<u64, Corrupt> {
         let mut changes = 0;
         for element in elements {
@@ -67,7 +69,7 @@ pub const PFCOUNT: DataCommand = Command::new(
         flags: READONLY.or(MAY_REPLICATE),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RW.or(KeyFlags::ACCESS))],
         complexity: "O(1) with a very small average constant time when called with a single key. O(N) with N being the number of keys, and much bigger constant times, when called with multiple keys.",
-        summary: "Estimates how many different elements one or several HyperLogLogs have seen together.",
+        summary: "Estimates the number of distinct elements in the union of one or more HyperLogLogs.",
         syntax: "key [key ...]",
         ..HLL_SPEC
     },
@@ -94,8 +96,9 @@ fn pfcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let estimate = match cached {
         Some(estimate) if !is_embstr => estimate,
         _ => {
-            let mut entry = ks.write(key, call).expect("it was read just now");
-            // Whoever counts gets the string a buffer of its own, which OBJECT ENCODING shows, even if nothing changes.
+            let mut entry = ks.write(key, call).expect("the key was just read");
+            // PFCOUNT moves the string to its own buffer even if nothing changes, which is visible through OBJECT
+            // ENCODING.
             let counted = entry.edit_string(|bytes| match cached {
                 Some(_) => Ok(None),
                 None => hll::count(bytes).map(|estimate| {
@@ -104,7 +107,7 @@ fn pfcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
                 }),
             })?;
             let Some(estimate) = counted else {
-                call.reply.int(cached.expect("nothing was counted") as i64);
+                call.reply.int(cached.expect("counting is skipped only if the estimate is cached") as i64);
                 return Ok(());
             };
             call.fx.dirty += 1;
@@ -127,7 +130,7 @@ pub const PFMERGE: DataCommand = Command::new(
             KeySpec::range(2, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS)),
         ],
         complexity: "O(N) to merge N HyperLogLogs, but with high constant times.",
-        summary: "Makes a HyperLogLog that has seen what it and others have seen.",
+        summary: "Merges HyperLogLogs into a destination key, including the destination's current contents.",
         syntax: "destkey sourcekey [sourcekey ...]",
         ..HLL_SPEC
     },

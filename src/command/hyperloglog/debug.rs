@@ -1,7 +1,8 @@
-//! Looks inside: PFDEBUG, PFSELFTEST.
+//! PFDEBUG and PFSELFTEST.
 //!
-//! *Invariant:* a conversion to the dense form is a change that replicas follow, but no event.
-//! *Counterpart in C Redis:* `pfdebugCommand`, `pfselftestCommand`.
+//! Invariants: a conversion to the dense encoding is propagated but emits no keyspace event.
+//!
+//! Counterpart in C Redis: `pfdebugCommand`, `pfselftestCommand`.
 
 use super::{HLL_SPEC, hll_of};
 use crate::base::rng::Rng;
@@ -18,7 +19,7 @@ pub const PFDEBUG: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM).or(ADMIN),
         keys: &[KeySpec::one(2, KeyFlags::RW.or(KeyFlags::ACCESS))],
         complexity: "N/A",
-        summary: "Shows or converts the inner form of a HyperLogLog.",
+        summary: "Inspects or converts the internal encoding of a HyperLogLog.",
         syntax: "subcommand key",
         ..HLL_SPEC
     },
@@ -71,7 +72,7 @@ pub const PFSELFTEST: DataCommand = Command::new(
         arity: 1,
         flags: ADMIN,
         complexity: "N/A",
-        summary: "Tests the registers and the estimates of HyperLogLogs, which takes seconds.",
+        summary: "Runs a self-test of the HyperLogLog registers and estimator. Takes several seconds.",
         ..HLL_SPEC
     },
 );
@@ -87,7 +88,7 @@ fn failed(reason: String) -> CmdError {
     CmdError::text(format!("ERR TESTFAILED {reason}"))
 }
 
-/// Each register keeps its value while its neighbours get theirs.
+/// Checks that writing a register does not change its neighbours.
 fn test_registers(rng: &mut Rng) -> CmdResult {
     const CYCLES: usize = 1000;
     let mut packed = vec![0; DENSE_LEN - HEADER];
@@ -107,7 +108,7 @@ fn test_registers(rng: &mut Rng) -> CmdResult {
     Ok(())
 }
 
-/// Estimates at powers of ten are about right, and the same in both forms.
+/// Checks that the estimates at powers of ten are within tolerance and equal in both encodings.
 fn test_estimates(rng: &mut Rng, sparse_max: usize) -> CmdResult {
     const LAST: u64 = 10_000_000;
     let relative_error = 1.04 / (REGISTERS as f64).sqrt();
@@ -129,7 +130,7 @@ fn test_estimates(rng: &mut Rng, sparse_max: usize) -> CmdResult {
         if hll::count(&growing)? != estimate {
             return Err(failed("dense/sparse disagree".into()));
         }
-        // Two of ten elements in one register are not so rare.
+        // Among ten elements, two can plausibly collide in one register.
         let tolerated = if n == 10 { 1 } else { (relative_error * 6.0 * n as f64).ceil() as u64 };
         let error = n.abs_diff(estimate);
         if error > tolerated {

@@ -1,6 +1,6 @@
-//! Changing what is inside a list: LSET, LINSERT, LREM, LTRIM.
+//! LSET, LINSERT, LREM and LTRIM: modifying elements anywhere in a list.
 //!
-//! *Counterpart in C Redis:* `lsetCommand`, `linsertCommand`, `lremCommand`, `ltrimCommand`.
+//! Counterpart in C Redis: `lsetCommand`, `linsertCommand`, `lremCommand`, `ltrimCommand`.
 
 use super::{clip, discard, notify_removed};
 use crate::call::{Call, Class, CmdError, CmdResult, Event};
@@ -22,8 +22,9 @@ pub const LSET: DataCommand = Command::new(
         name: "lset",
         flags: WRITE.or(DENYOOM),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
-        complexity: "O(N) for N elements on the way from the nearer end, node by node; O(1) for the first and the last.",
-        summary: "Puts another element in the place of the one at an index of a list.",
+        complexity: "O(N) for N elements between the index and the nearer end, skipped node by node; O(1) for the first \
+                     and last elements.",
+        summary: "Replaces the element at a given index of a list.",
         syntax: "key index element",
         ..EDIT
     },
@@ -55,8 +56,8 @@ pub const LINSERT: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::INSERT))],
         since: "2.2.0",
-        complexity: "O(N) for N elements in front of the pivot.",
-        summary: "Inserts an element beside another one of a list.",
+        complexity: "O(N) for N elements before the pivot.",
+        summary: "Inserts an element into a list next to the first occurrence of a pivot element.",
         syntax: "key <BEFORE|AFTER> pivot element",
         ..EDIT
     },
@@ -91,7 +92,7 @@ pub const LREM: DataCommand = Command::new(
         name: "lrem",
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::DELETE))],
         complexity: "O(N+M) for a list of N elements of which M are removed.",
-        summary: "Removes elements that are equal to a given one from a list.",
+        summary: "Removes occurrences of a given element from a list.",
         syntax: "key count element",
         ..EDIT
     },
@@ -121,7 +122,7 @@ pub const LTRIM: DataCommand = Command::new(
         name: "ltrim",
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::DELETE))],
         complexity: "O(N) for N elements that are removed.",
-        summary: "Removes the elements outside a range from a list.",
+        summary: "Trims a list to a range of indices, removing all other elements.",
         syntax: "key start stop",
         ..EDIT
     },

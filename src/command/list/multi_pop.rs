@@ -1,8 +1,9 @@
-//! From the first of several lists that there is: LMPOP, BLMPOP, BLPOP, BRPOP.
+//! LMPOP, BLMPOP, BLPOP and BRPOP: popping from the first non-empty list among several keys.
 //!
-//! *Duty:* find the list, pop, and say in the stream what was popped where; the blocking ones wait for any of the
-//! lists and, when they run again, take from the one that is ready.
-//! *Counterpart in C Redis:* `blockingPopGenericCommand`, `mpopGenericCommand`, `serveClientBlockedOnList`.
+//! Each command is propagated as an LPOP or RPOP of the list that it popped from. The blocking commands wait for any of
+//! the keys and, when they run again, pop from the key that became ready.
+//!
+//! Counterpart in C Redis: `blockingPopGenericCommand`, `mpopGenericCommand`, `serveClientBlockedOnList`.
 
 use super::{end_arg, notify_removed, pop_into_reply, pop_name, popped};
 use crate::base::num;
@@ -28,12 +29,20 @@ const BPOP_SPEC: Spec = Spec {
 
 pub const BLPOP: DataCommand = Command::new(
     |ks, call| blocking_pop(ks, call, End::Left),
-    Spec { name: "blpop", summary: "Takes the first element off a list, waiting for one if need be.", ..BPOP_SPEC },
+    Spec {
+        name: "blpop",
+        summary: "Pops the head of the first non-empty list, blocking until an element is available.",
+        ..BPOP_SPEC
+    },
 );
 
 pub const BRPOP: DataCommand = Command::new(
     |ks, call| blocking_pop(ks, call, End::Right),
-    Spec { name: "brpop", summary: "Takes the last element off a list, waiting for one if need be.", ..BPOP_SPEC },
+    Spec {
+        name: "brpop",
+        summary: "Pops the tail of the first non-empty list, blocking until an element is available.",
+        ..BPOP_SPEC
+    },
 );
 
 fn blocking_pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
@@ -63,7 +72,7 @@ const MPOP_SPEC: Spec = Spec {
     acl: Categories::LIST,
     group: Group::List,
     since: "7.0.0",
-    complexity: "O(N+M) for N keys and M elements taken.",
+    complexity: "O(N+M) for N keys and M popped elements.",
     ..Spec::BASE
 };
 
@@ -74,7 +83,7 @@ pub const LMPOP: DataCommand = Command::new(
         arity: -4,
         flags: WRITE.or(MOVABLEKEYS),
         keys: &[KeySpec::numkeys(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
-        summary: "Takes elements off the first list that there is.",
+        summary: "Pops elements from the first non-empty list.",
         syntax: "numkeys key [key ...] <LEFT|RIGHT> [COUNT count]",
         ..MPOP_SPEC
     },
@@ -95,7 +104,7 @@ pub const BLMPOP: DataCommand = Command::new(
         arity: -5,
         flags: WRITE.or(BLOCKING).or(MOVABLEKEYS),
         keys: &[KeySpec::numkeys(2, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
-        summary: "Takes elements off the first list that there is, waiting for one if need be.",
+        summary: "Pops elements from the first non-empty list, blocking until one is available.",
         syntax: "timeout numkeys key [key ...] <LEFT|RIGHT> [COUNT count]",
         ..MPOP_SPEC
     },
@@ -111,7 +120,7 @@ fn blmpop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// What LMPOP and BLMPOP ask for.
+/// The parsed arguments of LMPOP and BLMPOP.
 struct MpopArgs {
     first_key: usize,
     keys: usize,
@@ -120,7 +129,7 @@ struct MpopArgs {
 }
 
 impl MpopArgs {
-    /// Reads the arguments from the number of keys on.
+    /// Parses the arguments starting at `numkeys`.
     fn parse(call: &Call<'_>, numkeys_at: usize) -> Result<MpopArgs, CmdError> {
         let above_zero = |arg: &[u8], error| match num::parse_i64(arg) {
             Some(n) if n > 0 => Ok(n as usize),
@@ -146,7 +155,8 @@ impl MpopArgs {
         Ok(MpopArgs { first_key: numkeys_at + 1, keys, end, count: count.unwrap_or(1) })
     }
 
-    /// Takes from the first list that there is and answers with key and elements. `false`: there is none.
+    /// Pops from the first existing list and replies with its key and the elements. Returns false if none of the lists
+    /// exists.
     fn try_pop(&self, ks: &mut Keyspace, call: &mut Call<'_>) -> Result<bool, CmdError> {
         for key in call.args.from(self.first_key).take(self.keys) {
             if !call.may_serve_from(key) {

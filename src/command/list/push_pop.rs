@@ -1,6 +1,6 @@
-//! Push and pop: LPUSH, RPUSH, LPUSHX, RPUSHX, LPOP, RPOP.
+//! Pushing and popping: LPUSH, RPUSH, LPUSHX, RPUSHX, LPOP and RPOP.
 //!
-//! *Counterpart in C Redis:* `pushGenericCommand`, `popGenericCommand`.
+//! Counterpart in C Redis: `pushGenericCommand`, `popGenericCommand`.
 
 use super::{notify_removed, pop_into_reply, popped, pushed};
 use crate::base::num;
@@ -16,7 +16,7 @@ const PUSH_SPEC: Spec = Spec {
     keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::INSERT))],
     acl: Categories::LIST,
     group: Group::List,
-    complexity: "O(1) for each element, wherever the list stands: N elements take O(N).",
+    complexity: "O(1) per element regardless of the list's length, so O(N) for N elements.",
     syntax: "key element [element ...]",
     history: &[("2.4.0", "Accepts multiple `element` arguments.")],
     ..Spec::BASE
@@ -24,20 +24,12 @@ const PUSH_SPEC: Spec = Spec {
 
 pub const LPUSH: DataCommand = Command::new(
     |ks, call| push(ks, call, End::Left),
-    Spec {
-        name: "lpush",
-        summary: "Puts elements at the head of a list, making the list if there is none.",
-        ..PUSH_SPEC
-    },
+    Spec { name: "lpush", summary: "Adds elements to the head of a list, creating the key if needed.", ..PUSH_SPEC },
 );
 
 pub const RPUSH: DataCommand = Command::new(
     |ks, call| push(ks, call, End::Right),
-    Spec {
-        name: "rpush",
-        summary: "Puts elements at the tail of a list, making the list if there is none.",
-        ..PUSH_SPEC
-    },
+    Spec { name: "rpush", summary: "Adds elements to the tail of a list, creating the key if needed.", ..PUSH_SPEC },
 );
 
 fn push(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
@@ -58,12 +50,20 @@ const PUSHX_SPEC: Spec =
 
 pub const LPUSHX: DataCommand = Command::new(
     |ks, call| push_if_exists(ks, call, End::Left),
-    Spec { name: "lpushx", summary: "Puts elements at the head of a list if there is one.", ..PUSHX_SPEC },
+    Spec {
+        name: "lpushx",
+        summary: "Adds elements to the head of a list only if the list already exists.",
+        ..PUSHX_SPEC
+    },
 );
 
 pub const RPUSHX: DataCommand = Command::new(
     |ks, call| push_if_exists(ks, call, End::Right),
-    Spec { name: "rpushx", summary: "Puts elements at the tail of a list if there is one.", ..PUSHX_SPEC },
+    Spec {
+        name: "rpushx",
+        summary: "Adds elements to the tail of a list only if the list already exists.",
+        ..PUSHX_SPEC
+    },
 );
 
 fn push_if_exists(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
@@ -87,7 +87,7 @@ const POP_SPEC: Spec = Spec {
     keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
     acl: Categories::LIST,
     group: Group::List,
-    complexity: "O(N) for N elements taken.",
+    complexity: "O(N) for N popped elements.",
     syntax: "key [count@6.2.0]",
     history: &[("6.2.0", "Added the `count` argument.")],
     ..Spec::BASE
@@ -95,12 +95,12 @@ const POP_SPEC: Spec = Spec {
 
 pub const LPOP: DataCommand = Command::new(
     |ks, call| pop(ks, call, End::Left),
-    Spec { name: "lpop", summary: "Takes the first elements off a list.", ..POP_SPEC },
+    Spec { name: "lpop", summary: "Removes and returns elements from the head of a list.", ..POP_SPEC },
 );
 
 pub const RPOP: DataCommand = Command::new(
     |ks, call| pop(ks, call, End::Right),
-    Spec { name: "rpop", summary: "Takes the last elements off a list.", ..POP_SPEC },
+    Spec { name: "rpop", summary: "Removes and returns elements from the tail of a list.", ..POP_SPEC },
 );
 
 fn pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {

@@ -1,6 +1,6 @@
-//! Looking into a list: LLEN, LRANGE, LINDEX, LPOS.
+//! Read-only list commands: LLEN, LRANGE, LINDEX and LPOS.
 //!
-//! *Counterpart in C Redis:* `llenCommand`, `addListRangeReply`, `lindexCommand`, `lposCommand`.
+//! Counterpart in C Redis: `llenCommand`, `addListRangeReply`, `lindexCommand`, `lposCommand`.
 
 use std::ops::ControlFlow;
 
@@ -29,7 +29,7 @@ pub const LLEN: DataCommand = Command::new(
         flags: READONLY.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         complexity: "O(1)",
-        summary: "Tells the length of a list.",
+        summary: "Returns how many elements a list contains.",
         syntax: "key",
         ..READ_SPEC
     },
@@ -46,8 +46,9 @@ pub const LRANGE: DataCommand = Command::new(
     Spec {
         name: "lrange",
         arity: 4,
-        complexity: "O(S+N) for N elements; S is the way to the first of them, from the nearer end and node by node.",
-        summary: "Returns a range of a list's elements.",
+        complexity: "O(S+N) for N returned elements, where S is the distance from the nearer end to the first of them, \
+                     skipped node by node.",
+        summary: "Returns the elements of a list within a range of indices.",
         syntax: "key start stop",
         ..READ_SPEC
     },
@@ -65,7 +66,7 @@ fn lrange(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Replies with `count` elements from `start` on.
+/// Replies with `count` elements, starting at index `start`.
 fn reply_range(call: &mut Call<'_>, list: ListRef<'_>, start: usize, count: usize) {
     let (mut index, end) = (start, start + count);
     if count == 0 {
@@ -88,8 +89,9 @@ pub const LINDEX: DataCommand = Command::new(
     Spec {
         name: "lindex",
         arity: 3,
-        complexity: "O(N) for N elements on the way from the nearer end, node by node; O(1) for the first and the last.",
-        summary: "Returns the element at an index of a list.",
+        complexity: "O(N) for N elements between the index and the nearer end, skipped node by node; O(1) for the first \
+                     and last elements.",
+        summary: "Returns the element at a given index of a list.",
         syntax: "key index",
         ..READ_SPEC
     },
@@ -116,8 +118,8 @@ pub const LPOS: DataCommand = Command::new(
         name: "lpos",
         arity: -3,
         since: "6.0.6",
-        complexity: "O(N) for N elements that are compared; O(1) if the search ends near the end where it began.",
-        summary: "Tells at which indices of a list an element stands.",
+        complexity: "O(N) for N compared elements; O(1) if the match is close to the end where the search starts.",
+        summary: "Returns the indices at which an element occurs in a list.",
         syntax: "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
         ..READ_SPEC
     },
@@ -125,12 +127,12 @@ pub const LPOS: DataCommand = Command::new(
 
 /// The options of LPOS.
 struct Search {
-    /// How many matches are passed over.
+    /// The number of matches to skip.
     skip: u64,
     from: End,
-    /// How many matches are wanted, 0 for all; none: one, answered without an array.
+    /// The number of matches to return, or 0 for all. With `None`, the reply is a single index instead of an array.
     count: Option<u64>,
-    /// How many elements are compared, 0 for all.
+    /// The maximum number of elements to compare, or 0 for no limit.
     max_len: u64,
 }
 
@@ -146,7 +148,7 @@ impl Search {
             };
             if call.args.is(i, "RANK") {
                 let rank = call.args.int(i + 1)?;
-                // As since 7.2: the number without its sign would be none.
+                // As in Redis 7.2 and later, reject `i64::MIN`, whose absolute value does not fit in an `i64`.
                 if rank == i64::MIN {
                     return Err(CmdError::Fixed(
                         "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
@@ -172,7 +174,7 @@ impl Search {
         Ok(search)
     }
 
-    /// Tells `found` the index of each match, until it breaks.
+    /// Calls `found` with the index of each match until it returns `Break`.
     fn run(&self, list: ListRef<'_>, element: &[u8], mut found: impl FnMut(usize) -> ControlFlow<()>) {
         let (needle, len) = (Needle::new(element), list.len());
         let max = if self.max_len == 0 { len as u64 } else { self.max_len.min(len as u64) };

@@ -1,7 +1,9 @@
-//! From one list to another: LMOVE, RPOPLPUSH, BLMOVE, BRPOPLPUSH.
+//! LMOVE, RPOPLPUSH, BLMOVE and BRPOPLPUSH.
 //!
-//! *Duty:* an element leaves one end of a list and arrives at an end of another, or of the same, in one step; the
-//! blocking ones wait for the first list. *Counterpart in C Redis:* `lmoveGenericCommand`, `blmoveGenericCommand`.
+//! Each command atomically pops an element from one list and pushes it to another list, or to the same one. The
+//! blocking commands wait for the source list.
+//!
+//! Counterpart in C Redis: `lmoveGenericCommand`, `blmoveGenericCommand`.
 
 use super::{end_arg, popped, pushed};
 use crate::base::millis::Millis;
@@ -32,7 +34,7 @@ pub const LMOVE: DataCommand = Command::new(
         name: "lmove",
         arity: 5,
         since: "6.2.0",
-        summary: "Moves an element from an end of one list to an end of another.",
+        summary: "Moves an element from either end of one list to either end of another.",
         syntax: "source destination <LEFT|RIGHT> <LEFT|RIGHT>",
         ..TRANSFER
     },
@@ -72,7 +74,8 @@ pub const BLMOVE: DataCommand = Command::new(
         name: "blmove",
         arity: 6,
         since: "6.2.0",
-        summary: "Moves an element from an end of one list to an end of another, waiting for one if need be.",
+        summary: "Moves an element from either end of one list to either end of another, blocking until an element is \
+                  available.",
         syntax: "source destination <LEFT|RIGHT> <LEFT|RIGHT> timeout",
         ..BLOCKING_TRANSFER
     },
@@ -95,7 +98,7 @@ pub const BRPOPLPUSH: DataCommand = Command::new(
         name: "brpoplpush",
         arity: 4,
         since: "2.2.0",
-        summary: "Moves the last element of a list to the head of another, waiting for one if need be.",
+        summary: "Moves the last element of a list to the head of another, blocking until an element is available.",
         syntax: "source destination timeout",
         history: &[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")],
         deprecated: Some(("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")),
@@ -118,7 +121,7 @@ fn wait(call: &mut Call<'_>, deadline: Option<Millis>) {
     call.block_on(BlockOn::new(WaitFor::List, source, deadline).or_null());
 }
 
-/// Moves an element and answers with it. `false`: there is none, and no answer.
+/// Moves an element and replies with it. Returns false, without replying, if the source list does not exist.
 fn transfer(ks: &mut Keyspace, call: &mut Call<'_>, from: End, to: End) -> Result<bool, CmdError> {
     let (source, destination) = (call.arg(1), call.arg(2));
     if !ks.exists_for_write::<List>(source, call)? {
@@ -126,12 +129,12 @@ fn transfer(ks: &mut Keyspace, call: &mut Call<'_>, from: End, to: End) -> Resul
     }
     let same = source == destination;
     if !same {
-        // Looked at before anything moves: nothing may be lost to a key of another type.
+        // Check the destination's type before popping, so that a WRONGTYPE error does not lose the element.
         ks.exists_for_write::<List>(destination, call)?;
     }
     let limits = ks.settings.limits;
-    let mut list = ks.write_typed::<List>(source, call)?.expect("it was there just now");
-    let element = list.pop(from, |elem| elem.to_vec()).expect("an empty list is no key");
+    let mut list = ks.write_typed::<List>(source, call)?.expect("the source key was just looked up");
+    let element = list.pop(from, |elem| elem.to_vec()).expect("a stored list is never empty");
     if same {
         list.push(to, &element, &limits);
     }

@@ -1,8 +1,9 @@
-//! Several sets: SINTER, SINTERCARD, SUNION, SDIFF and their STORE forms.
+//! Set algebra: SINTER, SINTERCARD, SUNION, SDIFF and their STORE variants.
 //!
-//! *Invariants:* all sources are looked up, and found to be sets, before anything is done; a target that is one of
-//! the sources is written only when the result is whole. A result begins as a set of integers and becomes what its
-//! members ask for. *Counterpart in C Redis:* `sinterGenericCommand`, `sunionDiffGenericCommand`.
+//! Invariants: all source keys are looked up and type-checked first. The destination, which may also be a source, is
+//! written only after the result is complete. A result starts as an intset and is converted as its members require.
+//!
+//! Counterpart in C Redis: `sinterGenericCommand`, `sunionDiffGenericCommand`.
 
 use super::{SET_SPEC, drop_set, read_sets, reply_member, reply_set, store};
 use crate::base::num;
@@ -96,7 +97,7 @@ pub const SINTERCARD: DataCommand = Command::new(
         keys: &[KeySpec::numkeys(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
         since: "7.0.0",
         complexity: INTERSECTION,
-        summary: "Tells how many members several sets have in common, up to a limit.",
+        summary: "Returns the number of members that several sets have in common, up to an optional limit.",
         syntax: "numkeys key [key ...] [LIMIT limit]",
         ..SET_SPEC
     },
@@ -130,14 +131,15 @@ fn sintercard(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Calls `visit` for each member that all sets have, until it says `false`. A missing set has none.
+/// Calls `visit` for each member of the intersection until it returns false. A missing set counts as empty.
 fn intersect<'a>(sets: Vec<Option<SetRef<'a>>>, limits: &Limits, mut visit: impl FnMut(Elem<'a>) -> bool) {
     let Some(mut sets) = sets.into_iter().collect::<Option<Vec<_>>>() else {
         return;
     };
-    // The fewest candidates, and of the others first those that are likely to lack them.
+    // Iterate over the smallest set, and probe the smaller sets first because they are the most likely to lack a
+    // member.
     sets.sort_by_key(|set| set.len());
-    let (first, others) = sets.split_first().expect("there is a key at least");
+    let (first, others) = sets.split_first().expect("the request has at least one key");
     let others = others.iter().filter(|set| !set.ptr_eq(*first));
     let mut others: Vec<Lookup<'a>> = others.map(|set| Lookup::new(*set, first.len(), limits.seed)).collect();
     for member in first.iter() {
@@ -150,32 +152,44 @@ fn intersect<'a>(sets: Vec<Option<SetRef<'a>>>, limits: &Limits, mut visit: impl
 
 pub const SUNION: DataCommand = Command::new(
     |ks, call| collect(ks, call, union),
-    Spec { name: "sunion", summary: "Returns the members that any of several sets has.", ..READ_SPEC },
+    Spec { name: "sunion", summary: "Returns the members that are in at least one of the given sets.", ..READ_SPEC },
 );
 
 pub const SUNIONSTORE: DataCommand = Command::new(
     |ks, call| collect_and_store(ks, call, union, Event::new(Class::SET, "sunionstore")),
-    Spec { name: "sunionstore", summary: "Stores the members that any of several sets has.", ..STORE_SPEC },
+    Spec {
+        name: "sunionstore",
+        summary: "Stores the members that are in at least one of the given sets.",
+        ..STORE_SPEC
+    },
 );
 
 pub const SDIFF: DataCommand = Command::new(
     |ks, call| collect(ks, call, difference),
-    Spec { name: "sdiff", summary: "Returns the members of a set that none of several others has.", ..READ_SPEC },
+    Spec {
+        name: "sdiff",
+        summary: "Returns the members of the first set that are in none of the other sets.",
+        ..READ_SPEC
+    },
 );
 
 pub const SDIFFSTORE: DataCommand = Command::new(
     |ks, call| collect_and_store(ks, call, difference, Event::new(Class::SET, "sdiffstore")),
-    Spec { name: "sdiffstore", summary: "Stores the members of a set that none of several others has.", ..STORE_SPEC },
+    Spec {
+        name: "sdiffstore",
+        summary: "Stores the members of the first set that are in none of the other sets.",
+        ..STORE_SPEC
+    },
 );
 
-/// What became of several sets.
+/// The result of a union or a difference.
 enum Combined<'a> {
-    /// Members, none of them twice.
+    /// Distinct members, borrowed from the source sets.
     Members(Vec<Elem<'a>>),
     Set(Set),
 }
 
-/// Makes one set of several.
+/// A set operation: union or difference.
 type Combine = for<'a> fn(&[Option<SetRef<'a>>], &Limits) -> Combined<'a>;
 
 fn combined<'a>(
@@ -236,7 +250,7 @@ fn difference<'a>(sources: &[Option<SetRef<'a>>], limits: &Limits) -> Combined<'
     let probes = first.len() * (others.len() + 1) / 2;
     let members = first.len() + others.iter().map(|set| set.len()).sum::<usize>();
     if probes <= members {
-        // Look each member up in all the others, in the largest first.
+        // Look up each member in the other sets, largest set first.
         others.sort_by_key(|set| std::cmp::Reverse(set.len()));
         let mut others: Vec<_> = others.into_iter().map(|set| Lookup::new(set, first.len(), limits.seed)).collect();
         let mut members = Vec::new();
@@ -248,7 +262,7 @@ fn difference<'a>(sources: &[Option<SetRef<'a>>], limits: &Limits) -> Combined<'
         }
         Combined::Members(members)
     } else {
-        // Take the members of all the others out of a copy.
+        // Copy the first set and remove the members of the other sets from the copy.
         let mut result = Set::default();
         first.iter().for_each(|member| _ = result.insert_elem(member, limits));
         let mut digits = Default::default();

@@ -1,6 +1,6 @@
-//! Members of one set: SADD, SREM, SMOVE, SISMEMBER, SMISMEMBER, SCARD, SMEMBERS.
+//! Commands on set members: SADD, SREM, SMOVE, SISMEMBER, SMISMEMBER, SCARD and SMEMBERS.
 //!
-//! *Counterpart in C Redis:* `saddCommand` and its neighbours.
+//! Counterpart in C Redis: `saddCommand` and related functions.
 
 use super::{ADDED, READ_KEY, REMOVED, SET_SPEC, reply_set};
 use crate::call::{Call, CmdResult};
@@ -19,7 +19,7 @@ pub const SADD: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM).or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::INSERT))],
         complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
-        summary: "Adds members to a set, making the set if there is none.",
+        summary: "Adds members to a set, creating the key if needed.",
         syntax: "key member [member ...]",
         history: MEMBER_HISTORY,
         ..SET_SPEC
@@ -47,7 +47,7 @@ pub const SREM: DataCommand = Command::new(
         flags: WRITE.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::DELETE))],
         complexity: "O(N) where N is the number of members to be removed.",
-        summary: "Takes members out of a set.",
+        summary: "Removes the given members from a set.",
         syntax: "key member [member ...]",
         history: MEMBER_HISTORY,
         ..SET_SPEC
@@ -97,7 +97,7 @@ fn smove(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         return Ok(());
     }
     ks.exists_for_write::<Set>(target, call)?;
-    let mut set = ks.write_typed::<Set>(source, call)?.expect("it was there just now");
+    let mut set = ks.write_typed::<Set>(source, call)?.expect("the source key was just looked up");
     let is_member = if source == target { set.as_ref().contains(member) } else { set.remove(member) };
     call.reply.int(is_member as i64);
     if !is_member || source == target {
@@ -125,7 +125,7 @@ pub const SISMEMBER: DataCommand = Command::new(
         flags: READONLY.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         complexity: "O(1)",
-        summary: "Tells whether something is a member of a set.",
+        summary: "Returns whether a set contains a member.",
         syntax: "key member",
         ..SET_SPEC
     },
@@ -146,7 +146,7 @@ pub const SMISMEMBER: DataCommand = Command::new(
         keys: READ_KEY,
         since: "6.2.0",
         complexity: "O(N) where N is the number of elements being checked for membership",
-        summary: "Tells of several things whether they are members of a set.",
+        summary: "Returns, for each given member, whether a set contains it.",
         syntax: "key member [member ...]",
         ..SET_SPEC
     },
@@ -168,7 +168,7 @@ pub const SCARD: DataCommand = Command::new(
         flags: READONLY.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         complexity: "O(1)",
-        summary: "Tells how many members a set has.",
+        summary: "Returns how many members a set contains.",
         syntax: "key",
         ..SET_SPEC
     },

@@ -1,7 +1,9 @@
-//! Random members: SPOP, SRANDMEMBER.
+//! SPOP and SRANDMEMBER: random members of a set.
 //!
-//! *Invariant:* what was drawn goes to the file and the replicas by name: SPOP as SREM for each member, or as DEL when
-//! a count takes all. *Counterpart in C Redis:* `spopCommand`, `srandmemberCommand`.
+//! Invariants: SPOP is propagated deterministically, as one SREM per member, or as DEL if the count covers the whole
+//! set.
+//!
+//! Counterpart in C Redis: `spopCommand`, `srandmemberCommand`.
 
 use super::{POPPED, READ_KEY, SET_SPEC, drop_set, reply_member, reply_set};
 use crate::base::num;
@@ -20,7 +22,7 @@ pub const SPOP: DataCommand = Command::new(
         flags: WRITE.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
         complexity: "Without the count argument O(1), otherwise O(N) where N is the value of the passed count.",
-        summary: "Takes random members out of a set.",
+        summary: "Removes and returns randomly chosen members of a set.",
         syntax: "key [count@3.2.0]",
         tips: &["nondeterministic_output"],
         history: &[("3.2.0", "Added the `count` argument.")],
@@ -28,7 +30,7 @@ pub const SPOP: DataCommand = Command::new(
     },
 );
 
-/// When this many times the members that stay are fewer than those that go, the ones that stay are drawn.
+/// If SPOP removes at least this many times as many members as remain, it samples the remaining members instead.
 const SAMPLE_REMAINING_FACTOR: usize = 5;
 
 fn spop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
@@ -96,10 +98,10 @@ fn spop_one(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 }
 
 fn pop_one(set: &mut ValueGuard<'_, Set>, rng: &mut Rng, key: &[u8], call: &mut Call<'_>) {
-    set.pop(rng, |member| reply_and_propagate_pop(member, key, call)).expect("an empty set is no key");
+    set.pop(rng, |member| reply_and_propagate_pop(member, key, call)).expect("a stored set is never empty");
 }
 
-/// Replies with a member that goes, and has it removed elsewhere.
+/// Replies with a popped member and propagates its removal as SREM.
 fn reply_and_propagate_pop(member: Elem<'_>, key: &[u8], call: &mut Call<'_>) {
     reply_member(call.reply, member);
     call.replicate_as(&[b"SREM", key, member.to_bytes(&mut Default::default())]);
@@ -113,7 +115,7 @@ pub const SRANDMEMBER: DataCommand = Command::new(
         flags: READONLY,
         keys: READ_KEY,
         complexity: "Without the count argument O(1), otherwise O(N) where N is the absolute value of the passed count.",
-        summary: "Returns random members of a set.",
+        summary: "Returns randomly chosen members of a set without removing them.",
         syntax: "key [count@2.6.0]",
         tips: &["nondeterministic_output"],
         history: &[("2.6.0", "Added the optional `count` argument.")],
@@ -140,7 +142,7 @@ fn srandmember(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     match (set, count) {
         (None, None) => reply.null(),
         (None, Some(_)) => reply.array(0),
-        (Some(set), None) => reply_member(reply, set.random(&mut rng).expect("an empty set is no key")),
+        (Some(set), None) => reply_member(reply, set.random(&mut rng).expect("a stored set is never empty")),
         (Some(set), Some(count)) if count < 0 => {
             let count = count.unsigned_abs() as usize;
             reply.array(count);
@@ -148,7 +150,7 @@ fn srandmember(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
                 if reply.is_full() {
                     break;
                 }
-                reply_member(reply, set.random(&mut rng).expect("an empty set is no key"));
+                reply_member(reply, set.random(&mut rng).expect("a stored set is never empty"));
             }
         }
         (Some(set), Some(count)) => {

@@ -1,7 +1,10 @@
 //! SSCAN.
 //!
-//! *Does not know:* how the cursor keeps its promise; see [`Table::scan`](crate::ds::table::Table::scan).
-//! *Invariant:* a small set is handed out whole. *Counterpart in C Redis:* `sscanCommand`.
+//! See [`Table::scan`](crate::ds::table::Table::scan) for the guarantees of the cursor.
+//!
+//! Invariants: a small set is returned in a single call.
+//!
+//! Counterpart in C Redis: `sscanCommand`.
 
 use super::{READ_KEY, SET_SPEC, reply_member};
 use crate::call::{Call, CmdResult};
@@ -18,8 +21,8 @@ pub const SSCAN: DataCommand = Command::new(
         flags: READONLY,
         keys: READ_KEY,
         since: "2.8.0",
-        complexity: "O(1) for a call; O(N) for all the calls that visit N members.",
-        summary: "Walks through the members of a set, some at each call.",
+        complexity: "O(1) per call; O(N) for a full iteration over N members.",
+        summary: "Iterates incrementally over the members of a set, using a cursor.",
         syntax: "key cursor [MATCH pattern] [COUNT count]",
         tips: &["nondeterministic_output"],
         ..SET_SPEC

@@ -1,9 +1,9 @@
 //! XADD and XTRIM.
 //!
-//! *Duty:* their common options; ids as XADD takes them; and what goes to AOF and replicas in place of `*`, `~` and the
-//! words on references, which 7.0 does not know.
-//! *Does not know:* where nodes end, which decides what `~` removes. *Counterpart in C Redis:* `xaddCommand`,
-//! `xtrimCommand`, `streamParseAddOrTrimArgsOrReply`.
+//! Parses the shared trimming options and XADD's ID argument. For propagation, `*` and `~` are replaced by exact
+//! values, and KEEPREF, DELREF and ACKED are rewritten because Redis 7.0 does not support them.
+//!
+//! Counterpart in C Redis: `xaddCommand`, `xtrimCommand`, `streamParseAddOrTrimArgsOrReply`.
 
 use std::ops::Range;
 
@@ -30,13 +30,13 @@ pub const XADD: DataCommand = Command::new(
         acl: Categories::STREAM,
         group: Group::Stream,
         since: "5.0.0",
-        complexity: "O(1) for the entry, O(N) for N entries that are trimmed.",
-        summary: "Appends an entry to a stream, making the stream if there is none.",
+        complexity: "O(1) to add the entry, plus O(N) for N trimmed entries.",
+        summary: "Appends an entry to a stream, creating the key if needed.",
         syntax: "key [NOMKSTREAM] [<KEEPREF|DELREF|ACKED>@8.2.0] [<MAXLEN|MINID> [<=|~>] threshold [LIMIT count]] <*|id> field value [field value ...]",
         tips: &["nondeterministic_output"],
         history: &[
             ("6.2.0", "Added the options `NOMKSTREAM`, `MINID` and `LIMIT`."),
-            ("7.0.0", "An id may leave its sequence to the stream: `<ms>-*`."),
+            ("7.0.0", "The ID may have the form `<ms>-*` to generate the sequence number automatically."),
             ("8.2.0", "Added the options `KEEPREF`, `DELREF` and `ACKED`."),
         ],
         ..Spec::BASE
@@ -53,8 +53,8 @@ pub const XTRIM: DataCommand = Command::new(
         acl: Categories::STREAM,
         group: Group::Stream,
         since: "5.0.0",
-        complexity: "O(N) for N entries that are removed, some hundred at a step.",
-        summary: "Removes the oldest entries of a stream.",
+        complexity: "O(N) for N removed entries, which are removed in nodes of about a hundred.",
+        summary: "Trims a stream by removing its oldest entries.",
         syntax: "key <MAXLEN|MINID> [<=|~>] threshold [LIMIT count] [<KEEPREF|DELREF|ACKED>@8.2.0]",
         tips: &["nondeterministic_output"],
         history: &[
@@ -65,12 +65,12 @@ pub const XTRIM: DataCommand = Command::new(
     },
 );
 
-/// How to trim.
+/// The trimming options.
 struct Trim {
     bound: TrimThreshold,
-    /// Where the threshold stands among the arguments.
+    /// The argument index of the threshold.
     at: usize,
-    /// `~`: only whole nodes go.
+    /// `~`: only whole nodes are removed.
     approximate: bool,
     limit: u64,
     refs: RefPolicy,
@@ -83,9 +83,10 @@ struct Options {
     limit: Option<u64>,
     refs: Option<RefPolicy>,
     no_mkstream: bool,
-    /// Where XADD's id stands, and what it says; `None`: `*`.
+    /// The argument index of XADD's ID and the parsed ID, which is `None` for `*`.
     id: Option<(usize, Option<IdArg>)>,
-    /// Where a master or file of Redis 8.6 names the producer (`IDMP name number`, `IDMPAUTO name`); else empty.
+    /// The argument range of the producer option (`IDMP name number` or `IDMPAUTO name`), which a Redis 8.6 master or
+    /// AOF can contain. Empty if the option is absent.
     producer: Range<usize>,
 }
 
@@ -127,7 +128,7 @@ impl Options {
         Ok(options)
     }
 
-    /// The threshold behind the word at `i`; returns where it stands.
+    /// Parses the threshold after the MAXLEN or MINID at index `i`. Returns the threshold's index.
     fn threshold(
         &mut self,
         args: Args<'_>,
@@ -146,7 +147,7 @@ impl Options {
         Ok(at)
     }
 
-    /// Checks what can be said only when all options are known, and fills in the limit.
+    /// Validates the combination of options and sets the trimming limit.
     fn validate(&mut self, xadd: bool, must_obey: bool, limits: &Limits) -> Result<(), CmdError> {
         let Some(trim) = &mut self.trim else {
             return match self.limit {
@@ -154,14 +155,14 @@ impl Options {
                     "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
                 )),
                 _ if !xadd => Err(CmdError::Fixed("ERR syntax error, XTRIM must be called with a trimming strategy")),
-                // Quirk: without a trimming strategy `LIMIT 0` of a client is refused all the same.
+                // Quirk: a client's `LIMIT 0` without a trimming strategy is also rejected.
                 Some(0) if !must_obey => Err(LIMIT_NEEDS_TILDE),
                 _ => Ok(()),
             };
         };
         trim.refs = self.refs.unwrap_or_default();
         if must_obey {
-            // The threshold was made exact where the command came from.
+            // The originating server has already made the threshold exact.
             return Ok(());
         }
         trim.limit = match self.limit {
@@ -173,7 +174,7 @@ impl Options {
         Ok(())
     }
 
-    /// Whether who repeats the command does the same, of whatever release.
+    /// Returns true if the options can be propagated unchanged: they have the same effect on every Redis release.
     fn are_exact(&self) -> bool {
         self.refs.is_none() && self.producer.is_empty() && self.trim.as_ref().is_none_or(|trim| !trim.approximate)
     }
@@ -188,7 +189,7 @@ fn max_len(arg: &[u8]) -> Result<TrimThreshold, CmdError> {
     Ok(TrimThreshold::MaxLen(max))
 }
 
-/// As many entries as a hundred full nodes have: what `~` removes at most in one go.
+/// Returns the default LIMIT for `~` trimming: the number of entries in 100 full nodes.
 fn default_limit(limits: &Limits) -> u64 {
     match limits.stream_node_max_entries.saturating_mul(100) {
         0 => 10_000,
@@ -197,7 +198,8 @@ fn default_limit(limits: &Limits) -> u64 {
 }
 
 impl Trim {
-    /// Trims, and tells how many entries went and what that did besides. Many nodes are freed on the background thread.
+    /// Trims the stream. Returns the number of removed entries and the additional changes to propagate. Large numbers
+    /// of nodes are freed on the background thread.
     fn run(&self, stream: &mut Stream, call: &mut Call<'_>) -> (u64, DeletionSteps) {
         let trimmed = stream.trim(self.refs, self.bound, self.approximate, self.limit);
         if !trimmed.garbage.is_empty() {
@@ -207,7 +209,7 @@ impl Trim {
         (trimmed.removed, trimmed.steps)
     }
 
-    /// The threshold that does exactly what was done.
+    /// Returns the exact threshold that reproduces the trim that was performed.
     fn exact(&self, log: &Log) -> Vec<u8> {
         match self.bound {
             TrimThreshold::MaxLen(_) => log.len().to_string().into_bytes(),
@@ -216,8 +218,8 @@ impl Trim {
     }
 }
 
-/// Replicates the command in words that every release knows, with `id` and an exact threshold in place of what the
-/// client left open.
+/// Propagates the command in a syntax that every Redis release supports, with `id` in place of an auto-generated ID and
+/// an exact threshold in place of `~`.
 fn replicate_exact(call: &mut Call<'_>, options: &Options, id: Option<&[u8]>, log: &Log, steps: &DeletionSteps) {
     let mut argv = Argv::new();
     if call.needs_propagation() {
@@ -255,7 +257,7 @@ fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR The ID specified in XADD must be greater than 0-0"));
     }
     if !options.producer.is_empty() && given.is_none() {
-        // The producer had sent this entry before, and its master added none.
+        // The producer had already sent this entry, so the master did not add it.
         call.reply.null();
         return Ok(());
     }
@@ -296,17 +298,17 @@ fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 
 const TOO_LARGE: CmdError = CmdError::Fixed("ERR Elements are too large to be stored");
 
-/// The id of the entry to be added.
+/// Returns the ID of the entry to add.
 fn new_id(log: &Log, given: Option<IdArg>, now: u64) -> Result<StreamId, CmdError> {
     let last = log.last_id();
     if last == StreamId::MAX {
         return Err(CmdError::Fixed("ERR The stream has exhausted the last possible ID, unable to add more items"));
     }
     let id = match given {
-        None => log.next_id(now).expect("the last id is not the greatest"),
+        None => log.next_id(now).expect("the last ID is below the maximum"),
         Some(IdArg::Full(id)) => id,
         Some(IdArg::Milliseconds(ms)) if ms == last.ms => {
-            // Quirk: the reference has no text of its own for a millisecond that is full.
+            // Quirk: Redis 7.0 has no dedicated error for running out of sequence numbers in a millisecond.
             StreamId { ms, seq: last.seq.checked_add(1).ok_or(TOO_LARGE)? }
         }
         Some(IdArg::Milliseconds(ms)) => StreamId { ms, seq: 0 },
@@ -323,7 +325,7 @@ fn xtrim(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let limits = ks.settings.limits;
     let mut options = Options::parse(call.args, false, false)?;
     options.validate(false, call.caller.must_obey(), &limits)?;
-    let trim = options.trim.as_ref().expect("settled only with a strategy");
+    let trim = options.trim.as_ref().expect("XTRIM was validated to have a trimming strategy");
     let key = call.arg(1);
     let Some(mut stream) = ks.write_typed::<Stream>(key, call)? else {
         call.reply.int(0);

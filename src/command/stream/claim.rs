@@ -1,9 +1,11 @@
-//! XCLAIM and XAUTOCLAIM: pending entries change hands.
+//! XCLAIM and XAUTOCLAIM: transferring pending entries to another consumer.
 //!
-//! *Duty:* find the entries that have been idle long enough, give them to a consumer, and forget those whose entries
-//! are deleted. *Does not know:* how pending entries are kept. *Invariants:* arguments are read to the end before
-//! anything changes; each change goes to AOF and replicas as an XCLAIM that may be repeated.
-//! *Counterpart in C Redis:* `xclaimCommand`, `xautoclaimCommand`.
+//! Both commands claim the entries that have been idle long enough, and remove entries that were deleted from the
+//! stream from the pending entries list (PEL).
+//!
+//! Invariants: all arguments are parsed before anything is modified. Each change is propagated as an idempotent XCLAIM.
+//!
+//! Counterpart in C Redis: `xclaimCommand`, `xautoclaimCommand`.
 
 use super::read::{get_or_create_consumer, replicate_position};
 use super::{id_arg, lookup_with_stats, no_group_of_key, replicate_pending, reply_entry, reply_id, start_arg};
@@ -30,8 +32,8 @@ pub const XCLAIM: DataCommand = Command::new(
         name: "xclaim",
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
         since: "5.0.0",
-        complexity: "O(log N) for each id, with N entries pending in the group.",
-        summary: "Gives pending entries to a consumer.",
+        complexity: "O(log N) per ID, for a group with N pending entries.",
+        summary: "Transfers pending entries to a consumer.",
         syntax: "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] \
                  [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
         ..CLAIM
@@ -45,23 +47,26 @@ pub const XAUTOCLAIM: DataCommand = Command::new(
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::DELETE))],
         since: "6.2.0",
         complexity: "O(1) for a small COUNT.",
-        summary: "Gives pending entries that have been idle for long to a consumer.",
+        summary: "Transfers pending entries that have been idle for a minimum time to a consumer.",
         syntax: "key group consumer min-idle-time start:string [COUNT count] [JUSTID]",
-        history: &[("7.0.0", "The reply has a third part: ids that were pending but are deleted.")],
+        history: &[(
+            "7.0.0",
+            "The reply has a third element: the pending IDs whose entries were deleted from the stream.",
+        )],
         ..CLAIM
     },
 );
 
-/// An integer argument with an error of its own.
+/// Parses an integer argument, failing with the given error message.
 fn int_arg(arg: &[u8], error: &'static str) -> Result<i64, CmdError> {
     num::parse_i64(arg).ok_or(CmdError::Fixed(error))
 }
 
-/// What XCLAIM is to do with the ids, which stand from argument 5 on.
+/// The parsed arguments of XCLAIM. The IDs start at argument 5.
 #[derive(Default)]
 struct Claim {
     ids: Vec<StreamId>,
-    /// When the entries count as delivered; `None`: now.
+    /// The delivery time to record, or `None` for the current time.
     time: Option<i64>,
     retry_count: Option<u64>,
     force: bool,
@@ -101,18 +106,18 @@ impl Claim {
             }
             i += 1;
         }
-        // A time that cannot be is a clock that is off, not an error: the entries count as delivered now.
+        // A negative or future time is attributed to clock skew and is not an error. The current time is used instead.
         claim.time = Some(time).filter(|time| (0..=now).contains(time));
         Ok(claim)
     }
 }
 
-/// Whether an entry was delivered long enough ago.
+/// Returns true if the entry has been idle for at least `min_idle` milliseconds.
 fn is_idle(pending: Pending, min_idle: i64, call: &Call<'_>) -> bool {
     min_idle == 0 || call.now.0.wrapping_sub(pending.delivery_time) >= min_idle
 }
 
-/// Forgets a pending entry that is deleted.
+/// Removes an entry that was deleted from the stream from the group's pending entries, and propagates the removal.
 fn remove_deleted_pending(
     group: &mut ConsumerGroup,
     id: StreamId,
@@ -160,7 +165,7 @@ fn xclaim(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         let delivery_time = claim.time.unwrap_or(call.now.0);
         let delivery_count = match claim.retry_count {
             Some(count) => count,
-            // An entry that FORCE makes pending counts as delivered once before.
+            // An entry that FORCE adds to the pending entries counts as having been delivered once before.
             None if claim.just_id => before.map_or(1, |before| before.delivery_count),
             None => before.map_or(2, |before| before.next_delivery_count()),
         };
@@ -191,15 +196,15 @@ fn group_of<'s>(stream: &'s mut Stream, name: &[u8]) -> Option<(&'s Log, &'s mut
 
 const COUNT: usize = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
-/// So many pending entries are looked at for each one wanted.
+/// The maximum number of pending entries to examine per requested entry.
 const ATTEMPTS: usize = 10;
 
-/// What XAUTOCLAIM did.
+/// The result of XAUTOCLAIM.
 #[derive(Default)]
 struct Claimed {
     ids: Vec<StreamId>,
     deleted: Vec<StreamId>,
-    /// Where the next call goes on.
+    /// The cursor for the next call.
     next: StreamId,
 }
 

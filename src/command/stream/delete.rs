@@ -1,8 +1,9 @@
-//! XDELEX and XACKDEL: deleting entries with an eye on the groups that refer to them.
+//! XDELEX and XACKDEL: deleting entries, with control over consumer group references to them.
 //!
-//! *Duty:* their common form, and what AOF and replicas hear: XDEL and XACK, which every release knows.
-//! *Does not know:* what a reference is (`value/stream/refs`). *Counterpart in C Redis:* `xdelexCommand`,
-//! `xackdelCommand` of 8.2.
+//! Both commands are propagated as XDEL and XACK, which every Redis release supports. `value/stream/refs` defines what
+//! counts as a reference.
+//!
+//! Counterpart in C Redis: `xdelexCommand` and `xackdelCommand` in Redis 8.2.
 
 use super::{id_arg, stream_event};
 use crate::base::num;
@@ -22,7 +23,7 @@ const DELETE_SPEC: Spec = Spec {
     acl: Categories::STREAM,
     group: Group::Stream,
     since: "8.2.0",
-    complexity: "O(log N) for each id and group.",
+    complexity: "O(log N) per ID and consumer group.",
     ..Spec::BASE
 };
 
@@ -31,7 +32,7 @@ pub const XDELEX: DataCommand = Command::new(
     Spec {
         name: "xdelex",
         arity: -5,
-        summary: "Deletes entries of a stream, and says what becomes of those that groups refer to.",
+        summary: "Deletes stream entries, with a choice of how to handle consumer group references to them.",
         syntax: "key [<KEEPREF|DELREF|ACKED>] IDS numids id [id ...]",
         ..DELETE_SPEC
     },
@@ -42,19 +43,19 @@ pub const XACKDEL: DataCommand = Command::new(
     Spec {
         name: "xackdel",
         arity: -6,
-        summary: "Takes entries off those that are pending in a group, and deletes them.",
+        summary: "Acknowledges pending entries in a consumer group and deletes them from the stream.",
         syntax: "key group [<KEEPREF|DELREF|ACKED>] IDS numids id [id ...]",
         ..DELETE_SPEC
     },
 );
 
-/// The word at `i` that says what becomes of references.
+/// Parses argument `i` as KEEPREF, DELREF or ACKED.
 pub(super) fn refs_option(args: Args<'_>, i: usize) -> Option<RefPolicy> {
     let words = [("KEEPREF", RefPolicy::Keep), ("DELREF", RefPolicy::Drop), ("ACKED", RefPolicy::Acked)];
     words.into_iter().find_map(|(word, refs)| args.is(i, word).then_some(refs))
 }
 
-/// Parses the options from argument `i` on. As in Redis 8.8 they may come in any order, and the last IDS counts.
+/// Parses the options starting at argument `i`. As in Redis 8.8, they may be in any order and the last IDS wins.
 fn options(call: &Call<'_>, mut i: usize) -> Result<(RefPolicy, Vec<StreamId>), CmdError> {
     let (mut refs, mut ids) = (None, None);
     while i < call.args.len() {
@@ -78,7 +79,8 @@ fn options(call: &Call<'_>, mut i: usize) -> Result<(RefPolicy, Vec<StreamId>), 
     Ok((refs.unwrap_or_default(), ids))
 }
 
-/// XDELEX, and with a group XACKDEL: for each id -1 if there is none, 1 if it was deleted, 2 if it had to stay.
+/// Handles XDELEX or, if `group` is given, XACKDEL. The reply for each ID is -1 if it was not found, 1 if the entry was
+/// deleted, and 2 if the entry is still referenced.
 fn delete(ks: &mut Keyspace, call: &mut Call<'_>, group: Option<&[u8]>) -> CmdResult {
     let key = call.arg(1);
     let (refs, ids) = options(call, if group.is_some() { 3 } else { 2 })?;
@@ -102,7 +104,7 @@ fn delete(ks: &mut Keyspace, call: &mut Call<'_>, group: Option<&[u8]>) -> CmdRe
         match stream.delete(id, refs, &mut steps) {
             Deletion::Done => call.reply.int(1),
             Deletion::Referenced => call.reply.int(2),
-            // What is pending and gone already is done with.
+            // For XACKDEL, a pending entry that was already deleted counts as deleted.
             Deletion::Missing => call.reply.int(if group.is_some() { 1 } else { -1 }),
         }
     }
@@ -115,7 +117,7 @@ fn delete(ks: &mut Keyspace, call: &mut Call<'_>, group: Option<&[u8]>) -> CmdRe
     Ok(())
 }
 
-/// Replicates a deletion in words that every release knows.
+/// Propagates `steps` as XACK and XDEL commands, which every Redis release supports.
 pub(super) fn replicate_steps(key: &[u8], steps: &DeletionSteps, call: &mut Call<'_>) {
     call.fx.replicate = Replicate::Rewritten;
     if !call.needs_propagation() {

@@ -1,7 +1,9 @@
-//! XGROUP and XACK: groups, their members, and what is done.
+//! XGROUP and XACK: managing consumer groups and acknowledging entries.
 //!
-//! *Does not know:* entries. *Invariants:* what changes only a group does not touch the key for WATCH, save the end of
-//! a group, for which its waiting members must be woken. *Counterpart in C Redis:* `xgroupCommand`, `xackCommand`.
+//! Invariants: a change to a consumer group does not mark the key as modified for WATCH. The exception is XGROUP
+//! DESTROY, which must wake the group's blocked consumers.
+//!
+//! Counterpart in C Redis: `xgroupCommand`, `xackCommand`.
 
 use super::{CONSUMER_CREATED, INVALID_ID, id_arg, lookup_with_stats, stream_event};
 use crate::base::num::{self, IntBuf};
@@ -28,8 +30,8 @@ pub const XGROUP: DataCommand = Command::new(
         arity: -2,
         group: Group::Stream,
         since: "5.0.0",
-        complexity: "That of the subcommand.",
-        summary: "Holds the commands that manage consumer groups.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that manage consumer groups.",
         ..Spec::BASE
     },
 );
@@ -54,7 +56,7 @@ pub const CREATE: DataCommand = Command::new(
         arity: -5,
         flags: WRITE.or(DENYOOM),
         keys: INSERTS,
-        summary: "Makes a consumer group.",
+        summary: "Creates a consumer group on a stream.",
         syntax: "key group <id|$> [MKSTREAM] [ENTRIESREAD entries-read]",
         history: &[("7.0.0", "Added the option `ENTRIESREAD`.")],
         ..SUBCOMMAND
@@ -67,7 +69,7 @@ pub const SETID: DataCommand = Command::new(
         name: "xgroup|setid",
         arity: -5,
         keys: UPDATES,
-        summary: "Sets which entry a group has delivered last.",
+        summary: "Sets the ID of the last entry delivered to a consumer group.",
         syntax: "key group <id|$> [ENTRIESREAD entries-read]",
         history: &[("7.0.0", "Added the option `ENTRIESREAD`.")],
         ..SUBCOMMAND
@@ -80,7 +82,7 @@ pub const DESTROY: DataCommand = Command::new(
         name: "xgroup|destroy",
         arity: 4,
         keys: DELETES,
-        complexity: "O(N) for N pending entries; many are freed in the background.",
+        complexity: "O(N) for N pending entries. A large group is freed in the background.",
         summary: "Removes a consumer group.",
         syntax: "key group",
         ..SUBCOMMAND
@@ -95,7 +97,7 @@ pub const CREATECONSUMER: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM),
         keys: INSERTS,
         since: "6.2.0",
-        summary: "Makes a consumer in a group.",
+        summary: "Adds a consumer to a consumer group.",
         syntax: "key group consumer",
         ..SUBCOMMAND
     },
@@ -107,7 +109,7 @@ pub const DELCONSUMER: DataCommand = Command::new(
         name: "xgroup|delconsumer",
         arity: 5,
         keys: DELETES,
-        summary: "Removes a consumer from a group, and what is pending with it.",
+        summary: "Removes a consumer and its pending entries from a consumer group.",
         syntax: "key group consumer",
         ..SUBCOMMAND
     },
@@ -119,19 +121,19 @@ pub const HELP: DataCommand = Command::new(
             call,
             &[
                 "CREATE <key> <groupname> <id|$> [option]",
-                "    Make a group. Options are:",
+                "    Add a consumer group to a stream. Options are:",
                 "    * MKSTREAM",
-                "      Make an empty stream if there is none.",
+                "      If the key does not exist, create it as an empty stream.",
                 "    * ENTRIESREAD entries_read",
-                "      How many entries count as read (for AOF and replicas).",
+                "      Set the number of entries that count as read (for the AOF and replicas).",
                 "CREATECONSUMER <key> <groupname> <consumer>",
-                "    Make a consumer in a group.",
+                "    Add a consumer to a group.",
                 "DELCONSUMER <key> <groupname> <consumer>",
                 "    Remove a consumer from a group.",
                 "DESTROY <key> <groupname>",
                 "    Remove a group.",
                 "SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
-                "    Set the last entry delivered, and how many count as read.",
+                "    Set the last delivered ID and the number of entries that count as read.",
             ],
         );
         Ok(())
@@ -139,11 +141,11 @@ pub const HELP: DataCommand = Command::new(
     Spec { name: "xgroup|help", arity: 2, flags: LOADING.or(STALE), summary: "Lists the subcommands.", ..SUBCOMMAND },
 );
 
-/// What may follow the id of CREATE and SETID.
+/// The options that follow the ID in XGROUP CREATE and XGROUP SETID.
 struct Options {
     mkstream: bool,
     entries_read: i64,
-    /// Where that stands.
+    /// The argument index of the ENTRIESREAD value.
     read_at: usize,
 }
 
@@ -170,8 +172,8 @@ impl Options {
         Ok(options)
     }
 
-    /// Nobody has read more entries than there ever were. But a master of 7.0 keeps any number, so who repeats the
-    /// command does too.
+    /// Returns ENTRIESREAD, clamped to the number of entries ever added. Values from the master or the AOF are not
+    /// clamped, because a Redis 7.0 master accepts any value.
     fn entries_read_of(&self, log: &Log, call: &Call<'_>) -> i64 {
         match i64::try_from(log.entries_added()) {
             Ok(added) if !call.caller.must_obey() => self.entries_read.min(added),
@@ -179,7 +181,7 @@ impl Options {
         }
     }
 
-    /// Replicates the command with the number that holds, if that is not the one given.
+    /// Propagates the command with `read` as the ENTRIESREAD value, if that differs from the given value.
     fn replicate(&self, read: i64, call: &mut Call<'_>) {
         if read == self.entries_read {
             return;
@@ -200,7 +202,7 @@ fn existing<'k>(ks: &'k mut Keyspace, key: &'k [u8], call: &mut Call<'_>) -> Res
     ks.write_typed::<Stream>(key, call)?.ok_or(NO_KEY)
 }
 
-/// The refusal of the group `argv[3]`.
+/// Returns the NOGROUP error for the group in `argv[3]`.
 fn no_group(call: &Call<'_>) -> CmdError {
     let (key, group) = (call.arg(2), call.arg(3));
     CmdError::text([b"NOGROUP No such consumer group '", group, b"' for key name '", key, b"'"].concat())
@@ -307,8 +309,8 @@ pub const XACK: DataCommand = Command::new(
         acl: Categories::STREAM,
         group: Group::Stream,
         since: "5.0.0",
-        complexity: "O(log N) for each id.",
-        summary: "Takes entries off those that are pending in a group.",
+        complexity: "O(log N) per ID.",
+        summary: "Acknowledges entries, removing them from a consumer group's pending entries.",
         syntax: "key group id [id ...]",
         ..Spec::BASE
     },

@@ -1,7 +1,9 @@
-//! XINFO: a stream, its groups and their consumers.
+//! XINFO: information about a stream, its consumer groups and their consumers.
 //!
-//! *Does not know:* how entries are kept; where the reference tells of its radix tree, the figures are those it would
-//! have. *Counterpart in C Redis:* `xinfoCommand`.
+//! Redstart does not store streams in a radix tree. The `radix-tree-*` fields report the values that Redis 7.0 would
+//! have.
+//!
+//! Counterpart in C Redis: `xinfoCommand`.
 
 use super::{reply_entries, reply_entry, reply_id};
 use crate::call::{Call, CmdError, CmdResult};
@@ -19,8 +21,8 @@ pub const XINFO: DataCommand = Command::new(
         arity: -2,
         group: Group::Stream,
         since: "5.0.0",
-        complexity: "That of the subcommand.",
-        summary: "Holds the commands that tell about streams.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that report information about streams.",
         ..Spec::BASE
     },
 );
@@ -40,16 +42,20 @@ pub const STREAM: DataCommand = Command::new(
     Spec {
         name: "xinfo|stream",
         arity: -3,
-        summary: "Tells about a stream, and with FULL about all that belongs to it.",
+        summary: "Returns the metadata of a stream. With FULL, also returns its entries, consumer groups and consumers.",
         syntax: "key [FULL [COUNT count]]",
         history: &[
             ("6.0.0", "Added the option `FULL`."),
             (
                 "7.0.0",
-                "Added `max-deleted-entry-id`, `entries-added` and `recorded-first-entry-id`, and to groups \
-                 `entries-read` and `lag`.",
+                "Added `max-deleted-entry-id`, `entries-added` and `recorded-first-entry-id`, and the group \
+                 fields `entries-read` and `lag`.",
             ),
-            ("7.2.0", "Added `active-time` to consumers; `seen-time` is when one last asked."),
+            (
+                "7.2.0",
+                "Added the consumer field `active-time`. `seen-time` is the time of the consumer's last attempt \
+                 to read or claim.",
+            ),
         ],
         ..SUBCOMMAND
     },
@@ -60,7 +66,7 @@ pub const GROUPS: DataCommand = Command::new(
     Spec {
         name: "xinfo|groups",
         arity: 3,
-        summary: "Lists the groups of a stream.",
+        summary: "Returns the state of each consumer group that a stream has.",
         syntax: "key",
         history: &[("7.0.0", "Added `entries-read` and `lag`.")],
         ..SUBCOMMAND
@@ -90,7 +96,7 @@ pub const HELP: DataCommand = Command::new(
                 "GROUPS <key>",
                 "    List the groups of a stream.",
                 "STREAM <key> [FULL [COUNT <count>]",
-                "    Tell about a stream.",
+                "    Show the length, IDs and other metadata of a stream.",
             ],
         );
         Ok(())
@@ -105,7 +111,7 @@ pub const HELP: DataCommand = Command::new(
     },
 );
 
-/// How much of everything FULL shows.
+/// The default COUNT of XINFO STREAM FULL.
 const FULL_COUNT: usize = 10;
 
 fn existing<'k>(ks: &'k mut Keyspace, call: &mut Call<'_>) -> Result<&'k StreamValue, CmdError> {
@@ -134,7 +140,7 @@ fn labelled_option(reply: &mut ReplyBuf, name: &str, value: Option<i64>) {
     }
 }
 
-/// FULL's count; `None`: no FULL. Zero is "all".
+/// Parses `FULL [COUNT count]`. Returns `None` without FULL. A count of 0 means no limit.
 fn full_count(call: &Call<'_>) -> Result<Option<usize>, CmdError> {
     let args = call.args;
     match args.len() {

@@ -1,9 +1,12 @@
-//! Stream commands: adding and trimming entries, reading them, and consumer groups.
+//! Stream commands: adding, trimming and reading entries, and consumer groups.
 //!
-//! *Duty of this file:* what the family shares: events, id arguments, and how ids and entries are answered.
-//! *Does not know:* how entries are kept (`value/stream`), who waits for them (the server).
-//! *Invariants:* operations for AOF and replicas name concrete ids, lengths and times, so that they do the same
-//! wherever they are repeated. *Counterpart in C Redis:* `t_stream.c`.
+//! This file has the shared events, ID parsing and reply helpers. `value/stream` stores the entries, and the server
+//! manages blocked clients.
+//!
+//! Invariants: propagated commands contain explicit IDs, lengths and times, so they have the same effect on replicas
+//! and in the AOF.
+//!
+//! Counterpart in C Redis: `t_stream.c`.
 
 mod add;
 mod claim;
@@ -63,12 +66,12 @@ const fn stream_event(name: &'static str) -> Event {
 
 const INVALID_ID: CmdError = CmdError::Fixed("ERR Invalid stream ID specified as stream command argument");
 
-/// An id argument; `missing` is the sequence of one that has none.
+/// Parses an ID argument. `missing` is the sequence number to use if the ID has none.
 fn id_arg(arg: &[u8], missing: u64) -> Result<StreamId, CmdError> {
     StreamId::parse(arg, missing).ok_or(INVALID_ID)
 }
 
-/// The first id of an interval: `-`, an id, or `(` and an id that is left out.
+/// Parses the start of an interval: `-`, an ID, or `(` followed by an ID for an exclusive bound.
 fn start_arg(arg: &[u8]) -> Result<StreamId, CmdError> {
     match exclusive(arg) {
         None => StreamId::parse_or_end(arg, 0).ok_or(INVALID_ID),
@@ -76,7 +79,7 @@ fn start_arg(arg: &[u8]) -> Result<StreamId, CmdError> {
     }
 }
 
-/// The last id of an interval.
+/// Parses the end of an interval.
 fn end_arg(arg: &[u8]) -> Result<StreamId, CmdError> {
     match exclusive(arg) {
         None => StreamId::parse_or_end(arg, u64::MAX).ok_or(INVALID_ID),
@@ -97,7 +100,7 @@ fn reply_entry(reply: &mut ReplyBuf, entry: &Entry<'_>) {
     reply_contents(reply, entry);
 }
 
-/// The id and the fields of an entry, as two elements of an array.
+/// Writes an entry's ID and its fields as two elements of an enclosing array.
 fn reply_contents(reply: &mut ReplyBuf, entry: &Entry<'_>) {
     reply_id(reply, entry.id);
     reply.array(2 * entry.fields);
@@ -115,7 +118,8 @@ fn reply_elem(reply: &mut ReplyBuf, elem: Elem<'_>) {
     }
 }
 
-/// An array of entries, at most `count` of them if that is not zero. Returns how many there were.
+/// Replies with an array of at most `count` entries, or of all entries if `count` is 0. Returns the number of entries
+/// written.
 fn reply_entries<'a>(reply: &mut ReplyBuf, entries: impl Iterator<Item = Entry<'a>>, count: usize) -> usize {
     let mark = reply.defer();
     let mut sent = 0;
@@ -127,7 +131,8 @@ fn reply_entries<'a>(reply: &mut ReplyBuf, entries: impl Iterator<Item = Entry<'
     sent
 }
 
-/// Looks a stream up as a read does, hit or miss and all, although groups in it will change.
+/// Looks up a stream for writing, but counts the hit or miss like a read lookup. Used by commands that modify only
+/// consumer groups.
 fn lookup_with_stats<'k>(
     ks: &'k mut Keyspace,
     key: &'k [u8],
@@ -147,7 +152,8 @@ fn no_group_of_key(key: &[u8], group: &[u8]) -> CmdError {
     CmdError::text([b"NOGROUP No such key '", key, b"' or consumer group '", group, b"'"].concat())
 }
 
-/// Tells AOF and replicas who has `id` now, in a way that may be repeated. `id` stands as the client wrote it.
+/// Propagates the current owner of the pending entry `id` as an idempotent XCLAIM. `id` is the ID as the client wrote
+/// it.
 fn replicate_pending(call: &mut Call<'_>, key: &[u8], name: &[u8], group: &Group, id: &[u8], pending: Pending) {
     call.fx.replicate = crate::call::effects::Replicate::Rewritten;
     if !call.needs_propagation() {

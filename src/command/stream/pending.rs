@@ -1,6 +1,6 @@
-//! XPENDING: what a group has delivered and nobody has acknowledged.
+//! XPENDING: the entries that a consumer group has delivered but that are not acknowledged yet.
 //!
-//! *Does not know:* the entries themselves. *Counterpart in C Redis:* `xpendingCommand`.
+//! Counterpart in C Redis: `xpendingCommand`.
 
 use super::{end_arg, no_group_of_key, reply_id, start_arg};
 use crate::call::{Call, CmdError, CmdResult};
@@ -19,16 +19,16 @@ pub const XPENDING: DataCommand = Command::new(
         acl: Categories::STREAM,
         group: Group::Stream,
         since: "5.0.0",
-        complexity: "O(N) for N entries looked at; without a range O(M) for M consumers.",
-        summary: "Tells what is pending in a group, in short or entry by entry.",
+        complexity: "O(N) for N examined entries. Without a range, O(M) for M consumers.",
+        summary: "Returns a summary or a list of a consumer group's pending entries.",
         syntax: "key group [[IDLE min-idle-time:integer@6.2.0] start:string end:string count [consumer]]",
         tips: &["nondeterministic_output"],
-        history: &[("6.2.0", "Added the option `IDLE`; an id behind `(` is left out.")],
+        history: &[("6.2.0", "Added the `IDLE` option and exclusive bounds, written as `(` before the ID.")],
         ..Spec::BASE
     },
 );
 
-/// Which pending entries to list.
+/// The filter that selects the pending entries to list.
 struct Range<'a> {
     start: StreamId,
     end: StreamId,
@@ -38,7 +38,7 @@ struct Range<'a> {
 }
 
 impl<'a> Range<'a> {
-    /// The range, or none when only key and group are given.
+    /// Parses the filter. Returns `None` if only the key and the group are given.
     fn parse(call: &Call<'a>) -> Result<Option<Range<'a>>, CmdError> {
         let args = call.args;
         match args.len() {
@@ -72,7 +72,7 @@ fn xpending(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// How many there are, the first and the last, and who has how many.
+/// Replies with the number of pending entries, the first and last pending IDs, and the count per consumer.
 fn summary(group: &ConsumerGroup, call: &mut Call<'_>) {
     let pending = group.pending();
     let reply = &mut *call.reply;
@@ -108,7 +108,7 @@ fn list(group: &ConsumerGroup, range: &Range<'_>, call: &mut Call<'_>) {
     }
 }
 
-/// Replies with those of `ids` that have been idle long enough.
+/// Replies with the entries among `ids` that have been idle long enough.
 fn send<'g>(group: &ConsumerGroup, ids: impl Iterator<Item = &'g StreamId>, range: &Range<'_>, call: &mut Call<'_>) {
     let mark = call.reply.defer();
     let mut sent = 0;
@@ -126,7 +126,7 @@ fn send<'g>(group: &ConsumerGroup, ids: impl Iterator<Item = &'g StreamId>, rang
         reply_id(reply, *id);
         let name = group.consumer(pending.consumer).name();
         reply.bulk(name);
-        // What XNACK gave back is with nobody.
+        // An entry released by XNACK has no owner.
         let is_released = name.is_empty() && pending.delivery_time == 0;
         reply.int(if is_released { -1 } else { idle.max(0) });
         reply.int(pending.delivery_count as i64);

@@ -1,7 +1,6 @@
-//! XLEN, XRANGE, XREVRANGE, XDEL, XSETID: entries by their ids.
+//! XLEN, XRANGE, XREVRANGE, XDEL and XSETID: stream commands that do not involve consumer groups.
 //!
-//! *Does not know:* groups. *Counterpart in C Redis:* `xrangeGenericCommand`, `xdelCommand`, `xsetidCommand`,
-//! `xlenCommand`.
+//! Counterpart in C Redis: `xrangeGenericCommand`, `xdelCommand`, `xsetidCommand`, `xlenCommand`.
 
 use super::{end_arg, id_arg, reply_entries, start_arg, stream_event};
 use crate::call::{Call, CmdError, CmdResult, Event};
@@ -24,7 +23,7 @@ pub const XLEN: DataCommand = Command::new(
         group: Group::Stream,
         since: "5.0.0",
         complexity: "O(1)",
-        summary: "Tells how many entries a stream has.",
+        summary: "Returns how many entries a stream contains.",
         syntax: "key",
         ..Spec::BASE
     },
@@ -44,7 +43,7 @@ const RANGE: Spec = Spec {
     group: Group::Stream,
     since: "5.0.0",
     complexity: "O(N) for N entries returned.",
-    history: &[("6.2.0", "An id behind `(` is left out.")],
+    history: &[("6.2.0", "Added exclusive bounds, written as `(` before the ID.")],
     ..Spec::BASE
 };
 
@@ -52,7 +51,7 @@ pub const XRANGE: DataCommand = Command::new(
     |ks, call| range(ks, call, Direction::Forward),
     Spec {
         name: "xrange",
-        summary: "Returns the entries between two ids, the oldest first.",
+        summary: "Returns the stream entries between two IDs, oldest first.",
         syntax: "key start:string end:string [COUNT count]",
         ..RANGE
     },
@@ -62,7 +61,7 @@ pub const XREVRANGE: DataCommand = Command::new(
     |ks, call| range(ks, call, Direction::Backward),
     Spec {
         name: "xrevrange",
-        summary: "Returns the entries between two ids, the newest first.",
+        summary: "Returns the stream entries between two IDs, newest first.",
         syntax: "key end:string start:string [COUNT count]",
         ..RANGE
     },
@@ -111,7 +110,7 @@ pub const XDEL: DataCommand = Command::new(
         group: Group::Stream,
         since: "5.0.0",
         complexity: "O(log N) for each entry.",
-        summary: "Deletes entries of a stream.",
+        summary: "Deletes stream entries by ID.",
         syntax: "key id [id ...]",
         ..Spec::BASE
     },
@@ -144,7 +143,7 @@ pub const XSETID: DataCommand = Command::new(
         group: Group::Stream,
         since: "5.0.0",
         complexity: "O(1)",
-        summary: "Sets the id that the next one must exceed (for AOF and replicas).",
+        summary: "Sets a stream's last ID, which new IDs must exceed. Intended for the AOF and replication.",
         syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
         history: &[("7.0.0", "Added the options `ENTRIESADDED` and `MAXDELETEDID`.")],
         ..Spec::BASE
@@ -175,7 +174,7 @@ fn xsetid(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
     let mut stream = ks.write_typed::<Stream>(key, call)?.ok_or(CmdError::NoSuchKey)?;
     let log = stream.log_mut();
-    // An id that was deleted would come twice. A master that let it happen is followed.
+    // A lower ID would allow a deleted ID to be reused. Commands from the master or the AOF are accepted anyway.
     if id < log.max_deleted_id() && !call.caller.must_obey() {
         return Err(CmdError::Fixed("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));
     }

@@ -1,9 +1,11 @@
 //! XREAD and XREADGROUP.
 //!
-//! *Duty:* read what comes after an id, from several streams at once, for a client or as a member of a group; wait for
-//! more when there is nothing. *Does not know:* who else waits: a wait that ends runs the command again, for the one
-//! key that is ready. *Invariants:* nobody is woken for an empty reply; `$` is made an id before the client waits.
-//! *Counterpart in C Redis:* `xreadCommand`, `streamReplyWithRange`, `serveClientsBlockedOnStreamKey`.
+//! Reads the entries after a given ID from several streams, directly or through a consumer group, and optionally blocks
+//! if there are none. When a key becomes ready, the server runs the command again for that key only.
+//!
+//! Invariants: a client is never unblocked with an empty reply. `$` is resolved to an ID before the client blocks.
+//!
+//! Counterpart in C Redis: `xreadCommand`, `streamReplyWithRange`, `serveClientsBlockedOnStreamKey`.
 
 use super::{
     CONSUMER_CREATED, INVALID_ID, id_arg, lookup_with_stats, replicate_pending, reply_contents, reply_entries,
@@ -25,7 +27,7 @@ const READ: Spec = Spec {
     acl: Categories::STREAM,
     group: Group::Stream,
     since: "5.0.0",
-    complexity: "O(N) for N entries returned; XADD pays O(M) for M clients that wait.",
+    complexity: "O(N) for N returned entries. XADD takes an additional O(M) for M blocked clients.",
     ..Spec::BASE
 };
 
@@ -44,9 +46,9 @@ pub const XREAD: DataCommand = Command::new(
         arity: -4,
         flags: READONLY.or(BLOCKING).or(MOVABLEKEYS),
         keys: &[streams_from(1)],
-        summary: "Returns entries of several streams that come after given ids, waiting for some if need be.",
+        summary: "Returns the entries after given IDs from one or more streams, optionally blocking until there are any.",
         syntax: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
-        history: &[("7.4.0", "The id `+` is that before the last entry.")],
+        history: &[("7.4.0", "Added the special ID `+`, which reads from the last entry.")],
         ..READ
     },
 );
@@ -58,9 +60,9 @@ pub const XREADGROUP: DataCommand = Command::new(
         arity: -7,
         flags: WRITE.or(BLOCKING).or(MOVABLEKEYS),
         keys: &[streams_from(4)],
-        summary: "Returns new entries to a member of a consumer group, or those that are pending with it.",
+        summary: "Returns new entries, or the consumer's own pending entries, to a consumer in a group.",
         syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time:integer] [NOACK] STREAMS key [key ...] id [id ...]",
-        history: &[("8.4.0", "Option `CLAIM`.")],
+        history: &[("8.4.0", "Added the `CLAIM` option.")],
         ..READ
     },
 );
@@ -71,20 +73,20 @@ enum Kind {
     Group,
 }
 
-/// How many entries a client gets that waited and named no COUNT.
+/// The default COUNT for a client that was blocked.
 const COUNT_AFTER_WAIT: usize = 1000;
 
-/// The options; the streams follow them.
+/// The options that precede the stream keys.
 #[derive(Default)]
 struct Options<'a> {
     count: usize,
-    /// Whether to wait, and until when (`None`: for ever).
+    /// The BLOCK option, if given, with its deadline. `Some(None)` blocks indefinitely.
     block: Option<Option<Millis>>,
     member: Option<(&'a [u8], &'a [u8])>,
     no_ack: bool,
-    /// For how many milliseconds others may leave entries pending before they are delivered here.
+    /// The CLAIM option: the idle time in milliseconds after which a pending entry is claimed by this consumer.
     claim: Option<i64>,
-    /// Where the keys begin, and how many there are.
+    /// The argument index of the first key. `keys` is the number of keys.
     keys_at: usize,
     keys: usize,
 }
@@ -151,21 +153,21 @@ fn claim_arg(arg: &[u8]) -> Result<i64, CmdError> {
     }
 }
 
-/// The milliseconds behind BLOCK, as a deadline; 0 is none.
+/// Parses the BLOCK timeout in milliseconds as a deadline. A timeout of 0 gives `None`.
 fn block_arg(call: &Call<'_>, at: usize) -> Result<Option<Millis>, CmdError> {
     timeout_millis(call.arg(at), call.now)
 }
 
-/// Whence a stream is read.
+/// The position from which a stream is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReadFrom {
-    /// Behind this id.
+    /// After this ID.
     After(StreamId),
-    /// `>`: behind what the group has delivered.
+    /// `>`: after the group's last delivered ID.
     New,
 }
 
-/// `+`: the last entry that is there, and if there is none whatever comes.
+/// Resolves `+` to the position just before the last entry, or to the start if the stream is empty.
 fn before_last(stream: Option<&Stream>) -> ReadFrom {
     let last = stream.and_then(|stream| stream.log().last_entry_id());
     ReadFrom::After(last.and_then(StreamId::previous).unwrap_or(StreamId::MIN))
@@ -174,7 +176,7 @@ fn before_last(stream: Option<&Stream>) -> ReadFrom {
 fn read(ks: &mut Keyspace, call: &mut Call<'_>, kind: Kind) -> CmdResult {
     let options = Options::parse(call, kind)?;
     if kind == Kind::Group {
-        // Whatever changes is told entry by entry.
+        // Changes are propagated per entry instead of as the original command.
         call.fx.replicate = Replicate::Rewritten;
     }
     if let Some(key) = call.woken_by {
@@ -200,7 +202,7 @@ fn read(ks: &mut Keyspace, call: &mut Call<'_>, kind: Kind) -> CmdResult {
     Ok(())
 }
 
-/// The reply to a client whose wait may be over: `key` is ready, and no other key is looked at.
+/// Serves a blocked client after `key` became ready. The other keys are not checked.
 fn read_woken(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, key: &[u8]) -> CmdResult {
     let at = (0..options.keys).find(|i| call.arg(options.keys_at + i) == key);
     let from = match at.map(|i| call.arg(options.keys_at + options.keys + i)) {
@@ -236,7 +238,7 @@ fn no_group(key: &[u8], group: &[u8]) -> CmdError {
     CmdError::text(parts.concat())
 }
 
-/// Checks key `i` and its id, and makes `$` the id it stands for.
+/// Validates key `i` and its ID, and resolves `$` to a concrete ID.
 fn starting_point(
     ks: &mut Keyspace,
     call: &mut Call<'_>,
@@ -263,14 +265,14 @@ fn starting_point(
         )),
         b">" => Ok(ReadFrom::New),
         id => match StreamId::parse(id, 0).ok_or(INVALID_ID)? {
-            // Quirk: the greatest id is how the reference notes `>`.
+            // Quirk: Redis 7.0 represents `>` internally as the maximum ID.
             StreamId::MAX if options.member.is_some() => Ok(ReadFrom::New),
             id => Ok(ReadFrom::After(id)),
         },
     }
 }
 
-/// Replies with one stream and what there is to read in it; `false`, and no reply, if that is nothing.
+/// Replies with one stream's key and entries. Returns false, without replying, if there is nothing to read.
 fn read_key(
     ks: &mut Keyspace,
     call: &mut Call<'_>,
@@ -292,7 +294,7 @@ fn read_key(
         return Ok(false);
     }
     open_stream(call, key);
-    let start = after.next().expect("an entry is behind it");
+    let start = after.next().expect("a later entry exists, so the ID is below the maximum");
     reply_entries(call.reply, log.range(start, StreamId::MAX), count);
     Ok(true)
 }
@@ -304,7 +306,7 @@ fn open_stream(call: &mut Call<'_>, key: &[u8]) {
     call.reply.bulk(key);
 }
 
-/// A read through a group.
+/// A read from one stream by a consumer in a group.
 struct GroupRead<'a> {
     key: &'a [u8],
     /// The group's name.
@@ -327,7 +329,7 @@ fn read_with_group(
     let Some(mut stream) = stream else { return Ok(false) };
     let (log, groups) = stream.split();
     let Some(group) = groups.get_mut(request.name) else { return Ok(false) };
-    // Whoever asks is a consumer, also while he waits.
+    // Create the consumer even if the client then blocks.
     let consumer = get_or_create_consumer(group, (request.key, request.name, request.consumer), call);
     let claimable = if from == ReadFrom::New { request.claimable_ids(log, group, call.now) } else { Vec::new() };
     if from == ReadFrom::New && claimable.is_empty() && log.last_entry_id().is_none_or(|last| last <= group.last_id) {
@@ -341,8 +343,8 @@ fn read_with_group(
     Ok(true)
 }
 
-/// The consumer of that name, made if there is none, also where the operations are repeated: what he is given may be
-/// nothing, or nothing that is told there. He is seen now.
+/// Returns the named consumer, creating it if needed, and updates its seen time. The creation is propagated explicitly,
+/// because the command may propagate nothing else.
 pub(super) fn get_or_create_consumer(
     group: &mut ConsumerGroup,
     (key, name, consumer): (&[u8], &[u8], &[u8]),
@@ -352,7 +354,7 @@ pub(super) fn get_or_create_consumer(
         group.consumer_mut(id).seen_time = call.now.0;
         return id;
     }
-    let id = group.add_consumer(consumer, call.now.0).expect("there is none of that name");
+    let id = group.add_consumer(consumer, call.now.0).expect("the consumer does not exist yet");
     call.fx.dirty += 1;
     call.notify(key, CONSUMER_CREATED);
     call.replicate_as(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer]);
@@ -364,14 +366,14 @@ impl GroupRead<'_> {
         if self.count == 0 { usize::MAX } else { self.count }
     }
 
-    /// With CLAIM: what has been pending for long enough, the longest first.
+    /// Returns the pending entries that the CLAIM option can claim, longest idle first.
     fn claimable_ids(&self, log: &Log, group: &mut ConsumerGroup, now: Millis) -> Vec<StreamId> {
         let Some(min_idle) = self.options.claim else { return Vec::new() };
         let idle = group.by_time().iter().take_while(|(time, _)| now.since(Millis(*time)) >= min_idle);
         idle.map(|(_, id)| *id).filter(|id| log.contains(*id)).take(self.limit()).collect()
     }
 
-    /// Delivers what was left, and then what the group has not delivered yet.
+    /// Delivers the `claimable` entries, followed by the entries that the group has not delivered yet.
     fn deliver(
         &self,
         log: &Log,
@@ -399,13 +401,13 @@ impl GroupRead<'_> {
         call.reply.close_array(mark, sent);
         group.consumer_mut(consumer).active_time = call.now.0;
         if group.last_id != before {
-            // An XCLAIM tells how far the group is, and not how many entries that makes.
+            // The propagated XCLAIMs carry the last delivered ID, but not the entries-read counter.
             replicate_position(call, self.key, self.name, group);
         }
         call.fx.dirty += 1;
     }
 
-    /// Delivers an entry that is pending with somebody.
+    /// Claims a pending entry for `consumer` and delivers it.
     fn claim_entry(
         &self,
         log: &Log,
@@ -415,14 +417,14 @@ impl GroupRead<'_> {
         call: &mut Call<'_>,
     ) {
         let before = group.pending()[&id];
-        let entry = log.range(id, id).next().expect("it was there just now");
+        let entry = log.range(id, id).next().expect("claimable entries exist in the stream");
         self.reply(&entry, (call.now.since(Millis(before.delivery_time)), before.delivery_count), call);
         let pending = Pending { delivery_time: call.now.0, delivery_count: before.next_delivery_count(), consumer };
         group.set_pending(id, pending);
         self.replicate(group, id, pending, call);
     }
 
-    /// An entry, and with CLAIM also for how long it was idle and how often it had been delivered.
+    /// Replies with an entry. With CLAIM, the reply includes the entry's idle time and previous delivery count.
     fn reply(&self, entry: &Entry<'_>, (idle, deliveries): (i64, u64), call: &mut Call<'_>) {
         if self.options.claim.is_none() {
             return reply_entry(call.reply, entry);
@@ -439,8 +441,8 @@ impl GroupRead<'_> {
         }
     }
 
-    /// What is pending with the consumer. Of an entry that is deleted only the id is left. That these were delivered
-    /// once more is not told elsewhere, as in the reference.
+    /// Replies with the consumer's pending entries. A deleted entry is returned as its ID with null fields. As in Redis
+    /// 7.0, the redelivery is not propagated.
     fn history(
         &self,
         log: &Log,
@@ -469,7 +471,7 @@ impl GroupRead<'_> {
     }
 }
 
-/// Notes that `id` is the last entry delivered, and how many that makes, where it can be known.
+/// Records `id` as the group's last delivered ID and updates the entries-read counter, if it can be determined.
 fn advance(log: &Log, group: &mut ConsumerGroup, id: StreamId) {
     if group.entries_read != UNKNOWN && log.has_no_gaps_after(group.last_id) {
         group.entries_read = group.entries_read.wrapping_add(1);
@@ -479,14 +481,14 @@ fn advance(log: &Log, group: &mut ConsumerGroup, id: StreamId) {
     group.last_id = id;
 }
 
-/// Tells AOF and replicas how far a group is.
+/// Propagates the group's last delivered ID and entries-read counter as XGROUP SETID.
 pub(super) fn replicate_position(call: &mut Call<'_>, key: &[u8], name: &[u8], group: &ConsumerGroup) {
     let mut read = Vec::new();
     num::write_i64(&mut read, group.entries_read);
     call.replicate_as(&[b"XGROUP", b"SETID", key, name, &group.last_id.to_formatted(), b"ENTRIESREAD", &read]);
 }
 
-/// Waits for the keys. What runs again names the ids that `$` stands for now.
+/// Blocks the client on the keys. In the command that is run again, each `$` is replaced by its current ID.
 fn wait(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, from: &[ReadFrom], deadline: Option<Millis>) {
     let keys = call.args.from(options.keys_at).take(options.keys);
     let wait_for = if options.member.is_some() { WaitFor::Group } else { WaitFor::Stream };
@@ -505,7 +507,7 @@ fn wait(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, from: &[R
     call.block_on(on);
 }
 
-/// With CLAIM: when the next entry will have been pending for long enough.
+/// Returns the time at which the next pending entry becomes claimable, if the CLAIM option is given.
 fn next_idle(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>) -> Option<Millis> {
     let (Some(min_idle), Some((name, _))) = (options.claim, options.member) else { return None };
     let mut next = None;

@@ -1,8 +1,9 @@
-//! XNACK: giving pending entries back, so that the next who claims gets them at once.
+//! XNACK: releasing pending entries so that they can be claimed immediately.
 //!
-//! *Invariant:* what was given back belongs to the consumer without a name and was delivered at the beginning of time:
-//! so each release finds it with XCLAIM and XAUTOCLAIM, as which it goes to AOF and replicas.
-//! *Counterpart in C Redis:* `xnackCommand` of 8.8, where it belongs to nobody.
+//! Invariants: a released entry belongs to the consumer with the empty name and has delivery time 0. XCLAIM and
+//! XAUTOCLAIM of every Redis release can therefore claim it, and the change is propagated as XCLAIM.
+//!
+//! Counterpart in C Redis: `xnackCommand` in Redis 8.8, where a released entry has no owner.
 
 use super::{id_arg, lookup_with_stats, no_group_of_key, replicate_pending};
 use crate::base::num;
@@ -22,21 +23,21 @@ pub const XNACK: DataCommand = Command::new(
         acl: Categories::STREAM,
         group: Group::Stream,
         since: "8.8.0",
-        complexity: "O(log N) for each id.",
-        summary: "Gives pending entries back, for others to claim at once.",
+        complexity: "O(log N) per ID.",
+        summary: "Releases pending entries so that other consumers can claim them immediately.",
         syntax: "key group <SILENT|FAIL|FATAL>:mode IDS numids:integer id [id ...] [RETRYCOUNT count] [FORCE]",
         ..Spec::BASE
     },
 );
 
-/// What becomes of the number of deliveries.
+/// How XNACK updates an entry's delivery count.
 #[derive(Clone, Copy)]
 enum DeliveryCountUpdate {
-    /// SILENT: the last one does not count.
+    /// SILENT: the last delivery is not counted.
     Decrement,
-    /// FAIL
+    /// FAIL: the count is unchanged.
     Keep,
-    /// RETRYCOUNT; and FATAL, whose number says that nobody can handle the entry.
+    /// RETRYCOUNT, or FATAL, which sets the maximum count to mark the entry as unprocessable.
     Set(u64),
 }
 
@@ -53,7 +54,7 @@ impl DeliveryCountUpdate {
 struct Release {
     ids: Vec<StreamId>,
     deliveries: DeliveryCountUpdate,
-    /// Also what is not pending.
+    /// FORCE: also release entries that are not pending.
     force: bool,
 }
 
@@ -95,13 +96,13 @@ impl Release {
         if release.ids.is_empty() { Err(CmdError::Syntax) } else { Ok(release) }
     }
 
-    /// Gives one entry back; `false`: it is not pending.
+    /// Releases one entry. Returns false if the entry is not pending.
     fn apply(&self, id: StreamId, log: &Log, group: &mut ConsumerGroup, call: &mut Call<'_>) -> bool {
         let (key, name, id_bytes) = (call.arg(1), call.arg(2), id.to_formatted());
         let exists = log.contains(id);
         let deliveries = match group.pending().get(&id).copied() {
             Some(before) if !exists => {
-                // Who repeats an XCLAIM of what is deleted forgets it; so does this.
+                // Replaying an XCLAIM of a deleted entry removes it from the pending entries, so do the same here.
                 replicate_pending(call, key, name, group, &id_bytes, before);
                 return group.acknowledge(id).is_some();
             }
@@ -110,7 +111,7 @@ impl Release {
             None => return false,
         };
         let unnamed = group.find(b"").or_else(|| group.add_consumer(b"", call.now.0));
-        let consumer = unnamed.expect("it was there, or could be added");
+        let consumer = unnamed.expect("the unnamed consumer exists or was just created");
         let pending = Pending { delivery_time: 0, delivery_count: deliveries, consumer };
         group.set_pending(id, pending);
         replicate_pending(call, key, name, group, &id_bytes, pending);
@@ -130,7 +131,7 @@ fn xnack(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let released = release.ids.iter().filter(|id| release.apply(**id, log, group, call)).count();
     if released > 0 {
         call.fx.dirty += released as u64;
-        // Somebody may wait to claim them.
+        // Wake the clients that are blocked waiting to claim entries.
         call.fx.touch(call.caller.db, key);
     }
     call.reply.len_of(released);

@@ -1,9 +1,12 @@
-//! What depends on what a string is: the conditions of SET and DELEX, DELIFEQ, and DIGEST, by which a long string is
-//! compared without being sent.
+//! Value comparisons: the conditions of SET and DELEX, DELIFEQ, and DIGEST.
 //!
-//! *Invariants:* a condition is asked once, here: AOF and replicas get what was done. A digest is XXH3 with 64 bits and
-//! without a seed, as clients compute it. *Counterpart in C Redis:* `delexCommand`, `digestCommand` of 8.4;
-//! DELIFEQ is Valkey's.
+//! A digest lets a client compare a long string without sending it. It is the unseeded 64-bit XXH3 hash, which clients
+//! can also compute.
+//!
+//! Invariants: a condition is evaluated only on this server. The AOF and replicas receive the resulting unconditional
+//! command.
+//!
+//! Counterpart in C Redis: `delexCommand` and `digestCommand` in Redis 8.4. DELIFEQ comes from Valkey.
 
 use twox_hash::XxHash3_64;
 
@@ -13,11 +16,11 @@ use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{EntryMut, Keyspace, event};
 
-/// IFEQ, IFNE, IFDEQ, IFDNE.
+/// An IFEQ, IFNE, IFDEQ or IFDNE condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Comparison<'a> {
     to: Operand<'a>,
-    /// Whether the string must be so, or must not be so.
+    /// True if the string must match the operand, false if it must differ.
     equal: bool,
 }
 
@@ -28,12 +31,12 @@ enum Operand<'a> {
 }
 
 impl<'a> Comparison<'a> {
-    /// Whether `word` begins a comparison: its operand follows.
+    /// Returns true if `word` is a comparison keyword, which is followed by an operand.
     pub(super) fn is_keyword(word: &[u8]) -> bool {
         ["IFEQ", "IFNE", "IFDEQ", "IFDNE"].iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
     }
 
-    /// The comparison that `word` means, which is one.
+    /// Parses a comparison. `word` must be a comparison keyword.
     pub(super) fn new(word: &[u8], operand: &'a [u8]) -> Result<Comparison<'a>, CmdError> {
         let equal = word.eq_ignore_ascii_case(b"IFEQ") || word.eq_ignore_ascii_case(b"IFDEQ");
         let by_value = word.len() == "IFEQ".len();
@@ -41,7 +44,7 @@ impl<'a> Comparison<'a> {
         Ok(Comparison { to, equal })
     }
 
-    /// Whether a string is as it must be. One that is not there equals nothing.
+    /// Returns true if the value satisfies the condition. A missing value is not equal to any operand.
     pub(super) fn holds(self, value: Option<&[u8]>) -> bool {
         let equals = value.is_some_and(|value| match self.to {
             Operand::Value(wanted) => value == wanted,
@@ -79,7 +82,7 @@ pub const DIGEST: DataCommand = Command::new(
         flags: READONLY.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
         since: "8.4.0",
-        complexity: "O(N) with N the length of the string.",
+        complexity: "O(N) for a string of N bytes.",
         summary: "Returns the XXH3 hash of a string, in hexadecimal.",
         syntax: "key",
         ..STRING_SPEC
@@ -94,8 +97,8 @@ pub const DELEX: DataCommand = Command::new(
         flags: WRITE.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::DELETE).or(KeyFlags::VARIABLE))],
         since: "8.4.0",
-        complexity: "O(N) with N the length of the string, if a digest is compared.",
-        summary: "Deletes a key, if it holds a string that is as it must be.",
+        complexity: "O(N) for a string of N bytes if a digest is compared.",
+        summary: "Deletes a key, optionally only if its string value or digest meets a condition.",
         syntax: "key [<IFEQ value|IFNE value|IFDEQ digest|IFDNE digest>:condition]",
         ..STRING_SPEC
     },
@@ -130,7 +133,7 @@ pub const DELIFEQ: DataCommand = Command::new(
         flags: WRITE.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RM.or(KeyFlags::DELETE))],
         since: "9.0.0",
-        summary: "Deletes a key if it holds this string.",
+        summary: "Deletes a key if its value equals the given string.",
         syntax: "key value",
         ..STRING_SPEC
     },
@@ -146,7 +149,8 @@ fn delifeq(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Replies whether the key of the request, which is there, was to be deleted, and deletes it.
+/// Deletes the request's key if `met` is true, in which case the key must exist. Replies with 1 if the key was deleted
+/// and 0 otherwise.
 fn delete_if(met: bool, ks: &mut Keyspace, call: &mut Call<'_>) {
     let key = call.arg(1);
     if met {
@@ -158,7 +162,7 @@ fn delete_if(met: bool, ks: &mut Keyspace, call: &mut Call<'_>) {
     call.reply.int(met as i64);
 }
 
-/// The command as which a deletion travels.
+/// Returns the name of the command that propagates a deletion.
 pub(super) fn deletion(lazy: bool) -> &'static [u8] {
     if lazy { b"UNLINK" } else { b"DEL" }
 }

@@ -1,8 +1,9 @@
-//! GET, and the readers that change the key they read: GETDEL, GETEX.
+//! GET, GETDEL and GETEX.
 //!
-//! *Invariants:* GETDEL and GETEX go to AOF and replicas as what they did (DEL, PEXPIREAT, PERSIST), and not at all
-//! when they did nothing.
-//! *Counterpart in C Redis:* `getCommand`, `getdelCommand`, `getexCommand`.
+//! Invariants: GETDEL and GETEX are propagated as their effect (DEL, PEXPIREAT or PERSIST), and not at all if they
+//! changed nothing.
+//!
+//! Counterpart in C Redis: `getCommand`, `getdelCommand`, `getexCommand`.
 
 use super::compare::deletion;
 use super::set::ExpireOption;
@@ -20,7 +21,7 @@ pub const GET: DataCommand = Command::new(
         arity: 2,
         flags: READONLY.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
-        summary: "Returns a string.",
+        summary: "Returns the string stored at a key.",
         syntax: "key",
         ..STRING_SPEC
     },
@@ -43,7 +44,7 @@ pub const GETDEL: DataCommand = Command::new(
         flags: WRITE.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
         since: "6.2.0",
-        summary: "Returns a string and deletes its key.",
+        summary: "Returns the string stored at a key and deletes the key.",
         syntax: "key",
         ..STRING_SPEC
     },
@@ -71,7 +72,7 @@ pub const GETEX: DataCommand = Command::new(
         flags: WRITE.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
         since: "6.2.0",
-        summary: "Returns a string and changes when its key expires.",
+        summary: "Returns the string stored at a key and optionally sets or removes its TTL.",
         syntax: "key [<EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST>]",
         ..STRING_SPEC
     },
@@ -122,8 +123,8 @@ fn getex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Whether a key with this deadline is better deleted at once. A replica and a file being loaded leave that to those
-/// who know: the deletion is in the stream.
+/// Returns true if a key with this expire time should be deleted immediately. A replica or a server loading the AOF
+/// waits for the explicit DEL instead.
 pub(super) fn is_past(expire_at: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
     expire_at <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
 }

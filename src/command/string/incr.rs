@@ -1,8 +1,9 @@
-//! Counting: INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT.
+//! INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT.
 //!
-//! *Invariants:* an integer is changed where it lies: one lookup, no allocation. A sum of floats goes to AOF and
-//! replicas as the text it has here, so that nobody adds again on another machine.
-//! *Counterpart in C Redis:* `incrDecrCommand`, `incrbyfloatCommand`.
+//! Invariants: an integer is updated in place, with one lookup and no allocation. INCRBYFLOAT is propagated as a SET of
+//! the resulting string, so that floating-point differences between machines cannot change the value.
+//!
+//! Counterpart in C Redis: `incrDecrCommand`, `incrbyfloatCommand`.
 
 use super::STRING_SPEC;
 use crate::base::longdouble::LongDouble;
@@ -11,7 +12,7 @@ use crate::call::{Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
 use crate::keyspace::{EntryMut, Expire, Keyspace, NewValue, View, discard};
 
-/// Also of those that count down.
+/// The keyspace event of all integer commands, including DECR and DECRBY.
 pub(super) const INCREMENTED: Event = Event::new(Class::STRING, "incrby");
 pub(super) const FLOAT_INCREMENTED: Event = Event::new(Class::STRING, "incrbyfloat");
 
@@ -26,7 +27,7 @@ pub const INCR: DataCommand = Command::new(
     Spec {
         name: "incr",
         arity: 2,
-        summary: "Adds one to an integer; a missing key counts as 0.",
+        summary: "Adds one to the integer stored at a key. A missing key counts as 0.",
         syntax: "key",
         ..COUNTER_SPEC
     },
@@ -37,7 +38,7 @@ pub const DECR: DataCommand = Command::new(
     Spec {
         name: "decr",
         arity: 2,
-        summary: "Subtracts one from an integer; a missing key counts as 0.",
+        summary: "Subtracts one from the integer stored at a key. A missing key counts as 0.",
         syntax: "key",
         ..COUNTER_SPEC
     },
@@ -48,7 +49,7 @@ pub const INCRBY: DataCommand = Command::new(
     Spec {
         name: "incrby",
         arity: 3,
-        summary: "Adds a number to an integer; a missing key counts as 0.",
+        summary: "Adds a given amount to the integer stored at a key. A missing key counts as 0.",
         syntax: "key increment",
         ..COUNTER_SPEC
     },
@@ -59,7 +60,7 @@ pub const DECRBY: DataCommand = Command::new(
     Spec {
         name: "decrby",
         arity: 3,
-        summary: "Subtracts a number from an integer; a missing key counts as 0.",
+        summary: "Subtracts a given amount from the integer stored at a key. A missing key counts as 0.",
         syntax: "key decrement",
         ..COUNTER_SPEC
     },
@@ -93,7 +94,7 @@ fn add(ks: &mut Keyspace, call: &mut Call<'_>, delta: i64) -> CmdResult {
     Ok(())
 }
 
-/// The integer that a string spells.
+/// Parses a string value as an integer.
 pub(super) fn integer(value: View<'_>) -> Result<i64, CmdError> {
     match value {
         View::Int(i) => Ok(i),
@@ -102,7 +103,7 @@ pub(super) fn integer(value: View<'_>) -> Result<i64, CmdError> {
     }
 }
 
-/// The floating-point number that a string spells.
+/// Parses a string value as a floating-point number.
 pub(super) fn float(value: View<'_>) -> Result<LongDouble, CmdError> {
     match value {
         View::Int(i) => Ok(LongDouble::from_i64(i)),
@@ -111,10 +112,10 @@ pub(super) fn float(value: View<'_>) -> Result<LongDouble, CmdError> {
     }
 }
 
-/// Another value for the same key; its deadline stays.
+/// Replaces the entry's value, keeping its TTL.
 fn replace(mut entry: EntryMut<'_>, value: NewValue<'_>, call: &mut Call<'_>) {
     let (expire_meta, access) = (entry.entry().expire_meta(), entry.entry().access());
-    // A number's text, however it is stored, is never slow to free.
+    // A numeric string is always cheap to free, so never free it lazily.
     discard(entry.replace(expire_meta, access, value), false, call.fx);
 }
 
@@ -124,7 +125,7 @@ pub const INCRBYFLOAT: DataCommand = Command::new(
         name: "incrbyfloat",
         arity: 3,
         since: "2.6.0",
-        summary: "Adds a number to a floating-point number; a missing key counts as 0.",
+        summary: "Adds a floating-point amount to the number stored at a key. A missing key counts as 0.",
         syntax: "key increment:double",
         ..COUNTER_SPEC
     },
@@ -141,7 +142,7 @@ fn incrbyfloat(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     }
     let mut text = Vec::with_capacity(32);
     sum.write_human(&mut text);
-    // The sum stays a text, even where it is an integer: OBJECT ENCODING says so.
+    // Store the sum as a string even if it is an integer. The difference is visible through OBJECT ENCODING.
     match entry {
         Some(entry) => replace(entry, NewValue::Bytes(&text), call),
         None => ks.set(key, NewValue::Bytes(&text), Expire::Clear, call),

@@ -1,7 +1,9 @@
-//! INCREX: counting within bounds, with a deadline, in one command; what limits of requests are made of.
+//! INCREX: a bounded increment and a TTL update in one command, as used for rate limiting.
 //!
-//! *Invariants:* what would leave the bounds changes nothing, not even the deadline, unless SATURATE asks for the bound
-//! itself. AOF and replicas get the result as a SET, or a deletion. *Counterpart in C Redis:* `increxCommand` of 8.8.
+//! Invariants: an increment that would exceed the bounds changes nothing, not even the TTL, unless SATURATE clamps the
+//! result. The command is propagated as a SET of the result, or as a deletion.
+//!
+//! Counterpart in C Redis: `increxCommand` in Redis 8.8.
 
 use super::compare::deletion;
 use super::get::is_past;
@@ -20,13 +22,13 @@ pub const INCREX: DataCommand = Command::new(
         name: "increx",
         arity: -2,
         since: "8.8.0",
-        summary: "Adds to a number within bounds and sets when its key expires; a missing key counts as 0.",
+        summary: "Increments a number within optional bounds and optionally sets its TTL. A missing key counts as 0.",
         syntax: "key [<BYFLOAT float:double|BYINT integer:integer>:increment] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [<EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST>] [ENX]",
         ..COUNTER_SPEC
     },
 );
 
-/// The operands as they were typed; each option may stand once.
+/// The options, with their operands still unparsed. Each option may be given only once.
 #[derive(Default)]
 struct Options<'a> {
     by_int: Option<&'a [u8]>,
@@ -36,7 +38,7 @@ struct Options<'a> {
     saturate: bool,
     expiry: Option<(ExpireUnit, &'a [u8])>,
     persist: bool,
-    /// Only a key without a deadline gets one.
+    /// ENX: set the TTL only if the key has none.
     only_if_no_ttl: bool,
 }
 
@@ -85,7 +87,7 @@ impl<'a> Options<'a> {
         Ok(())
     }
 
-    /// The numbers of the request.
+    /// Parses the increment and the bounds.
     fn numbers(&self) -> Result<Numbers, CmdError> {
         let is_float = self.by_float.is_some();
         let read = |arg: Option<&[u8]>, name: &str, missing: LongDouble| {
@@ -110,7 +112,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The increment and the bounds. A long double holds every integer of 64 bits, and the difference of any two.
+/// The increment and the bounds. A long double exactly represents every 64-bit integer and the difference of any two.
 struct Numbers {
     is_float: bool,
     increment: LongDouble,
@@ -119,7 +121,7 @@ struct Numbers {
 }
 
 impl Numbers {
-    /// What the key holds, as a number of this kind.
+    /// Returns the key's current value as an integer or a float, according to the request.
     fn old(&self, entry: Option<EntryRef<'_>>) -> Result<LongDouble, CmdError> {
         let old = match entry.map(EntryRef::view) {
             None => LongDouble::from_i64(0),
@@ -129,7 +131,8 @@ impl Numbers {
         if old.is_finite() { Ok(old) } else { Err(CmdError::Fixed("ERR value cannot be Infinity")) }
     }
 
-    /// What follows `old`: the sum, or if it is out of bounds nothing, or the bound if that is asked for.
+    /// Returns `old` plus the increment. If the sum is out of bounds, returns the exceeded bound with `saturate`, and
+    /// `None` without.
     fn apply(&self, old: LongDouble, saturate: bool) -> Result<Option<LongDouble>, CmdError> {
         let sum = old.add(self.increment);
         let bound = match () {
@@ -189,7 +192,7 @@ fn increx(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Gives the key of the request its new value. One whose deadline has passed goes instead.
+/// Stores the new value at the request's key, or deletes the key if the new expire time has already passed.
 fn store(ks: &mut Keyspace, call: &mut Call<'_>, text: &[u8], is_float: bool, expire: Expire) {
     let key = call.arg(1);
     if let Expire::At(expire_at) = expire
@@ -201,7 +204,7 @@ fn store(ks: &mut Keyspace, call: &mut Call<'_>, text: &[u8], is_float: bool, ex
         }
         return;
     }
-    // A sum of floats stays a text, even where it is an integer, as that of INCRBYFLOAT.
+    // As in INCRBYFLOAT, a floating-point result is stored as a string even if it is an integer.
     let integer = num::parse_i64(text).filter(|_| !is_float);
     ks.set(key, integer.map_or(NewValue::Bytes(text), NewValue::Int), expire, call);
     call.modified(key, if is_float { FLOAT_INCREMENTED } else { INCREMENTED }, 1);

@@ -1,10 +1,11 @@
-//! LCS: the longest common subsequence of two strings.
+//! LCS: the longest common subsequence of two strings, its length, or the positions of its runs.
 //!
-//! *Duty:* the subsequence itself, its length, or where its runs lie in both strings.
-//! *Method:* the table of lengths for all pairs of prefixes, a bit for each, 64 of them in a step (Hyyrö, 2004). It is refused
-//! where Redis' four bytes for each would be more than `proto-max-bulk-len`. A walk from the table's last cell back to its
-//! edge meets the bytes of one longest subsequence in reverse; neighbouring ones are gathered into runs.
-//! *Counterpart in C Redis:* `lcsCommand`. Of several longest subsequences it finds the same one, run by run.
+//! The dynamic programming table has one bit per pair of prefixes and is computed 64 cells at a time (Hyyrö, 2004). A
+//! request is rejected if Redis' table, with four bytes per cell, would exceed `proto-max-bulk-len`. Backtracking from
+//! the last cell yields one longest subsequence in reverse, and adjacent bytes are merged into runs.
+//!
+//! Counterpart in C Redis: `lcsCommand`. If there are several longest subsequences, both find the same one with the
+//! same runs.
 
 use super::{STRING_SPEC, bytes_of};
 use crate::base::num;
@@ -21,7 +22,7 @@ pub const LCS: DataCommand = Command::new(
         flags: READONLY,
         keys: &[KeySpec::range(1, 1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))],
         since: "7.0.0",
-        complexity: "O(N*M) with N and M the lengths of the two strings.",
+        complexity: "O(N*M) for strings of lengths N and M.",
         summary: "Finds the longest common subsequence of two strings.",
         syntax: "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
         ..STRING_SPEC
@@ -49,7 +50,7 @@ fn lcs(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// The string that argument `i` names; a missing key is an empty one.
+/// Returns the string stored at the key in argument `i`. A missing key counts as an empty string.
 fn string_of(ks: &mut Keyspace, call: &mut Call<'_>, i: usize) -> Result<Vec<u8>, CmdError> {
     let mut digits = [0; num::MAX_DECIMAL_LEN];
     match ks.read(call.arg(i), call) {
@@ -92,7 +93,7 @@ impl Options {
     }
 }
 
-/// Refuses strings whose table would be too large. LEN needs no table, but is refused alike.
+/// Rejects strings whose table would be too large. LEN needs no table, but has the same limit.
 fn check_size(a: usize, b: usize, limit: u64) -> CmdResult {
     const LONGEST: usize = u32::MAX as usize - 2;
     if a > LONGEST || b > LONGEST {
@@ -105,8 +106,8 @@ fn check_size(a: usize, b: usize, limit: u64) -> CmdResult {
     Ok(())
 }
 
-/// Shows `each` the words of the [`Table`] in their order, and returns the length. `carries` has one for each byte of `a`, from
-/// one strip to the next.
+/// Computes the [`Table`], calls `each` with every word in storage order, and returns the LCS length. `carries` holds
+/// one carry bit per byte of `a`, passed from one strip to the next.
 #[inline(always)]
 fn sweep(a: &[u8], b: &[u8], carries: &mut [bool], mut each: impl FnMut(u64)) -> usize {
     let (mut positions_of, mut length) = ([0u64; 256], 0);
@@ -125,16 +126,16 @@ fn sweep(a: &[u8], b: &[u8], carries: &mut [bool], mut each: impl FnMut(u64)) ->
     length
 }
 
-/// The length of the longest common subsequence.
+/// Returns the length of the longest common subsequence.
 fn length(a: &[u8], b: &[u8]) -> usize {
     let (short, long) = if a.len() <= b.len() { (a, b) } else { (b, a) };
     sweep(short, long, &mut vec![false; short.len()], |_| ())
 }
 
-/// Cell (i, j) is the length for the first `i` bytes of one string and the first `j` of the other. Of row i, bit j - 1 is 0
-/// where that is more than in the cell to its left.
+/// The bit-packed LCS table. Cell (i, j) is the LCS length of the first `i` bytes of one string and the first `j` bytes
+/// of the other. In row i, bit j - 1 is 0 if cell (i, j) is greater than its left neighbour.
 struct Table {
-    /// A strip of 64 columns after the other, each with its rows from 1 on.
+    /// Consecutive strips of 64 columns, each with one word per row, starting at row 1.
     words: Vec<u64>,
     rows: usize,
     length: usize,
@@ -152,12 +153,12 @@ impl Table {
         Ok(Table { words, rows: a.len(), length })
     }
 
-    /// Whether cell (i, j) has more than the one to its left; both count from 1.
+    /// Returns true if cell (i, j) is greater than its left neighbour. Both indices start at 1.
     fn grows_at(&self, i: usize, j: usize) -> bool {
         self.words[(j - 1) / 64 * self.rows + i - 1] >> ((j - 1) % 64) & 1 == 0
     }
 
-    /// The index pairs of the common bytes, last pair first.
+    /// Returns the index pairs of the common bytes, last pair first.
     fn walk<'a>(&'a self, a: &'a [u8], b: &'a [u8]) -> impl Iterator<Item = (usize, usize)> + 'a {
         let (mut i, mut j) = (a.len(), b.len());
         std::iter::from_fn(move || {
@@ -177,14 +178,14 @@ impl Table {
     }
 }
 
-/// Common bytes that are neighbours in both strings.
+/// A run of common bytes that are contiguous in both strings.
 struct Run {
     a: usize,
     b: usize,
     len: usize,
 }
 
-/// The runs, last one first.
+/// Returns the runs of the subsequence, last run first.
 fn runs(table: &Table, a: &[u8], b: &[u8]) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::new();
     for (i, j) in table.walk(a, b) {
@@ -221,7 +222,7 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
 
-    /// The lengths for all pairs of prefixes, by definition.
+    /// Computes the LCS lengths for all pairs of prefixes with the textbook algorithm.
     fn naive_table(a: &[u8], b: &[u8]) -> Vec<Vec<usize>> {
         let mut cells = vec![vec![0; b.len() + 1]; a.len() + 1];
         for (i, j) in (0..a.len()).flat_map(|i| (0..b.len()).map(move |j| (i, j))) {

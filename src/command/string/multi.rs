@@ -1,7 +1,9 @@
-//! Several keys at once: MGET, MSET, MSETNX, MSETEX.
+//! Multi-key string commands: MGET, MSET, MSETNX and MSETEX.
 //!
-//! *Invariants:* MSETNX and MSETEX set all of their keys or none. A key that is named twice gets the last value, and
-//! both are told of. *Counterpart in C Redis:* `mgetCommand`, `msetGenericCommand`.
+//! Invariants: MSETNX and MSETEX set either all of their keys or none. A key that is given twice gets the last value,
+//! and both writes emit an event.
+//!
+//! Counterpart in C Redis: `mgetCommand`, `msetGenericCommand`.
 
 use super::set::ExpireOption;
 use super::{SET_EVENT, STRING_SPEC, reply_string_zero_copy};
@@ -17,8 +19,8 @@ pub const MGET: DataCommand = Command::new(
         arity: -2,
         flags: READONLY.or(FAST),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))],
-        complexity: "O(N) with N the number of keys.",
-        summary: "Returns the strings of several keys.",
+        complexity: "O(N) for N keys.",
+        summary: "Returns the strings stored at several keys.",
         syntax: "key [key ...]",
         tips: &["request_policy:multi_shard"],
         ..STRING_SPEC
@@ -41,7 +43,7 @@ const MSET_SPEC: Spec = Spec {
     arity: -3,
     flags: WRITE.or(DENYOOM),
     since: "1.0.1",
-    complexity: "O(N) with N the number of keys.",
+    complexity: "O(N) for N keys.",
     syntax: "key value [key value ...]",
     ..STRING_SPEC
 };
@@ -51,7 +53,7 @@ pub const MSET: DataCommand = Command::new(
     Spec {
         name: "mset",
         keys: &[KeySpec::range(1, -1, 2, KeyFlags::OW.or(KeyFlags::UPDATE))],
-        summary: "Sets several keys to a string each.",
+        summary: "Sets several keys to string values.",
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         ..MSET_SPEC
     },
@@ -69,7 +71,7 @@ pub const MSETNX: DataCommand = Command::new(
     Spec {
         name: "msetnx",
         keys: &[KeySpec::range(1, -1, 2, KeyFlags::OW.or(KeyFlags::INSERT))],
-        summary: "Sets several keys to a string each, unless one of them exists.",
+        summary: "Sets several keys to string values if none of the keys exists.",
         tips: &["request_policy:multi_shard", "response_policy:agg_min"],
         ..MSET_SPEC
     },
@@ -98,14 +100,15 @@ pub const MSETEX: DataCommand = Command::new(
             flags: KeyFlags::OW.or(KeyFlags::UPDATE),
         }],
         since: "8.4.0",
-        summary: "Sets several keys to a string each, if conditions hold for all, with a common deadline.",
+        summary: "Sets several keys to string values, with an optional shared TTL and a condition that all keys must \
+                  meet.",
         syntax: "numkeys key value [key value ...] [<NX|XX>] [<EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL>]",
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         ..MSET_SPEC
     },
 );
 
-/// To AOF and replicas goes a SET for each key, which every release knows.
+/// Handles MSETEX. The command is propagated as one SET per key, which every Redis release supports.
 fn msetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let count = num::parse_i64(call.arg(1)).filter(|count| (1..=i32::MAX as i64).contains(count));
     let count = count.ok_or(CmdError::Fixed("ERR invalid numkeys value"))? as usize;

@@ -1,8 +1,9 @@
-//! Parts of strings: APPEND, GETRANGE, SUBSTR, SETRANGE, STRLEN.
+//! Substring commands: APPEND, GETRANGE, SUBSTR, SETRANGE and STRLEN.
 //!
-//! *Invariants:* a string that was edited here reports the encoding `raw`, however short it is. No string grows
-//! beyond `proto-max-bulk-len`.
-//! *Counterpart in C Redis:* `appendCommand`, `getrangeCommand`, `setrangeCommand`, `strlenCommand`.
+//! Invariants: a string modified by these commands reports the encoding `raw`, regardless of its length. Clients cannot
+//! grow a string beyond `proto-max-bulk-len`.
+//!
+//! Counterpart in C Redis: `appendCommand`, `getrangeCommand`, `setrangeCommand`, `strlenCommand`.
 
 use super::{STRING_SPEC, bytes_of, check_len, len_of};
 use crate::base::num;
@@ -13,7 +14,7 @@ use crate::keyspace::{Expire, Keyspace, NewValue, string};
 const APPENDED: Event = Event::new(Class::STRING, "append");
 const RANGE_SET: Event = Event::new(Class::STRING, "setrange");
 
-/// A growing string takes as much again in advance as it has, up to this many bytes.
+/// The maximum spare capacity of a growing string, in bytes. Below this limit, the capacity is twice the length.
 const MAX_PREALLOC: usize = 1 << 20;
 
 pub const APPEND: DataCommand = Command::new(
@@ -24,8 +25,8 @@ pub const APPEND: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM).or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::INSERT))],
         since: "2.0.0",
-        complexity: "O(1) amortized for a short addition, because a growing string reserves room in advance.",
-        summary: "Adds bytes to the end of a string, making it if there is none.",
+        complexity: "O(1) amortized for a short value, because a growing string preallocates space.",
+        summary: "Adds bytes to the end of a string, creating the key if needed.",
         syntax: "key value",
         ..STRING_SPEC
     },
@@ -54,7 +55,7 @@ fn append(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Room for `len` bytes, and some in advance when that means to move.
+/// Ensures capacity for `len` bytes, preallocating extra space if the buffer must be reallocated.
 pub(in crate::command) fn make_room(bytes: &mut Vec<u8>, len: usize) {
     if len > bytes.capacity() {
         bytes.reserve_exact(len - bytes.len() + len.min(MAX_PREALLOC));
@@ -69,8 +70,9 @@ pub const SETRANGE: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
         since: "2.2.0",
-        complexity: "O(1) for a short value that lies inside the string; otherwise O(M) with M the length of the value argument, beside the bytes that fill a gap.",
-        summary: "Overwrites a part of a string from an offset on, filling a gap before it with zero bytes.",
+        complexity: "O(1) for a short value within the existing string. Otherwise O(M) for a value of M bytes, plus the \
+                     cost of any zero padding.",
+        summary: "Overwrites part of a string starting at an offset, padding with zero bytes if needed.",
         syntax: "key offset value",
         ..STRING_SPEC
     },
@@ -114,21 +116,26 @@ const GETRANGE_SPEC: Spec = Spec {
     arity: 4,
     flags: READONLY,
     keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
-    complexity: "O(N) with N the length of the returned part; O(1) for a short one, wherever it lies.",
+    complexity: "O(N) for a returned substring of N bytes, regardless of its offset.",
     syntax: "key start end",
     ..STRING_SPEC
 };
 
 pub const GETRANGE: DataCommand = Command::new(
     getrange,
-    Spec { name: "getrange", since: "2.4.0", summary: "Returns a part of a string.", ..GETRANGE_SPEC },
+    Spec {
+        name: "getrange",
+        since: "2.4.0",
+        summary: "Returns the bytes of a string within a range of offsets.",
+        ..GETRANGE_SPEC
+    },
 );
 
 pub const SUBSTR: DataCommand = Command::new(
     getrange,
     Spec {
         name: "substr",
-        summary: "Returns a part of a string, under its first name.",
+        summary: "Returns the bytes of a string within a range of offsets. This is the original name of GETRANGE.",
         deprecated: Some(("2.0.0", "`GETRANGE`")),
         ..GETRANGE_SPEC
     },
@@ -145,9 +152,9 @@ fn getrange(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// The bytes `start..=end`; negative indices count from the end, and both are cut to what there is.
+/// Returns the bytes `start..=end`. Negative indices count from the end, and the range is clamped to the string.
 ///
-/// Quirk: two indices before the string's first byte give that byte, unless they stand in the wrong order.
+/// Quirk: if both indices are before the start of the string, the result is the first byte, unless `start > end`.
 fn substring(bytes: &[u8], start: i64, end: i64) -> &[u8] {
     let len = bytes.len() as i64;
     if start < 0 && end < 0 && start > end {
@@ -166,7 +173,7 @@ pub const STRLEN: DataCommand = Command::new(
         flags: READONLY.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         since: "2.2.0",
-        summary: "Tells the length of a string.",
+        summary: "Returns how many bytes a string contains.",
         syntax: "key",
         ..STRING_SPEC
     },

@@ -1,8 +1,9 @@
-//! SET with its options, and the older commands that are parts of it: SETNX, SETEX, PSETEX, GETSET.
+//! SET with its options, and the older commands that it subsumes: SETNX, SETEX, PSETEX and GETSET.
 //!
-//! *Invariants:* a deadline goes to AOF and replicas as a point in time, never as a span; a condition that was met
-//! here (IFEQ and its kin) is not asked again there. SET without options makes one lookup.
-//! *Counterpart in C Redis:* `setGenericCommand`, `parseExtendedStringArgumentsOrReply`.
+//! Invariants: an expire time is always propagated as an absolute time. Value conditions such as IFEQ are not
+//! propagated, so replicas do not evaluate them again. SET without options does one lookup.
+//!
+//! Counterpart in C Redis: `setGenericCommand`, `parseExtendedStringArgumentsOrReply`.
 
 use super::compare::Comparison;
 use super::{SET_EVENT, STRING_SPEC, bytes_of, reply_string};
@@ -21,14 +22,14 @@ pub const SET: DataCommand = Command::new(
         arity: -3,
         flags: WRITE.or(DENYOOM),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE).or(KeyFlags::VARIABLE))],
-        summary: "Sets a key to a string, whatever it held before.",
+        summary: "Stores a string at a key, replacing any existing value of any type.",
         syntax: "key value [<NX|XX|IFEQ value@8.4.0|IFNE value@8.4.0|IFDEQ digest@8.4.0|IFDNE digest@8.4.0>:condition@2.6.12] [GET@6.2.0] [<EX seconds@2.6.12|PX milliseconds@2.6.12|EXAT unix-time-seconds@6.2.0|PXAT unix-time-milliseconds@6.2.0|KEEPTTL@6.0.0>]",
         history: &[
-            ("2.6.12", "Options `EX`, `PX`, `NX` and `XX`."),
-            ("6.0.0", "Option `KEEPTTL`."),
-            ("6.2.0", "Options `GET`, `EXAT` and `PXAT`."),
-            ("7.0.0", "`NX` and `GET` may stand together."),
-            ("8.4.0", "Options `IFEQ`, `IFNE`, `IFDEQ` and `IFDNE`."),
+            ("2.6.12", "New options: `EX`, `PX`, `NX` and `XX`."),
+            ("6.0.0", "New option: `KEEPTTL`."),
+            ("6.2.0", "New options: `GET`, `EXAT` and `PXAT`."),
+            ("7.0.0", "`NX` and `GET` can be combined."),
+            ("8.4.0", "New options: `IFEQ`, `IFNE`, `IFDEQ` and `IFDNE`."),
         ],
         ..STRING_SPEC
     },
@@ -64,18 +65,19 @@ fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// When a key is to expire, as SET and GETEX say it. Two kinds do not go together; of one kind the last one counts.
+/// The expiry option of SET, GETEX or MSETEX. Different options conflict; if the same option is repeated, the last one
+/// wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExpireOption<'a> {
     None,
-    /// The word that takes no time: KEEPTTL or PERSIST.
+    /// The option without a value: KEEPTTL for SET and MSETEX, PERSIST for GETEX.
     KeepTtlOrPersist,
     At(ExpireUnit, &'a [u8]),
 }
 
 impl<'a> ExpireOption<'a> {
-    /// Takes the option `word`, with its value from `rest`. `false`: it is none, or does not go with what was said
-    /// before.
+    /// Parses the option `word`, taking its value from `rest`. `keyword` is the command's option without a value.
+    /// Returns false if `word` is not an expiry option or conflicts with an earlier one.
     pub(super) fn parse_option(
         &mut self,
         word: &[u8],
@@ -102,20 +104,20 @@ impl<'a> ExpireOption<'a> {
         }
     }
 
-    /// Given as a point in time, which may be past.
+    /// Returns true for EXAT and PXAT, whose time may be in the past.
     pub(super) fn is_absolute(self) -> bool {
         matches!(self, ExpireOption::At(ExpireUnit::UnixSeconds | ExpireUnit::UnixMillis, _))
     }
 }
 
-/// What must be so for SET to set.
+/// The condition under which SET writes the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Condition<'a> {
-    /// NX
+    /// NX: the key does not exist.
     Absent,
-    /// XX
+    /// XX: the key exists.
     Present,
-    /// IFEQ, IFNE, IFDEQ, IFDNE
+    /// IFEQ, IFNE, IFDEQ or IFDNE: the current value passes a comparison.
     Value(Comparison<'a>),
 }
 
@@ -130,7 +132,8 @@ fn is(word: &[u8], name: &str) -> bool {
 }
 
 impl<'a> Options<'a> {
-    /// A master or an AOF (`is_replayed`) may combine conditions, as Redis 8 allows. All were met, so the last one is enough.
+    /// Parses the options of SET. A command from the master or the AOF (`is_replayed`) may combine conditions, as Redis
+    /// 8 allows. All of them were met, so only the last one is kept.
     fn parse(args: Args<'a>, is_replayed: bool) -> Result<Options<'a>, CmdError> {
         let mut options = Options { condition: None, get: false, expiry: ExpireOption::None };
         let mut words = args.from(3);
@@ -151,10 +154,11 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Whether the condition is met. Replies the old value if that is asked for, else nil for an unmet condition.
+/// Returns true if the condition is met. With GET, replies with the old value; otherwise replies with null if the
+/// condition is not met.
 fn check_condition(options: &Options<'_>, ks: &mut Keyspace, call: &mut Call<'_>) -> Result<bool, CmdError> {
     let key = call.arg(1);
-    // Only GET counts as a read, in the statistics and for the `keymiss` event.
+    // Only the GET option counts as a read for the statistics and the `keymiss` event.
     let entry = if options.get { ks.read(key, call) } else { ks.write(key, call).map(EntryMut::into_entry) };
     let old = entry.map(EntryRef::view);
     let mut digits = [0; num::MAX_DECIMAL_LEN];
@@ -173,7 +177,7 @@ fn check_condition(options: &Options<'_>, ks: &mut Keyspace, call: &mut Call<'_>
     Ok(met)
 }
 
-/// The request without GET and comparisons, which have done their work when the command is replayed.
+/// Returns the request without GET and the comparison options, which are not needed when the command is replayed.
 fn propagated_args(args: Args<'_>) -> Argv {
     let mut argv = Argv::new();
     args.iter().take(3).for_each(|arg| argv.push(arg));
@@ -188,7 +192,8 @@ fn propagated_args(args: Args<'_>) -> Argv {
     argv
 }
 
-/// Sets the key of the request to the argument at `i` until `deadline`, and tells so.
+/// Sets the request's key to argument `i` with the given expire time, emits the events and propagates the command with
+/// PXAT.
 fn set_with_expire(ks: &mut Keyspace, call: &mut Call<'_>, i: usize, expire_at: Millis) {
     let key = call.arg(1);
     ks.set(key, string(call.arg(i)), Expire::At(expire_at), call);
@@ -212,7 +217,7 @@ pub const SETEX: DataCommand = Command::new(
     Spec {
         name: "setex",
         since: "2.0.0",
-        summary: "Sets a key to a string for some seconds.",
+        summary: "Stores a string at a key with a TTL in seconds.",
         syntax: "key seconds value",
         ..SETEX_SPEC
     },
@@ -223,7 +228,7 @@ pub const PSETEX: DataCommand = Command::new(
     Spec {
         name: "psetex",
         since: "2.6.0",
-        summary: "Sets a key to a string for some milliseconds.",
+        summary: "Stores a string at a key with a TTL in milliseconds.",
         syntax: "key milliseconds value",
         ..SETEX_SPEC
     },
@@ -243,7 +248,7 @@ pub const SETNX: DataCommand = Command::new(
         arity: 3,
         flags: WRITE.or(DENYOOM).or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::OW.or(KeyFlags::INSERT))],
-        summary: "Sets a key to a string unless the key exists.",
+        summary: "Stores a string at a key if the key does not exist.",
         syntax: "key value",
         ..STRING_SPEC
     },
@@ -268,7 +273,7 @@ pub const GETSET: DataCommand = Command::new(
         arity: 3,
         flags: WRITE.or(DENYOOM).or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
-        summary: "Sets a key to a string and returns what it held before.",
+        summary: "Stores a string at a key and returns the previous value.",
         syntax: "key value",
         deprecated: Some(("6.2.0", "`SET` with the `!GET` argument")),
         ..STRING_SPEC

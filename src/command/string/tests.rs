@@ -1,4 +1,5 @@
-//! What transcripts cannot say: other origins than a client, nobody listening, access bits.
+//! Tests of behaviour that transcripts cannot show: commands from the master or the AOF, effects without consumers, and
+//! LRU/LFU data.
 
 use super::*;
 use crate::base::millis::Millis;
@@ -21,7 +22,7 @@ impl Fixture {
         Fixture { ks: Keyspace::new(1, 7), now: Millis(1000), origin, wants, fx: Effects::default() }
     }
 
-    /// The reply; the effects are left in `fx`.
+    /// Runs a command and returns its reply. The effects are left in `fx`.
     fn run(&mut self, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let argv = Argv::from_args(&words);
@@ -73,7 +74,7 @@ fn replica_hides_expired_keys_until_they_are_written() {
     fixture.now = Millis(2000);
     assert_eq!(fixture.run("GET k"), "$-1");
     assert!(fixture.fx.ops.is_empty());
-    // A writable replica takes the old key out first, and its own replicas and file hear of it.
+    // A writable replica deletes the expired key first and propagates the DEL to its own replicas and AOF.
     assert_eq!(
         (fixture.run("SET k 2"), fixture.ops(), fixture.fx.counts.expired),
         ("+OK".into(), vec!["DEL k".into()], 1)

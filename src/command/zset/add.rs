@@ -16,13 +16,13 @@ pub const ZADD: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM).or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
         since: "1.2.0",
-        complexity: "O(log(N)) for each member, N being the size of the set.",
-        summary: "Adds members to a sorted set or changes their scores, making the set if there is none.",
+        complexity: "O(log(N)) per member, for a sorted set of N members.",
+        summary: "Adds members to a sorted set or updates their scores, creating the key if needed.",
         syntax: "key [<NX|XX>@3.0.2] [<GT|LT>@6.2.0] [CH:change@3.0.2] [INCR:increment@3.0.2] score member [score member ...]",
         history: &[
-            ("2.4.0", "Takes several members."),
-            ("3.0.2", "Options `XX`, `NX`, `CH` and `INCR`."),
-            ("6.2.0", "Options `GT` and `LT`."),
+            ("2.4.0", "Accepts multiple members."),
+            ("3.0.2", "New options: `XX`, `NX`, `CH` and `INCR`."),
+            ("6.2.0", "New options: `GT` and `LT`."),
         ],
         ..BASE
     },
@@ -36,8 +36,8 @@ pub const ZINCRBY: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM).or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS.or(KeyFlags::UPDATE)))],
         since: "1.2.0",
-        complexity: "O(log(N)), N being the size of the set.",
-        summary: "Adds to the score of a member.",
+        complexity: "O(log(N)) for a sorted set of N members.",
+        summary: "Adds a given amount to the score of a sorted set member.",
         syntax: "key increment member",
         ..BASE
     },
@@ -51,12 +51,13 @@ pub(in crate::command) struct Options {
     lt: bool,
     pub ch: bool,
     incr: bool,
-    /// Where the first score stands.
+    /// The argument index of the first score.
     first: usize,
 }
 
 impl Options {
-    /// Quirk: ZINCRBY reads options too; as it has only three arguments, an option leaves it without a pair.
+    /// Parses the options. Quirk: ZINCRBY also parses options, but its arity is fixed, so an option leaves an
+    /// incomplete score-member pair and causes a syntax error.
     fn parse(call: &Call<'_>, incr: bool) -> Result<Options, CmdError> {
         let mut options = Options { incr, first: 2, ..Options::default() };
         while let Some(flag) = options.flag(call) {
@@ -82,7 +83,7 @@ impl Options {
 
     fn flag(&mut self, call: &Call<'_>) -> Option<&mut bool> {
         let word = call.args.opt(self.first)?;
-        // Scores are far more frequent than words.
+        // Fast path: the argument is usually a score, not an option.
         if !word.first().is_some_and(u8::is_ascii_alphabetic) {
             return None;
         }
@@ -97,7 +98,7 @@ impl Options {
         flags.into_iter().find_map(|(name, flag)| word.eq_ignore_ascii_case(name.as_bytes()).then_some(flag))
     }
 
-    /// The score that a member gets, if it gets one.
+    /// Returns the member's new score, or `None` if the options prevent the update.
     #[inline]
     fn decide(&self, old: Option<f64>, given: f64) -> Option<f64> {
         let Some(old) = old else { return (!self.xx).then_some(given) };
@@ -110,30 +111,30 @@ impl Options {
     }
 }
 
-/// What became of the members.
+/// The outcome of adding members.
 #[derive(Default)]
 struct AddOutcome {
     added: u64,
     updated: u64,
-    /// The score of the last one that the options let through.
+    /// The score of the last member that the options did not skip.
     score: Option<f64>,
 }
 
 fn add(ks: &mut Keyspace, call: &mut Call<'_>, incr: bool) -> CmdResult {
     let options = Options::parse(call, incr)?;
-    // All scores are read before anything is changed.
+    // Validate all scores before modifying anything.
     for at in (options.first..call.args.len()).step_by(2) {
         score_arg(call.arg(at))?;
     }
     let args = call.args;
     let pairs = (options.first..args.len()).step_by(2).map(|at| {
-        let score = score_arg(args.get(at)).expect("it was read before");
+        let score = score_arg(args.get(at)).expect("the score was validated above");
         (score, args.get(at + 1))
     });
     add_pairs(ks, call, &options, pairs).map(|_| ())
 }
 
-/// Adds members with their scores, answers, and tells. Returns whether anything changed.
+/// Adds members with their scores, replies and emits the keyspace event. Returns true if anything changed.
 pub(in crate::command) fn add_pairs<'a>(
     ks: &mut Keyspace,
     call: &mut Call<'_>,
@@ -153,7 +154,7 @@ pub(in crate::command) fn add_pairs<'a>(
     Ok(changes > 0)
 }
 
-/// From so many members on the small form takes longer to miss one than the big form.
+/// The size from which an unsuccessful lookup is slower in a listpack than in the tree encoding.
 const SLOW_TO_SEARCH: usize = 32;
 
 fn apply<'a>(
@@ -172,15 +173,15 @@ fn apply<'a>(
     } else {
         ks.write_or_create::<Zset>(key, call)?
     };
-    // Many members at once make the big form, which is quicker to fill than to come to. While the small one would have
-    // held them all, a score of -0 becomes 0, as it does there.
+    // For a bulk insert, convert to the tree encoding first, which is faster than filling a listpack and converting it.
+    // While the members would still fit in a listpack, normalize a score of -0 to 0, as a listpack does.
     let many = pairs.len() > limits.zset_max_listpack_entries
         && (!options.xx || zset.len() >= SLOW_TO_SEARCH)
         && matches!(*zset, Zset::Packed(_))
         && zset.as_ref().is_small(&limits);
     let mut small = many;
     if many {
-        // Of those for a set that has members, any number may be there already.
+        // Preallocate only for an empty set. Otherwise any number of the members may already exist.
         if zset.is_empty() { *zset = Zset::new_tree(pairs.len(), &limits) } else { zset.convert_to_tree(&limits) }
     }
     for (given, member) in pairs {
@@ -192,7 +193,7 @@ fn apply<'a>(
             let new = options.decide(old, given)?;
             nan = new.is_nan();
             reply_score = Some(new);
-            // An equal score is the one that stays: 0 does not take the place of -0, though the answer is 0.
+            // Keep the stored score if the new one is equal: 0 does not replace -0, although the reply is 0.
             (!nan).then_some(old.filter(|old| *old == new).unwrap_or(new))
         });
         if nan {

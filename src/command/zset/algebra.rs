@@ -1,8 +1,10 @@
 //! Union, intersection and difference of sorted sets.
 //!
-//! *Duty:* several sets into one list of members in order, with weights and an aggregate. *Does not know:* keys, or who
-//! calls for the result. *Invariants:* inputs are read in the order of their sizes (but for a difference), as sums of
-//! doubles depend on it; members stay where they lie.
+//! Combines several sets into one sorted list of members, applying weights and an aggregate function. The caller looks
+//! up the keys and uses the result.
+//!
+//! Invariants: except for a difference, the inputs are processed from smallest to largest, because floating-point sums
+//! depend on the order. Members are borrowed, not copied.
 
 use crate::base::hash::HashSeed;
 use crate::ds::element::{DigitBuf, Elem};
@@ -23,7 +25,7 @@ pub enum Aggregate {
     Sum,
     Min,
     Max,
-    /// In how many inputs a member is, each worth its weight, as since 8.8.
+    /// The sum of the weights of the inputs that contain the member, as in Redis 8.8 and later.
     Count,
 }
 
@@ -31,14 +33,14 @@ impl Aggregate {
     pub const NAMES: [(&str, Aggregate); 4] =
         [("SUM", Aggregate::Sum), ("MIN", Aggregate::Min), ("MAX", Aggregate::Max), ("COUNT", Aggregate::Count)];
 
-    /// What one input says of a member.
+    /// Returns one input's contribution to a member's score.
     fn weigh(self, score: f64, weight: f64) -> f64 {
         if self == Aggregate::Count { weight } else { weight * score }
     }
 
     fn apply(self, present: f64, more: f64) -> f64 {
         match self {
-            // Infinities of both signs add up to nothing.
+            // The sum of +inf and -inf is defined as 0.
             Aggregate::Sum | Aggregate::Count => not_nan(present + more),
             Aggregate::Min if more < present => more,
             Aggregate::Max if more > present => more,
@@ -51,12 +53,12 @@ fn not_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// One input.
+/// One input of a set operation.
 #[derive(Clone, Copy)]
 pub enum Source<'a> {
     Nothing,
     Zset(ZsetRef<'a>),
-    /// All of its members have the score 1.
+    /// A plain set, whose members all have the score 1.
     Set(SetRef<'a>),
 }
 
@@ -75,7 +77,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Whether both are the value of one key.
+    /// Returns true if both inputs are the value of the same key.
     fn is(self, other: Source<'_>) -> bool {
         match (self, other) {
             (Source::Zset(one), Source::Zset(other)) => one.ptr_eq(other),
@@ -94,7 +96,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// An input in which the members of another are looked for.
+/// An input prepared for looking up the scores of another input's members.
 enum Scores<'a> {
     Nothing,
     Zset(ZsetRef<'a>),
@@ -125,7 +127,7 @@ impl<'a> Scores<'a> {
     }
 }
 
-/// The first input, and the others, made ready to be asked for its members.
+/// Returns the first input, and the other inputs prepared for lookups of its members.
 fn split<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> (Weighted<'a>, Vec<(Scores<'a>, f64)>) {
     let (first, others) = sources.split_first().expect("there is at least one input");
     let ready = |other: &Weighted<'a>| (Scores::new(other.source, first.source.len(), seed), other.weight);
@@ -137,23 +139,23 @@ fn by_size(mut sources: Vec<Weighted<'_>>) -> Vec<Weighted<'_>> {
     sources
 }
 
-/// The members of the result with their scores, in the order of a sorted set.
+/// Returns the members of the result with their scores, in sorted set order.
 pub fn combine(sources: Vec<Weighted<'_>>, op: Op, aggregate: Aggregate, seed: HashSeed) -> Vec<(Elem<'_>, f64)> {
     let mut result = match op {
         Op::Union if sources.len() > 1 => union(&by_size(sources), aggregate, seed),
-        // A single input has no member twice.
+        // A single input has no duplicates, so its union is computed as an intersection.
         Op::Union | Op::Inter => intersect(&by_size(sources), aggregate, seed),
         Op::Diff => subtract(&sources, seed),
     };
-    // This sort makes use of what is in order already.
+    // The stable sort takes advantage of runs that are already sorted.
     result.sort_by(|(one, one_score), (other, other_score)| {
         let by_name = || one.to_bytes(&mut DigitBuf::default()).cmp(other.to_bytes(&mut DigitBuf::default()));
-        one_score.partial_cmp(other_score).expect("scores are numbers").then_with(by_name)
+        one_score.partial_cmp(other_score).expect("scores are never NaN").then_with(by_name)
     });
     result
 }
 
-/// How many members all inputs have, `limit` at most.
+/// Returns the number of members that all inputs have in common, up to `limit`.
 pub fn count_shared(sources: Vec<Weighted<'_>>, limit: usize, seed: HashSeed) -> usize {
     let mut sources = by_size(sources);
     sources.dedup_by(|next, input| next.source.is(input.source));
@@ -202,8 +204,8 @@ fn subtract<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> Vec<(Elem<'a>, f64)
     if others.iter().any(|other| other.source.is(first)) {
         return Vec::new();
     }
-    // Each member is looked for in one input after the other, until that has taken longer than to read them all and
-    // to gather the first, which is some four lookups for each of its members.
+    // Look up each member in the other inputs until the lookups have cost more than the alternative: reading all other
+    // inputs and indexing the first, at about four lookups per member.
     let mut budget = 1 + 4 * first.len() + others.iter().map(|other| other.source.len()).sum::<usize>();
     let ((_, mut lookups), mut remaining) = (split(sources, seed), Vec::new());
     first.visit(|member, score| {
@@ -222,7 +224,7 @@ fn subtract<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> Vec<(Elem<'a>, f64)
     remaining
 }
 
-/// Takes the members of the `others` out of these.
+/// Removes from `members` every member of `others`.
 fn remove_members_of<'a>(members: &mut Vec<(Elem<'a>, f64)>, others: &[Weighted<'a>], seed: HashSeed) {
     let (mut gathered, mut stays) = (DistinctMembers::new(members.len(), seed), vec![true; members.len()]);
     members.iter().for_each(|(member, _)| _ = gathered.insert(*member));
@@ -246,7 +248,8 @@ mod tests {
 
     type Model = BTreeMap<Vec<u8>, f64>;
 
-    /// Integers, which a pack and a table hold in different ways, and texts; many with the same score.
+    /// Generates integer members, which listpacks and tables store differently, and string members. Many have the same
+    /// score.
     fn random_model(rng: &mut Rng, is_set: bool) -> Model {
         let (len, strings) = ([0, 3, 20, 200][rng.index(4)], rng.below(2));
         let mut pair = || {
@@ -269,7 +272,7 @@ mod tests {
         sorted
     }
 
-    /// With room for the members of all inputs, or a look at each of them, this would not end.
+    /// This test would not finish if the difference allocated space for, or visited, the members of every input.
     #[test]
     fn zdiff_is_fast_with_many_large_or_many_small_inputs() {
         let limits = Limits::new(HashSeed::new(3));

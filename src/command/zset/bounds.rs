@@ -1,7 +1,8 @@
-//! Ranges of a sorted set as commands write them, made into ranks.
+//! Parsing of sorted set ranges, and their conversion to ranks.
 //!
-//! *Duty:* `(1.5 +inf`, `[a (b`, `0 -1`: their grammar, their errors, and which ranks they mean in a given set.
-//! *Counterpart in C Redis:* `zslParseRange`, `zslParseLexRange`, `zzlFirstInRange` and their kin.
+//! A range is given by score (`(1.5 +inf`), lexicographically (`[a (b`) or by rank (`0 -1`).
+//!
+//! Counterpart in C Redis: `zslParseRange`, `zslParseLexRange`, `zzlFirstInRange` and related functions.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -10,7 +11,7 @@ use crate::base::float::parse_f64;
 use crate::call::{Args, CmdError};
 use crate::value::ZsetRef;
 
-/// What a range is counted in.
+/// The kind of bounds that a range has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum By {
     Rank,
@@ -20,7 +21,7 @@ pub(super) enum By {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Bounds<'a> {
-    /// First and last; below zero they count from the end.
+    /// The first and last rank. Negative ranks count from the end.
     Rank(i64, i64),
     Score(Edge<f64>, Edge<f64>),
     Lex(LexEdge<'a>, LexEdge<'a>),
@@ -40,7 +41,8 @@ pub(super) enum LexEdge<'a> {
 }
 
 impl<'a> Bounds<'a> {
-    /// Reads the two arguments at `at`; with `swapped` the upper bound stands first.
+    /// Parses the two bounds that start at argument `at`. With `swapped`, the upper bound comes first, except for
+    /// ranks.
     pub fn parse(args: Args<'a>, at: usize, by: By, swapped: bool) -> Result<Bounds<'a>, CmdError> {
         let (low, high) = if swapped && by != By::Rank { (at + 1, at) } else { (at, at + 1) };
         let not_float = CmdError::Fixed("ERR min or max is not a float");
@@ -58,7 +60,8 @@ impl<'a> Bounds<'a> {
         })
     }
 
-    /// The ranks that lie within, counted from the lowest score. Ranks of a `reverse` range count from the highest.
+    /// Returns the ranks within the bounds, counted from the lowest score. With `reverse`, rank bounds are interpreted
+    /// as counting from the highest score.
     pub fn ranks(&self, zset: ZsetRef<'_>, reverse: bool) -> Range<usize> {
         let len = zset.len();
         let (start, end) = match *self {
@@ -77,7 +80,7 @@ impl<'a> Bounds<'a> {
     }
 }
 
-/// Indices `first..=last` of `len` as a range, those below zero counted from the end.
+/// Converts the inclusive indices `first..=last` to a range within `len`. Negative indices count from the end.
 fn index_range(first: i64, last: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let from_end = |i: i64| if i < 0 { i.saturating_add(len) } else { i };
@@ -85,7 +88,8 @@ fn index_range(first: i64, last: i64, len: usize) -> Range<usize> {
     if first > last { 0..0 } else { first as usize..last as usize + 1 }
 }
 
-/// The members before an edge, counting those at it when it is the upper one and inclusive, or the lower one and not.
+/// Returns the number of members before a bound. Members equal to the bound are counted if it is an inclusive upper
+/// bound or an exclusive lower bound.
 fn lex_rank(zset: ZsetRef<'_>, edge: LexEdge<'_>, upper: bool) -> usize {
     match edge {
         LexEdge::First => 0,
@@ -95,16 +99,16 @@ fn lex_rank(zset: ZsetRef<'_>, edge: LexEdge<'_>, upper: bool) -> usize {
     }
 }
 
-/// Without a call where the first bytes tell.
+/// Compares two byte strings, avoiding the `memcmp` call if their first bytes differ.
 #[inline(always)]
 fn order(one: &[u8], other: &[u8]) -> Ordering {
     one.first().cmp(&other.first()).then_with(|| one.cmp(other))
 }
 
-/// A score as `strtod` reads it, with `(` in front if it is not included.
+/// Parses a score bound like C's `strtod`. A leading `(` makes the bound exclusive.
 ///
-/// Quirks: the text ends at a zero byte; nothing at all is 0; blanks may stand in front; what is too large is
-/// infinite.
+/// Quirks: parsing stops at a NUL byte, an empty string is 0, leading whitespace is allowed, and a value that overflows
+/// is infinite.
 fn score_edge(arg: &[u8]) -> Option<Edge<f64>> {
     let (exclusive, arg) = match arg {
         [b'(', rest @ ..] => (true, rest),
@@ -123,7 +127,8 @@ fn score_edge(arg: &[u8]) -> Option<Edge<f64>> {
     Some(Edge { at, exclusive })
 }
 
-/// `-`, `+`, `[text` or `(text`. Quirk: a zero byte behind the sign hides what follows.
+/// Parses a lexicographic bound: `-`, `+`, `[member` or `(member`. Quirk: after `-` or `+`, a NUL byte ends the
+/// argument.
 fn lex_edge(arg: &[u8]) -> Option<LexEdge<'_>> {
     match arg {
         [b'-'] | [b'-', 0, ..] => Some(LexEdge::First),

@@ -1,7 +1,8 @@
-//! ZUNION, ZINTER, ZDIFF, their STORE forms, ZINTERCARD.
+//! ZUNION, ZINTER, ZDIFF, their STORE variants and ZINTERCARD.
 //!
-//! *Duty:* their keys and options, and where the result goes. *Does not know:* how it is made; see [`super::algebra`].
-//! *Counterpart in C Redis:* `zunionInterDiffGenericCommand`.
+//! This file parses the keys and options, and replies with or stores the result. [`super::algebra`] computes it.
+//!
+//! Counterpart in C Redis: `zunionInterDiffGenericCommand`.
 
 use super::algebra::{Aggregate, Op, Source, Weighted, combine, count_shared};
 use super::store::{propagate_result, store};
@@ -37,7 +38,7 @@ pub const ZUNION: DataCommand = Command::new(
     Spec {
         name: "zunion",
         complexity: UNION_COMPLEXITY,
-        summary: "Returns the members of any of several sorted sets.",
+        summary: "Returns the members that are in at least one of the given sorted sets.",
         syntax: "numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>] [WITHSCORES]",
         ..READ_SPEC
     },
@@ -48,7 +49,7 @@ pub const ZINTER: DataCommand = Command::new(
     Spec {
         name: "zinter",
         complexity: INTER_COMPLEXITY,
-        summary: "Returns the members that several sorted sets share.",
+        summary: "Returns the members that several sorted sets have in common.",
         syntax: "numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>] [WITHSCORES]",
         ..READ_SPEC
     },
@@ -59,7 +60,7 @@ pub const ZDIFF: DataCommand = Command::new(
     Spec {
         name: "zdiff",
         complexity: DIFF_COMPLEXITY,
-        summary: "Returns the members of a sorted set that are in none of several others.",
+        summary: "Returns the members of the first sorted set that are in none of the others.",
         syntax: "numkeys key [key ...] [WITHSCORES]",
         ..READ_SPEC
     },
@@ -70,7 +71,7 @@ pub const ZUNIONSTORE: DataCommand = Command::new(
     Spec {
         name: "zunionstore",
         complexity: UNION_COMPLEXITY,
-        summary: "Stores the members of any of several sorted sets.",
+        summary: "Stores the members that are in at least one of the given sorted sets.",
         syntax: "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>]",
         ..STORE_SPEC
     },
@@ -81,7 +82,7 @@ pub const ZINTERSTORE: DataCommand = Command::new(
     Spec {
         name: "zinterstore",
         complexity: INTER_COMPLEXITY,
-        summary: "Stores the members that several sorted sets share.",
+        summary: "Stores the members that several sorted sets have in common.",
         syntax: "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>]",
         ..STORE_SPEC
     },
@@ -93,7 +94,7 @@ pub const ZDIFFSTORE: DataCommand = Command::new(
         name: "zdiffstore",
         since: "6.2.0",
         complexity: DIFF_COMPLEXITY,
-        summary: "Stores the members of a sorted set that are in none of several others.",
+        summary: "Stores the members of the first sorted set that are in none of the others.",
         syntax: "destination numkeys key [key ...]",
         ..STORE_SPEC
     },
@@ -105,22 +106,22 @@ pub const ZINTERCARD: DataCommand = Command::new(
         name: "zintercard",
         since: "7.0.0",
         complexity: "O(N*K) with N members in the smallest of K inputs.",
-        summary: "Counts the members that several sorted sets share.",
+        summary: "Returns the number of members that several sorted sets have in common, up to an optional limit.",
         syntax: "numkeys key [key ...] [LIMIT limit]",
         ..READ_SPEC
     },
 );
 
-/// A request's inputs, found and of a type that fits.
+/// The input keys of a request, looked up and type-checked.
 struct Inputs<'a> {
     keys: Vec<&'a [u8]>,
     found: Vec<bool>,
-    /// The first argument behind the keys.
+    /// The index of the first argument after the keys.
     rest: usize,
 }
 
 impl<'a> Inputs<'a> {
-    /// Reads how many keys there are from the argument at `at`, and looks each of them up.
+    /// Parses the key count at argument `at` and looks up each key.
     fn find(ks: &mut Keyspace, call: &mut Call<'a>, at: usize) -> Result<Inputs<'a>, CmdError> {
         let count = call.args.int(at)?;
         if count < 1 {
@@ -163,7 +164,7 @@ fn source_of(entry: EntryRef<'_>) -> Option<Source<'_>> {
     }
 }
 
-/// What stands behind the keys.
+/// The options that follow the keys.
 struct Options {
     weights: Vec<f64>,
     aggregate: Aggregate,

@@ -24,7 +24,7 @@ pub const ZCARD: DataCommand = Command::new(
         arity: 2,
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         since: "1.2.0",
-        summary: "Tells how many members a sorted set has.",
+        summary: "Returns how many members a sorted set contains.",
         syntax: "key",
         ..READ_SPEC
     },
@@ -36,7 +36,7 @@ pub const ZSCORE: DataCommand = Command::new(
         name: "zscore",
         arity: 3,
         since: "1.2.0",
-        summary: "Tells the score of a member.",
+        summary: "Returns the score of a sorted set member.",
         syntax: "key member",
         ..READ_SPEC
     },
@@ -48,8 +48,8 @@ pub const ZMSCORE: DataCommand = Command::new(
         name: "zmscore",
         arity: -3,
         since: "6.2.0",
-        complexity: "O(N) for N members asked for.",
-        summary: "Tells the scores of several members.",
+        complexity: "O(N) for N requested members.",
+        summary: "Returns the scores of several sorted set members.",
         syntax: "key member [member ...]",
         ..READ_SPEC
     },
@@ -60,18 +60,26 @@ const RANK_SPEC: Spec = Spec {
     since: "2.0.0",
     complexity: "O(log(N))",
     syntax: "key member [WITHSCORE@7.2.0]",
-    history: &[("7.2.0", "Option `WITHSCORE`.")],
+    history: &[("7.2.0", "Added the `WITHSCORE` option.")],
     ..READ_SPEC
 };
 
 pub const ZRANK: DataCommand = Command::new(
     |ks, call| rank(ks, call, "zrank", false),
-    Spec { name: "zrank", summary: "Tells how many members have a lower score than this one.", ..RANK_SPEC },
+    Spec {
+        name: "zrank",
+        summary: "Returns a member's zero-based rank in a sorted set, counted from the lowest score.",
+        ..RANK_SPEC
+    },
 );
 
 pub const ZREVRANK: DataCommand = Command::new(
     |ks, call| rank(ks, call, "zrevrank", true),
-    Spec { name: "zrevrank", summary: "Tells how many members have a higher score than this one.", ..RANK_SPEC },
+    Spec {
+        name: "zrevrank",
+        summary: "Returns a member's zero-based rank in a sorted set, counted from the highest score.",
+        ..RANK_SPEC
+    },
 );
 
 pub const ZSCAN: DataCommand = Command::new(
@@ -81,8 +89,8 @@ pub const ZSCAN: DataCommand = Command::new(
         arity: -3,
         flags: READONLY,
         since: "2.8.0",
-        complexity: "O(1) for a call; O(N) for all the calls that visit N members.",
-        summary: "Walks through the members of a sorted set, some at each call.",
+        complexity: "O(1) per call; O(N) for a full iteration over N members.",
+        summary: "Iterates incrementally over the members of a sorted set, using a cursor.",
         syntax: "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
         tips: &["nondeterministic_output"],
         ..READ_SPEC
@@ -167,7 +175,8 @@ fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             continue;
         }
         text.clear();
-        // Quirk: scores are strings here, in RESP3 too, and large whole ones read differently in a small set.
+        // Quirk: ZSCAN returns scores as strings even in RESP3, and a listpack formats large integer scores
+        // differently.
         match zset {
             ZsetRef::Packed(_) => float::write_f64_stored(&mut text, score),
             ZsetRef::Tree(_) => float::write_f64(&mut text, score),

@@ -1,7 +1,9 @@
-//! ZPOPMIN, ZPOPMAX, ZMPOP and those of them that wait: BZPOPMIN, BZPOPMAX, BZMPOP.
+//! ZPOPMIN, ZPOPMAX, ZMPOP and their blocking variants BZPOPMIN, BZPOPMAX and BZMPOP.
 //!
-//! *Does not know:* who waits; a pop that finds nothing says what it waits for and runs again when that is there.
-//! *Counterpart in C Redis:* `genericZpopCommand`, `blockingGenericZpopCommand`, `zmpopGenericCommand`.
+//! A blocking pop that finds no sorted set records the keys to wait for. The server runs it again when one of them is
+//! ready.
+//!
+//! Counterpart in C Redis: `genericZpopCommand`, `blockingGenericZpopCommand`, `zmpopGenericCommand`.
 
 use super::{BASE, bulk, event, int_at_least};
 use crate::base::num;
@@ -20,19 +22,19 @@ const POP_SPEC: Spec = Spec {
     flags: WRITE.or(FAST),
     keys: &[KeySpec::one(1, POP_KEY_FLAGS)],
     since: "5.0.0",
-    complexity: "O(log(N)*M) with N members in the set and M of them taken.",
+    complexity: "O(log(N)*M) for M members popped from a sorted set of N members.",
     syntax: "key [count]",
     ..BASE
 };
 
 pub const ZPOPMIN: DataCommand = Command::new(
     |ks, call| pop(ks, call, End::Min),
-    Spec { name: "zpopmin", summary: "Takes the members with the lowest scores out of a sorted set.", ..POP_SPEC },
+    Spec { name: "zpopmin", summary: "Pops one or more members from the low-score end of a sorted set.", ..POP_SPEC },
 );
 
 pub const ZPOPMAX: DataCommand = Command::new(
     |ks, call| pop(ks, call, End::Max),
-    Spec { name: "zpopmax", summary: "Takes the members with the highest scores out of a sorted set.", ..POP_SPEC },
+    Spec { name: "zpopmax", summary: "Pops one or more members from the high-score end of a sorted set.", ..POP_SPEC },
 );
 
 pub const ZMPOP: DataCommand = Command::new(
@@ -43,8 +45,8 @@ pub const ZMPOP: DataCommand = Command::new(
         flags: WRITE.or(MOVABLEKEYS),
         keys: &[KeySpec::numkeys(1, POP_KEY_FLAGS)],
         since: "7.0.0",
-        complexity: "O(K)+O(M*log(N)) for K keys, N members in the set found and M of them taken.",
-        summary: "Takes members with the lowest or highest scores out of the first sorted set that is there.",
+        complexity: "O(K)+O(M*log(N)) for K keys and M members popped from a sorted set of N members.",
+        summary: "Pops the members with the lowest or highest scores from the first non-empty sorted set.",
         syntax: "numkeys key [key ...] <MIN|MAX> [COUNT count]",
         ..BASE
     },
@@ -57,7 +59,7 @@ const BPOP_SPEC: Spec = Spec {
     since: "5.0.0",
     complexity: "O(log(N)) with N members in the set.",
     syntax: "key [key ...] timeout",
-    history: &[("6.0.0", "The timeout may have a fraction.")],
+    history: &[("6.0.0", "The timeout may be fractional.")],
     ..BASE
 };
 
@@ -65,7 +67,8 @@ pub const BZPOPMIN: DataCommand = Command::new(
     |ks, call| blocking_pop(ks, call, End::Min),
     Spec {
         name: "bzpopmin",
-        summary: "Takes the member with the lowest score out of a sorted set, waiting for one if need be.",
+        summary: "Pops the member with the lowest score from the first non-empty sorted set, blocking until one is \
+                  available.",
         ..BPOP_SPEC
     },
 );
@@ -74,7 +77,8 @@ pub const BZPOPMAX: DataCommand = Command::new(
     |ks, call| blocking_pop(ks, call, End::Max),
     Spec {
         name: "bzpopmax",
-        summary: "Takes the member with the highest score out of a sorted set, waiting for one if need be.",
+        summary: "Pops the member with the highest score from the first non-empty sorted set, blocking until one is \
+                  available.",
         ..BPOP_SPEC
     },
 );
@@ -87,8 +91,9 @@ pub const BZMPOP: DataCommand = Command::new(
         flags: WRITE.or(BLOCKING).or(MOVABLEKEYS),
         keys: &[KeySpec::numkeys(2, POP_KEY_FLAGS)],
         since: "7.0.0",
-        complexity: "O(K)+O(M*log(N)) for K keys, N members in the set found and M of them taken.",
-        summary: "Takes members with the lowest or highest scores out of a sorted set, waiting for one if need be.",
+        complexity: "O(K)+O(M*log(N)) for K keys and M members popped from a sorted set of N members.",
+        summary: "Pops the members with the lowest or highest scores from the first non-empty sorted set, blocking \
+                  until one is available.",
         syntax: "timeout numkeys key [key ...] <MIN|MAX> [COUNT count]",
         ..BASE
     },
@@ -110,21 +115,21 @@ impl End {
     }
 }
 
-/// How a reply shows what was taken.
+/// The layout of the popped members in a reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shape {
-    /// member, score, member, score
+    /// `member, score, member, score`
     Flat,
-    /// [member, score], [member, score]
+    /// `[member, score], [member, score]`
     Pairs,
-    /// key, member, score
+    /// `key, member, score`
     KeyAndFlat,
-    /// key, [[member, score], ...]
+    /// `key, [[member, score], ...]`
     KeyAndPairs,
 }
 
-/// Takes up to `count` members out of the sorted set at `key` and answers with them. Returns how many; `None`, and
-/// no answer: there is no such key.
+/// Pops up to `count` members from the sorted set at `key` and replies with them. Returns the number popped, or `None`
+/// without replying if the key does not exist.
 fn pop_from(
     ks: &mut Keyspace,
     call: &mut Call<'_>,
@@ -191,7 +196,8 @@ fn pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
     Ok(())
 }
 
-/// The arguments of ZMPOP: how many keys stand behind the one at `at`, which end, how many members.
+/// Parses the arguments of ZMPOP, starting with `numkeys` at index `at`. Returns the number of keys, the end to pop
+/// from and the count.
 fn parse_many(call: &Call<'_>, at: usize) -> Result<(usize, End, usize), CmdError> {
     let keys = int_at_least(call, at, 1, "ERR numkeys should be greater than 0")? as usize;
     let end_at = keys.saturating_add(at + 1);

@@ -1,7 +1,9 @@
 //! ZRANDMEMBER.
 //!
-//! *Duty:* members drawn with equal chances, by drawing ranks: one, some different ones, or (with a negative count)
-//! some that may repeat. *Counterpart in C Redis:* `zrandmemberCommand`.
+//! Selects members uniformly at random by sampling ranks: one member, several distinct members or, with a negative
+//! count, several members that may repeat.
+//!
+//! Counterpart in C Redis: `zrandmemberCommand`.
 
 use std::collections::BTreeSet;
 
@@ -21,15 +23,16 @@ pub const ZRANDMEMBER: DataCommand = Command::new(
         flags: READONLY,
         keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
         since: "6.2.0",
-        complexity: "O(N*log(M)) for N members drawn from M.",
-        summary: "Returns members of a sorted set, drawn at random.",
+        complexity: "O(N*log(M)) for N members returned from a sorted set of M members.",
+        summary: "Returns randomly chosen members of a sorted set.",
         syntax: "key [count [WITHSCORES]]:options",
         tips: &["nondeterministic_output"],
         ..BASE
     },
 );
 
-/// If at most so many times the members wanted are there, all are walked through instead of drawing ranks.
+/// If a set has fewer members than this factor times the requested count, it is sampled in one full pass instead of by
+/// random ranks.
 const FULL_SCAN_FACTOR: usize = 3;
 
 fn random_member(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
@@ -57,7 +60,7 @@ fn random_member(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// The count, and whether scores are asked for too.
+/// Parses the count and the WITHSCORES option.
 fn parse_count(call: &Call<'_>) -> Result<(i64, bool), CmdError> {
     let count = call.args.int(2)?;
     if count == i64::MIN {
@@ -100,7 +103,8 @@ fn sample_distinct(zset: ZsetRef<'_>, wanted: usize, rng: &mut Rng, reply: &mut 
         return;
     }
     if wanted.saturating_mul(FULL_SCAN_FACTOR) > len || matches!(zset, ZsetRef::Packed(_)) {
-        // Each is taken with the chance (still wanted) : (still to come), which makes all choices equally likely.
+        // Selection sampling: taking each member with probability `missing / remaining` makes all subsets equally
+        // likely.
         let mut missing = wanted;
         for ((member, score), remaining) in zset.iter().zip((1..=len).rev()) {
             if rng.index(remaining) < missing {

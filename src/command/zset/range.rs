@@ -1,7 +1,9 @@
-//! ZRANGE and all that it replaces, ZRANGESTORE, ZCOUNT, ZLEXCOUNT.
+//! ZRANGE and the older commands that it replaces, ZRANGESTORE, ZCOUNT and ZLEXCOUNT.
 //!
-//! *Duty:* one parser for the options of all forms; a range becomes ranks, which are handed out or counted.
-//! *Counterpart in C Redis:* `zrangeGenericCommand`.
+//! All variants share one option parser. The range is converted to ranks, whose members are then returned, stored or
+//! counted.
+//!
+//! Counterpart in C Redis: `zrangeGenericCommand`.
 
 use super::bounds::{Bounds, By};
 use super::store::store;
@@ -25,9 +27,9 @@ pub const ZRANGE: DataCommand = Command::new(
     Spec {
         name: "zrange",
         since: "1.2.0",
-        summary: "Returns the members of a range of ranks, scores or names.",
+        summary: "Returns the members of a sorted set within a rank, score or lexicographic range.",
         syntax: "key start:string stop:string [<BYSCORE|BYLEX>@6.2.0] [REV@6.2.0] [LIMIT@6.2.0 offset count] [WITHSCORES]",
-        history: &[("6.2.0", "Options `REV`, `BYSCORE`, `BYLEX` and `LIMIT`.")],
+        history: &[("6.2.0", "New options: `REV`, `BYSCORE`, `BYLEX` and `LIMIT`.")],
         ..READ_SPEC
     },
 );
@@ -37,7 +39,7 @@ pub const ZREVRANGE: DataCommand = Command::new(
     Spec {
         name: "zrevrange",
         since: "1.2.0",
-        summary: "Returns the members of a range of ranks, the highest score first.",
+        summary: "Returns the members of a sorted set within a rank range, highest score first.",
         syntax: "key start stop [WITHSCORES]",
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` argument")),
         ..READ_SPEC
@@ -49,9 +51,9 @@ pub const ZRANGEBYSCORE: DataCommand = Command::new(
     Spec {
         name: "zrangebyscore",
         since: "1.0.5",
-        summary: "Returns the members of a range of scores.",
+        summary: "Returns the members of a sorted set within a score range.",
         syntax: "key min max [WITHSCORES@2.0.0] [LIMIT offset count]",
-        history: &[("2.0.0", "Option `WITHSCORES`.")],
+        history: &[("2.0.0", "Added the `WITHSCORES` option.")],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `BYSCORE` argument")),
         ..READ_SPEC
     },
@@ -62,9 +64,9 @@ pub const ZREVRANGEBYSCORE: DataCommand = Command::new(
     Spec {
         name: "zrevrangebyscore",
         since: "2.2.0",
-        summary: "Returns the members of a range of scores, the highest first.",
+        summary: "Returns the members of a sorted set within a score range, highest score first.",
         syntax: "key max min [WITHSCORES] [LIMIT offset count]",
-        history: &[("2.1.6", "Bounds that are not included.")],
+        history: &[("2.1.6", "Added exclusive bounds.")],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")),
         ..READ_SPEC
     },
@@ -75,7 +77,7 @@ pub const ZRANGEBYLEX: DataCommand = Command::new(
     Spec {
         name: "zrangebylex",
         since: "2.8.9",
-        summary: "Returns the members of a range of names.",
+        summary: "Returns the sorted set members whose names lie between two bounds in byte order.",
         syntax: "key min:string max:string [LIMIT offset count]",
         deprecated: Some(("6.2.0", "`ZRANGE` with the `BYLEX` argument")),
         ..READ_SPEC
@@ -87,7 +89,7 @@ pub const ZREVRANGEBYLEX: DataCommand = Command::new(
     Spec {
         name: "zrevrangebylex",
         since: "2.8.9",
-        summary: "Returns the members of a range of names, the last first.",
+        summary: "Returns the sorted set members whose names lie between two bounds in byte order, highest first.",
         syntax: "key max:string min:string [LIMIT offset count]",
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")),
         ..READ_SPEC
@@ -103,7 +105,7 @@ pub const ZRANGESTORE: DataCommand = Command::new(
         keys: &[KeySpec::one(1, KeyFlags::OW.or(KeyFlags::UPDATE)), KeySpec::one(2, KeyFlags::RO.or(KeyFlags::ACCESS))],
         since: "6.2.0",
         complexity: "O(log(N)+M) with N members in the set and M of them stored.",
-        summary: "Stores the members of a range of ranks, scores or names as a new sorted set.",
+        summary: "Stores the members within a rank, score or lexicographic range in a new sorted set.",
         syntax: "dst src min:string max:string [<BYSCORE|BYLEX>] [REV] [LIMIT offset count]",
         ..BASE
     },
@@ -116,7 +118,7 @@ pub const ZCOUNT: DataCommand = Command::new(
     Spec {
         name: "zcount",
         since: "2.0.0",
-        summary: "Counts the members of a range of scores.",
+        summary: "Counts the members of a sorted set within a score range.",
         syntax: "key min max",
         ..COUNT_SPEC
     },
@@ -127,13 +129,13 @@ pub const ZLEXCOUNT: DataCommand = Command::new(
     Spec {
         name: "zlexcount",
         since: "2.8.9",
-        summary: "Counts the members of a range of names.",
+        summary: "Counts the sorted set members whose names lie between two bounds in byte order.",
         syntax: "key min:string max:string",
         ..COUNT_SPEC
     },
 );
 
-/// What the command's name says already, and no option may say.
+/// The options that the command name implies. An implied option cannot also be given as an argument.
 #[derive(Clone, Copy)]
 struct ImpliedOptions {
     by: Option<By>,
@@ -144,18 +146,18 @@ impl ImpliedOptions {
     const NONE: ImpliedOptions = ImpliedOptions { by: None, reverse: None };
 }
 
-/// A range as the request asks for it.
+/// The parsed arguments of a range command.
 struct Query<'a> {
     bounds: Bounds<'a>,
     reverse: bool,
     with_scores: bool,
     offset: i64,
-    /// Below zero: all.
+    /// The LIMIT count. A negative value means no limit.
     limit: i64,
 }
 
 impl<'a> Query<'a> {
-    /// Reads the bounds, which stand at `at`, and the options behind them.
+    /// Parses the bounds at argument `at` and the options after them.
     fn parse(args: Args<'a>, at: usize, implied: ImpliedOptions, storing: bool) -> Result<Query<'a>, CmdError> {
         let ImpliedOptions { mut by, mut reverse } = implied;
         let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
@@ -190,7 +192,7 @@ impl<'a> Query<'a> {
         Ok(Query { bounds, reverse, with_scores, offset, limit })
     }
 
-    /// The ranks of the answer, counted from the lowest score.
+    /// Returns the ranks to output, counted from the lowest score.
     fn ranks(&self, zset: ZsetRef<'_>) -> std::ops::Range<usize> {
         let all = self.bounds.ranks(zset, self.reverse);
         if let Bounds::Rank(..) = self.bounds {
@@ -229,8 +231,8 @@ fn range_store(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let mut result = Zset::new();
     if let Some(zset) = ks.read_typed::<Zset>(call.arg(2), call)? {
         let items = zset.range(query.ranks(zset), query.reverse);
-        // As in the reference, only a range of ranks is counted beforehand. The order and the form on the way show in
-        // scores of -0: what passes through the small form becomes 0.
+        // As in Redis 7.0, presize the result only for a rank range. The insertion order and the intermediate encoding
+        // are observable, because a score of -0 becomes 0 when it passes through a listpack.
         if let Bounds::Rank(..) = query.bounds {
             result = Zset::sized(items.len(), 0, &limits);
         }

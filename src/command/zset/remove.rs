@@ -26,9 +26,9 @@ pub const ZREM: DataCommand = Command::new(
         flags: WRITE.or(FAST),
         since: "1.2.0",
         complexity: "O(M*log(N)) with N members in the set and M to be removed.",
-        summary: "Takes members out of a sorted set.",
+        summary: "Removes the given members from a sorted set.",
         syntax: "key member [member ...]",
-        history: &[("2.4.0", "Takes several members.")],
+        history: &[("2.4.0", "Accepts multiple members.")],
         ..REMOVE_SPEC
     },
 );
@@ -38,7 +38,7 @@ pub const ZREMRANGEBYLEX: DataCommand = Command::new(
     Spec {
         name: "zremrangebylex",
         since: "2.8.9",
-        summary: "Takes the members of a range of names out of a sorted set.",
+        summary: "Deletes the sorted set members whose names lie between two bounds in byte order.",
         syntax: "key min:string max:string",
         ..REMOVE_SPEC
     },
@@ -49,7 +49,7 @@ pub const ZREMRANGEBYRANK: DataCommand = Command::new(
     Spec {
         name: "zremrangebyrank",
         since: "2.0.0",
-        summary: "Takes the members of a range of ranks out of a sorted set.",
+        summary: "Removes the members of a sorted set within a rank range.",
         syntax: "key start stop",
         ..REMOVE_SPEC
     },
@@ -60,7 +60,7 @@ pub const ZREMRANGEBYSCORE: DataCommand = Command::new(
     Spec {
         name: "zremrangebyscore",
         since: "1.2.0",
-        summary: "Takes the members of a range of scores out of a sorted set.",
+        summary: "Removes the members of a sorted set within a score range.",
         ..REMOVE_SPEC
     },
 );
@@ -93,7 +93,7 @@ fn remove_range(ks: &mut Keyspace, call: &mut Call<'_>, by: By, name: &'static s
             zset.remove_range(ranks, |_, _| ());
         }
     }
-    // The whole of a set is freed as a key is: in the background, if it is big.
+    // If all members are removed, delete the key instead, so that a large set can be freed in the background.
     if emptied {
         ks.delete(key, call);
     }

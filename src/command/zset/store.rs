@@ -1,14 +1,14 @@
-//! Where the `...STORE` commands put their result.
+//! Storing the result of the sorted set STORE commands.
 //!
-//! *Counterpart in C Redis:* the ends of `zunionInterDiffGenericCommand` and `zrangeResultFinalizeStore`.
+//! Counterpart in C Redis: the end of `zunionInterDiffGenericCommand`, and `zrangeResultFinalizeStore`.
 
 use crate::call::{Call, Event};
 use crate::keyspace::{Expire, Keyspace, NewValue, event};
 use crate::rdb;
 use crate::value::{Typed, Zset};
 
-/// Makes `zset` the value of `key`, which counts as so many changes, or removes the key if there is nothing in it;
-/// tells, and answers with the size.
+/// Stores `zset` at `key`, emits `store_event` and adds `changes` to the dirty counter. An empty result deletes the key
+/// instead. Replies with the size of the result.
 pub(in crate::command) fn store(
     ks: &mut Keyspace,
     call: &mut Call<'_>,
@@ -28,7 +28,7 @@ pub(in crate::command) fn store(
     call.modified(key, store_event, changes);
 }
 
-/// Propagates the stored result instead of the command, for options that Redis 7.0 does not know.
+/// Propagates the stored result instead of the command, for options that Redis 7.0 does not support.
 pub(in crate::command) fn propagate_result(ks: &mut Keyspace, key: &[u8], call: &mut Call<'_>) {
     if !call.needs_propagation() {
         return;

@@ -1,12 +1,14 @@
-//! The notation of syntax lines: text to nested items, repetitions folded.
+//! Parser for the notation of syntax strings.
 //!
-//! *Duty:* brackets, words, the notes behind them, and what dots repeat. *Does not know:* what the items mean as
-//! arguments.
-//! *Invariant:* a bracket that ends in dots names again what stands before it, or else repeats its last item.
+//! Turns a string into nested items (brackets, words and their annotations) and folds repetitions. The parent module
+//! converts the items to arguments.
+//!
+//! Invariants: a bracket that ends in `...` repeats the items before it if it contains the same items; otherwise it
+//! repeats its own last item.
 
 use super::ArgumentType;
 
-/// What stands behind a word or bracket: `:text`, `#key_spec`, `@since`, `!deprecated_since`.
+/// The annotation after a word or bracket: `:text`, `#key_spec`, `@since`, `!deprecated_since`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Annotation {
     pub(super) text: Option<&'static str>,
@@ -17,14 +19,14 @@ pub(super) struct Annotation {
 
 #[derive(Clone, Debug)]
 pub(super) enum Item {
-    /// A word typed as it stands; the dots are one until they are folded.
+    /// A literal token. `...` is also a token until `fold` removes it.
     Token(&'static str, Annotation),
-    /// An argument; its note's text is the name of a type.
+    /// A named argument. The annotation's `text` is a type name.
     Name(&'static str, Annotation),
     Optional(Vec<Item>, Annotation),
     OneOf(Vec<Vec<Item>>, Annotation),
     Block(Vec<Item>, Annotation),
-    /// Items that may come several times.
+    /// Items that can be repeated.
     Repeated(Vec<Item>),
 }
 
@@ -32,7 +34,7 @@ const DOTS: &str = "...";
 const BRACKETS: &[u8] = b"[]<>()|";
 
 impl Item {
-    /// Whether a token right before it is its token.
+    /// Returns true if a token directly before this item becomes the item's token.
     pub(super) fn can_carry_a_token(&self) -> bool {
         match self {
             Item::Name(..) | Item::OneOf(..) | Item::Block(..) => true,
@@ -45,7 +47,7 @@ impl Item {
         matches!(self, Item::Token(DOTS, _))
     }
 
-    /// The same words in the same brackets, whatever is noted about them.
+    /// Returns true if both items have the same words and brackets, ignoring annotations.
     fn same_structure(&self, other: &Item) -> bool {
         match (self, other) {
             (Item::Token(a, _), Item::Token(b, _)) | (Item::Name(a, _), Item::Name(b, _)) => a == b,
@@ -67,7 +69,7 @@ fn all_same_structure(a: &[Item], b: &[Item]) -> bool {
 pub(super) fn read(line: &'static str) -> Result<Vec<Item>, String> {
     let mut reader = Reader { rest: line };
     let items = reader.items()?;
-    if reader.rest.is_empty() { fold(items) } else { Err(format!("{:?} closes nothing", reader.rest)) }
+    if reader.rest.is_empty() { fold(items) } else { Err(format!("unmatched delimiter at {:?}", reader.rest)) }
 }
 
 struct Reader {
@@ -75,7 +77,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// Items up to a closing bracket, a bar or the end of the line.
+    /// Reads items up to a closing bracket, a `|` or the end of the string.
     fn items(&mut self) -> Result<Vec<Item>, String> {
         let mut items = Vec::new();
         loop {
@@ -96,7 +98,7 @@ impl Reader {
         }
     }
 
-    /// What stands between the bracket that is next and `closing`, and the note behind it.
+    /// Reads the items between the next opening bracket and `closing`, and the annotation that follows.
     fn bracket(&mut self, closing: char) -> Result<(Vec<Item>, Annotation), String> {
         self.rest = &self.rest[1..];
         let inside = self.items()?;
@@ -120,7 +122,7 @@ impl Reader {
         Ok(())
     }
 
-    /// The note right behind a closing bracket, if there is one.
+    /// Reads the optional annotation after a closing bracket.
     fn annotation(&mut self) -> Result<Annotation, String> {
         if !self.rest.starts_with([':', '#', '@', '!']) {
             return Ok(Annotation::default());
@@ -137,7 +139,7 @@ impl Reader {
     }
 }
 
-/// Cuts `#key_spec@since!deprecated_since` off the end of a word.
+/// Splits the suffix `#key_spec@since!deprecated_since` off a word.
 fn split_annotation(word: &'static str) -> Result<(&'static str, Annotation), String> {
     if !word.bytes().any(|byte| matches!(byte, b'!' | b'@' | b'#')) {
         return Ok((word, Annotation::default()));
@@ -146,12 +148,12 @@ fn split_annotation(word: &'static str) -> Result<(&'static str, Annotation), St
     let (word, since) = split_at_last(word, b'@');
     let (word, key_spec) = split_at_last(word, b'#');
     let key_spec =
-        key_spec.map(str::parse).transpose().map_err(|_| format!("{word:?} has a key index that is none"))?;
+        key_spec.map(str::parse).transpose().map_err(|_| format!("{word:?} has an invalid key spec index"))?;
     Ok((word, Annotation { text: None, key_spec, since, deprecated_since }))
 }
 
-/// What stands before the last `mark`, an ASCII character, and behind it. Words are short: a loop over bytes is quicker
-/// than a search.
+/// Splits `word` at the last occurrence of the ASCII character `mark`. Words are short, so a byte loop is faster than a
+/// string search.
 fn split_at_last(word: &'static str, mark: u8) -> (&'static str, Option<&'static str>) {
     let at = word.bytes().rposition(|byte| byte == mark);
     at.map_or((word, None), |at| (&word[..at], Some(&word[at + 1..])))
@@ -172,13 +174,13 @@ fn word_item(word: &'static str) -> Result<Item, String> {
     })
 }
 
-/// Puts what dots repeat into [`Item::Repeated`], at all depths.
+/// Recursively replaces `...` repetitions with [`Item::Repeated`].
 fn fold(items: Vec<Item>) -> Result<Vec<Item>, String> {
     let mut folded: Vec<Item> = Vec::with_capacity(items.len());
     for item in items {
         match item {
             dots if dots.is_dots() => {
-                let last = folded.pop().ok_or("dots behind nothing")?;
+                let last = folded.pop().ok_or("'...' has no preceding item to repeat")?;
                 folded.push(Item::Repeated(vec![last]));
             }
             Item::Optional(inside, annotation) if inside.last().is_some_and(Item::is_dots) => {

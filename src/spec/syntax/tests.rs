@@ -1,5 +1,7 @@
-//! Lines and the trees they stand for, written as `TOKEN name:type#key@since{flags}(parts)`. `server::specs` checks the
-//! lines of all commands.
+//! Tests of the syntax parser.
+//!
+//! Expected trees are written as `TOKEN name:type#key@since{flags}(parts)`. `server::specs` checks the syntax strings
+//! of all commands.
 
 use super::*;
 use crate::spec::KeySpec;
