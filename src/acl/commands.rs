@@ -1,18 +1,20 @@
-//! [`Commands`]: the commands as rights know them: an id each, their categories, and which contains which.
+//! `Commands`: the command table as seen by ACLs, with ids, categories and subcommand relations.
 //!
-//! *Duty:* find a command by the name in a rule. *Does not know:* other names that clients call commands by
-//! (`rename-command`): rights are about original names. *Invariant:* an id is the place of the command's row in the
-//! registry, so the shell has it at hand. *Counterpart in C Redis:* `server.orig_commands`, `cmd->id`.
+//! Rules refer to commands by their original names, regardless of `rename-command`.
+//!
+//! Invariants: a command's id is its index in the command registry, so the shell needs no extra lookup.
+//!
+//! Counterpart in C Redis: `server.orig_commands`, `cmd->id`.
 
 use std::collections::BTreeMap;
 
 use crate::spec::{Categories, Spec};
 
-/// A command or subcommand.
+/// Identifier of a command or subcommand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CmdId(pub u16);
 
-/// How many commands there may be, the one that stands for future commands included.
+/// Maximum number of command ids, including the one reserved for future commands.
 pub const MAX_COMMANDS: usize = 1024;
 
 struct Entry {
@@ -24,17 +26,17 @@ struct Entry {
 
 pub struct Commands {
     entries: Vec<Entry>,
-    /// By full name, so a container comes before what it contains.
+    /// Ids by full name. A container command sorts before its subcommands.
     by_name: BTreeMap<&'static str, CmdId>,
 }
 
 impl Commands {
-    /// Of all rows, in the registry's order.
+    /// Builds the table from the specs of all commands, given in registry order.
     pub fn new(specs: impl Iterator<Item = &'static Spec>) -> Commands {
         let entry =
             |spec: &'static Spec| Entry { spec, parent: None, children: Vec::new(), categories: spec.categories() };
         let mut entries: Vec<Entry> = specs.map(entry).collect();
-        assert!(entries.len() < MAX_COMMANDS, "there is a bit for each command");
+        assert!(entries.len() < MAX_COMMANDS, "too many commands for the ACL bitmap; increase MAX_COMMANDS");
         let by_name: BTreeMap<_, _> = (0..).map(CmdId).zip(&entries).map(|(id, entry)| (entry.spec.name, id)).collect();
         for (name, id) in &by_name {
             let parent = name.split_once('|').and_then(|(container, _)| by_name.get(container)).copied();
@@ -51,7 +53,7 @@ impl Commands {
         self.by_name.get(name.as_str()).copied()
     }
 
-    /// Each command, in order of names.
+    /// Iterates over all commands in name order.
     pub fn in_order(&self) -> impl Iterator<Item = CmdId> {
         self.by_name.values().copied()
     }
@@ -72,13 +74,14 @@ impl Commands {
         self.entries[id.0 as usize].categories.has(category)
     }
 
-    /// The category of this name, in any case.
+    /// Looks up a category by name, ignoring case.
     pub fn category(name: &[u8]) -> Option<Categories> {
         let bit = Categories::NAMES.iter().position(|known| known.as_bytes().eq_ignore_ascii_case(name))?;
         Some(Categories(1 << bit))
     }
 
-    /// Those of a rule that allows a command with one first argument only: `+select|0`. 7.0.15 warns of them.
+    /// Returns the parts of `rule` that allow a command only with a specific first argument, such as `+select|0`. Redis
+    /// 7.0.15 logs a warning for these.
     pub fn first_arg_rules<'r>(&self, rule: &'r [u8]) -> Vec<&'r [u8]> {
         let inner = rule.strip_prefix(b"(").and_then(|rest| rest.strip_suffix(b")")).unwrap_or(rule);
         let is_first_arg_rule = |word: &&[u8]| {

@@ -1,16 +1,16 @@
-//! Rights back to rules: the text of a selector.
+//! Formatting of a selector as ACL rules, as shown by ACL LIST.
 //!
-//! *Duty:* keys, channels and commands as ACL LIST shows them. *Does not know:* passwords, other selectors.
-//! *Invariant:* the rules, applied to an empty selector, give the same rights.
-//! *Counterpart in C Redis:* `ACLDescribeSelector`. As there since 7.2, and unlike 7.0.15, which looks for the shortest
-//! list that gives the same rights, commands are shown as they were asked for: tools compare what they set with what
-//! they read.
+//! Invariants: applying the output to an empty selector yields the same permissions.
+//!
+//! Counterpart in C Redis: `ACLDescribeSelector`. As in Redis 7.2 and later, command rules are shown as they were
+//! given, because tools compare what they set with what they read back. Redis 7.0.15 computes the shortest equivalent
+//! list instead.
 
 use super::selector::{Access, KeyPattern, Selector};
 
-/// Each appends to `text`.
+/// Each of these methods appends its output to `out`.
 impl Selector {
-    /// Keys, channels and commands: what ACL LIST shows.
+    /// Appends the key, channel and command rules in the format of ACL LIST.
     pub fn describe(&self, out: &mut Vec<u8>) {
         if self.all_keys || !self.keys.is_empty() {
             self.describe_keys(out);
@@ -46,7 +46,7 @@ impl Selector {
     }
 }
 
-/// Appends patterns, each behind its mark, with blanks between them.
+/// Appends the patterns, each with its prefix, separated by spaces.
 fn write_patterns<'a>(out: &mut Vec<u8>, patterns: impl Iterator<Item = (&'static str, &'a [u8])>) {
     for (number, (prefix, pattern)) in patterns.enumerate() {
         out.extend((number > 0).then_some(b' '));

@@ -1,8 +1,9 @@
-//! [`AccessLog`]: the latest refusals, newest first.
+//! `AccessLog`: the ACL LOG of recent denials, newest first.
 //!
-//! *Duty:* like refusals within a minute are one entry with a count; the oldest go when there are too many.
-//! *Does not know:* the clock, clients; what is said of a client comes as text.
-//! *Counterpart in C Redis:* `ACLLog`, `addACLLogEntry`.
+//! Matching denials within a minute are grouped into one entry with a count. The oldest entries are dropped when the
+//! log is full. The caller supplies the time and the client description.
+//!
+//! Counterpart in C Redis: `ACLLog`, `addACLLogEntry`.
 
 use std::collections::VecDeque;
 
@@ -27,7 +28,7 @@ impl Reason {
     }
 }
 
-/// Where the request was made.
+/// The context in which the denied command was issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Context {
     TopLevel,
@@ -45,15 +46,15 @@ impl Context {
     }
 }
 
-/// A refusal.
+/// A denied command or failed authentication.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
     pub reason: Reason,
     pub context: Context,
-    /// The command, key or channel.
+    /// Name of the denied command, key or channel.
     pub object: Vec<u8>,
     pub username: Vec<u8>,
-    /// The client as CLIENT LIST shows it.
+    /// Description of the client in the format of CLIENT LIST.
     pub client: Vec<u8>,
 }
 
@@ -66,9 +67,9 @@ pub struct Entry {
     pub updated: Millis,
 }
 
-/// Later than this after the last one, the same refusal is another entry.
+/// Maximum time since an entry's last update for a matching denial to be grouped into it.
 const GROUPING_WINDOW_MS: i64 = 60_000;
-/// How many entries are looked at for the same refusal.
+/// Number of most recent entries that are searched for a matching denial.
 const GROUPING_SCAN_LEN: usize = 10;
 
 #[derive(Default)]
@@ -102,7 +103,7 @@ impl AccessLog {
         self.entries.clear();
     }
 
-    /// Newest first.
+    /// Iterates over the entries, newest first.
     pub fn entries(&self) -> impl ExactSizeIterator<Item = &Entry> {
         self.entries.iter()
     }

@@ -1,14 +1,16 @@
-//! Users: who may run which command on which keys and channels.
+//! Access control lists: which user may run which commands on which keys and channels.
 //!
-//! *Duty:* the language of rules (`user NAME on >secret ~key +@read …`) in 7.0.15's grammar and error texts; the
-//! answer to "may this user run this?"; the canonical text of a user; the set of all users; the log of refusals.
-//! *Does not know:* connections, files, the clock; where the arguments of a request hold keys or channels (the shell
-//! finds them by the command's row and hands them in).
-//! *Invariants:* a refused rule leaves the caller to throw the changed copy away: rules are applied to a copy first.
-//! The user `default` is always there. Passwords are kept as SHA-256 only.
-//! *Reading order:* `commands` (ids and categories), `selector` (one set of rights), `describe` (back to text), `user`
-//! (passwords, several selectors), `users` (all of them), `log`.
-//! *Counterpart in C Redis:* `acl.c`.
+//! Implements the rule language (`user NAME on >secret ~key +@read …`) with the grammar and error messages of Redis
+//! 7.0.15, permission checks, the canonical description of a user, the user registry and the ACL log. The shell handles
+//! connections, files and the clock, and extracts a request's keys and channels using the command table.
+//!
+//! Suggested reading order: `commands` (ids and categories), `selector` (one set of permissions), `describe`
+//! (formatting as rules), `user` (passwords and selectors), `users` (the registry), `log`.
+//!
+//! Invariants: rules are applied to a copy of the user, which the caller discards if a rule is rejected. The `default`
+//! user always exists. Passwords are only stored as SHA-256 hashes.
+//!
+//! Counterpart in C Redis: `acl.c`.
 
 pub mod commands;
 mod describe;
@@ -23,7 +25,7 @@ pub use selector::{ChannelArg, Denied, KeyArg, Request, RuleError};
 pub use user::{RuleContext, User};
 pub use users::{UserId, Users};
 
-/// Whether a name or pattern has what separates words in a line of rules.
+/// Returns true if a name or pattern contains whitespace or NUL, which cannot appear inside a word of a rule line.
 pub fn has_spaces(bytes: &[u8]) -> bool {
     bytes.iter().any(|byte| matches!(byte, b' ' | b'\t' | b'\n' | 0x0b | 0x0c | b'\r' | 0))
 }

@@ -1,8 +1,12 @@
-//! [`Selector`]: one set of rights: commands, keys, channels. A user has a first one, and may have more.
+//! `Selector`: one set of command, key and channel permissions.
 //!
-//! *Duty:* apply the rules of a selector, and answer whether it covers a request. *Does not know:* passwords, other
-//! selectors. *Invariants:* a rule that is refused has changed nothing. `all_commands` implies that every bit is set.
-//! *Counterpart in C Redis:* `aclSelector`, `ACLSetSelector`, `ACLSelectorCheckCmd`.
+//! A user has a root selector and may have additional ones. This file applies rules to a selector and checks requests
+//! against it.
+//!
+//! Invariants: a rejected rule leaves the selector unchanged. `all_commands` implies that every bit of `allowed` is
+//! set.
+//!
+//! Counterpart in C Redis: `aclSelector`, `ACLSetSelector`, `ACLSelectorCheckCmd`.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +16,11 @@ use crate::base::glob::{self, Case};
 use crate::spec::{Categories, KeyFlags, NO_AUTH};
 
 const WORDS: usize = MAX_COMMANDS / 64;
-/// Set by `+@all` and cleared by `-@all` alone: whether a command that is not known yet is allowed.
+/// Reserved bit that says whether commands added in the future are allowed. Only `+@all` sets it and only `-@all`
+/// clears it.
 const FUTURE: CmdId = CmdId(MAX_COMMANDS as u16 - 1);
 
-/// A bit for each command.
+/// A bitmap with one bit per command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bits([u64; WORDS]);
 
@@ -37,7 +42,7 @@ impl Bits {
     }
 }
 
-/// What may be done to keys that match a pattern.
+/// Read and write permissions for the keys that match a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Access {
     pub read: bool,
@@ -47,7 +52,8 @@ pub struct Access {
 impl Access {
     pub const BOTH: Access = Access { read: true, write: true };
 
-    /// What a command needs for what it does to a key. Asking whether the key is there needs neither.
+    /// Returns the permissions that a key access with these flags requires. An existence check requires neither read
+    /// nor write.
     fn needed(flags: KeyFlags) -> Access {
         let changes = KeyFlags::INSERT.or(KeyFlags::DELETE).or(KeyFlags::UPDATE);
         Access { read: flags.has(KeyFlags::ACCESS), write: flags.has(changes) }
@@ -64,7 +70,7 @@ pub struct KeyPattern {
     pub access: Access,
 }
 
-/// Why a rule is refused.
+/// The reason why a rule was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleError {
     UnknownCommand,
@@ -75,7 +81,7 @@ pub enum RuleError {
     BadHash,
     Duplicate,
     FirstArgOfSubcommand,
-    /// Of Valkey 9.1.
+    /// A per-database rule from Valkey 9.1, which is not supported.
     Databases,
 }
 
@@ -99,22 +105,23 @@ impl RuleError {
             RuleError::Duplicate => "Duplicate user found. A user can only be defined once in config files",
             RuleError::FirstArgOfSubcommand => "Allowing first-arg of a subcommand is not supported",
             RuleError::Databases => {
-                "Users cannot be confined to databases here, as in Valkey 9.1. Use 'alldbs', or patterns of keys"
+                "Per-database permissions (Valkey 9.1) are not supported. Use 'alldbs', or restrict the user \
+                 with key patterns"
             }
         }
     }
 }
 
-/// A key of a request, and what is done to it.
+/// A key argument of a request, with its access flags.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyArg<'a> {
-    /// Which argument it is.
+    /// Index of the argument.
     pub at: usize,
     pub name: &'a [u8],
     pub flags: KeyFlags,
 }
 
-/// A channel of a request.
+/// A channel or channel pattern argument of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct ChannelArg<'a> {
     pub at: usize,
@@ -122,17 +129,18 @@ pub struct ChannelArg<'a> {
     pub is_pattern: bool,
 }
 
-/// What somebody wants to run.
+/// A command invocation to check against the ACL.
 #[derive(Clone, Debug)]
 pub struct Request<'a> {
     pub command: CmdId,
-    /// The argument behind the command's name, the subcommand's included.
+    /// The argument after the command name, which may be a subcommand name.
     pub first_arg: Option<&'a [u8]>,
     pub keys: Vec<KeyArg<'a>>,
     pub channels: Vec<ChannelArg<'a>>,
 }
 
-/// Why a request is refused, with the place of the argument. A later reason says that more was allowed.
+/// The reason why a request was denied, with the index of the offending argument. A greater value means that more
+/// checks passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
     Command,
@@ -146,17 +154,17 @@ pub struct Selector {
     pub all_channels: bool,
     pub all_commands: bool,
     pub allowed: Bits,
-    /// First arguments with which a command is allowed that is not allowed as such.
+    /// For commands that are not allowed in general, the first arguments with which they are allowed.
     pub first_args: BTreeMap<CmdId, Vec<Box<[u8]>>>,
     pub keys: Vec<KeyPattern>,
     pub channels: Vec<Box<[u8]>>,
-    /// The rules for commands as they were given, each with its sign, behind `+@all` or `-@all`. One that a later rule
-    /// makes superfluous is gone.
+    /// The command rules given since the last `+@all` or `-@all`, each with its sign. Rules superseded by a later rule
+    /// are removed.
     command_rules: Vec<Box<[u8]>>,
 }
 
 impl Selector {
-    /// One that allows nothing, but listening everywhere if that is the default.
+    /// Creates a selector that allows nothing, except all channels if `all_channels` is true.
     pub fn new(all_channels: bool) -> Selector {
         Selector {
             all_keys: false,
@@ -177,7 +185,7 @@ impl Selector {
     /// Applies one rule.
     pub fn apply(&mut self, commands: &Commands, rule: &[u8]) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
-        // Valkey 9.1 writes `alldbs` for each user who is not confined.
+        // Valkey 9.1 writes `alldbs` for every user without database restrictions.
         if rule.is_empty() || is("alldbs") {
         } else if is("resetdbs") || rule.get(..3).is_some_and(|word| word.eq_ignore_ascii_case(b"db=")) {
             return Err(RuleError::Databases);
@@ -208,13 +216,13 @@ impl Selector {
         Ok(())
     }
 
-    /// `+@all` or `-@all`: what was said of commands before is forgotten.
+    /// Applies `+@all` or `-@all`, discarding all earlier command rules.
     fn reset_commands(&mut self, allowed: Bits) {
         self.all_commands = allowed.allow_future();
         (self.allowed, self.first_args, self.command_rules) = (allowed, BTreeMap::new(), Vec::new());
     }
 
-    /// `+name` or `-name`, of a command or a category.
+    /// Applies `+name` or `-name` for a command or category.
     fn change_commands(&mut self, commands: &Commands, rule: &[u8]) -> Result<(), RuleError> {
         match rule.split_at(1) {
             (sign, [b'@', category @ ..]) => {
@@ -230,7 +238,8 @@ impl Selector {
         Ok(())
     }
 
-    /// Puts a rule behind the others. What it says again, or otherwise, of the same name or of a part of it is gone.
+    /// Appends a rule to `command_rules`, removing earlier rules for the same name or for its subcommands and first
+    /// arguments.
     fn record_command_rule(&mut self, rule: &[u8]) {
         let rule = rule.to_ascii_lowercase();
         let is_overruled = |known: &[u8]| {
@@ -241,7 +250,7 @@ impl Selector {
         self.command_rules.push(rule.into());
     }
 
-    /// Appends what may be run, as it was said.
+    /// Appends the command rules as they were given.
     pub fn describe_commands(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(if self.allowed.allow_future() { b"+@all" } else { b"-@all" });
         for rule in &self.command_rules {
@@ -250,7 +259,8 @@ impl Selector {
         }
     }
 
-    /// `~pattern`, `%R~pattern` and its kin. Without a `~` behind `%R` the pattern is empty, as in 7.0.15.
+    /// Applies a key pattern rule such as `~pattern` or `%R~pattern`. As in Redis 7.0.15, `%R` without `~` adds an
+    /// empty pattern.
     fn add_keys(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         if self.all_keys {
             return Err(RuleError::AllKeys);
@@ -289,7 +299,7 @@ impl Selector {
         Ok(())
     }
 
-    /// `+name`, `+container|subcommand`, `+command|first-argument`.
+    /// Applies `+name`, `+container|subcommand` or `+command|first-argument`.
     fn allow(&mut self, commands: &Commands, name: &[u8]) -> Result<(), RuleError> {
         let Some(bar) = name.iter().rposition(|byte| *byte == b'|') else {
             let id = commands.find(name).ok_or(RuleError::UnknownCommand)?;
@@ -316,7 +326,7 @@ impl Selector {
         Ok(())
     }
 
-    /// A command with all that it contains. What was said of its first arguments is forgotten.
+    /// Allows or denies a command and all its subcommands, discarding their first-argument rules.
     fn set_command(&mut self, commands: &Commands, id: CmdId, on: bool) {
         self.allowed.set(id, on);
         self.all_commands &= on;
@@ -332,7 +342,7 @@ impl Selector {
         }
     }
 
-    /// Whether this selector covers the whole request.
+    /// Checks that this selector allows the command and all of its keys and channels.
     pub fn check(&self, commands: &Commands, request: &Request<'_>) -> Result<(), Denied> {
         self.check_command(commands, request)?;
         if !self.all_keys {
@@ -349,7 +359,7 @@ impl Selector {
         Ok(())
     }
 
-    /// Commands by which a stranger may begin are everybody's.
+    /// Checks the command itself. Commands that can run before authentication (`NO_AUTH`) are allowed for every user.
     fn check_command(&self, commands: &Commands, request: &Request<'_>) -> Result<(), Denied> {
         let id = request.command;
         if self.all_commands || self.allowed.has(id) || commands.spec(id).flags.has(NO_AUTH) {
@@ -366,13 +376,13 @@ impl Selector {
         self.keys.iter().any(|known| known.access.covers(needed) && matches_key(known))
     }
 
-    /// Whether each key there is may be read.
+    /// Returns true if the selector grants read access to every key.
     pub fn reads_all_keys(&self) -> bool {
         self.all_keys || self.keys.iter().any(|known| known.access.read && &*known.pattern == b"*")
     }
 }
 
-/// The letters between `%` and `~`: each once, at least one.
+/// Parses the permission letters between `%` and `~`. Requires at least one letter and rejects duplicates.
 fn parse_access(letters: &[u8]) -> Option<Access> {
     let mut access = Access { read: false, write: false };
     for letter in letters {
@@ -388,7 +398,8 @@ fn parse_access(letters: &[u8]) -> Option<Access> {
     (!letters.is_empty()).then_some(access)
 }
 
-/// Whether a list of channels covers one. A pattern must stand in the list as it is: what it would match is not asked.
+/// Returns true if the allowed patterns in `channels` permit `name`. A subscription pattern must appear in the list
+/// literally.
 pub fn allows_channel(channels: &[Box<[u8]>], name: &[u8], is_pattern: bool) -> bool {
     channels.iter().any(|known| if is_pattern { &**known == name } else { glob::matches(known, name, Case::Sensitive) })
 }

@@ -1,4 +1,4 @@
-//! Tests of the language of rules, on a table of a few commands.
+//! Tests of the ACL rule language, using a small command table.
 
 use super::log::{AccessLog, Context, Denial, Reason};
 use super::user::{allows_subscriptions, merge_selectors};
@@ -27,7 +27,7 @@ fn commands() -> Commands {
     Commands::new(SPECS.iter())
 }
 
-/// A new user after these rules, and the text of the first that is refused.
+/// Applies `rules` to a new user. Returns the user and the error of the first rejected rule.
 fn build_user(commands: &Commands, rules: &[&str]) -> (User, Option<&'static str>) {
     let grammar = RuleContext { commands, all_channels: false };
     let mut user = User::new(b"bob", grammar);
@@ -40,7 +40,7 @@ fn described(rules: &[&str]) -> String {
     let (user, error) = build_user(&commands, rules);
     assert_eq!(error, None, "{rules:?}");
     let text = rules_of(&user);
-    // What is described makes the same user again.
+    // Applying the description must recreate the same user.
     let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
     let rules = merge_selectors(&words).unwrap();
     let grammar = RuleContext { commands: &commands, all_channels: false };
@@ -57,7 +57,7 @@ fn rules_of(user: &User) -> String {
 }
 
 fn rule_error(rules: &[&str]) -> &'static str {
-    build_user(&commands(), rules).1.unwrap_or_else(|| panic!("{rules:?} is no error"))
+    build_user(&commands(), rules).1.unwrap_or_else(|| panic!("expected {rules:?} to be rejected"))
 }
 
 #[test]
@@ -137,10 +137,10 @@ fn invalid_rules_return_redis_error_messages() {
         assert_eq!(rule_error(&[rule]), expected, "{rule}");
     }
     assert_eq!(rule_error(&[&format!("#{}", "A".repeat(64))]), hash);
-    // Whoever may use every database needs no rule for it; others would get more than they had.
+    // `alldbs` is a no-op. Database restrictions are rejected, because ignoring them would widen the user's access.
     assert_eq!(described(&["~*", "alldbs", "+@all"]), described(&["~*", "+@all"]));
-    assert!(rule_error(&["db=0,1"]).starts_with("Users cannot be confined to databases here"));
-    assert!(rule_error(&["resetdbs"]).starts_with("Users cannot be confined to databases here"));
+    assert!(rule_error(&["db=0,1"]).starts_with("Per-database permissions (Valkey 9.1) are not supported"));
+    assert!(rule_error(&["resetdbs"]).starts_with("Per-database permissions (Valkey 9.1) are not supported"));
     assert!(rule_error(&["~*", "~a"]).starts_with("Adding a pattern after the * pattern (or the 'allkeys' flag)"));
     assert!(rule_error(&["&*", "&a"]).starts_with("Adding a pattern after the * pattern (or the 'allchannels' flag)"));
 }
@@ -180,11 +180,11 @@ fn request_must_be_allowed_by_a_single_selector() {
     assert_eq!(may("get w1", READ), Err(Denied::Key(1)));
     assert_eq!(may("set rw1", CHANGE.or(READ)), Ok(()));
     assert_eq!(may("hget r1", READ), Err(Denied::Command));
-    // Whether a key is there may be asked by whoever may do anything with it.
+    // An existence check is allowed with either read or write access to the key.
     assert_eq!(may("get w1", KeyFlags::RO), Ok(()));
-    // The one that came furthest says what is refused.
+    // The denial comes from the selector that passed the most checks.
     assert_eq!(may("get r1 rw2 w3", READ), Err(Denied::Key(3)));
-    assert_eq!(may("hello 3", KeyFlags::NOT_KEY), Err(Denied::Key(1)), "commands of strangers are checked for keys");
+    assert_eq!(may("hello 3", KeyFlags::NOT_KEY), Err(Denied::Key(1)), "keys of NO_AUTH commands are still checked");
 }
 
 #[test]

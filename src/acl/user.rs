@@ -1,8 +1,10 @@
-//! [`User`]: a name, passwords, and one or more selectors.
+//! `User`: an ACL user with a name, passwords and one or more selectors.
 //!
-//! *Duty:* apply the rules of a user; the canonical text. *Does not know:* who is connected as this user.
-//! *Invariants:* there is always a first selector. A password is kept as the hexadecimal digits of its SHA-256, each
-//! once. *Counterpart in C Redis:* `user`, `ACLSetUser`, `ACLDescribeUser`, `ACLMergeSelectorArguments`.
+//! Applies user-level rules and formats the user's canonical description.
+//!
+//! Invariants: the root selector always exists. Passwords are stored as hex SHA-256 hashes, without duplicates.
+//!
+//! Counterpart in C Redis: `user`, `ACLSetUser`, `ACLDescribeUser`, `ACLMergeSelectorArguments`.
 
 use sha2::{Digest as _, Sha256};
 
@@ -10,15 +12,16 @@ use super::commands::Commands;
 use super::selector::{Denied, Request, RuleError, Selector, allows_channel};
 use crate::base::quote;
 
-/// What rules mean here.
+/// The server settings needed to interpret ACL rules.
 #[derive(Clone, Copy)]
 pub struct RuleContext<'a> {
     pub commands: &'a Commands,
-    /// `acl-pubsub-default allchannels`: who is new may listen everywhere.
+    /// New users and selectors may access all channels (`acl-pubsub-default allchannels`).
     pub all_channels: bool,
 }
 
-/// What was said about payloads of RESTORE. It is shown, and changes nothing: every payload is checked.
+/// The user's `sanitize-payload` flag for RESTORE. It is reported but has no effect, because every payload is
+/// validated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SanitizePayload {
     #[default]
@@ -37,12 +40,12 @@ pub struct User {
     pub nopass: bool,
     pub sanitize_payload: SanitizePayload,
     pub passwords: Vec<Hash>,
-    /// The first holds the rules that stand outside of parentheses.
+    /// The first entry is the root selector, which holds the rules given outside parentheses.
     pub selectors: Vec<Selector>,
 }
 
 impl User {
-    /// A new user: off, with no password and no rights.
+    /// Creates a disabled user with no passwords and no permissions.
     pub fn new(name: &[u8], context: RuleContext<'_>) -> User {
         User {
             name: name.into(),
@@ -54,11 +57,11 @@ impl User {
         }
     }
 
-    /// `default` as it is unless somebody changes it: everything is allowed to everybody.
+    /// Creates the `default` user in its initial state: enabled, without a password, and with all permissions.
     pub fn default_user(context: RuleContext<'_>) -> User {
         let mut user = User::new(super::users::DEFAULT, context);
         for rule in ["+@all", "~*", "&*", "on", "nopass"] {
-            user.apply(context, rule.as_bytes()).expect("these rules are known");
+            user.apply(context, rule.as_bytes()).expect("the default user's rules are valid");
         }
         user
     }
@@ -67,7 +70,7 @@ impl User {
         self.selectors.iter().any(Selector::is_unrestricted)
     }
 
-    /// Applies one rule. Nothing of a refused one remains.
+    /// Applies one rule. A rejected rule leaves the user unchanged.
     pub fn apply(&mut self, context: RuleContext<'_>, rule: &[u8]) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         if is("on") || is("off") {
@@ -100,7 +103,7 @@ impl User {
         *self = User { sanitize_payload: SanitizePayload::Sanitize, ..fresh };
     }
 
-    /// Sets the one password there is to be; an empty one lets everybody in.
+    /// Replaces all passwords with `password`. An empty password sets `nopass`.
     pub fn set_only_password(&mut self, password: &[u8]) {
         self.nopass = password.is_empty();
         self.passwords = if password.is_empty() { Vec::new() } else { vec![hash(password)] };
@@ -129,14 +132,16 @@ impl User {
         Ok(())
     }
 
-    /// Whether this password lets in. All hashes are compared to their ends, whatever they are.
+    /// Returns true if the user is enabled and accepts `password`. Always compares every hash in full, to avoid a
+    /// timing leak.
     pub fn accepts(&self, password: &[u8]) -> bool {
         let given = hash(password);
         let known = self.passwords.iter().fold(false, |found, known| found | constant_time_eq(known, &given));
         self.enabled && (self.nopass || known)
     }
 
-    /// Whether one selector covers the whole request; else the reason of the one that came furthest.
+    /// Succeeds if any one selector allows the whole request. Otherwise returns the denial of the selector that passed
+    /// the most checks.
     pub fn check(&self, commands: &Commands, request: &Request<'_>) -> Result<(), Denied> {
         let mut reason = Denied::Command;
         for selector in &self.selectors {
@@ -148,13 +153,14 @@ impl User {
         Err(reason)
     }
 
-    /// Whether a selector that covers the request also reads every key there is: SORT looks up keys that are in no
-    /// argument.
+    /// Returns true if a selector allows the request and also grants read access to all keys. SORT needs this because
+    /// it reads keys that are not among its arguments.
     pub fn reads_all_keys(&self, commands: &Commands, request: &Request<'_>) -> bool {
         self.selectors.iter().any(|s| s.reads_all_keys() && s.check(commands, request).is_ok())
     }
 
-    /// The channels that may still be heard if some that could be are no longer allowed; `None`: all of them are.
+    /// Returns the channel patterns that `after` allows if the change may have revoked any channel, or `None` if it
+    /// revoked none.
     pub fn channels_after_revocation(before: &User, after: &User) -> Option<Vec<Box<[u8]>>> {
         if after.selectors.iter().any(|selector| selector.all_channels) {
             return None;
@@ -166,7 +172,7 @@ impl User {
         lost.then_some(remaining)
     }
 
-    /// The words that stand for what the user is, in the order of ACL LIST.
+    /// Returns the user's flags in the order of ACL LIST.
     pub fn flags(&self) -> impl Iterator<Item = &'static str> {
         let payloads = match self.sanitize_payload {
             SanitizePayload::Unset => None,
@@ -176,7 +182,7 @@ impl User {
         [Some(if self.enabled { "on" } else { "off" }), self.nopass.then_some("nopass"), payloads].into_iter().flatten()
     }
 
-    /// Appends the user as a line of the file has it, without its end: the name, and all rules that make the user.
+    /// Appends the user as a line of an ACL file, without the newline: its name and the rules that recreate it.
     pub fn describe(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(b"user ");
         out.extend_from_slice(&self.name);
@@ -211,14 +217,14 @@ fn checked_hash(digits: &[u8]) -> Result<Hash, RuleError> {
     if is_hex { Ok(hash) } else { Err(RuleError::BadHash) }
 }
 
-/// In a time that does not depend on where the two differ.
+/// Compares two hashes in constant time.
 fn constant_time_eq(known: &Hash, given: &Hash) -> bool {
     let difference = known.iter().zip(given).fold(0, |all, (a, b)| all | a ^ b);
     std::hint::black_box(difference) == 0
 }
 
-/// Words of which some together are one selector, `(+get ~a)`, joined. `Err`: the place of a parenthesis that is never
-/// closed.
+/// Joins the words of each parenthesized selector, such as `(+get ~a)`, into one rule. On failure, returns the index of
+/// the word with the unclosed parenthesis.
 pub fn merge_selectors<B: AsRef<[u8]>>(words: &[B]) -> Result<Vec<Vec<u8>>, usize> {
     let mut merged: Vec<Vec<u8>> = Vec::new();
     let mut open: Option<(usize, Vec<u8>)> = None;
@@ -244,7 +250,7 @@ pub fn merge_selectors<B: AsRef<[u8]>>(words: &[B]) -> Result<Vec<Vec<u8>>, usiz
     open.map_or(Ok(merged), |(start, _)| Err(start))
 }
 
-/// Whether somebody who listens to these may go on doing so, with these channels left.
+/// Returns true if the patterns in `allowed` permit every subscription, given as a name and whether it is a pattern.
 pub fn allows_subscriptions<'a>(
     allowed: &[Box<[u8]>],
     mut subscriptions: impl Iterator<Item = (&'a [u8], bool)>,

@@ -1,8 +1,10 @@
-//! [`Users`]: all users, by name and by id.
+//! `Users`: the registry of ACL users, by name and by id.
 //!
-//! *Duty:* find, change, remove; read the lines of an ACL file, all of them or none. *Does not know:* files; who is
-//! connected. *Invariants:* `default` has the id [`UserId::DEFAULT`] and is never removed; an id is never used for
-//! another user. *Counterpart in C Redis:* `Users` (a radix tree), `ACLLoadFromFile`, `ACLSaveToFile`.
+//! Also parses the contents of an ACL file, which loads either completely or not at all. The caller performs the I/O.
+//!
+//! Invariants: `default` has the id `UserId::DEFAULT` and is never removed. An id is never reused for another user.
+//!
+//! Counterpart in C Redis: `Users` (a radix tree), `ACLLoadFromFile`, `ACLSaveToFile`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +13,7 @@ use super::selector::RuleError;
 use super::user::{RuleContext, User, merge_selectors};
 use crate::base::text_file;
 
-/// The user as which connections begin.
+/// Name of the user that new connections start as.
 pub const DEFAULT: &[u8] = b"default";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -28,7 +30,7 @@ pub struct Users {
 }
 
 impl Users {
-    /// `default` alone, to which everything is allowed.
+    /// Creates a registry that contains only the `default` user, with all permissions.
     pub fn new(context: RuleContext<'_>) -> Users {
         let by_name = BTreeMap::from([(DEFAULT.into(), UserId::DEFAULT)]);
         Users { users: BTreeMap::from([(UserId::DEFAULT, User::default_user(context))]), by_name, last_id: 0 }
@@ -51,15 +53,15 @@ impl Users {
     }
 
     pub fn default_user_mut(&mut self) -> &mut User {
-        self.users.get_mut(&UserId::DEFAULT).expect("default is never removed")
+        self.users.get_mut(&UserId::DEFAULT).expect("the default user is never removed")
     }
 
-    /// In order of names.
+    /// Iterates over the users in name order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &User> {
         self.by_name.values().map(|id| &self.users[id])
     }
 
-    /// Puts a user in the place of the one of the same name, or beside the others.
+    /// Inserts a user, or replaces the user with the same name and keeps its id.
     pub fn put(&mut self, user: User) -> UserId {
         let id = self.find(&user.name).unwrap_or_else(|| {
             self.last_id += 1;
@@ -80,8 +82,8 @@ impl Users {
         Some(id)
     }
 
-    /// Exchanges all users; `fresh` is `default` if it is not among the new ones. Who keeps its name keeps its id.
-    /// Returns those that were there.
+    /// Replaces all users and returns the previous ones. `default_user` is used if `users` has no `default`. A user
+    /// whose name already existed keeps its id.
     pub fn replace(&mut self, users: Vec<User>, default_user: User) -> BTreeMap<UserId, User> {
         let before = std::mem::take(&mut self.users);
         for user in std::iter::once(default_user).chain(users) {
@@ -92,18 +94,20 @@ impl Users {
         before
     }
 
-    /// Who comes with this name and password.
+    /// Returns the user's id if the name and password are valid.
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<UserId> {
         let id = self.find(name)?;
         self.users[&id].accepts(password).then_some(id)
     }
 
-    /// Who comes with a name that somebody else vouches for.
+    /// Returns the id of an enabled user without checking a password. For names authenticated by other means, such as a
+    /// TLS client certificate.
     pub fn find_enabled(&self, name: &[u8]) -> Option<UserId> {
         self.find(name).filter(|id| self.users[id].enabled)
     }
 
-    /// A user after further rules, which are applied to a copy. `Err`: the rule that is refused.
+    /// Returns a copy of the named user, or a new user, with `rules` applied. On failure, returns the index of the
+    /// rejected rule and the error.
     pub fn with_rules_applied(
         &self,
         name: &[u8],
@@ -117,7 +121,7 @@ impl Users {
         Ok(user)
     }
 
-    /// The lines of an ACL file.
+    /// Serializes all users in the ACL file format.
     pub fn to_text(&self) -> Vec<u8> {
         let mut text = Vec::new();
         for user in self.iter() {
@@ -128,11 +132,11 @@ impl Users {
     }
 }
 
-/// What every error of a file ends with.
+/// Suffix of every error about an ACL file.
 const NOTHING_CHANGED: &str =
     "WARNING: ACL errors detected, no change to the previously active ACL rules was performed";
 
-/// Reads an ACL file as a whole. `Err`: what is wrong with each line.
+/// Parses a complete ACL file. On failure, returns the concatenated errors of all invalid lines.
 pub fn read_file(text: &[u8], name: &str, context: RuleContext<'_>) -> Result<Vec<User>, Vec<u8>> {
     if text_file::is_utf16(text) {
         return Err(format!("{name}: {}. {NOTHING_CHANGED}", text_file::UTF16_ERROR).into_bytes());
@@ -145,7 +149,7 @@ pub fn read_file(text: &[u8], name: &str, context: RuleContext<'_>) -> Result<Ve
         let start = line.iter().position(|byte| !blank(byte));
         let end = line.iter().rposition(|byte| !blank(byte));
         let (Some(start), Some(end)) = (start, end) else { continue };
-        // A comment, as files of Redis 8 have them.
+        // Skip comment lines, which Redis 8 allows in ACL files.
         if line[start] == b'#' {
             continue;
         }
@@ -189,7 +193,8 @@ fn read_line(
     users.insert(user.name.clone(), user);
 }
 
-/// Unknown commands are told one by one, as they hold no secret; of other errors the first, which may cause others.
+/// Applies the rules of one line and collects the errors. Every unknown command is reported by name, since that reveals
+/// no secret. Of the other errors only the first is reported, because it may cause the rest.
 fn apply_all(user: &mut User, rules: &[Vec<u8>], location: &str, context: RuleContext<'_>, errors: &mut Vec<u8>) {
     let mut reported = false;
     for rule in rules {

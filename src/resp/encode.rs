@@ -1,24 +1,23 @@
-//! Requests as bytes: what a client, a master or an append only file says.
+//! Encoding of a command as a RESP array of bulk strings, as sent by clients and masters and stored in the AOF.
 //!
-//! *Duty:* write a command as an array of bulk strings. *Does not know:* who will read it.
-//! *Counterpart in C Redis:* `catAppendOnlyGenericCommand`, `replicationFeedSlaves`' encoding.
+//! Counterpart in C Redis: `catAppendOnlyGenericCommand`, and the encoding in `replicationFeedSlaves`.
 
 use crate::base::{copy, num};
 
-/// One command: `*<n>`, then `$<length>` and the bytes of each argument, each behind a line end.
+/// Appends one command: `*<n>`, then `$<length>` and the bytes of each argument, each followed by CRLF.
 #[inline]
 pub fn request<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = &'a [u8]>) {
     begin(out, args.len());
     args.for_each(|arg| argument(out, arg));
 }
 
-/// Bytes of [`request`]'s text.
+/// Returns the number of bytes that `request` would append.
 pub fn request_len<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> usize {
     let head = |n: usize| n.max(1).ilog10() as usize + 1 + b"$\r\n".len();
     head(args.len()) + args.map(|arg| head(arg.len()) + arg.len() + b"\r\n".len()).sum::<usize>()
 }
 
-/// The head of a command of `args` arguments.
+/// Appends the array header of a command with `args` arguments.
 #[inline]
 pub fn begin(out: &mut Vec<u8>, args: usize) {
     header(out, b'*', args);

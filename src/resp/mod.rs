@@ -1,7 +1,9 @@
-//! The wire: requests in ([`request`]) and out ([`encode`]), replies out ([`reply`]) and in ([`reader`]).
+//! The RESP codec: request parsing (`request`) and encoding (`encode`), and reply writing (`reply`) and parsing
+//! (`reader`).
 //!
-//! *Does not know:* commands, keys, sockets. Bytes come in as slices and leave as bytes.
-//! *Counterpart in C Redis:* the parsing and reply halves of `networking.c`.
+//! Works on byte slices and buffers. The caller performs the I/O.
+//!
+//! Counterpart in C Redis: the parsing and reply halves of `networking.c`.
 
 pub mod encode;
 pub mod reader;

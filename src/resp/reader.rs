@@ -1,19 +1,22 @@
-//! Replies from bytes: what a program hears that asks a server.
+//! A RESP reply parser, for code that reads replies from a server.
 //!
-//! *Duty:* take the next element off a reply ([`next`]); say where a reply ends that arrives in pieces ([`End`]), and read
-//! one from a stream ([`read`]). *Does not know:* what an element is for: each reader makes its own values of them.
-//! *Invariants:* a promised length reserves no memory, nesting takes no stack, and no element is looked at twice once it
-//! is whole. *Counterpart in C Redis:* `resp_parser.c`, hiredis' `read.c`.
+//! `next` parses one element, `ReplyScanner` finds the end of a reply that arrives in pieces, and `read` reads one
+//! reply from a stream. Callers build their own values from the elements.
+//!
+//! Invariants: a declared length allocates no memory, nesting uses no recursion, and a complete element is never
+//! scanned twice.
+//!
+//! Counterpart in C Redis: `resp_parser.c`, hiredis' `read.c`.
 
 use std::io::{self, BufRead, ErrorKind};
 
 use crate::base::num;
 
-/// One element. Those that hold others say how many; these follow one by one.
+/// One RESP element. An aggregate only carries its length, and its children follow as separate elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Element<'a> {
     Status(&'a [u8]),
-    /// Without the leading `-`, or what stands in a `!`.
+    /// A simple error without its leading `-`, or the contents of a blob error (`!`).
     Error(&'a [u8]),
     Int(i64),
     Bulk(&'a [u8]),
@@ -24,10 +27,10 @@ pub enum Element<'a> {
     /// `*-1`
     NullArray,
     Boolean(bool),
-    /// As it is written: `1.5`, `inf`.
+    /// The unparsed number, such as `1.5` or `inf`.
     Double(&'a [u8]),
     BigNumber(&'a [u8]),
-    /// The format has three letters.
+    /// A verbatim string with its three-letter format.
     Verbatim {
         format: &'a [u8],
         text: &'a [u8],
@@ -35,14 +38,14 @@ pub enum Element<'a> {
     Array(usize),
     Push(usize),
     Set(usize),
-    /// So many pairs.
+    /// A map with this many key-value pairs.
     Map(usize),
-    /// So many pairs that say something about the element behind them.
+    /// An attribute map with this many pairs, which describe the element that follows them.
     Attribute(usize),
 }
 
 impl Element<'_> {
-    /// How many elements follow that belong to this one.
+    /// Returns the number of following elements that belong to this one.
     fn child_count(self) -> u64 {
         match self {
             Element::Array(len) | Element::Push(len) | Element::Set(len) => len as u64,
@@ -53,17 +56,18 @@ impl Element<'_> {
     }
 }
 
-/// These bytes are no reply.
+/// Error for input that is not valid RESP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
-/// More elements than any reply has; twice as many are still a number.
+/// Maximum length of an aggregate. It exceeds any real reply, and doubling it cannot overflow.
 const MAX_AGGREGATE_LEN: i64 = 1 << 32;
 
-/// The first element of `bytes`, and what lies behind it. `None`: it is not whole yet.
+/// Parses the first element of `bytes` and returns it with the remaining input. Returns `None` if the element is
+/// incomplete.
 #[inline(always)]
 pub fn next(bytes: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
-    // Most elements of most replies.
+    // Fast path for short bulk strings, the most common element.
     match *bytes {
         [b'$', ones @ b'0'..=b'9', b'\r', b'\n', ref rest @ ..] => parse_blob(b'$', usize::from(ones - b'0'), rest),
         [b'$', tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ref rest @ ..] => {
@@ -106,7 +110,7 @@ fn next_slow(bytes: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
     Ok(Some((element, rest)))
 }
 
-/// An element whose text of `len` bytes stands behind its first line.
+/// Parses the `len`-byte payload that follows the header of a bulk string, blob error or verbatim string.
 #[inline(always)]
 fn parse_blob(kind: u8, len: usize, rest: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
     let Some((text, after)) = rest.split_at_checked(len).filter(|(_, after)| after.len() >= 2) else {
@@ -124,11 +128,11 @@ fn parse_blob(kind: u8, len: usize, rest: &[u8]) -> Result<Option<(Element<'_>, 
     Ok(Some((element, rest)))
 }
 
-/// Looks for the end of one reply while it arrives.
+/// Incremental scanner that finds the end of one reply as its bytes arrive.
 pub struct ReplyScanner {
-    /// Where the next element begins.
+    /// Offset of the next element.
     at: usize,
-    /// How many elements are still to come.
+    /// Number of elements still expected.
     missing: u64,
 }
 
@@ -139,8 +143,8 @@ impl Default for ReplyScanner {
 }
 
 impl ReplyScanner {
-    /// The length of the reply that `bytes` begin with; each time they are the same with more behind them. `None`: it is
-    /// not whole yet.
+    /// Returns the length of the reply at the start of `bytes`, or `None` if it is incomplete. Each call must pass the
+    /// previous bytes, with any new ones appended.
     pub fn find_end(&mut self, bytes: &[u8]) -> Result<Option<usize>, Malformed> {
         while self.missing > 0 {
             let Some((element, rest)) = next(&bytes[self.at..])? else { return Ok(None) };
@@ -151,7 +155,7 @@ impl ReplyScanner {
     }
 }
 
-/// Reads the bytes of one reply, and none of the next. One that gets longer than `max` is an error.
+/// Reads exactly one reply from `stream`. Fails if the reply is still incomplete after more than `max` bytes.
 pub fn read(stream: &mut impl BufRead, max: usize) -> io::Result<Vec<u8>> {
     let (mut reply, mut scanner) = (Vec::new(), ReplyScanner::default());
     loop {
@@ -206,7 +210,7 @@ mod tests {
             assert_eq!(scanner.find_end(&bytes[..first]), Ok(None), "{first}");
             assert_eq!(scanner.find_end(&bytes), Ok(Some(ALL_TYPES.len())), "{first}");
         }
-        // A stream that gives three bytes at a time.
+        // Deliver the input three bytes at a time.
         let mut stream = io::BufReader::with_capacity(3, bytes.as_slice());
         assert_eq!(read(&mut stream, 1000).unwrap(), ALL_TYPES);
         assert_eq!(read(&mut stream, 1000).unwrap(), b":1\r\n");
@@ -229,7 +233,7 @@ mod tests {
         ] {
             assert_eq!(next(bytes.as_bytes()), Err(Malformed), "{bytes:?}");
         }
-        // As deep as it likes.
+        // Deep nesting and huge declared lengths must not exhaust the stack or memory.
         let deep = "*1\r\n".repeat(1_000_000);
         assert_eq!(ReplyScanner::default().find_end(deep.as_bytes()), Ok(None));
         let wide = "*4294967296\r\n".repeat(100);

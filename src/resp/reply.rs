@@ -1,10 +1,10 @@
-//! Replies: the RESP2/RESP3 writer.
+//! `ReplyBuf`: the RESP2/RESP3 reply writer.
 //!
-//! *Duty:* append replies to a byte buffer in the protocol that the connection speaks. Handlers say what they mean
-//! (`null`, `map`, `double`); the writer picks the form.
-//! *Does not know:* sockets, clients. *Counterpart in C Redis:* the `addReply*` family.
+//! Command handlers write logical types (`null`, `map`, `double`), and the writer encodes them in the connection's
+//! protocol version. An aggregate whose length is not known yet is opened with `ReplyBuf::defer`, and its header is
+//! inserted afterwards.
 //!
-//! A header whose count is not known yet is opened with [`ReplyBuf::defer`] and filled in afterwards.
+//! Counterpart in C Redis: the `addReply*` family.
 
 #![allow(unsafe_code)]
 
@@ -20,20 +20,20 @@ pub enum Proto {
     Resp3,
 }
 
-/// A buffer of replies in one protocol.
+/// An output buffer of replies in one protocol version.
 #[derive(Debug)]
 pub struct ReplyBuf {
-    /// The last block, which is the only one unless `uses_blocks`.
+    /// The block being filled. It is the only block unless `uses_blocks` is set.
     bytes: Vec<u8>,
-    /// The offset of `bytes`.
+    /// Offset of the start of `bytes` within the whole output.
     base: usize,
     full: Option<Box<FullBlocks>>,
     uses_blocks: bool,
     pub proto: Proto,
-    /// Bytes at the head that have left already. They go along with the buffer, wherever it is filled.
+    /// Number of leading bytes that have already been sent. Stored here so that it moves with the buffer.
     pub sent: usize,
-    /// Bytes from which on nobody will get what is written. Nothing is refused, but a command that writes very much
-    /// asks [`ReplyBuf::is_full`] now and then.
+    /// Length at which the output will be discarded instead of sent. Writes are not rejected, but a command with a very
+    /// large reply should poll `ReplyBuf::is_full`.
     pub limit: usize,
 }
 
@@ -43,7 +43,7 @@ impl Default for ReplyBuf {
     }
 }
 
-/// The headers of short strings, zeros behind them.
+/// Precomputed, zero-padded headers of bulk strings shorter than 100 bytes.
 static BULK_HEADERS: [[u8; 8]; 100] = {
     let mut heads = [[0; 8]; 100];
     let mut len = 0;
@@ -58,10 +58,10 @@ static BULK_HEADERS: [[u8; 8]; 100] = {
     heads
 };
 
-/// No header and no double is longer. Both are edited in place, so they must be in one block.
+/// Upper bound on the length of a header or a double. Both are edited in place, so each must fit in one block.
 const SHORT_MAX: usize = 48;
 
-/// Where a header of unknown count belongs.
+/// Position of an aggregate header that is written once its length is known.
 #[must_use]
 pub struct Deferred(usize);
 
@@ -70,7 +70,7 @@ impl ReplyBuf {
         ReplyBuf { bytes: Vec::new(), base: 0, full: None, uses_blocks: false, proto, sent: 0, limit: usize::MAX }
     }
 
-    /// Returns a buffer for a connection, whose memory follows the unsent bytes.
+    /// Creates a block-based buffer for a connection. Its memory use is proportional to the unsent bytes.
     pub fn in_blocks(proto: Proto) -> ReplyBuf {
         ReplyBuf { uses_blocks: true, ..ReplyBuf::new(proto) }
     }
@@ -85,13 +85,13 @@ impl ReplyBuf {
         self.len() == 0
     }
 
-    /// The connection will be closed for what was written so far: more is in vain.
+    /// Returns true if the output has reached `limit`. The connection will be closed, so further output is wasted.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.len() >= self.limit
     }
 
-    /// Appends bytes that are a reply already.
+    /// Appends bytes that are already RESP-encoded.
     #[inline(always)]
     pub fn raw(&mut self, bytes: &[u8]) {
         if self.bytes.capacity() - self.bytes.len() < bytes.len() {
@@ -109,12 +109,12 @@ impl ReplyBuf {
         self.line(b'+', text.as_bytes());
     }
 
-    /// An error line; line breaks inside the text become blanks, so that it stays one line.
+    /// Appends an error reply. Line breaks in the message are replaced with spaces.
     pub fn error(&mut self, text: &[u8]) {
         self.single_line(b'-', text);
     }
 
-    /// A status line of any text; line breaks inside it become blanks.
+    /// Appends a status reply from arbitrary bytes. Line breaks are replaced with spaces.
     pub fn status_bytes(&mut self, text: &[u8]) {
         self.single_line(b'+', text);
     }
@@ -158,22 +158,22 @@ impl ReplyBuf {
         self.crlf();
     }
 
-    /// The beginning of a string of so many bytes; these and a line end must follow.
+    /// Appends the header of a bulk string. The caller must then append `len` bytes and CRLF.
     pub fn bulk_header(&mut self, len: usize) {
         self.header(b'$', len as i64);
     }
 
-    /// Nearly all strings are short, and many a reply consists of them alone: the room for one is looked at once and not
-    /// for each of its three parts.
+    /// Fast path for short bulk strings, which make up most replies. Checks the capacity once instead of separately for
+    /// the header, payload and CRLF.
     #[inline]
     fn short_bulk(&mut self, bytes: &[u8]) {
         let (len, head) = (bytes.len(), &BULK_HEADERS[bytes.len()]);
         let head_len = if len < 10 { 4 } else { 5 };
         self.reserve(head.len() + len + 2);
         let end = self.bytes.len();
-        // SAFETY: there is room for a whole `head`, the string and a line end. What of `head` is no header is written over
-        // or lies beyond the new length, up to which every byte has been written. `bytes` cannot lie in memory that is
-        // borrowed exclusively.
+        // SAFETY: space is reserved for all 8 bytes of `head`, the string and CRLF. The padding of `head` is
+        // overwritten or lies beyond the new length, and every byte up to that length is written. `bytes` cannot
+        // overlap the exclusively borrowed buffer.
         unsafe {
             let at = self.bytes.as_mut_ptr().add(end);
             at.cast::<[u8; 8]>().write_unaligned(*head);
@@ -183,14 +183,14 @@ impl ReplyBuf {
         }
     }
 
-    /// An integer as a bulk string (GET of a number).
+    /// Appends an integer as a bulk string, as in GET of an integer-encoded value.
     #[inline]
     pub fn bulk_int(&mut self, value: i64) {
         let mut digits = [0; 20];
         self.short_bulk(num::format_i64(value, &mut digits));
     }
 
-    /// "There is no such value": `$-1` or `_`.
+    /// Appends a null value: `$-1` in RESP2, `_` in RESP3.
     #[inline]
     pub fn null(&mut self) {
         match self.proto {
@@ -199,7 +199,7 @@ impl ReplyBuf {
         }
     }
 
-    /// "There is no such array": `*-1` or `_`.
+    /// Appends a null array: `*-1` in RESP2, `_` in RESP3.
     pub fn null_array(&mut self) {
         match self.proto {
             Proto::Resp2 => self.raw(b"*-1\r\n"),
@@ -212,7 +212,7 @@ impl ReplyBuf {
         self.header(b'*', len as i64);
     }
 
-    /// `pairs` keys with a value each follow; RESP2 sees a flat array.
+    /// Appends the header of a map with `pairs` entries. In RESP2 this is a flat array.
     pub fn map(&mut self, pairs: usize) {
         match self.proto {
             Proto::Resp2 => self.header(b'*', 2 * pairs as i64),
@@ -224,12 +224,12 @@ impl ReplyBuf {
         self.header(if self.proto == Proto::Resp3 { b'~' } else { b'*' }, len as i64);
     }
 
-    /// Out-of-band data; RESP2 sees an array.
+    /// Appends the header of an out-of-band push message. In RESP2 this is an array.
     pub fn push(&mut self, len: usize) {
         self.header(if self.proto == Proto::Resp3 { b'>' } else { b'*' }, len as i64);
     }
 
-    /// Attributes of the reply that follows; only RESP3 has them, and the caller asks first.
+    /// Appends the header of the attributes for the next reply. The caller must check that the protocol is RESP3.
     pub fn attribute(&mut self, pairs: usize) {
         debug_assert_eq!(self.proto, Proto::Resp3);
         self.header(b'|', pairs as i64);
@@ -239,7 +239,7 @@ impl ReplyBuf {
         if let Some(whole) = float::as_whole(value) {
             return self.double_text(num::format_i64(whole, &mut Default::default()));
         }
-        // The digits are written in place, behind a header that is right for most.
+        // Format the digits in place after a placeholder header that fits a two-digit length, the most common case.
         self.reserve(SHORT_MAX);
         let start = self.bytes.len();
         self.raw(if self.proto == Proto::Resp2 { b"$00\r\n" } else { b"," });
@@ -255,7 +255,7 @@ impl ReplyBuf {
         self.crlf();
     }
 
-    /// A floating-point number of which these are the digits.
+    /// Appends a double that is already formatted.
     pub fn double_text(&mut self, digits: &[u8]) {
         match self.proto {
             Proto::Resp2 => self.bulk(digits),
@@ -271,7 +271,7 @@ impl ReplyBuf {
         }
     }
 
-    /// An integer too large for 64 bits, as decimal digits.
+    /// Appends an integer too large for 64 bits, given as decimal digits.
     pub fn big_number(&mut self, digits: &[u8]) {
         match self.proto {
             Proto::Resp2 => self.bulk(digits),
@@ -279,7 +279,7 @@ impl ReplyBuf {
         }
     }
 
-    /// Text for humans. `format` is three letters: `txt` or `mkd`.
+    /// Appends a verbatim string of human-readable text. `format` is `txt` or `mkd`.
     pub fn verbatim(&mut self, format: &str, text: &[u8]) {
         if self.proto == Proto::Resp2 {
             return self.bulk(text);
@@ -291,7 +291,8 @@ impl ReplyBuf {
         self.crlf();
     }
 
-    /// Opens a reply whose count is known only when its elements have been written.
+    /// Starts an aggregate whose length is only known after its elements are written. Finish it with a `close_*`
+    /// method.
     pub fn defer(&mut self) -> Deferred {
         Deferred(self.len())
     }
@@ -325,7 +326,7 @@ impl ReplyBuf {
         self.crlf();
     }
 
-    /// `kind`, a number, a line end: one copy for the numbers that nearly all headers are.
+    /// Appends `kind`, the number `n` and CRLF with a single copy. One- and two-digit numbers take a fast path.
     #[inline]
     fn header(&mut self, kind: u8, n: i64) {
         if (0..10).contains(&n) {
@@ -334,7 +335,9 @@ impl ReplyBuf {
             self.raw(&[kind, b'0' + (n / 10) as u8, b'0' + (n % 10) as u8, b'\r', b'\n']);
         } else {
             let mut line = [0; num::MAX_DECIMAL_LEN + 3];
-            let digits = (&mut line[1..=num::MAX_DECIMAL_LEN]).try_into().expect("the room of any number");
+            let digits = (&mut line[1..=num::MAX_DECIMAL_LEN])
+                .try_into()
+                .expect("the slice has exactly the length of an integer buffer");
             let start = num::MAX_DECIMAL_LEN - num::format_i64(n, digits).len();
             line[start] = kind;
             line[num::MAX_DECIMAL_LEN + 1..].copy_from_slice(b"\r\n");

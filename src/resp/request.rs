@@ -1,18 +1,16 @@
-//! Requests: bytes to argument spans, in place.
+//! Zero-copy request parser.
 //!
-//! *Duty:* cut as many whole commands as are there (up to a batch) out of a read buffer without copying one of
-//! their bytes. An argument is a [`Span`] of the buffer; a command is a run of spans in the [`Batch`].
+//! Parses the complete commands in a read buffer, up to one batch. An argument is a `Span` of the buffer, and a command
+//! is a sequence of spans in the `Batch`.
 //!
-//! *Does not know:* whose buffer it is, what a command means. *Counterpart in C Redis:* `processMultibulkBuffer`
-//! and `processInlineBuffer`.
+//! An incomplete command leaves a `Partial` that records the parser's progress relative to the command's first byte, so
+//! the buffer may move. No byte is parsed twice, except that the fast path first tries a short command as if it were
+//! complete. Declared lengths (`*1000000`, `$536870912`) allocate nothing: memory only grows with the bytes received.
 //!
-//! A command that is only half there leaves a [`Partial`], which remembers how far it was cut (relative to the
-//! command's first byte, so that the buffer may move), and no byte of it is cut twice (only a short command is first
-//! tried as if it were whole). What a client promises (`*1000000`, `$536870912`) reserves nothing: memory grows with
-//! the bytes that have arrived.
+//! An inline command with quotes is decoded in place, which never makes it longer. Decoding cannot be repeated, so such
+//! a line is never parsed ahead while an earlier command could still block the client.
 //!
-//! An inline line with quotes is decoded in place: decoding never makes it longer. As that cannot be done twice, such a
-//! line is never parsed ahead of a command that may stop its client.
+//! Counterpart in C Redis: `processMultibulkBuffer` and `processInlineBuffer`.
 
 mod argv;
 mod big_args;
@@ -26,15 +24,15 @@ pub use strict::{STRICT_MAX, StrictEnd, parse_strict};
 
 use crate::base::{num, quote};
 
-/// Longest inline line, and longest `*N` or `$N` header, in bytes.
+/// Maximum length in bytes of an inline command or of a `*N` or `$N` header.
 pub const INLINE_MAX: usize = 64 * 1024;
-/// Commands parsed ahead at most, so that their keys can be prefetched together.
+/// Maximum number of commands that are parsed ahead so that their keys can be prefetched together.
 pub const BATCH_MAX: usize = 32;
-/// Before authentication: arguments at most, and bytes of one argument at most.
+/// Limits before authentication: the number of arguments, and the bytes per argument.
 const UNAUTH_ARGS: i64 = 10;
 const UNAUTH_BULK: i64 = 16 * 1024;
 
-/// One argument: where it lies in the buffer, or which of those [`Apart`] it is.
+/// Location of one argument: a range of the read buffer, or an index into `BigArgs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     pub at: u32,
@@ -42,7 +40,8 @@ pub struct Span {
 }
 
 impl Span {
-    /// It lies beyond the end of any buffer, so who looks there first pays nothing for these.
+    /// Returns the span for big argument `index`. Its range is out of bounds for any buffer, so code that tries the
+    /// buffer first needs no extra check for big arguments.
     fn big_arg(index: usize) -> Span {
         Span { at: !(index as u32), len: u32::MAX }
     }
@@ -52,19 +51,19 @@ impl Span {
         (self.len == u32::MAX).then_some(!self.at as usize)
     }
 
-    /// Where it is after the bytes have moved so far; the distance may wrap around.
+    /// Returns the span after the buffer contents have moved by `distance`, with wrapping arithmetic.
     fn shifted(self, distance: u32) -> Span {
         if self.big_arg_index().is_some() { self } else { Span { at: self.at.wrapping_add(distance), ..self } }
     }
 
-    /// Of an argument that is not apart.
+    /// Returns the argument's bytes in `buf`. The span must not refer to a big argument.
     #[inline]
     pub fn of(self, buf: &[u8]) -> &[u8] {
         &buf[self.at as usize..self.at as usize + self.len as usize]
     }
 }
 
-/// One parsed command: its spans, and the offset of the first byte behind it.
+/// One parsed command: its range of spans, and the buffer offset just past its end.
 #[derive(Clone, Copy, Debug)]
 pub struct Parsed {
     first: u32,
@@ -72,12 +71,14 @@ pub struct Parsed {
     pub end: u32,
 }
 
-/// Commands cut from one buffer, in order. Kept and cleared between turns, so steady state allocates nothing.
+/// The commands parsed from one buffer, in order. Reused across event loop iterations, so the steady state does not
+/// allocate.
 #[derive(Default)]
 pub struct Batch {
     spans: Vec<Span>,
     commands: Vec<Parsed>,
-    /// Of the first command, if that was resumed. Whoever sets arguments apart takes them from here.
+    /// Big arguments of the first command, if it was resumed from a `Partial`. A caller that detaches big arguments
+    /// takes them from here.
     pub big_args: BigArgs,
 }
 
@@ -108,21 +109,21 @@ impl Batch {
         &self.spans[command.first as usize..(command.first + command.count) as usize]
     }
 
-    /// Arguments of all commands together.
+    /// Returns the total number of arguments of all commands.
     pub fn arg_count(&self) -> usize {
         self.spans.len()
     }
 }
 
-/// What the connection may ask for at this moment.
+/// The request size limits that currently apply to a connection.
 #[derive(Clone, Copy)]
 pub struct Limits {
-    /// `proto-max-bulk-len`, bytes.
+    /// `proto-max-bulk-len`, in bytes.
     pub max_bulk: u64,
     pub authenticated: bool,
 }
 
-/// Why the bytes are no request. The text follows `ERR Protocol error: ` on the wire.
+/// The reason why input is not a valid request. The client receives it after `ERR Protocol error: `.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
     TooBigInline,
@@ -134,13 +135,13 @@ pub enum ProtocolError {
     ExpectedDollar(u8),
     InvalidBulk,
     UnauthenticatedBulk,
-    /// Behind as many bytes as were promised there is no line end.
+    /// A bulk string is not followed by CRLF at its declared length.
     WrongBulkLength,
     TooBigRequest,
 }
 
 impl ProtocolError {
-    /// The reply line, without the leading `-` and the line end.
+    /// Returns the error reply, without the leading `-` and the trailing CRLF.
     pub fn message(self) -> Vec<u8> {
         let text: &[u8] = match self {
             ProtocolError::TooBigInline => b"too big inline request",
@@ -152,8 +153,8 @@ impl ProtocolError {
             ProtocolError::ExpectedDollar(_) => b"expected '$', got '",
             ProtocolError::InvalidBulk => b"invalid bulk length",
             ProtocolError::UnauthenticatedBulk => b"unauthenticated bulk length",
-            ProtocolError::WrongBulkLength => b"a bulk does not end where its length says",
-            ProtocolError::TooBigRequest => b"a request takes less than 4 GiB in all",
+            ProtocolError::WrongBulkLength => b"bulk string is not terminated by CRLF at its declared length",
+            ProtocolError::TooBigRequest => b"total request size must be less than 4 GiB",
         };
         let mut out = b"ERR Protocol error: ".to_vec();
         out.extend_from_slice(text);
@@ -165,20 +166,20 @@ impl ProtocolError {
     }
 }
 
-/// How a parse ended: how many bytes of whole commands are behind us, and whether it is worth going on.
+/// Result of `parse`: how much input was consumed, and why parsing stopped.
 pub struct Progress {
-    /// Offset of the first byte that belongs to no parsed command.
+    /// Offset of the first byte that is not part of a parsed command.
     pub consumed: usize,
     pub end: End,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The rest is not a whole command yet.
+    /// The remaining input is not a complete command yet.
     NeedMore,
     /// The batch is full; there may be more commands.
     BatchFull,
-    /// Everything behind `consumed` is not a request; the connection must be closed after the batch has run.
+    /// The input after `consumed` is invalid. The connection must be closed after the batch has run.
     Error(ProtocolError),
 }
 
@@ -189,7 +190,7 @@ enum Step {
     Error(ProtocolError),
 }
 
-/// Cuts commands out of `buf[from..]` into `batch`, which is cleared first.
+/// Parses commands from `buf[from..]` into `batch`, which is cleared first.
 pub fn parse(
     buf: &mut [u8],
     from: usize,
@@ -198,7 +199,7 @@ pub fn parse(
     batch: &mut Batch,
 ) -> Progress {
     batch.clear();
-    // What a command may ask for depends on those before it while the client is a stranger.
+    // An unauthenticated client's limits can change with each command, so parse only one at a time.
     let max_commands = if limits.authenticated { BATCH_MAX } else { 1 };
     let mut at = from;
     while at < buf.len() {
@@ -237,8 +238,8 @@ pub fn parse(
     Progress { consumed: at, end: End::NeedMore }
 }
 
-/// A command that nearly all are like: whole, of one to nine arguments of less than 100 bytes each, which no limit is
-/// below. Returns where it ends; `None` leaves `spans` as it was, and the rest to [`multibulk`].
+/// Fast path for a complete command with 1 to 9 arguments of under 100 bytes each, which is within every limit. Returns
+/// the command's end offset. On `None`, `spans` is unchanged and the caller falls back to `multibulk`.
 #[inline(always)]
 fn short_command(buf: &[u8], start: usize, spans: &mut Vec<Span>) -> Option<usize> {
     let (count, mut at) = short_header(buf, start, b'*')?;
@@ -261,14 +262,14 @@ fn short_command(buf: &[u8], start: usize, spans: &mut Vec<Span>) -> Option<usiz
     Some(at)
 }
 
-/// The two bytes that stand behind a bulk, if they are there.
+/// Returns the two bytes at `at`, where a bulk string's CRLF is expected, if they have arrived.
 #[inline(always)]
 fn line_end(buf: &[u8], at: usize) -> Option<&[u8; 2]> {
     buf.get(at..)?.first_chunk()
 }
 
-/// A header line with a number of one or two digits, and where it ends. Four bytes are looked at in one go: a GET is
-/// cut by 138 instructions where the general way takes 184.
+/// Parses a header with a one- or two-digit number and returns the number and the header's end offset. Testing four
+/// bytes at once parses a GET in 138 instructions instead of 184.
 #[inline(always)]
 fn short_header(buf: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     let bytes: &[u8; 4] = buf.get(at..)?.first_chunk()?;
@@ -284,8 +285,8 @@ fn short_header(buf: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     None
 }
 
-/// A header line's number: `buf[at]` is the `*` or `$`. Finds the `\r` and takes the byte behind it on trust, as C
-/// does.
+/// Result of parsing a `*N` or `$N` header line. As in Redis, the byte after the `\r` is assumed to be `\n` and is not
+/// checked.
 enum Header {
     Number(i64, usize),
     Incomplete { seen: usize },
@@ -295,7 +296,7 @@ enum Header {
 #[inline]
 fn header(buf: &[u8], at: usize) -> Header {
     let rest = &buf[at + 1..];
-    // One or two digits are nearly all headers there are.
+    // Fast path: nearly all headers have one or two digits.
     if let Some([first, second, third, _]) = rest.first_chunk() {
         let (tens, ones) = (first.wrapping_sub(b'0'), second.wrapping_sub(b'0'));
         if tens <= 9 && *second == b'\r' {
@@ -316,9 +317,9 @@ fn header(buf: &[u8], at: usize) -> Header {
     }
 }
 
-/// How far one multibulk command has been cut.
+/// The parser's progress within one multibulk command.
 struct ParseState {
-    /// The next byte to look at.
+    /// Offset of the next byte to parse.
     at: usize,
     args_left: u32,
     bulk_len: Option<u32>,
@@ -347,7 +348,7 @@ fn multibulk(
     Step::NeedMore
 }
 
-/// The same from where `partial` says, for the first command of a batch.
+/// Resumes the multibulk command saved in `partial`. It is always the first command of a batch.
 #[inline(never)]
 fn resume_multibulk(
     buf: &[u8],
@@ -356,7 +357,7 @@ fn resume_multibulk(
     limits: Limits,
     batch: &mut Batch,
 ) -> Step {
-    let mut saved = partial.take().expect("the caller has seen it");
+    let mut saved = partial.take().expect("the caller checked that a partial command exists");
     let mut state = saved.resume(start, &mut batch.spans);
     if let Err(error) = parse_args(buf, &mut state, saved.big_arg_bytes(), limits, &mut batch.spans) {
         return Step::Error(error);
@@ -369,7 +370,7 @@ fn resume_multibulk(
     Step::NeedMore
 }
 
-/// The `*N` line.
+/// Parses the `*N` header.
 #[inline]
 fn count_header(buf: &[u8], start: usize, limits: Limits) -> Result<ParseState, Step> {
     match header(buf, start) {
@@ -385,7 +386,8 @@ fn count_header(buf: &[u8], start: usize, limits: Limits) -> Result<ParseState, 
     }
 }
 
-/// Cuts arguments until there are no more, or no more bytes. `apart`: bytes of the command that do not lie in the buffer.
+/// Parses arguments until the command is complete or the input runs out. `big_arg_bytes` is the size of the command's
+/// arguments that are stored outside `buf`.
 #[inline(always)]
 fn parse_args(
     buf: &[u8],
@@ -398,8 +400,8 @@ fn parse_args(
         let len = match state.bulk_len {
             Some(len) => len,
             None => match bulk_header(buf, state.at, limits)? {
-                // Places in a buffer are numbers of 32 bits, and replicas and files have all of a command in one. Said as
-                // soon as it is known, not when all has come.
+                // Buffer offsets are 32 bits wide, and replicas and file loading hold a whole command in one buffer.
+                // Reject an oversized request at its header, without waiting for the payload.
                 Some((len, end)) if (big_arg_bytes + end) as u64 + u64::from(len) + 2 > u64::from(u32::MAX) => {
                     return Err(ProtocolError::TooBigRequest);
                 }
@@ -411,10 +413,10 @@ fn parse_args(
                 None => return Ok(()),
             },
         };
-        // The header's line end is taken on trust, so `at` may lie one byte beyond what has arrived.
+        // The header's `\n` is not checked, so `at` may be one byte past the received input.
         match line_end(buf, state.at + len as usize) {
             Some(b"\r\n") => {}
-            // Read on, the rest of the value would be taken for requests.
+            // If parsing continued, the rest of the value would be interpreted as commands.
             Some(_) => return Err(ProtocolError::WrongBulkLength),
             None => return Ok(()),
         }
@@ -429,7 +431,7 @@ fn parse_args(
 #[inline(always)]
 fn bulk_header(buf: &[u8], at: usize, limits: Limits) -> Result<Option<(u32, usize)>, ProtocolError> {
     if buf[at] != b'$' {
-        // The line must be whole before its first byte is judged, as in C.
+        // As in Redis, wait for the complete line before rejecting its first byte.
         return match header(buf, at) {
             Header::Incomplete { seen } if seen > INLINE_MAX => Err(ProtocolError::TooBigBulkString),
             Header::Incomplete { .. } => Ok(None),
@@ -440,8 +442,8 @@ fn bulk_header(buf: &[u8], at: usize, limits: Limits) -> Result<Option<(u32, usi
         Header::Incomplete { seen } if seen > INLINE_MAX => Err(ProtocolError::TooBigBulkString),
         Header::Incomplete { .. } => Ok(None),
         Header::Bad => Err(ProtocolError::InvalidBulk),
-        // Less than nothing is too much as well. A buffer is addressed by 32 bits, so 4 GiB is the end whatever the
-        // parameter says.
+        // A negative length wraps to a huge one and is rejected too. Buffer offsets are 32 bits wide, so an argument is
+        // capped at about 2 GiB regardless of `proto-max-bulk-len`.
         Header::Number(n, _) if n as u64 > limits.max_bulk || n as u64 >= u32::MAX as u64 / 2 => {
             Err(ProtocolError::InvalidBulk)
         }
@@ -450,7 +452,8 @@ fn bulk_header(buf: &[u8], at: usize, limits: Limits) -> Result<Option<(u32, usi
     }
 }
 
-/// Parses one inline line. `None`: it must be decoded in place, and `ahead` says that this is too early.
+/// Parses one inline command. Returns `None` if the line needs in-place decoding but `ahead` is true, meaning that
+/// earlier commands of the batch have not run yet.
 fn inline(buf: &mut [u8], start: usize, ahead: bool, spans: &mut Vec<Span>) -> Option<Step> {
     let Some(newline) = buf[start..].iter().position(|&b| b == b'\n') else {
         let too_big = buf.len() - start > INLINE_MAX;
@@ -485,12 +488,13 @@ fn inline(buf: &mut [u8], start: usize, ahead: bool, spans: &mut Vec<Span>) -> O
     Some(Step::Command { end })
 }
 
-/// Nothing in the line means anything but itself, save blanks.
+/// Returns true if the line has no quotes and no control characters other than tabs, so that it can be split without
+/// decoding.
 fn is_plain(line: &[u8]) -> bool {
     line.iter().all(|byte| matches!(byte, b' ' | b'\t' | b'!'..) && !matches!(byte, b'"' | b'\''))
 }
 
-/// The words of a plain line, where they stand.
+/// Pushes a span for each word of a plain inline command.
 fn split_words(buf: &[u8], line: std::ops::Range<usize>, spans: &mut Vec<Span>) {
     let mut at = line.start;
     for word in buf[line].split(|byte| matches!(byte, b' ' | b'\t')) {

@@ -1,9 +1,11 @@
-//! The functions of the table `redis`, as far as they are in Rust.
+//! The functions of the `redis` table that are implemented in Rust.
 //!
-//! *Duty:* take Lua's arguments, ask the host, give back a value, or raise what went wrong.
-//! *Does not know:* which run it belongs to; the host of the moment is in [`Run`]. *Invariants:* those of
-//! `raw.rs`, as all but those of the debugger are functions in C.
-//! *Counterpart in C Redis:* `luaRedisGenericCommand` and the other functions of `luaRegisterRedisAPI`.
+//! Each function reads its Lua arguments, calls the current host (found in `RunContext`), and returns a value or raises
+//! an error.
+//!
+//! Invariants: all functions except the debugger's are Lua C functions, so the rules in `raw.rs` apply.
+//!
+//! Counterpart in C Redis: `luaRedisGenericCommand` and the other functions of `luaRegisterRedisAPI`.
 
 #![allow(unsafe_code)]
 
@@ -22,28 +24,28 @@ use super::scoped_host::ScopedHost;
 use crate::call::Args;
 use crate::resp::{Argv, Proto, ReplyBuf};
 
-/// What the functions of one Lua state share.
+/// State of the current run, shared by all Rust functions of one Lua state.
 #[derive(Default)]
 pub struct RunContext {
     pub host: ScopedHost,
-    /// The protocol of replies to commands, see `redis.setresp`.
+    /// Protocol version of command replies, set by `redis.setresp`.
     pub proto: Proto,
-    /// The run is to end.
+    /// The host has asked to abort the script.
     pub stopped: bool,
-    /// A debugger wants to know what is called.
+    /// A debugger is attached and must be notified of each command.
     pub debugging: bool,
-    /// Bytes that libraries have worked on since the last look at the time.
+    /// Bytes processed by library functions since the last timeout check.
     pub bytes: usize,
-    /// A command that the script runs, and its reply.
+    /// Reusable buffers for the arguments and the reply of a command called by the script.
     pub argv: Argv,
     pub reply: ReplyBuf,
 }
 
-/// Memory for a command and its reply beyond this is not kept.
+/// Largest argument or reply buffer, in bytes, that is kept for reuse.
 pub const MAX_RETAINED_BYTES: usize = 64 * 1024;
-/// Where an argument of a command begins is counted in 32 bits.
+/// Maximum total size of a command's arguments, because argument offsets are 32 bits wide.
 pub const ARGV_MAX: usize = u32::MAX as usize;
-/// What is hashed between two looks at the time.
+/// Bytes hashed between two charges to the step budget.
 const HASH_CHUNK_LEN: usize = 1024 * 1024;
 pub const NO_ARGUMENT: &str = "ERR Please specify at least one argument for this redis lib call";
 pub const NO_HOST: &str = "ERR redis.call/pcall can only be called inside a script invocation";
@@ -61,7 +63,7 @@ const FUNCTIONS: &[CFunctionEntry] = &[
     ("acl_check_cmd", acl_check_cmd),
 ];
 
-/// The functions, for `sandbox.lua`.
+/// Builds the table of Rust functions that is passed to `sandbox.lua`.
 pub fn raw(lua: &Lua, version: (&str, u32)) -> mlua::Result<Table> {
     let raw = lua.create_table()?;
     raw.set("native", lua.create_function(native)?)?;
@@ -76,11 +78,12 @@ pub fn raw(lua: &Lua, version: (&str, u32)) -> mlua::Result<Table> {
 fn redis(lua: &Lua, (version, number): (&str, u32)) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     let mut lua_ptr = std::ptr::null_mut();
-    // SAFETY: nothing is left on the stack. What is found lies where it is for as long as the state is there.
+    // SAFETY: the closure leaves nothing on the stack. The `Lua` value stays at the same address for the lifetime of
+    // the state.
     unsafe {
         lua.exec_raw::<()>((), |state| lua_ptr = (&raw const *Lua::get_or_init_from_ptr(state)).cast_mut().cast())?
     };
-    // SAFETY: all expect this value.
+    // SAFETY: every function in `FUNCTIONS` expects this pointer as its third upvalue.
     unsafe { register_functions(lua, &table, FUNCTIONS, &Value::LightUserData(LightUserData(lua_ptr)))? };
     table.set("breakpoint", function(lua, ArgCount::Few, Value::Nil, breakpoint)?)?;
     table.set("debug", function(lua, ArgCount::Many, Value::Nil, debug)?)?;
@@ -95,24 +98,26 @@ fn redis(lua: &Lua, (version, number): (&str, u32)) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// What belongs to the state, as `redis` has found it: to look for it costs a tenth of a command.
+/// Returns the `Lua` handle cached in the closure's third upvalue. Looking it up on each call would add about 10% to
+/// the cost of a command.
 ///
 /// # Safety
-/// For the functions of `ROWS`, while they run.
+/// Must only be called from a running function of `FUNCTIONS`.
 pub unsafe fn lua_of<'a>(state: *mut ffi::lua_State) -> &'a Lua {
-    // SAFETY: `redis` has put it there.
+    // SAFETY: `redis` stored the pointer in this upvalue.
     unsafe { &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(3)).cast() }
 }
 
-/// `f` must raise no error of Lua: the run would stay borrowed.
+/// Calls `f` with the run context. `f` must not raise a Lua error, which would leave the context borrowed.
 fn with_context<R>(lua: &Lua, f: impl FnOnce(&mut RunContext) -> R) -> Option<R> {
     lua.try_app_data_mut::<RunContext>().ok().flatten().map(|mut run| f(&mut run))
 }
 
-/// Raises what is wrong with the arguments.
+/// Raises an error about invalid arguments.
 ///
 /// # Safety
-/// For functions that Lua calls; the error jumps over them.
+/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
+/// values that need dropping.
 unsafe fn raise_argument_error(state: *mut ffi::lua_State, message: &str) -> c_int {
     // SAFETY: the error is on top of the stack.
     unsafe {
@@ -122,9 +127,9 @@ unsafe fn raise_argument_error(state: *mut ffi::lua_State, message: &str) -> c_i
 }
 
 /// # Safety
-/// For Lua alone to call, as all functions of `ROWS`.
+/// Must only be called by Lua, like all functions in `FUNCTIONS`.
 unsafe extern "C-unwind" fn status_reply(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the text is on top of its table when it is set.
+    // SAFETY: the string is directly above the table when the field is set.
     unsafe {
         if ffi::lua_gettop(state) != 1 || ffi::lua_type(state, 1) != ffi::LUA_TSTRING {
             push_error(state, BAD_ARGUMENTS, false);
@@ -137,9 +142,10 @@ unsafe extern "C-unwind" fn status_reply(state: *mut ffi::lua_State) -> c_int {
     1
 }
 
-/// The error is without its dash and line end, and has `ERR` in front if it is one word.
+/// Implements `redis.error_reply`. Strips a leading dash and trailing line breaks, and prefixes a one-word message with
+/// `ERR`.
 unsafe extern "C-unwind" fn error_reply(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the argument stays on the stack, and the text is on top of its table when it is set.
+    // SAFETY: the argument stays on the stack, and the message is directly above the table when the field is set.
     unsafe {
         if ffi::lua_gettop(state) != 1 || ffi::lua_type(state, 1) != ffi::LUA_TSTRING {
             push_error(state, BAD_ARGUMENTS, false);
@@ -162,7 +168,7 @@ unsafe extern "C-unwind" fn error_reply(state: *mut ffi::lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn sha1hex(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: what needs dropping has gone before an error can be raised.
+    // SAFETY: all values that need dropping are gone before an error can be raised.
     unsafe {
         if ffi::lua_gettop(state) != 1 {
             return raise_argument_error(state, "ERR wrong number of arguments");
@@ -174,7 +180,7 @@ unsafe extern "C-unwind" fn sha1hex(state: *mut ffi::lua_State) -> c_int {
     1
 }
 
-/// `None`: the script is to end, and the error to raise is on the stack.
+/// Returns the SHA-1 in hex, or `None` if the script must be aborted. In that case the error to raise is on the stack.
 fn hash(bytes: &[u8], steps: StepBudget) -> Option<[u8; 40]> {
     let mut digest = Sha1::new();
     for slice in bytes.chunks(HASH_CHUNK_LEN) {
@@ -187,7 +193,7 @@ fn hash(bytes: &[u8], steps: StepBudget) -> Option<[u8; 40]> {
 }
 
 unsafe extern "C-unwind" fn log(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: nothing raises an error while the words are there.
+    // SAFETY: no Lua error is raised while the run context is borrowed.
     unsafe {
         if ffi::lua_gettop(state) < 2 {
             return raise_argument_error(state, "ERR redis.log() requires two arguments or more.");
@@ -206,7 +212,7 @@ unsafe extern "C-unwind" fn log(state: *mut ffi::lua_State) -> c_int {
         with_context(lua_of(state), |run| {
             run.argv.clear();
             for at in 2..=ffi::lua_gettop(state) {
-                // What is neither a string nor a number is left out.
+                // Values other than strings and numbers are skipped.
                 push_argument(&mut run.argv, state, at);
             }
             run.host.with(|host| host.log(level as u8, Args::of(&run.argv)));
@@ -220,7 +226,7 @@ unsafe extern "C-unwind" fn log(state: *mut ffi::lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn setresp(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: only Lua calls this function, with a valid state.
     unsafe {
         if ffi::lua_gettop(state) != 1 {
             return raise_argument_error(state, "ERR redis.setresp() requires one argument.");
@@ -237,7 +243,7 @@ unsafe extern "C-unwind" fn setresp(state: *mut ffi::lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn set_repl(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: only Lua calls this function, with a valid state.
     unsafe {
         if ffi::lua_gettop(state) != 1 {
             return raise_argument_error(state, "ERR redis.set_repl() requires two arguments.");
@@ -256,7 +262,7 @@ unsafe extern "C-unwind" fn set_repl(state: *mut ffi::lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn acl_check_cmd(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the run has been given back when an error is raised.
+    // SAFETY: the borrow of the run context ends before any error is raised.
     unsafe {
         if ffi::lua_gettop(state) == 0 {
             return raise_argument_error(state, NO_ARGUMENT);
@@ -286,7 +292,7 @@ fn debug(args: &LuaArgs<'_>) -> CallResult {
     Ok(Value::Nil.into_lua_multi(args.lua)?)
 }
 
-/// The words of an error that a function in Rust has raised; nothing for what is none.
+/// Returns the message of an error raised by a Rust function, or `None` for any other value.
 fn message(error: &Value) -> Option<String> {
     match error {
         Value::Error(error) => Some(error_message(error)),
@@ -294,11 +300,11 @@ fn message(error: &Value) -> Option<String> {
     }
 }
 
-/// The words of an error, without mlua's frame around them.
+/// Returns an error's message without the context that mlua adds.
 pub fn error_message(error: &mlua::Error) -> String {
     match error {
         mlua::Error::CallbackError { cause, .. } | mlua::Error::WithContext { cause, .. } => error_message(cause),
-        // Where Lua failed in a function of mlua's own, that tells which calls were under way.
+        // mlua appends a stack traceback to errors raised inside its own functions.
         mlua::Error::RuntimeError(text) | mlua::Error::SyntaxError { message: text, .. } => {
             text.split("\nstack traceback:").next().unwrap_or_default().to_owned()
         }
@@ -310,8 +316,8 @@ pub fn error_message(error: &mlua::Error) -> String {
     }
 }
 
-/// Where the error came about that is being handled, as 7.0.15 looks for it: the source and the line of the function
-/// that raised it, or of its caller if it is in C.
+/// Returns the source and line of the error being handled. As in Redis 7.0.15, this is the function that raised the
+/// error, or its caller if that is a C function.
 fn error_location(lua: &Lua) -> (Option<String>, i64) {
     let frame_at = |level| {
         lua.inspect_stack(level, |frame| {
@@ -321,7 +327,7 @@ fn error_location(lua: &Lua) -> (Option<String>, i64) {
         })
     };
     let in_sandbox = |frame: &Option<Frame>| matches!(frame, Some((_, Some(source), _)) if source == SOURCE);
-    // The handler asks, which is in the sandbox itself.
+    // Skip to the frame of the error handler, which is defined in `sandbox.lua`.
     let mut level = 0;
     while level < MAX_HANDLER_DEPTH && !in_sandbox(&frame_at(level)) {
         level += 1;
@@ -332,7 +338,7 @@ fn error_location(lua: &Lua) -> (Option<String>, i64) {
         level += 1;
         found = frame_at(level);
     }
-    // The functions of the sandbox stand for functions in C.
+    // Skip sandbox frames: in Redis these are C functions.
     while in_sandbox(&found) {
         level += 1;
         found = frame_at(level);
@@ -340,8 +346,8 @@ fn error_location(lua: &Lua) -> (Option<String>, i64) {
     found.map_or((None, -1), |(_, source, line)| (source, line))
 }
 
-/// Whether it is in C, the source, the line.
+/// A stack frame: whether it is a C function, its source, and its current line.
 type Frame = (bool, Option<String>, i64);
 
-/// The handler is one of so many innermost frames.
+/// Number of innermost frames that are searched for the error handler.
 const MAX_HANDLER_DEPTH: usize = 4;

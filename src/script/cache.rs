@@ -1,11 +1,12 @@
-//! [`Cache`]: the scripts that are known, by the SHA-1 of their text; and what a script says about itself in its first
-//! line.
+//! The script cache, keyed by SHA-1, and parsing of the shebang line.
 //!
-//! *Duty:* keep for good what was loaded on purpose, and of the scripts that came with their EVAL the ones used last: a
-//! client that writes its values into the text sends a new one each time. *Does not know:* how scripts run.
-//! *Invariants:* a script's name is the digest of its whole text, first line included. `passing` has each script that is
-//! not kept for good once, at a use of it, though maybe not the last.
-//! *Counterpart in C Redis:* `lua_scripts` and `lua_scripts_lru_list` of `eval.c`, `evalExtractShebangFlags`.
+//! Explicitly loaded scripts are kept until SCRIPT FLUSH. Scripts sent with EVAL are evicted in LRU order, because a
+//! client that embeds values in the source sends a new script with every call.
+//!
+//! Invariants: a script's digest covers its whole source, including the shebang line. `lru` contains each evictable
+//! script exactly once, with a use time that may be older than its latest use.
+//!
+//! Counterpart in C Redis: `lua_scripts` and `lua_scripts_lru_list` of `eval.c`, `evalExtractShebangFlags`.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -15,10 +16,10 @@ use sha1::{Digest as _, Sha1};
 
 use super::ScriptEngine;
 
-/// The digest of a script's text.
+/// SHA-1 of a script's source.
 pub type Digest = [u8; 20];
 
-/// What a script says about itself.
+/// Flags that a script or function declares.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScriptFlags {
     pub no_writes: bool,
@@ -29,12 +30,12 @@ pub struct ScriptFlags {
 }
 
 impl ScriptFlags {
-    /// What the first line of a script says, if it is well-formed.
+    /// Returns the flags in the script's shebang line, or `None` if the line is missing or malformed.
     pub fn declared(source: &[u8]) -> Option<ScriptFlags> {
         parse_shebang(source).ok()?.0
     }
 
-    /// The names of those that are set.
+    /// Returns the names of the flags that are set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         let flags = [
             (self.no_writes, "no-writes"),
@@ -46,7 +47,7 @@ impl ScriptFlags {
         flags.into_iter().filter(|flag| flag.0).map(|flag| flag.1)
     }
 
-    /// Sets the flag of this name; `false`: there is none.
+    /// Sets the named flag. Returns false if the name is unknown.
     pub fn set(&mut self, name: &[u8]) -> bool {
         let flag = match name {
             b"no-writes" => &mut self.no_writes,
@@ -64,26 +65,26 @@ impl ScriptFlags {
 /// A compiled script.
 #[derive(Clone, Copy)]
 pub struct Script {
-    /// Under which number the engine has it.
+    /// Index of the script in the engine's function table.
     pub number: usize,
-    /// None: it says nothing about itself, and each of its commands is looked at when it is called.
+    /// `None` if the script has no shebang line. Each of its commands is then checked when it is called.
     pub flags: Option<ScriptFlags>,
-    /// What it takes outside Lua.
+    /// Memory used outside the Lua state.
     bytes: usize,
-    /// When it was last used, in uses of any script.
+    /// Value of the cache's use counter when the script was last used.
     last_used: u64,
 }
 
-/// How long a script stays.
+/// How long a script stays in the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
-    /// SCRIPT LOAD, and what a master or the append only file says: until SCRIPT FLUSH.
+    /// Kept until SCRIPT FLUSH. For scripts from SCRIPT LOAD, the master or the AOF.
     Permanent,
-    /// EVAL: as long as it is among those used last.
+    /// Subject to LRU eviction. For scripts sent with EVAL.
     Evictable,
 }
 
-/// A digest is random enough to be its own hash.
+/// Hasher that uses the first 8 bytes of a digest, which are already uniformly distributed.
 #[derive(Default)]
 struct DigestHasher(u64);
 
@@ -92,7 +93,7 @@ impl Hasher for DigestHasher {
         self.0 = bytes.first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
     }
 
-    /// The length, which all digests share.
+    /// Ignores the length prefix, which is the same for all digests.
     fn write_usize(&mut self, _: usize) {}
 
     fn finish(&self) -> u64 {
@@ -103,20 +104,20 @@ impl Hasher for DigestHasher {
 #[derive(Default)]
 pub struct Cache {
     scripts: HashMap<Digest, Script, BuildHasherDefault<DigestHasher>>,
-    /// Texts that EVAL has brought lately, each in the place that its length names: to compare one costs a tenth of
-    /// summing it up.
+    /// Recent EVAL sources and their digests, indexed by length modulo `RECENT_SLOTS`. Comparing a source costs about a
+    /// tenth of hashing it.
     recent: [(Vec<u8>, Digest); RECENT_SLOTS],
-    /// The scripts of EVAL, the one whose noted use is the oldest on top.
+    /// Evictable scripts, with the oldest recorded use on top.
     lru: BinaryHeap<Reverse<(u64, Digest)>>,
     uses: u64,
     bytes: usize,
 }
 
-/// What a script takes beside its text.
+/// Bytes accounted per script in addition to its source.
 const OVERHEAD: usize = 112;
-/// How many scripts of EVAL stay.
+/// Maximum number of evictable scripts.
 const MAX_EVICTABLE: usize = 500;
-/// Of how many texts the digest is remembered, and how long they may be.
+/// Number of slots in `Cache::recent`. Sources longer than `RECENT_MAX_LEN` are not stored there.
 const RECENT_SLOTS: usize = 16;
 const RECENT_MAX_LEN: usize = 4096;
 
@@ -129,12 +130,12 @@ impl Cache {
         self.scripts.is_empty()
     }
 
-    /// Bytes of all texts and what belongs to them, outside Lua.
+    /// Returns the bytes accounted to script sources and their bookkeeping, excluding the Lua state.
     pub fn memory(&self) -> usize {
         self.bytes
     }
 
-    /// The digest of a text that comes with EVAL.
+    /// Returns the digest of an EVAL source, reusing a recently computed digest if possible.
     pub fn digest_of(&mut self, source: &[u8]) -> Digest {
         let (known, known_digest) = &mut self.recent[source.len() % RECENT_SLOTS];
         if known == source && !source.is_empty() {
@@ -153,7 +154,7 @@ impl Cache {
         self.scripts.get(digest)
     }
 
-    /// A script, for whoever is about to run it.
+    /// Returns a script that is about to run, and marks it as recently used.
     pub fn get_and_touch(&mut self, digest: &Digest) -> Option<&Script> {
         let script = self.scripts.get_mut(digest)?;
         self.uses += 1;
@@ -161,12 +162,13 @@ impl Cache {
         Some(script)
     }
 
-    /// A script that is known already is not to go any more.
+    /// Exempts a cached script from eviction.
     pub fn make_permanent(&mut self, digest: &Digest) {
         self.lru.retain(|Reverse((_, other))| other != digest);
     }
 
-    /// Compiles a script that is not known and keeps it. Whether another had to go for it; the error is a reply.
+    /// Compiles and caches a new script. Returns true if another script was evicted. On failure, returns the error
+    /// reply.
     pub fn add(
         &mut self,
         engine: &ScriptEngine,
@@ -182,7 +184,7 @@ impl Cache {
         let evicted = if full { self.evict_lru() } else { None };
         let number = engine
             .store(function, evicted.as_ref().map(|script| script.number))
-            .map_err(|error| format!("ERR Error keeping the script: {error}").into_bytes())?;
+            .map_err(|error| format!("ERR Error storing the compiled script: {error}").into_bytes())?;
         let bytes = source.len() + OVERHEAD;
         self.bytes += bytes;
         self.uses += 1;
@@ -193,7 +195,7 @@ impl Cache {
         Ok(evicted.is_some())
     }
 
-    /// Takes the script of EVAL out that was used least lately.
+    /// Removes and returns the least recently used evictable script.
     fn evict_lru(&mut self) -> Option<Script> {
         loop {
             let Reverse((recorded_use, digest)) = self.lru.pop()?;
@@ -212,7 +214,7 @@ pub fn digest(source: &[u8]) -> Digest {
     Sha1::digest(source).into()
 }
 
-/// A digest as it is written, in either case.
+/// Parses a digest from 40 hex digits, ignoring case.
 pub fn parse_digest(hex: &[u8]) -> Option<Digest> {
     let (pairs, rest) = hex.as_chunks::<2>();
     if pairs.len() != 20 || !rest.is_empty() {
@@ -226,19 +228,19 @@ pub fn parse_digest(hex: &[u8]) -> Option<Digest> {
     Some(digest)
 }
 
-/// A digest as scripts are named.
+/// Formats a digest as lowercase hex.
 pub fn format_digest(digest: &Digest) -> String {
     hex_digits(digest).into_iter().map(char::from).collect()
 }
 
-/// The same as bytes.
+/// Like `format_digest`, but returns a byte array.
 pub fn hex_digits(digest: &Digest) -> [u8; 40] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     std::array::from_fn(|at| DIGITS[usize::from(if at % 2 == 0 { digest[at / 2] >> 4 } else { digest[at / 2] & 15 })])
 }
 
-/// The flags of the first line, if it is one that speaks about the script, and the code: it begins with the line's end,
-/// so that lines count as they are written.
+/// Splits a script into the flags of its shebang line, if any, and its code. The code starts with the shebang's newline
+/// so that line numbers match the original source.
 fn parse_shebang(source: &[u8]) -> Result<(Option<ScriptFlags>, &[u8]), Vec<u8>> {
     let Some(line) = source.strip_prefix(b"#!") else { return Ok((None, source)) };
     let end = line.iter().position(|byte| *byte == b'\n').ok_or(b"ERR Invalid script shebang".to_vec())?;
@@ -278,7 +280,7 @@ mod tests {
         }
     }
 
-    /// A cache with `count` scripts `return N`, and the engine that has them.
+    /// Returns an engine and a cache that holds `count` scripts of the form `return N`.
     fn filled(count: usize, retention: Retention) -> (ScriptEngine, Cache) {
         let engine = ScriptEngine::new(("7.0.15", 0), 1, false).unwrap();
         let mut cache = Cache::default();
@@ -306,13 +308,13 @@ mod tests {
         add(&engine, &mut cache, 1_000, Retention::Permanent);
         [5, 0, 1].iter().for_each(|i| assert!(cache.get_and_touch(&nth(*i)).is_some()));
         cache.make_permanent(&nth(2));
-        // One place is free, as script 2 needs none any more; then 3, 4, 6 and 7 go.
+        // Making script 2 permanent freed one LRU slot. After that, scripts 3, 4, 6 and 7 are evicted.
         let evicted: Vec<bool> = (2_000..2_005).map(|i| add(&engine, &mut cache, i, Retention::Evictable)).collect();
         assert_eq!(evicted, [false, true, true, true, true]);
         let known = |i: &usize| cache.get(&nth(*i)).is_some();
         assert_eq!((0..10).filter(known).collect::<Vec<_>>(), [0, 1, 2, 5, 8, 9]);
         assert_eq!((cache.len(), known(&1_000)), (MAX_EVICTABLE + 2, true));
-        // As much text as there was, and that of two scripts more.
+        // Memory has grown by only about two scripts.
         assert!(cache.memory() - bytes < 3 * (OVERHEAD + 12), "{}", cache.memory() - bytes);
     }
 
@@ -335,7 +337,7 @@ mod tests {
     fn recent_digest_cache_returns_correct_digests() {
         let mut cache = Cache::default();
         let long = "x".repeat(RECENT_MAX_LEN + 1);
-        // Texts of one length, of lengths that share a place, and some that are too long, each twice in a row.
+        // Covers equal lengths, lengths that map to the same slot, and oversized sources, each twice in a row.
         let texts = ["", "return 1", "return 2", "return 1", &long[..24], &long, &long[1..], "return 1", ""];
         for text in texts.into_iter().flat_map(|text| [text, text]) {
             assert_eq!(cache.digest_of(text.as_bytes()), digest(text.as_bytes()), "{} bytes", text.len());

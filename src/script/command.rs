@@ -1,9 +1,12 @@
 //! `redis.call` and `redis.pcall`.
 //!
-//! *Duty:* the arguments of a command from Lua's stack, and its reply as a value there. *Does not know:* the host that
-//! runs it. *Invariants:* those of `raw.rs`, as both are functions in C: scripts call them more than all others. RESP2
-//! has no words for maps, sets and doubles, so a script that did not ask for RESP3 gets arrays and strings.
-//! *Counterpart in C Redis:* `luaRedisGenericCommand`, `redisProtocolToLuaType*`.
+//! Reads a command's arguments from the Lua stack and converts its reply to a Lua value. Both are raw Lua C functions
+//! because scripts call them more than any other. RESP2 has no maps, sets or doubles, so a script that has not selected
+//! RESP3 gets arrays and strings instead.
+//!
+//! Invariants: the rules for Lua C functions in `raw.rs` apply.
+//!
+//! Counterpart in C Redis: `luaRedisGenericCommand`, `redisProtocolToLuaType*`.
 
 #![allow(unsafe_code)]
 
@@ -21,38 +24,39 @@ use crate::resp::reader::{self, Element};
 use crate::resp::{Argv, ReplyBuf};
 
 /// # Safety
-/// For Lua alone to call, as a function of the table `redis`.
+/// Must only be called by Lua, as a function of the `redis` table.
 pub unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises; an error of the command is on top of the stack.
+    // SAFETY: Lua is the caller. If the command failed, its error is on top of the stack.
     unsafe { if call_and_push_reply(state) { ffi::lua_error(state) } else { 1 } }
 }
 
 /// # Safety
-/// For Lua alone to call, as a function of the table `redis`.
+/// Must only be called by Lua, as a function of the `redis` table.
 pub unsafe extern "C-unwind" fn pcall(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe { call_and_push_reply(state) };
     1
 }
 
-/// What came of a command.
+/// Outcome of a command called from a script.
 enum CommandOutcome {
-    /// Where its reply lies, which stays there until the next command, and whether its buffer is to be given back.
+    /// The reply, valid until the next command, and whether the buffers are too large to keep for reuse.
     Replied(*const [u8], bool),
-    /// It was not tried.
+    /// The command was not executed. Holds the error message.
     Rejected(&'static str),
 }
 
-/// Runs the command that the arguments are, and puts its reply onto the stack. Whether that is an error.
+/// Executes the command given by the Lua arguments and pushes its reply. Returns true if the reply is an error.
 ///
 /// # Safety
-/// For functions that Lua calls; errors jump over them.
+/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
+/// values that need dropping.
 unsafe fn call_and_push_reply(state: *mut ffi::lua_State) -> bool {
-    // SAFETY: what `run` borrows it has given back. Nobody writes to the reply while values are made of it.
+    // SAFETY: `run` has released its borrow of the context. The reply buffer is not modified while it is converted.
     unsafe {
         let (outcome, verdict) = run(lua_of(state), state);
         if verdict == Verdict::Stop {
-            // Sees to it that the script ends, with an error that comes at its next instruction.
+            // The timeout check arms the hook so that the script fails at its next instruction.
             if !StepBudget::of(state).check_timeout() {
                 ffi::lua_settop(state, -2);
             }
@@ -109,13 +113,13 @@ fn free_large_buffers(lua: &Lua) {
     }
 }
 
-/// Before a longer argument is copied, all are added up: they may be more than [`ARGV_MAX`] together.
+/// Before an argument longer than this is copied, the total length of all arguments is checked against `ARGV_MAX`.
 const LONG_ARGUMENT_LEN: usize = 256 * 1024;
 
-/// What is wrong with it, if anything is.
+/// Appends the Lua value at stack index `at` to `argv`. Returns an error message if the value is not a valid argument.
 #[inline]
 pub(super) fn push_argument(argv: &mut Argv, state: *mut ffi::lua_State, at: c_int) -> Option<&'static str> {
-    // SAFETY: the argument is there, and its type is asked for first.
+    // SAFETY: `at` is a valid stack index, and the value's type is checked before it is read.
     unsafe {
         match ffi::lua_type(state, at) {
             ffi::LUA_TSTRING => {
@@ -151,30 +155,33 @@ fn push_double(argv: &mut Argv, value: f64) {
     argv.push(&text);
 }
 
-/// Of all arguments that are texts.
+/// Returns the total length of all string arguments.
 fn total_string_len(state: *mut ffi::lua_State) -> usize {
-    // SAFETY: the arguments are there. Only a text is asked for its length: a number would become one.
+    // SAFETY: the indexes are valid. `lua_objlen` is only called on strings, because it would convert a number in
+    // place.
     unsafe {
         let strings = (1..=ffi::lua_gettop(state)).filter(|at| ffi::lua_type(state, *at) == ffi::LUA_TSTRING);
         strings.map(|at| ffi::lua_objlen(state, at)).sum()
     }
 }
 
-/// Puts one reply onto the stack, as a value.
+/// Converts one RESP reply to a Lua value and pushes it.
 ///
 /// # Safety
-/// For functions that Lua calls; errors jump over them.
+/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
+/// values that need dropping.
 pub unsafe fn push_reply(state: *mut ffi::lua_State, reply: &[u8]) {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe { Reader { state, bytes: reply }.value() };
 }
 
-/// `{err = message}`. One that comes from a command has been counted already.
+/// Pushes the table `{err = message}`. `counted` marks an error from a command, which is already in the error stats.
 ///
 /// # Safety
-/// For functions that Lua calls; errors jump over them.
+/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
+/// values that need dropping.
 pub unsafe fn push_error(state: *mut ffi::lua_State, message: &[u8], counted: bool) {
-    // SAFETY: a C function has room for the table and one value.
+    // SAFETY: a C function has enough stack space for the table and one value.
     unsafe {
         ffi::lua_createtable(state, 0, 1 + c_int::from(counted));
         push_string(state, message);
@@ -191,11 +198,11 @@ struct Reader<'a> {
     bytes: &'a [u8],
 }
 
-/// All functions are for callers that errors of Lua may jump over.
+/// The unsafe methods may raise a Lua error (longjmp), so callers must not hold values that need dropping.
 impl Reader<'_> {
     unsafe fn value(&mut self) {
         let state = self.state;
-        // SAFETY: there is room for a value, and what has parts makes room for them.
+        // SAFETY: the stack has space for one value, and aggregates reserve more for their elements.
         unsafe {
             let Ok(Some((element, rest))) = reader::next(self.bytes) else {
                 raise_error(state, b"a command gave no reply");
@@ -221,10 +228,10 @@ impl Reader<'_> {
         }
     }
 
-    /// What only RESP3 has.
+    /// Pushes a value of a type that only exists in RESP3.
     unsafe fn resp3(&mut self, element: Element<'_>) {
         let state = self.state;
-        // SAFETY: as for `value`.
+        // SAFETY: `luaL_checkstack` reserves stack space for all values pushed here.
         unsafe {
             ffi::luaL_checkstack(state, 5, c"a reply is nested too deeply".as_ptr());
             match element {
@@ -256,10 +263,10 @@ impl Reader<'_> {
         }
     }
 
-    /// `{name = {key = value}}`; members of a set have the value `true`.
+    /// Pushes `{name = {key = value, ...}}`. Set members get the value `true`.
     unsafe fn pairs(&mut self, name: &std::ffi::CStr, count: usize, with_values: bool) {
         let state = self.state;
-        // SAFETY: `resp3` has made room.
+        // SAFETY: `resp3` has reserved the stack space.
         unsafe {
             ffi::lua_createtable(state, 0, 1);
             ffi::lua_createtable(state, 0, 0);
@@ -276,9 +283,9 @@ impl Reader<'_> {
         }
     }
 
-    /// A text as a table of one field.
+    /// Pushes the table `{name = text}`.
     unsafe fn text(&self, name: &std::ffi::CStr, text: &[u8]) {
-        // SAFETY: there is room for the table and the text.
+        // SAFETY: the stack has space for the table and the string.
         unsafe {
             ffi::lua_createtable(self.state, 0, 1);
             push_string(self.state, text);

@@ -1,10 +1,12 @@
-//! Values on their way from Lua to RESP.
+//! Conversion of a script's return value to a RESP reply.
 //!
-//! *Duty:* the value that a script returns as a reply; the way back is in `command.rs`. *Does not
-//! know:* who asked. *Invariants:* RESP2 has no words for maps, sets and doubles, so a script that did not ask for
-//! RESP3 gets arrays and strings; numbers lose their fraction on the way out; an array ends at its first nil; fields
-//! are read without metatables. Nothing here calls what can raise an error of Lua. *Counterpart in C Redis:*
-//! `redisProtocolToLuaType*`, `luaReplyToRedisReply` of `script_lua.c`.
+//! The opposite direction is in `command.rs`. RESP2 has no maps, sets or doubles, so they are written as arrays and
+//! strings. Numbers are truncated to integers, an array ends at its first nil, and table fields are read without
+//! metamethods.
+//!
+//! Invariants: the conversion calls nothing that can raise a Lua error.
+//!
+//! Counterpart in C Redis: `redisProtocolToLuaType*`, `luaReplyToRedisReply` of `script_lua.c`.
 
 #![allow(unsafe_code)]
 
@@ -17,17 +19,17 @@ use super::raw::bytes_at;
 use crate::resp::reply::Deferred;
 use crate::resp::{Proto, ReplyBuf};
 
-/// What 7.0.15 can have on the stack of Lua while it writes an answer; what lies deeper becomes an error.
+/// Lua stack limit of Redis 7.0.15 while it converts a reply. A value nested beyond this limit becomes an error.
 const STACK_LIMIT: usize = 8000;
-/// What it wants free there for each value.
+/// Free stack slots that Redis requires for each value.
 const SLOTS_PER_VALUE: usize = 4;
-/// What is there before the answer.
+/// Stack slots that Redis has in use before the conversion starts.
 const INITIAL_SLOTS: usize = 2;
 
-/// The field of an error that errorstats know already.
+/// Field that marks an error table as already counted in the error stats.
 pub const COUNTED: &CStr = c"ignore_error_stats_update";
 
-/// Fields of tables that are more than arrays.
+/// Table fields that have a special meaning in replies and errors.
 #[derive(Clone, Copy)]
 pub enum Name {
     Err,
@@ -59,18 +61,19 @@ const NAMES: [&CStr; 12] = [
     c"line",
 ];
 
-/// Where the registry of a Lua state has each [`Name`]: to make a string of it for each look would cost more than the look.
+/// Registry references to the string of each `Name`. Creating the string for every lookup would cost more than the
+/// lookup itself.
 #[derive(Clone, Copy, Default)]
 pub struct Names([c_int; NAMES.len()]);
 
 impl Names {
-    /// Keeps them for as long as the state is there.
+    /// Stores the names in the registry for the lifetime of the Lua state.
     ///
     /// # Safety
-    /// For functions that Lua calls, with room for a value.
+    /// Must only be called from a Lua C function that has one free stack slot.
     pub unsafe fn intern(state: *mut ffi::lua_State) -> Names {
         Names(NAMES.map(|name| {
-            // SAFETY: as the caller promises; the registry takes the value from the stack.
+            // SAFETY: the caller provides one free slot, and `luaL_ref` pops the string.
             unsafe {
                 ffi::lua_pushstring(state, name.as_ptr());
                 ffi::luaL_ref(state, ffi::LUA_REGISTRYINDEX)
@@ -78,13 +81,13 @@ impl Names {
         }))
     }
 
-    /// Puts a field of the table on top of the stack above it; its type.
+    /// Pushes field `name` of the table on top of the stack and returns the field's Lua type.
     ///
     /// # Safety
-    /// The table is there, room for a value more, and these names are those of this state.
+    /// A table must be on top of the stack, one slot must be free, and `self` must belong to `state`.
     #[inline]
     pub unsafe fn push_field(&self, state: *mut ffi::lua_State, name: Name) -> c_int {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by this function's safety contract.
         unsafe {
             ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, self.0[name as usize]);
             ffi::lua_rawget_(state, -2);
@@ -92,12 +95,12 @@ impl Names {
         }
     }
 
-    /// Whether errorstats know the error on top of the stack already.
+    /// Returns true if the error table on top of the stack is already counted in the error stats.
     ///
     /// # Safety
-    /// As for `push_field`.
+    /// Same requirements as `push_field`.
     pub unsafe fn is_counted(&self, state: *mut ffi::lua_State) -> bool {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by this function's safety contract.
         unsafe {
             self.push_field(state, Name::Counted);
             let counted = ffi::lua_toboolean(state, -1) != 0;
@@ -107,43 +110,45 @@ impl Names {
     }
 }
 
-/// Writes what a script returned.
+/// Writer that converts a script's return value to RESP.
 pub struct Writer<'a> {
     pub reply: &'a mut ReplyBuf,
-    /// What the script asked for with `redis.setresp`.
+    /// Protocol version that the script selected with `redis.setresp`.
     pub proto: Proto,
-    /// Hears of each error that no command has raised.
+    /// Called for each error reply that did not come from a command.
     pub on_error: &'a mut dyn FnMut(&[u8]),
 }
 
-/// A table whose elements are being written. It is on Lua's stack, and above it the key in a map or set.
+/// A table whose elements are being written. The table is on the Lua stack; for a map or set, the current key is above
+/// it.
 struct OpenTable {
     kind: Kind,
     mark: Deferred,
     count: usize,
-    /// Its depth on Lua's stack in 7.0.15.
+    /// Stack slots that Redis 7.0.15 would have in use at this table.
     used: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Up to the first nil.
+    /// An array, which ends at its first nil.
     Array,
     Map,
-    /// A map between a key and its value, which is on the stack.
+    /// A map whose current key has been written. The matching value is on the stack.
     MapAtValue,
     Set,
 }
 
 impl OpenTable {
-    /// Puts the next element onto the stack. What 7.0.15 has there below it beside the table; `None` after the last one.
+    /// Pushes the next element and returns how many more stack slots Redis 7.0.15 would use for it than for the table.
+    /// Returns `None` after the last element.
     ///
     /// # Safety
-    /// The table is on top of the stack, or what was there when the last element was written.
+    /// The table must be on top of the stack, or the stack must be as it was after the previous element was written.
     #[inline]
     unsafe fn push_next(&mut self, state: *mut ffi::lua_State) -> Option<usize> {
-        // SAFETY: as the caller promises; `Writer::table` has made room. A key comes from the table itself, so there is a
-        // next one or none, but no error.
+        // SAFETY: the caller guarantees the stack layout, and `Writer::table` has reserved space. The key comes from
+        // the table itself, so `lua_next` cannot raise an error.
         unsafe {
             match self.kind {
                 Kind::Array => {
@@ -180,13 +185,13 @@ impl OpenTable {
 }
 
 impl Writer<'_> {
-    /// Writes the value on top of the stack with all that is in it, and takes it away. Tables within tables are kept on
-    /// a heap of our own: a script may nest them deeper than our stack is.
+    /// Writes the value on top of the stack, including nested values, and pops it. Open tables are tracked in a `Vec`
+    /// because a script can nest them deeply enough to overflow the native stack.
     ///
     /// # Safety
-    /// There is one, and `names` are those of this state.
+    /// The stack must not be empty, and `names` must belong to `state`.
     pub unsafe fn write(&mut self, state: *mut ffi::lua_State, names: &Names) {
-        // SAFETY: each step leaves the stack as the next one wants it.
+        // SAFETY: each step leaves the stack in the layout that the next step requires.
         unsafe {
             let Some(mut open) = self.begin(state, names, INITIAL_SLOTS) else { return };
             let mut parents = Vec::new();
@@ -215,10 +220,10 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes a value without parts and takes it away, or opens one with parts.
+    /// Writes and pops a scalar value, or starts an aggregate and returns its state.
     #[inline]
     unsafe fn begin(&mut self, state: *mut ffi::lua_State, names: &Names, used: usize) -> Option<OpenTable> {
-        // SAFETY: the value is on top of the stack, and its type is asked for first.
+        // SAFETY: the value is on top of the stack, and its type is checked before it is read.
         unsafe {
             match ffi::lua_type(state, -1) {
                 _ if used + SLOTS_PER_VALUE > STACK_LIMIT => self.error(b"ERR reached lua stack limit", false),
@@ -252,10 +257,10 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes a table that stands for a value without parts. `None`: it did. Else what it is: then the table that has the
-    /// parts is on top of the stack, with the key before its first one if it has keys.
+    /// If the table represents a scalar, writes it and returns `None`. Otherwise returns the kind of aggregate and
+    /// leaves the table of elements on the stack, followed by an initial nil key for a map or set.
     unsafe fn table(&mut self, state: *mut ffi::lua_State, names: &Names) -> Option<Kind> {
-        // SAFETY: the table is on top of the stack. Its fields are looked at one by one, above it.
+        // SAFETY: the table is on top of the stack. Its fields are pushed above it one at a time.
         unsafe {
             if ffi::lua_checkstack(state, SLOTS_PER_VALUE as c_int) == 0 {
                 self.error(b"ERR reached lua stack limit", false);
@@ -281,9 +286,11 @@ impl Writer<'_> {
         Some(Kind::Array)
     }
 
-    /// Writes what the field on top of the stack says that the table below it is. `false`: it lacks something.
+    /// Writes the scalar reply given by special field `name`, whose value is on top of the stack above its table.
+    /// Returns false if a verbatim string lacks `string` or `format`.
     unsafe fn special(&mut self, state: *mut ffi::lua_State, names: &Names, name: Name) -> bool {
-        // SAFETY: the field is there, and of the type that `MEANINGS` names. `table` has made room.
+        // SAFETY: the field is on the stack and has the type listed in `SPECIAL_FIELDS`. `table` has reserved stack
+        // space.
         unsafe {
             match name {
                 Name::Err => {
@@ -315,7 +322,7 @@ impl Writer<'_> {
     }
 }
 
-/// Fields by which a table is something else than an array, if they are of these types.
+/// Fields that make a table a reply other than an array, each with its required Lua type.
 const SPECIAL_FIELDS: [(Name, c_int); 7] = [
     (Name::Err, ffi::LUA_TSTRING),
     (Name::Ok, ffi::LUA_TSTRING),
@@ -326,7 +333,7 @@ const SPECIAL_FIELDS: [(Name, c_int); 7] = [
     (Name::Verbatim, ffi::LUA_TTABLE),
 ];
 
-/// A number without its fraction, as the processor of 7.0.15 converts it: what does not fit is the least integer.
+/// Truncates a number to an integer like Redis 7.0.15 on x86-64: out-of-range values become `i64::MIN`.
 fn truncated(value: f64) -> i64 {
     let fits = value > -9_223_372_036_854_775_808.0 && value < 9_223_372_036_854_775_808.0;
     if fits { value as i64 } else { i64::MIN }
@@ -344,7 +351,7 @@ mod tests {
         let mut reply = ReplyBuf::new(proto);
         let mut errors = 0;
         let mut writer = Writer { reply: &mut reply, proto, on_error: &mut |_| errors += 1 };
-        // SAFETY: the value is on the stack, and taken away.
+        // SAFETY: the value is on the stack, and `write` pops it.
         unsafe {
             let write = |state| writer.write(state, &Names::intern(state));
             lua.exec_raw::<()>(value, write).unwrap();

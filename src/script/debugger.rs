@@ -1,8 +1,12 @@
-//! [`Debugger`]: a script that is run line by line, and the one who asks it questions meanwhile.
+//! The Lua debugger (SCRIPT DEBUG).
 //!
-//! *Duty:* stop where it is asked for, obey commands, tell what the script calls. *Does not know:* where the commands
-//! come from ([`Console`]), what a script may do. *Invariants:* it is part of the Lua state exactly while a session
-//! lasts; it is not borrowed while Lua runs. *Counterpart in C Redis:* `ldbRepl`, `luaLdbLineHook`.
+//! Stops at breakpoints and steps, executes debugger commands read from a `Console`, and reports the commands that the
+//! script calls.
+//!
+//! Invariants: the `Debugger` is stored in the Lua state only for the duration of a session, and is never borrowed
+//! while Lua code runs.
+//!
+//! Counterpart in C Redis: `ldbRepl`, `luaLdbLineHook`.
 
 mod show;
 
@@ -15,21 +19,21 @@ use super::{frames, refusal};
 use crate::base::num;
 use crate::call::Args;
 
-/// Who debugs.
+/// Connection to the debugging client.
 pub trait Console: Any {
-    /// Sends an answer, as a client gets it.
+    /// Sends a RESP-encoded reply to the client.
     fn send(&mut self, reply: &[u8]);
 
-    /// The next command. `None`: nobody is there any more.
+    /// Waits for the next debugger command. Returns `None` if the client has disconnected.
     fn read_command(&mut self) -> Option<Vec<Vec<u8>>>;
 
-    /// Whether the script has been running for long since the last command.
+    /// Returns true if the script has exceeded the time limit since the last debugger command.
     fn timed_out(&self) -> bool;
 }
 
-/// What the debugger needs to run Lua code itself.
+/// Lua functions that the debugger uses to evaluate code and run commands.
 pub struct EvalFunctions {
-    /// See `sandbox.rs`.
+    /// See `Sandbox::run`.
     pub run: Function,
     pub pcall: Function,
 }
@@ -39,56 +43,56 @@ pub struct Debugger {
     eval_functions: Option<EvalFunctions>,
     source: Vec<Vec<u8>>,
     breakpoints: Vec<usize>,
-    /// Where the script is, from 1.
+    /// Current line number, starting at 1.
     line: usize,
-    /// It stops at the next line, and what it calls until then is told.
+    /// Single-step mode: stop at the next line, and report the commands called until then.
     stepping: bool,
     /// `redis.breakpoint()` was called.
     break_requested: bool,
-    /// Nobody is there any more.
+    /// The debugging client has disconnected.
     disconnected: bool,
-    /// What the next answer consists of.
+    /// Output buffered for the next reply.
     lines: Vec<Vec<u8>>,
-    /// Longer values are cut; 0: none.
+    /// Length at which printed values are truncated. 0 means unlimited.
     max_len: usize,
     hinted: bool,
 }
 
-/// The name of scripts, as Lua keeps it.
+/// Chunk name that Lua records for a user script.
 const SCRIPT: &std::ffi::CStr = c"@user_script";
 const MAX_BREAKPOINTS: usize = 64;
 const DEFAULT_MAX_LEN: usize = 256;
 const MIN_MAX_LEN: usize = 60;
-/// Lines shown before and after the one in question.
+/// Default number of lines that `list` shows before and after the selected line.
 const CONTEXT_LINES: usize = 5;
 
 const HELP: &[&str] = &[
-    "Commands of the debugger of scripts; the first letter is enough:",
-    "help                 This text.",
-    "step, next           Run this line, and stop at the next one.",
+    "Lua debugger commands (each can be abbreviated to its first letter):",
+    "help                 Show this help.",
+    "step, next           Run the current line and stop at the next one.",
     "continue             Run to the next breakpoint.",
-    "list [line [ctx]]    Show the source around a line (this one), and ctx lines before and behind it (5).",
-    "whole                Show all of the source.",
-    "print [name]         Show the local variables, or one. KEYS and ARGV have names, too.",
+    "list [line [ctx]]    Show ctx lines (default: 5) before and after a line (default: the current line).",
+    "whole                Show the entire source.",
+    "print [name]         Show all local variables, or the named one. Also accepts KEYS and ARGV.",
     "break                Show the breakpoints.",
-    "break line ...       Set a breakpoint; -line takes it away, 0 takes all away.",
-    "trace                Show the calls that led here.",
-    "eval code            Run Lua code, which does not see the local variables.",
-    "redis command ...    Run a command as the script would.",
-    "maxlen [length]      Cut longer values; 0 shows them whole.",
-    "abort                End the script with an error. What it wrote in SYNC mode stays.",
+    "break line ...       Set a breakpoint. -line removes it, and 0 removes all breakpoints.",
+    "trace                Show a backtrace.",
+    "eval code            Run Lua code. The code cannot access local variables.",
+    "redis command ...    Run a Redis command as if the script had called it.",
+    "maxlen [length]      Truncate printed values to this length. 0 means unlimited.",
+    "abort                Abort the script with an error. In SYNC mode, its writes are kept.",
     "",
     "In a script: redis.debug(value, ...) shows values, redis.breakpoint() stops at the next line.",
 ];
 
-/// What follows from a command.
+/// What to do after a debugger command.
 enum ControlFlow {
     Prompt,
     Resume,
 }
 
 impl Debugger {
-    /// A session about this script, which stops at its first line.
+    /// Creates a session that stops at the first line of the script.
     pub fn new(console: Box<dyn Console>, script: &[u8]) -> Debugger {
         let end = script.iter().rposition(|byte| !b"\r\n".contains(byte)).map_or(0, |last| last + 1);
         Debugger {
@@ -110,7 +114,7 @@ impl Debugger {
         self.eval_functions = Some(functions);
     }
 
-    /// The script has ended. Whoever gave the console has it back.
+    /// Ends the session after the script has finished, and returns the console.
     pub fn end(mut self) -> Box<dyn Console> {
         self.log("<endsession>");
         self.flush();
@@ -121,7 +125,7 @@ impl Debugger {
         self.lines.push(line.into());
     }
 
-    /// A line with a value in it, which may be long.
+    /// Buffers a line that contains a value, truncated to `max_len`.
     fn log_truncated(&mut self, mut line: Vec<u8>) {
         let truncated = self.max_len > 0 && line.len() > self.max_len;
         if truncated {
@@ -134,7 +138,7 @@ impl Debugger {
         }
     }
 
-    /// Sends what was said.
+    /// Sends the buffered lines as an array of status replies.
     fn flush(&mut self) {
         let mut reply = format!("*{}\r\n", self.lines.len()).into_bytes();
         for mut line in self.lines.drain(..) {
@@ -146,12 +150,12 @@ impl Debugger {
         self.console.send(&reply);
     }
 
-    /// Nobody is there any more, and the script does not come to an end by itself.
+    /// Returns true if the client has disconnected and the script has exceeded the time limit.
     fn is_abandoned(&self) -> bool {
         self.disconnected && self.console.timed_out()
     }
 
-    /// The script comes to a line. Whether it stops there.
+    /// Records that the script has reached `line`. Returns true if it must stop there.
     fn enter_line(&mut self, line: usize) -> bool {
         self.line = line;
         let breakpoint = self.break_requested || self.breakpoints.contains(&line);
@@ -252,12 +256,12 @@ fn with_debugger<R>(lua: &Lua, f: impl FnOnce(&mut Debugger) -> R) -> Option<R> 
     lua.try_app_data_mut::<Debugger>().ok().flatten().map(|mut debugger| f(&mut debugger))
 }
 
-/// `redis.breakpoint()`: whether somebody debugs.
+/// Implements `redis.breakpoint()`. Returns true if a debugging session is active.
 pub fn breakpoint(lua: &Lua) -> bool {
     with_debugger(lua, |debugger| debugger.break_requested = true).is_some()
 }
 
-/// `redis.debug()`.
+/// Implements `redis.debug()`.
 pub fn log_values(lua: &Lua, values: impl Iterator<Item = Value>) {
     let Some(line) = with_debugger(lua, |debugger| debugger.line) else { return };
     let mut text = format!("<debug> line {line}: ").into_bytes();
@@ -270,7 +274,7 @@ pub fn log_values(lua: &Lua, values: impl Iterator<Item = Value>) {
     with_debugger(lua, |debugger| debugger.log(text));
 }
 
-/// A script has run a command: who steps hears of it.
+/// Logs a command called by the script, and its reply, if the debugger is single-stepping.
 pub fn log_command(lua: &Lua, args: Args<'_>, reply: &[u8]) {
     with_debugger(lua, |debugger| {
         if !debugger.stepping {
@@ -294,12 +298,12 @@ pub fn log_command(lua: &Lua, args: Args<'_>, reply: &[u8]) {
     });
 }
 
-/// Lua is about to run a line of whatever code.
+/// Line hook, called before Lua executes a line of any chunk. Runs the debugger prompt if the script must stop there.
 pub fn on_line(lua: &Lua, frame: &Debug) -> mlua::Result<VmState> {
     let in_script = frame.source().source.is_some_and(|source| source.as_bytes() == SCRIPT.to_bytes());
     let Some(line) = frame.current_line().filter(|_| in_script) else { return Ok(VmState::Continue) };
     if with_debugger(lua, |debugger| debugger.is_abandoned()).unwrap_or(false) {
-        return Err(mlua::Error::runtime("nobody debugs this script any more"));
+        return Err(mlua::Error::runtime("script timed out after the debugging client disconnected"));
     }
     if !with_debugger(lua, |debugger| debugger.enter_line(line)).unwrap_or(false) {
         return Ok(VmState::Continue);
@@ -310,7 +314,7 @@ pub fn on_line(lua: &Lua, frame: &Debug) -> mlua::Result<VmState> {
             debugger.console.read_command()
         });
         let Some(Some(words)) = command else {
-            // The script goes on by itself.
+            // The client has disconnected, so let the script run on without stopping.
             with_debugger(lua, |debugger| debugger.disconnected = true);
             return Ok(VmState::Continue);
         };
@@ -349,7 +353,7 @@ fn execute_command(lua: &Lua, words: &[Vec<u8>]) -> mlua::Result<ControlFlow> {
     Ok(ControlFlow::Prompt)
 }
 
-/// The functions of the script that are under way, the innermost first: their names and lines.
+/// Returns the name and current line of each active function of the script, innermost first.
 fn script_frames(lua: &Lua) -> Vec<(Option<String>, usize)> {
     let frame_at = |level| {
         lua.inspect_stack(level, |frame| {
@@ -376,7 +380,7 @@ fn print_all(lua: &Lua) -> mlua::Result<()> {
     let mut index = 1;
     while let Some((name, value)) = frames::local(lua, SCRIPT, 0, index)? {
         index += 1;
-        // What Lua keeps there for itself.
+        // Skip Lua's internal temporaries.
         if name.contains("(*temporary)") {
             continue;
         }
@@ -415,7 +419,7 @@ fn log_value(lua: &Lua, prefix: String, value: &Value) {
     with_debugger(lua, |debugger| debugger.log_truncated(text));
 }
 
-/// Runs code: as an expression if it is one.
+/// Evaluates `code` as an expression or, if that does not compile, as statements.
 fn eval(lua: &Lua, code: &[u8]) -> mlua::Result<()> {
     let compile = |text: &[u8]| lua.load(text).set_name("@ldb_eval").set_mode(mlua::ChunkMode::Text).into_function();
     let failed = |text: &[u8]| {
@@ -441,7 +445,7 @@ fn eval(lua: &Lua, code: &[u8]) -> mlua::Result<()> {
     Ok(())
 }
 
-/// Runs a command: what it answers is told as if the script had been stepped over it.
+/// Runs a Redis command and logs its reply as in single-step mode.
 fn redis(lua: &Lua, words: &[Vec<u8>]) -> mlua::Result<()> {
     let pcall = with_debugger(lua, |debugger| {
         debugger.stepping = true;

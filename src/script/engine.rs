@@ -1,9 +1,12 @@
-//! [`ScriptEngine`]: a Lua state that runs scripts.
+//! `ScriptEngine`: a Lua state that compiles and runs scripts.
 //!
-//! *Duty:* compile, run with keys and arguments, write the answer or say what went wrong and where; look up from the
-//! script now and then, so that others are served beside a slow one. *Does not know:* which scripts there are
-//! (`cache`), the server. *Invariants:* one run at a time; between two runs nothing of the first is left but what the
-//! script put into tables that it keeps alive itself. *Counterpart in C Redis:* `luaCallFunction`, `luaMaskCountHook`.
+//! Runs a script with its keys and arguments, then writes the reply or returns the error and its location. A periodic
+//! timeout check (`tick`) lets the host serve other clients during a slow script, or abort the script.
+//!
+//! Invariants: only one script runs at a time. Nothing survives from one run to the next except what the script stored
+//! in tables that it keeps alive itself.
+//!
+//! Counterpart in C Redis: `luaCallFunction`, `luaMaskCountHook`.
 
 use mlua::{ChunkMode, DebugEvent, Function, HookTriggers, Lua, Table, Value, VmState};
 
@@ -17,38 +20,40 @@ use super::scoped_host::ScopedHost;
 use super::{Host, Verdict};
 use crate::resp::{Proto, ReplyBuf};
 
-/// Instructions between two looks at the time.
+/// Lua instructions between two timeout checks.
 const TICK_INSTRUCTIONS: u32 = 100_000;
-/// The same where texts and tables may be so large that one instruction takes a hundredth of a second.
+/// Instructions between two timeout checks once the Lua heap exceeds `LARGE_HEAP`. Strings and tables may then be so
+/// large that one instruction takes 10 ms.
 const LARGE_HEAP_TICK_INSTRUCTIONS: u32 = 1000;
 const LARGE_HEAP: usize = 64 * 1024 * 1024;
-/// Bytes that a library reads or writes between two looks.
+/// Bytes that library functions may read or write between two timeout checks.
 const TICK_BYTES: usize = 4 * 1024 * 1024;
-/// What Lua may have in use before the collector works after short runs, too. Left alone, Lua would wait until there is
-/// twice as much as is needed, and begins to do so where that is much more than this.
+/// Heap size from which the engine runs a GC step after each script. By default Lua waits until the heap is twice its
+/// live size; the engine's threshold approaches that for much larger heaps.
 const GC_MIN_THRESHOLD: usize = 92 * 1024;
-/// So much is no longer what short scripts leave.
+/// Heap size that is too large to be just the garbage of short scripts.
 const GC_HIGH_WATERMARK: usize = 4 * GC_MIN_THRESHOLD;
-/// The least that new things may take before they are collected.
+/// Minimum heap growth between two GC cycles.
 const GC_MIN_GROWTH: usize = 16 * 1024;
-/// How much the collector is given to do after a run, until it has seen everything: some 10 us.
+/// Size of the incremental GC step that follows each run until the cycle completes. A step takes about 10 us.
 const GC_STEP_KB: i32 = 10;
 const STOPPED: &str = "Script killed by user with SCRIPT KILL...";
 
 pub struct ScriptEngine {
     sandbox: Sandbox,
-    /// The compiled functions that can be run, by number: mlua itself can hold some 8,000 values at a time.
+    /// Compiled functions by index. They are stored in a Lua table because mlua can only hold about 8,000 references at
+    /// a time.
     functions: Table,
     entry: Entry,
-    /// With how many bytes in use the collector begins.
+    /// Heap size, in bytes, at which the next GC cycle starts.
     gc_threshold: usize,
-    /// How often it is to see everything until it rests again.
+    /// GC cycles that remain to be completed before stepping stops.
     gc_cycles_left: u8,
 }
 
 impl ScriptEngine {
-    /// `version`: what scripts find as `redis.REDIS_VERSION`, and as a number. `deprecated`: they find `getfenv`,
-    /// `setfenv` and `newproxy` too, with which they can get at one another.
+    /// Creates an engine. `version` provides `redis.REDIS_VERSION` and `redis.REDIS_VERSION_NUM`. `deprecated` exposes
+    /// `getfenv`, `setfenv` and `newproxy`, which let scripts interfere with each other.
     pub fn new(version: (&str, u32), seed: u32, deprecated: bool) -> mlua::Result<ScriptEngine> {
         let sandbox = sandbox::new(version, seed, deprecated)?;
         let functions = sandbox.lua.create_table()?;
@@ -57,39 +62,40 @@ impl ScriptEngine {
         engine.sandbox.lua.set_app_data(RunContext::default());
         set_tick_hook(&engine.sandbox.lua, TICK_INSTRUCTIONS)?;
         hook_gc_cycles(&engine.sandbox.lua)?;
-        // What the making of all this has left.
+        // Free the garbage left by the setup.
         engine.sandbox.lua.gc_collect()?;
         Ok(engine)
     }
 
-    /// For who adds to what scripts find: the sandbox's parts.
+    /// Returns the sandbox, for callers that extend the script environment.
     pub fn sandbox(&self) -> &Sandbox {
         &self.sandbox
     }
 
-    /// The functions that can be run, by number.
+    /// Returns the table of compiled functions, keyed by index.
     pub fn functions(&self) -> &Table {
         &self.functions
     }
 
-    /// Bytes of the whole Lua state.
+    /// Returns the bytes used by the Lua state.
     pub fn memory(&self) -> usize {
         self.sandbox.lua.used_memory()
     }
 
-    /// Compiles a text; `name` is that of `source` in errors, behind its `@`. What is wrong with it, else.
+    /// Compiles Lua source, or returns the compiler's error message. `name` is the chunk name shown in errors and
+    /// starts with `@`.
     pub fn compile(&self, source: &[u8], name: &str) -> Result<Function, String> {
         let chunk = self.sandbox.lua.load(source).set_name(name).set_mode(ChunkMode::Text);
         chunk.into_function().map_err(|error| api::error_message(&error))
     }
 
-    /// Keeps a script under a number: that of one which is not needed any more, or a new one.
+    /// Stores a compiled script and returns its index. Reuses the index `replace` if given.
     pub fn store(&self, script: Function, replace: Option<usize>) -> Result<usize, String> {
         let number = replace.unwrap_or_else(|| self.functions.raw_len() + 1);
         self.functions.raw_set(number, script).map(|()| number).map_err(|error| api::error_message(&error))
     }
 
-    /// Runs a compiled script, which finds its keys and arguments as globals, and writes its answer.
+    /// Runs a compiled script with the globals `KEYS` and `ARGV`, and writes its reply.
     pub fn eval(
         &mut self,
         script: usize,
@@ -100,7 +106,7 @@ impl ScriptEngine {
         self.run((script as i64, ArgPassing::Globals), args, host, reply)
     }
 
-    /// Scripts that run from now on are watched by this debugger.
+    /// Attaches a debugger to subsequent runs.
     pub fn debug(&self, mut debugger: Debugger) -> mlua::Result<()> {
         let lua = &self.sandbox.lua;
         debugger.set_eval_functions(EvalFunctions {
@@ -117,7 +123,7 @@ impl ScriptEngine {
         })
     }
 
-    /// Gives the debugger back.
+    /// Detaches the debugger and returns it.
     pub fn end_debugging(&self) -> Option<Debugger> {
         self.set_debugging(false);
         self.reset_hook();
@@ -130,7 +136,7 @@ impl ScriptEngine {
         }
     }
 
-    /// The same for a function that takes its keys and arguments as parameters.
+    /// Like `eval`, but for a library function, which receives its keys and arguments as parameters.
     pub fn call(
         &mut self,
         function: i64,
@@ -154,7 +160,8 @@ impl ScriptEngine {
             self.entry.write(returned, &mut writer);
         });
         match &result {
-            // Others need what the script has left. If that fails too, the next runs collect it.
+            // Free the script's memory right away after an out-of-memory error. If this fails too, later runs collect
+            // it.
             Err(raised) if raised.out_of_memory => _ = self.sandbox.lua.gc_collect(),
             _ => self.collect(),
         }
@@ -164,15 +171,15 @@ impl ScriptEngine {
         result
     }
 
-    /// After a run that had to end soon.
+    /// Restores the default instruction hook after an aborted or debugged run.
     fn reset_hook(&self) {
-        // It cannot fail where it has succeeded before; if it did, scripts would look up more often.
+        // This call has succeeded before and should not fail. If it did, timeout checks would only run more often.
         let _ = set_tick_hook(&self.sandbox.lua, TICK_INSTRUCTIONS);
     }
 }
 
 impl ScriptEngine {
-    /// Runs the code of a library; what went wrong, as a text.
+    /// Runs the top-level code of a function library. Returns the error message on failure.
     pub fn load(&self, code: &Function, host: &mut dyn Host) -> Result<(), Vec<u8>> {
         let (result, _, stopped) = self.run_with_host(host, || self.sandbox.run.call::<(bool, Value)>(code));
         let to_reply = |error| format!("ERR {}", api::error_message(&error)).into_bytes();
@@ -186,8 +193,8 @@ impl ScriptEngine {
         }
     }
 
-    /// Lends the host while `run` runs. How that ended, the protocol that was asked for, and whether the host said
-    /// stop.
+    /// Calls `run` with `host` installed in the run context. Returns the result, the protocol version that the script
+    /// selected, and whether the host aborted the script.
     fn run_with_host<R>(&self, host: &mut dyn Host, run: impl FnOnce() -> R) -> (R, Proto, bool) {
         let lua = &self.sandbox.lua;
         let install = |scoped| {
@@ -202,7 +209,8 @@ impl ScriptEngine {
         (result, proto, stopped)
     }
 
-    /// Frees a part of what runs have left, if that is much: short ones alone would let Lua wait for long.
+    /// Runs an incremental GC step if the heap has reached the threshold. With only short scripts, Lua would take a
+    /// long time to collect on its own.
     fn collect(&mut self) {
         if self.gc_cycles_left == 0 {
             if self.memory() < self.gc_threshold {
@@ -210,13 +218,13 @@ impl ScriptEngine {
             }
             let above_watermark = self.memory() > GC_HIGH_WATERMARK;
             if above_watermark {
-                // They may be the most of it. The collector may be in the middle of a round, and keeps what was there when
-                // it began.
+                // `KEYS` and `ARGV` may account for most of the heap. Extra cycles are needed because a cycle that is
+                // already in progress keeps whatever was alive when it started.
                 self.entry.drop_arg_tables(&self.sandbox.globals);
             }
             self.gc_cycles_left = if above_watermark { 3 } else { 1 };
         }
-        // It fails only if a finalizer does, which is not for the run that has ended.
+        // A step only fails if a finalizer fails, which does not concern the run that just ended.
         if self.sandbox.lua.gc_step_kbytes(GC_STEP_KB).unwrap_or(true) {
             self.gc_cycles_left -= 1;
             let left = self.memory();
@@ -226,7 +234,7 @@ impl ScriptEngine {
     }
 }
 
-/// The words of an error that the handler of the sandbox has made a table of.
+/// Returns the message of an error table built by the sandbox's error handler.
 pub fn handler_message(error: &Value) -> Vec<u8> {
     let text = match error {
         Value::Table(error) => error.raw_get::<Value>("err").unwrap_or(Value::Nil),
@@ -238,12 +246,13 @@ pub fn handler_message(error: &Value) -> Vec<u8> {
     }
 }
 
-/// Looks up from the script each `count` instructions.
+/// Installs a hook that calls `tick` every `count` instructions.
 fn set_tick_hook(lua: &Lua, count: u32) -> mlua::Result<()> {
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(count), |lua, _| tick(lua))
 }
 
-/// Looks at the time, and serves others if the script takes long. An error when it is to end.
+/// Performs the timeout check: lets the host serve other clients if the script is slow. Returns an error if the script
+/// must be aborted.
 pub fn tick(lua: &Lua) -> mlua::Result<VmState> {
     let keep_running = match lua.try_app_data_mut::<RunContext>() {
         Ok(Some(mut run)) => {
@@ -261,7 +270,8 @@ pub fn tick(lua: &Lua) -> mlua::Result<VmState> {
     Err(mlua::Error::runtime(STOPPED))
 }
 
-/// A library is about to work on so many bytes: it looks up after a number of them, be it in one call or in many.
+/// Accounts for bytes that a library function is about to process. Runs the timeout check every `TICK_BYTES`, counted
+/// across calls.
 pub fn spend(lua: &Lua, bytes: usize) -> mlua::Result<()> {
     let due = lua.try_app_data_mut::<RunContext>().ok().flatten().is_some_and(|mut run| {
         run.bytes += bytes;
@@ -272,7 +282,8 @@ pub fn spend(lua: &Lua, bytes: usize) -> mlua::Result<()> {
     if due { tick(lua).map(|_| ()) } else { Ok(()) }
 }
 
-/// The run has been told to end. Whatever catches the error meets the next one at once, until nobody is left to catch it.
+/// Runs the hook on every instruction after an abort. Code that catches the error immediately gets another one, until
+/// no `pcall` is left.
 pub fn stop_soon(lua: &Lua) -> mlua::Result<()> {
     set_tick_hook(lua, 1)
 }

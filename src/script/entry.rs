@@ -1,9 +1,12 @@
-//! [`Entry`]: the way from Rust into a script, and of its result out of Lua.
+//! `Entry`: calls a script from Rust and retrieves its result.
 //!
-//! *Duty:* give a function its keys and arguments, run it, write what it returns or read its error, all in one step into
-//! Lua: each costs as much as a short script. *Does not know:* who asked, what stands around a run.
-//! *Invariants:* those of `raw.rs` inside [`enter`]; outside it nothing is called that can raise an error. The stack is
-//! as high after a run as before it. *Counterpart in C Redis:* `luaCallFunction`.
+//! Passes the keys and arguments, runs the function, and writes its return value or reads its error. All of this takes
+//! a single call into Lua, because each call costs about as much as a short script.
+//!
+//! Invariants: the rules in `raw.rs` apply inside `enter`; outside it, a run calls nothing that can raise a Lua error.
+//! The Lua stack has the same height after a run as before.
+//!
+//! Counterpart in C Redis: `luaCallFunction`.
 
 #![allow(unsafe_code)]
 
@@ -17,7 +20,8 @@ use super::libs::format_g;
 use super::raw::{bytes_at, push_list};
 use crate::call::Args;
 
-/// A command that runs a script: behind its name, the script and the number of keys come these keys, and then arguments.
+/// Arguments of an EVAL or FCALL style command: command name, script, key count, then `keys` keys and the remaining
+/// arguments.
 #[derive(Clone, Copy)]
 pub struct KeysAndArgs<'a> {
     pub args: Args<'a>,
@@ -36,39 +40,39 @@ impl<'a> KeysAndArgs<'a> {
     }
 }
 
-/// How a function finds its keys and arguments.
+/// How a function receives its keys and arguments.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ArgPassing {
-    /// As `KEYS` and `ARGV`.
+    /// As the globals `KEYS` and `ARGV`.
     Globals,
     Parameters,
 }
 
-/// What `enter` is told.
+/// Input of `enter`.
 struct Job<'a> {
     function: c_int,
     args: KeysAndArgs<'a>,
     passing: ArgPassing,
-    /// The lists of the run before may be used again.
+    /// The `KEYS` and `ARGV` tables of the previous run may be reused.
     reuse_tables: bool,
 }
 
-/// The error that a script ended with, as far as answers tell of it.
+/// The error that ended a script, with the details needed for the reply.
 #[derive(Debug, Default)]
 pub struct ScriptError {
-    /// What was raised in place of a table.
+    /// The raised value, if it was not a table.
     raw_message: Option<Vec<u8>>,
     err: Option<Vec<u8>>,
     source: Option<Vec<u8>>,
     line: Option<Vec<u8>>,
-    /// A command has raised it, so errorstats know it.
+    /// The error came from a command, so it is already counted in the error stats.
     pub counted: bool,
-    /// There was too little memory.
+    /// The script ran out of memory.
     pub out_of_memory: bool,
 }
 
 impl ScriptError {
-    /// The answer of the script of this name.
+    /// Builds the error reply for the script called `name`.
     pub fn message(self, name: &str) -> Vec<u8> {
         if let Some(text) = self.raw_message {
             return [format!("ERR Error running script {name}, ").as_bytes(), &text].concat();
@@ -86,25 +90,25 @@ impl ScriptError {
     }
 }
 
-/// A result on the stack, and how high that was before.
+/// Token for a return value on the Lua stack. Holds the stack height before the run.
 #[must_use]
 pub struct Returned {
     base: c_int,
 }
 
-/// What stands ready in a Lua state, where the registry has it.
+/// Registry references needed to call a script in one Lua state.
 pub struct Entry {
     state: *mut ffi::lua_State,
     enter: c_int,
     handler: c_int,
     names: Names,
-    /// `KEYS` and `ARGV` have never been longer than the last run was given them, and that was short.
+    /// The current `KEYS` and `ARGV` tables were only ever filled with short lists, so they may be reused.
     tables_reusable: Cell<bool>,
 }
 
 impl Entry {
-    /// `functions`: those that can be run, by number. `handler` makes a table of each error. The entry is for as long as
-    /// this state is there.
+    /// Creates the entry point, which is valid for the lifetime of `lua`. `functions` holds the compiled functions by
+    /// index, and `handler` converts each error to a table.
     pub fn new(lua: &Lua, globals: &Table, functions: &Table, handler: &Function) -> mlua::Result<Entry> {
         let mut entry = Entry {
             state: std::ptr::null_mut(),
@@ -113,8 +117,8 @@ impl Entry {
             names: Names::default(),
             tables_reusable: Cell::default(),
         };
-        // SAFETY: outside a run this is the main thread of Lua, which lives as long as the whole state. Five values are on
-        // the stack at most, and nothing at the end.
+        // SAFETY: outside a run, `state` is the main Lua thread, which lives as long as the Lua state. The closure uses
+        // at most five stack slots and leaves none.
         unsafe {
             lua.exec_raw::<()>((handler, globals, functions), |state| {
                 entry.state = state;
@@ -129,14 +133,14 @@ impl Entry {
         Ok(entry)
     }
 
-    /// Runs function number `function`. What it returned stays on the stack for `write`.
+    /// Runs the function with index `function`. Its return value stays on the stack for `write`.
     pub fn run(&self, (function, passing): (i64, ArgPassing), args: KeysAndArgs<'_>) -> Result<Returned, ScriptError> {
         let is_short = args.keys().len().max(args.non_keys().len()) <= MAX_REUSED_LEN;
         let reuse_tables = if passing == ArgPassing::Globals { self.tables_reusable.replace(is_short) } else { false };
         let mut job = Job { function: function as c_int, args, passing, reuse_tables };
         let state = self.state;
-        // SAFETY: an entry is used from outside Lua only, where the main thread has room for twenty values. The job outlives
-        // the call. The result is on top, whatever came of the call.
+        // SAFETY: this is only called from outside Lua, where the main thread has 20 free stack slots. `job` outlives
+        // the call. The result or error is on top of the stack afterwards.
         unsafe {
             let base = ffi::lua_gettop(state);
             ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, self.handler);
@@ -152,17 +156,17 @@ impl Entry {
         }
     }
 
-    /// Between two runs: the next one makes new lists.
+    /// Drops `KEYS` and `ARGV` between runs, so that the next run creates new tables.
     pub fn drop_arg_tables(&self, globals: &Table) {
         for name in ["KEYS", "ARGV"] {
-            // Without it they stay until the next run.
+            // If this fails, the table just stays alive until the next run.
             let _ = globals.raw_set(name, mlua::Nil);
         }
     }
 
-    /// Writes what a run has returned, and takes it from the stack.
+    /// Writes the return value of a run and pops it.
     pub fn write(&self, returned: Returned, writer: &mut Writer<'_>) {
-        // SAFETY: the value is where `run` has left it.
+        // SAFETY: the value is still where `run` left it.
         unsafe {
             writer.write(self.state, &self.names);
             ffi::lua_settop(self.state, returned.base);
@@ -171,9 +175,10 @@ impl Entry {
 }
 
 /// # Safety
-/// For [`Entry::run`] alone to call, as a closure of the globals, the functions, and the names of the keys and arguments.
+/// Must only be called through `Entry::run`, as a closure with four upvalues: the globals, the function table, and the
+/// strings `KEYS` and `ARGV`.
 unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: a function that Lua calls has room for twenty values, and here are five at most. Slices need no dropping.
+    // SAFETY: a Lua C function has 20 free stack slots, and at most five are used. Slices need no dropping.
     unsafe {
         let job = &*ffi::lua_touserdata(state, 1).cast::<Job<'_>>();
         let args = job.args;
@@ -196,23 +201,24 @@ unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
-/// Lists that are not longer are used again.
+/// Maximum length of a `KEYS` or `ARGV` table that is reused.
 const MAX_REUSED_LEN: usize = 8;
 
-/// Sets a global of `enter`, whose name is at `name`, to a list of texts. No script leaves anything behind that knows the
-/// list of the run before. So if that has as many elements and nothing else, it gets new ones: to make a list, and to
-/// collect it one day, takes longer than all else that stands around a short script. One that was long keeps its room,
-/// which `is_list_of` would walk over each time.
+/// Sets the global whose name is at stack index `name` to a list of strings.
+///
+/// No script can keep a reference to the previous run's table, so the table is overwritten in place if it is a plain
+/// list of the same length. Allocating and later collecting a table costs more than all other overhead of a short
+/// script. A table that was once long is not reused: it keeps its capacity, which `is_list_of` would scan on every run.
 ///
 /// # Safety
-/// For `enter` alone to call.
+/// Must only be called by `enter`.
 unsafe fn set_list<'a>(
     state: *mut ffi::lua_State,
     name: c_int,
     strings: impl ExactSizeIterator<Item = &'a [u8]>,
     reuse_table: bool,
 ) {
-    // SAFETY: four values are above the job at most, and nothing at the end.
+    // SAFETY: at most four values are pushed above the job, and none remain.
     unsafe {
         ffi::lua_pushvalue(state, name);
         ffi::lua_rawget_(state, ffi::lua_upvalueindex(1));
@@ -231,12 +237,12 @@ unsafe fn set_list<'a>(
     }
 }
 
-/// Whether the value on top of the stack is a table with the keys from 1 to `len`, and without a metatable.
+/// Returns true if the value on top of the stack is a table with exactly the keys 1 to `len` and no metatable.
 ///
 /// # Safety
-/// There is a value, and room for two more.
+/// The stack must hold a value and have two free slots.
 unsafe fn is_list_of(state: *mut ffi::lua_State, len: usize) -> bool {
-    // SAFETY: as the caller promises. Each key comes from the table itself.
+    // SAFETY: the caller guarantees the stack space. Each key passed to `lua_next` comes from the table itself.
     unsafe {
         if ffi::lua_type(state, -1) != ffi::LUA_TTABLE {
             return false;
@@ -267,9 +273,10 @@ unsafe fn is_list_of(state: *mut ffi::lua_State, len: usize) -> bool {
 /// Reads the error on top of the stack.
 ///
 /// # Safety
-/// There is one, and room for two values more; `names` are those of this state.
+/// The stack must hold the error and have two free slots, and `names` must belong to `state`.
 unsafe fn read_error(state: *mut ffi::lua_State, names: &Names) -> ScriptError {
-    // SAFETY: as the caller promises. Lua itself would take memory to make a text of a number, which may raise an error.
+    // SAFETY: the caller guarantees the stack layout. Numbers are formatted in Rust, because Lua's conversion allocates
+    // and could raise an error.
     unsafe {
         let text = || match ffi::lua_type(state, -1) {
             ffi::LUA_TSTRING => Some(bytes_at(state, -1).to_vec()),
@@ -297,7 +304,7 @@ mod tests {
     use super::*;
     use crate::resp::{Argv, ReplyBuf};
 
-    /// A host that scripts have no use for.
+    /// A stub host for scripts that do not need one.
     struct NullHost;
 
     impl Host for NullHost {
@@ -321,7 +328,7 @@ mod tests {
         fn record_error(&mut self, _: &[u8]) {}
     }
 
-    /// Runs scripts one after the other in one engine.
+    /// Runs scripts one after another in the same engine.
     struct Runner(ScriptEngine, Cache);
 
     impl Runner {

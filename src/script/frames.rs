@@ -1,9 +1,11 @@
-//! The variables of a script that is stopped.
+//! Access to the local variables of a script that is stopped in the debugger.
 //!
-//! *Duty:* name and value of each local variable of each function of the script that is under way. mlua tells of
-//! frames, but not of what is in them. *Does not know:* who asks. *Invariants:* what is on Lua's stack when a closure
-//! here ends is its answer and nothing else; nothing here raises an error that would jump over Rust. *Counterpart in C
-//! Redis:* `ldbPrint`, `ldbPrintAll`.
+//! mlua exposes stack frames but not their locals, so this module uses the Lua C API.
+//!
+//! Invariants: each closure leaves only its results on the Lua stack, and nothing here raises a Lua error that would
+//! longjmp over Rust frames.
+//!
+//! Counterpart in C Redis: `ldbPrint`, `ldbPrintAll`.
 
 #![allow(unsafe_code)]
 
@@ -12,10 +14,10 @@ use std::os::raw::c_int;
 
 use mlua::{Lua, Value, ffi};
 
-/// A local variable; `None` behind the last one, and where there is no such frame. `frame` counts the functions of
-/// `source` that are under way, the innermost first; `index` its variables, from 1.
+/// Returns the name and value of a local variable, or `None` if the frame or variable does not exist. `frame` counts
+/// the active functions of `source`, innermost first. `index` starts at 1.
 pub fn local(lua: &Lua, source: &CStr, frame: usize, index: usize) -> mlua::Result<Option<(String, Value)>> {
-    // SAFETY: the closure leaves on the stack what it gives back: a name and a value, or nothing.
+    // SAFETY: the closure leaves only its results on the stack: a name and a value, or nothing.
     let found: (Option<String>, Value) = unsafe {
         lua.exec_raw((), |state| {
             let Some(at) = find(state, source, frame) else { return };
@@ -29,15 +31,15 @@ pub fn local(lua: &Lua, source: &CStr, frame: usize, index: usize) -> mlua::Resu
     Ok(found.0.map(|name| (name, found.1)))
 }
 
-/// The `frame`th function of this source.
+/// Returns the activation record of the `frame`-th active function of `source`.
 ///
 /// # Safety
-/// The state is one that runs.
+/// `state` must be a running Lua thread.
 unsafe fn find(state: *mut ffi::lua_State, source: &CStr, frame: usize) -> Option<ffi::lua_Debug> {
     let mut left = frame;
     for level in 0.. {
-        // SAFETY: zeros are valid for each field; Lua fills what is asked for; a source is a C string that lives as
-        // long as its function.
+        // SAFETY: all-zero is a valid `lua_Debug`, and Lua fills in the requested fields. `source` is a C string that
+        // lives as long as its function.
         unsafe {
             let mut at: ffi::lua_Debug = std::mem::zeroed();
             if ffi::lua_getstack(state, level, &mut at) == 0 {

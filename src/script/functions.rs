@@ -1,10 +1,12 @@
-//! [`FunctionEngine`]: the Lua state of function libraries.
+//! `FunctionEngine`: the Lua state for function libraries.
 //!
-//! *Duty:* run the code of a library, which registers its functions; keep them, and call them. *Does not know:* which
-//! libraries there are (`library`), the server. *Invariants:* code of libraries finds other globals while it is loaded
-//! (`redis.register_function`, `redis.log`, a few constants and nothing else) than its functions find when they are
-//! called. All libraries share one table of globals, which nobody can change. Functions are kept in a table of Lua, as
-//! mlua can hold few values only. *Counterpart in C Redis:* `function_lua.c`.
+//! Runs a library's code, stores the functions that it registers, and calls them. The functions are stored in a Lua
+//! table because mlua can only hold a limited number of references.
+//!
+//! Invariants: while a library loads, it sees a restricted set of globals (`redis.register_function`, `redis.log` and a
+//! few constants); its functions see the normal globals when called. All libraries share one read-only globals table.
+//!
+//! Counterpart in C Redis: `function_lua.c`.
 
 use mlua::{ChunkMode, Function, Lua, Table, Value};
 
@@ -16,19 +18,19 @@ use super::sandbox::SOURCE;
 use super::{Host, KeysAndArgs, ScriptEngine, ScriptError};
 use crate::resp::ReplyBuf;
 
-/// A library's name in errors.
+/// Chunk name of library code, shown in errors.
 const CHUNK_NAME: &str = "@user_function";
 
 pub struct FunctionEngine {
     engine: ScriptEngine,
-    /// The globals of all libraries, of which none is in it.
+    /// Environment of all libraries: an empty proxy table that forwards reads to the current globals.
     environment: Table,
-    /// What the globals are while a library is loaded.
+    /// The globals that are visible while a library loads.
     api: Table,
     next: i64,
 }
 
-/// What the library that is being loaded has registered.
+/// Functions registered so far by the library that is being loaded.
 #[derive(Default)]
 struct LoadState {
     open: bool,
@@ -48,12 +50,12 @@ impl FunctionEngine {
         Ok(FunctionEngine { environment, api, next: 0, engine })
     }
 
-    /// Bytes of the whole Lua state.
+    /// Returns the bytes used by the Lua state.
     pub fn memory(&self) -> usize {
         self.engine.memory()
     }
 
-    /// Runs the code of a library; what it registered. On an error nothing of it is left.
+    /// Runs a library's code and returns the functions it registered. On error, those functions are discarded.
     pub fn load(&mut self, code: &[u8], host: &mut dyn Host) -> Result<Vec<RegisteredFunction>, Vec<u8>> {
         let lua = &self.engine.sandbox().lua;
         let chunk = lua.load(code).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
@@ -82,15 +84,15 @@ impl FunctionEngine {
         }
     }
 
-    /// These are not called any more.
+    /// Releases the callbacks of functions that will no longer be called.
     pub fn unregister(&mut self, functions: &[RegisteredFunction]) {
         for function in functions {
-            // Setting a field of a table that is there to nil takes no memory, and so cannot fail.
+            // Setting an existing field to nil does not allocate, so it cannot fail.
             let _ = self.engine.functions().raw_set(function.callback, Value::Nil);
         }
     }
 
-    /// Calls a function, of which this is the number, with its keys and arguments.
+    /// Calls the function with index `callback`, passing its keys and arguments.
     pub fn call(
         &mut self,
         callback: i64,
@@ -102,12 +104,12 @@ impl FunctionEngine {
     }
 }
 
-/// An error as `redis.register_function` raises it.
+/// Returns the error table that `redis.register_function` raises for `message`.
 fn register_error<T>(lua: &Lua, message: &str) -> Result<T, CallError> {
     Err(CallError::Raise(Value::Table(lua.create_table_from([("err", format!("ERR {message}"))])?)))
 }
 
-/// What `redis.register_function` was given.
+/// Parsed arguments of `redis.register_function`.
 struct RegisterArgs {
     name: Vec<u8>,
     callback: Function,
@@ -157,7 +159,7 @@ fn register(args: &raise::LuaArgs<'_>) -> raise::CallResult {
     Ok(mlua::MultiValue::new())
 }
 
-/// A string, or a number as Lua prints it.
+/// Returns the bytes of a string, or of a number in Lua's formatting. Returns `None` for other types.
 fn coerce_to_bytes(lua: &Lua, value: &Value) -> mlua::Result<Option<Vec<u8>>> {
     match value {
         Value::String(_) | Value::Integer(_) | Value::Number(_) => {
@@ -226,7 +228,7 @@ fn named_arguments(lua: &Lua, named: &Table) -> Result<RegisterArgs, CallError> 
     }
 }
 
-/// The flags of a list, up to its first nil. `None`: one is unknown.
+/// Parses a list of flag names up to its first nil. Returns `None` if a flag is unknown.
 fn parse_flags(list: &Table) -> mlua::Result<Option<ScriptFlags>> {
     let mut flags = ScriptFlags::default();
     for at in 1.. {

@@ -1,9 +1,12 @@
-//! The basic functions of Lua that have to know of the sandbox, as far as scripts call them often.
+//! Sandbox-aware replacements for frequently called functions of the Lua base library.
 //!
-//! *Duty:* `next`, `pairs` and `rawget` look behind the empty table that stands for a library; `rawset` and
-//! `setmetatable` refuse it; `pcall` gives errors as texts. *Does not know:* which tables these are: `sandbox.lua`
-//! fills `real` and `bare`. *Invariants:* those of `raw.rs`, as each is a function in C. None returns a table of `real`.
-//! *Counterpart in C Redis:* `deps/lua/src/lbaselib.c`, `luaRedisPcall`.
+//! Each read-only library is exposed through an empty proxy table. `next`, `pairs` and `rawget` read the table behind
+//! the proxy, `rawset` and `setmetatable` reject proxies, and `pcall` returns errors as strings. `sandbox.lua` fills
+//! the tables `real` (proxy to protected table) and `bare` (metatables that must not get a finalizer).
+//!
+//! Invariants: the rules for Lua C functions in `raw.rs` apply. No function returns a protected table from `real`.
+//!
+//! Counterpart in C Redis: `deps/lua/src/lbaselib.c`, `luaRedisPcall`.
 
 #![allow(unsafe_code)]
 
@@ -13,12 +16,12 @@ use mlua::{Lua, Table, Value, ffi};
 
 use super::raw::{bytes_at, raise_error};
 
-/// The tables that nobody may change, each by the one that is shown for it.
+/// Upvalue that maps each read-only proxy to the table it protects.
 const REAL: c_int = ffi::lua_upvalueindex(1);
-/// What else a function needs; see the rows of [`open`].
+/// Upvalue with a function-specific value; see the list in `open`.
 const EXTRA: c_int = ffi::lua_upvalueindex(2);
 
-/// Adds the functions to what `sandbox.lua` is given, as `guards`, and their tables `real` and `bare`.
+/// Adds the tables `guards` (the functions), `real` and `bare` to the table that is passed to `sandbox.lua`.
 pub fn open(lua: &Lua, shared: &Table) -> mlua::Result<()> {
     let (guards, real, bare) = (lua.create_table()?, lua.create_table()?, lua.create_table()?);
     let entries: [(&str, ffi::lua_CFunction, Value); 7] = [
@@ -31,7 +34,7 @@ pub fn open(lua: &Lua, shared: &Table) -> mlua::Result<()> {
         ("pcall", pcall, shared.raw_get("message")?),
     ];
     for (name, function, extra) in entries {
-        // SAFETY: the closure takes the two values from the stack.
+        // SAFETY: the C closure consumes the two values on the stack.
         let guard: Value = unsafe { lua.exec_raw((&real, extra), |state| ffi::lua_pushcclosure(state, function, 2))? };
         guards.raw_set(name, guard)?;
     }
@@ -40,12 +43,14 @@ pub fn open(lua: &Lua, shared: &Table) -> mlua::Result<()> {
     shared.raw_set("bare", bare)
 }
 
-/// Whether the first argument, which must be a table, is a key of `among`. Its value there, or nil, is left on top.
+/// Looks up the first argument, which must be a table, in the table `map`. Pushes the value or nil, and returns true if
+/// it was found.
 ///
 /// # Safety
-/// For the functions of `open`; errors jump over them. `among` is an upvalue, and a table.
+/// Must only be called from a function registered by `open`, and `map` must be an upvalue that holds a table. A Lua
+/// error may longjmp over the caller, so the caller must not hold values that need dropping.
 unsafe fn find(state: *mut ffi::lua_State, map: c_int) -> bool {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
         ffi::lua_pushvalue(state, 1);
@@ -53,12 +58,13 @@ unsafe fn find(state: *mut ffi::lua_State, map: c_int) -> bool {
     }
 }
 
-/// Leaves two values on the stack: the table to read for the first argument, and the second argument.
+/// Leaves two values on the stack: the first argument, or the protected table if the argument is a proxy, and the
+/// second argument.
 ///
 /// # Safety
-/// As for `find`.
+/// Same requirements as `find`.
 unsafe fn table_and_key(state: *mut ffi::lua_State) {
-    // SAFETY: as the caller promises. The nil of `find` does for a key that is missing.
+    // SAFETY: the caller meets the requirements of `find`. The nil that `find` pushes stands in for a missing key.
     unsafe {
         if find(state, REAL) {
             ffi::lua_replace(state, 1);
@@ -67,12 +73,12 @@ unsafe fn table_and_key(state: *mut ffi::lua_State) {
     }
 }
 
-/// Raises an error unless the first argument is a table that may be changed.
+/// Raises an error unless the first argument is a writable table.
 ///
 /// # Safety
-/// As for `find`.
+/// Same requirements as `find`.
 unsafe fn check_writable(state: *mut ffi::lua_State) {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe {
         if find(state, REAL) {
             ffi::lua_pushliteral(state, c"Attempt to modify a readonly table");
@@ -83,9 +89,9 @@ unsafe fn check_writable(state: *mut ffi::lua_State) {
 }
 
 /// # Safety
-/// For Lua alone to call, as all functions of `open`.
+/// Must only be called by Lua, like all functions registered by `open`.
 unsafe extern "C-unwind" fn next(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the key is on top of its table.
+    // SAFETY: the key is directly above its table.
     unsafe {
         table_and_key(state);
         if ffi::lua_next(state, 1) != 0 {
@@ -96,9 +102,9 @@ unsafe extern "C-unwind" fn next(state: *mut ffi::lua_State) -> c_int {
     1
 }
 
-/// A common table is walked by Lua's own `next`, which has nothing to look up.
+/// Implements `pairs`. Ordinary tables use Lua's built-in `next`, which avoids the proxy lookup.
 unsafe extern "C-unwind" fn pairs(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: `next` gets the one upvalue that it uses.
+    // SAFETY: the new `next` closure gets the only upvalue it uses.
     unsafe {
         if find(state, REAL) {
             ffi::lua_pushvalue(state, REAL);
@@ -113,7 +119,7 @@ unsafe extern "C-unwind" fn pairs(state: *mut ffi::lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn rawget(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the key is on top of its table.
+    // SAFETY: the key is directly above its table.
     unsafe {
         table_and_key(state);
         ffi::lua_rawget_(state, 1);
@@ -121,9 +127,9 @@ unsafe extern "C-unwind" fn rawget(state: *mut ffi::lua_State) -> c_int {
     1
 }
 
-/// A table of `bare` takes no finalizer.
+/// Implements `rawset`. Ignores attempts to set `__gc` on a table listed in `bare`.
 unsafe extern "C-unwind" fn rawset(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the key and the value are on top of their table when they are set.
+    // SAFETY: the key and value are directly above the table when they are set.
     unsafe {
         check_writable(state);
         ffi::lua_settop(state, 3);
@@ -137,9 +143,9 @@ unsafe extern "C-unwind" fn rawset(state: *mut ffi::lua_State) -> c_int {
     1
 }
 
-/// A library hides its metatable behind `false`, and is to look as if it had none.
+/// Implements `getmetatable`. A library proxy has `__metatable = false` and is reported as having no metatable.
 unsafe extern "C-unwind" fn getmetatable(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the result is what has been pushed last.
+    // SAFETY: the result is the last value pushed.
     unsafe {
         ffi::luaL_checkany(state, 1);
         let has_none = ffi::lua_getmetatable(state, 1) == 0;
@@ -152,7 +158,7 @@ unsafe extern "C-unwind" fn getmetatable(state: *mut ffi::lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn setmetatable(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: a table or nil is on top of the table that gets it.
+    // SAFETY: the new metatable, or nil, is directly above the target table.
     unsafe {
         check_writable(state);
         if !matches!(ffi::lua_type(state, 2), ffi::LUA_TNIL | ffi::LUA_TTABLE) {
@@ -167,9 +173,10 @@ unsafe extern "C-unwind" fn setmetatable(state: *mut ffi::lua_State) -> c_int {
     1
 }
 
-/// Of an error that a command or a function in Rust has raised, a script gets the words.
+/// Implements `pcall`. An error raised by a command or a Rust function is returned as its message string.
 unsafe extern "C-unwind" fn pcall(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the first result has its place before the call, which may fill the stack. An error leaves two values.
+    // SAFETY: the status result is pushed before the call, which may fill the stack. After an error, two values are on
+    // the stack.
     unsafe {
         if ffi::lua_gettop(state) == 0 {
             ffi::lua_pushnil(state);

@@ -1,32 +1,34 @@
-//! Function libraries: what their first line says, and the registry of those that are loaded.
+//! Function libraries: shebang parsing and the registry of loaded libraries.
 //!
-//! *Duty:* [`Header`], the line `#!lua name=...`; [`Libraries`], which library holds which function, and what stands
-//! in the way of one more. *Does not know:* how code runs; a function is known by the number of its callback.
-//! *Invariants:* a function's name is in one library only, whatever its case; names of libraries differ by case too.
-//! *Counterpart in C Redis:* `functionExtractLibMetaData`, `functionLibInfo`, `libraryJoin` of `functions.c`.
+//! `Header` parses the line `#!lua name=...`. `Libraries` maps functions to libraries and detects name conflicts. A
+//! function is identified by the index of its callback in the engine.
+//!
+//! Invariants: function names are case-insensitive and unique across libraries. Library names are case-sensitive.
+//!
+//! Counterpart in C Redis: `functionExtractLibMetaData`, `functionLibInfo`, `libraryJoin` of `functions.c`.
 
 use std::collections::{BTreeMap, HashMap};
 
 use super::cache::ScriptFlags;
 use crate::base::quote;
 
-/// What the first line of a library says.
+/// The parsed shebang line of a library.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Header<'a> {
     pub name: String,
-    /// The code behind it. It begins with the line's end, so that lines count as they are written.
+    /// The code after the shebang. It starts with the shebang's newline so that line numbers match the original source.
     pub body: &'a [u8],
 }
 
 pub const BAD_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at least \
                             one character long";
 
-/// Whether a library or a function may have this name.
+/// Returns true if `name` is a valid library or function name.
 pub fn is_valid_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
-/// A name as it may stand in an error.
+/// Converts bytes to a string for an error message, replacing invalid UTF-8.
 fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -64,28 +66,28 @@ impl Header<'_> {
     }
 }
 
-/// A function of a library.
+/// A function registered by a library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisteredFunction {
     pub name: String,
     pub description: Option<Vec<u8>>,
     pub flags: ScriptFlags,
-    /// Under which number the engine has it.
+    /// Index of the callback in the engine's function table.
     pub callback: i64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Library {
     pub name: String,
-    /// As it was loaded, first line included.
+    /// Source as loaded, including the shebang line.
     pub code: Vec<u8>,
     pub functions: Vec<RegisteredFunction>,
 }
 
-/// What a library and a function take beside their texts.
+/// Bytes accounted per library and per function in addition to their strings.
 const LIBRARY_OVERHEAD: usize = 112;
 const FUNCTION_OVERHEAD: usize = 96;
-/// Names that are not longer are made small without asking for memory.
+/// Maximum length of a name that is lowercased without allocating.
 const MAX_INLINE_NAME_LEN: usize = 64;
 
 impl Library {
@@ -97,7 +99,7 @@ impl Library {
     }
 }
 
-/// What happens to the libraries that are there when others are restored.
+/// How FUNCTION RESTORE treats existing libraries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
     Flush,
@@ -105,7 +107,7 @@ pub enum Policy {
     Replace,
 }
 
-/// What a call of a function needs to know of it.
+/// The data needed to call a function.
 #[derive(Clone, Copy, Debug)]
 pub struct Callable {
     pub callback: i64,
@@ -115,13 +117,13 @@ pub struct Callable {
 #[derive(Debug, Default)]
 pub struct Libraries {
     list: BTreeMap<String, Library>,
-    /// Names of functions in small letters, and the library of each.
+    /// Maps each lowercase function name to its library's name and its call data.
     functions: HashMap<Vec<u8>, (String, Callable)>,
     bytes: usize,
 }
 
 impl Libraries {
-    /// By name.
+    /// Iterates over the libraries in name order.
     pub fn iter(&self) -> impl Iterator<Item = &Library> {
         self.list.values()
     }
@@ -142,7 +144,7 @@ impl Libraries {
         self.functions.len()
     }
 
-    /// Bytes of all texts and what belongs to them, outside Lua.
+    /// Returns the bytes accounted to library sources and their bookkeeping, excluding the Lua state.
     pub fn memory(&self) -> usize {
         self.bytes
     }
@@ -151,13 +153,13 @@ impl Libraries {
         self.list.contains_key(library)
     }
 
-    /// The function of this name, in whatever case it is asked for.
+    /// Looks up a function by name, ignoring case.
     pub fn function(&self, name: &[u8]) -> Option<&RegisteredFunction> {
         let library = self.list.get(&self.functions.get(&name.to_ascii_lowercase())?.0)?;
         library.functions.iter().find(|function| function.name.as_bytes().eq_ignore_ascii_case(name))
     }
 
-    /// The same, for whoever is about to call it.
+    /// Like `function`, but returns only the data needed for a call.
     pub fn callable(&self, name: &[u8]) -> Option<Callable> {
         let mut short = [0; MAX_INLINE_NAME_LEN];
         let found = match short.get_mut(..name.len()) {
@@ -171,7 +173,8 @@ impl Libraries {
         found.map(|(_, callable)| *callable)
     }
 
-    /// The function of `library` that another library has already; the one that it would replace does not count.
+    /// Returns the name of a function of `library` that another library already defines. The library that it would
+    /// replace is ignored.
     pub fn conflicting_function<'l>(&self, library: &'l Library) -> Option<&'l str> {
         let other = |function: &&'l RegisteredFunction| {
             let owner = self.functions.get(&function.name.to_ascii_lowercase().into_bytes());
@@ -180,7 +183,7 @@ impl Libraries {
         library.functions.iter().find(other).map(|function| function.name.as_str())
     }
 
-    /// Takes a library in. Nothing may stand in its way.
+    /// Adds a library. The caller must have ruled out name conflicts.
     pub fn insert(&mut self, library: Library) {
         self.bytes += library.memory();
         for function in &library.functions {
@@ -199,8 +202,8 @@ impl Libraries {
         Some(library)
     }
 
-    /// Takes many libraries in, or none: then the error says what stands in the way, and who called gets `new` back.
-    /// Else it gets those that had to go.
+    /// Adds all of `new` atomically and returns the libraries that were removed. On a conflict, changes nothing and
+    /// returns the error message together with `new`.
     pub fn join(&mut self, new: Vec<Library>, policy: Policy) -> Result<Vec<Library>, (String, Vec<Library>)> {
         if policy == Policy::Flush {
             let removed = std::mem::take(self);
@@ -286,7 +289,7 @@ mod tests {
         let error = libraries.join(vec![library("a", &["f9", "F2"])], Policy::Replace).unwrap_err();
         assert_eq!(error.0, "Function F2 already exists");
         assert_eq!((names(&libraries), libraries.function_count()), (vec!["a", "b"], 2));
-        assert!(libraries.function(b"f1").is_some(), "what had to go is back");
+        assert!(libraries.function(b"f1").is_some(), "the replaced library is restored after the conflict");
         let removed = libraries.join(vec![library("a", &["f9"])], Policy::Replace).unwrap();
         assert_eq!((removed.len(), libraries.function_count()), (1, 2));
         assert!(libraries.function(b"f1").is_none());

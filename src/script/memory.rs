@@ -1,10 +1,12 @@
-//! Where a Lua state has its memory from.
+//! The allocator of a Lua state.
 //!
-//! *Duty:* a large block that the machine refuses is an error of the script that asked for it: one line can ask for
-//! more than there are addresses. *Does not know:* what the blocks are for.
-//! *Invariants:* a small block is never refused. Where there is none the process ends, as for each other part of it. So
-//! a call of Lua's that takes little raises no error for want of memory, wherever it stands.
-//! *Counterpart in C Redis:* `l_alloc` of `lauxlib.c`.
+//! A failed large allocation becomes an error in the script that requested it, because a single line of Lua can request
+//! more than the address space.
+//!
+//! Invariants: a small allocation never returns null. If it fails, the process aborts, as for any other allocation in
+//! the server. A Lua API call that allocates little therefore never raises an out-of-memory error.
+//!
+//! Counterpart in C Redis: `l_alloc` of `lauxlib.c`.
 
 #![allow(unsafe_code)]
 
@@ -13,15 +15,17 @@ use std::os::raw::c_void;
 
 use mlua::{Lua, ffi};
 
-/// Blocks from this size on may be refused. The stack that a function in C has is far smaller.
+/// Allocations of at least this size may fail. The Lua stack of a C function is far smaller.
 const MIN_FALLIBLE_SIZE: usize = 1024 * 1024;
-/// No block is larger, whatever the machine promises: it may end the server when a script fills what it was promised. No
-/// command takes a text of this length.
+/// Maximum allocation size. With overcommit, a larger allocation could succeed and get the server killed when the
+/// script fills it. No command accepts a string this long.
 const MAX_ALLOCATION_SIZE: usize = 4 << 30;
 
-/// A state that has its blocks from here. mlua's own function ends the process where one is refused; and as it does not
-/// know this one, it expects errors wherever it asks Lua for something. To be dropped before the state: what belongs to
-/// its function mlua frees only if it finds that again.
+/// Guard that installs `allocate` as the allocator of a Lua state.
+///
+/// mlua's own allocator aborts the process when an allocation fails. With a foreign allocator, mlua expects memory
+/// errors from every Lua call. The guard must be dropped before the state, because mlua only frees its allocator's data
+/// if that allocator is installed.
 pub struct AllocatorGuard {
     state: *mut ffi::lua_State,
     previous: (ffi::lua_Alloc, *mut c_void),
@@ -30,8 +34,8 @@ pub struct AllocatorGuard {
 impl AllocatorGuard {
     pub fn install(lua: &Lua) -> mlua::Result<AllocatorGuard> {
         let mut found = None;
-        // SAFETY: outside a run this is the main thread of Lua. `allocate` goes on with the blocks of mlua's function, which
-        // have this layout too.
+        // SAFETY: outside a run, `state` is the main Lua thread. `allocate` can take over the blocks of mlua's
+        // allocator, which use the same layout.
         unsafe {
             lua.exec_raw::<()>((), |state| {
                 let mut data = std::ptr::null_mut();
@@ -47,20 +51,20 @@ impl AllocatorGuard {
 impl Drop for AllocatorGuard {
     fn drop(&mut self) {
         let (function, data) = self.previous;
-        // SAFETY: the state is there still, as `of` was told.
+        // SAFETY: the guard is dropped before the state, so the state is still alive.
         unsafe { ffi::lua_setallocf(self.state, function, data) };
     }
 }
 
 /// # Safety
-/// For Lua alone to call: `old` is null, or a block of this size that came from here.
+/// Must only be called by Lua. `old` must be null or a block of `old_size` bytes from this allocator.
 unsafe extern "C" fn allocate(_: *mut c_void, old: *mut c_void, old_size: usize, size: usize) -> *mut c_void {
     let layout = |size| Layout::from_size_align(size, ffi::SYS_MIN_ALIGN);
     let (Ok(before), Ok(after)) = (layout(old_size), layout(size)) else { return std::ptr::null_mut() };
     if size > MAX_ALLOCATION_SIZE {
         return std::ptr::null_mut();
     }
-    // SAFETY: as the caller promises; no block of zero bytes is asked for.
+    // SAFETY: the caller guarantees that `old` is valid, and no zero-sized allocation is requested.
     let block = unsafe {
         match (old.is_null(), size) {
             (true, 0) => return std::ptr::null_mut(),

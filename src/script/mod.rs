@@ -1,12 +1,14 @@
-//! Scripts: a Lua 5.1 state, and the boundary between it and the server that runs it.
+//! Lua 5.1 scripting: the engine and its interface to the server.
 //!
-//! *Duty:* [`Host`], all that an engine can ask of the server; [`ScriptPermissions`], what a script may do; the engine itself
-//! ([`ScriptEngine`]), what scripts find around them (`sandbox`, `guards`, `api`), the way into a script and out of it
-//! (`entry`, `convert`), and the scripts that are known (`cache`). *Does not know:* the server, its clients, the
-//! keyspace.
-//! *Invariants:* an engine keeps no reference to its host beyond one run. Whatever a script does through its host
-//! belongs to one unit, that of the command that runs the script: it is replayed as one, and seen by others at once.
-//! *Counterpart in C Redis:* `script.c`, `script_lua.c`, `eval.c`.
+//! `Host` is the interface through which a script reaches the server, and `ScriptPermissions` limits what the script
+//! may do. `ScriptEngine` owns the Lua state. `sandbox`, `guards` and `api` build the script's environment, `entry` and
+//! `convert` pass arguments and results, and `cache` stores compiled scripts.
+//!
+//! Invariants: an engine holds no reference to its host after a run. Everything a script does through its host belongs
+//! to the execution unit of the command that started the script, so it is replayed atomically and becomes visible to
+//! other clients all at once.
+//!
+//! Counterpart in C Redis: `script.c`, `script_lua.c`, `eval.c`.
 
 mod api;
 pub mod cache;
@@ -34,7 +36,7 @@ pub use mlua::Function;
 use crate::call::Args;
 use crate::resp::ReplyBuf;
 
-/// Why a command is not even tried.
+/// Errors for commands from a script that are rejected before execution.
 pub mod refusal {
     pub const UNKNOWN: &str = "ERR Unknown Redis command called from script";
     pub const ARITY: &str = "ERR Wrong number of args calling Redis command from script";
@@ -42,44 +44,46 @@ pub mod refusal {
     pub const ALL: [&str; 3] = [UNKNOWN, ARITY, NOT_FOR_SCRIPTS];
 }
 
-/// What a script may do, as it or the command that runs it says.
+/// Restrictions on a script, derived from its flags and from the command that runs it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScriptPermissions {
-    /// Commands that write are refused (EVAL_RO, the flag `no-writes`).
+    /// Write commands are rejected (EVAL_RO, or the `no-writes` flag).
     pub read_only: bool,
-    /// Commands that take memory run even above `maxmemory` (the flag `allow-oom`).
+    /// Commands that allocate memory run even above `maxmemory` (the `allow-oom` flag).
     pub allow_oom: bool,
-    /// On a node of a cluster all its keys must be of one slot: it says something about itself, and not the flag
+    /// In cluster mode, all keys must hash to the same slot. Set if the script declares flags without
     /// `allow-cross-slot-keys`.
     pub single_slot: bool,
 }
 
-/// Whether a script that takes long goes on.
+/// The host's decision on whether a running script may continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Continue,
-    /// The engine ends the script with an error, as soon as it can.
+    /// The engine aborts the script with an error as soon as possible.
     Stop,
 }
 
-/// The server, as a script sees it.
+/// The server's interface to a running script.
 pub trait Host {
-    /// Runs a command. The reply is in the protocol of the buffer; a refusal is an error reply too. Commands may take
-    /// longer than instructions, so others may be answered here as well.
+    /// Executes a command and writes the reply, or the rejection error, in the buffer's protocol version. A command can
+    /// take much longer than a Lua instruction, so the host may also serve other clients here, as in `on_tick`.
     fn call(&mut self, args: Args<'_>, reply: &mut ReplyBuf) -> Verdict;
 
-    /// Many instructions have run: if that took longer than it should, others are answered for a moment.
+    /// Called periodically while a script runs. If the script has exceeded its time limit, the host briefly serves
+    /// other clients.
     fn on_tick(&mut self) -> Verdict;
 
-    /// `redis.log`: 0 is debug, 3 a warning.
+    /// Implements `redis.log`. `level` ranges from 0 (debug) to 3 (warning).
     fn log(&mut self, level: u8, words: Args<'_>);
 
-    /// Who hears of what the script writes from here on (`redis.set_repl`).
+    /// Sets where the script's subsequent writes are propagated (`redis.set_repl`).
     fn set_propagation(&mut self, aof: bool, replicas: bool);
 
-    /// Whether the caller may run this command (`redis.acl_check_cmd`); `None`: there is no such command.
+    /// Returns whether the calling user may run the command (`redis.acl_check_cmd`), or `None` if the command is
+    /// unknown.
     fn acl_allows(&mut self, args: Args<'_>) -> Option<bool>;
 
-    /// The script answers with this error, which no command has raised.
+    /// Records an error reply that was produced by the script itself and not by a command.
     fn record_error(&mut self, message: &[u8]);
 }

@@ -1,14 +1,16 @@
-//! Functions in Rust that a script calls as it calls those of C.
+//! Rust functions that behave like Lua C functions when a script calls them.
 //!
-//! *Duty:* [`function`] makes one: its errors are plain strings (or any value) with the position of the caller in
-//! front, and the number of its arguments has no limit of ours. [`Given`], the arguments; [`Fail`], the ways to fail.
-//! [`native`] does the like for a function in Lua.
-//! *Does not know:* what the functions do.
-//! *Invariants:* mlua raises an error of a Rust function as userdata, and a Lua function around it would lose the
-//! caller's position when a script tail-calls it; so a C closure stands between (`enter`), which owns nothing that
-//! must be dropped, because `lua_error` jumps over it. A value that Rust holds takes one of some 8,000 slots, and mlua
-//! panics when there is none left: many arguments arrive as one table.
-//! *Counterpart in C Redis:* `luaL_error`, `luaL_argerror`, `luaL_checklstring`, `luaL_checknumber` of `lauxlib.c`.
+//! `function` wraps a Rust closure. Its errors are plain strings prefixed with the caller's position, or arbitrary Lua
+//! values, and the wrapper can accept any number of arguments. `LuaArgs` holds the arguments and `CallError` describes
+//! a failure. `native` is the equivalent wrapper for a Lua function.
+//!
+//! mlua raises the error of a Rust function as userdata, and a wrapper written in Lua would lose the caller's position
+//! on a tail call. The wrapper is therefore a C closure (`enter`). Each value held by Rust uses one of about 8,000
+//! reference slots, and mlua panics when they run out, so long argument lists are passed as one table.
+//!
+//! Invariants: `enter` owns nothing that needs dropping, because `lua_error` longjmps over it.
+//!
+//! Counterpart in C Redis: `luaL_error`, `luaL_argerror`, `luaL_checklstring`, `luaL_checknumber` of `lauxlib.c`.
 #![allow(unsafe_code)]
 
 use std::os::raw::c_int;
@@ -16,22 +18,23 @@ use std::os::raw::c_int;
 use super::engine::spend;
 use mlua::{Function, IntoLua, IntoLuaMulti, Lua, MultiValue, Result, Table, Value, ffi};
 
-/// How many arguments arrive one by one. Functions of a fixed number of parameters ignore the rest, as in C.
+/// Maximum number of arguments that are passed individually. As in C, a function with fixed parameters ignores the
+/// rest.
 const MAX_DIRECT_ARGS: c_int = 250;
 
-/// Texts that are shorter all together take no time that is worth counting.
+/// String arguments up to this total size are not counted towards the timeout check.
 const MAX_UNCOUNTED_BYTES: usize = 1024;
 
-/// How a function failed.
+/// The error of a wrapped Rust function.
 #[derive(Debug)]
 pub enum CallError {
-    /// `luaL_error`: the position of the caller, and this.
+    /// Like `luaL_error`: a message that gets prefixed with the caller's position.
     Error(Vec<u8>),
-    /// `luaL_argerror`: which argument, and what is wrong with it.
+    /// Like `luaL_argerror`: the argument's index and a message.
     Argument(usize, Vec<u8>),
-    /// `lua_error`: any value, as it is.
+    /// Like `lua_error`: a value that is raised unchanged.
     Raise(Value),
-    /// The engine failed.
+    /// An error from mlua.
     Engine(mlua::Error),
 }
 
@@ -41,17 +44,17 @@ impl From<mlua::Error> for CallError {
     }
 }
 
-/// Shorthand for [`Fail::Error`].
+/// Shorthand for `Err(CallError::Error(..))`.
 pub fn fail<T>(message: impl Into<Vec<u8>>) -> std::result::Result<T, CallError> {
     Err(CallError::Error(message.into()))
 }
 
-/// Shorthand for [`Fail::Argument`].
+/// Shorthand for `Err(CallError::Argument(..))`.
 pub fn bad_argument<T>(at: usize, message: impl Into<Vec<u8>>) -> std::result::Result<T, CallError> {
     Err(CallError::Argument(at, message.into()))
 }
 
-/// The type of a value, as Lua calls it.
+/// Returns the Lua name of a value's type.
 pub fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Nil => "nil",
@@ -65,7 +68,7 @@ pub fn type_name(value: &Value) -> &'static str {
     }
 }
 
-/// What a function was called with. Arguments count from 1.
+/// The arguments of a call from Lua, indexed from 1.
 pub struct LuaArgs<'a> {
     pub lua: &'a Lua,
     upvalue: Value,
@@ -83,12 +86,12 @@ impl LuaArgs<'_> {
         self.len == 0
     }
 
-    /// The value that was bound to the function when it was made.
+    /// Returns the value that was bound to the function when it was created.
     pub fn upvalue(&self) -> &Value {
         &self.upvalue
     }
 
-    /// An argument, nil when there is none.
+    /// Returns argument `at`, or nil if it is missing.
     pub fn get(&self, at: usize) -> Result<Value> {
         match &self.packed {
             Some(table) => table.raw_get(at),
@@ -96,13 +99,13 @@ impl LuaArgs<'_> {
         }
     }
 
-    /// `luaL_typerror`.
+    /// Returns a type error for argument `at`, like `luaL_typerror`.
     pub fn wrong_type<T>(&self, at: usize, expected: &str) -> std::result::Result<T, CallError> {
         let got = if at > self.len { "no value" } else { type_name(&self.get(at)?) };
         bad_argument(at, format!("{expected} expected, got {got}"))
     }
 
-    /// A number, or a string that spells one.
+    /// Returns argument `at` as a number, converting a numeric string.
     pub fn number(&self, at: usize) -> std::result::Result<f64, CallError> {
         match self.get(at)? {
             Value::Integer(i) => Ok(i as f64),
@@ -115,12 +118,12 @@ impl LuaArgs<'_> {
         }
     }
 
-    /// A number without its fraction, as C converts it.
+    /// Returns argument `at` truncated to an integer, as a C cast does.
     pub fn integer(&self, at: usize) -> std::result::Result<i64, CallError> {
         self.number(at).map(truncate)
     }
 
-    /// A string, or a number as Lua prints it.
+    /// Returns argument `at` as a string, converting a number with Lua's formatting.
     pub fn string(&self, at: usize) -> std::result::Result<mlua::String, CallError> {
         match self.get(at)? {
             Value::String(s) => Ok(s),
@@ -133,25 +136,25 @@ impl LuaArgs<'_> {
     }
 }
 
-/// A double as `(long long)d` on x86-64.
+/// Converts a double like `(long long)d` on x86-64.
 pub fn truncate(value: f64) -> i64 {
     const LIMIT: f64 = 9_223_372_036_854_775_808.0;
     if (-LIMIT..LIMIT).contains(&value) { value as i64 } else { i64::MIN }
 }
 
-/// What a function may be given.
+/// How many arguments a wrapped function accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArgCount {
-    /// A few arguments.
+    /// Up to `MAX_DIRECT_ARGS` arguments. Further arguments are dropped.
     Few,
-    /// As many as the caller has.
+    /// Any number of arguments, passed in a table.
     Many,
 }
 
-/// The outcome of a function.
+/// The result of a wrapped Rust function.
 pub type CallResult = std::result::Result<MultiValue, CallError>;
 
-/// A function of Lua that runs `body`. `own` is bound to it, and lives as long as Lua knows the function.
+/// Creates a Lua function that runs `body`. `upvalue` is bound to the function and lives as long as it does.
 pub fn function<F>(lua: &Lua, arg_count: ArgCount, upvalue: impl IntoLua, body: F) -> Result<Function>
 where
     F: Fn(&LuaArgs<'_>) -> CallResult + 'static,
@@ -180,11 +183,12 @@ where
         }
     })?;
     let many = arg_count == ArgCount::Many;
-    // SAFETY: the closure gets its three values on the stack, and leaves one, the C closure that binds them.
+    // SAFETY: the three values on the stack become the upvalues of the C closure, which is the only value left.
     unsafe { lua.exec_raw((inner, upvalue, many), |state| ffi::lua_pushcclosure(state, enter, 3)) }
 }
 
-/// The value to raise. Level 0 is the Rust function, 1 the C closure around it, 2 who called it.
+/// Builds the Lua value to raise. Stack level 0 is the Rust function, 1 is the C closure around it, and 2 is its
+/// caller.
 fn error_value(lua: &Lua, fail: CallError) -> Result<Value> {
     let text = match fail {
         CallError::Raise(value) => return Ok(value),
@@ -200,7 +204,7 @@ fn error_value(lua: &Lua, fail: CallError) -> Result<Value> {
     Ok(Value::String(lua.create_string(text)?))
 }
 
-/// `luaL_where`: the file and line of the function at this level, or nothing.
+/// Like `luaL_where`: returns the source and line of the function at `level`, or an empty string.
 pub fn position(lua: &Lua, level: usize) -> String {
     let found = lua.inspect_stack(level, |debug| {
         let line = debug.current_line().filter(|line| *line > 0)?;
@@ -209,7 +213,7 @@ pub fn position(lua: &Lua, level: usize) -> String {
     found.flatten().unwrap_or_default()
 }
 
-/// Which argument is bad, up to the bracket before the reason.
+/// Returns the start of a "bad argument" message, up to the parenthesis before the reason.
 fn bad_argument_prefix(lua: &Lua, at: usize) -> String {
     let (name, method) = lua
         .inspect_stack(1, |debug| {
@@ -225,14 +229,14 @@ fn bad_argument_prefix(lua: &Lua, at: usize) -> String {
     }
 }
 
-/// Calls the function of the first upvalue; raises what it says is an error.
+/// Calls the function in the first upvalue. If that returns false, raises its second result as an error.
 ///
 /// # Safety
-/// For Lua alone to call, as a closure with three upvalues: a function, the value bound to it, and whether the
-/// arguments go into a table.
+/// Must only be called by Lua, as a closure with three upvalues: the function, the value bound to it, and whether to
+/// pack the arguments into a table.
 unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: a C function has 20 slots of stack beside its arguments, and no more than three are taken. Nothing here
-    // has a destructor, so an error may jump over this frame.
+    // SAFETY: a C function has 20 stack slots in addition to its arguments, and at most three are used. Nothing here
+    // has a destructor, so an error may longjmp over this frame.
     unsafe {
         if ffi::lua_toboolean(state, ffi::lua_upvalueindex(3)) != 0 {
             pack(state);
@@ -252,19 +256,19 @@ unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
-/// A function that calls `inner` with its arguments. `inner` returns `false` and the results, or the number of an
-/// argument and what is wrong with it.
+/// Wraps the Lua function `inner` in a C function. `inner` returns either `false` followed by the results, or the index
+/// of a bad argument and an error message.
 pub fn native(lua: &Lua, inner: Function) -> Result<Function> {
-    // SAFETY: `inner` is the one value on the stack; the closure takes it and leaves itself.
+    // SAFETY: `inner` is the only value on the stack. It becomes the upvalue of the C closure, which replaces it.
     unsafe { lua.exec_raw(inner, |state| ffi::lua_pushcclosure(state, call_inner, 1)) }
 }
 
-/// Puts the arguments into a table, and their number behind it.
+/// Replaces the arguments with a table that holds them, followed by their count.
 ///
 /// # Safety
-/// For a function in C that has its arguments and nothing else on the stack.
+/// Must only be called from a Lua C function whose stack holds only its arguments.
 unsafe fn pack(state: *mut ffi::lua_State) {
-    // SAFETY: a C function has 20 slots of stack beside its arguments, and no more than two are taken.
+    // SAFETY: a C function has 20 stack slots in addition to its arguments, and at most two are used.
     unsafe {
         let arg_count = ffi::lua_gettop(state);
         ffi::lua_createtable(state, arg_count, 0);
@@ -276,13 +280,13 @@ unsafe fn pack(state: *mut ffi::lua_State) {
     }
 }
 
-/// The function in C of [`native`].
+/// The C function behind `native`.
 ///
 /// # Safety
-/// For Lua alone to call, as a closure with one upvalue: the function to call.
+/// Must only be called by Lua, as a closure with one upvalue: the function to call.
 unsafe extern "C-unwind" fn call_inner(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: Lua calls this with its own state and with room for LUA_MINSTACK values. All values here are plain, so
-    // an error of the callee, and `lua_error`, may jump over this frame.
+    // SAFETY: Lua calls this with a valid state and `LUA_MINSTACK` free slots. Nothing here has a destructor, so an
+    // error from the callee or from `lua_error` may longjmp over this frame.
     unsafe {
         ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
         ffi::lua_insert(state, 1);
@@ -295,10 +299,10 @@ unsafe extern "C-unwind" fn call_inner(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
-/// The key and the value after `key` in a table; nil is before the first. None after the last.
+/// Returns the entry after `key` in a table, or `None` after the last entry. A nil `key` returns the first entry.
 pub fn next(lua: &Lua, table: &Table, key: &Value) -> Result<Option<(Value, Value)>> {
-    // SAFETY: the closure finds the table and the key, and leaves the next pair or nothing. `exec_raw` catches the
-    // error of a key that is not in the table.
+    // SAFETY: the closure receives the table and key, and leaves the next pair or nothing. `exec_raw` catches the error
+    // for a key that is not in the table.
     let (key, value): (Value, Value) = unsafe {
         lua.exec_raw((table, key), |state| {
             ffi::lua_next(state, 1);
@@ -308,17 +312,18 @@ pub fn next(lua: &Lua, table: &Table, key: &Value) -> Result<Option<(Value, Valu
     Ok(Some((key, value)).filter(|(key, _)| !key.is_nil()))
 }
 
-/// `unpack`: that of Lua 5.1.5 counts the results in an `int`, and does not see that it overflows.
+/// Creates a replacement for `unpack`. The version in Lua 5.1.5 counts its results in an `int` and does not detect
+/// overflow.
 pub fn unpack(lua: &Lua) -> Result<Function> {
-    // SAFETY: the function is one for Lua to call.
+    // SAFETY: `unpack_table` is a valid Lua C function.
     unsafe { lua.create_c_function(unpack_table) }
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn unpack_table(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the results are pushed after `lua_checkstack` made room for them. Nothing here has a destructor, so an
-    // error may jump over this frame.
+    // SAFETY: the results are pushed after `lua_checkstack` has reserved space. Nothing here has a destructor, so an
+    // error may longjmp over this frame.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
         let first = ffi::luaL_optinteger(state, 2, 1) as c_int;

@@ -1,11 +1,13 @@
-//! What functions in C need that scripts call: arguments, texts, errors, and a look at the time.
+//! Building blocks for raw Lua C functions: arguments, string buffers, errors and timeout checks.
 //!
-//! *Duty:* [`closure`] makes one; [`Steps`] counts what it does, across calls, and looks up after so many; [`Text`] is
-//! what it writes. Also when Lua's hook looks up beside its count. *Does not know:* what looking up does; that is a
-//! function of Lua that [`begin`] is given.
-//! *Invariants:* errors of Lua jump over functions in C: between a call into Lua that can raise one and its caller there
-//! is never a value to drop. Buffers are therefore Lua's. Such a function costs a tenth of one that mlua makes.
-//! *Counterpart in C Redis:* `deps/lua/src/lauxlib.c`.
+//! A raw C function costs about a tenth of one created by mlua. `closure` creates one, `StepBudget` counts its work
+//! across calls and triggers the timeout check, and `LuaBuffer` collects its output. The timeout check is the Lua
+//! function passed to `init`. This module also makes the instruction hook fire after each GC cycle.
+//!
+//! Invariants: Lua errors longjmp over C functions, so no value that needs dropping may be alive across a Lua call that
+//! can raise an error. Buffers are therefore owned by Lua.
+//!
+//! Counterpart in C Redis: `deps/lua/src/lauxlib.c`.
 
 #![allow(unsafe_code)]
 
@@ -16,27 +18,29 @@ use mlua::{AnyUserData, Function, Lua, Table, Value, ffi};
 
 use crate::base::copy;
 
-/// Steps between two looks at the time: some 5 ms.
+/// Steps between two timeout checks, about 5 ms of work.
 const STEPS_PER_CHECK: usize = 2_000_000;
-/// How many bytes are copied or compared in the time of a step.
+/// Bytes that can be copied or compared in the time of one step.
 pub const BYTES_PER_STEP: usize = 16;
 
-/// Where the registry has what [`closure`] binds.
+/// Registry keys of the two upvalues that `closure` binds to every function.
 const COUNTER: &str = "steps";
 const TIMEOUT_CHECK: &str = "look up";
 
-/// Once in each state, before the first [`closure`]. `look_up` raises an error when the script is to end.
+/// Prepares a Lua state. Must be called once, before the first `closure`. `timeout_check` raises an error if the script
+/// must be aborted.
 pub fn init(lua: &Lua, timeout_check: Function) -> mlua::Result<()> {
     lua.set_named_registry_value(COUNTER, new_userdata(lua, STEPS_PER_CHECK)?)?;
     lua.set_named_registry_value(TIMEOUT_CHECK, timeout_check)
 }
 
-/// A list of texts.
+/// Pushes a table that contains `strings` as a list.
 ///
 /// # Safety
-/// For functions that Lua calls; errors jump over them. `texts` needs no dropping.
+/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so neither `strings` nor the
+/// caller's locals may need dropping.
 pub unsafe fn push_list<'a>(state: *mut ffi::lua_State, strings: impl ExactSizeIterator<Item = &'a [u8]>) {
-    // SAFETY: the table and one text at a time are on the stack, and then the table alone.
+    // SAFETY: the stack holds the table and one string at a time, and only the table at the end.
     unsafe {
         ffi::lua_createtable(state, c_int::try_from(strings.len()).unwrap_or(0), 0);
         for (index, text) in strings.enumerate() {
@@ -46,19 +50,20 @@ pub unsafe fn push_list<'a>(state: *mut ffi::lua_State, strings: impl ExactSizeI
     }
 }
 
-/// Plain data in a block of Lua's.
+/// Copies plain data into a new Lua userdata.
 pub fn new_userdata<T: Copy>(lua: &Lua, data: T) -> mlua::Result<AnyUserData> {
     const { assert!(align_of::<T>() <= 8) };
-    // SAFETY: the block has this size, and Lua aligns for all plain types.
+    // SAFETY: the userdata has the size of `T`, and Lua aligns it for all primitive types.
     unsafe { lua.exec_raw((), |state| ffi::lua_newuserdata(state, size_of::<T>()).cast::<T>().write(data)) }
 }
 
-/// Lends the data of a [`block`] of this type.
+/// Calls `f` with the data of a userdata created by `new_userdata`.
 ///
 /// # Safety
-/// It is one.
+/// The userdata must have been created by `new_userdata` with the same `T`.
 pub unsafe fn with_userdata<T: Copy, R>(userdata: &AnyUserData, f: impl FnOnce(&mut T) -> R) -> R {
-    // SAFETY: a block does not move, and lives as long as this value. A copy is lent, so `act` may do what it likes.
+    // SAFETY: a userdata does not move and lives as long as this handle. `f` works on a copy, so it cannot alias the
+    // original.
     unsafe {
         let data_ptr = userdata.to_pointer().cast::<T>().cast_mut();
         let mut data = data_ptr.read();
@@ -68,24 +73,24 @@ pub unsafe fn with_userdata<T: Copy, R>(userdata: &AnyUserData, f: impl FnOnce(&
     }
 }
 
-/// A function in C. `own` is its third upvalue; the first two are for [`Steps`].
+/// Creates a Lua C closure. `upvalue` becomes its third upvalue; the first two are used by `StepBudget`.
 ///
 /// # Safety
-/// `function` expects an `own` like this one.
+/// `upvalue` must have the type that `function` expects.
 pub unsafe fn closure(lua: &Lua, function: ffi::lua_CFunction, upvalue: Value) -> mlua::Result<Function> {
     let counter: AnyUserData = lua.named_registry_value(COUNTER)?;
     let timeout_check: Function = lua.named_registry_value(TIMEOUT_CHECK)?;
-    // SAFETY: the closure takes the three values from the stack.
+    // SAFETY: the C closure consumes the three values on the stack.
     unsafe { lua.exec_raw((counter, timeout_check, upvalue), |state| ffi::lua_pushcclosure(state, function, 3)) }
 }
 
-/// A function in C, and its name.
+/// Name and implementation of a Lua C function.
 pub type CFunctionEntry = (&'static str, ffi::lua_CFunction);
 
-/// Puts a [`closure`] of each into a table.
+/// Adds a `closure` for each entry to `table`.
 ///
 /// # Safety
-/// All expect an `own` like this one.
+/// `upvalue` must have the type that every function expects.
 pub unsafe fn register_functions(
     lua: &Lua,
     table: &Table,
@@ -93,14 +98,14 @@ pub unsafe fn register_functions(
     upvalue: &Value,
 ) -> mlua::Result<()> {
     for (name, function) in entries {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by this function's safety contract.
         table.raw_set(*name, unsafe { closure(lua, *function, upvalue.clone())? })?;
     }
     Ok(())
 }
 
-/// Lets the hook of this state look up at the end of each cycle of the collector, beside its count of instructions:
-/// few instructions can join or copy texts for minutes, but not without leaving some to collect.
+/// Makes the instruction hook also fire at the end of each GC cycle. A few instructions can concatenate or copy strings
+/// for minutes, but not without producing garbage.
 pub fn hook_gc_cycles(lua: &Lua) -> mlua::Result<()> {
     // SAFETY: the closure leaves nothing on the stack.
     unsafe {
@@ -114,12 +119,13 @@ pub fn hook_gc_cycles(lua: &Lua) -> mlua::Result<()> {
     }
 }
 
-/// Lets the collector find something that nobody uses. Takes its metatable from the stack.
+/// Creates an unreferenced userdata whose finalizer runs in the next GC cycle. Pops its metatable from the stack.
 ///
 /// # Safety
-/// For functions that Lua calls; errors jump over them.
+/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
+/// values that need dropping.
 unsafe fn create_gc_sentinel(state: *mut ffi::lua_State) {
-    // SAFETY: the value has its metatable before it leaves the stack.
+    // SAFETY: the metatable is set before the userdata is popped.
     unsafe {
         ffi::lua_newuserdata(state, 0);
         ffi::lua_insert(state, -2);
@@ -128,10 +134,13 @@ unsafe fn create_gc_sentinel(state: *mut ffi::lua_State) {
     }
 }
 
+/// Finalizer that creates the next GC sentinel and schedules the hook. Hooks are disabled inside a finalizer, so the
+/// hook fires right after it.
+///
 /// # Safety
-/// For Lua's collector to call, as the closure of `hook_gc_cycles`. Hooks do not run in it, but right after it.
+/// Must only be called by Lua's collector, as the closure created by `hook_gc_cycles`.
 unsafe extern "C-unwind" fn on_gc_cycle(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the hook stays what it is, only sooner.
+    // SAFETY: the hook function is unchanged; only its instruction count is lowered.
     unsafe {
         ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
         create_gc_sentinel(state);
@@ -140,22 +149,23 @@ unsafe extern "C-unwind" fn on_gc_cycle(state: *mut ffi::lua_State) -> c_int {
     0
 }
 
-/// Lets the hook run after so many instructions.
+/// Makes the hook fire after `count` instructions.
 ///
 /// # Safety
-/// The state is one that runs.
+/// `state` must be a running Lua thread.
 unsafe fn set_hook_count(state: *mut ffi::lua_State, count: c_int) {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe { ffi::lua_sethook(state, ffi::lua_gethook(state), ffi::lua_gethookmask(state), count) };
 }
 
-/// The same for the state that runs now.
+/// Makes the hook of the current Lua thread fire after the given number of instructions.
 pub fn schedule_hook(lua: &Lua, instructions: u32) -> mlua::Result<()> {
     // SAFETY: nothing is left on the stack.
     unsafe { lua.exec_raw((), |state| set_hook_count(state, instructions as c_int)) }
 }
 
-/// What is left until the next look. It lies in the first upvalue of each function; the second is what looks up.
+/// The number of work steps left until the next timeout check. The counter is the first upvalue of each function, and
+/// the check function is the second.
 #[derive(Clone, Copy)]
 pub struct StepBudget {
     state: *mut ffi::lua_State,
@@ -164,16 +174,17 @@ pub struct StepBudget {
 
 impl StepBudget {
     /// # Safety
-    /// For functions of [`closure`], while they run.
+    /// Must only be called from a running function created by `closure`, and the result is only valid during that call.
     pub unsafe fn of(state: *mut ffi::lua_State) -> StepBudget {
-        // SAFETY: `closure` has put it there.
+        // SAFETY: `closure` stored the counter in this upvalue.
         StepBudget { state, left: unsafe { ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast() } }
     }
 
-    /// `false`: the script is to end, and the error to raise is on the stack.
+    /// Charges `steps` and runs the timeout check if the budget is used up. Returns false if the script must be
+    /// aborted; the error to raise is then on the stack.
     #[inline]
     pub fn spend(self, steps: usize) -> bool {
-        // SAFETY: as `of` was promised.
+        // SAFETY: the counter is valid by the safety contract of `of`.
         unsafe {
             if steps < *self.left {
                 *self.left -= steps;
@@ -184,21 +195,21 @@ impl StepBudget {
         self.check_timeout()
     }
 
-    /// Looks up at once; the answer is as for `spend`.
+    /// Runs the timeout check immediately. The return value is the same as for `spend`.
     #[cold]
     pub fn check_timeout(self) -> bool {
-        // SAFETY: as `of` was promised. What looks up is called protected, in the one place of the stack that callers
-        // leave.
+        // SAFETY: the upvalue is valid by the safety contract of `of`. The check runs in protected mode and uses the
+        // one stack slot that callers keep free.
         unsafe {
             ffi::lua_pushvalue(self.state, ffi::lua_upvalueindex(2));
             ffi::lua_pcall(self.state, 0, 0, 0) == 0
         }
     }
 
-    /// The same, where an error may be raised: nothing of the caller waits to be dropped.
+    /// Like `spend`, but raises the Lua error if the script must be aborted.
     ///
     /// # Safety
-    /// An error of Lua may jump over the caller.
+    /// A Lua error may longjmp over the caller, so the caller must not hold values that need dropping.
     #[inline]
     pub unsafe fn spend_or_raise(self, steps: usize) {
         if !self.spend(steps) {
@@ -208,16 +219,16 @@ impl StepBudget {
     }
 }
 
-/// How long a text may be that needs no memory of Lua's.
+/// Capacity of the inline storage of a `LuaBuffer`.
 const INLINE_CAPACITY: usize = 512;
-/// What is copied between two looks.
+/// Maximum bytes to copy between two charges to the step budget.
 pub const COPY_CHUNK_LEN: usize = 8 * 1024 * 1024;
 
-/// A text in the making. A long one lies in a block of Lua's, which is freed by its collector.
+/// A string builder. Short contents are stored inline, and longer contents in a userdata that Lua's collector frees.
 pub struct LuaBuffer {
     pub state: *mut ffi::lua_State,
     pub steps: StepBudget,
-    /// The place on the stack of the block.
+    /// Stack index of the userdata.
     slot: c_int,
     heap: *mut u8,
     capacity: usize,
@@ -225,11 +236,11 @@ pub struct LuaBuffer {
     inline: [MaybeUninit<u8>; INLINE_CAPACITY],
 }
 
-/// Each function here is for callers that errors of Lua may jump over.
+/// The unsafe methods may raise a Lua error (longjmp), so callers must not hold values that need dropping.
 impl LuaBuffer {
-    /// Takes the next place on the stack.
+    /// Creates an empty buffer, which occupies the next stack slot.
     pub unsafe fn new(state: *mut ffi::lua_State) -> LuaBuffer {
-        // SAFETY: callers are functions of `closure`, and have a free place on the stack.
+        // SAFETY: the caller is a function created by `closure` and has a free stack slot.
         let (slot, steps) = unsafe {
             ffi::lua_pushnil(state);
             (ffi::lua_gettop(state), StepBudget::of(state))
@@ -249,7 +260,7 @@ impl LuaBuffer {
         if self.heap.is_null() { self.inline.as_mut_ptr().cast() } else { self.heap }
     }
 
-    /// Makes room for so many bytes more.
+    /// Reserves space for `additional` more bytes.
     #[inline]
     pub unsafe fn reserve(&mut self, additional: usize) {
         if additional <= self.capacity - self.len {
@@ -257,7 +268,7 @@ impl LuaBuffer {
         }
         let needed = self.len.saturating_add(additional);
         let capacity = needed.max(self.capacity.saturating_mul(2));
-        // SAFETY: the old block stays on the stack until its bytes are in the new one.
+        // SAFETY: the old userdata stays on the stack until its bytes are copied to the new one.
         unsafe {
             let heap = ffi::lua_newuserdata(self.state, capacity).cast::<u8>();
             std::ptr::copy_nonoverlapping(self.bytes(), heap, self.len);
@@ -266,54 +277,57 @@ impl LuaBuffer {
         }
     }
 
-    /// `bytes` may be those of a value of Lua's, but not of this text.
+    /// Appends `bytes`, which may point into a Lua value but not into this buffer.
     #[inline]
     pub unsafe fn push(&mut self, bytes: &[u8]) {
-        // SAFETY: there is room, and the two do not overlap.
+        // SAFETY: space has been reserved, and source and destination do not overlap.
         unsafe {
             self.reserve(bytes.len());
             copy::short(bytes, self.bytes().add(self.len));
         }
         self.len += bytes.len();
         if bytes.len() > BYTES_PER_STEP {
-            // SAFETY: as the caller promises.
+            // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
             unsafe { self.steps.spend_or_raise(bytes.len() / BYTES_PER_STEP) };
         }
     }
 
-    /// Leaves what has been written so far on the stack, as a string.
+    /// Pushes the current contents onto the Lua stack as a string.
     pub unsafe fn push_copy(&mut self) {
-        // SAFETY: so many bytes have been written.
+        // SAFETY: the first `len` bytes are initialized.
         unsafe { ffi::lua_pushlstring(self.state, self.bytes().cast::<c_char>(), self.len) };
     }
 
-    /// Leaves the text on the stack as a string.
+    /// Consumes the buffer and pushes its contents onto the Lua stack as a string.
     pub unsafe fn finish(mut self) {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
         unsafe { self.push_copy() };
     }
 }
 
-/// An argument that is a string, or a number that becomes one.
+/// Returns argument `at` as a string, converting a number in place. Raises an error for other types.
 ///
 /// # Safety
-/// An error of Lua may jump over the caller; the value stays on the stack for as long as the bytes are used.
+/// A Lua error may longjmp over the caller, so the caller must not hold values that need dropping. The value must stay
+/// on the stack while the bytes are in use.
 pub unsafe fn string<'a>(state: *mut ffi::lua_State, at: c_int) -> &'a [u8] {
     let mut len = 0;
-    // SAFETY: Lua gives the bytes and their number.
+    // SAFETY: Lua returns a valid pointer and length.
     unsafe {
         let bytes = ffi::luaL_checklstring(state, at, &mut len);
         std::slice::from_raw_parts(bytes.cast(), len)
     }
 }
 
-/// An argument that is a number, or a string that spells one: that may be long.
+/// Returns argument `at` as a number. A numeric string is converted and charged to the step budget, because it may be
+/// long.
 ///
 /// # Safety
-/// For functions of [`closure`]; errors jump over them.
+/// Must only be called from a function created by `closure`. A Lua error may longjmp over the caller, so the caller
+/// must not hold values that need dropping.
 #[inline(always)]
 pub unsafe fn number(state: *mut ffi::lua_State, at: c_int) -> f64 {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe {
         if ffi::lua_type(state, at) == ffi::LUA_TNUMBER {
             ffi::lua_tonumber(state, at)
@@ -324,10 +338,10 @@ pub unsafe fn number(state: *mut ffi::lua_State, at: c_int) -> f64 {
 }
 
 /// # Safety
-/// As for [`number`].
+/// Same requirements as `number`.
 #[cold]
 unsafe fn number_from_string(state: *mut ffi::lua_State, at: c_int) -> f64 {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe {
         StepBudget::of(state).spend_or_raise(bytes_at(state, at).len());
         ffi::luaL_checknumber(state, at)
@@ -335,31 +349,33 @@ unsafe fn number_from_string(state: *mut ffi::lua_State, at: c_int) -> f64 {
 }
 
 /// # Safety
-/// For functions that Lua calls; errors jump over them.
+/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
+/// values that need dropping.
 pub unsafe fn push_string(state: *mut ffi::lua_State, bytes: &[u8]) {
     // SAFETY: Lua copies the bytes.
     unsafe { ffi::lua_pushlstring(state, bytes.as_ptr().cast(), bytes.len()) };
 }
 
-/// The bytes of a string on the stack.
+/// Returns the bytes of the string at stack index `at`.
 ///
 /// # Safety
-/// There is a string or a number, and it stays there for as long as the bytes are used.
+/// The value must be a string or number, and must stay on the stack while the bytes are in use.
 pub unsafe fn bytes_at<'a>(state: *mut ffi::lua_State, at: c_int) -> &'a [u8] {
     let mut len = 0;
-    // SAFETY: Lua gives the bytes and their number; nothing for what is no string.
+    // SAFETY: Lua returns a valid pointer and length, or null for a value that is not a string.
     unsafe {
         let bytes = ffi::lua_tolstring(state, at, &mut len);
         if bytes.is_null() { &[] } else { std::slice::from_raw_parts(bytes.cast(), len) }
     }
 }
 
-/// `luaL_error`.
+/// Raises `message`, prefixed with the caller's position, like `luaL_error`.
 ///
 /// # Safety
-/// For functions that Lua calls; the error jumps over them.
+/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
+/// values that need dropping.
 pub unsafe fn raise_error(state: *mut ffi::lua_State, message: &[u8]) -> c_int {
-    // SAFETY: the two texts are on the stack when they are joined.
+    // SAFETY: both strings are on the stack when they are concatenated.
     unsafe {
         ffi::luaL_where(state, 1);
         ffi::lua_pushlstring(state, message.as_ptr().cast(), message.len());

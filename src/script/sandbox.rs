@@ -1,14 +1,16 @@
-//! A new Lua state, and what scripts find in it.
+//! Creation of a sandboxed Lua state.
 //!
-//! *Duty:* open the standard libraries that scripts may have, and run `sandbox.lua`, which takes out what reaches
-//! outside and hides the rest behind tables that nobody can change. *Does not know:* hosts, runs.
-//! *Invariants:* only text is ever compiled; no function leads to the table of globals itself, to the metatable of
-//! strings, or to the tables behind the libraries, so nothing that one script does is there for the next.
-//! *Counterpart in C Redis:* `luaLoadLibraries`, `luaSetErrorMetatable`, `luaSetTableProtectionRecursively`.
+//! Opens the permitted standard libraries and runs `sandbox.lua`, which removes functions that reach outside the
+//! sandbox and makes the rest read-only.
 //!
-//! 7.0.15 has a Lua of its own, whose tables can be made read-only. Here the Lua is the common one, so each library is
-//! an empty table with a metatable before it: reads fall through, assignments are refused. `pairs`, `next`, `rawget`,
-//! `rawset` and `setmetatable` know these tables (`guards.rs`).
+//! Redis 7.0.15 patches Lua to support read-only tables. Redstart uses stock Lua, so each library is an empty proxy
+//! table whose metatable forwards reads and rejects assignments. `pairs`, `next`, `rawget`, `rawset` and `setmetatable`
+//! are aware of these proxies (`guards.rs`).
+//!
+//! Invariants: only source code is compiled, never bytecode. Scripts cannot reach the real globals table, the string
+//! metatable or the tables behind the proxies, so one script cannot affect the next.
+//!
+//! Counterpart in C Redis: `luaLoadLibraries`, `luaSetErrorMetatable`, `luaSetTableProtectionRecursively`.
 
 use mlua::{Function, Lua, LuaOptions, StdLib, Table};
 
@@ -16,30 +18,30 @@ use super::engine::tick;
 use super::memory::AllocatorGuard;
 use super::{api, guards, libs, raw, standard};
 
-/// The name of `sandbox.lua` as Lua sees it.
+/// Chunk name of `sandbox.lua`.
 pub const SOURCE: &str = "=sandbox";
 
-/// What the sandbox consists of, for whoever runs scripts in it.
+/// A sandboxed Lua state and the handles needed to run scripts in it.
 pub struct Sandbox {
-    /// Before the state, as it is to go first.
+    /// Declared before `lua` so that it is dropped first.
     _allocator: AllocatorGuard,
     pub lua: Lua,
-    /// The table of globals itself, which scripts cannot reach.
+    /// The real globals table, which scripts cannot reach.
     pub globals: Table,
-    /// Runs a function without arguments: `true` and its result, or `false` and the error as a table.
+    /// Calls a function without arguments. Returns `true` and its result, or `false` and an error table.
     pub run: Function,
-    /// Makes a table of an error, with the place where it came about.
+    /// Error handler that converts an error to a table and adds its source location.
     pub handler: Function,
-    /// The table `redis` itself.
+    /// The real `redis` table, not its read-only proxy.
     pub redis: Table,
-    /// Makes the table to show in place of one that nobody may change.
+    /// Creates a read-only proxy for a table.
     pub protect: Function,
 }
 
 pub fn new(version: (&str, u32), seed: u32, deprecated: bool) -> mlua::Result<Sandbox> {
     let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
-    // With `false` mlua would put a `pcall` of its own in place of Lua's, which ends the process where Lua's raises an
-    // error: when calls are nested as deep as C allows.
+    // With `false`, mlua would install its own `pcall`, which aborts the process at the C call nesting limit instead of
+    // raising an error.
     let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(true))?;
     let allocator = AllocatorGuard::install(&lua)?;
     let globals = lua.globals();
@@ -57,7 +59,7 @@ pub fn new(version: (&str, u32), seed: u32, deprecated: bool) -> mlua::Result<Sa
     Ok(Sandbox { _allocator: allocator, lua, globals, run, handler, redis, protect })
 }
 
-/// The libraries in Rust, by the name under which scripts find them.
+/// Returns a table of the libraries implemented in Rust, keyed by their global names.
 fn libs(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("cjson", libs::cjson::open(lua)?)?;

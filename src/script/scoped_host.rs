@@ -1,13 +1,13 @@
-//! [`Lent`]: the host of the run that goes on, where the functions of a Lua state find it.
+//! `ScopedHost`: a pointer to the host that is valid for the duration of one run.
 //!
-//! *Duty:* hold a borrow that ends with the run, in a place that lives as long as the Lua state.
-//! *Does not know:* Lua, what a host can do. *Invariants:* there is a host exactly while [`Lent::lend`]'s closure runs;
-//! it is reached through `&mut Lent` only, so nobody reaches it twice at once.
-//! *Counterpart in C Redis:* the `scriptRunCtx` in the registry of the Lua state.
+//! The Rust functions of a Lua state outlive each run, because recreating them would cost more than most scripts. They
+//! therefore cannot capture a borrow of the server, and read this pointer instead. This file is the only place where
+//! the borrow's lifetime is erased.
 //!
-//! Functions of a Lua state outlive each run (to make them for each run would cost more than most scripts), so they
-//! cannot capture a borrow of the server. This file is the one place where the compiler is told less than it could
-//! know.
+//! Invariants: the pointer is set only while the closure passed to `ScopedHost::scope` runs. Access requires
+//! `&mut ScopedHost`, so the host is never aliased.
+//!
+//! Counterpart in C Redis: the `scriptRunCtx` in the registry of the Lua state.
 
 #![allow(unsafe_code)]
 
@@ -20,7 +20,7 @@ pub struct ScopedHost {
     host: Option<NonNull<dyn Host>>,
 }
 
-/// Takes the host back, however the run ends. `reach` finds the place in which it was put.
+/// Guard that clears the host pointer when the run ends, including on unwind.
 struct ClearOnDrop<F: Fn(Option<NonNull<dyn Host>>)>(F);
 
 impl<F: Fn(Option<NonNull<dyn Host>>)> Drop for ClearOnDrop<F> {
@@ -30,11 +30,11 @@ impl<F: Fn(Option<NonNull<dyn Host>>)> Drop for ClearOnDrop<F> {
 }
 
 impl ScopedHost {
-    /// Runs `run` while the host is in the place that `put` fills.
+    /// Calls `run` with a pointer to `host` stored through `install`, and clears the pointer afterwards.
     pub fn scope<R>(host: &mut dyn Host, install: impl Fn(ScopedHost), run: impl FnOnce() -> R) -> R {
         let host: NonNull<dyn Host + '_> = NonNull::from(host);
-        // SAFETY: only the lifetime changes. The pointer is used through `Lent::with` alone, and is taken out of its
-        // place before this function, which borrows the host mutably, returns or unwinds.
+        // SAFETY: only the lifetime changes. The pointer is only used through `ScopedHost::with`, and is cleared before
+        // this function, which borrows the host mutably, returns or unwinds.
         let host: NonNull<dyn Host + 'static> = unsafe { std::mem::transmute(host) };
         let install = |host| install(ScopedHost { host });
         install(Some(host));
@@ -42,11 +42,11 @@ impl ScopedHost {
         run()
     }
 
-    /// The host, while a run goes on.
+    /// Calls `f` with the host. Returns `None` if no script is running.
     pub fn with<R>(&mut self, f: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
         let mut host = self.host?;
-        // SAFETY: the pointer comes from a `&mut` that `lend` holds for as long as the pointer is here, and that nobody
-        // uses meanwhile. `&mut self` keeps a second reference from being made while `f` has this one.
+        // SAFETY: the pointer comes from a `&mut` that `scope` holds, and does not use, for as long as the pointer is
+        // set. `&mut self` prevents a second reference while `f` runs.
         Some(f(unsafe { host.as_mut() }))
     }
 }

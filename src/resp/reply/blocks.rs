@@ -1,9 +1,10 @@
-//! The storage of a [`ReplyBuf`]: one growing buffer, or for a connection a list of blocks.
+//! Storage of a `ReplyBuf`: one growing buffer, or a list of blocks for a connection.
 //!
-//! *Duty:* allocate, locate and release reply bytes. *Does not know:* the protocol. *Invariants:* an offset counts from
-//! the first byte written since the buffer was last empty, so releasing sent blocks does not move it. Only the last block
-//! has notable spare capacity, because all capacity counts against `maxmemory`. *Counterpart in C Redis:* the reply list of
-//! a client.
+//! Invariants: offsets count from the first byte written since the buffer was last empty, so freeing sent blocks does
+//! not change them. Only the last block has significant spare capacity, because all capacity counts against
+//! `maxmemory`.
+//!
+//! Counterpart in C Redis: the reply list of a client.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -12,9 +13,9 @@ use std::ops::Range;
 use super::ReplyBuf;
 use crate::base::copy;
 
-/// The usual size of a block. A longer string gets a block of its own size.
+/// Default block size. A longer string gets a block sized to fit it.
 pub const BLOCK: usize = 32 * 1024;
-/// Spare bytes after such a string, for its line end and a few short replies.
+/// Extra capacity after a long string, for its CRLF and a few short replies.
 const SLACK: usize = 256;
 
 /// The blocks before the one that is being filled.
@@ -27,7 +28,7 @@ pub(super) struct FullBlocks {
 }
 
 impl ReplyBuf {
-    /// Returns the allocated bytes.
+    /// Returns the total capacity of all blocks, in bytes.
     pub fn capacity(&self) -> usize {
         self.bytes.capacity() + self.full.as_ref().map_or(0, |full| full.capacity)
     }
@@ -46,7 +47,7 @@ impl ReplyBuf {
 
     /// Returns the bytes of an unsent range, one slice for each block.
     pub fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
-        // Ranges near the end are common, and must not cost a walk over all blocks.
+        // Ranges near the end are common, so skip the full blocks if the range starts in the last one.
         let full = self.full.as_deref().filter(|_| range.start < self.base);
         let blocks = full.into_iter().flat_map(|full| &full.blocks).chain([&self.bytes]);
         let located = blocks.scan(full.map_or(self.base, |full| full.start), |next, block| {
@@ -66,7 +67,7 @@ impl ReplyBuf {
         }
     }
 
-    /// Returns the text of the reply that was written from `start` on, if it is an error.
+    /// Returns the message of the reply at offset `start` if that reply is an error.
     pub fn error_since(&self, start: usize) -> Option<Vec<u8>> {
         self.slices(start..start + 1).next().filter(|first| *first == b"-")?;
         let line = self.since(start + 1);
@@ -93,8 +94,8 @@ impl ReplyBuf {
         rest
     }
 
-    /// Records that `count` more bytes were sent, and frees the blocks that are done. Offsets restart at 0 when
-    /// everything has been sent, so `limit` is invalid afterwards.
+    /// Records that `count` more bytes were sent, and frees fully sent blocks. Offsets restart at 0 once everything has
+    /// been sent, which invalidates `limit`.
     #[inline]
     pub fn advance(&mut self, count: usize) {
         self.sent += count;
@@ -124,13 +125,13 @@ impl ReplyBuf {
         if let Some(at) = at.checked_sub(self.base) {
             return self.bytes[at..].rotate_right(len);
         }
-        let full = self.full.as_mut().expect("bytes before the last block are in a full one");
+        let full = self.full.as_mut().expect("an offset before the last block implies that full blocks exist");
         let mut start = self.base;
         let has_offset = |block: &&mut Vec<u8>| {
             start -= block.len();
             start <= at
         };
-        let block = full.blocks.iter_mut().rev().find(has_offset).expect("the offset is of unsent bytes");
+        let block = full.blocks.iter_mut().rev().find(has_offset).expect("the offset is within the unsent bytes");
         full.capacity -= block.capacity();
         block.reserve_exact(len);
         block.splice(at - start..at - start, self.bytes.drain(self.bytes.len() - len..));
@@ -151,7 +152,7 @@ impl ReplyBuf {
         let (len, capacity) = (self.bytes.len(), self.bytes.capacity());
         if !self.uses_blocks {
             if more > capacity {
-                // The allocator would also copy the unused capacity.
+                // Shrink first, or the reallocation would also copy the unused capacity.
                 self.bytes.shrink_to_fit();
             }
             return self.bytes.reserve(more + SLACK);
@@ -168,7 +169,7 @@ impl ReplyBuf {
         }
     }
 
-    /// Appends bytes that do not fit into the last block. It is filled first if they start a new one.
+    /// Appends bytes that exceed the last block's capacity. If a new block is needed, the current one is filled first.
     #[inline(never)]
     pub(super) fn append_growing(&mut self, mut bytes: &[u8]) {
         if self.uses_blocks && self.bytes.len() + bytes.len() > BLOCK {
@@ -187,7 +188,7 @@ mod tests {
     use crate::base::rng::Rng;
     use crate::resp::Proto;
 
-    /// Writes one random reply, which may be nested or be withdrawn.
+    /// Writes one random reply, which may be nested or truncated away again.
     fn write(reply: &mut ReplyBuf, rng: &mut Rng, source: &[u8], depth: u32) {
         match rng.below(9) {
             0 => reply.bulk(&source[..rng.index(source.len())]),

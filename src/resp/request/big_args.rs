@@ -1,19 +1,21 @@
-//! [`Apart`]: the large arguments of one command, each in a buffer of its own.
+//! `BigArgs`: the big arguments of one command, each in its own buffer.
 //!
-//! *Duty:* hold them, so that none is moved when more arrives. *Does not know:* how
-//! large they are: whoever reads decides what is set apart. *Counterpart in C Redis:* `PROTO_MBULK_BIG_ARG`.
+//! Separate buffers avoid moving a big argument when more input arrives. The code that reads the socket decides which
+//! arguments count as big.
+//!
+//! Counterpart in C Redis: `PROTO_MBULK_BIG_ARG`.
 
-/// In the order of the command; [`Span::apart`](super::Span::apart) stands for one of them.
+/// The big arguments of a command, in argument order. `Span::big_arg` refers to one by index.
 #[derive(Clone, Debug, Default)]
 pub struct BigArgs {
     buffers: Vec<Vec<u8>>,
-    /// Of all of them as they came.
+    /// Total length of the arguments as received.
     bytes: usize,
     capacity: usize,
 }
 
 impl BigArgs {
-    /// Returns the number of the argument.
+    /// Adds an argument and returns its index.
     pub(super) fn push(&mut self, arg: Vec<u8>) -> usize {
         self.bytes += arg.len();
         self.capacity += arg.capacity();
@@ -35,12 +37,12 @@ impl BigArgs {
         self.buffers.into_iter().next()
     }
 
-    /// Bytes of the arguments.
+    /// Returns the total length of the arguments.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Heap bytes held.
+    /// Returns the allocated heap bytes.
     pub fn memory(&self) -> usize {
         self.capacity + self.buffers.capacity() * size_of::<Vec<u8>>()
     }

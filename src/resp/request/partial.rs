@@ -1,41 +1,46 @@
-//! [`Partial`]: what is known of a command whose rest has not arrived.
+//! `Partial`: the parser state of an incomplete command.
 //!
-//! *Duty:* remember how far it was cut, and take its large arguments out of the buffer if the reader wants that. *Does not
-//! know:* where bytes come from. *Invariant:* offsets count from the command's first byte, so the buffer may move.
+//! Records how far the command has been parsed and, at the caller's request, moves big arguments out of the read
+//! buffer.
+//!
+//! Invariants: offsets are relative to the command's first byte, so the buffer may move.
 
 use super::{BigArgs, ParseState, Span};
 
-/// Room for what may follow a large argument that stays in the buffer (`EX 10`): if that grew for it, all would be copied.
+/// Extra capacity for arguments such as `EX 10` after a big argument that stays in the read buffer. Growing the buffer
+/// for them would copy the big argument.
 pub const TRAILING_CAPACITY: usize = 2048;
-/// From this length on what stands before a large argument is not copied, but left in its buffer.
+/// If this many bytes or more precede a big argument, they keep their buffer instead of being copied out.
 const LONG_PREFIX_LEN: usize = 4096;
-/// From so many arguments on their spans are not copied for each piece that arrives: that would take the square of them.
+/// From this many arguments on, the span vector is swapped instead of copied on each read, which avoids quadratic time.
 const MANY_SPANS: usize = 1024;
 
 #[derive(Default, Debug)]
 pub struct Partial {
     spans: Vec<Span>,
-    /// Bytes of the arguments that are not apart, and how many spans there were when it was resumed last.
+    /// Total length of the parsed arguments that are in the read buffer. `counted` is the number of spans at the last
+    /// resume, which are already included.
     in_buffer: usize,
     counted: usize,
     args_left: u32,
     bulk_len: Option<u32>,
     at: u32,
-    /// While a large argument has the buffer for itself, and `at` is 0: what stood before it. See [`Partial::isolate_big_arg`].
+    /// The input that preceded a big argument, while that argument has the read buffer to itself and `at` is 0. See
+    /// `Partial::isolate_big_arg`.
     prefix: Option<Vec<u8>>,
     big_args: BigArgs,
 }
 
 impl Partial {
-    /// Bytes that the parser holds for the half command beside the buffer itself.
+    /// Returns the bytes allocated for the incomplete command, excluding the read buffer.
     pub fn memory(&self) -> usize {
         self.spans.capacity() * size_of::<Span>()
             + self.prefix.as_ref().map_or(0, Vec::capacity)
             + self.big_args.memory()
     }
 
-    /// Lets the large argument that is being read have the buffer for itself: what stands before it is taken out until it is
-    /// whole. Nothing is done before its first byte has come, or for the name of a command.
+    /// Gives the big argument being read the whole read buffer, by moving the preceding input out until the argument is
+    /// complete. Does nothing before the argument's first byte has arrived, or if the argument is the command name.
     pub fn isolate_big_arg(&mut self, input: &mut Vec<u8>) {
         let at = self.at as usize;
         if self.bulk_len.is_none() || self.spans.is_empty() || self.prefix.is_some() || at >= input.len() {
@@ -45,20 +50,20 @@ impl Partial {
             input.drain(..at).collect()
         } else {
             let arg_start = input.split_off(at);
-            // The room that it may have got for the argument is of no use there.
+            // The prefix does not need the capacity that may have been reserved for the argument.
             input.shrink_to(2 * at);
             std::mem::replace(input, arg_start)
         });
         self.at = 0;
     }
 
-    /// Whether an argument has the buffer for itself, and is not whole yet.
+    /// Returns true if a big argument has the read buffer to itself and is still incomplete.
     pub fn is_reading_big_arg(&self, input: &[u8]) -> bool {
         self.prefix.is_some() && input.len() < self.required_len()
     }
 
-    /// Sets an argument apart that has the buffer for itself and is whole now; `input` is all else of the command again. One
-    /// that does not end as it should is left to the parser, which refuses it.
+    /// Moves a completed, isolated big argument into `big_args` and restores the rest of the command to `input`. An
+    /// argument that does not end in CRLF is left for the parser to reject.
     pub fn detach_big_arg(&mut self, input: &mut Vec<u8>) {
         let Some(mut rest) = self.prefix.take() else { return };
         let len = self.bulk_len();
@@ -70,42 +75,43 @@ impl Partial {
         self.args_left -= 1;
     }
 
-    /// Whether the last that is known of the command was set apart.
+    /// Returns true if the last thing parsed was a detached big argument.
     pub fn ends_with_big_arg(&self) -> bool {
         self.bulk_len.is_none() && self.spans.last().is_some_and(|span| span.big_arg_index().is_some())
     }
 
-    /// Bytes of the arguments that are set apart.
+    /// Returns the total length of the detached big arguments.
     pub fn big_arg_bytes(&self) -> usize {
         self.big_args.bytes()
     }
 
-    /// How large a buffer is that holds the command up to the end of the argument that is being read.
+    /// Returns the buffer capacity needed for the command up to the end of the current argument, plus
+    /// `TRAILING_CAPACITY` if more arguments will share the buffer.
     pub fn capacity_hint(&self) -> usize {
         self.required_len() + if self.args_left > 1 && self.prefix.is_none() { TRAILING_CAPACITY } else { 0 }
     }
 
-    /// Bytes of the buffer that have been cut into arguments.
+    /// Returns the number of bytes of the read buffer that have been parsed.
     pub fn parsed_len(&self) -> usize {
         self.at as usize
     }
 
-    /// Bytes of all arguments that are whole.
+    /// Returns the total length of all complete arguments.
     pub fn argument_bytes(&self) -> usize {
         self.in_buffer + self.big_args.bytes()
     }
 
-    /// Bytes of the buffer that must be there before parsing can get on; a hint for reading.
+    /// Returns the buffer length required before parsing can make progress. Used as a hint for reads.
     pub fn required_len(&self) -> usize {
         self.at as usize + self.bulk_len.map_or(1, |n| n as usize + 2)
     }
 
-    /// The length of the argument that is being read; 0 before that is known.
+    /// Returns the length of the argument being read, or 0 if its header has not been parsed yet.
     pub fn bulk_len(&self) -> usize {
         self.bulk_len.unwrap_or(0) as usize
     }
 
-    /// Keeps what has been cut of a command that starts at `start`: the spans from `first` on.
+    /// Saves the state of the incomplete command at offset `start`, taking its spans from `spans[first..]`.
     #[inline(never)]
     pub(super) fn save(
         previous: Option<Box<Partial>>,
@@ -126,7 +132,8 @@ impl Partial {
         partial
     }
 
-    /// Goes on where [`Partial::save`] was, with a command that starts at `start` now: its spans move to the others.
+    /// Restores the state saved by `Partial::save` for a command that now starts at `start`, and moves its spans to
+    /// `spans`.
     #[inline(never)]
     pub(super) fn resume(&mut self, start: usize, spans: &mut Vec<Span>) -> ParseState {
         self.counted = self.spans.len();
@@ -138,7 +145,7 @@ impl Partial {
         ParseState { at: start + self.at as usize, args_left: self.args_left, bulk_len: self.bulk_len }
     }
 
-    /// The command is whole.
+    /// Returns the big arguments once the command is complete.
     pub(super) fn into_big_args(self) -> BigArgs {
         self.big_args
     }

@@ -1,29 +1,31 @@
-//! Requests as a log holds them: multibulk only, and every byte where it must be.
+//! Strict request parser for logs such as the AOF: multibulk only, with every byte validated.
 //!
-//! *Duty:* what [`super::parse`] does, for bytes that a server wrote and that a disk may have damaged. The line ends,
-//! which the wire's parser takes on trust, are looked at, numbers have one spelling, and no command is empty.
-//! *Does not know:* what is wrong where it stops; whoever cares walks that one command again.
-//! *Invariants:* as in the parser of the wire, no byte is looked at twice, and promises reserve nothing.
-//! *Counterpart in C Redis:* `processRESP` of `redis-check-aof.c`.
+//! Works like `parse`, but for input that a server wrote and a disk may have corrupted. It checks the line endings that
+//! the network parser skips, accepts only canonical numbers, and rejects empty commands. It does not report what is
+//! wrong; a caller that needs details parses the failing command again.
+//!
+//! Invariants: as in the network parser, no byte is parsed twice, and declared lengths allocate nothing.
+//!
+//! Counterpart in C Redis: `processRESP` of `redis-check-aof.c`.
 
 use super::{BATCH_MAX, Batch, ParseState, Parsed, Partial, Span};
 
-/// The greatest length and count: a buffer is addressed by 32 bits.
+/// Maximum argument length and argument count. Buffer offsets are 32 bits wide.
 pub const STRICT_MAX: u32 = i32::MAX as u32;
 
-/// Why no more commands were cut.
+/// The reason why `parse_strict` stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StrictEnd {
-    /// The rest is the beginning of a command, or nothing.
+    /// The remaining input is empty or an incomplete command.
     NeedMore,
-    /// There may be more commands.
+    /// The batch is full; there may be more commands.
     BatchFull,
-    /// What follows is not the beginning of a command.
+    /// The remaining input does not start with a valid command.
     NotACommand,
 }
 
-/// Cuts commands out of `buf[from..]` into `batch`, which is cleared first. Tells the offset of the first byte that
-/// belongs to none of them. `buf` is shorter than 4 GiB.
+/// Parses commands from `buf[from..]` into `batch`, which is cleared first. Returns the offset of the first byte after
+/// the parsed commands, and why parsing stopped. `buf` must be shorter than 4 GiB.
 pub fn parse_strict(
     buf: &[u8],
     from: usize,
@@ -61,7 +63,7 @@ pub fn parse_strict(
     (at, StrictEnd::NeedMore)
 }
 
-/// Cuts arguments until there are no more, or no more bytes. False: these are no arguments.
+/// Parses arguments until the command is complete or the input runs out. Returns false if the input is malformed.
 #[inline]
 fn parse_args(buf: &[u8], state: &mut ParseState, spans: &mut Vec<Span>) -> bool {
     while state.args_left > 0 {
@@ -92,7 +94,7 @@ fn parse_args(buf: &[u8], state: &mut ParseState, spans: &mut Vec<Span>) -> bool
     true
 }
 
-/// A line of a mark and a number, with the offset behind it.
+/// Result of parsing a `*N` or `$N` header line. `Number` holds the value and the offset after the line.
 enum Line {
     Number(u32, usize),
     Incomplete,
@@ -102,7 +104,7 @@ enum Line {
 #[inline]
 fn line(buf: &[u8], at: usize, mark: u8) -> Line {
     match &buf[at..] {
-        // One or two digits are nearly all lines there are.
+        // Fast path: nearly all headers have one or two digits.
         [m, d @ b'0'..=b'9', b'\r', b'\n', ..] if *m == mark => Line::Number(u32::from(d - b'0'), at + 4),
         [m, d @ b'1'..=b'9', e @ b'0'..=b'9', b'\r', b'\n', ..] if *m == mark => {
             Line::Number(u32::from(d - b'0') * 10 + u32::from(e - b'0'), at + 5)

@@ -1,4 +1,4 @@
-//! The request parser: whole commands, cut ones, hostile ones.
+//! Tests of the request parsers with complete, fragmented and malformed input.
 
 use super::*;
 
@@ -40,7 +40,7 @@ fn command_split_at_any_byte_parses_completely() {
         let first = parse(&mut buf, 0, &mut partial, LIMITS, &mut batch);
         let mut seen = batch.len();
         assert_eq!(first.end, End::NeedMore);
-        // The unparsed rest moves to the front of another buffer, as it does between two reads.
+        // Move the unparsed input to the start of a new buffer, as happens between two reads.
         let mut rest = input[first.consumed..].to_vec();
         let second = parse(&mut rest, 0, &mut partial, LIMITS, &mut batch);
         seen += batch.len();
@@ -86,10 +86,10 @@ fn declared_lengths_do_not_allocate() {
     let mut buf = b"*2000000000\r\n$536870912\r\nabc".to_vec();
     let progress = parse(&mut buf, 0, &mut partial, LIMITS, &mut batch);
     assert_eq!((progress.consumed, progress.end), (0, End::NeedMore));
-    assert!(partial.expect("half a command").memory() < 1024);
+    assert!(partial.expect("the command is incomplete").memory() < 1024);
 }
 
-/// A client that blocks at the first command has the rest parsed again, so nothing of it may have been changed.
+/// If the first command blocks the client, the rest is parsed again later, so parsing ahead must not modify the buffer.
 #[test]
 fn parsing_ahead_leaves_the_buffer_unchanged() {
     let input = b"BLPOP q 0\r\nSET  a b\r\nECHO \"x y\"\r\nSET c d\r\n";
@@ -104,7 +104,7 @@ fn parsing_ahead_leaves_the_buffer_unchanged() {
     assert_eq!(batch.spans(batch.command(0))[1].of(&buf), b"x y");
 }
 
-/// The parser of logs agrees with that of the wire on everything that is written as it must be, wherever it is cut.
+/// The strict parser agrees with the network parser on well-formed input, wherever the input is split.
 #[test]
 fn strict_parser_matches_network_parser_on_valid_input() {
     let input: &[u8] = b"*3\r\n$3\r\nSET\r\n$0\r\n\r\n$12\r\nhello\r\nworld\r\n*1\r\n$4\r\nPING\r\n*11\r\n$1\r\na\r\n\
@@ -190,10 +190,11 @@ fn fast_path_agrees_with_the_general_parser() {
             }
         }
     }
-    assert!(accepted > samples.len(), "contents and line feeds may be anything");
+    assert!(accepted > samples.len(), "the fast path should accept changes to payload bytes and header line feeds");
 }
 
-/// Reads commands as a connection does that sets arguments of 100 bytes or more apart. Tells also how many it has set apart.
+/// Parses `input` like a connection that detaches arguments of 100 bytes or more, with reads split at `cuts`. Returns
+/// the commands, the number of detached arguments, and why parsing stopped.
 fn read_with_big_args(input: &[u8], cuts: &[usize]) -> (Vec<Vec<Vec<u8>>>, usize, End) {
     let (mut batch, mut partial, mut buf) = (Batch::default(), None::<Box<Partial>>, Vec::new());
     let (mut commands, mut big_arg_count, mut end) = (Vec::new(), 0, End::NeedMore);
@@ -261,7 +262,7 @@ fn spans_of_many_arguments_are_not_copied_on_each_read() {
     parse(&mut input[..len / 2], 0, &mut partial, LIMITS, &mut batch);
     for end in (len / 2..len).step_by(1000) {
         assert_eq!(parse(&mut input[..end], 0, &mut partial, LIMITS, &mut batch).end, End::NeedMore);
-        assert!(batch.spans.capacity() < 10_000, "they have moved to the partial");
+        assert!(batch.spans.capacity() < 10_000, "the spans should have moved to the partial command");
     }
     parse(&mut input[..len - 1], 0, &mut partial, LIMITS, &mut batch);
     assert_eq!(partial.as_ref().map(|partial| partial.argument_bytes()), Some(command[..19_999].concat().len()));

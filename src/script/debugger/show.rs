@@ -1,6 +1,6 @@
-//! Values as the debugger shows them: those of Lua, and replies to commands.
+//! Formatting of Lua values and command replies for the debugger.
 //!
-//! *Does not know:* sessions. *Counterpart in C Redis:* `ldbCatStackValueRec`, `ldbRedisProtocolToHuman`.
+//! Counterpart in C Redis: `ldbCatStackValueRec`, `ldbRedisProtocolToHuman`.
 
 use mlua::{Lua, Value};
 
@@ -8,10 +8,10 @@ use crate::base::num;
 use crate::base::quote::repr;
 use crate::resp::reader::{self, Element};
 
-/// Tables in tables that are shown.
+/// Maximum table nesting depth that is printed.
 const MAX_DEPTH: usize = 10;
 
-/// Appends a value as it would be written in Lua, more or less.
+/// Appends a value in a notation close to Lua syntax.
 pub fn value(lua: &Lua, out: &mut Vec<u8>, shown: &Value) {
     nested(lua, out, shown, 0);
 }
@@ -24,7 +24,7 @@ fn nested(lua: &Lua, out: &mut Vec<u8>, shown: &Value, depth: usize) {
         Value::Nil => return out.extend_from_slice(b"nil"),
         Value::Boolean(yes) => return out.extend_from_slice(if *yes { b"true" } else { b"false" }),
         Value::Integer(_) | Value::Number(_) => {
-            // As Lua writes numbers.
+            // Use Lua's own number formatting.
             if let Ok(Some(text)) = lua.coerce_string(shown.clone()) {
                 out.extend_from_slice(&text.as_bytes());
             }
@@ -40,7 +40,8 @@ fn nested(lua: &Lua, out: &mut Vec<u8>, shown: &Value, depth: usize) {
     out.extend_from_slice(format!("\"{kind}@{:p}\"", shown.to_pointer()).as_bytes());
 }
 
-/// `{1; 2}` where the keys count from 1, in the order in which Lua has them; else `{["key"]=value; ...}`.
+/// Appends a table as `{1; 2}` if iteration yields the keys 1, 2, ... in order, and as `{["key"]=value; ...}`
+/// otherwise.
 fn table(lua: &Lua, out: &mut Vec<u8>, table: &mlua::Table, depth: usize) {
     let (mut as_list, mut as_map) = (vec![b'{'], vec![b'{']);
     let mut is_list = true;
@@ -64,7 +65,7 @@ fn table(lua: &Lua, out: &mut Vec<u8>, table: &mlua::Table, depth: usize) {
     out.push(b'}');
 }
 
-/// Appends a reply, and returns what lies behind it.
+/// Appends the first RESP reply in `reply` and returns the remaining bytes.
 pub fn reply<'a>(out: &mut Vec<u8>, reply: &'a [u8]) -> &'a [u8] {
     let Ok(Some((element, rest))) = reader::next(reply) else {
         out.extend_from_slice(b"NULL");
@@ -82,7 +83,7 @@ pub fn reply<'a>(out: &mut Vec<u8>, reply: &'a [u8]) -> &'a [u8] {
         Element::Null => out.extend_from_slice(b"(null)"),
         Element::Boolean(value) => out.extend_from_slice(if value { b"#true" } else { b"#false" }),
         Element::Double(text) => out.extend_from_slice(&[b"(double) ", text].concat()),
-        // Big numbers and texts with a format are not shown, as in the reference.
+        // As in Redis 7.0, big numbers and verbatim strings are not printed.
         _ => {}
     }
     rest
@@ -131,7 +132,7 @@ mod tests {
         assert_eq!(human(b"*3\r\n$-1\r\n*-1\r\n$1\r\n5\r\n"), "[NULL,NULL,\"5\"]");
         assert_eq!(human(b"%2\r\n:0\r\n#f\r\n:1\r\n#t\r\n"), "{0 => #false,1 => #true}");
         assert_eq!(human(b"*3\r\n~2\r\n:0\r\n:1\r\n_\r\n,3.141\r\n"), "[~(0,1),(null),(double) 3.141]");
-        // What is cut off is no reason to fail.
+        // A truncated reply must not cause a panic.
         let mut out = Vec::new();
         reply(&mut out, b"$11\r\nHello");
         assert_eq!(out, b"NULL");

@@ -1,10 +1,12 @@
-//! `bit`: operations on the 32 bits of a number.
+//! The `bit` library: 32-bit bitwise operations.
 //!
-//! *Duty:* tobit, tohex, bnot, band, bor, bxor, lshift, rshift, arshift, rol, ror, bswap.
-//! *Invariants:* a number is reduced to its lowest 32 bits by adding 1.5 × 2^52 and looking at the mantissa, so that
-//! fractions are rounded to even and numbers beyond 2^51 give what the arithmetic of doubles gives. Results are signed.
-//! Those of `raw.rs` too, as each is a function in C.
-//! *Counterpart in C Redis:* `deps/lua/src/lua_bit.c` (BitOp 1.0.2).
+//! Provides tobit, tohex, bnot, band, bor, bxor, lshift, rshift, arshift, rol, ror and bswap. A number is reduced to
+//! its low 32 bits by adding 1.5 × 2^52 and reading the mantissa. Fractions are therefore rounded to even, and results
+//! for numbers beyond 2^51 follow from double arithmetic. Results are signed.
+//!
+//! Invariants: the rules for Lua C functions in `raw.rs` apply.
+//!
+//! Counterpart in C Redis: `deps/lua/src/lua_bit.c` (BitOp 1.0.2).
 
 #![allow(unsafe_code)]
 
@@ -16,11 +18,11 @@ use crate::script::raw::{CFunctionEntry, number, push_string, register_functions
 
 const MAGIC: f64 = 6_755_399_441_055_744.0;
 
-/// A function in C that returns what `$apply` makes of its arguments with `$operation`.
+/// Defines a Lua C function that returns the result of `$apply(state, $operation)`.
 macro_rules! function {
     ($apply:ident, $operation:expr) => {{
         unsafe extern "C-unwind" fn function(state: *mut ffi::lua_State) -> c_int {
-            // SAFETY: Lua alone calls it, and all values here are numbers.
+            // SAFETY: only Lua calls this function, and it holds only numbers, which need no dropping.
             unsafe { ffi::lua_pushnumber(state, f64::from($apply(state, $operation) as i32)) };
             1
         }
@@ -44,27 +46,29 @@ pub fn open(lua: &Lua) -> mlua::Result<Table> {
         ("tohex", tohex),
     ];
     let table = lua.create_table()?;
-    // SAFETY: these functions have no upvalue of their own.
+    // SAFETY: these functions do not use the third upvalue.
     unsafe { register_functions(lua, &table, &entries, &Value::Nil)? };
     Ok(table)
 }
 
 /// # Safety
-/// For the functions of `open`, as are those below; errors jump over them.
+/// This function and those below must only be called from a function registered by `open`. A Lua error may longjmp over
+/// the caller, so the caller must not hold values that need dropping.
 #[inline]
 unsafe fn bits(state: *mut ffi::lua_State, at: c_int) -> u32 {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     (unsafe { number(state, at) } + MAGIC).to_bits() as u32
 }
 
 unsafe fn map(state: *mut ffi::lua_State, change: impl Fn(u32) -> u32) -> u32 {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller meets the requirements of `bits`.
     change(unsafe { bits(state, 1) })
 }
 
-/// The first argument, then the others from the last on: the order in which wrong ones are found.
+/// Combines the first argument with the others, from last to second. The order determines which invalid argument is
+/// reported.
 unsafe fn fold(state: *mut ffi::lua_State, join: impl Fn(u32, u32) -> u32) -> u32 {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller meets the requirements of `bits`.
     unsafe {
         let mut result = bits(state, 1);
         for at in (2..=ffi::lua_gettop(state)).rev() {
@@ -75,13 +79,13 @@ unsafe fn fold(state: *mut ffi::lua_State, join: impl Fn(u32, u32) -> u32) -> u3
 }
 
 unsafe fn shift(state: *mut ffi::lua_State, by: impl Fn(u32, u32) -> u32) -> u32 {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller meets the requirements of `bits`.
     unsafe { by(bits(state, 1), bits(state, 2) & 31) }
 }
 
-/// The last digits of the number; a negative count asks for capitals.
+/// Implements `bit.tohex`: returns the last `count` hex digits of a number, in uppercase if `count` is negative.
 unsafe extern "C-unwind" fn tohex(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: Lua alone calls it, and the digits need no dropping.
+    // SAFETY: only Lua calls this function, and `digits` needs no dropping.
     unsafe {
         let value = bits(state, 1);
         let count = if ffi::lua_gettop(state) < 2 { 8 } else { bits(state, 2) as i32 };

@@ -1,9 +1,11 @@
-//! `cjson`: values of Lua as JSON and back.
+//! The `cjson` library: JSON encoding and decoding of Lua values.
 //!
-//! *Duty:* the functions and their settings; encoding and decoding have files of their own.
-//! *Invariants:* the settings belong to one table of functions ([`open`] or `cjson.new`), bound to each of them. They
-//! outlive a script, as in 7.0.15.
-//! *Counterpart in C Redis:* `deps/lua/src/lua_cjson.c` (2.1.0).
+//! This file defines the library table and its settings. The encoder and decoder are in submodules.
+//!
+//! Invariants: each library table (from `open` or `cjson.new`) has its own settings, which are bound to all of its
+//! functions. As in Redis 7.0.15, the settings persist across scripts.
+//!
+//! Counterpart in C Redis: `deps/lua/src/lua_cjson.c` (2.1.0).
 
 #![allow(unsafe_code)]
 
@@ -16,7 +18,7 @@ use super::super::raise::{CallError, CallResult, LuaArgs, bad_argument, fail};
 use super::super::raw::{closure, new_userdata, with_userdata};
 use super::{reply, single, table};
 
-/// What to do with NaN and infinity.
+/// How NaN and infinity are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NonFiniteMode {
     Reject,
@@ -24,7 +26,7 @@ enum NonFiniteMode {
     Null,
 }
 
-/// The settings of one table of functions.
+/// Settings of one `cjson` library table.
 #[derive(Clone, Copy, Debug)]
 struct Settings {
     convert_sparse: bool,
@@ -67,7 +69,7 @@ pub fn open(lua: &Lua) -> mlua::Result<Table> {
     ];
     let settings = Value::UserData(new_userdata(lua, Settings::default())?);
     let table = table(lua, settings.clone(), &entries)?;
-    // SAFETY: both expect such settings.
+    // SAFETY: both functions expect a `Settings` userdata as their third upvalue.
     let (encode, decode) =
         unsafe { (closure(lua, encode::encode, settings.clone())?, closure(lua, decode::decode, settings)?) };
     table.raw_set("encode", encode)?;
@@ -83,7 +85,7 @@ fn with_settings<T>(
     act: impl FnOnce(&mut Settings) -> Result<T, CallError>,
 ) -> Result<T, CallError> {
     match args.upvalue() {
-        // SAFETY: it is the block that `open` has bound.
+        // SAFETY: the upvalue is the `Settings` userdata that `open` bound.
         Value::UserData(userdata) => unsafe { with_userdata(userdata, act) },
         _ => fail("cjson has lost its settings"),
     }
@@ -93,7 +95,7 @@ fn check_max_args(args: &LuaArgs<'_>, max: usize) -> Result<(), CallError> {
     if args.len() > max { bad_argument(max + 1, "found too many arguments") } else { Ok(()) }
 }
 
-/// Sets what is not nil; the setting as it is then.
+/// Updates `setting` from argument `at` unless that is nil, and returns the resulting value.
 fn set_integer(args: &LuaArgs<'_>, at: usize, range: (i64, i64), setting: &mut i64) -> Result<Value, CallError> {
     if !args.get(at)?.is_nil() {
         let value = args.integer(at)? as i32 as i64;
@@ -105,7 +107,7 @@ fn set_integer(args: &LuaArgs<'_>, at: usize, range: (i64, i64), setting: &mut i
     Ok(Value::Integer(*setting))
 }
 
-/// One of the words, or a boolean for the first two; None for nil.
+/// Returns the index of argument `at` in `options`, or `None` for nil. A boolean selects one of the first two options.
 fn choice(args: &LuaArgs<'_>, at: usize, options: &[&str]) -> Result<Option<usize>, CallError> {
     match args.get(at)? {
         Value::Nil => Ok(None),

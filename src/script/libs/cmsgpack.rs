@@ -1,10 +1,12 @@
-//! `cmsgpack`: values of Lua as MessagePack and back.
+//! The `cmsgpack` library: MessagePack encoding and decoding of Lua values.
 //!
-//! *Duty:* pack, unpack, unpack_one, unpack_limit.
-//! *Invariants:* those of `raw.rs`, as each is a function in C. Tables are packed 16 deep, what is below becomes nil.
-//! Unpacking goes as deep as Lua's stack allows. A length is believed only as far as there are bytes. Binary strings and
-//! extensions are refused, as the original does.
-//! *Counterpart in C Redis:* `deps/lua/src/lua_cmsgpack.c` (0.4.0).
+//! Provides pack, unpack, unpack_one and unpack_limit. Tables nested more than 16 levels deep are packed as nil.
+//! Unpacking depth is limited only by the Lua stack. As in lua-cmsgpack, the bin and ext types are rejected.
+//!
+//! Invariants: the rules for Lua C functions in `raw.rs` apply. A declared length is never trusted beyond the available
+//! input.
+//!
+//! Counterpart in C Redis: `deps/lua/src/lua_cmsgpack.c` (0.4.0).
 
 #![allow(unsafe_code)]
 
@@ -21,7 +23,7 @@ pub fn open(lua: &Lua) -> mlua::Result<Table> {
     let entries: [CFunctionEntry; 4] =
         [("pack", pack), ("unpack", unpack), ("unpack_one", unpack_one), ("unpack_limit", unpack_limit)];
     let table = lua.create_table()?;
-    // SAFETY: these functions have no upvalue of their own.
+    // SAFETY: these functions do not use the third upvalue.
     unsafe { register_functions(lua, &table, &entries, &Value::Nil)? };
     table.raw_set("_NAME", "cmsgpack")?;
     table.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
@@ -31,9 +33,9 @@ pub fn open(lua: &Lua) -> mlua::Result<Table> {
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn pack(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the arguments stay where they are; a copy of one at a time is on top.
+    // SAFETY: the arguments stay in place, and a copy of one argument at a time is on top of the stack.
     unsafe {
         let arg_count = ffi::lua_gettop(state);
         if arg_count == 0 {
@@ -58,12 +60,12 @@ struct Packer {
     out: LuaBuffer,
 }
 
-/// All functions are for callers that errors of Lua may jump over.
+/// The unsafe methods may raise a Lua error (longjmp), so callers must not hold values that need dropping.
 impl Packer {
-    /// Writes the value on top of the stack, which stays there.
+    /// Packs the value on top of the stack without popping it.
     unsafe fn value(&mut self, level: usize) {
         let state = self.state;
-        // SAFETY: there is a value, and a table makes room for its own.
+        // SAFETY: the stack holds a value, and `table` reserves the space it needs.
         unsafe {
             self.out.steps.spend_or_raise(8);
             if self.out.len > MAX_OUTPUT_LEN {
@@ -83,10 +85,11 @@ impl Packer {
         }
     }
 
-    /// The type and the length: in one byte, if there are less than `short.1`; with one byte more, two, or four.
+    /// Writes a type marker and length. A length below `short.1` is combined with the marker `short.0` in one byte.
+    /// Larger lengths use the marker `one` (8 bits), `two` (16 bits) or `two + 1` (32 bits).
     unsafe fn header(&mut self, len: usize, short: (u8, usize), one: Option<u8>, two: u8) {
         let [.., a, b, c, d] = (len as u64).to_be_bytes();
-        // SAFETY: as for the type.
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
         unsafe {
             match (len, one) {
                 _ if len < short.1 => self.out.push(&[short.0 | d]),
@@ -98,7 +101,7 @@ impl Packer {
     }
 
     unsafe fn number(&mut self, n: f64) {
-        // SAFETY: as for the type.
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
         unsafe {
             if let Some(whole) = exact_integer(n) {
                 return self.integer(whole);
@@ -116,7 +119,7 @@ impl Packer {
 
     unsafe fn integer(&mut self, n: i64) {
         let (mark, width) = match n {
-            // SAFETY: as for the type.
+            // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
             -32..=0x7f => return unsafe { self.out.push(&[n as u8]) },
             0x80..=0xff => (0xcc, 1),
             0x100..=0xffff => (0xcd, 2),
@@ -127,18 +130,18 @@ impl Packer {
             -0x8000_0000..=-0x8001 => (0xd2, 4),
             _ => (0xd3, 8),
         };
-        // SAFETY: as for the type.
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
         unsafe {
             self.out.push(&[mark]);
             self.out.push(&n.to_be_bytes()[8 - width..]);
         }
     }
 
-    /// An array if its keys are 1 to n, else a map.
+    /// Packs a table as an array if its keys are exactly 1 to n, and as a map otherwise.
     unsafe fn table(&mut self, level: usize) {
         let state = self.state;
         let (mut count, mut max_index, mut is_array) = (0usize, 0i64, true);
-        // SAFETY: a key and a value are on the stack above the table while it is walked.
+        // SAFETY: during iteration, one key and one value are above the table.
         unsafe {
             ffi::luaL_checkstack_(state, 4, c"in function mp_encode_lua_table".as_ptr());
             ffi::lua_pushnil(state);
@@ -174,23 +177,23 @@ impl Packer {
     }
 }
 
-/// The integer that a number is.
+/// Returns `n` as an `i64` if it is an integer in range.
 fn exact_integer(n: f64) -> Option<i64> {
     const LIMIT: f64 = 9_223_372_036_854_775_808.0;
     ((-LIMIT..LIMIT).contains(&n) && n.trunc() == n).then_some(n as i64)
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn unpack(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe { unpack_from(state, 0, 0) }
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn unpack_one(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe {
         let offset = ffi::luaL_optinteger(state, 2, 0);
         unpack_from(state, 1, offset)
@@ -198,9 +201,9 @@ unsafe extern "C-unwind" fn unpack_one(state: *mut ffi::lua_State) -> c_int {
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn unpack_limit(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe {
         let limit = ffi::luaL_checkinteger(state, 2);
         let offset = ffi::luaL_optinteger(state, 3, 0);
@@ -208,12 +211,14 @@ unsafe extern "C-unwind" fn unpack_limit(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
-/// Puts the values of the first argument onto the stack, and before them where it stopped, unless all were wanted.
+/// Decodes values from the first argument and pushes them. Unless `limit` and `offset` are both 0, which means all
+/// values, the results start with the next offset (-1 at the end of the input).
 ///
 /// # Safety
-/// For functions that Lua calls; errors jump over them.
+/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
+/// values that need dropping.
 unsafe fn unpack_from(state: *mut ffi::lua_State, limit: i64, offset: i64) -> c_int {
-    // SAFETY: the text stays on the stack, below the values.
+    // SAFETY: the input string stays on the stack, below the decoded values.
     unsafe {
         let bytes = string(state, 1);
         ffi::lua_settop(state, 1);
@@ -252,28 +257,28 @@ struct Unpacker<'a> {
     at: usize,
 }
 
-/// All functions are for callers that errors of Lua may jump over.
+/// The unsafe methods may raise a Lua error (longjmp), so callers must not hold values that need dropping.
 impl<'a> Unpacker<'a> {
     unsafe fn take(&mut self, len: u64) -> &'a [u8] {
         let start = self.at;
         if len > (self.bytes.len() - start) as u64 {
-            // SAFETY: as for the type.
+            // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
             unsafe { raise_error(self.state, b"Missing bytes in input.") };
         }
         self.at += len as usize;
         &self.bytes[start..self.at]
     }
 
-    /// A number of this many bytes, the highest first.
+    /// Reads a big-endian unsigned integer of `width` bytes.
     unsafe fn unsigned(&mut self, width: u64) -> u64 {
-        // SAFETY: as for the type.
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
         unsafe { self.take(width) }.iter().fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
     }
 
-    /// Puts the next value onto the stack, with all that is in it.
+    /// Decodes the next value, including nested values, and pushes it.
     unsafe fn value(&mut self) {
         let state = self.state;
-        // SAFETY: there is room for one value.
+        // SAFETY: a stack slot is reserved before the value is pushed.
         unsafe {
             self.steps.spend_or_raise(8);
             let mark = self.take(1)[0];
@@ -312,7 +317,7 @@ impl<'a> Unpacker<'a> {
     }
 
     unsafe fn string(&mut self, len: u64) {
-        // SAFETY: there is room for one value, and Lua copies the bytes.
+        // SAFETY: one stack slot is free, and Lua copies the bytes.
         unsafe {
             let bytes = self.take(len);
             ffi::lua_pushlstring(self.state, bytes.as_ptr().cast(), bytes.len());
@@ -321,7 +326,8 @@ impl<'a> Unpacker<'a> {
 
     unsafe fn array(&mut self, len: u64) {
         let state = self.state;
-        // SAFETY: the index takes a place, as in the original, which so goes half as deep.
+        // SAFETY: a stack slot is reserved for the index. lua-cmsgpack also pushes the index, which halves the maximum
+        // nesting depth.
         unsafe {
             ffi::lua_createtable(state, 0, 0);
             ffi::luaL_checkstack_(state, 1, c"in function mp_decode_to_lua_array".as_ptr());
@@ -334,7 +340,7 @@ impl<'a> Unpacker<'a> {
     }
 
     unsafe fn map(&mut self, len: u64) {
-        // SAFETY: the table takes the key and the value; an impossible key is an error of Lua's own.
+        // SAFETY: `lua_rawset` pops the key and value. Lua itself raises the error for a nil or NaN key.
         unsafe {
             ffi::lua_createtable(self.state, 0, 0);
             for _ in 0..len {

@@ -1,10 +1,12 @@
-//! The libraries that Redis gives its scripts: cjson, cmsgpack, struct and bit; and its `math.random`.
+//! The libraries that Redis provides to scripts: cjson, cmsgpack, struct, bit, and its own `math.random`.
 //!
-//! *Duty:* the same functions, results, formats of numbers and texts of errors as the C libraries of 7.0.15.
-//! *Does not know:* commands, replies, the server. Each library is a table that [`open`](cjson::open) makes.
-//! *Invariants:* what a script hands in is of unknown origin: lengths, depths and numbers of results are bounded, and
-//! what is beyond is an error of the script. No library calls back into Lua.
-//! *Counterpart in C Redis:* `lua_cjson.c`, `lua_cmsgpack.c`, `lua_struct.c`, `lua_bit.c`, `fpconv.c`, `strbuf.c`.
+//! Functions, results, number formats and error messages match the C libraries of Redis 7.0.15. Each module's `open`
+//! function creates its library.
+//!
+//! Invariants: script input is untrusted, so lengths, nesting depths and result counts are bounded, and exceeding a
+//! bound raises a script error. No library calls back into Lua.
+//!
+//! Counterpart in C Redis: `lua_cjson.c`, `lua_cmsgpack.c`, `lua_struct.c`, `lua_bit.c`, `fpconv.c`, `strbuf.c`.
 
 pub mod bit;
 pub mod cjson;
@@ -19,10 +21,10 @@ use mlua::{IntoLuaMulti, Lua, MultiValue, Table, Value};
 
 use super::raise::{ArgCount, CallError, CallResult, LuaArgs, function};
 
-/// How long what a library makes may become, in bytes: as long as a value of Redis.
+/// Maximum size in bytes of a string that a library produces. Equal to the maximum size of a Redis value.
 const MAX_OUTPUT_LEN: usize = 512 * 1024 * 1024;
 
-/// A function that scripts call seldom, and its name.
+/// Name and implementation of a rarely called library function, which is wrapped through mlua.
 type FunctionEntry = (&'static str, fn(&LuaArgs<'_>) -> CallResult);
 
 fn table(lua: &Lua, upvalue: Value, entries: &[FunctionEntry]) -> mlua::Result<Table> {

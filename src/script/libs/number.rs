@@ -1,23 +1,25 @@
-//! Numbers as C's `printf` and `strtod` know them.
+//! Number formatting and parsing compatible with C's `printf` and `strtod`.
 //!
-//! *Duty:* `%.14g` and its kin; the number at the beginning of a text.
-//! *Counterpart in C Redis:* `fpconv.c`, and the C library below it.
+//! Formats `%g` with a precision of up to 14, and parses the number at the start of a string.
+//!
+//! Counterpart in C Redis: `fpconv.c` and the C library functions that it calls.
 
 use std::fmt::{self, Write};
 
 use crate::base::float::parse_f64;
 use crate::base::num::{IntBuf, MAX_DECIMAL_LEN, format_i64};
 
-/// `value` as `%.{precision}g`, for a precision of at most 14.
+/// Formats `value` like `%.{precision}g`, for a precision of at most 14.
 pub fn format_g(value: f64, precision: usize, buf: &mut [u8; 32]) -> &[u8] {
     let precision = precision.clamp(1, 14);
     let is_small = value.is_finite() && value.abs() < POWERS[precision];
     if is_small && value.trunc() == value && !(value == 0.0 && value.is_sign_negative()) {
-        let digits: &mut IntBuf = (&mut buf[..MAX_DECIMAL_LEN]).try_into().expect("a prefix");
+        let digits: &mut IntBuf =
+            (&mut buf[..MAX_DECIMAL_LEN]).try_into().expect("the slice has exactly the length of an IntBuf");
         return format_i64(value as i64, digits);
     }
     let mut out = FixedWriter { buf, len: 0 };
-    // It cannot fail: no number of 14 digits takes 32 bytes.
+    // Cannot fail: a number with 14 significant digits fits in 32 bytes.
     let _ = write_g(&mut out, value, precision);
     let FixedWriter { buf, len } = out;
     &buf[..len]
@@ -46,7 +48,7 @@ fn write_g(out: &mut FixedWriter<'_>, value: f64, precision: usize) -> fmt::Resu
     if value.is_infinite() {
         return out.write_str(if value < 0.0 { "-inf" } else { "inf" });
     }
-    // The fewest digits that tell the number from its neighbours are those of `%g` too, if they are few enough.
+    // If the shortest round-trip representation fits the precision, it has the same digits as `%g`.
     let (mut shortest, mut exact) =
         (FixedWriter { buf: &mut [0; 32], len: 0 }, FixedWriter { buf: &mut [0; 32], len: 0 });
     write!(shortest, "{value:e}")?;
@@ -85,8 +87,8 @@ fn write_g(out: &mut FixedWriter<'_>, value: f64, precision: usize) -> fmt::Resu
     out.write_str(&others[whole..])
 }
 
-/// The number that `text` begins with, and its length: decimal, hexadecimal, `inf`, `infinity`, `nan`, `nan(chars)`,
-/// with a sign or without. No blanks in front.
+/// Parses the number at the start of `input` and returns it with its length. Accepts decimal, hexadecimal, `inf`,
+/// `infinity`, `nan` and `nan(chars)`, with an optional sign. Does not skip leading whitespace.
 pub fn leading_number(input: &[u8]) -> Option<(f64, usize)> {
     if let Some(found) = small_integer(input) {
         return Some(found);
@@ -99,7 +101,7 @@ pub fn leading_number(input: &[u8]) -> Option<(f64, usize)> {
     Some((if negative { -value } else { value }, start + len))
 }
 
-/// A few digits with nothing behind them that could belong to the number.
+/// Fast path for an integer of up to 15 digits that is not followed by a fraction, exponent or hex marker.
 fn small_integer(input: &[u8]) -> Option<(f64, usize)> {
     let signed = usize::from(input.first() == Some(&b'-'));
     let (mut value, mut at) = (0u64, signed);
@@ -130,7 +132,7 @@ fn inf_or_nan(input: &[u8]) -> Option<(f64, usize)> {
     Some((f64::NAN, if closed { inner + 5 } else { 3 }))
 }
 
-/// Digits, perhaps with a point among them: how long they are, and whether there is a digit.
+/// Returns the length of the leading digits, with an optional decimal point, or `None` if there is no digit.
 fn mantissa(input: &[u8], is_digit: fn(&u8) -> bool) -> Option<usize> {
     let whole = input.iter().take_while(|b| is_digit(b)).count();
     if input.get(whole) != Some(&b'.') {
@@ -140,7 +142,7 @@ fn mantissa(input: &[u8], is_digit: fn(&u8) -> bool) -> Option<usize> {
     (whole + fraction > 0).then_some(whole + 1 + fraction)
 }
 
-/// The length of an exponent such as `e+12`, 0 if there is none.
+/// Returns the length of a leading exponent such as `e+12`, or 0 if there is none.
 fn exponent(input: &[u8], mark: u8) -> usize {
     if !input.first().is_some_and(|b| b.eq_ignore_ascii_case(&mark)) {
         return 0;
@@ -205,7 +207,7 @@ mod tests {
         }
     }
 
-    /// `%.14g` of C, as Lua prints numbers.
+    /// Compares with Lua's `tostring`, which uses C's `%.14g`.
     #[test]
     fn format_g_matches_lua_tostring_for_random_numbers() {
         let lua = mlua::Lua::new();
@@ -221,7 +223,7 @@ mod tests {
         }
     }
 
-    /// Those that are whole take a way of their own, in `src/script/include/redstart_lua.h`.
+    /// Covers the fast path for integers in `src/script/include/redstart_lua.h`.
     #[test]
     fn lua_concatenation_formats_numbers_like_printf() {
         let lua = mlua::Lua::new();

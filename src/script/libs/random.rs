@@ -1,8 +1,11 @@
 //! `math.random` and `math.randomseed`.
 //!
-//! *Duty:* the generator of `lrand48`, so that a seed gives the numbers that it gives in 7.0.15.
-//! *Invariants:* those of `raw.rs`, as both are functions in C. A call that is refused uses up a number too.
-//! *Counterpart in C Redis:* `redis_math_random`, `redis_math_randomseed`, `rand.c`.
+//! Uses the `lrand48` generator, so that a seed produces the same sequence as in Redis 7.0.15.
+//!
+//! Invariants: the rules for Lua C functions in `raw.rs` apply. A call with invalid arguments also advances the
+//! generator.
+//!
+//! Counterpart in C Redis: `redis_math_random`, `redis_math_randomseed`, `rand.c`.
 
 #![allow(unsafe_code)]
 
@@ -14,7 +17,7 @@ use crate::script::raw::{new_userdata, number, raise_error, register_functions};
 
 const MAX: u32 = i32::MAX as u32;
 
-/// 48 bits.
+/// The 48-bit state of the linear congruential generator.
 #[derive(Clone, Copy)]
 struct Generator(u64);
 
@@ -24,31 +27,31 @@ impl Generator {
     }
 
     /// # Safety
-    /// For the functions of [`open`], while they run.
+    /// Must only be called from a running function registered by `open`.
     unsafe fn of(state: *mut ffi::lua_State) -> *mut Generator {
-        // SAFETY: `open` has put it there.
+        // SAFETY: `open` stored the generator in this upvalue.
         unsafe { ffi::lua_touserdata(state, ffi::lua_upvalueindex(3)).cast() }
     }
 
-    /// From 0 to 1.
+    /// Returns the next number in the range `[0, 1)`.
     fn next(&mut self) -> f64 {
         self.0 = self.0.wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & ((1 << 48) - 1);
         f64::from((self.0 >> 17) as u32 % MAX) / f64::from(MAX)
     }
 }
 
-/// Puts the functions into the library `math` of this state.
+/// Installs both functions in the `math` library of this state.
 pub fn open(lua: &Lua, seed: u32) -> mlua::Result<()> {
     let math: Table = lua.globals().raw_get("math")?;
     let generator = Value::UserData(new_userdata(lua, Generator::new(seed))?);
-    // SAFETY: both expect a generator.
+    // SAFETY: both functions expect a `Generator` userdata as their third upvalue.
     unsafe { register_functions(lua, &math, &[("random", random), ("randomseed", randomseed)], &generator) }
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn random(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises; all values here are numbers.
+    // SAFETY: Lua is the caller, and this function holds only numbers, which need no dropping.
     unsafe {
         let fraction = (*Generator::of(state)).next();
         let result = match ffi::lua_gettop(state) {
@@ -69,9 +72,9 @@ unsafe extern "C-unwind" fn random(state: *mut ffi::lua_State) -> c_int {
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn randomseed(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe { *Generator::of(state) = Generator::new(number(state, 1) as i64 as u32) };
     0
 }

@@ -1,10 +1,11 @@
-//! `struct`: numbers and strings in the layout of C structures.
+//! The `struct` library: packs numbers and strings in the layout of C structures.
 //!
-//! *Duty:* pack, unpack, size, with the letters `> < ! x b B h H l L T f d s cN iN IN` and blanks.
-//! *Invariants:* positions are the unsigned 64 bits of C, so that an offset below 1 is found too far behind rather
-//! than in front. What would not fit is refused before it is read or made.
-//! Those of `raw.rs` too, as each is a function in C.
-//! *Counterpart in C Redis:* `deps/lua/src/lua_struct.c`.
+//! Provides pack, unpack and size, with the format options `> < ! x b B h H l L T f d s cN iN IN` and spaces.
+//!
+//! Invariants: the rules for Lua C functions in `raw.rs` apply. Positions are unsigned 64-bit integers as in C, so a
+//! negative offset is treated as past the end of the data. Sizes are checked before data is read or produced.
+//!
+//! Counterpart in C Redis: `deps/lua/src/lua_struct.c`.
 
 #![allow(unsafe_code)]
 
@@ -20,18 +21,18 @@ use crate::script::raw::{
 
 const MAX_ALIGN: u64 = 8;
 const MAX_INT_SIZE: u64 = 32;
-/// How many arguments `unpack` has; its results lie above them.
+/// Number of arguments of `unpack`. Its results are pushed above them.
 const ARGUMENTS: c_int = 3;
 
 pub fn open(lua: &Lua) -> mlua::Result<Table> {
     let entries: [CFunctionEntry; 3] = [("pack", pack), ("unpack", unpack), ("size", size)];
     let table = lua.create_table()?;
-    // SAFETY: these functions have no upvalue of their own.
+    // SAFETY: these functions do not use the third upvalue.
     unsafe { register_functions(lua, &table, &entries, &Value::Nil)? };
     Ok(table)
 }
 
-/// The format, read letter by letter, and what its control letters said.
+/// Cursor over a format string, with the current endianness and alignment.
 struct Format<'a> {
     state: *mut ffi::lua_State,
     steps: StepBudget,
@@ -40,18 +41,19 @@ struct Format<'a> {
     align: u64,
 }
 
-/// For the functions of `open`; errors jump over them.
+/// Must only be used from a function registered by `open`. The unsafe methods may raise a Lua error (longjmp), so
+/// callers must not hold values that need dropping.
 impl Format<'_> {
     unsafe fn new(state: *mut ffi::lua_State) -> Self {
         // SAFETY: the first argument stays on the stack.
         unsafe { Format { state, steps: StepBudget::of(state), rest: string(state, 1), little_endian: true, align: 1 } }
     }
 
-    /// The next letter, and how many bytes it stands for (0 for `s`, `c0` and control letters).
+    /// Returns the next format option and its size in bytes (0 for `s`, `c0` and control options).
     #[inline(always)]
     unsafe fn next(&mut self) -> Option<(u8, u64)> {
         let letter = *self.rest.split_off_first().filter(|letter| **letter != 0)?;
-        // SAFETY: as for the type.
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
         unsafe {
             self.steps.spend_or_raise(2);
             let size = match letter {
@@ -75,7 +77,7 @@ impl Format<'_> {
         let mut found = None;
         while let [digit @ b'0'..=b'9', rest @ ..] = self.rest {
             let number = found.unwrap_or(0) * 10 + u64::from(digit - b'0');
-            // SAFETY: as for the type.
+            // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
             unsafe {
                 self.steps.spend_or_raise(1);
                 if number > i32::MAX as u64 {
@@ -87,7 +89,7 @@ impl Format<'_> {
         found.unwrap_or(default)
     }
 
-    /// How many bytes stand before an item of this size at this place.
+    /// Returns the padding needed before an item of `size` bytes at `offset`.
     fn padding(&self, offset: u64, letter: u8, size: u64) -> u64 {
         if size == 0 || letter == b'c' {
             return 0;
@@ -98,7 +100,7 @@ impl Format<'_> {
 
     unsafe fn control(&mut self, letter: u8) {
         let state = self.state;
-        // SAFETY: as for the type.
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
         unsafe {
             match letter {
                 b' ' => {}
@@ -120,9 +122,9 @@ impl Format<'_> {
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn size(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe {
         let mut format = Format::new(state);
         let mut total = 0u64;
@@ -141,10 +143,10 @@ unsafe extern "C-unwind" fn size(state: *mut ffi::lua_State) -> c_int {
     1
 }
 
-/// Writes the lowest `size` bytes of a value; those beyond its eight are zero. They are `MAX_INT_SIZE` at most.
+/// Writes the low `size` bytes of `value`, zero-extended beyond 8 bytes. `size` must not exceed `MAX_INT_SIZE`.
 ///
 /// # Safety
-/// An error of Lua may jump over the caller.
+/// A Lua error may longjmp over the caller, so the caller must not hold values that need dropping.
 #[inline]
 unsafe fn write_integer(out: &mut LuaBuffer, value: u64, size: u64, little: bool) {
     let (mut bytes, size) = ([0; MAX_INT_SIZE as usize], size as usize);
@@ -156,23 +158,23 @@ unsafe fn write_integer(out: &mut LuaBuffer, value: u64, size: u64, little: bool
         bytes[end - 8..].copy_from_slice(&value.to_be_bytes());
         &bytes[end - size..]
     };
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe { out.push(encoded) };
 }
 
-/// A double as C on x86-64 makes an unsigned long of it: by way of a signed one when it is negative.
+/// Converts a double to `unsigned long` like C on x86-64, where a negative value is converted through a signed integer.
 fn to_unsigned(n: f64) -> u64 {
     const HALF: f64 = 9_223_372_036_854_775_808.0;
     if n < HALF || n.is_nan() { truncate(n) as u64 } else { (truncate(n - HALF) as u64) ^ (1 << 63) }
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn pack(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the arguments stay on the stack, and nothing is read beyond the nil behind them.
+    // SAFETY: the arguments stay on the stack, and no index beyond the nil pushed after them is read.
     unsafe {
         let mut format = Format::new(state);
-        // An argument that is missing is called "nil", as in the original.
+        // Makes errors report a missing argument as "nil", as `lua_struct.c` does.
         ffi::lua_pushnil(state);
         let mut out = LuaBuffer::new(state);
         let mut last = 1;
@@ -215,8 +217,8 @@ unsafe extern "C-unwind" fn pack(state: *mut ffi::lua_State) -> c_int {
     1
 }
 
-/// An integer of any size: of more than eight bytes the lowest eight count. The sign is where C's shift, which takes
-/// the lowest six bits of its count, finds it.
+/// Reads an integer of any size, using only the low 8 bytes of a larger one. The sign bit's position wraps modulo 64,
+/// like the shift count in the C implementation.
 fn read_integer(bytes: &[u8], little: bool, signed: bool) -> f64 {
     let value = read_u64(bytes, little);
     if !signed {
@@ -227,9 +229,9 @@ fn read_integer(bytes: &[u8], little: bool, signed: bool) -> f64 {
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn unpack(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the arguments stay on the stack; room is made for each result and one value more.
+    // SAFETY: the arguments stay on the stack, and space is reserved for each result plus one value.
     unsafe {
         let mut format = Format::new(state);
         let data = string(state, 2);
@@ -285,12 +287,13 @@ fn read_u64(bytes: &[u8], little: bool) -> u64 {
     if little { bytes.iter().rev().fold(0, join) } else { bytes.iter().fold(0, join) }
 }
 
-/// The value before `c0`, which says its length and is no result then.
+/// Pops and returns the previous result, which gives the length for a `c0` option.
 ///
 /// # Safety
-/// For `unpack`; errors jump over it.
+/// Must only be called by `unpack`. A Lua error may longjmp over the caller, so the caller must not hold values that
+/// need dropping.
 unsafe fn pop_length(state: *mut ffi::lua_State) -> f64 {
-    // SAFETY: only a result is taken from the stack.
+    // SAFETY: only a result is popped, never an argument.
     unsafe {
         if ffi::lua_gettop(state) == ARGUMENTS || ffi::lua_isnumber(state, -1) == 0 {
             raise_error(state, b"format 'c0' needs a previous size");

@@ -1,9 +1,11 @@
-//! Functions of Lua's own libraries that can take long, made so that no script holds the loop with them.
+//! Interruptible replacements for slow functions of the Lua standard library.
 //!
-//! *Duty:* those that search, copy, join, move and sort, with the results and errors of Lua 5.1.5: Lua's hook only
-//! counts instructions, and one call of these can take minutes. *Does not know:* how a look at the time comes about.
-//! *Invariants:* those of `raw.rs`, as each is a function in C.
-//! *Counterpart in C Redis:* `deps/lua/src/lstrlib.c`, `ltablib.c`.
+//! Lua's hook only counts instructions, and one call that searches, copies, joins, moves or sorts can block the event
+//! loop for minutes. These versions run timeout checks and return the same results and errors as Lua 5.1.5.
+//!
+//! Invariants: the rules for Lua C functions in `raw.rs` apply.
+//!
+//! Counterpart in C Redis: `deps/lua/src/lstrlib.c`, `ltablib.c`.
 
 #![allow(unsafe_code)]
 
@@ -17,11 +19,11 @@ use mlua::{Lua, Table, Value};
 
 use super::raw::{self, CFunctionEntry};
 
-/// Puts the functions into the libraries `string` and `table` of this state.
+/// Installs the functions in the `string` and `table` libraries of this state.
 pub fn open(lua: &Lua) -> mlua::Result<()> {
     for (library, entries) in [("string", strings::FUNCTIONS), ("table", tables::FUNCTIONS)] {
         let library: Table = lua.globals().raw_get(library)?;
-        // SAFETY: these functions have no upvalue of their own.
+        // SAFETY: these functions do not use the third upvalue.
         unsafe { raw::register_functions(lua, &library, entries, &Value::Nil)? };
     }
     Ok(())

@@ -1,61 +1,63 @@
-//! The patterns of Lua 5.1: find the next match in a text.
+//! A backtracking matcher for Lua 5.1 patterns.
 //!
-//! *Duty:* classes, sets, repetitions, captures, `%b`, `%f`, and what is wrong with a pattern, as in 5.1.5.
-//! *Does not know:* Lua's stack, who searches. *Invariants:* each byte that is looked at is a step, and after so many of
-//! them the caller is asked whether the search goes on, so no pattern holds the loop. What is still to be tried lies on
-//! a heap and not on the stack of the thread: no pattern is too deep. A pattern ends at its first zero byte; behind the
-//! end of the text stands a zero.
-//! *Counterpart in C Redis:* `match` and what it calls in `deps/lua/src/lstrlib.c`.
+//! Supports classes, sets, repetitions, captures, `%b` and `%f`, with the same errors as Lua 5.1.5. A pattern ends at
+//! its first NUL byte, and the position past the end of the subject reads as NUL.
+//!
+//! Invariants: every byte examined is charged to the caller's `Budget`, which can abort the search, so no pattern
+//! blocks the event loop. Backtracking uses an explicit stack, so no pattern overflows the native stack.
+//!
+//! Counterpart in C Redis: `match` and its helpers in `deps/lua/src/lstrlib.c`.
 
 use crate::script::raw::BYTES_PER_STEP;
 
-/// How many captures a pattern may have.
+/// Maximum number of captures in a pattern.
 pub const MAX_CAPTURES: usize = 32;
 
-/// Why a search ended early.
+/// The reason why a search was aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MatchError {
-    /// What is wrong with the pattern.
+    /// The pattern is malformed. Holds the error message.
     Pattern(&'static str),
-    /// The caller wants no more.
+    /// The caller's `Budget` aborted the search.
     Stopped,
 }
 
-/// What a search spends, and whom it asks when that is gone.
+/// Accounting of the work done by a search.
 pub trait Budget {
-    /// `false`: the search is to end.
+    /// Charges `steps`. Returns false if the search must be aborted.
     fn spend(&mut self, steps: usize) -> bool;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Capture {
-    /// From here on, to an end that is still to come.
+    /// An unfinished capture, with its start offset.
     Open(usize),
-    /// From here on, so many bytes.
+    /// A finished capture, with its start offset and length.
     Closed(usize, usize),
-    /// `()`: the place itself.
+    /// A position capture, `()`.
     Position(usize),
 }
 
-/// Something else to try when the way that was taken fails.
+/// An entry of the backtracking stack: an alternative to try or a change to undo.
 #[derive(Clone, Copy)]
 enum Backtrack {
-    /// Repetitions, one less: where they begin, how many are left to give back, the pattern behind them.
+    /// Retry a greedy repetition with one match fewer. Holds the start offset, the number of matches that can be given
+    /// back, and the pattern position after the item.
     Fewer(usize, usize, usize),
-    /// One repetition more of the item at this place of the pattern, if it fits here.
+    /// Retry a lazy repetition with one more match. Holds the subject offset and the item's pattern position.
     More(usize, usize),
-    /// Go on here with the pattern from there.
+    /// Skip an optional item. Holds the subject offset and pattern position to continue from.
     SkipOptional(usize, usize),
-    /// Nothing, but the last capture has not begun.
+    /// Undo the start of the last capture.
     DropCapture,
-    /// Nothing, but this capture has not ended.
+    /// Undo the end of the capture with this index.
     Reopen(usize),
 }
 
-/// How many of these fit without a heap.
+/// Number of backtracking entries that are stored without allocating.
 const INLINE_BACKTRACKS: usize = 12;
 
-/// Where a match lies and what it has captured. It owns nothing, so errors of Lua may jump over it.
+/// The range and captures of a match. It needs no dropping, so a Lua error may longjmp over it.
 pub struct Match {
     pub start: usize,
     pub end: usize,
@@ -80,14 +82,14 @@ impl Match {
     }
 }
 
-/// A text and a pattern for it.
+/// A subject string and the pattern to search for.
 #[derive(Clone, Copy)]
 pub struct Search<'a> {
     subject: &'a [u8],
     pattern: &'a [u8],
-    /// Only a match that begins where the search does counts.
+    /// The match must begin at the search's start offset.
     pub anchored: bool,
-    /// What each match begins with, if the pattern says so.
+    /// The first byte or class of every match, if the pattern determines it.
     first: FirstByte,
 }
 
@@ -95,14 +97,14 @@ pub struct Search<'a> {
 enum FirstByte {
     Unknown,
     Byte(u8),
-    /// As `class_bit` gives it.
+    /// A character class, as returned by `class_bit`.
     Class(u16, bool),
 }
 
-/// Bytes that are looked through for one of a class before the steps are counted.
+/// Maximum bytes scanned for a class member before the steps are charged.
 const LOOK_AHEAD: usize = 4096;
 
-/// What fits one byte.
+/// A pattern item that matches a single byte.
 enum Item<'a> {
     Any,
     Byte(u8),
@@ -111,7 +113,7 @@ enum Item<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// `may_be_anchored`: a `^` in front is no byte like others.
+    /// Prepares a search. If `may_be_anchored` is true, a leading `^` is an anchor and not a literal.
     pub fn new(subject: &'a [u8], pattern: &'a [u8], may_be_anchored: bool) -> Search<'a> {
         let pattern = &pattern[..pattern.iter().position(|byte| *byte == 0).unwrap_or(pattern.len())];
         if may_be_anchored && let Some(rest) = pattern.strip_prefix(b"^") {
@@ -128,7 +130,7 @@ impl<'a> Search<'a> {
         Search { subject, pattern, anchored: false, first }
     }
 
-    /// The first match that begins at `from` or later.
+    /// Finds the first match that starts at or after `from` and stores it in `found`. Returns false if there is none.
     pub fn next(&self, from: usize, found: &mut Match, budget: &mut impl Budget) -> Result<bool, MatchError> {
         let mut start = from;
         while start <= self.subject.len() {
@@ -162,7 +164,7 @@ impl<'a> Search<'a> {
         self.pattern.get(pos).copied().unwrap_or(0)
     }
 
-    /// Where the pattern goes on behind the item that begins here.
+    /// Returns the pattern position after the item that starts at `pos`.
     #[inline(always)]
     fn item_end(&self, pos: usize) -> Result<usize, MatchError> {
         match self.at(pos) {
@@ -170,7 +172,7 @@ impl<'a> Search<'a> {
             b'%' => Ok(pos + 2),
             b'[' => {
                 let mut at = pos + 1 + usize::from(self.at(pos + 1) == b'^');
-                // A bracket that comes first is a member.
+                // A `]` at the start of a set is a literal member.
                 loop {
                     match self.at(at) {
                         0 => return Err(MatchError::Pattern("malformed pattern (missing ']')")),
@@ -208,7 +210,7 @@ impl Item<'_> {
         }
     }
 
-    /// How many bytes in front fit.
+    /// Returns the number of leading bytes that match this item.
     #[inline(always)]
     fn count_matches(&self, bytes: &[u8]) -> usize {
         let first = match self {
@@ -224,7 +226,7 @@ impl Item<'_> {
     }
 }
 
-/// For each byte, the classes that it belongs to: a bit for each letter of `LETTERS`.
+/// For each byte, a bit mask of its character classes, with one bit per letter of `LETTERS`.
 const CLASSES: [u16; 256] = classes();
 const LETTERS: &[u8; 10] = b"acdlpsuwxz";
 
@@ -255,7 +257,7 @@ const fn classes() -> [u16; 256] {
     table
 }
 
-/// The bit of a class, and whether its members are meant: an upper-case letter means all others.
+/// Returns the bit of a class letter and whether members match. An uppercase letter selects the complement.
 fn class_bit(class: u8) -> Option<(u16, bool)> {
     const BITS: [u16; 256] = {
         let (mut bits, mut letter) = ([0; 256], 0);
@@ -277,7 +279,7 @@ fn in_class(byte: u8, class: u8) -> bool {
     }
 }
 
-/// `set` is what stands between the brackets.
+/// Returns true if `byte` is in `set`, which is the pattern text between the brackets.
 fn in_set(byte: u8, set: &[u8]) -> bool {
     let (wanted, set) = match set.strip_prefix(b"^") {
         Some(rest) => (false, rest),
@@ -298,16 +300,16 @@ fn in_set(byte: u8, set: &[u8]) -> bool {
     !wanted
 }
 
-/// One attempt to match, from one place of the text on.
+/// One match attempt from a fixed offset in the subject.
 struct Attempt<'s, 'a> {
     search: &'s Search<'a>,
     found: &'s mut Match,
-    /// What there is to try beyond the `FEW`.
+    /// Backtracking entries beyond the first `INLINE_BACKTRACKS`.
     overflow: Vec<Backtrack>,
     count: usize,
 }
 
-/// How it goes on: at this place of the text and of the pattern, or not at all.
+/// The subject offset and pattern position to continue from, or `None` if the current path failed.
 type NextState = Option<(usize, usize)>;
 
 impl Attempt<'_, '_> {
@@ -325,7 +327,7 @@ impl Attempt<'_, '_> {
         if self.count < INLINE_BACKTRACKS { Some(self.found.inline_stack[self.count]) } else { self.overflow.pop() }
     }
 
-    /// Where the match ends.
+    /// Returns the end offset of the match that begins at `start`, if there is one.
     fn run(mut self, start: usize, budget: &mut impl Budget) -> Result<Option<usize>, MatchError> {
         self.found.level = 0;
         let (mut at, mut pos) = (start, 0);
@@ -345,7 +347,7 @@ impl Attempt<'_, '_> {
         }
     }
 
-    /// Matches what stands at this place of the pattern.
+    /// Matches the pattern element at `pos` against the subject at `at`.
     fn step(&mut self, at: usize, pos: usize, steps: &mut usize) -> Result<NextState, MatchError> {
         let search = self.search;
         match (search.at(pos), search.at(pos + 1)) {
@@ -380,7 +382,7 @@ impl Attempt<'_, '_> {
         Ok(())
     }
 
-    /// An item for one byte, with what says how often.
+    /// Matches a single-byte item with its optional quantifier.
     fn repeat(&mut self, at: usize, pos: usize, steps: &mut usize) -> Result<NextState, MatchError> {
         let search = self.search;
         let end = search.item_end(pos)?;
@@ -414,8 +416,8 @@ impl Attempt<'_, '_> {
         }
     }
 
-    /// What the next byte must fit for the pattern to go on from this place, where that is plain to see and nothing on the
-    /// way can be wrong with the pattern.
+    /// Returns the item that the next byte must match for the pattern to continue at `pos`. Returns `None` unless the
+    /// item is obvious and skipping ahead cannot hide a pattern error.
     #[inline]
     fn required_item(&self, pos: usize) -> Option<Item<'_>> {
         let rest = match (&self.search.pattern[pos..], self.found.captures()) {
@@ -429,7 +431,7 @@ impl Attempt<'_, '_> {
         }
     }
 
-    /// The next thing to try.
+    /// Applies a backtracking entry and returns the state to continue from, if any.
     fn backtrack(&mut self, entry: Backtrack, steps: &mut usize) -> Result<NextState, MatchError> {
         match entry {
             Backtrack::Fewer(start, mut left, pos) => {
@@ -463,7 +465,7 @@ impl Attempt<'_, '_> {
         Ok(None)
     }
 
-    /// `%b`: from one byte to the other that closes it.
+    /// Matches `%b`: a balanced span between an opening and a closing byte.
     fn balance(&self, at: usize, pos: usize, steps: &mut usize) -> Result<Option<usize>, MatchError> {
         let (open, close) = (self.search.at(pos), self.search.at(pos + 1));
         if open == 0 || close == 0 {
@@ -489,7 +491,7 @@ impl Attempt<'_, '_> {
         Ok(None)
     }
 
-    /// `%f`: the byte before is not in the set, the one here is.
+    /// Matches `%f`: the previous byte is not in the set and the current byte is.
     fn frontier(&self, at: usize, pos: usize) -> Result<NextState, MatchError> {
         if self.search.at(pos) != b'[' {
             return Err(MatchError::Pattern("missing '[' after '%f' in pattern"));
@@ -501,7 +503,7 @@ impl Attempt<'_, '_> {
         Ok(crossed.then_some((at, end)))
     }
 
-    /// `%1`: what a capture holds, once more.
+    /// Matches a back reference such as `%1`.
     fn back_reference(&self, at: usize, digit: u8, steps: &mut usize) -> Result<Option<usize>, MatchError> {
         let index = usize::from(digit).checked_sub(usize::from(b'1'));
         match index.and_then(|index| self.found.captures().get(index)) {

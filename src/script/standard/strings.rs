@@ -1,8 +1,10 @@
-//! `string.find`, `match`, `gmatch`, `gsub`, `rep`, `lower`, `upper` and `reverse`.
+//! Interruptible `string.find`, `match`, `gmatch`, `gsub`, `rep`, `lower`, `upper` and `reverse`.
 //!
-//! *Duty:* arguments and results; the search itself is in `pattern.rs`. *Does not know:* when to look up.
-//! *Invariants:* as of the module: nothing that must be dropped is alive where Lua can raise an error.
-//! *Counterpart in C Redis:* `deps/lua/src/lstrlib.c`.
+//! This file handles arguments and results. The pattern matcher is in `pattern.rs`.
+//!
+//! Invariants: no value that needs dropping is alive where Lua can raise an error.
+//!
+//! Counterpart in C Redis: `deps/lua/src/lstrlib.c`.
 
 use std::os::raw::c_int;
 
@@ -17,7 +19,7 @@ pub const FUNCTIONS: &[CFunctionEntry] = &[
     ("find", find),
     ("match", match_),
     ("gmatch", gmatch),
-    // Its name in Lua 5.0.
+    // The Lua 5.0 name of `gmatch`.
     ("gfind", gmatch),
     ("gsub", gsub),
     ("rep", rep),
@@ -32,34 +34,37 @@ impl Budget for StepBudget {
     }
 }
 
-/// A pattern with none of these is a plain text.
+/// Special pattern characters. A pattern without any of them is searched for as a plain string.
 const SPECIAL: &[u8] = b"^$*+?.([%-";
 
 /// # Safety
-/// For Lua alone to call, as all functions of `ROWS`.
+/// Must only be called by Lua, like all functions in `FUNCTIONS`.
 unsafe extern "C-unwind" fn find(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe { search(state, true) }
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn match_(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe { search(state, false) }
 }
 
-/// A place in a text as scripts count them, from the end if it is negative, as an offset.
+/// Converts a 1-based Lua string position, which counts from the end if negative, to a byte offset clamped to `len`.
 fn offset(pos: i64, len: usize) -> usize {
     let pos = if pos < 0 { pos.saturating_add(len as i64 + 1) } else { pos };
     usize::try_from(pos.saturating_sub(1)).unwrap_or(0).min(len)
 }
 
+/// Implements `string.find` if `is_find` is true, and `string.match` otherwise.
+///
 /// # Safety
-/// For functions that Lua calls; errors jump over it.
+/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
+/// values that need dropping.
 unsafe fn search(state: *mut ffi::lua_State, is_find: bool) -> c_int {
-    // SAFETY: the arguments stay on the stack while their bytes are used, and what a search allocates is gone when it
-    // returns.
+    // SAFETY: the arguments stay on the stack while their bytes are in use, and a search frees its allocations before
+    // it returns.
     unsafe {
         let (subject, pattern) = (string(state, 1), string(state, 2));
         let from = offset(ffi::luaL_optinteger(state, 3, 1), subject.len());
@@ -90,17 +95,18 @@ unsafe fn search(state: *mut ffi::lua_State, is_find: bool) -> c_int {
 }
 
 /// # Safety
-/// There is room on the stack.
+/// One stack slot must be free.
 unsafe fn return_nil(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe { ffi::lua_pushnil(state) };
     1
 }
 
-/// In so short a text it is no use to prepare the search.
+/// Subject length up to which building a substring searcher does not pay off.
 const SHORT_SUBJECT_LEN: usize = 200;
 
-/// A long text is searched slice by slice.
+/// Returns the offset of the first occurrence of `needle`. A long subject is searched in chunks so that the search can
+/// be aborted.
 fn find_plain(subject: &[u8], needle: &[u8], steps: StepBudget) -> Result<Option<usize>, MatchError> {
     if let ([first, others @ ..], ..=SHORT_SUBJECT_LEN) = (needle, subject.len()) {
         let mut at = 0;
@@ -136,9 +142,10 @@ fn find_plain(subject: &[u8], needle: &[u8], steps: StepBudget) -> Result<Option
 }
 
 /// # Safety
-/// For functions that Lua calls; the error jumps over them.
+/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
+/// values that need dropping.
 unsafe fn raise(state: *mut ffi::lua_State, error: MatchError) -> c_int {
-    // SAFETY: a text that Lua copies; when the script is to end, the error is on the stack already.
+    // SAFETY: Lua copies the message. For `Stopped`, the error is already on the stack.
     unsafe {
         match error {
             MatchError::Pattern(message) => raise_error(state, message.as_bytes()),
@@ -147,13 +154,15 @@ unsafe fn raise(state: *mut ffi::lua_State, error: MatchError) -> c_int {
     }
 }
 
-/// Pushes all captures, or the whole match if there are none and it is `wanted`. How many.
+/// Pushes all captures and returns their number. If there are none and `push_whole_match` is true, pushes the whole
+/// match.
 ///
 /// # Safety
-/// For functions that Lua calls; errors jump over them. The match is one of this text.
+/// Must only be called from a Lua C function, with a match in `subject`. A Lua error may longjmp over the caller, so
+/// the caller must not hold values that need dropping.
 unsafe fn push_captures(state: *mut ffi::lua_State, subject: &[u8], found: &Match, push_whole_match: bool) -> c_int {
     let count = found.captures().len().max(usize::from(push_whole_match)) as c_int;
-    // SAFETY: there is room on the stack before anything is pushed.
+    // SAFETY: stack space is reserved before anything is pushed.
     unsafe {
         ffi::luaL_checkstack(state, count, c"too many captures".as_ptr());
         for index in 0..count {
@@ -163,10 +172,10 @@ unsafe fn push_captures(state: *mut ffi::lua_State, subject: &[u8], found: &Matc
     count
 }
 
-/// The first is the whole match if there are none.
+/// Pushes capture `index`. If the pattern has no captures, index 0 is the whole match.
 ///
 /// # Safety
-/// As `push_captures`, with room for one value.
+/// Same requirements as `push_captures`, and one stack slot must be free.
 unsafe fn push_capture(state: *mut ffi::lua_State, subject: &[u8], found: &Match, index: usize) {
     let push = |bytes: &[u8]| {
         // SAFETY: Lua copies the bytes.
@@ -175,23 +184,24 @@ unsafe fn push_capture(state: *mut ffi::lua_State, subject: &[u8], found: &Match
     match found.captures().get(index) {
         None if index == 0 => push(&subject[found.start..found.end]),
         Some(Capture::Closed(start, len)) => push(&subject[*start..start + len]),
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by this function's safety contract.
         Some(Capture::Position(at)) => unsafe { ffi::lua_pushinteger(state, *at as i64 + 1) },
         Some(Capture::Open(_)) => {
-            // SAFETY: as the caller promises.
+            // SAFETY: guaranteed by this function's safety contract.
             unsafe { raise_error(state, b"unfinished capture") };
         }
         None => {
-            // SAFETY: as the caller promises.
+            // SAFETY: guaranteed by this function's safety contract.
             unsafe { raise_error(state, b"invalid capture index") };
         }
     }
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn gmatch(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the iterator has the upvalues of this function, and the text, the pattern, and where it goes on.
+    // SAFETY: the iterator gets this function's two budget upvalues, followed by the subject, the pattern and the next
+    // offset.
     unsafe {
         string(state, 1);
         string(state, 2);
@@ -207,17 +217,17 @@ unsafe extern "C-unwind" fn gmatch(state: *mut ffi::lua_State) -> c_int {
 }
 
 /// # Safety
-/// For Lua alone to call, as the closure that `gmatch` makes.
+/// Must only be called by Lua, as the closure created by `gmatch`.
 unsafe extern "C-unwind" fn next_match(state: *mut ffi::lua_State) -> c_int {
     let (subject, pattern, next) = (ffi::lua_upvalueindex(3), ffi::lua_upvalueindex(4), ffi::lua_upvalueindex(5));
-    // SAFETY: the upvalues are as `gmatch` made them.
+    // SAFETY: the upvalues have the layout that `gmatch` created.
     unsafe {
         let (subject, pattern) = (bytes_at(state, subject), bytes_at(state, pattern));
         let from = ffi::lua_tointeger(state, next) as usize;
         let mut found = Match::new();
         match Search::new(subject, pattern, false).next(from, &mut found, &mut StepBudget::of(state)) {
             Ok(true) => {
-                // An empty match is not found twice.
+                // Step past an empty match so that it is not found again.
                 let next_from = found.end + usize::from(found.end == found.start);
                 ffi::lua_pushinteger(state, next_from as i64);
                 ffi::lua_replace(state, next);
@@ -230,10 +240,10 @@ unsafe extern "C-unwind" fn next_match(state: *mut ffi::lua_State) -> c_int {
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn gsub(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the arguments stay where they are while their bytes are used; what a search allocates is gone when it
-    // returns, so a replacing function may raise errors.
+    // SAFETY: the arguments stay in place while their bytes are in use. A search frees its allocations before it
+    // returns, so a replacement function may raise errors.
     unsafe {
         let (subject, pattern) = (string(state, 1), string(state, 2));
         let kind = ffi::lua_type(state, 3);
@@ -271,13 +281,13 @@ unsafe extern "C-unwind" fn gsub(state: *mut ffi::lua_State) -> c_int {
     2
 }
 
-/// Adds what stands for a match.
+/// Appends the replacement for a match.
 ///
 /// # Safety
-/// As `push_captures`; the third argument is of this kind.
+/// Same requirements as `push_captures`. The third Lua argument must have the type `kind`.
 unsafe fn replace(out: &mut LuaBuffer, kind: c_int, subject: &[u8], found: &Match) {
     let state = out.state;
-    // SAFETY: one value is on the stack beside the arguments and the text, until it has been added.
+    // SAFETY: the replacement value stays on the stack, above the arguments and the buffer, until it has been appended.
     unsafe {
         match kind {
             ffi::LUA_TFUNCTION => {
@@ -303,15 +313,16 @@ unsafe fn replace(out: &mut LuaBuffer, kind: c_int, subject: &[u8], found: &Matc
     }
 }
 
-/// Adds a text in which `%` and a digit stand for a capture.
+/// Appends a replacement string, expanding `%0` to `%9` to the match and its captures.
 ///
 /// # Safety
-/// As `replace`.
+/// Same requirements as `replace`.
 unsafe fn expand_template(out: &mut LuaBuffer, mut template: &[u8], subject: &[u8], found: &Match) {
     while let Some(mark) = memchr::memchr(b'%', template) {
-        // Behind the end stands a zero.
+        // A trailing `%` escapes a NUL byte, like the terminator of the C string.
         let code = template.get(mark + 1).copied().unwrap_or(0);
-        // SAFETY: as the caller promises; a capture is on the stack until it has been added.
+        // SAFETY: the caller meets the requirements of `replace`. Each capture stays on the stack until it has been
+        // appended.
         unsafe {
             out.push(&template[..mark]);
             match code {
@@ -326,14 +337,15 @@ unsafe fn expand_template(out: &mut LuaBuffer, mut template: &[u8], subject: &[u
         }
         template = template.get(mark + 2..).unwrap_or_default();
     }
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe { out.push(template) };
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn rep(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the text repeats its own beginning, which lies before what is written.
+    // SAFETY: the buffer is reserved up front, and each copy reads an initialized prefix that ends before the
+    // destination starts.
     unsafe {
         let input = string(state, 1);
         let times = usize::try_from(ffi::luaL_checkinteger(state, 2) as c_int).unwrap_or(0);
@@ -358,32 +370,34 @@ unsafe extern "C-unwind" fn rep(state: *mut ffi::lua_State) -> c_int {
 const NO_MEMORY: MatchError = MatchError::Pattern("not enough memory");
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn lower(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe { transform_chunks(state, |slice| slice.make_ascii_lowercase(), false) }
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn upper(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe { transform_chunks(state, |slice| slice.make_ascii_uppercase(), false) }
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn reverse(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe { transform_chunks(state, |slice| slice.reverse(), true) }
 }
 
-/// The first argument, changed slice by slice; `backwards`: the last slice comes first.
+/// Pushes a copy of the first argument with `change` applied to each chunk. If `backwards` is true, the chunks are
+/// copied in reverse order.
 ///
 /// # Safety
-/// For functions that Lua calls; errors jump over them.
+/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
+/// values that need dropping.
 unsafe fn transform_chunks(state: *mut ffi::lua_State, change: fn(&mut [u8]), backwards: bool) -> c_int {
-    // SAFETY: there is room for the whole text, and each slice has been written when it is changed.
+    // SAFETY: the buffer has space for the whole string, and each chunk is written before it is transformed.
     unsafe {
         let input = string(state, 1);
         let mut out = LuaBuffer::new(state);

@@ -1,9 +1,10 @@
-//! `table.concat`, `insert`, `remove`, `maxn` and `sort`.
+//! Interruptible `table.concat`, `insert`, `remove`, `maxn` and `sort`.
 //!
-//! *Duty:* the same results in the same order of comparisons, so that what compares equal ends up where it does in Lua
-//! 5.1.5. *Does not know:* when to look up. *Invariants:* as of the module: nothing that must be dropped is alive where
-//! Lua can raise an error.
-//! *Counterpart in C Redis:* `deps/lua/src/ltablib.c`.
+//! Results and the order of comparisons match Lua 5.1.5, so equal elements end up in the same positions.
+//!
+//! Invariants: no value that needs dropping is alive where Lua can raise an error.
+//!
+//! Counterpart in C Redis: `deps/lua/src/ltablib.c`.
 
 use std::os::raw::c_int;
 
@@ -15,12 +16,13 @@ use crate::script::raw::{BYTES_PER_STEP, LuaBuffer, StepBudget, bytes_at, string
 pub const FUNCTIONS: &[CFunctionEntry] =
     &[("concat", concat), ("insert", insert), ("remove", remove), ("maxn", maxn), ("sort", sort)];
 
-/// The first argument, which must be a table, and its length.
+/// Checks that the first argument is a table and returns its length.
 ///
 /// # Safety
-/// For functions that Lua calls; errors jump over them.
+/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
+/// values that need dropping.
 unsafe fn length(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by this function's safety contract.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
         ffi::lua_objlen(state, 1) as c_int
@@ -28,9 +30,9 @@ unsafe fn length(state: *mut ffi::lua_State) -> c_int {
 }
 
 /// # Safety
-/// For Lua alone to call, as all functions of `ROWS`.
+/// Must only be called by Lua, like all functions in `FUNCTIONS`.
 unsafe extern "C-unwind" fn concat(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: what is joined stays on the stack while its bytes are used.
+    // SAFETY: the separator and each element stay on the stack while their bytes are in use.
     unsafe {
         let separator = if ffi::lua_type(state, 2) <= ffi::LUA_TNIL { &[] } else { string(state, 2) };
         let len = length(state);
@@ -58,9 +60,9 @@ unsafe extern "C-unwind" fn concat(state: *mut ffi::lua_State) -> c_int {
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn insert(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: one value at a time is on the stack beside the arguments.
+    // SAFETY: at most one value is pushed above the arguments.
     unsafe {
         let steps = StepBudget::of(state);
         let mut end = length(state).wrapping_add(1);
@@ -84,9 +86,9 @@ unsafe extern "C-unwind" fn insert(state: *mut ffi::lua_State) -> c_int {
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn remove(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: two values at a time are on the stack beside the arguments.
+    // SAFETY: at most two values are pushed above the arguments.
     unsafe {
         let steps = StepBudget::of(state);
         let end = length(state);
@@ -107,10 +109,10 @@ unsafe extern "C-unwind" fn remove(state: *mut ffi::lua_State) -> c_int {
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn maxn(state: *mut ffi::lua_State) -> c_int {
     let mut max_key = 0f64;
-    // SAFETY: a key, and for a moment its value, are on the stack beside the arguments.
+    // SAFETY: at most one key and one value are pushed above the arguments.
     unsafe {
         let steps = StepBudget::of(state);
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
@@ -129,9 +131,9 @@ unsafe extern "C-unwind" fn maxn(state: *mut ffi::lua_State) -> c_int {
 }
 
 /// # Safety
-/// For Lua alone to call.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn sort(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: there is room for what each level of the sorting needs.
+    // SAFETY: `luaL_checkstack` reserves the stack space that the sort needs.
     unsafe {
         let len = length(state);
         ffi::luaL_checkstack(state, 40, c"".as_ptr());
@@ -148,36 +150,36 @@ unsafe extern "C-unwind" fn sort(state: *mut ffi::lua_State) -> c_int {
     0
 }
 
-/// A table that is being sorted: the first value on the stack. The second is what compares, or nil.
+/// State of a sort. The table is at stack index 1, and the comparison function, or nil, is at index 2.
 #[derive(Clone, Copy)]
 struct Sort {
     state: *mut ffi::lua_State,
     steps: StepBudget,
     by_function: bool,
-    /// Then a comparison takes as long as they are.
+    /// The elements are strings, so the cost of a comparison grows with their length.
     sorts_strings: bool,
 }
 
-/// All functions are for callers that errors of Lua may jump over.
+/// The unsafe methods may raise a Lua error (longjmp), so callers must not hold values that need dropping.
 impl Sort {
     unsafe fn push(self, index: c_int) {
-        // SAFETY: `sort` has made room.
+        // SAFETY: `sort` has reserved the stack space.
         unsafe { ffi::lua_rawgeti_(self.state, 1, index) };
     }
 
-    /// Takes two values from the stack, the upper one for `upper`.
+    /// Pops two values, storing the top one at table index `upper` and the other at `lower`.
     unsafe fn store(self, upper: c_int, lower: c_int) {
-        // SAFETY: both are there.
+        // SAFETY: the caller has pushed both values.
         unsafe {
             ffi::lua_rawseti_(self.state, 1, upper);
             ffi::lua_rawseti_(self.state, 1, lower);
         }
     }
 
-    /// Whether the value at `a` on the stack, counted from its top, comes before that at `b`.
+    /// Returns true if the value at the negative stack index `a` sorts before the value at `b`.
     unsafe fn is_before(self, a: c_int, b: c_int) -> bool {
         let state = self.state;
-        // SAFETY: both are there, and room for three more.
+        // SAFETY: both values are on the stack, and three more slots are free.
         unsafe {
             if !self.by_function {
                 let compared = if self.sorts_strings { ffi::lua_objlen(state, a) } else { 0 };
@@ -195,9 +197,9 @@ impl Sort {
         }
     }
 
-    /// Exchanges two elements if that at `high` comes before that at `low`.
+    /// Swaps the elements at `low` and `high` if they are out of order. Returns true if it swapped them.
     unsafe fn sort_pair(self, low: c_int, high: c_int) -> bool {
-        // SAFETY: two values come onto the stack and go again.
+        // SAFETY: two values are pushed and then popped again.
         unsafe {
             self.push(low);
             self.push(high);
@@ -211,9 +213,9 @@ impl Sort {
         }
     }
 
-    /// Quicksort, with the middle one of the first, the last and the middle element to divide by.
+    /// Sorts the elements from `low` to `high` with quicksort, using the median of three as the pivot.
     unsafe fn quicksort(self, mut low: c_int, mut high: c_int) {
-        // SAFETY: each step leaves the stack as high as it was.
+        // SAFETY: each step leaves the stack height unchanged.
         unsafe {
             while low < high {
                 self.sort_pair(low, high);
@@ -228,7 +230,7 @@ impl Sort {
                     return;
                 }
                 let pivot = self.partition(low, middle, high);
-                // The smaller part first, so that few calls are ever under way.
+                // Recurse into the smaller part to keep the recursion depth logarithmic.
                 if pivot - low < high - pivot {
                     self.quicksort(low, pivot - 1);
                     low = pivot + 1;
@@ -240,10 +242,10 @@ impl Sort {
         }
     }
 
-    /// Brings what comes before the middle element to the front. Where that element is then.
+    /// Partitions the range around the element at `middle` and returns the pivot's final index.
     unsafe fn partition(self, low: c_int, middle: c_int, high: c_int) -> c_int {
         let state = self.state;
-        // SAFETY: the middle element stays on the stack, and above it come one or two others.
+        // SAFETY: the pivot stays on the stack, with one or two other elements above it.
         unsafe {
             self.push(middle);
             ffi::lua_pushvalue(state, -1);
@@ -280,10 +282,10 @@ impl Sort {
         }
     }
 
-    /// Only a function that contradicts itself leads out of the range.
+    /// Raises an error if a scan has left the range, which only happens with an inconsistent comparison function.
     unsafe fn check_in_range(self, in_range: bool) {
         if !in_range {
-            // SAFETY: a text of C without arguments.
+            // SAFETY: the format is a C string without format specifiers.
             unsafe { ffi::luaL_error(self.state, c"invalid order function for sorting".as_ptr()) };
         }
     }

@@ -1,10 +1,11 @@
-//! Results and errors beside those of the functions that they stand for, and whether they look up.
+//! Tests that compare the replacements with Lua's built-in functions and verify that they run timeout checks.
 
 use mlua::{Lua, MultiValue, Value, VmState};
 
 use super::*;
 
-/// A state with these functions, which looks up with `look_up`, and one with those of Lua.
+/// Returns two Lua states: one with the replacements and the Lua code `timeout_check` as its timeout check, and one
+/// with the built-in functions.
 fn states(timeout_check: &str) -> (Lua, Lua) {
     let (ours, plain) = (Lua::new(), Lua::new());
     raw::init(&ours, ours.load(timeout_check).into_function().unwrap()).unwrap();
@@ -12,7 +13,7 @@ fn states(timeout_check: &str) -> (Lua, Lua) {
     (ours, plain)
 }
 
-/// What a text of Lua gives: its results, or the words of its error.
+/// Evaluates Lua code and formats its results as one string.
 fn eval_to_string(lua: &Lua, code: &str) -> String {
     let all = lua.load(code).set_name("@script").eval::<MultiValue>().unwrap();
     let words = all.iter().map(|value| match value {
@@ -30,7 +31,7 @@ fn assert_same(ours: &Lua, plain: &Lua, body: &str) -> String {
     got
 }
 
-/// Numbers of which each seed gives the same.
+/// A deterministic pseudo-random number generator.
 struct Random(u64);
 
 impl Random {
@@ -169,7 +170,7 @@ fn string_functions_work_across_chunk_boundaries() {
     assert_eq!(eval_to_string(&ours, code), wanted);
 }
 
-/// Each of these would take from a second to centuries.
+/// Uninterrupted, each case would run for between a second and centuries.
 #[test]
 fn slow_string_and_table_functions_run_timeout_checks() {
     for body in [
@@ -185,7 +186,8 @@ fn slow_string_and_table_functions_run_timeout_checks() {
         "local s = string.rep('x', 10000000) while true do s:find('y', 1, true) end",
     ] {
         let (ours, _) = states("looks = (looks or 0) + 1 if looks == 3 then error('enough', 0) end");
-        // Without the error of these functions the instructions themselves would end it, much later.
+        // Fallback that ends the test, much later and with a different error, if the function never runs the timeout
+        // check.
         let triggers = mlua::HookTriggers::new().every_nth_instruction(20_000_000);
         ours.set_global_hook(triggers, |_, _| Err::<VmState, _>(mlua::Error::runtime("late"))).unwrap();
         assert_eq!(

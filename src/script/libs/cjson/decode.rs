@@ -1,9 +1,11 @@
-//! JSON into values of Lua.
+//! `cjson.decode`: parses JSON into Lua values.
 //!
-//! *Duty:* `cjson.decode`: the tokens and the grammar, as lenient as the original: `0x10`, `010`, `inf` and `nan` are
-//! numbers while `decode_invalid_numbers` is on, a zero byte ends the text.
-//! *Invariants:* those of `raw.rs`, as it is a function in C. Each value is made on Lua's stack, where its table finds
-//! it. *Counterpart in C Redis:* `json_decode`, `json_next_token` of `lua_cjson.c`.
+//! The parser is as lenient as lua-cjson: `0x10`, `010`, `inf` and `nan` are numbers while `decode_invalid_numbers` is
+//! on, and a NUL byte ends the input. Values are built directly on the Lua stack.
+//!
+//! Invariants: the rules for Lua C functions in `raw.rs` apply.
+//!
+//! Counterpart in C Redis: `json_decode`, `json_next_token` of `lua_cjson.c`.
 
 use std::os::raw::c_int;
 
@@ -13,7 +15,7 @@ use super::super::number::leading_number;
 use super::Settings;
 use crate::script::raw::{LuaBuffer, raise_error, string};
 
-/// Tables within tables that no setting allows to pass: each takes two places on Lua's stack and some of the C stack.
+/// Hard nesting limit, regardless of the settings. Each level uses two Lua stack slots and some native stack.
 const MAX_DEPTH: i64 = 3900;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -22,9 +24,9 @@ enum Token<'a> {
     ObjectEnd,
     ArrayBegin,
     ArrayEnd,
-    /// As it stands in the text.
+    /// A string without escapes, borrowed from the input.
     Plain(&'a [u8]),
-    /// It had escapes; the scratch has it without.
+    /// A string that contained escapes. Its unescaped bytes are in `Reader::scratch`.
     Unescaped,
     Number(f64),
     Boolean(bool),
@@ -55,9 +57,9 @@ impl Token<'_> {
 }
 
 /// # Safety
-/// For Lua alone to call, as a closure that is bound to its settings.
+/// Must only be called by Lua, as a closure bound to its settings.
 pub unsafe extern "C-unwind" fn decode(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the third upvalue is a block of settings; the text stays on the stack while it is read.
+    // SAFETY: the third upvalue is a `Settings` userdata. The input string stays on the stack while it is parsed.
     unsafe {
         if ffi::lua_gettop(state) != 1 {
             return ffi::luaL_argerror(state, 1, c"expected 1 argument".as_ptr());
@@ -82,24 +84,24 @@ struct Reader<'a> {
     settings: Settings,
     input: &'a [u8],
     at: usize,
-    /// Where the last token began, or where its error is.
+    /// Offset at which the last token starts, or the offset of its error.
     token_start: usize,
-    /// The last string, if it had escapes.
+    /// Unescaped bytes of the last string that contained escapes.
     scratch: LuaBuffer,
 }
 
-/// All functions that can raise an error are for callers that it may jump over.
+/// The unsafe methods may raise a Lua error (longjmp), so callers must not hold values that need dropping.
 impl<'a> Reader<'a> {
     unsafe fn raise_unexpected(&self, expected: &str, found: Token<'_>) -> c_int {
         let mut buf = [0; 128];
-        // SAFETY: as for the type.
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
         unsafe { raise_error(self.state, format_unexpected(&mut buf, expected, found.name(), self.token_start + 1)) }
     }
 
-    /// Puts the value that begins with this token onto the stack.
+    /// Parses the value that starts with `token` and pushes it.
     unsafe fn value(&mut self, token: Token<'a>, depth: i64) {
         let state = self.state;
-        // SAFETY: there is room for a value: a C function has some, and each table makes more.
+        // SAFETY: one stack slot is free: a C function starts with spare slots, and each table reserves more.
         unsafe {
             match token {
                 Token::Plain(_) | Token::Unescaped => self.push_string(token),
@@ -122,7 +124,7 @@ impl<'a> Reader<'a> {
     }
 
     unsafe fn push_string(&mut self, token: Token<'a>) {
-        // SAFETY: there is room for it, and Lua copies the bytes.
+        // SAFETY: one stack slot is free, and Lua copies the bytes.
         unsafe {
             match token {
                 Token::Plain(text) => _ = ffi::lua_pushlstring(self.state, text.as_ptr().cast(), text.len()),
@@ -131,9 +133,9 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Fills the table on top of the stack.
+    /// Parses an object's members into the table on top of the stack.
     unsafe fn object(&mut self, depth: i64) {
-        // SAFETY: the table is below the key and the value, which it takes.
+        // SAFETY: the table is directly below the key and value, which `lua_rawset` pops.
         unsafe {
             let mut token = self.next();
             if token == Token::ObjectEnd {
@@ -160,9 +162,9 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Fills the table on top of the stack.
+    /// Parses an array's elements into the table on top of the stack.
     unsafe fn array(&mut self, depth: i64) {
-        // SAFETY: the table is below the value, which it takes.
+        // SAFETY: the table is directly below the value, which `lua_rawseti` pops.
         unsafe {
             let mut token = self.next();
             if token == Token::ArrayEnd {
@@ -180,7 +182,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The byte `ahead` places on; a zero byte beyond the end.
+    /// Returns the byte `ahead` positions after the cursor, or 0 past the end of the input.
     #[inline]
     fn peek(&self, ahead: usize) -> u8 {
         self.input.get(self.at + ahead).copied().unwrap_or(0)
@@ -195,7 +197,7 @@ impl<'a> Reader<'a> {
         while matches!(self.peek(0), b' ' | b'\t' | b'\n' | b'\r') {
             self.at += 1;
         }
-        // SAFETY: as for the type.
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
         unsafe { self.scratch.steps.spend_or_raise(4 + (self.at - self.token_start) / 4) };
         self.token_start = self.at;
         let simple = match self.peek(0) {
@@ -206,7 +208,7 @@ impl<'a> Reader<'a> {
             b']' => Token::ArrayEnd,
             b':' => Token::Colon,
             b',' => Token::Comma,
-            // SAFETY: as for the type.
+            // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
             b'"' => return unsafe { self.string() },
             b'-' | b'0'..=b'9' => {
                 if !self.settings.decode_invalid && self.is_invalid_number() {
@@ -235,7 +237,7 @@ impl<'a> Reader<'a> {
         self.error("invalid token")
     }
 
-    /// Numbers that JSON does not know, though `strtod` does.
+    /// Returns true if the input continues with a number that `strtod` accepts but JSON does not.
     fn is_invalid_number(&self) -> bool {
         if self.peek(0) == b'+' {
             return true;
@@ -275,7 +277,7 @@ impl<'a> Reader<'a> {
                 self.scratch.len = 0;
                 escaped = true;
             }
-            // SAFETY: as for the type.
+            // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
             unsafe { self.scratch.push(&rest[..plain]) };
             match end {
                 b'"' => {
@@ -285,7 +287,7 @@ impl<'a> Reader<'a> {
                 b'\\' => {
                     let mut utf8 = [0; 4];
                     match self.escape(&mut utf8) {
-                        // SAFETY: as for the type.
+                        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
                         Ok(len) => unsafe { self.scratch.push(&utf8[..len]) },
                         Err(what) => return self.error(what),
                     }
@@ -295,7 +297,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// What stands for the escape here, and how long it is.
+    /// Decodes the escape sequence at the cursor into `utf8` and returns the decoded length.
     fn escape(&mut self, utf8: &mut [u8; 4]) -> Result<usize, &'static str> {
         utf8[0] = match self.peek(1) {
             byte @ (b'"' | b'\\' | b'/') => byte,
@@ -316,7 +318,7 @@ impl<'a> Reader<'a> {
         digits.iter().try_fold(0, |sum, digit| Some(sum * 16 + char::from(*digit).to_digit(16)?))
     }
 
-    /// `\u` and four digits, or a pair of surrogates.
+    /// Decodes a `\uXXXX` escape or a surrogate pair into `utf8` and returns the decoded length.
     fn unicode(&mut self, utf8: &mut [u8; 4]) -> Option<usize> {
         let mut code = self.hex4(2)?;
         let mut len = 6;
@@ -336,7 +338,7 @@ impl<'a> Reader<'a> {
 fn format_unexpected<'r>(buf: &'r mut [u8; 128], expected: &str, found: &str, at: usize) -> &'r [u8] {
     use std::io::Write;
     let mut rest = &mut buf[..];
-    // It cannot fail: the longest words leave room for any number.
+    // Cannot fail: the buffer fits the longest message with any offset.
     let _ = write!(rest, "Expected {expected} but found {found} at character {at}");
     let left = rest.len();
     &buf[..128 - left]

@@ -1,9 +1,11 @@
-//! Values of Lua into JSON.
+//! `cjson.encode`: serializes Lua values as JSON.
 //!
-//! *Duty:* `cjson.encode`: what is an array, what an object, and what cannot be written.
-//! *Invariants:* those of `raw.rs`, as it is a function in C. Keys of a table stay what they are while it is walked: a
-//! number is never made a string in its place.
-//! *Counterpart in C Redis:* `json_encode`, `json_append_data` of `lua_cjson.c`.
+//! Decides whether a table is an array or an object, and rejects values that JSON cannot represent.
+//!
+//! Invariants: the rules for Lua C functions in `raw.rs` apply. Table keys are not modified during iteration: a numeric
+//! key is never converted to a string in place.
+//!
+//! Counterpart in C Redis: `json_encode`, `json_append_data` of `lua_cjson.c`.
 
 use std::os::raw::c_int;
 
@@ -14,13 +16,13 @@ use super::super::number::format_g;
 use super::{NonFiniteMode, Settings};
 use crate::script::raw::{COPY_CHUNK_LEN, LuaBuffer, bytes_at, raise_error};
 
-/// Nesting that no setting allows to pass: each level takes some of the C stack.
+/// Hard nesting limit, regardless of the settings. Each level uses some native stack.
 const MAX_DEPTH: i64 = 2500;
 
 /// # Safety
-/// For Lua alone to call, as a closure that is bound to its settings.
+/// Must only be called by Lua, as a closure bound to its settings.
 pub unsafe extern "C-unwind" fn encode(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the third upvalue is a block of settings; the value is the one argument.
+    // SAFETY: the third upvalue is a `Settings` userdata, and the value to encode is the only argument.
     unsafe {
         if ffi::lua_gettop(state) != 1 {
             return ffi::luaL_argerror(state, 1, c"expected 1 argument".as_ptr());
@@ -40,12 +42,12 @@ struct Encoder {
     out: LuaBuffer,
 }
 
-/// All functions are for callers that errors of Lua may jump over.
+/// The unsafe methods may raise a Lua error (longjmp), so callers must not hold values that need dropping.
 impl Encoder {
-    /// Writes the value on top of the stack, which stays there.
+    /// Encodes the value on top of the stack without popping it.
     unsafe fn value(&mut self, depth: i64) {
         let state = self.state;
-        // SAFETY: there is a value, and room for those that a table needs.
+        // SAFETY: the stack holds a value, and space is reserved before a table is traversed.
         unsafe {
             self.out.steps.spend_or_raise(8);
             if self.out.len > MAX_OUTPUT_LEN {
@@ -73,9 +75,9 @@ impl Encoder {
         }
     }
 
-    /// Refuses the value on top of the stack.
+    /// Raises an error saying that the value on top of the stack cannot be serialized.
     unsafe fn raise_unserializable(&self, reason: &std::ffi::CStr) {
-        // SAFETY: the two texts are of C, and Lua copies them.
+        // SAFETY: both arguments are C strings, and Lua copies them.
         unsafe {
             let name = ffi::luaL_typename(self.state, -1);
             ffi::luaL_error(self.state, c"Cannot serialise %s: %s".as_ptr(), name, reason.as_ptr());
@@ -83,7 +85,7 @@ impl Encoder {
     }
 
     unsafe fn number(&mut self, number: f64) {
-        // SAFETY: as for the type.
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
         unsafe {
             match self.settings.encode_invalid {
                 NonFiniteMode::Reject if !number.is_finite() => self.raise_unserializable(c"must not be NaN or Inf"),
@@ -95,7 +97,7 @@ impl Encoder {
     }
 
     unsafe fn string(&mut self, bytes: &[u8]) {
-        // SAFETY: as for the type; the text stays on the stack.
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised. The string stays on the stack.
         unsafe {
             self.out.push(b"\"");
             for slice in bytes.chunks(COPY_CHUNK_LEN) {
@@ -106,7 +108,7 @@ impl Encoder {
     }
 
     unsafe fn escaped(&mut self, mut rest: &[u8]) {
-        // SAFETY: as for the type; the text stays on the stack.
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised. The string stays on the stack.
         unsafe {
             while let Some(plain) = rest.iter().position(|byte| ESCAPED[usize::from(*byte)] != 0) {
                 self.out.push(&rest[..plain]);
@@ -124,12 +126,12 @@ impl Encoder {
         }
     }
 
-    /// The greatest index if all keys of the table on top are whole numbers from 1 on and not too sparse; None for an
-    /// object.
+    /// Returns the highest index of the table on top of the stack if all its keys are positive integers and it is not
+    /// too sparse. Returns `None` if the table must be encoded as an object.
     unsafe fn array_length(&self) -> Option<i64> {
         let state = self.state;
         let (mut max_index, mut items) = (0i64, 0i64);
-        // SAFETY: a key and a value are on the stack above the table while it is walked.
+        // SAFETY: during iteration, one key and one value are above the table.
         unsafe {
             ffi::lua_pushnil(state);
             while ffi::lua_next(state, -2) != 0 {
@@ -157,14 +159,14 @@ impl Encoder {
 
     unsafe fn array(&mut self, len: i64, depth: i64) {
         let state = self.state;
-        // SAFETY: one element at a time is on the stack above the table.
+        // SAFETY: one element at a time is above the table.
         unsafe {
             self.out.push(b"[");
             for index in 1..=len {
                 if index > 1 {
                     self.out.push(b",");
                 }
-                // Lua itself counts no further.
+                // Lua's raw array access takes a C `int` index.
                 match c_int::try_from(index) {
                     Ok(_) => _ = ffi::lua_rawgeti(state, -1, index),
                     Err(_) => ffi::lua_pushnil(state),
@@ -178,7 +180,7 @@ impl Encoder {
 
     unsafe fn object(&mut self, depth: i64) {
         let state = self.state;
-        // SAFETY: a key and a value are on the stack above the table while it is walked.
+        // SAFETY: during iteration, one key and one value are above the table.
         unsafe {
             self.out.push(b"{");
             ffi::lua_pushnil(state);
@@ -211,13 +213,13 @@ impl Encoder {
 fn format_depth(depth: i64, buf: &mut [u8; 64]) -> &[u8] {
     use std::io::Write;
     let mut rest = &mut buf[..];
-    // It cannot fail: there is room for any number.
+    // Cannot fail: the buffer fits the message with any depth.
     let _ = write!(rest, "Cannot serialise, excessive nesting ({depth})");
     let left = rest.len();
     &buf[..64 - left]
 }
 
-/// What stands behind the backslash for each byte; 0: it stands for itself.
+/// For each byte, the character that follows the backslash in its escape sequence, or 0 if it needs no escaping.
 const ESCAPED: [u8; 256] = {
     let mut table = [0; 256];
     let mut byte = 0;

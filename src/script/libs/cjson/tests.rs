@@ -1,4 +1,4 @@
-//! `cjson` against what a real 7.0.15 answers.
+//! Tests that compare `cjson` with the output of Redis 7.0.15.
 
 use mlua::Lua;
 
