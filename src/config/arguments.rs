@@ -1,25 +1,27 @@
-//! The command line of the server as configuration text.
+//! Converts the server's command line to configuration text.
 //!
-//! *Duty:* find the file and the wish to read standard input, and write the options as lines, one for each `--name`
-//! with the values behind it, which [`super::parse::parse_lines`] reads after the file.
-//! *Does not know:* options that are commands (`--version`, `--check-config` …); the shell takes those out first.
-//! *Invariants:* a `--name` that still lacks a value takes the next argument as its value, whatever that looks like;
-//! values are quoted, so no value can become another line.
-//! *Counterpart in C Redis:* the argument loop of `main`.
+//! Finds the configuration file argument and the `-` that selects standard input. Each `--name` and its values become
+//! one line, which `parse_lines` reads after the file. The caller first removes options that select an action
+//! (`--version`, `--check-config`, ...).
+//!
+//! Invariants: a `--name` that has no value yet takes the next argument as its value, even if that argument starts with
+//! `--`. Values are quoted, so a value cannot inject another line.
+//!
+//! Counterpart in C Redis: the argument loop of `main`.
 
 use crate::base::quote;
 
-/// What the arguments, the program's name left out, come to.
+/// The parsed command line, excluding the program name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommandLine {
     pub file: Option<Vec<u8>>,
-    /// Configuration is to be read from standard input, after the file.
+    /// Whether to read configuration from standard input, after the file.
     pub stdin: bool,
-    /// Lines to be read last.
+    /// The options as configuration lines. They are read last.
     pub options: Vec<u8>,
 }
 
-/// Reads `args`.
+/// Splits `args` into the configuration file, the standard input flag and the option lines.
 pub fn command_line<A: AsRef<[u8]>>(args: &[A]) -> CommandLine {
     let mut line = CommandLine::default();
     let mut value_expected = false;
@@ -27,7 +29,7 @@ pub fn command_line<A: AsRef<[u8]>>(args: &[A]) -> CommandLine {
         let next = args.get(index + 1).map(AsRef::as_ref);
         let is_first_or_last = index == 0 || next.is_none();
         if index == 0 && !arg.starts_with(b"-") {
-            // An empty variable between quotes names no file.
+            // An empty argument, such as a quoted unset shell variable, means no file.
             line.file = Some(arg.to_vec()).filter(|name| !name.is_empty());
         } else if arg == b"-" && is_first_or_last {
             line.stdin = true;
@@ -43,7 +45,7 @@ pub fn command_line<A: AsRef<[u8]>>(args: &[A]) -> CommandLine {
 }
 
 impl CommandLine {
-    /// Begins a line with `--name` or `--name value`; says whether the next argument must be a value.
+    /// Starts a line for `--name` or `--name value`. Returns true if the next argument must be a value.
     fn start_option(&mut self, arg: &[u8], next: Option<&[u8]>) -> bool {
         if !self.options.is_empty() {
             self.options.push(b'\n');
@@ -52,7 +54,8 @@ impl CommandLine {
         self.options.push(b' ');
         let is_name_only = quote::split_args(arg).is_some_and(|words| words.len() == 1);
         let no_value_follows = next.is_none_or(|next| next.starts_with(b"--"));
-        // Quirk: `--save` may lack its value, which older releases allowed (`save_and_sentinel_may_lack_a_value`).
+        // Quirk: `--save` may have no value, as older Redis releases allowed (see
+        // `save_and_sentinel_may_lack_a_value`).
         if is_name_only && no_value_follows && arg.eq_ignore_ascii_case(b"--save") {
             self.options.extend(b"\"\"");
             return false;

@@ -1,28 +1,30 @@
-//! What is wrong with a configuration whose every line is good: parameters that contradict one another, the
-//! machine, or common sense.
+//! Cross-checks for a configuration whose individual lines are all valid.
 //!
-//! *Duty:* the cross-checks that `--check-config` prints, each pointing at the line to change.
-//! *Does not know:* the machine; the shell looks and hands in [`Facts`]. What ends a start: the shell tries that.
-//! *Invariants:* there are warnings and notes here, no errors. Nothing is said about parameters that were left alone.
-//! *Counterpart in C Redis:* none, apart from scattered warnings at startup.
+//! Finds parameters that conflict with each other, exceed the machine's resources or are likely mistakes.
+//! `--check-config` prints the findings, each with the line to change. The caller supplies the machine's limits as
+//! `Facts` and checks for fatal startup errors itself.
+//!
+//! Invariants: only warnings and notes are produced, never errors. Parameters left at their defaults are not reported.
+//!
+//! Counterpart in C Redis: none, apart from scattered warnings at startup.
 
 use super::fields::Config;
 use super::finding::{Finding, Severity};
 use super::parse::LoadedConfig;
 use super::values::{AppendFsync, LogLevel, Origin};
 
-/// Shorter passwords are guessed within reach of a fast network.
+/// Passwords shorter than this many bytes can be brute-forced over a fast network.
 const SHORT_PASSWORD: usize = 12;
 
-/// What the shell found out about the machine. `None` and empty are: nothing known, nothing wrong.
+/// Information about the machine, supplied by the caller. `None` means unknown and disables the related check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     pub ram_bytes: Option<u64>,
-    /// The limit of the control group the server will run in.
+    /// The memory limit of the cgroup that the server will run in.
     pub cgroup_limit_bytes: Option<u64>,
 }
 
-/// All that is to be said about `loaded`.
+/// Runs all cross-checks on `loaded` and returns the findings, most severe first.
 pub fn check(loaded: &LoadedConfig, facts: &Facts) -> Vec<Finding> {
     let mut checker = Checker { loaded, findings: Vec::new() };
     checker.check_security();
@@ -44,7 +46,7 @@ impl Checker<'_> {
         &self.loaded.config
     }
 
-    /// Says `reason` where `name` was given, or of the whole if it was not.
+    /// Adds a finding at the line that set `name`, or without a location if no line set it.
     fn report(&mut self, severity: Severity, name: &str, reason: impl Into<String>, suggestion: &str) {
         let no_origin = Origin::default();
         let origin = self.loaded.origin_of(name).unwrap_or(&no_origin);
@@ -71,8 +73,8 @@ impl Checker<'_> {
         }
         let len = self.config().requirepass.len();
         if (1..SHORT_PASSWORD).contains(&len) {
-            let reason = format!("a password of {len} bytes can be guessed");
-            self.report(Severity::Note, "requirepass", reason, "redis-cli ACL GENPASS makes a good one");
+            let reason = format!("a password of only {len} bytes is easy to guess");
+            self.report(Severity::Note, "requirepass", reason, "generate a strong one with redis-cli ACL GENPASS");
         }
     }
 
@@ -86,7 +88,7 @@ impl Checker<'_> {
             self.warn(
                 "maxmemory",
                 reason,
-                "leave room for copies while saving: two thirds of the memory is a good start",
+                "leave room for copy-on-write during saves: start with two thirds of the available memory",
             );
         }
     }
@@ -121,7 +123,7 @@ impl Checker<'_> {
             self.warn("io-threads", reason, "remove it; to use more cores, run several servers or a cluster");
         }
         if has_no_log {
-            self.warn("daemonize", "a daemon without logfile or syslog logs nowhere", "set logfile");
+            self.warn("daemonize", "a daemon without logfile or syslog discards its log", "set logfile");
         }
         if is_debug {
             self.report(
@@ -132,14 +134,14 @@ impl Checker<'_> {
             );
         }
         if is_decreasing {
-            let reason = "oom-score-adj-values should rise from master to replica to child: \
-                          an unprivileged process cannot lower its score";
+            let reason = "oom-score-adj-values should not decrease from master to replica to child: an unprivileged \
+                process cannot lower its score";
             self.warn("oom-score-adj-values", reason, "0 200 800 is the default");
         }
     }
 }
 
-/// Whether binding to `address` opens the port on every interface.
+/// Returns true if binding to `address` opens the port on every interface.
 fn is_any_address(address: &str) -> bool {
     matches!(address.strip_prefix('-').unwrap_or(address), "*" | "0.0.0.0" | "::" | "::*")
 }
@@ -157,7 +159,7 @@ mod tests {
         check(&loaded, facts)
     }
 
-    /// Severity, line and first word of the reason of each finding about `text`.
+    /// Returns the severity, line number and first word of the reason of each finding for `text`.
     fn summarize(text: &str) -> Vec<(Severity, u32, String)> {
         let first_word = |reason: &str| reason.split(' ').next().unwrap().to_owned();
         let findings = findings(text, &Facts::default());
@@ -182,7 +184,7 @@ mod tests {
         );
         assert_eq!(summarize("appendonly yes\nappendfsync always\n"), []);
         assert_eq!(summarize("appendfsync no\n"), []);
-        assert_eq!(summarize("appendfsync everysec\n"), [], "every shipped file says so");
+        assert_eq!(summarize("appendfsync everysec\n"), [], "every shipped redis.conf sets this");
     }
 
     #[test]

@@ -1,10 +1,10 @@
-//! CONFIG GET and CONFIG SET, as far as they need no server.
+//! The parts of CONFIG GET and CONFIG SET that need no server state.
 //!
-//! *Duty:* which parameters patterns select; setting several parameters at once or none, with the refusals in
-//! 7.0.15's words and order of precedence.
-//! *Does not know:* what a change entails. The shell puts the new [`Config`] in force, and when that is refused keeps
-//! the old one and answers [`apply_failed`]; where it cannot be refused, [`set_one`] does without a new one.
-//! *Counterpart in C Redis:* `configGetCommand`, `configSetCommand`.
+//! Selects parameters by pattern, and sets several parameters atomically, with the error messages and error precedence
+//! of Redis 7.0.15. The caller applies the new `Config`; if that fails, it keeps the old one and replies with
+//! `apply_failed`. If applying cannot fail, `set_one` avoids copying the `Config`.
+//!
+//! Counterpart in C Redis: `configGetCommand`, `configSetCommand`.
 
 use super::directive::{Change, Directive, Flags};
 use super::fields::Config;
@@ -12,32 +12,32 @@ use super::newer::{self, UnsupportedDirective};
 use super::table::{lookup, table};
 use crate::base::glob::{self, Case};
 
-/// The text of an error reply, code included, without the leading `-` and the line end.
+/// The text of an error reply, including the error code but not the leading `-` or the trailing CRLF.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorReplyText(pub Vec<u8>);
 
 impl ErrorReplyText {
-    /// Line ends would break the protocol, so they become blanks.
+    /// Concatenates `parts`, replacing CR and LF with spaces because they would break the protocol.
     fn new(parts: &[&[u8]]) -> ErrorReplyText {
         let blank = |byte: u8| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte };
         ErrorReplyText(parts.concat().into_iter().map(blank).collect())
     }
 }
 
-/// What CONFIG SET must know about the server and the client.
+/// The server and client state that CONFIG SET depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct SetContext {
-    /// A data set is being loaded.
+    /// Whether a dataset is being loaded.
     pub loading: bool,
-    /// The client may set what `enable-protected-configs` protects.
+    /// Whether the client may set the parameters guarded by `enable-protected-configs`.
     pub protected: bool,
 }
 
-/// What a request can name.
+/// A parameter that CONFIG GET or CONFIG SET can name.
 #[derive(Clone, Copy)]
 enum Parameter {
     Supported(&'static Directive),
-    /// It has no effect, and any value.
+    /// A directive from a newer release. It accepts any value and has no effect.
     Unsupported(&'static UnsupportedDirective),
 }
 
@@ -54,9 +54,10 @@ impl Parameter {
     }
 }
 
-/// The parameters that `patterns` select, with their values: each name once, and under the name that was asked
-/// for. Aliases match and show on their own. What is hidden shows only when named in full, and so does what only later
-/// releases have, unless somebody has set it.
+/// Returns the names and values of the parameters that match `patterns`.
+///
+/// Each name appears once, spelled as it was requested. Aliases match and appear separately. Hidden parameters match
+/// only by exact name, as do directives from newer releases that have not been set.
 pub fn get_many<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut found: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
     let mut add = |name: &[u8], parameter: Parameter| {
@@ -84,7 +85,7 @@ pub fn get_many<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(Vec<u8>
     found
 }
 
-/// The words that CONFIG SET's one value stands for.
+/// Splits a CONFIG SET value into the arguments for `directive`.
 pub fn split_value(directive: &Directive, value: &[u8]) -> Vec<Vec<u8>> {
     if !directive.has(Flags::MULTI_ARG) {
         vec![value.to_vec()]
@@ -95,8 +96,8 @@ pub fn split_value(directive: &Directive, value: &[u8]) -> Vec<Vec<u8>> {
     }
 }
 
-/// The configuration with all of `pairs` set, and the directives whose value changed. None: it is like that already, as
-/// with tools that set the same values over and over.
+/// Returns a copy of `config` with all `pairs` set, and the directives whose value changed. The copy is `None` if every
+/// value already matches, which is common with tools that set the same values repeatedly.
 pub fn set_many<B: AsRef<[u8]>>(
     config: &Config,
     pairs: &[(B, B)],
@@ -127,7 +128,8 @@ pub fn set_many<B: AsRef<[u8]>>(
     Ok((next, changed))
 }
 
-/// [`set_many`] for one directive, which needs no copy to go back to: a refused value leaves it as it is.
+/// Like `set_many`, but sets one directive in place. No rollback copy is needed, because a rejected value leaves
+/// `config` unchanged.
 pub fn set_one(
     config: &mut Config,
     directive: &Directive,
@@ -147,7 +149,7 @@ fn set_value(config: &mut Config, directive: &Directive, name: &[u8], value: &[u
     outcome.map_err(|error| set_failed(&name.to_ascii_lowercase(), error.0.as_bytes()))
 }
 
-/// The parameters that `pairs` name, when each of them may be set now. The first refusal counts.
+/// Looks up the parameters in `pairs` and checks that each may be set now. Returns the first error.
 fn resolve_settable<B: AsRef<[u8]>>(pairs: &[(B, B)], context: SetContext) -> Result<Vec<Parameter>, ErrorReplyText> {
     let mut parameters: Vec<Parameter> = Vec::with_capacity(pairs.len());
     for (name, _) in pairs {
@@ -169,7 +171,8 @@ fn resolve_settable<B: AsRef<[u8]>>(pairs: &[(B, B)], context: SetContext) -> Re
         if has(Flags::DENY_LOADING) && context.loading {
             return Err(ErrorReplyText::new(&[b"LOADING Redis is loading the dataset in memory"]));
         }
-        // Quirk: an alias beside its directive is no duplicate; the later value wins (`set_does_not_treat_alias_as_duplicate`).
+        // Quirk: a directive and its alias do not count as duplicates; the last value wins (see
+        // `set_does_not_treat_alias_as_duplicate`).
         let same_name = |(earlier, _): &(B, B)| earlier.as_ref().eq_ignore_ascii_case(name);
         if pairs[..parameters.len()].iter().any(same_name) {
             return Err(set_failed(name, b"duplicate parameter"));
@@ -179,7 +182,7 @@ fn resolve_settable<B: AsRef<[u8]>>(pairs: &[(B, B)], context: SetContext) -> Re
     Ok(parameters)
 }
 
-/// The refusal of a value that was good in itself, but could not be put into effect.
+/// Returns the error reply for a valid value that could not be applied.
 pub fn apply_failed(directive: &Directive, reason: &str) -> ErrorReplyText {
     set_failed(directive.name.as_bytes(), reason.as_bytes())
 }

@@ -1,39 +1,40 @@
-//! [`Directive`]: one row of the table, and what follows from it: reading words into a field, printing the field.
+//! `Directive`, an entry of the directive table, which parses and formats one `Config` field.
 //!
-//! *Duty:* the grammar of each kind of value (yes/no, number, name out of a list, text) with 7.0.15's refusals.
-//! *Does not know:* which directives there are (`table/`), where words come from (`parse`, `command`), and what
-//! the server must do when a value changes.
-//! *Invariants:* [`Directive::set`] either changes its field or, refusing, leaves it alone; what [`Directive::get`]
-//! prints is accepted by `set` and means the same value.
-//! *Counterpart in C Redis:* `standardConfig`, `typeInterface` and the functions per type in `config.c`.
+//! Implements the syntax of each kind of value (yes/no, number, enumeration, string), with the error messages of Redis
+//! 7.0.15. The directives themselves are listed in `table/`.
+//!
+//! Invariants: `Directive::set` leaves the field unchanged on error. The output of `Directive::get` is accepted by
+//! `set` and gives the same value.
+//!
+//! Counterpart in C Redis: `standardConfig`, `typeInterface` and the per-type functions in `config.c`.
 
 use super::fields::Config;
 use super::number::NumberFormat;
 use std::borrow::Cow;
 
-/// What a directive is like, apart from its value.
+/// The properties of a directive, as bit flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flags(u16);
 
 impl Flags {
     pub const NONE: Flags = Flags(0);
-    /// Only the file and the arguments set it.
+    /// Can be set only at startup, not by CONFIG SET.
     pub const IMMUTABLE: Flags = Flags(1 << 0);
-    /// Takes several words; a single one is split at blanks.
+    /// Accepts several arguments. A single argument is split at spaces.
     pub const MULTI_ARG: Flags = Flags(1 << 1);
     /// Kept out of the slow log, MONITOR and the crash report.
     pub const SENSITIVE: Flags = Flags(1 << 2);
-    /// Only shown to who names it in full.
+    /// CONFIG GET returns the directive only by exact name, not for a pattern.
     pub const HIDDEN: Flags = Flags(1 << 3);
-    /// Only set by who `enable-protected-configs` allows.
+    /// Only clients allowed by `enable-protected-configs` can set the directive.
     pub const PROTECTED: Flags = Flags(1 << 4);
-    /// Not while a data set is being loaded.
+    /// Cannot be set while a dataset is being loaded.
     pub const DENY_LOADING: Flags = Flags(1 << 5);
-    /// Varied by the test suite's own runs.
+    /// Corresponds to `DEBUG_CONFIG` in Redis. Test suite runs vary the value.
     pub const DEBUG: Flags = Flags(1 << 6);
-    /// Setting the same text again counts as a change: it names a file whose content may be new.
+    /// Setting the same value again counts as a change, because it names a file whose contents may have changed.
     pub const VOLATILE: Flags = Flags(1 << 7);
-    /// Whoever sets the value that it has asks for its effect once more.
+    /// Setting the current value again reapplies its effect.
     pub const REPEATABLE: Flags = Flags(1 << 8);
 
     pub const fn with(self, other: Flags) -> Flags {
@@ -52,7 +53,7 @@ pub enum Change {
     Same,
 }
 
-/// Why words are no value for a directive: the text, as Redis gives it.
+/// The error message for an invalid value, worded as in Redis.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError(pub Cow<'static, str>);
 
@@ -76,7 +77,7 @@ impl std::fmt::Display for ConfigError {
 
 pub type ConfigResult = Result<(), ConfigError>;
 
-/// How words become a value, and where that value is.
+/// The type of a directive's value, with accessors for its `Config` field.
 #[derive(Clone, Copy)]
 pub enum Kind {
     YesNo {
@@ -95,17 +96,17 @@ pub enum Kind {
         put: fn(&mut Config, &[u8]) -> bool,
         names: fn(&Config) -> Vec<&'static str>,
     },
-    /// Text that must be UTF-8: names, paths, addresses.
+    /// A UTF-8 string, such as a name, path or address.
     Text {
         get: fn(&Config) -> &str,
         put: fn(&mut Config, String),
     },
-    /// Any bytes: passwords.
+    /// A binary-safe string, such as a password.
     Bytes {
         get: fn(&Config) -> &[u8],
         put: fn(&mut Config, Vec<u8>),
     },
-    /// A grammar of its own, over all words.
+    /// A value with a custom parser, which receives all arguments at once.
     Special {
         get: fn(&Config) -> String,
         put: fn(&mut Config, &[Vec<u8>]) -> ConfigResult,
@@ -115,11 +116,11 @@ pub enum Kind {
 /// One parameter of the server.
 pub struct Directive {
     pub name: &'static str,
-    /// The other name, of the time when replicas and listpacks were called otherwise.
+    /// An alternative name, usually the older one with "slave" or "ziplist" in it.
     pub alias: Option<&'static str>,
     pub flags: Flags,
     pub kind: Kind,
-    /// A refusal that the kind's grammar does not know, asked before the value is stored.
+    /// Extra validation beyond the syntax of `kind`, run before the value is stored.
     check: Option<fn(&[u8]) -> ConfigResult>,
 }
 
@@ -148,18 +149,18 @@ impl Directive {
         self.flags.has(flags)
     }
 
-    /// Whether `name` is this directive's name or alias, in any case.
+    /// Returns true if `name` is this directive's name or alias, ignoring case.
     pub fn matches_name(&self, name: &[u8]) -> bool {
         let is = |known: &str| known.len() == name.len() && known.as_bytes().eq_ignore_ascii_case(name);
         is(self.name) || self.alias.is_some_and(is)
     }
 
-    /// The name, then the alias if there is one.
+    /// Returns the name, followed by the alias if there is one.
     pub fn names(&self) -> impl Iterator<Item = &'static str> + use<> {
         std::iter::once(self.name).chain(self.alias)
     }
 
-    /// The value as CONFIG GET prints it.
+    /// Returns the value as CONFIG GET formats it.
     pub fn get(&self, config: &Config) -> Vec<u8> {
         match self.kind {
             Kind::YesNo { get, .. } => if get(config) { "yes" } else { "no" }.into(),
@@ -171,22 +172,23 @@ impl Directive {
         }
     }
 
-    /// Whether setting the value that there is counts as a change.
+    /// Returns true if setting the current value again counts as a change.
     fn always_reapplies(&self) -> bool {
         self.has(Flags::VOLATILE) || self.has(Flags::REPEATABLE)
     }
 
-    /// Whether `text` is what it is set to, word for word.
+    /// Returns true if setting `text` can be skipped because it equals the formatted current value. Always false for
+    /// multi-argument directives and those that reapply an unchanged value.
     pub fn is_already_set_to(&self, config: &Config, text: &[u8]) -> bool {
         !self.always_reapplies() && !self.has(Flags::MULTI_ARG) && self.get(config) == text
     }
 
-    /// Reads `words` as this directive's new value. Several words suit only [`Flags::MULTI_ARG`].
+    /// Parses `words` and stores the new value. Only `Flags::MULTI_ARG` directives accept more than one argument.
     pub fn set(&self, config: &mut Config, words: &[Vec<u8>]) -> Result<Change, ConfigError> {
         if let Kind::Special { put, .. } = self.kind {
             let before = self.get(config);
             put(config, words)?;
-            // The list grammars count as changed even when they say the same again; their effects are repeatable.
+            // Multi-argument directives always count as changed. Their effects are safe to reapply.
             let same = !self.has(Flags::MULTI_ARG) && before == self.get(config);
             return Ok(if same { Change::Same } else { Change::Changed });
         }
@@ -222,7 +224,7 @@ impl Directive {
                 put(config, text.to_owned());
             }
             Kind::Bytes { put, .. } => put(config, word.to_vec()),
-            Kind::Special { .. } => unreachable!("a special grammar takes all words at once"),
+            Kind::Special { .. } => unreachable!("special directives are handled by `set`"),
         }
         Ok(())
     }
@@ -238,7 +240,7 @@ impl std::fmt::Debug for Directive {
     }
 }
 
-/// Rows are one of a kind, so the name decides.
+/// Directive names are unique, so comparing names is enough.
 impl PartialEq for Directive {
     fn eq(&self, other: &Directive) -> bool {
         self.name == other.name
@@ -255,7 +257,7 @@ fn yes_or_no(word: &[u8]) -> Result<bool, ConfigError> {
     }
 }
 
-/// The refusal of a word that is none of `names`.
+/// Returns the error for a value that is not one of `names`.
 pub(super) fn one_of_error(names: &[&str]) -> ConfigError {
     format!("argument(s) must be one of the following: {}", names.join(", ")).into()
 }

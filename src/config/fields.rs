@@ -1,20 +1,22 @@
-//! [`Config`]: every parameter of the server, typed, with its default.
+//! `Config`, the typed value and default of every server parameter.
 //!
-//! *Duty:* one public field per directive of Redis 7.0.15, named as the directive with underscores, plus ours.
-//! *Does not know:* names, aliases, bounds and texts; those are in the table's rows (`table/`).
-//! *Invariants:* a field's type covers the bounds of its row. `Config::default()` is what a server without a file
-//! and without arguments runs with; where 7.0.15 takes a default from its surroundings (`dir`), the text that
-//! leaves it to the shell stands here.
-//! *Counterpart in C Redis:* the configuration part of `struct redisServer`, and the defaults in `static_configs`.
+//! There is one public field per directive of Redis 7.0.15 or Redstart, named after the directive with underscores.
+//! Names, aliases and bounds are in `table/`.
+//!
+//! Invariants: each field's type covers the bounds of its directive. `Config::default()` is the configuration of a
+//! server started without a file or arguments. Where Redis takes a default from the environment (`dir`), the default
+//! here is a placeholder that startup fills in.
+//!
+//! Counterpart in C Redis: the configuration part of `struct redisServer`, and the defaults in `static_configs`.
 
 use std::collections::BTreeMap;
 
 use super::values::*;
 
-/// Writes the struct and its `Default` from one list, so that no field can lack a default.
+/// Generates the struct and its `Default` impl from one list, so that every field has a default.
 macro_rules! config {
     ($($(#[$doc:meta])* $field:ident: $type:ty = $default:expr,)+) => {
-        /// The configuration of a server; see the head of this file.
+        /// The server configuration, with one field per directive.
         #[derive(Clone, Debug, PartialEq)]
         pub struct Config {
             $($(#[$doc])* pub $field: $type,)+
@@ -28,7 +30,7 @@ macro_rules! config {
     };
 }
 
-/// The default of a text that is empty unless given.
+/// Returns the empty string, the default for an unset string parameter.
 const fn none() -> String {
     String::new()
 }
@@ -52,7 +54,7 @@ config! {
     port: u16 = 6379,
     tcp_backlog: u32 = 511,
     tcp_keepalive: u32 = 300,
-    /// Seconds of idleness after which a client is closed; 0 is never.
+    /// Idle time in seconds after which a client is closed. 0 disables the timeout.
     timeout: u32 = 0,
     protected_mode: bool = true,
     unixsocket: String = none(),
@@ -64,7 +66,7 @@ config! {
     io_threads_do_reads: bool = false,
     client_query_buffer_limit: u64 = GB,
     proto_max_bulk_len: u64 = 512 * MB,
-    /// By [`ClientClass::index`].
+    /// Indexed by `ClientClass::index`.
     client_output_buffer_limit: [OutputLimit; 3] =
         [output_limit(0, 0, 0), output_limit(256 * MB, 64 * MB, 60), output_limit(32 * MB, 8 * MB, 60)],
 
@@ -92,13 +94,13 @@ config! {
     tls_session_cache_size: u32 = 20_480,
     tls_session_cache_timeout: u32 = 300,
 
-    // The process.
+    // Process.
     daemonize: bool = false,
     supervised: Supervised = Supervised::No,
     pidfile: String = none(),
     loglevel: LogLevel = LogLevel::Notice,
     logfile: String = none(),
-    /// Size at which the log file is rotated; 0 lets it grow. Ours.
+    /// Size at which the log file is rotated. 0 disables rotation. Redstart extension.
     logfile_max_size: u64 = 0,
     syslog_enabled: bool = false,
     syslog_ident: String = "redis".to_owned(),
@@ -113,7 +115,7 @@ config! {
     ignore_warnings: String = none(),
     locale_collate: String = none(),
     availability_zone: String = none(),
-    /// Calls of the periodic work per second, 1 to 500.
+    /// Cron frequency in runs per second, from 1 to 500.
     hz: u32 = 10,
     dynamic_hz: bool = true,
     activerehashing: bool = true,
@@ -134,7 +136,7 @@ config! {
     config_obsolete: ConfigObsolete = ConfigObsolete::Warn,
     compat_version: CompatVersion = CompatVersion::Redis7,
 
-    // Who may do what.
+    // Access control.
     requirepass: Vec<u8> = Vec::new(),
     aclfile: String = none(),
     acllog_max_len: u64 = 128,
@@ -150,15 +152,16 @@ config! {
     loadmodule: Vec<RawDirective> = Vec::new(),
     /// `MODULE.PARAMETER VALUE…` lines; the name is the first word.
     module_parameters: Vec<RawDirective> = Vec::new(),
-    /// What was given to directives of later releases that have no effect here, by their names.
+    /// Values of directives from newer releases that have no effect in Redstart, keyed by name.
     unsupported: BTreeMap<&'static str, Vec<u8>> = BTreeMap::new(),
-    /// What included files gave, by the directives' names: a rewrite leaves those files as they are.
+    /// Values set by included files, keyed by directive name. CONFIG REWRITE needs them because it does not modify
+    /// included files.
     included: BTreeMap<&'static str, Vec<u8>> = BTreeMap::new(),
     /// `sentinel …` lines, kept in sentinel mode only.
     sentinel: Vec<RawDirective> = Vec::new(),
 
     // Memory.
-    /// Bytes; 0 is no limit.
+    /// Memory limit in bytes. 0 means no limit.
     maxmemory: u64 = 0,
     maxmemory_policy: MaxmemoryPolicy = MaxmemoryPolicy::Noeviction,
     maxmemory_samples: u32 = 5,
@@ -194,11 +197,11 @@ config! {
     stream_node_max_bytes: u64 = 4 * KB,
     stream_node_max_entries: u64 = 100,
 
-    // Watching the server.
-    /// Microseconds; -1 logs nothing.
+    // Diagnostics.
+    /// Threshold in microseconds. -1 disables the slow log.
     slowlog_log_slower_than: i64 = 10_000,
     slowlog_max_len: u64 = 128,
-    /// Bytes; -1 logs nothing.
+    /// Threshold in bytes. -1 disables logging.
     commandlog_request_larger_than: i64 = 1 << 20,
     commandlog_large_request_max_len: u64 = 128,
     commandlog_reply_larger_than: i64 = 1 << 20,
@@ -214,7 +217,7 @@ config! {
     replica_ignore_disk_write_errors: bool = false,
 
     // Snapshots.
-    /// Empty text leaves the working directory as it is; the shell puts the absolute path here at start.
+    /// The working directory. An empty string keeps the current one. Startup replaces the value with the absolute path.
     dir: String = none(),
     dbfilename: String = "dump.rdb".to_owned(),
     save: Vec<SavePoint> = vec![save_point(3600, 1), save_point(300, 100), save_point(60, 10_000)],
@@ -227,7 +230,7 @@ config! {
     rdb_key_save_delay: i32 = 0,
     key_load_delay: i32 = 0,
     loading_process_events_interval_bytes: u64 = 2 * MB,
-    /// Whether files that a running instance holds are refused. Ours.
+    /// Whether to refuse files that another running instance has locked. Redstart extension.
     file_lock: bool = true,
 
     // Append only file.
@@ -243,7 +246,7 @@ config! {
     aof_timestamp_enabled: bool = false,
     aof_rewrite_incremental_fsync: bool = true,
     aof_disable_auto_gc: bool = false,
-    /// Whether checksum lines are written between commands. Ours.
+    /// Whether AOF checksums are written. Redstart extension.
     aof_checksum: bool = true,
 
     // Replication.
@@ -275,7 +278,7 @@ config! {
     cluster_config_file: String = "nodes.conf".to_owned(),
     /// Milliseconds.
     cluster_node_timeout: u64 = 15_000,
-    /// 0 is the data port plus 10000.
+    /// The cluster bus port. 0 means the client port plus 10000.
     cluster_port: u16 = 0,
     cluster_announce_ip: String = none(),
     cluster_announce_hostname: String = none(),
@@ -300,12 +303,12 @@ config! {
 }
 
 impl Config {
-    /// Where clients find this server, where only one port can be told.
+    /// Returns the port to report where only one is possible: `port`, or `tls-port` if `port` is 0.
     pub fn main_port(&self) -> u16 {
         if self.port == 0 { self.tls_port } else { self.port }
     }
 
-    /// `maxmemory-clients` in bytes, a percentage resolved; 0 is no limit.
+    /// Returns `maxmemory-clients` in bytes, resolving a percentage against `maxmemory`. 0 means no limit.
     pub fn maxmemory_clients_bytes(&self) -> u64 {
         match u64::try_from(self.maxmemory_clients) {
             Ok(bytes) => bytes,
@@ -316,7 +319,7 @@ impl Config {
         }
     }
 
-    /// The output limit of one class of clients.
+    /// Returns the output buffer limit for a class of clients.
     pub fn output_limit(&self, class: ClientClass) -> OutputLimit {
         self.client_output_buffer_limit[class.index()]
     }

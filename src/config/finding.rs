@@ -1,9 +1,9 @@
-//! [`Finding`]: one thing to say about a configuration, and how it is said.
+//! `Finding`, an error, warning or note about a configuration.
 //!
-//! *Duty:* carry where something stands, how bad it is, why, and what would be better; print it as a line or, when
-//! it ends the start, as the block that Redis prints on the standard error.
-//! *Does not know:* where it is printed, and which findings there can be.
-//! *Counterpart in C Redis:* the `loaderr` end of `loadServerConfigFromString`, which knows one error only.
+//! A finding has a location, a severity, a reason and an optional suggestion. It is formatted as one line or, if it
+//! aborts startup, as the block that Redis prints to standard error.
+//!
+//! Counterpart in C Redis: the `loaderr` label in `loadServerConfigFromString`, which reports only the first error.
 
 use super::parse::{ARGUMENTS, STDIN};
 use super::repair::nearest_name;
@@ -12,7 +12,7 @@ use super::values::Origin;
 use std::borrow::Cow;
 use std::fmt;
 
-/// How bad a finding is, worst first.
+/// The severity of a finding, ordered from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// The server does not start.
@@ -31,14 +31,14 @@ impl Severity {
     }
 }
 
-/// One thing to say about a configuration.
+/// An error, warning or note about a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub severity: Severity,
     pub source: String,
-    /// Counted from 1; 0 when no single line is meant.
+    /// The 1-based line number, or 0 if the finding is not about a single line.
     pub line: u32,
-    /// The line, without surrounding blanks.
+    /// The text of the line, trimmed.
     pub text: String,
     pub reason: String,
     pub suggestion: Option<String>,
@@ -65,11 +65,12 @@ impl Finding {
         self.line > 0 && ![ARGUMENTS, STDIN].contains(&self.source.as_str())
     }
 
-    /// The block that announces a fatal finding. `main` is the name of the configuration file proper, whose lines
-    /// need no further name; `version` is the release that is announced.
+    /// Formats the finding as Redis' FATAL CONFIG FILE ERROR block. `main` is the name of the main configuration file,
+    /// which is omitted after the line number. `version` is the Redis version to print.
     pub fn fatal_block(&self, main: &str, version: &str) -> String {
         let mut block = format!("\n*** FATAL CONFIG FILE ERROR (Redis {version}) ***\n");
-        // Scripts match the other lines as Redis prints them, and take the last one for the reason.
+        // Scripts match the other lines as Redis prints them and read the last line as the reason, so this line comes
+        // first.
         if self.is_in_file() {
             block += &format!("Location: {}:{}\n", self.source, self.line);
         }
@@ -86,8 +87,7 @@ impl Finding {
     }
 }
 
-/// A line without what must not be read by whoever reads the log: a password, also behind a name that is misspelt, and
-/// the rules of a user.
+/// Returns `line` with passwords and ACL rules redacted for logging, even if the directive's name is misspelled.
 fn redact(line: &str) -> Cow<'_, str> {
     let name = line.split_whitespace().next().unwrap_or_default();
     let intended = nearest_name(name.as_bytes()).unwrap_or(name);
@@ -102,7 +102,7 @@ fn redact(line: &str) -> Cow<'_, str> {
     line.into()
 }
 
-/// One line: `redis.conf:9: error: Invalid save parameters (…)`.
+/// Formats the finding as one line, such as `redis.conf:9: error: Invalid save parameters (…)`.
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.source.is_empty() {
@@ -120,13 +120,13 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The fatal blocks of all errors among `findings`; empty when there is none.
+/// Returns the concatenated fatal blocks of all errors in `findings`, or an empty string if there are none.
 pub fn fatal_text(findings: &[Finding], main: &str, version: &str) -> String {
     let errors = findings.iter().filter(|finding| finding.severity == Severity::Error);
     errors.map(|finding| finding.fatal_block(main, version)).collect()
 }
 
-/// Whether the server must not start.
+/// Returns true if any finding is an error, which prevents startup.
 pub fn is_fatal(findings: &[Finding]) -> bool {
     findings.iter().any(|finding| finding.severity == Severity::Error)
 }

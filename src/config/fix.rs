@@ -1,11 +1,12 @@
-//! Correcting a configuration file as far as the corrections are certain.
+//! Automatic correction of a configuration file, for `--check-config FILE --fix`.
 //!
-//! *Duty:* what `--check-config FILE --fix` writes: lines that were certainly meant otherwise are replaced, obsolete
-//! ones are switched off; the old line stays above, as a comment.
-//! *Does not know:* files; included ones are fixed by their own name.
-//! *Invariants:* every other byte of the text stays. A text without anything to correct comes back unchanged, and
-//! fixing twice is fixing once. What is not certain is left, and still told by the parser.
-//! *Counterpart in C Redis:* none.
+//! Replaces invalid lines whose intent is unambiguous and disables obsolete ones. The old line is kept as a comment.
+//! The caller performs the I/O; included files must be fixed separately.
+//!
+//! Invariants: all other bytes are preserved, so a text that needs no correction is returned unchanged. Fixing is
+//! idempotent. Ambiguous lines are left for the parser to report.
+//!
+//! Counterpart in C Redis: none.
 
 use super::finding::{Finding, Severity};
 use super::obsolete;
@@ -15,7 +16,7 @@ use super::table::lookup;
 use super::values::Origin;
 use crate::base::{quote, text_file};
 
-/// The corrected text, and what was done to which line.
+/// Returns the corrected text and one note per corrected line.
 pub fn fix(text: &[u8], source: &str) -> (Vec<u8>, Vec<Finding>) {
     if text_file::is_utf16(text) {
         return (text.to_vec(), Vec::new());
@@ -39,7 +40,7 @@ pub fn fix(text: &[u8], source: &str) -> (Vec<u8>, Vec<Finding>) {
         let text = String::from_utf8_lossy(old.trim_ascii()).into_owned();
         let number = u32::try_from(index + 1).unwrap_or(u32::MAX);
         let origin = Origin { source: source.to_owned(), line: number, text };
-        let done = correction.line.map_or("switched off".to_owned(), |new| format!("now: {new}"));
+        let done = correction.line.map_or("commented out".to_owned(), |new| format!("now: {new}"));
         findings.push(Finding::new(Severity::Note, &origin, correction.why).with_suggestion(Some(done)));
     }
     (fixed, findings)
@@ -66,10 +67,10 @@ fn shell_word(text: &str) -> String {
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
-/// How one line is corrected.
+/// The correction of one line.
 struct Correction {
     why: String,
-    /// What stands below the old line, which becomes a comment.
+    /// The replacement to insert below the commented-out old line, if any.
     line: Option<String>,
 }
 
@@ -96,13 +97,13 @@ fn is_valid_line(line: &[u8]) -> bool {
     loader.finish().findings.is_empty()
 }
 
-/// The line end of `line` as it is: `\n`, `\r\n`, or none at the end of a text.
+/// Returns the line ending of `line`: `\n`, `\r\n`, or nothing for an unterminated last line.
 fn line_end(line: &[u8]) -> &[u8] {
     let body = line.strip_suffix(b"\n").map_or(line, |body| body.strip_suffix(b"\r").unwrap_or(body));
     &line[body.len()..]
 }
 
-/// What must stand between the old line and the new one, when the old one had no end.
+/// Returns the line ending to insert between the old and the new line if the old line had none.
 fn separator(end: &[u8], fixed: &[u8]) -> &'static [u8] {
     match end {
         [] if fixed.contains(&b'\r') => b"\r\n",

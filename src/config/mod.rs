@@ -1,14 +1,16 @@
-//! Configuration: the parameters, the directive table, the file parser, and the checks before a start.
+//! Configuration: the parameters, the directive table, the file parser and the pre-start checks.
 //!
-//! *Duty:* turn texts (files, standard input, arguments, CONFIG SET) into a typed [`Config`] and back, with
-//! Redis 7.0.15's names, bounds and error texts, and say everything that is wrong, not only the first thing.
-//! *Does not know:* files, sockets, the clock, the server. The shell reads the texts, hands them in, and applies
-//! what changed; an `include` is a request to it.
-//! *Invariants:* a refused CONFIG SET leaves the configuration untouched. A value in [`Config`] is always within
-//! its directive's bounds. Nothing is guessed in silence: what is ambiguous is refused with a suggestion.
-//! *Reading order:* `fields` (what there is), `values` (its types), `directive` and `table/` (names, bounds,
-//! texts), `command` (CONFIG GET and SET), `parse` (files; `arguments` for the command line), `check` and `fix`.
-//! *Counterpart in C Redis:* `config.c`.
+//! Converts text (files, standard input, arguments, CONFIG SET) to a typed `Config` and back, with the names, bounds
+//! and error messages of Redis 7.0.15. All errors are reported, not only the first. This module performs no I/O: the
+//! caller reads the files, resolves `include` lines through a callback and applies changes.
+//!
+//! Invariants: a failed CONFIG SET leaves the configuration unchanged. Every value in `Config` is within its
+//! directive's bounds. Ambiguous input is rejected with a suggestion, never silently guessed.
+//!
+//! Suggested reading order: `fields` (the parameters), `values` (their types), `directive` and `table/` (names, bounds,
+//! errors), `command` (CONFIG GET and SET), `parse` (files), `arguments` (the command line), `check` and `fix`.
+//!
+//! Counterpart in C Redis: `config.c`.
 
 pub mod arguments;
 pub mod check;

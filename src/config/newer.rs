@@ -1,19 +1,21 @@
-//! Directives that came after 7.0.15, in Redis or in Valkey: a file that was written for those loads here as well.
+//! Directives added after Redis 7.0.15, by Redis or Valkey, so that files written for those releases also load.
 //!
-//! *Duty:* the lists of them. Some are another name of a directive of ours. The others ask for something that is not
-//! here, or not to be chosen: they have no effect, but are kept, shown and written back ([`Config::later`]). As long as
-//! they ask for nothing there is nothing to say, else a warning. Values that directives of ours have elsewhere become
-//! the nearest one here. *Does not know:* who asks. *Counterpart in C Redis:* none.
+//! Some are new names for directives that Redstart supports. The others configure features that are missing or not
+//! configurable in Redstart. They have no effect, but are stored in `Config::unsupported`, returned by CONFIG GET and
+//! written by CONFIG REWRITE. A non-default value causes a warning. Newer values of supported directives are mapped to
+//! the closest supported value.
+//!
+//! Counterpart in C Redis: none.
 
 use super::fields::Config;
 
-/// A directive of a later release that has no effect here.
+/// A directive from a newer release that has no effect in Redstart.
 #[derive(Debug)]
 pub struct UnsupportedDirective {
     pub name: &'static str,
-    /// Who brought it.
+    /// The release that introduced the directive.
     since: &'static str,
-    /// Its default there, with which it asks for nothing.
+    /// The default in that release. This value causes no warning.
     default: &'static str,
 }
 
@@ -21,7 +23,7 @@ const fn entry(since: &'static str, name: &'static str, default: &'static str) -
     UnsupportedDirective { name, since, default }
 }
 
-/// Names of later releases, and the directives of ours that they mean.
+/// Directive names from newer releases, each with the name that Redstart uses.
 static RENAMED: &[(&str, &str)] = &[
     ("aof-rewrite-cpulist", "aof_rewrite_cpulist"),
     ("bgsave-cpulist", "bgsave_cpulist"),
@@ -81,13 +83,13 @@ static UNSUPPORTED_DIRECTIVES: &[UnsupportedDirective] = &[
     entry("Valkey", "slot-migration-max-failover-repl-bytes", "0"),
 ];
 
-/// A value that a directive of ours has elsewhere.
+/// A value that a supported directive accepts only in newer releases.
 struct UnsupportedValue {
     directive: &'static str,
     value: &'static str,
-    /// Why it is not known here.
+    /// The part of the warning that names the release that introduced the value.
     why: &'static str,
-    /// What a file that has it gets; empty for one of several that is left out.
+    /// The value to use instead. Empty for a flag that is dropped.
     fallback: &'static str,
 }
 
@@ -100,8 +102,8 @@ const fn value(
     UnsupportedValue { directive, value, why, fallback }
 }
 
-const REDIS_8: &str = "came with Redis 8";
-const VALKEY: &str = "came with Valkey";
+const REDIS_8: &str = "was added in Redis 8";
+const VALKEY: &str = "was added in Valkey";
 const EVENTS: &str = "notify-keyspace-events";
 
 static UNSUPPORTED_VALUES: &[UnsupportedValue] = &[
@@ -125,10 +127,11 @@ static UNSUPPORTED_VALUES: &[UnsupportedValue] = &[
     value(EVENTS, "V", REDIS_8, ""),
 ];
 
-/// The words that a refused value becomes, and what is to be said of that. `None`: no other release has it either.
+/// Maps values from newer releases to the closest supported ones. Returns the new arguments and a warning, or `None` if
+/// `words` contains no such value.
 pub fn fallback_value(directive: &str, words: &[Vec<u8>]) -> Option<(Vec<Vec<u8>>, String)> {
     let text = words.join(&b' ');
-    // Each letter is a value of its own there.
+    // In `notify-keyspace-events`, each letter is a separate value.
     let letters = directive == EVENTS;
     let parts: Vec<&[u8]> = if letters { text.chunks(1).collect() } else { text.split(|b| *b == b' ').collect() };
     let (mut mapped, mut warnings): (Vec<Vec<u8>>, Vec<String>) = Default::default();
@@ -143,36 +146,39 @@ pub fn fallback_value(directive: &str, words: &[Vec<u8>]) -> Option<(Vec<Vec<u8>
             mapped.push(word.to_vec());
         }
         warnings.extend(known.map(|entry| {
-            let instead =
-                if entry.fallback.is_empty() { "it".to_owned() } else { format!("it, with '{}'", entry.fallback) };
-            format!("'{directive} {}' {}: this server goes on without {instead}", entry.value, entry.why)
+            let instead = if entry.fallback.is_empty() {
+                "ignoring it".to_owned()
+            } else {
+                format!("using '{}' instead", entry.fallback)
+            };
+            format!("'{directive} {}' {} and is not supported: {instead}", entry.value, entry.why)
         }));
     }
     let mapped = if letters { vec![mapped.concat()] } else { mapped };
     (!warnings.is_empty()).then(|| (mapped, warnings.join("; ")))
 }
 
-/// The name that a directive has here, whatever a later release calls it.
+/// Maps a directive name from a newer release to the name that Redstart uses. Other names are returned unchanged.
 pub fn canonical_name(name: &[u8]) -> &[u8] {
     let known = RENAMED.iter().find(|(later, _)| later.as_bytes().eq_ignore_ascii_case(name));
     known.map_or(name, |(_, ours)| ours.as_bytes())
 }
 
-/// The directive without effect that is called `name`, in any case.
+/// Looks up an unsupported directive by name, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static UnsupportedDirective> {
     UNSUPPORTED_DIRECTIVES.iter().find(|later| later.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
 impl UnsupportedDirective {
-    /// What somebody has set it to, or its default.
+    /// Returns the configured value, or the default if none was set.
     pub fn get(&self, config: &Config) -> Vec<u8> {
         config.unsupported.get(self.name).cloned().unwrap_or_else(|| self.default.into())
     }
 
-    /// What is said of one that asks for something that is not here; nothing if it does not.
+    /// Returns a warning that the directive has no effect, or `None` if `value` is the default.
     pub fn warning(&self, value: &[u8]) -> Option<String> {
         let text = || {
-            format!("'{}' has no effect: it came with {}, and this server goes on without it", self.name, self.since)
+            format!("'{}' has no effect: it was added in {} and is not supported by this server", self.name, self.since)
         };
         (value != self.default.as_bytes()).then(text)
     }

@@ -1,28 +1,30 @@
-//! Numbers in configuration: plain, memory sizes, percentages, octal; and the lenient ones inside lists.
+//! Parsing and formatting of numbers in the configuration.
 //!
-//! *Duty:* read and print each form, and refuse what is out of bounds, in Redis' words.
-//! *Does not know:* directives.
-//! *Invariants:* a memory size is read exactly or refused, never rounded and never wrapped: `12.5gb` is
-//! 13421772800, `0.3gb` is no whole number of bytes, `100xb` has no known unit.
-//! *Counterpart in C Redis:* `numericParseString`, `numericBoundaryCheck`, `memtoull`.
+//! Covers integers, memory sizes, percentages, octal numbers and the lenient integers inside lists. Error messages
+//! match those of Redis.
+//!
+//! Invariants: a memory size is parsed exactly or rejected; it is never rounded and never wraps. `12.5gb` is
+//! 13421772800, while `0.3gb` (not a whole number of bytes) and `100xb` (unknown unit) are rejected.
+//!
+//! Counterpart in C Redis: `numericParseString`, `numericBoundaryCheck`, `memtoull`.
 
 use super::directive::{ConfigError, ConfigResult};
 use crate::base::num;
 
-/// How a number is written.
+/// The syntax of a numeric directive's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NumberFormat {
     Integer,
     /// Bytes, with an optional unit.
     Memory,
-    /// Bytes, or a percentage that is kept as a negative number.
+    /// Bytes, or a percentage, which is stored as a negative number.
     MemoryOrPercent,
     /// Permission bits.
     Octal,
 }
 
 impl NumberFormat {
-    /// The number that `word` spells.
+    /// Parses `word` in this format.
     pub fn parse(self, word: &[u8]) -> Result<i128, ConfigError> {
         let (value, message) = match self {
             NumberFormat::Integer => {
@@ -37,7 +39,7 @@ impl NumberFormat {
         value.ok_or_else(|| message.into())
     }
 
-    /// Refuses a `value` outside of `min` to `max`.
+    /// Returns an error unless `value` is in `min..=max`.
     pub fn check_range(self, value: i128, min: i128, max: i128) -> ConfigResult {
         if (min..=max).contains(&value) {
             return Ok(());
@@ -52,7 +54,7 @@ impl NumberFormat {
         .into())
     }
 
-    /// The text of `value`, which [`Form::parse`] reads back.
+    /// Formats `value` so that `parse` reads it back unchanged.
     pub fn format(self, value: i128) -> String {
         match self {
             NumberFormat::MemoryOrPercent if value < 0 => format!("{}%", -value),
@@ -62,8 +64,9 @@ impl NumberFormat {
     }
 }
 
-/// Bytes from `text`: digits, an optional fraction, an optional unit. `k` is 1000, `kb` is 1024, and so on. As in
-/// 7.0.15 a missing number is 0; the fraction is ours, and only good when it comes to whole bytes.
+/// Parses a memory size in bytes: digits, an optional fraction and an optional unit (`k` is 1000, `kb` is 1024, and so
+/// on). As in Redis 7.0.15, a missing number means 0. Fractions are a Redstart extension and must give a whole number
+/// of bytes.
 pub fn parse_memory(text: &[u8]) -> Option<i128> {
     let whole_len = digits(text);
     let (whole, rest) = text.split_at(whole_len);
@@ -72,7 +75,7 @@ pub fn parse_memory(text: &[u8]) -> Option<i128> {
         _ => (&b""[..], rest),
     };
     let scale = unit_scale(unit)?;
-    // 18 digits of each are far beyond what any bound admits, and keep the product below i128::MAX.
+    // These lengths exceed every directive's bounds and keep the products below `i128::MAX`.
     if whole.len() > 24 || fraction.len() > 18 {
         return None;
     }
@@ -107,8 +110,9 @@ fn parse_octal(text: &[u8]) -> Option<i128> {
     i64::from_str_radix(std::str::from_utf8(text).ok()?, 8).ok().map(i128::from)
 }
 
-/// An integer as C's `strtoll` takes it when it must use up the text: blanks and a sign in front, zeros, and
-/// nothing at all for 0. The list grammars (`save`, `oom-score-adj-values` …) are that lenient.
+/// Parses an integer like C's `strtoll` when it must consume the whole input. Leading whitespace, a sign and leading
+/// zeros are allowed, and an empty string is 0. List directives such as `save` and `oom-score-adj-values` use this
+/// syntax.
 pub fn parse_lenient(text: &[u8]) -> Option<i64> {
     let text = text.trim_ascii_start();
     if text.is_empty() {
@@ -121,7 +125,7 @@ fn digits(text: &[u8]) -> usize {
     text.iter().take_while(|byte| byte.is_ascii_digit()).count()
 }
 
-/// The number that a short run of digits spells; 0 for none.
+/// Returns the value of a short run of decimal digits, or 0 if the run is empty.
 fn decimal(digits: &[u8]) -> i128 {
     digits.iter().fold(0, |sum, digit| sum * 10 + i128::from(digit - b'0'))
 }

@@ -1,16 +1,17 @@
-//! Directives that some Redis release accepted and that have no effect today.
+//! Directives that older Redis releases accepted and that no longer have any effect.
 //!
-//! *Duty:* the list of them, with the last release that accepted each and what took its place.
-//! *Does not know:* whether they are refused; `config-obsolete` decides that when everything has been read.
-//! *Counterpart in C Redis:* `deprecated_configs`, which knows three of them.
+//! Each entry has the last release that accepted the directive and advice on what to use instead. `config-obsolete`
+//! decides, after all lines are read, whether these directives are errors.
+//!
+//! Counterpart in C Redis: `deprecated_configs`, which lists three of them.
 
-/// One directive of the past.
+/// An obsolete directive.
 #[derive(Debug)]
 pub struct Obsolete {
     pub name: &'static str,
     /// The last release series that accepted it. `None` if Redis 8.8 still accepts and ignores it.
     pub last_release: Option<&'static str>,
-    /// What took its place.
+    /// What to use instead, or why the directive is no longer needed.
     pub advice: &'static str,
 }
 
@@ -22,12 +23,12 @@ const fn ignored(name: &'static str, advice: &'static str) -> Obsolete {
     Obsolete { name, last_release: None, advice }
 }
 
-const VM: &str = "virtual memory is gone: limit memory with maxmemory and maxmemory-policy";
+const VM: &str = "virtual memory was removed: limit memory with maxmemory and maxmemory-policy";
 
 pub static OBSOLETE: [Obsolete; 17] = [
-    removed("glueoutputbuf", "2.4", "replies are always gathered before they are sent"),
-    removed("shareobjects", "1.3", "small integers are shared without being asked"),
-    removed("shareobjectspoolsize", "1.3", "small integers are shared without being asked"),
+    removed("glueoutputbuf", "2.4", "replies are always batched before they are sent"),
+    removed("shareobjects", "1.3", "small integers are shared automatically"),
+    removed("shareobjectspoolsize", "1.3", "small integers are shared automatically"),
     removed("vm-enabled", "2.4", VM),
     removed("vm-max-memory", "2.4", VM),
     removed("vm-max-threads", "2.4", VM),
@@ -39,18 +40,18 @@ pub static OBSOLETE: [Obsolete; 17] = [
     removed("hash-max-zipmap-value", "2.4", "use hash-max-listpack-value"),
     ignored("list-max-ziplist-entries", "use list-max-listpack-size"),
     ignored("list-max-ziplist-value", "use list-max-listpack-size"),
-    ignored("lua-replicate-commands", "scripts always replicate by their effects"),
-    removed("gopher-enabled", "6.2", "the Gopher protocol is gone"),
-    ignored("io-threads-do-reads", "one thread reads and writes, whatever io-threads says"),
+    ignored("lua-replicate-commands", "scripts always use effects replication"),
+    removed("gopher-enabled", "6.2", "Gopher protocol support was removed"),
+    ignored("io-threads-do-reads", "one thread does all network I/O, regardless of io-threads"),
 ];
 
-/// The obsolete directive called `name`, in any case.
+/// Looks up an obsolete directive by name, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Obsolete> {
     OBSOLETE.iter().find(|obsolete| obsolete.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
 impl Obsolete {
-    /// What is said about it.
+    /// Returns the message that reports the directive as obsolete.
     pub fn reason(&self) -> String {
         let name = self.name;
         match self.last_release {

@@ -1,13 +1,14 @@
-//! Reading configuration texts: the file, what it includes, standard input, arguments.
+//! Parser for configuration text: the file, its includes, standard input and command-line options.
 //!
-//! *Duty:* lines into a [`Config`], later ones overriding earlier ones; every error of every line, with a
-//! suggestion where there is one; and which line gave each parameter.
-//! *Does not know:* files. An `include` is a request to the shell, which answers with texts. Lines that only other
-//! parts understand (`user`, `rename-command`, `loadmodule`, `sentinel`) are kept for them.
-//! *Invariants:* a bad line changes nothing and does not stop the reading. The first `save` line that is read, in
-//! whatever source, replaces the built-in save points; further ones add to it, but the first one after an included file
-//! with save points replaces all there are; `save ""` removes all.
-//! *Counterpart in C Redis:* `loadServerConfigFromString`, which stops at the first error.
+//! Later lines override earlier ones. The parser reports the errors of all lines, with suggestions where possible, and
+//! records which line set each parameter. It performs no I/O: the caller resolves `include` lines through a callback.
+//! Lines for other subsystems (`user`, `rename-command`, `loadmodule`, `sentinel`) are stored uninterpreted.
+//!
+//! Invariants: an invalid line changes nothing and does not stop parsing. The first `save` line from any source
+//! replaces the default save points, and further lines add to them. However, the first `save` line after an included
+//! file with save points replaces all of them, and `save ""` removes all of them.
+//!
+//! Counterpart in C Redis: `loadServerConfigFromString`, which stops at the first error.
 
 use super::directive::{ConfigError, Directive, Flags};
 use super::fields::Config;
@@ -19,79 +20,80 @@ use super::table::{lookup, special};
 use super::values::{ConfigObsolete, Origin, RawDirective};
 use crate::base::{quote, text_file};
 
-/// Deeper includes are taken for a circle.
+/// Deeper nesting is assumed to be an include cycle.
 const MAX_INCLUDE_DEPTH: usize = 16;
 
-/// Findings and origins from the command line are said to come from here.
+/// The source name for lines from the command line.
 pub const ARGUMENTS: &str = "the arguments";
-/// And those from standard input from here.
+/// The source name for lines from standard input.
 pub const STDIN: &str = "standard input";
 
 const BAD_DIRECTIVE: &str = "Bad directive or wrong number of arguments";
 const UNBALANCED: &str = "Unbalanced quotes in configuration line";
 const NO_SENTINEL: &str = "sentinel directive while not in sentinel mode";
-const START_SENTINEL: &str = "a file with such lines is for redis-sentinel, or for redis-server with --sentinel";
+const START_SENTINEL: &str = "start redis-sentinel, or redis-server with --sentinel, to use this file";
 
 /// An `include` line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Include<'a> {
-    /// A path, or a pattern of paths when it has `*`, `?` or `[`. A pattern may match nothing, a path must exist.
+    /// A path, or a glob pattern if it contains `*`, `?` or `[`. A pattern may match nothing, but a path must exist.
     pub pattern: &'a str,
-    /// The working directory as far as `dir` lines have set it; empty if none has.
+    /// The working directory set by the `dir` lines so far, or empty if there were none.
     pub dir: &'a str,
 }
 
-/// How the shell answers an include: the texts with their names, in order, or what went wrong.
+/// The callback that resolves an `include`. Returns the name and contents of each matching file in order, or an error
+/// message.
 pub type ReadInclude<'a> = dyn FnMut(Include<'_>) -> Result<Vec<(String, Vec<u8>)>, String> + 'a;
 
-/// What the texts configure.
+/// The kind of process being configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Server,
     Sentinel,
 }
 
-/// Directives that mean nothing to a sentinel, since they are about a data set.
+/// Directives that a sentinel ignores because it has no dataset.
 pub const DATASET_DIRECTIVES: [&str; 4] = ["save", "appendonly", "replicaof", "cluster-enabled"];
 
-/// What a sentinel has where its file says nothing. It is there for others to ask, on whatever machine they are.
+/// Returns the default configuration of a sentinel. Protected mode is off, because a sentinel must be reachable from
+/// other machines.
 fn sentinel_defaults() -> Config {
     Config { port: 26_379, protected_mode: false, save: Vec::new(), ..Config::default() }
 }
 
-/// The reading of any number of texts.
+/// Parser state that accumulates a configuration from any number of sources.
 pub struct Loader {
     config: Config,
     findings: Vec<Finding>,
     origins: Vec<(&'static Directive, Origin)>,
-    /// Which findings are about obsolete names; how bad they are is only known at the end.
+    /// The name and index in `findings` of each obsolete directive. Its severity is decided after all lines are read.
     obsolete: Vec<(&'static str, usize)>,
     mode: Mode,
     depth: usize,
-    /// The last `save` line stood in a file that this text includes.
+    /// Whether the last `save` line was in a file included by the current source.
     save_is_included: bool,
 }
 
-/// What came of the reading.
+/// The result of loading a configuration.
 #[derive(Clone, Debug)]
 pub struct LoadedConfig {
     pub config: Config,
-    /// In the order of the lines; findings about the whole come last.
+    /// Findings in line order, followed by those about the configuration as a whole.
     pub findings: Vec<Finding>,
-    /// The line that gave each parameter that is not at its built-in value, in order; later lines of one parameter
-    /// come later.
+    /// Every line that set a parameter, in reading order. A parameter may appear more than once.
     pub origins: Vec<(&'static Directive, Origin)>,
 }
 
 impl LoadedConfig {
-    /// The line that decided `name`, if any did.
+    /// Returns the last line that set `name`, if any.
     pub fn origin_of(&self, name: &str) -> Option<&Origin> {
         let given = self.origins.iter().rev().find(|(directive, _)| directive.name == name);
         given.map(|(_, origin)| origin)
     }
 }
 
-/// Reads one text, the next in order of precedence.
+/// Parses one source into `loader`. Its lines override those of the sources parsed earlier.
 pub fn parse_lines(text: &[u8], source: &str, loader: &mut Loader, read: &mut ReadInclude<'_>) {
     if text_file::is_utf16(text) {
         let origin = Origin { source: source.to_owned(), line: 1, text: String::new() };
@@ -123,7 +125,7 @@ impl Loader {
         Loader { config, findings, origins, obsolete, mode, depth: 0, save_is_included: false }
     }
 
-    /// One line that is neither blank nor a comment.
+    /// Parses one line that is neither blank nor a comment.
     fn parse_line(&mut self, parse_line: &[u8], origin: Origin, read: &mut ReadInclude<'_>) {
         let Some(words) = quote::split_args(parse_line) else {
             return self.add_error(&origin, UNBALANCED, None);
@@ -161,7 +163,7 @@ impl Loader {
         self.findings.push(Finding::new(Severity::Error, origin, reason).with_suggestion(suggestion));
     }
 
-    /// Sets a value, or what a value of another release comes to.
+    /// Sets the directive. A value from a newer release is replaced by the closest supported value, with a warning.
     fn set_with_fallback(
         &mut self,
         directive: &'static Directive,
@@ -189,7 +191,7 @@ impl Loader {
         }
         let previous_dir = if directive.name == "dir" { self.config.dir.clone() } else { String::new() };
         directive.set(&mut self.config, values)?;
-        // Each `dir` goes on from where the one before has led.
+        // A relative `dir` is resolved against the previous `dir`.
         if !previous_dir.is_empty() && !self.config.dir.starts_with('/') {
             self.config.dir = format!("{previous_dir}/{}", self.config.dir);
         }
@@ -207,7 +209,7 @@ impl Loader {
         Ok(())
     }
 
-    /// Lines that are no parameters.
+    /// Handles a line that is not in the directive table, such as `include`, `user` or `sentinel`.
     fn parse_other_line(
         &mut self,
         name: &[u8],
@@ -223,7 +225,7 @@ impl Loader {
             (b"loadmodule", [_, ..]) => self.config.loadmodule.push(kept()),
             (b"sentinel", []) => {}
             (b"sentinel", _) if self.mode == Mode::Sentinel => self.config.sentinel.push(kept()),
-            // All such lines have one cause, which is told once.
+            // All `sentinel` lines fail for the same reason, so report only the first.
             (b"sentinel", _) if self.findings.iter().any(|finding| finding.reason == NO_SENTINEL) => {}
             (b"sentinel", _) => return Err(NO_SENTINEL.to_owned()),
             (dotted, []) if dotted.contains(&b'.') => return Err("Module config specified without value".to_owned()),
@@ -256,7 +258,7 @@ impl Loader {
         Ok(())
     }
 
-    /// Ends the reading: what can only be judged when every line is known.
+    /// Runs the checks that need all lines, and returns the result.
     pub fn finish(mut self) -> LoadedConfig {
         self.apply_obsolete_policy();
         if self.mode == Mode::Sentinel {
@@ -271,7 +273,7 @@ impl Loader {
         LoadedConfig { config: self.config, findings: self.findings, origins: self.origins }
     }
 
-    /// A sentinel has no data set, so what files say of one is not done, and told.
+    /// Warns about dataset directives and disables them, because a sentinel has no dataset.
     fn ignore_dataset_directives(&mut self) {
         for (directive, origin) in &self.origins {
             if DATASET_DIRECTIVES.contains(&directive.name) {
@@ -283,7 +285,7 @@ impl Loader {
         (self.config.appendonly, self.config.replicaof, self.config.cluster_enabled) = (false, None, false);
     }
 
-    /// One finding for each obsolete name, at its first line.
+    /// Adds a warning for an obsolete directive, only at its first occurrence.
     fn record_obsolete(&mut self, obsolete: &'static Obsolete, origin: &Origin) {
         if self.obsolete.iter().any(|(name, _)| *name == obsolete.name) {
             return;
@@ -293,7 +295,7 @@ impl Loader {
         self.findings.push(finding.with_suggestion(Some(obsolete.advice.to_owned())));
     }
 
-    /// Does with the obsolete names as `config-obsolete` says.
+    /// Keeps, escalates or drops the warnings about obsolete directives, according to `config-obsolete`.
     fn apply_obsolete_policy(&mut self) {
         match self.config.config_obsolete {
             ConfigObsolete::Warn => {}
@@ -305,20 +307,20 @@ impl Loader {
             ConfigObsolete::Silent => {
                 let silenced: Vec<usize> = self.obsolete.iter().map(|(_, index)| *index).collect();
                 let mut index = 0..;
-                self.findings.retain(|_| !silenced.contains(&index.next().expect("the range has no end")));
+                self.findings.retain(|_| !silenced.contains(&index.next().expect("the range is infinite")));
             }
         }
     }
 }
 
-/// What a refused value may have been meant to be.
+/// Returns a suggestion for a line whose value was rejected.
 fn suggestion(line: &[u8], reason: &str) -> Option<String> {
     let units = || "units are b, k, kb, m, mb, g and gb; k is 1000 bytes, kb is 1024".to_owned();
     let repaired = repair(line).map(|repair| repair.suggestion());
     repaired.or_else(|| reason.starts_with("argument must be a memory").then(units))
 }
 
-/// The nearest known name, when the name itself is not known.
+/// Suggests the most similar directive if `name` is unknown.
 fn suggest_name(name: &[u8]) -> Option<String> {
     let known = nearest_name(name)?;
     let differs = !known.as_bytes().eq_ignore_ascii_case(name);

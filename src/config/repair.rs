@@ -1,22 +1,22 @@
-//! What a bad line was probably meant to be.
+//! Suggestions for invalid configuration lines.
 //!
-//! *Duty:* the suggestions: the nearest known name, save points whose blank was lost, comments behind a value, and
-//! units. Those that leave no doubt come as a corrected line, which `fix` writes.
-//! *Does not know:* files and findings.
-//! *Invariants:* a corrected line is only given when there is exactly one way to read the bad one.
+//! Finds the most similar directive name, and corrects save points with a missing space and comments that follow a
+//! value. Unambiguous corrections are returned as a complete line, which `fix` writes.
+//!
+//! Invariants: a corrected line is returned only if the invalid line has exactly one interpretation.
 
 use super::fields::Config;
 use super::table::{lookup, table};
 use crate::base::quote;
 
-/// Lines that are no parameters, but known names.
+/// Valid directive names that are not in the directive table.
 pub const NON_TABLE_DIRECTIVES: [&str; 5] = ["include", "rename-command", "user", "loadmodule", "sentinel"];
 
-/// The save points that ever were in the shipped file or built in.
+/// Every save point that has appeared in the shipped Redis configuration or its built-in defaults.
 const KNOWN_SAVE_POINTS: [(&str, &str); 5] =
     [("900", "1"), ("300", "10"), ("60", "10000"), ("3600", "1"), ("300", "100")];
 
-/// A line that says what the bad one meant, and why that is certain.
+/// A corrected line and the reason for the correction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
     pub line: String,
@@ -29,14 +29,14 @@ impl Repair {
     }
 }
 
-/// The certain correction of a line that was refused.
+/// Returns the correction of an invalid line, if it is unambiguous.
 pub fn repair(line: &[u8]) -> Option<Repair> {
     let words = quote::split_args(line)?;
     let (name, values) = words.split_first()?;
     split_save_point(name, values).or_else(|| without_comment(line, name, values))
 }
 
-/// `save 9001` as `save 900 1`, if the digits fall apart into a known save point in one way only.
+/// Corrects `save 9001` to `save 900 1`, if the digits match exactly one known save point.
 fn split_save_point(name: &[u8], values: &[Vec<u8>]) -> Option<Repair> {
     let [digits] = values else { return None };
     if !name.eq_ignore_ascii_case(b"save") {
@@ -50,7 +50,7 @@ fn split_save_point(name: &[u8], values: &[Vec<u8>]) -> Option<Repair> {
     unique.then(|| Repair { line: format!("save {seconds} {changes}"), why: "seconds and changes ran together" })
 }
 
-/// `port 6379 # text` as `port 6379`, if that is good.
+/// Corrects `port 6379 # text` to `port 6379`, if the result is valid.
 fn without_comment(line: &[u8], name: &[u8], values: &[Vec<u8>]) -> Option<Repair> {
     let directive = lookup(name)?;
     let comment = values.iter().position(|word| word.starts_with(b"#"))?;
@@ -58,17 +58,18 @@ fn without_comment(line: &[u8], name: &[u8], values: &[Vec<u8>]) -> Option<Repai
     let blank_then_hash = |pair: &[u8]| pair[0].is_ascii_whitespace() && pair[1] == b'#';
     let hash = line.windows(2).position(blank_then_hash)?;
     let kept = String::from_utf8(line[..hash].trim_ascii_end().to_vec()).ok()?;
-    // A quoted `#` further to the left would make the cut wrong; then nothing is certain.
+    // A quoted `#` earlier in the line would make the cut wrong, so verify the result.
     let values_match = quote::split_args(kept.as_bytes())?.get(1..)? == &values[..comment];
     values_match.then_some(Repair { line: kept, why: "a comment needs a line of its own" })
 }
 
-/// The known name that `name` is most like, if it is like one.
+/// Returns the directive name most similar to `name`, if one is close enough.
 pub fn nearest_name(name: &[u8]) -> Option<&'static str> {
     nearest(name, table().flat_map(|directive| directive.names()).chain(NON_TABLE_DIRECTIVES))
 }
 
-/// The one of `known` that `name` is most like, in any case: of directives, and of file names when one is missing.
+/// Returns the entry of `known` most similar to `name`, ignoring case, if one is close enough. Used for directive names
+/// and missing files.
 pub fn nearest<'a>(name: &[u8], known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let name = name.to_ascii_lowercase();
     let max_distance = (name.len() / 4).clamp(1, 4);
@@ -79,7 +80,8 @@ pub fn nearest<'a>(name: &[u8], known: impl Iterator<Item = &'a str>) -> Option<
         .map(|(_, known)| known)
 }
 
-/// How many insertions, deletions, replacements and swaps of neighbours lead from `a` to `b`.
+/// Returns the edit distance from `a` to `b`, counting insertions, deletions, substitutions and adjacent
+/// transpositions.
 fn distance(a: &[u8], b: &[u8]) -> usize {
     let mut before_last: Vec<usize> = Vec::new();
     let mut last: Vec<usize> = (0..=b.len()).collect();

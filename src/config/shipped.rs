@@ -1,9 +1,9 @@
-//! The shipped `conf/redis.conf` against the table: it states the defaults, and leaves nothing out.
+//! Tests that the shipped `conf/redis.conf` matches the directive table.
 //!
-//! *Duty:* tests only; the file is for people, and these keep it true: the active lines give `Config::default()`,
-//! the examples behind `#` are good, and every parameter that still means something is shown.
-//! *Does not know:* whether the words around the lines are right.
-//! *Counterpart in C Redis:* none; there the shipped file and the table are kept in step by hand.
+//! The active lines must give `Config::default()`, the commented-out examples must be valid, and every parameter that
+//! is neither hidden nor obsolete must appear. The explanatory text is not checked.
+//!
+//! Counterpart in C Redis: none; its shipped file and table are kept in sync by hand.
 
 use super::parse::{LoadedConfig, Loader, Mode, parse_lines};
 use super::table::{lookup, table};
@@ -18,7 +18,7 @@ fn load(text: &str) -> LoadedConfig {
     loader.finish()
 }
 
-/// The example lines: `# name value`, uncommented.
+/// Returns the example lines (`# name value`) without the comment marker.
 fn examples() -> impl Iterator<Item = &'static str> {
     let known = |line: &&str| {
         let name = line.split(' ').next().unwrap_or_default();

@@ -1,36 +1,37 @@
-//! The types that configuration values have: enumerations, bit sets and small records.
+//! Types of configuration values: enumerations, bit sets and small structs.
 //!
-//! *Duty:* a type for every value that is more than a number or a text, with the names Redis gives it.
-//! *Does not know:* which directive holds it; that is the table's business.
-//! *Invariants:* [`Choice::NAMES`] lists the names in the order in which Redis' error text lists them; where two
-//! names mean one value, the first is the one that is printed.
-//! *Counterpart in C Redis:* `configEnum`, `struct saveparam`, `clientBufferLimitsConfig`, `NOTIFY_*`.
+//! Every value that is more than a number or a string has a type here, with the value names that Redis uses.
+//!
+//! Invariants: `Choice::NAMES` lists the names in the same order as Redis' error message. If two names map to one
+//! value, the first is printed.
+//!
+//! Counterpart in C Redis: `configEnum`, `struct saveparam`, `clientBufferLimitsConfig`, `NOTIFY_*`.
 
 use crate::base::ids::RunId;
 
-/// A value out of a closed list of names.
+/// An enumeration whose values are configured by name.
 pub trait Choice: Copy + PartialEq + Sized + 'static {
     const NAMES: &'static [(&'static str, Self)];
 
-    /// The value called `name`, in any case.
+    /// Returns the value named `name`, ignoring case.
     fn parse(name: &[u8]) -> Option<Self> {
         let found = Self::NAMES.iter().find(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name))?;
         Some(found.1)
     }
 
-    /// What CONFIG GET prints.
+    /// Returns the name that CONFIG GET prints.
     fn name(self) -> &'static str {
         let found = Self::NAMES.iter().find(|(_, value)| *value == self);
         found.expect("every value of a choice has a name").0
     }
 
-    /// All names, for an error text; `_value` only says which list is meant.
+    /// Returns all names, for an error message. `_value` is used only to infer the type.
     fn names_like(_value: Self) -> Vec<&'static str> {
         Self::NAMES.iter().map(|(name, _)| *name).collect()
     }
 }
 
-/// One [`Choice`] implementation from its list of names.
+/// Implements `Choice` from a list of names.
 macro_rules! choice {
     ($type:ident: $($name:literal => $value:ident),+ $(,)?) => {
         impl Choice for $type {
@@ -39,7 +40,7 @@ macro_rules! choice {
     };
 }
 
-/// `maxmemory-policy`: which keys go when memory is short.
+/// `maxmemory-policy`: which keys are evicted when `maxmemory` is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MaxmemoryPolicy {
     VolatileLru,
@@ -56,31 +57,31 @@ choice!(MaxmemoryPolicy: "volatile-lru" => VolatileLru, "volatile-lfu" => Volati
     "allkeys-lfu" => AllkeysLfu, "allkeys-random" => AllkeysRandom, "noeviction" => Noeviction);
 
 impl MaxmemoryPolicy {
-    /// Whether the counter of hits is kept instead of the time of the last access.
+    /// Returns true for the LFU policies, which track access frequency instead of the last access time.
     pub fn is_lfu(self) -> bool {
         matches!(self, MaxmemoryPolicy::VolatileLfu | MaxmemoryPolicy::AllkeysLfu)
     }
 
-    /// Whether idle time decides.
+    /// Returns true for the LRU policies, which evict by idle time.
     pub fn is_lru(self) -> bool {
         matches!(self, MaxmemoryPolicy::VolatileLru | MaxmemoryPolicy::AllkeysLru)
     }
 }
 
-/// `loglevel`, from the most to the least talkative.
+/// `loglevel`, ordered from most to least verbose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogLevel {
     Debug,
     Verbose,
     Notice,
     Warning,
-    /// Of 7.2.
+    /// Disables logging. Added in Redis 7.2.
     Nothing,
 }
 choice!(LogLevel: "debug" => Debug, "verbose" => Verbose, "notice" => Notice, "warning" => Warning,
     "nothing" => Nothing);
 
-/// `supervised`: which service manager is told about the state of the server.
+/// `supervised`: which service manager is notified of the server's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Supervised {
     Upstart,
@@ -90,7 +91,7 @@ pub enum Supervised {
 }
 choice!(Supervised: "upstart" => Upstart, "systemd" => Systemd, "auto" => Auto, "no" => No);
 
-/// `appendfsync`: when the append only file is forced to the disk.
+/// `appendfsync`: when the AOF is fsynced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendFsync {
     Everysec,
@@ -124,7 +125,7 @@ pub enum ReplDisklessLoad {
 }
 choice!(ReplDisklessLoad: "disabled" => Disabled, "on-empty-db" => OnEmptyDb, "swapdb" => Swapdb);
 
-/// `tls-auth-clients`: whether clients must show a certificate.
+/// `tls-auth-clients`: whether clients must present a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsAuthClients {
     No,
@@ -133,7 +134,7 @@ pub enum TlsAuthClients {
 }
 choice!(TlsAuthClients: "no" => No, "yes" => Yes, "optional" => Optional);
 
-/// `tls-auth-clients-user`: which name of its certificate makes a client a user.
+/// `tls-auth-clients-user`: which certificate field is used to authenticate a client as an ACL user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsAuthClientsUser {
     Off,
@@ -142,7 +143,7 @@ pub enum TlsAuthClientsUser {
 }
 choice!(TlsAuthClientsUser: "off" => Off, "CN" => CommonName, "URI" => Uri);
 
-/// `oom-score-adj`: whether and how the kernel's choice of a victim is steered.
+/// `oom-score-adj`: whether and how the server adjusts its score for the kernel's OOM killer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OomScoreAdj {
     No,
@@ -159,7 +160,7 @@ pub enum AclPubsubDefault {
 }
 choice!(AclPubsubDefault: "allchannels" => Allchannels, "resetchannels" => Resetchannels);
 
-/// `sanitize-dump-payload`: whose RESTORE payloads and RDB files are checked in depth.
+/// `sanitize-dump-payload`: when RESTORE payloads and RDB files get deep validation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SanitizeDumpPayload {
     No,
@@ -168,7 +169,7 @@ pub enum SanitizeDumpPayload {
 }
 choice!(SanitizeDumpPayload: "no" => No, "yes" => Yes, "clients" => Clients);
 
-/// `enable-debug-command` and its kin: who may do something dangerous.
+/// `enable-debug-command` and similar directives: which clients may perform a dangerous action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtectedAction {
     No,
@@ -178,14 +179,14 @@ pub enum ProtectedAction {
 choice!(ProtectedAction: "no" => No, "yes" => Yes, "local" => Local);
 
 impl ProtectedAction {
-    /// Whether a client may; `local` is a client on this machine.
-    /// `is_local`: whether the client connects from this machine.
+    /// Returns true if the client may perform the action. `is_local` returns whether the client connects from this
+    /// machine.
     pub fn allows(self, is_local: impl FnOnce() -> bool) -> bool {
         self == ProtectedAction::Yes || (self == ProtectedAction::Local && is_local())
     }
 }
 
-/// `cluster-preferred-endpoint-type`: what a redirection names.
+/// `cluster-preferred-endpoint-type`: the kind of address used in redirections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterEndpointType {
     Ip,
@@ -194,10 +195,10 @@ pub enum ClusterEndpointType {
 }
 choice!(ClusterEndpointType: "ip" => Ip, "hostname" => Hostname, "unknown-endpoint" => UnknownEndpoint);
 
-/// `cluster-voters`: who decides that a master has failed and who takes its place. Ours.
+/// `cluster-voters`: the nodes that decide whether a master has failed and elect its replacement. Redstart extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterVoters {
-    /// The masters with slots; where they are fewer than three, a list of nodes.
+    /// The masters with slots or, if there are fewer than three, an automatically chosen set of nodes.
     Auto,
     Masters,
     Nodes(Vec<RunId>),
@@ -212,7 +213,7 @@ pub enum PropagationErrorBehavior {
 }
 choice!(PropagationErrorBehavior: "ignore" => Ignore, "panic" => Panic, "panic-on-replicas" => PanicOnReplicas);
 
-/// `config-obsolete`: what happens to a directive that no release uses any more. Ours.
+/// `config-obsolete`: how obsolete directives are handled. Redstart extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfigObsolete {
     Refuse,
@@ -221,11 +222,12 @@ pub enum ConfigObsolete {
 }
 choice!(ConfigObsolete: "refuse" => Refuse, "warn" => Warn, "silent" => Silent);
 
-/// `compat-version`: the release whose words clients look for in errors about replicas. Ours.
+/// `compat-version`: the Redis release whose wording is used in errors about replicas, for clients that match the text.
+/// Redstart extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompatVersion {
     Redis7,
-    /// Replicas are slaves.
+    /// Errors say "slave" instead of "replica".
     Redis3,
 }
 choice!(CompatVersion: "7.0" => Redis7, "3.0" => Redis3);
@@ -237,7 +239,7 @@ pub struct SavePoint {
     pub changes: u64,
 }
 
-/// One class' row of `client-output-buffer-limit`; 0 is no limit.
+/// The `client-output-buffer-limit` of one client class. 0 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutputLimit {
     pub hard: u64,
@@ -245,7 +247,7 @@ pub struct OutputLimit {
     pub soft_seconds: u64,
 }
 
-/// The client classes with an output limit; their order is that of [`OutputLimit`] rows.
+/// The client classes that have an output buffer limit, in the order of `Config::client_output_buffer_limit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientClass {
     Normal,
@@ -256,17 +258,17 @@ pub enum ClientClass {
 impl ClientClass {
     pub const ALL: [ClientClass; 3] = [ClientClass::Normal, ClientClass::Replica, ClientClass::Pubsub];
 
-    /// The index of the class' row.
+    /// Returns the index of this class in `Config::client_output_buffer_limit`.
     pub fn index(self) -> usize {
         self as usize
     }
 
-    /// The name that is printed.
+    /// Returns the name that CONFIG GET prints.
     pub fn name(self) -> &'static str {
         ["normal", "slave", "pubsub"][self.index()]
     }
 
-    /// The class called `name`. `master` is a class too, but has no limit.
+    /// Parses a class name. Returns `None` for `master`, which is a client class but has no limit.
     pub fn parse(name: &[u8]) -> Option<ClientClass> {
         if name.eq_ignore_ascii_case(b"replica") {
             return Some(ClientClass::Replica);
@@ -275,7 +277,7 @@ impl ClientClass {
     }
 }
 
-/// The master that `replicaof` names.
+/// The master address set by `replicaof`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MasterAddr {
     pub host: String,
@@ -304,10 +306,10 @@ impl NotifyFlags {
     pub const MODULE: NotifyFlags = NotifyFlags(1 << 13);
     /// A key that did not exist before; not part of [`NotifyFlags::ALL`].
     pub const NEW: NotifyFlags = NotifyFlags(1 << 14);
-    /// What the letter `A` stands for.
+    /// The event classes selected by the letter `A`.
     pub const ALL: NotifyFlags = NotifyFlags(0b0010_0111_1111_1100);
 
-    /// The letters in the order in which they are printed, `A` and its members apart from the rest.
+    /// The event class letters, in output order. They are omitted from the output when `A` is printed.
     const MEMBERS: [(u8, NotifyFlags); 11] = [
         (b'g', NotifyFlags::GENERIC),
         (b'$', NotifyFlags::STRING),
@@ -340,7 +342,7 @@ impl NotifyFlags {
         self.0 == 0
     }
 
-    /// The set that `letters` spell; `None` when one of them names no class.
+    /// Parses a string of flag letters. Returns `None` if a letter is unknown.
     pub fn parse(letters: &[u8]) -> Option<NotifyFlags> {
         letters.iter().try_fold(NotifyFlags::NONE, |flags, &letter| {
             if letter == b'A' {
@@ -351,10 +353,11 @@ impl NotifyFlags {
         })
     }
 
-    /// The letters that CONFIG GET prints.
+    /// Returns the flag letters as CONFIG GET prints them.
     pub fn letters(self) -> String {
         let pick = |&(letter, flag): &(u8, NotifyFlags)| self.contains(flag).then_some(char::from(letter));
-        // Quirk: `n` is not printed beside `A`, though `A` does not include it (`notify_flag_n_is_not_printed_with_flag_a`).
+        // Quirk: `n` is not printed together with `A`, although `A` does not include it (see
+        // `notify_flag_n_is_not_printed_with_flag_a`).
         let mut text: String = if self.contains(NotifyFlags::ALL) {
             "A".to_owned()
         } else {
@@ -365,7 +368,7 @@ impl NotifyFlags {
     }
 }
 
-/// `shutdown-on-sigint`, `shutdown-on-sigterm`: what SHUTDOWN's options a signal stands for.
+/// `shutdown-on-sigint` and `shutdown-on-sigterm`: the SHUTDOWN options to use when the signal arrives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShutdownFlags {
     pub save: bool,
@@ -375,10 +378,10 @@ pub struct ShutdownFlags {
 }
 
 impl ShutdownFlags {
-    /// The accepted words in the order in which they are listed and printed.
+    /// The accepted flag names, in output order.
     pub const NAMES: [&'static str; 5] = ["default", "save", "nosave", "now", "force"];
 
-    /// The union of what `words` say; `None` for no word or an unknown one.
+    /// Parses and combines the flags in `words`. Returns `None` if `words` is empty or contains an unknown flag.
     pub fn parse<W: AsRef<[u8]>>(words: &[W]) -> Option<ShutdownFlags> {
         let mut flags = ShutdownFlags::default();
         for word in words {
@@ -394,7 +397,7 @@ impl ShutdownFlags {
         (!words.is_empty()).then_some(flags)
     }
 
-    /// What CONFIG GET prints.
+    /// Returns the flags as CONFIG GET prints them.
     pub fn text(self) -> String {
         let set = [self.save, self.nosave, self.now, self.force];
         let words: Vec<&str> =
@@ -403,19 +406,19 @@ impl ShutdownFlags {
     }
 }
 
-/// Where a line of configuration stands.
+/// The location and text of a configuration line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// The file's name, or what [`super::parse`] calls the other sources.
+    /// The file name, or `parse::ARGUMENTS` or `parse::STDIN`.
     pub source: String,
-    /// Counted from 1; 0 when no line is meant.
+    /// The 1-based line number, or 0 if there is no specific line.
     pub line: u32,
-    /// The line itself, without surrounding blanks.
+    /// The text of the line, trimmed.
     pub text: String,
 }
 
-/// A line that configuration can only keep for the part of the server that understands it (`user`,
-/// `rename-command`, `loadmodule`, `sentinel`, a module's own parameters): its words after the directive's name.
+/// A line that is stored for another subsystem to interpret (`user`, `rename-command`, `loadmodule`, `sentinel` or a
+/// module parameter). `words` holds the arguments after the directive name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RawDirective {
     pub words: Vec<Vec<u8>>,

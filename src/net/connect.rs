@@ -1,7 +1,8 @@
-//! Connections that this server makes.
+//! Outgoing connections.
 //!
-//! *Duty:* begin a connection without waiting for it, from a given address if one is asked for, and tell how it went.
-//! *Does not know:* names: an address is an address. *Counterpart in C Redis:* `anetTcpNonBlockBestEffortBindConnect`.
+//! Starts a non-blocking connect, optionally from a given source address. The caller resolves host names.
+//!
+//! Counterpart in C Redis: `anetTcpNonBlockBestEffortBindConnect`.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -15,10 +16,10 @@ use nix::sys::socket::{
 
 use crate::net::Stream;
 
-/// Begins a connection to the first address that allows it; answers which have not been tried, for the case that it
-/// fails later. With a `source`, connections come from there where that is possible.
+/// Starts a non-blocking connect to the first address that does not fail immediately. Also returns the untried
+/// addresses, in case the connection fails later. Binding to `source` is best effort.
 pub fn connect(addresses: &[SocketAddr], source: Option<IpAddr>) -> io::Result<(Stream, &[SocketAddr])> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name resolved to no address");
     for (at, address) in addresses.iter().enumerate() {
         let bound = source.filter(|ip| ip.is_ipv4() == address.is_ipv4()).map(|ip| connect_from(*address, ip));
         match bound.unwrap_or_else(|| connect_unbound(*address)).or_else(|_| connect_unbound(*address)) {

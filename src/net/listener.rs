@@ -1,9 +1,11 @@
-//! [`Listener`]: a listening TCP or Unix socket.
+//! `Listener`, a listening TCP or Unix socket.
 //!
-//! *Duty:* create, bind and listen with the options that Redis sets (`SO_REUSEADDR`, IPv6 only for IPv6 addresses,
-//! the configured backlog), and accept. *Does not know:* who may connect. *Invariant:* the file of a Unix socket belongs
-//! to who made it: one that somebody answers on is not taken, and only its maker removes it. *Counterpart in C Redis:*
-//! `anetTcpServer`, `anetUnixServer`, `anetTcpAccept`.
+//! Creates, binds and listens with the options that Redis sets (`SO_REUSEADDR`, `IPV6_V6ONLY`, the configured backlog),
+//! and accepts connections. Access control is left to the caller.
+//!
+//! Invariants: a Unix socket file is never replaced or removed while a process listens on it.
+//!
+//! Counterpart in C Redis: `anetTcpServer`, `anetUnixServer`, `anetTcpAccept`.
 
 use std::fs;
 use std::io;
@@ -28,7 +30,7 @@ use crate::sys::socket::listen;
 pub enum Listener {
     Tcp(TcpListener),
     Unix(UnixListener),
-    /// Whoever connects here speaks TLS.
+    /// A TCP listener whose connections use TLS.
     Tls(TcpListener),
 }
 
@@ -39,7 +41,7 @@ impl Listener {
         Ok(Listener::Tcp(TcpListener::from_std(std::net::TcpListener::from(fd))))
     }
 
-    /// The same socket, for those who speak TLS.
+    /// Converts a TCP listener to a TLS listener. Other listeners are returned unchanged.
     pub fn for_tls(self) -> Listener {
         match self {
             Listener::Tcp(l) => Listener::Tls(l),
@@ -47,8 +49,8 @@ impl Listener {
         }
     }
 
-    /// Listens on a Unix socket, replacing a stale one of that name; `AddrInUse` if somebody listens there, or if it is
-    /// no socket. `permissions` of 0 leave them to the umask.
+    /// Listens on a Unix socket, replacing a stale socket file. Fails with `AddrInUse` if a process listens on `path`
+    /// or the file is not a socket. If `permissions` is 0, the umask applies.
     pub fn unix(path: &Path, permissions: u32, backlog: u32) -> io::Result<Listener> {
         if is_socket(path) && !has_listener(path) {
             fs::remove_file(path)?;
@@ -62,7 +64,7 @@ impl Listener {
         Ok(Listener::Unix(UnixListener::from_std(std::os::unix::net::UnixListener::from(fd))))
     }
 
-    /// The next waiting connection; `None` when there is none.
+    /// Accepts the next pending connection, or returns `None` if there is none.
     pub fn accept(&self) -> io::Result<Option<Stream>> {
         let accepted = match self {
             Listener::Tcp(l) | Listener::Tls(l) => l.accept().map(|(s, _)| Stream::from(s)),
@@ -75,8 +77,8 @@ impl Listener {
         }
     }
 
-    /// Marks the socket and, through it, the connections that it accepts, for rules of routing and filtering. The
-    /// kernel lets only administrators of the network do that.
+    /// Sets `SO_MARK`, which routing and filtering rules can match. Accepted connections inherit the mark. Requires
+    /// `CAP_NET_ADMIN`.
     pub fn mark(&self, mark: u32) -> io::Result<()> {
         match self {
             Listener::Tcp(l) | Listener::Tls(l) => setsockopt(l, sockopt::Mark, &mark)?,
@@ -108,17 +110,18 @@ impl Listener {
     }
 }
 
-/// A socket that has an address, and does not listen yet.
+/// Creates a socket that is bound to `address` but not yet listening.
 fn bind_socket(address: SocketAddr) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let fd = open(family)?;
-    // Without it the port may be busy for a minute after a restart, which `bind` tells.
+    // Without `SO_REUSEADDR`, the port may be busy for a minute after a restart. `bind` would report that error.
     let _ = setsockopt(&fd, sockopt::ReuseAddr, &true);
     match address {
         SocketAddr::V4(a) => bind(fd.as_raw_fd(), &SockaddrIn::from(a))?,
         SocketAddr::V6(a) => {
             let v6_only = setsockopt(&fd, sockopt::Ipv6V6Only, &true);
-            // Where IPv6 cannot be had without IPv4, whose listener has the port already, there is none.
+            // Without `IPV6_V6ONLY`, the bind conflicts with the IPv4 listener. Report that case as IPv6 being
+            // unsupported.
             bind(fd.as_raw_fd(), &SockaddrIn6::from(a))
                 .map_err(|error| v6_only.map_or(Errno::EAFNOSUPPORT, |()| error))?;
         }
@@ -130,7 +133,8 @@ fn open(family: AddressFamily) -> io::Result<OwnedFd> {
     Ok(socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?)
 }
 
-/// Whether this machine has the address. No port that anybody could want is touched, and nobody can connect.
+/// Checks that this machine has the IP address. Binds an ephemeral port and never listens, so other processes are not
+/// affected.
 pub fn try_address(address: SocketAddr) -> io::Result<()> {
     bind_socket(SocketAddr::new(address.ip(), 0)).map(drop)
 }
@@ -160,7 +164,8 @@ pub fn socket_owner(path: &Path) -> Option<u32> {
     u32::try_from(credentials.pid()).ok().filter(|pid| *pid > 0)
 }
 
-/// Whether a Unix socket could be made there: its name fits, and its folder may be written. Nothing is touched.
+/// Checks, without side effects, that a Unix socket can be created at `path`: the name fits and the directory is
+/// writable.
 pub fn try_socket(path: &Path) -> io::Result<()> {
     UnixAddr::new(path)?;
     if fs::symlink_metadata(path).is_ok_and(|meta| !meta.file_type().is_socket()) {
@@ -169,10 +174,10 @@ pub fn try_socket(path: &Path) -> io::Result<()> {
     may_create(path)
 }
 
-/// Removes the file of a Unix socket that was closed. If it is answered all the same, it is somebody else's by now.
+/// Removes the file of a closed Unix socket, unless another process has started to listen on that path.
 pub fn remove_socket(path: &Path) {
     if is_socket(path) && !has_listener(path) {
-        // If it stays, the next start replaces it.
+        // If removal fails, the next start replaces the file.
         let _ = fs::remove_file(path);
     }
 }
@@ -181,7 +186,8 @@ fn is_socket(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|meta| meta.file_type().is_socket())
 }
 
-/// Whether a process listens there. A socket without one refuses; one whose queue is full would let us wait.
+/// Returns true if a process listens on the Unix socket. A stale socket refuses the connection, while one with a full
+/// backlog returns `WouldBlock`.
 fn has_listener(path: &Path) -> bool {
     match UnixStream::connect(path).map_err(|error| error.kind()) {
         Err(io::ErrorKind::ConnectionRefused) => false,
@@ -190,11 +196,12 @@ fn has_listener(path: &Path) -> bool {
     }
 }
 
-/// The kernel's list of Unix sockets: seven fields, of which the fourth tells who listens, and the name.
+/// The kernel's table of Unix sockets. Each line has seven fields and the path. The fourth field holds the listening
+/// flag.
 const SOCKETS: &str = "/proc/net/unix";
 const LISTENING_FLAG: &str = "00010000";
 
-/// Whether somebody listens under this name, or under a relative one that may mean the same file.
+/// Returns true if the `sockets` table has a listener at `path`, or at a relative path that may be the same file.
 fn is_listed(path: &Path, sockets: &str) -> bool {
     sockets.lines().any(|line| {
         let mut fields = line.split(' ').filter(|field| !field.is_empty());
@@ -205,7 +212,8 @@ fn is_listed(path: &Path, sockets: &str) -> bool {
     })
 }
 
-/// Where a word of `bind` says to listen: `*` means all IPv4 addresses, `::*` all IPv6 ones, a name all that it has.
+/// Resolves one `bind` argument. `*` means all IPv4 addresses, `::*` all IPv6 addresses, and a host name all of its
+/// addresses.
 pub fn addresses(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     match name {
         "*" => Ok(vec![SocketAddr::from(([0, 0, 0, 0], port))]),
@@ -263,10 +271,10 @@ mod tests {
         let path = std::env::temp_dir().join(format!("redstart-unix-{}", std::process::id()));
         let first = Listener::unix(&path, 0o700, 5).unwrap();
         assert_eq!(Listener::unix(&path, 0, 5).err().unwrap().kind(), io::ErrorKind::AddrInUse);
-        assert!(std::os::unix::net::UnixStream::connect(&path).is_ok(), "the first one is still there");
+        assert!(std::os::unix::net::UnixStream::connect(&path).is_ok(), "the first listener must still accept");
         assert!(is_listed(&path, &fs::read_to_string(SOCKETS).unwrap()));
         drop(first);
-        drop(Listener::unix(&path, 0, 5).expect("nobody is left"));
+        drop(Listener::unix(&path, 0, 5).expect("a stale socket file must be replaced"));
         fs::remove_file(&path).unwrap();
         fs::write(&path, "no socket").unwrap();
         assert_eq!(Listener::unix(&path, 0, 5).err().unwrap().kind(), io::ErrorKind::AddrInUse);
@@ -281,7 +289,7 @@ mod tests {
             000000005ef6e4c9: 00000002 00000000 00010000 0001 01 17047 near.sock\n";
         assert!(is_listed(Path::new("/run/my redis.sock"), list));
         assert!(!is_listed(Path::new("/srv/my redis.sock"), list));
-        assert!(!is_listed(Path::new("/run/other.sock"), list), "a connection, and no listener");
+        assert!(!is_listed(Path::new("/run/other.sock"), list), "a connected socket is not a listener");
         assert!(is_listed(Path::new("/srv/near.sock"), list));
     }
 

@@ -1,8 +1,9 @@
-//! Sockets and readiness.
+//! Sockets and readiness notification.
 //!
-//! *Duty:* one mio `Poll`, the map from its tokens to what their owner calls them, listeners and streams.
-//! *Does not know:* Redis: no protocol, no client state, no policy. *Counterpart in C Redis:* `ae.c`, `anet.c`,
-//! `connection.c`.
+//! Wraps a mio `Poll`, maps its tokens to routes defined by the caller, and provides listeners and streams. This layer
+//! contains no Redis protocol, client state or policy.
+//!
+//! Counterpart in C Redis: `ae.c`, `anet.c`, `connection.c`.
 
 pub mod connect;
 pub mod listener;

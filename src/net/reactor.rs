@@ -1,10 +1,11 @@
-//! [`Reactor`]: mio's `Poll` and the routes behind its tokens.
+//! `Reactor`, a wrapper around mio's `Poll` that maps tokens to routes.
 //!
-//! *Duty:* wait, and say which route is ready for what. A route is whatever the owner wants to be told. Streams are registered once, for both directions,
-//! edge-triggered: there is no `epoll_ctl` per write, and whoever is told "readable" must read until the kernel has
-//! no more, or remember that it has not.
-//! *Does not know:* what a route is. *Invariant:* a token is reused only after its route was removed; events
-//! of one wait are delivered as a batch, so a route may vanish before its event is looked at: the receiver checks.
+//! A route is a value, chosen by the caller, that identifies an event source. Streams are registered once, for both
+//! directions and edge-triggered, so writes need no `epoll_ctl`. After a readable event, the caller must read until the
+//! socket is empty or remember that data remains.
+//!
+//! Invariants: a token is reused only after its route was removed. Events are delivered in batches, so a route may be
+//! removed before its event is handled; the caller must check for that.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,14 +19,14 @@ use slab::Slab;
 
 use super::timer::Timer;
 
-/// One route that is ready.
+/// A readiness event for one route.
 #[derive(Clone, Copy, Debug)]
 pub struct Ready<R> {
     pub route: R,
     pub readable: bool,
     pub writable: bool,
-    /// A short read is not the end of reading: the peer will send nothing more, or has sent urgent data, at which a read
-    /// stops.
+    /// Whether the caller must keep reading after a short read. Set if the peer has closed, the socket has an error, or
+    /// urgent data (at which a read stops) has arrived.
     pub drain: bool,
 }
 
@@ -36,13 +37,14 @@ pub struct Reactor<R> {
     timer: Option<Timer>,
 }
 
-/// No route has this token.
+/// The token of the timer. No route uses it.
 const TIMER: Token = Token(usize::MAX);
 
-/// Events taken from the kernel at a time.
+/// The maximum number of events per poll.
 const MAX_EVENTS: usize = 1024;
 
-/// Urgent data is asked for only to know of it: the kernel reports it whenever it reports that something has come.
+/// The interests of a stream. `PRIORITY` is included only to detect urgent data, which the kernel then reports along
+/// with each readable event.
 const STREAM_INTERESTS: Interest = Interest::READABLE.add(Interest::WRITABLE).add(Interest::PRIORITY);
 
 impl<R: Copy> Reactor<R> {
@@ -50,7 +52,7 @@ impl<R: Copy> Reactor<R> {
         Ok(Reactor { poll: Poll::new()?, events: Events::with_capacity(MAX_EVENTS), routes: Slab::new(), timer: None })
     }
 
-    /// Makes [`Reactor::sleep`] cheaper. It works without.
+    /// Adds a timerfd that makes `sleep` cheaper. The reactor also works without one.
     pub fn add_timer(&mut self) -> io::Result<()> {
         let timer = Timer::new()?;
         self.poll.registry().register(&mut SourceFd(&timer.fd()), TIMER, Interest::READABLE)?;
@@ -58,7 +60,7 @@ impl<R: Copy> Reactor<R> {
         Ok(())
     }
 
-    /// Registers a stream for both directions; the token is its name from now on.
+    /// Registers a stream for reading and writing, and returns its token.
     pub fn add(&mut self, source: &mut impl Source, route: R) -> io::Result<Token> {
         let token = Token(self.routes.insert(route));
         let registered = self.poll.registry().register(source, token, STREAM_INTERESTS);
@@ -69,7 +71,7 @@ impl<R: Copy> Reactor<R> {
         Ok(token)
     }
 
-    /// Registers something that is only read, by its descriptor.
+    /// Registers a raw descriptor for reading only.
     pub fn add_fd(&mut self, fd: RawFd, route: R) -> io::Result<Token> {
         let token = Token(self.routes.insert(route));
         if let Err(error) = self.poll.registry().register(&mut SourceFd(&fd), token, Interest::READABLE) {
@@ -80,7 +82,7 @@ impl<R: Copy> Reactor<R> {
     }
 
     pub fn remove(&mut self, source: &mut impl Source, token: Token) {
-        // The descriptor is closed next, which deregisters it as well: a failure here changes nothing.
+        // A failure is harmless: the descriptor is closed next, which also deregisters it.
         let _ = self.poll.registry().deregister(source);
         self.routes.remove(token.0);
     }
@@ -90,20 +92,20 @@ impl<R: Copy> Reactor<R> {
         self.routes.remove(token.0);
     }
 
-    /// Waits for events, at most so long; appends what is ready to `ready`.
+    /// Waits up to `timeout` for events and appends them to `ready`.
     pub fn wait(&mut self, timeout: Duration, ready: &mut VecDeque<Ready<R>>) -> io::Result<()> {
         self.poll(Some(timeout), ready)
     }
 
-    /// [`Reactor::wait`] for who waits again and again: it may also end when the time of an earlier sleep is up.
-    /// `now_us` is of the monotonic clock.
+    /// Like `wait`, but cheaper when called in a loop. May return early when the timeout of an earlier call expires.
+    /// `now_us` is monotonic time.
     pub fn sleep(&mut self, now_us: u64, at_most_us: u64, ready: &mut VecDeque<Ready<R>>) -> io::Result<()> {
         let timer = self.timer.as_mut().filter(|_| at_most_us > 0);
         let is_timed = timer.is_some_and(|timer| timer.fire_within(now_us, at_most_us).is_ok());
         self.poll((!is_timed).then(|| Duration::from_micros(at_most_us)), ready)
     }
 
-    /// Whether the kernel had no more events than the last wait took.
+    /// Returns true if the last poll fetched all pending events, rather than filling its buffer.
     pub fn fetched_all_events(&self) -> bool {
         self.events.iter().count() < MAX_EVENTS
     }
@@ -140,7 +142,7 @@ mod tests {
     use super::*;
     use crate::sys::clock::monotonic_ns;
 
-    /// How many events a sleep brought, and how long it took.
+    /// Sleeps once and returns the number of events and the elapsed milliseconds.
     fn sleep(net: &mut Reactor<()>, at_most_ms: u64) -> (usize, u128) {
         let (began, mut ready) = (Instant::now(), VecDeque::new());
         net.sleep(monotonic_ns() / 1000, at_most_ms * 1000, &mut ready).unwrap();
@@ -153,11 +155,11 @@ mod tests {
         net.add_timer().unwrap();
         let (mut ours, mut theirs) = UnixStream::pair().unwrap();
         net.add(&mut ours, ()).unwrap();
-        // A long one that was cut short, then one that ran out.
+        // A long sleep that an event interrupts, then sleeps that time out.
         assert_eq!(sleep(&mut net, 60_000).0, 1);
         assert!(matches!(sleep(&mut net, 5), (0, 5..30_000)));
         assert!(matches!(sleep(&mut net, 5), (0, 5..30_000)));
-        // One whose end another kind of wait has seen.
+        // A sleep whose timer event is consumed by `wait`.
         theirs.write_all(b"x").unwrap();
         assert_eq!(sleep(&mut net, 20).0, 1);
         net.wait(Duration::from_secs(1), &mut VecDeque::new()).unwrap();

@@ -1,9 +1,10 @@
-//! [`Stream`]: a connection, whatever the transport.
+//! `Stream`, a connection over TCP, a Unix socket or TLS.
 //!
-//! *Duty:* read, write, and the socket options a server sets; say whether more may wait to be read. *Does not know:*
-//! what the bytes mean. *Invariant:* the kernel tells only once that something has come, so whoever is told that there
-//! may be more ([`Stream::may_have_more`]) reads again. *Counterpart in C Redis:* `connection.c`, the socket halves of
-//! `anet.c`.
+//! Provides reads, writes and the socket options that a server sets, and tracks whether unread data may remain.
+//!
+//! Invariants: readiness is edge-triggered, so the caller must read again while `Stream::may_have_more` is true.
+//!
+//! Counterpart in C Redis: `connection.c` and the socket functions of `anet.c`.
 
 use std::io::{self, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -19,23 +20,23 @@ use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use super::tls::{Acceptor, Certificate, Connector, Tls};
 use crate::sys::socket;
 
-/// Seconds of silence before the first probe, at most: the kernel refuses more.
+/// The largest idle time before the first keepalive probe that the kernel accepts, in seconds.
 const KEEPALIVE_MAX: u32 = 32_767;
 
-/// Plain bytes that are asked for at a time where much is to come.
+/// The number of plaintext bytes requested per read during a large TLS read.
 const TLS_READ_CHUNK: usize = 64 * 1024;
 
-/// Bytes that the kernel gathers before it wakes us, where so many are sure to come. To be woken for each packet takes as
-/// long as to copy it.
+/// The receive low-water mark (`SO_RCVLOWAT`) used while at least this many bytes are expected. Waking up for each
+/// packet costs as much as copying it.
 const LOW_WATER_MARK: usize = 256 * 1024;
 
 pub struct Stream {
     socket: Socket,
-    /// The last read has left something, or may have.
+    /// Whether the last read may have left unread data.
     more: bool,
-    /// Reads go on until nothing comes, however short they are.
+    /// Whether to keep reading after short reads, until the socket is empty.
     draining: bool,
-    /// The kernel keeps quiet about less than [`GATHERED`] bytes.
+    /// Whether the low-water mark is raised, so that fewer than `LOW_WATER_MARK` bytes cause no event.
     low_water_raised: bool,
 }
 
@@ -68,18 +69,18 @@ impl From<UnixStream> for Stream {
     }
 }
 
-/// How a read or a write ended.
+/// The result of a non-blocking read or write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoStatus {
     Bytes(usize),
-    /// The kernel has nothing for us now, or no room.
+    /// No data is available, or the send buffer is full.
     WouldBlock,
-    /// The other side has closed.
+    /// The peer has closed the connection.
     Closed,
 }
 
 impl Stream {
-    /// No connection, or none any more: it is at its end, and takes whatever is written.
+    /// Returns a stream without a connection. Reads report `Closed`, and writes are discarded.
     pub const fn null() -> Stream {
         Stream { socket: Socket::Null, more: false, draining: false, low_water_raised: false }
     }
@@ -111,31 +112,31 @@ impl Stream {
         outcome
     }
 
-    /// Whether the last read may have left something that no event will tell of.
+    /// Returns true if the last read may have left data for which no further event will arrive.
     #[inline]
     pub fn may_have_more(&self) -> bool {
         self.more
     }
 
-    /// The kernel said more than that something has come ([`Ready::drain`](crate::net::Ready::drain)): a short read
-    /// proves nothing until one finds nothing.
+    /// Makes reads continue until the socket is empty, even after a short read. Call this when an event has
+    /// `Ready::drain` set.
     #[inline]
     pub fn drain(&mut self) {
         self.draining = true;
     }
 
-    /// So many bytes must come before any are of use; 0 if that is not known. If they are many, the kernel may keep quiet
-    /// about the first ones. Whoever says so says it anew after each read, and looks now and then for what a slow peer has
-    /// sent.
+    /// Declares that `missing` more bytes are needed before the input can be used (0 if unknown). A large value raises
+    /// the low-water mark, so smaller amounts cause no event. The caller must call this again after each read, and must
+    /// read periodically in case the peer is slow.
     pub fn expect_bytes(&mut self, missing: usize) {
         let Socket::Tcp(tcp) = &self.socket else { return };
-        // The mark must be reached with room to spare, also where the kernel does not enlarge the buffer for it.
+        // The receive buffer must be well above the mark, even on kernels that do not enlarge it automatically.
         let has_room = || getsockopt(&tcp.as_fd(), sockopt::RcvBuf).is_ok_and(|room| room >= 4 * LOW_WATER_MARK);
         self.set_low_water_raised(missing >= LOW_WATER_MARK && (self.low_water_raised || has_room()));
     }
 
     fn set_low_water_raised(&mut self, raised: bool) {
-        // A kernel that refuses the mark wakes us for each packet.
+        // If this fails, the kernel just keeps waking the server for each packet.
         if raised != self.low_water_raised
             && socket::set_low_water(self.fd(), if raised { LOW_WATER_MARK } else { 1 }).is_ok()
         {
@@ -143,12 +144,12 @@ impl Stream {
         }
     }
 
-    /// Whether something may have come that the kernel keeps quiet about.
+    /// Returns true if the low-water mark is raised, so that data may have arrived without an event.
     pub fn is_low_water_raised(&self) -> bool {
         self.low_water_raised
     }
 
-    /// Waits until there is something to read, or for `write` room to write, at most so long.
+    /// Blocks for up to `at_most` until the socket is readable, or writable if `write` is true.
     pub fn wait(&self, write: bool, at_most: Duration) {
         let fd = match &self.socket {
             Socket::Tcp(s) => s.as_fd(),
@@ -158,18 +159,18 @@ impl Stream {
             Socket::Null => return,
         };
         let mut fds = [PollFd::new(fd, if write { PollFlags::POLLOUT } else { PollFlags::POLLIN })];
-        // Rounded up: a wait of no time at all would be one of many.
+        // Round up, because a zero timeout would make the caller spin.
         let timeout = PollTimeout::try_from(at_most + Duration::from_micros(999)).unwrap_or(PollTimeout::MAX);
-        // Whatever it says, reading or writing says more.
+        // The result is ignored, because the next read or write reports any error.
         let _ = poll(&mut fds, timeout);
     }
 
-    /// Speaks TLS from now on, with who has connected.
+    /// Wraps an accepted connection in the server side of TLS.
     pub fn accept_tls(self, acceptor: &Acceptor) -> io::Result<Stream> {
         self.over_tls(|socket| Tls::accept(socket, acceptor))
     }
 
-    /// Speaks TLS as soon as the connection that was begun is there.
+    /// Wraps an outgoing connection in the client side of TLS. The handshake starts once TCP is connected.
     pub fn connect_tls(self, connector: &Connector) -> io::Result<Stream> {
         self.over_tls(|socket| Tls::connect(socket, connector))
     }
@@ -181,7 +182,8 @@ impl Stream {
         }
     }
 
-    /// Whether a connection that was begun is there; an error if it will never be.
+    /// Returns true once an outgoing connection is established, including its TLS handshake. Returns an error if it has
+    /// failed.
     pub fn is_connected(&mut self) -> io::Result<bool> {
         let Some(stream) = self.socket.tcp() else { return Ok(true) };
         if let Some(error) = stream.take_error()? {
@@ -199,8 +201,8 @@ impl Stream {
         }
     }
 
-    /// Reads into the room behind what `buf` holds, which the caller has made, until `max` bytes have come or there
-    /// are no more. What has come is in `buf`, whatever the end; `Bytes` says that there may be more.
+    /// Appends to `buf` until `max` bytes are read or the socket is empty. The caller must have reserved the capacity.
+    /// The data read stays in `buf` whatever the result. `Bytes` means that more data may be available.
     pub fn read_more(&mut self, buf: &mut Vec<u8>, max: usize) -> io::Result<IoStatus> {
         if let Socket::Tls(_) = self.socket {
             return self.read_more_tls(buf, max);
@@ -249,12 +251,12 @@ impl Stream {
         to_io_status(socket::send(self.fd(), buf))
     }
 
-    /// Writes pieces in a row, as far as the kernel takes them.
+    /// Writes `pieces` in order, as far as the kernel accepts them.
     pub fn write_vectored(&mut self, pieces: &[io::IoSlice<'_>]) -> io::Result<IoStatus> {
         to_io_status(match &mut self.socket {
             Socket::Tcp(s) => s.write_vectored(pieces),
             Socket::Unix(s) => s.write_vectored(pieces),
-            // The first piece that has anything: whoever writes comes back with the others.
+            // Write only the first non-empty piece. The caller retries with the rest.
             Socket::Tls(tls) => {
                 return tls.write(pieces.iter().find(|piece| !piece.is_empty()).map_or(&[], |piece| piece));
             }
@@ -262,21 +264,21 @@ impl Stream {
         })
     }
 
-    /// Lets the kernel gather small writes, which makes them few and late.
+    /// Enables Nagle's algorithm, which sends fewer packets at the cost of latency.
     pub fn allow_delay(&self) {
         if let Some(s) = self.socket.tcp() {
-            // It would save packets; the connection is as good without.
+            // This is only an optimization, so errors are ignored.
             let _ = s.set_nodelay(false);
         }
     }
 
-    /// The same connection under another descriptor.
+    /// Duplicates the connection's descriptor.
     #[cfg(test)]
     pub fn duplicate(&self) -> io::Result<std::os::fd::OwnedFd> {
         self.socket.tcp().ok_or(io::ErrorKind::Unsupported)?.as_fd().try_clone_to_owned()
     }
 
-    /// The descriptor; -1 where there is none.
+    /// Returns the file descriptor, or -1 for a null stream.
     #[inline]
     pub fn fd(&self) -> RawFd {
         match &self.socket {
@@ -287,7 +289,7 @@ impl Stream {
         }
     }
 
-    /// The kernel gets the bytes as they are.
+    /// Returns true for an unencrypted TCP or Unix socket.
     pub fn is_plain(&self) -> bool {
         matches!(self.socket, Socket::Tcp(_) | Socket::Unix(_))
     }
@@ -300,12 +302,12 @@ impl Stream {
         matches!(self.socket, Socket::Tls(_))
     }
 
-    /// TLS has not come about yet.
+    /// Returns true while the TLS handshake is in progress.
     pub fn is_handshaking(&self) -> bool {
         matches!(&self.socket, Socket::Tls(tls) if tls.is_handshaking())
     }
 
-    /// What the other side has shown of itself.
+    /// Returns the peer's TLS certificate, if it presented one.
     pub fn peer_certificate(&self) -> Option<Certificate> {
         match &self.socket {
             Socket::Tls(tls) => tls.peer_certificate(),
@@ -317,7 +319,7 @@ impl Stream {
         matches!(self.socket, Socket::Unix(_))
     }
 
-    /// The other end's address; `None` for a Unix socket or when the peer is gone.
+    /// Returns the peer's address, or `None` for a Unix socket or a disconnected peer.
     pub fn peer(&self) -> Option<SocketAddr> {
         self.socket.tcp()?.peer_addr().ok()
     }
@@ -326,8 +328,8 @@ impl Stream {
         self.socket.tcp()?.local_addr().ok()
     }
 
-    /// Options of a connection: no delay, and keep-alive probes after `keepalive` seconds (0: none). Each is set for
-    /// itself; the first error is told when all have been tried, and the connection is as good without.
+    /// Sets `TCP_NODELAY` and, unless `keepalive` is 0, keepalive probes after `keepalive` seconds. Tries every option
+    /// and returns the first error. The connection is usable even if this fails.
     pub fn set_client_options(&self, keepalive: u32) -> io::Result<()> {
         let Some(s) = self.socket.tcp() else { return Ok(()) };
         let mut outcome = s.set_nodelay(true);
@@ -344,9 +346,9 @@ impl Stream {
         outcome
     }
 
-    /// Ends the connection for its peer at once, although it is closed here later.
+    /// Shuts the connection down, so that the peer sees it end immediately. The descriptor is closed later.
     pub fn shutdown(&mut self) {
-        // If it cannot be done, the peer has gone already.
+        // A failure means that the peer has already disconnected.
         let _ = match &mut self.socket {
             Socket::Tcp(s) => s.shutdown(Shutdown::Both),
             Socket::Unix(s) => s.shutdown(Shutdown::Both),
@@ -358,16 +360,16 @@ impl Stream {
         };
     }
 
-    /// Another process goes on with the connection: it is closed here without a word.
+    /// Marks the connection as taken over by another process, so that closing it here sends no TLS `close_notify`.
     pub fn hand_off(&mut self) {
         if let Socket::Tls(tls) = &mut self.socket {
             tls.hand_off();
         }
     }
 
-    /// Writes something that matters only if it arrives now. What does not fit at once is lost.
+    /// Writes `text` without retrying. Bytes that do not fit in the send buffer are lost.
     pub fn write_best_effort(&mut self, text: &[u8]) {
-        // Whoever cannot hear it will say so by closing.
+        // Errors are ignored, because a broken connection is detected when it closes.
         let _ = self.write(text);
         if let Socket::Tls(tls) = &mut self.socket {
             tls.abandon_retry();
@@ -375,7 +377,7 @@ impl Stream {
     }
 }
 
-/// Whether a connection comes from this machine. No address means a Unix socket, which does.
+/// Returns true if a peer with this address is on this machine. `None` means a Unix socket, which is always local.
 pub fn is_loopback(address: Option<SocketAddr>) -> bool {
     match address {
         Some(SocketAddr::V4(a)) => a.ip().is_loopback(),
@@ -430,7 +432,7 @@ mod tests {
     use nix::sys::socket::{MsgFlags, send};
     use std::collections::VecDeque;
 
-    /// The next events of a reactor that has one connection.
+    /// Waits for the next events of a reactor with one connection.
     fn ready(net: &mut Reactor<()>) -> Vec<Ready<()>> {
         let mut ready = VecDeque::new();
         while ready.is_empty() {
@@ -480,7 +482,7 @@ mod tests {
         peer.write_all(b"three").unwrap();
         assert!(ready(&mut net).iter().all(|ready| !ready.drain));
         assert_eq!(stream.read(&mut buf).unwrap(), IoStatus::Bytes(5));
-        assert!(!stream.may_have_more(), "a short read has taken all that was there");
+        assert!(!stream.may_have_more(), "a short read means that the socket is empty");
         peer.write_all(&[0; 16]).unwrap();
         ready(&mut net);
         assert_eq!(stream.read(&mut buf).unwrap(), IoStatus::Bytes(16));

@@ -1,10 +1,12 @@
-//! [`SuspendedListeners`]: listening sockets that make room for others on the same port, and can have their place back.
+//! `SuspendedListeners`, a guard that temporarily stops listening sockets so that new ones can use the same port.
 //!
-//! *Duty:* a socket on all addresses and one on a single address cannot listen on the same port together, so to find
-//! out whether the new one can be had, the old one must stop for a moment. It keeps its address meanwhile, as the port
-//! was asked for by number. *Does not know:* why the sockets change. *Invariant:* dropped, it has brought all of them
-//! back; whoever wants them gone says [`SuspendedListeners::retire`] and closes them. *Counterpart in C Redis:* none:
-//! `changeBindAddr` closes the old sockets and opens them again.
+//! A wildcard socket and a socket on a specific address cannot listen on one port at the same time. To try the new
+//! socket, the old one must stop listening briefly. It stays bound meanwhile, because its port was requested
+//! explicitly.
+//!
+//! Invariants: dropping the guard resumes all sockets. To remove them instead, call `retire` and then close them.
+//!
+//! Counterpart in C Redis: none; `changeBindAddr` closes the old sockets and reopens them.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
@@ -16,14 +18,14 @@ use crate::net::Listener;
 use crate::sys::socket::listen;
 
 pub struct SuspendedListeners {
-    /// Copies of the descriptors, so that the owner of the sockets need not be lent.
+    /// Duplicates of the descriptors, so that the guard does not borrow the listeners.
     sockets: Vec<OwnedFd>,
     backlog: u32,
 }
 
 impl SuspendedListeners {
-    /// Stops the TCP sockets among `listeners`. The kernel resets connections that nobody has accepted yet, as it does
-    /// when a listening socket is closed.
+    /// Stops the TCP and TLS sockets in `listeners` from listening. The kernel resets connections that have not been
+    /// accepted yet, as it does on close.
     pub fn suspend<'a>(listeners: impl Iterator<Item = &'a Listener>, backlog: u32) -> io::Result<SuspendedListeners> {
         let mut suspended = SuspendedListeners { sockets: Vec::new(), backlog };
         for listener in listeners {
@@ -36,12 +38,13 @@ impl SuspendedListeners {
         Ok(suspended)
     }
 
-    /// The copies, for a child that must not keep an address of ours.
+    /// Returns the duplicated descriptors, which a forked child must close so that it does not keep the addresses
+    /// bound.
     pub fn descriptors(&self) -> impl Iterator<Item = RawFd> {
         self.sockets.iter().map(AsRawFd::as_raw_fd)
     }
 
-    /// They do not come back.
+    /// Consumes the guard without resuming the sockets.
     pub fn retire(mut self) {
         self.sockets.clear();
     }
@@ -51,7 +54,10 @@ impl Drop for SuspendedListeners {
     fn drop(&mut self) {
         for socket in &self.sockets {
             if let Err(error) = listen(socket.as_fd(), self.backlog) {
-                log::error!("A socket that made room for another one does not listen again: {}", reason(&error));
+                log::error!(
+                    "Failed to resume listening on a suspended socket; it no longer accepts connections: {}",
+                    reason(&error)
+                );
             }
         }
     }
@@ -64,12 +70,12 @@ mod tests {
 
     #[test]
     fn suspended_listener_frees_its_port_and_resumes_on_drop() {
-        // One that the system chose would be another one afterwards.
+        // Bind an explicit port, because a kernel-assigned port would change when the socket resumes.
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let at = |address: [u8; 4]| std::net::SocketAddr::from((address, port));
         let (here, everywhere) = (at([127, 0, 0, 1]), at([0; 4]));
         let old = Listener::tcp(here, 5).unwrap();
-        assert!(Listener::tcp(everywhere, 5).is_err(), "both cannot listen");
+        assert!(Listener::tcp(everywhere, 5).is_err(), "the two listeners must conflict");
         let suspended = SuspendedListeners::suspend([&old].into_iter(), 5).unwrap();
         assert!(TcpStream::connect(("127.0.0.1", port)).is_err());
         let wide = Listener::tcp(everywhere, 5).unwrap();

@@ -1,9 +1,11 @@
-//! [`Timer`]: what ends the sleep of a loop that is mostly woken earlier by somebody else.
+//! `Timer`, a timerfd that bounds the sleep of an event loop that is usually woken earlier by I/O.
 //!
-//! *Duty:* be readable no later than asked, and be set seldom. *Does not know:* what is due. *Why not a time limit for
-//! each wait:* the kernel starts a timer for it and takes that back when a request comes. Each may reprogram the
-//! processor's timer, for which a virtual machine needs its host.
-//! *Invariant:* while `ends_us` says a time, the event is still to come; else a wait without a limit might never end.
+//! The timer fires no later than requested and is rearmed rarely. With a timeout on each poll, the kernel would start a
+//! timer every time and cancel it when a request arrives. Each of those steps may reprogram the hardware timer, which
+//! in a virtual machine requires an exit to the host.
+//!
+//! Invariants: while `ends_us` is set, the timer event is still pending. Otherwise a poll without a timeout could block
+//! forever.
 
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::time::Duration;
@@ -12,12 +14,12 @@ use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFl
 
 use crate::sys::clock::monotonic_ns;
 
-/// Waits are rounded up to this, as those of epoll are.
+/// Timeouts are rounded up to this granularity, like those of epoll.
 const STEP_US: u64 = 1000;
 
 pub struct Timer {
     fd: TimerFd,
-    /// Monotonic microseconds.
+    /// When the armed timer fires, in monotonic microseconds.
     ends_us: Option<u64>,
 }
 
@@ -31,7 +33,8 @@ impl Timer {
         self.fd.as_fd().as_raw_fd()
     }
 
-    /// Sees to it that the event comes within so many microseconds, which are more than 0. `now_us` may be a while ago.
+    /// Ensures that the timer fires within `span_us` microseconds, which must be positive. `now_us` may be slightly
+    /// stale.
     #[inline]
     pub fn fire_within(&mut self, now_us: u64, span_us: u64) -> nix::Result<()> {
         let span_us = span_us.next_multiple_of(STEP_US);
@@ -43,7 +46,7 @@ impl Timer {
         Ok(())
     }
 
-    /// Its event has come. Nothing need be read: to be set again clears it.
+    /// Records that the timer has fired. The descriptor need not be read, because rearming clears it.
     pub fn on_fired(&mut self) {
         self.ends_us = None;
     }

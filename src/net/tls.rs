@@ -1,10 +1,13 @@
-//! [`Tls`]: a connection whose bytes are enciphered on their way.
+//! `Tls`, a non-blocking TLS connection.
 //!
-//! *Duty:* shake hands, turn the records of the kernel's side into plain bytes and back. What the kernel gives is
-//! deciphered in a buffer that all connections share, so one that is at rest owns none. *Does not know:* where the
-//! certificates come from ([`Acceptor`], [`Connector`]). *Invariants:* plain bytes count as written when the kernel has
-//! taken all that stands for them; until then whoever wrote them offers them again, as with a socket that has no room.
-//! *Counterpart in C Redis:* the connection half of `tls.c`.
+//! Performs the handshake and converts between TLS records and plaintext. Incoming records are decrypted in a buffer
+//! shared by all connections, so an idle connection holds no buffer. Certificates come from an `Acceptor` or
+//! `Connector`.
+//!
+//! Invariants: plaintext counts as written only when the kernel has accepted all of its records. Until then the caller
+//! must retry with the same bytes, as with a full socket.
+//!
+//! Counterpart in C Redis: the connection functions of `tls.c`.
 
 mod chain;
 mod ciphers;
@@ -27,7 +30,7 @@ use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, UnbufferedS
 
 pub use chain::Chain;
 pub use files::{Certificate, Identity};
-/// The client's side for those who wait for each answer.
+/// The client side of a TLS session, for blocking connections.
 pub use rustls::ClientConnection as Caller;
 pub use settings::{Acceptor, ClientAuth, Connector, Settings, TlsContext};
 
@@ -35,33 +38,34 @@ use crate::net::stream::IoStatus;
 use crate::sys::clock::monotonic_ns;
 use crate::sys::socket;
 
-/// Bytes taken from the kernel at a time, and the room for a record that was begun before.
+/// The number of bytes read from the socket at a time, in addition to any buffered partial record.
 const READ_SIZE: usize = 64 * 1024;
-/// Plain bytes that are enciphered at a time: whole records.
+/// The number of plaintext bytes encrypted at a time, a multiple of the record size.
 const WRITE_SIZE: usize = 64 * 1024;
-/// The most that a record adds to 16 kB of plain bytes.
+/// The maximum plaintext size of a record. Encryption adds at most `RECORD_OVERHEAD` bytes to it.
 const MAX_RECORD_SIZE: usize = 16 * 1024;
 const RECORD_OVERHEAD: usize = 64;
-/// The most that is kept of a handshake that has not come whole: more than any chain of certificates takes.
+/// The maximum number of buffered bytes of an incomplete handshake. Any real certificate chain is smaller.
 const HANDSHAKE_MAX: usize = 100 * 1024;
-/// The first byte of every connection with TLS.
+/// The record type of a handshake, which is the first byte of every TLS connection.
 const HANDSHAKE: u8 = 22;
-/// Handshakes are begun for so long in one turn: each costs as much as a hundred commands.
+/// The time per event loop iteration that incoming handshakes may use. One handshake costs as much as a hundred
+/// commands.
 const HANDSHAKE_BUDGET: Duration = Duration::from_millis(1);
 
 thread_local! {
-    /// Records on their way in or out.
+    /// The scratch buffer for incoming and outgoing records, shared by all connections.
     static RECORDS: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-    /// Time that this turn has spent on handshakes of others who connect, in nanoseconds.
+    /// Nanoseconds spent on incoming handshakes in this event loop iteration.
     static SPENT_NS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// A new turn of the event loop: handshakes may take their time again.
+/// Resets the handshake time budget at the start of an event loop iteration.
 pub fn reset_handshake_budget() {
     SPENT_NS.set(0);
 }
 
-/// Lends the buffer that all connections use.
+/// Calls `act` with the shared record buffer.
 fn with_records<T>(act: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     let mut records = RECORDS.take();
     let done = act(&mut records);
@@ -73,16 +77,16 @@ pub struct Tls {
     socket: TcpStream,
     session: Session,
     phase: Phase,
-    /// Records that are not whole yet.
+    /// Received bytes of incomplete records.
     incoming: Vec<u8>,
-    /// Plain bytes for which there was no room, and how many of them have been taken.
+    /// Decrypted bytes that did not fit in the caller's buffer. The first `plaintext_pos` bytes have been read.
     plaintext: Vec<u8>,
     plaintext_pos: usize,
-    /// Records that the kernel has not taken yet.
+    /// Encrypted records that the kernel has not accepted yet.
     outgoing: Vec<u8>,
-    /// Plain bytes that these stand for.
+    /// The number of plaintext bytes that were encrypted into `outgoing` but not yet reported as written.
     unreported_len: usize,
-    /// The kernel may have more.
+    /// Whether the socket may have unread data.
     more: bool,
     close_notify_done: bool,
 }
@@ -93,7 +97,7 @@ enum Session {
 }
 
 impl Session {
-    /// Both sides have found a protocol that they speak.
+    /// Returns true once a protocol version has been negotiated.
     fn has_version(&self) -> bool {
         match self {
             Session::Server(session) => session.protocol_version().is_some(),
@@ -106,17 +110,17 @@ impl Session {
 enum Phase {
     Handshaking,
     Open,
-    /// The other side has said its last word.
+    /// The peer has sent `close_notify`.
     PeerClosed,
 }
 
-/// A session that may write.
+/// A session that is ready to encrypt application data.
 enum Traffic<'a> {
     Server(WriteTraffic<'a, ServerConnectionData>),
     Client(WriteTraffic<'a, ClientConnectionData>),
 }
 
-/// What a step of the protocol asks for.
+/// What to do after one step of the rustls state machine.
 enum StepResult {
     Continue,
     NeedInput,
@@ -124,13 +128,13 @@ enum StepResult {
 }
 
 impl Tls {
-    /// The side that was connected to. The handshake goes on with each read.
+    /// Creates the server side of a connection. Each read advances the handshake.
     pub fn accept(socket: TcpStream, acceptor: &Acceptor) -> io::Result<Tls> {
         let session = UnbufferedServerConnection::new(acceptor.0.clone()).map_err(io::Error::other)?;
         Ok(Tls::new(socket, Session::Server(session)))
     }
 
-    /// The side that connects. The handshake goes on with each [`Tls::is_connected`].
+    /// Creates the client side of a connection. Each call to `is_connected` advances the handshake.
     pub fn connect(socket: TcpStream, connector: &Connector) -> io::Result<Tls> {
         let session = UnbufferedClientConnection::new(connector.config.clone(), connector.name.clone());
         Ok(Tls::new(socket, Session::Client(session.map_err(io::Error::other)?)))
@@ -165,13 +169,13 @@ impl Tls {
         self.phase == Phase::Handshaking
     }
 
-    /// Something can be read although no event will tell.
+    /// Returns true if a read may make progress even though no event will arrive.
     #[inline]
     pub fn may_have_more(&self) -> bool {
         self.more || self.plaintext_pos < self.plaintext.len() || self.phase == Phase::PeerClosed
     }
 
-    /// The certificate that the other side has shown, once it was found good.
+    /// Returns the peer's certificate, once it has been verified.
     pub fn peer_certificate(&self) -> Option<Certificate> {
         let chain = match &self.session {
             Session::Server(session) => session.peer_certificates(),
@@ -180,11 +184,11 @@ impl Tls {
         Certificate::from_der(chain?.first()?).ok()
     }
 
-    /// Goes on with the handshake of who connects; whether it is done.
+    /// Advances the client's handshake. Returns true when it is complete.
     pub fn is_connected(&mut self) -> io::Result<bool> {
         if self.phase == Phase::Handshaking {
             if self.incoming.is_empty() {
-                // Who connects has the first word.
+                // The client speaks first, so produce the ClientHello.
                 self.decrypt(&mut [], &mut [])?;
             }
             match self.read_records(&mut [], true)? {
@@ -195,7 +199,7 @@ impl Tls {
         Ok(self.phase != Phase::Handshaking && self.flush()?)
     }
 
-    /// Plain bytes that have come. `drains`: a short read from the kernel is not its last.
+    /// Reads plaintext into `buf`. If `draining` is true, a short socket read does not mean that the socket is empty.
     pub fn read(&mut self, buf: &mut [u8], draining: bool) -> io::Result<IoStatus> {
         let left = &self.plaintext[self.plaintext_pos..];
         if !left.is_empty() {
@@ -204,7 +208,7 @@ impl Tls {
             self.plaintext_pos += count;
             if self.plaintext_pos == self.plaintext.len() {
                 (self.plaintext, self.plaintext_pos) = (Vec::new(), 0);
-                // An event may have told of more, and this read did not look.
+                // This read did not touch the socket, so it may have consumed an event for new data.
                 self.more = true;
             }
             return Ok(IoStatus::Bytes(count));
@@ -214,7 +218,7 @@ impl Tls {
             return self.read_records(buf, draining);
         }
         self.flush()?;
-        // Whoever has to wait is read again in the next turn.
+        // If the handshake budget is used up, retry this connection in the next event loop iteration.
         self.more = SPENT_NS.get() > HANDSHAKE_BUDGET.as_nanos() as u64;
         if self.more {
             return Ok(IoStatus::WouldBlock);
@@ -225,7 +229,7 @@ impl Tls {
         outcome
     }
 
-    /// Takes records from the kernel until there are plain bytes or no more records.
+    /// Reads and decrypts records until plaintext is available or the socket is empty.
     fn read_records(&mut self, buf: &mut [u8], draining: bool) -> io::Result<IoStatus> {
         if self.phase == Phase::PeerClosed {
             return Ok(IoStatus::Closed);
@@ -263,9 +267,11 @@ impl Tls {
         })
     }
 
-    /// Deals with whole records. Their plain bytes go to `buf`, and what has no room there to `plain`.
+    /// Processes the complete records and returns the number of plaintext bytes written to `buf`. Plaintext that does
+    /// not fit is kept in `self.plaintext`.
     fn decrypt(&mut self, records: &mut [u8], buf: &mut [u8]) -> io::Result<usize> {
-        // With TLS 1.3 what a client shows of itself comes enciphered: its first byte is another one.
+        // In TLS 1.3 the client certificate arrives encrypted, in a record of another type, so the first byte alone is
+        // not enough.
         let is_tls = self.session.has_version() || records.first() == Some(&HANDSHAKE);
         let (mut at, mut decrypted) = (0, 0);
         let outcome = loop {
@@ -296,7 +302,7 @@ impl Tls {
             self.incoming.extend_from_slice(rest);
         }
         if self.phase == Phase::Handshaking && self.incoming.len() > HANDSHAKE_MAX {
-            return Err(io::Error::new(ErrorKind::InvalidData, "the handshake does not end"));
+            return Err(io::Error::new(ErrorKind::InvalidData, "the TLS handshake is too large"));
         }
         match outcome {
             Ok(decrypted) => {
@@ -313,9 +319,9 @@ impl Tls {
         }
     }
 
-    /// The other side learns why the connection ends. One that does not speak TLS would not understand.
+    /// Sends the queued TLS alert, so that the peer learns why the connection ends. Only useful if the peer speaks TLS.
     fn send_alert(&mut self) {
-        // Only what is queued: the session may remember messages of an input that is gone.
+        // Process only queued output, because the session may still refer to input that has been discarded.
         let has_more = |session: &Session| match session {
             Session::Server(session) => session.wants_write(),
             Session::Client(session) => session.wants_write(),
@@ -327,11 +333,12 @@ impl Tls {
                 Session::Client(session) => step(session.process_tls_records(&mut []), phase, out, |_| ()),
             };
         }
-        // The connection is over: there is nobody to tell.
+        // The connection is closing, so a failure does not matter.
         let _ = self.flush();
     }
 
-    /// Writes as much as the kernel takes whole; what it has begun to take is offered again.
+    /// Encrypts and sends a prefix of `buf`. If the kernel accepts only part of the records, returns `WouldBlock`, and
+    /// the caller must retry with the same bytes.
     pub fn write(&mut self, buf: &[u8]) -> io::Result<IoStatus> {
         if !self.flush()? || self.phase == Phase::Handshaking {
             return Ok(IoStatus::WouldBlock);
@@ -372,7 +379,8 @@ impl Tls {
         })
     }
 
-    /// Writes the records of these bytes; what the protocol itself has to say before them goes to `outgoing`.
+    /// Encrypts `plain` into `records` and returns the length. Protocol messages that must be sent first are appended
+    /// to `outgoing`.
     fn encrypt(&mut self, plain: &[u8], records: &mut [u8]) -> io::Result<usize> {
         self.with_write_traffic(|traffic| match traffic {
             Traffic::Server(mut traffic) => traffic.encrypt(plain, records),
@@ -380,7 +388,7 @@ impl Tls {
         })
     }
 
-    /// Has the session write something as soon as it may.
+    /// Advances the session until it can send application data, then calls `write`.
     fn with_write_traffic(
         &mut self,
         write: impl FnOnce(Traffic<'_>) -> Result<usize, EncryptError>,
@@ -412,8 +420,7 @@ impl Tls {
         }
     }
 
-    /// Tells the other side that nothing more comes: otherwise it would have to suspect that somebody cut the
-    /// connection.
+    /// Sends `close_notify`, so that the peer can distinguish a clean close from a truncated connection.
     pub fn send_close_notify(&mut self) {
         if self.phase == Phase::Handshaking || self.close_notify_done || !self.outgoing.is_empty() {
             return;
@@ -425,23 +432,24 @@ impl Tls {
             Traffic::Client(mut traffic) => traffic.queue_close_notify(&mut record),
         });
         if let Ok(length) = length {
-            // A connection that is lost has nobody to take leave of.
+            // A failure means that the connection is already lost.
             let _ = socket::send(self.socket.as_raw_fd(), &record[..length]);
         }
     }
 
-    /// A child has the session now: a record from here would stand in the place of its next one.
+    /// Stops sending on a session that a child process has taken over. A record from this process would use the
+    /// sequence number of the child's next record.
     pub fn hand_off(&mut self) {
         self.close_notify_done = true;
         self.outgoing = Vec::new();
     }
 
-    /// What the last write has begun is not offered again. It leaves all the same, before anything else.
+    /// Declares that the caller will not retry the last partial write. Its records are still sent, before any others.
     pub fn abandon_retry(&mut self) {
         self.unreported_len = 0;
     }
 
-    /// Whether the kernel has taken all records that there are.
+    /// Sends the pending records. Returns true if the kernel accepted all of them.
     fn flush(&mut self) -> io::Result<bool> {
         let mut sent = 0;
         while sent < self.outgoing.len() {
@@ -482,7 +490,7 @@ fn handshake_error(error: rustls::Error) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, explanation)
 }
 
-/// Does what a session asks for. Returns how many bytes of its input it needs no longer.
+/// Handles one state of the rustls state machine. Returns the number of input bytes consumed and what to do next.
 fn step<Data>(
     status: UnbufferedStatus<'_, '_, Data>,
     phase: &mut Phase,
@@ -516,7 +524,7 @@ fn step<Data>(
             StepResult::Continue
         }
         Ok(ConnectionState::TransmitTlsData(data)) => {
-            // It stands in `out`, which leaves before anything else.
+            // The data is already in `out`, which is sent before anything else.
             data.done();
             StepResult::Continue
         }
@@ -530,7 +538,7 @@ fn step<Data>(
             *phase = Phase::PeerClosed;
             StepResult::Continue
         }
-        // Early data is never asked for.
+        // Early data is never enabled.
         Ok(_) => StepResult::NeedInput,
     };
     (used, next)

@@ -1,9 +1,12 @@
-//! [`Tls`]: the certificates of this server.
+//! `Tls`, the server's TLS certificates and configuration.
 //!
-//! *Duty:* read them as the directives say, and again when their files have changed; keep the old ones where the new ones
-//! are no good; let clients in under the name that their certificate has. *Does not know:* how a connection is
-//! enciphered ([`crate::net::tls`]). *Invariant:* what is in force has been checked. *Counterpart in C Redis:*
-//! `tlsConfigure` and its callers.
+//! Loads the certificates named by the directives and reloads them when their files change, keeping the old ones if the
+//! new ones are invalid. Also authenticates clients by the name in their certificate. Encryption itself is in
+//! `crate::net::tls`.
+//!
+//! Invariants: the active certificates have been validated.
+//!
+//! Counterpart in C Redis: `tlsConfigure` and its callers.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -13,38 +16,39 @@ use super::event_loop::PROTECTED;
 use crate::config::{Config, TlsAuthClients, TlsAuthClientsUser};
 use crate::net::tls::{Acceptor, Certificate, Chain, ClientAuth, Connector, Identity, Settings};
 
-/// Nothing is here while no directive asks for TLS.
+/// The server's TLS state. It is empty if no directive enables TLS.
 #[derive(Default)]
 pub struct Tls {
-    /// For clients and replicas.
+    /// The acceptor for clients and replicas.
     pub acceptor: Option<Acceptor>,
-    /// For other nodes, each of which must show a certificate.
+    /// The acceptor for the cluster bus, which always requires a peer certificate.
     pub bus_acceptor: Option<Acceptor>,
     pub connector: Option<Connector>,
-    /// What INFO tells of, under the names that it has for them.
+    /// The certificates that INFO reports, each with its label (`server`, `client` or `ca`).
     pub certificates: Vec<(&'static str, Certificate)>,
-    /// How far those lead that we show of ourselves.
+    /// The chain checks of the server and client certificates.
     chains: Vec<(&'static str, Chain)>,
     /// Parts of the settings that are ignored.
     warnings: Vec<String>,
-    /// What the files looked like when they were read.
+    /// The metadata of the files when they were loaded.
     files: Vec<FileStat>,
     rejected: Option<RejectedFiles>,
     next_check_us: u64,
 }
 
-/// Files that are no good.
+/// Changed files that failed to load or validate.
 struct RejectedFiles {
     files: Vec<FileStat>,
-    /// Then they are tried again: a certificate may have become valid, or the old one may be about to expire.
+    /// When to retry the same files. By then the new certificate may have become valid, or the old one may be about to
+    /// expire.
     retry_at_us: u64,
 }
 
 const RETRY_INTERVAL_US: u64 = 600_000_000;
-/// Long enough for another try before the old certificate ends.
+/// A certificate with fewer seconds left is about to expire. The margin leaves time for another retry.
 const EXPIRY_MARGIN_S: i64 = 3600;
 
-/// A file as `stat` has it; `None` where there is none.
+/// A path with its inode, modification time and size, or `None` if the file is missing.
 type FileStat = (String, Option<(u64, i64, i64, u64)>);
 
 fn stat_file(path: &str) -> FileStat {
@@ -59,7 +63,7 @@ fn is_enabled(config: &Config) -> bool {
     config.tls_port != 0 || config.tls_replication || config.tls_cluster
 }
 
-/// The directives about certificates, once they have been found to fit each other.
+/// The TLS directives, checked for consistency.
 struct TlsOptions {
     server_identity: Identity,
     client_identity: Identity,
@@ -106,14 +110,17 @@ impl TlsOptions {
             );
         }
         if as_client.certificate.is_empty() != as_client.key.is_empty() {
-            log::warn!("tls-client-cert-file and tls-client-key-file are of no use without each other.");
+            log::warn!(
+                "tls-client-cert-file and tls-client-key-file must be set together. Using the server certificate \
+                 for outgoing connections."
+            );
         }
         let is_complete = !as_client.certificate.is_empty() && !as_client.key.is_empty();
         let client_identity = if is_complete { as_client } else { server_identity.clone() };
         Ok(TlsOptions { server_identity, client_identity, settings, client_auth })
     }
 
-    /// What the files look like now.
+    /// Returns the current metadata of the configured files.
     fn files(&self) -> Vec<FileStat> {
         let named = [
             &self.server_identity.certificate,
@@ -128,13 +135,13 @@ impl TlsOptions {
 }
 
 impl Tls {
-    /// Reads what the configuration names, each file once.
+    /// Loads the certificates, keys and CAs named in `config`, reading each file once.
     pub fn read(config: &Config) -> Result<Tls, String> {
         if !is_enabled(config) {
             return Ok(Tls::default());
         }
         let options = TlsOptions::from_config(config)?;
-        // Looked at first: what changes while it is read is read once more.
+        // Stat the files first, so that a change during loading causes another reload.
         let files = options.files();
         let context = options.settings.read()?;
         let server_key = context.load_identity(&options.server_identity)?;
@@ -165,20 +172,21 @@ impl Tls {
         })
     }
 
-    /// Why these certificates are not put in the place of the old ones: others would not accept them.
-    /// `every_s`: the time from one look at the files to the next.
+    /// Returns the reason not to replace `old` with these certificates, if peers would reject them. `every_s` is the
+    /// reload check interval in seconds.
     fn reload_rejection_reason(&self, old: &Tls, every_s: i64) -> Option<String> {
         let mut outdated = self.date_errors().map(|(label, reason)| format!("{label}: {reason}"));
         let chains = self.chains.iter().zip(&old.chains);
         let mut incomplete =
             chains.filter_map(|((label, new), (_, old))| Some(format!("{label}: {}", new.missing_issuer(Some(old))?)));
-        // Of two bad ones the new one is at least valid.
+        // If the old certificate is about to expire, an incomplete but valid chain is the better choice.
         let has_time_left =
             |(_, certificate): &(_, Certificate)| certificate.expires_in() > EXPIRY_MARGIN_S.max(2 * every_s);
         outdated.next().or_else(|| incomplete.next().filter(|_| old.own_certificates().all(has_time_left)))
     }
 
-    /// Others may refuse such certificates, and some do not: it is no reason not to serve.
+    /// Logs warnings about ignored settings, invalid dates and incomplete chains. These are not fatal, because some
+    /// peers accept such certificates.
     pub fn log_warnings(self) -> Tls {
         self.warnings.iter().for_each(|warning| log::warn!("{warning}."));
         self.date_errors().for_each(|(label, reason)| log::warn!("TLS, {label}: {reason}."));
@@ -187,7 +195,7 @@ impl Tls {
         self
     }
 
-    /// What is wrong with the dates of our own certificates.
+    /// Returns the label and error of each of the server's own certificates that is expired or not yet valid.
     fn date_errors(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         self.own_certificates().filter_map(|(label, certificate)| Some((*label, certificate.check_dates().err()?)))
     }
@@ -198,7 +206,7 @@ impl Tls {
 }
 
 impl Server {
-    /// Files that have changed are read again. As long as they are no good the old ones stay in force.
+    /// Reloads the TLS files if they have changed. If the new files are invalid, the old certificates stay active.
     pub(super) fn reload_changed_certificates(&mut self) {
         let now_us = self.clock.mono_us();
         let every_us = u64::from(self.config.tls_auto_reload_interval) * 1_000_000;
@@ -217,22 +225,26 @@ impl Server {
             .and_then(|new| new.reload_rejection_reason(&self.tls, (every_us / 1_000_000) as i64).map_or(Ok(new), Err))
         {
             Ok(tls) => {
-                log::info!("The files of the TLS certificates have changed: the new ones are in force.");
+                log::info!("The TLS certificate files have changed and were reloaded.");
                 self.tls = Tls { next_check_us: self.tls.next_check_us, ..tls.log_warnings() };
             }
             Err(reason) => {
-                log::warn!("The files of the TLS certificates have changed, and the old ones stay in force: {reason}");
+                log::warn!(
+                    "The TLS certificate files have changed, but were not reloaded. The old certificates remain \
+                     in use: {reason}"
+                );
                 self.tls.rejected = Some(RejectedFiles { files, retry_at_us: now_us + RETRY_INTERVAL_US });
             }
         }
     }
 
-    /// A client has shown who it is, and nothing that it asks for has been looked at. False: it is sent away.
+    /// Checks a client whose TLS handshake has completed, before any of its commands run. Returns false if the client
+    /// is rejected.
     #[cold]
     pub(super) fn on_tls_handshake_complete(&mut self, slot: usize) -> bool {
         let stream = &mut self.clients[slot].stream;
         let certificate = stream.peer_certificate();
-        // A session that is resumed brings the certificate with which it began.
+        // A resumed session carries its original certificate, which may have expired since.
         let outdated = certificate.as_ref().and_then(|certificate| certificate.check_dates().err());
         if let Some(reason) = outdated {
             log::warn!("Error accepting a client connection: {reason} {}", self.describe(slot));
@@ -251,7 +263,7 @@ impl Server {
         true
     }
 
-    /// The user of the certificate's name needs no password.
+    /// Authenticates the client, without a password, as the ACL user named in its certificate.
     fn authenticate_by_certificate(&mut self, slot: usize, certificate: Certificate) {
         let names = match self.config.tls_auth_clients_user {
             TlsAuthClientsUser::Off => return,
@@ -262,10 +274,13 @@ impl Server {
         let known = names.iter().find_map(|name| users.find_enabled(name.as_bytes()).map(|id| (name.clone(), id)));
         match known {
             Some((name, id)) => {
-                log::debug!("TLS: a certificate lets in the user '{}'", name.escape_debug());
+                log::debug!("TLS: client authenticated by certificate as user '{}'", name.escape_debug());
                 self.set_client_user(slot, id);
             }
-            None => log::debug!("TLS: no user has a name of the certificate: {}", names.join(" ").escape_debug()),
+            None => log::debug!(
+                "TLS: no user matches the names in the client certificate: {}",
+                names.join(" ").escape_debug()
+            ),
         }
     }
 }

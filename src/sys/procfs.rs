@@ -1,7 +1,7 @@
 //! Information about other processes, read from `/proc`.
 //!
-//! *Duty:* find the process that listens on a TCP address or has a file open. *Does not know:* what the process is.
-//! *Invariant:* a process that this user may not inspect, or that is in another PID namespace, is not found.
+//! Finds the process that listens on a TCP address or has a file open. Processes that this user may not inspect, or
+//! that are in another PID namespace, are not found.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -1,4 +1,4 @@
-//! Reading texts: precedence, quotes, includes, what is kept, and everything that can be wrong.
+//! Tests of the configuration parser: precedence, quoting, includes, stored lines and errors.
 
 use super::*;
 use crate::config::arguments::command_line;
@@ -20,14 +20,14 @@ fn load(text: &str) -> LoadedConfig {
     load_with(text.as_bytes(), &[], &mut no_files)
 }
 
-/// The configuration that `text` gives; nothing may be wrong with it.
+/// Parses `text` and asserts that there are no findings.
 fn config(text: &str) -> Config {
     let loaded = load(text);
     assert_eq!(loaded.findings, [], "{text}");
     loaded.config
 }
 
-/// The one finding about `text`, as line number, reason and suggestion.
+/// Returns the line number, reason and suggestion of the only finding for `text`.
 fn finding(text: &str) -> (u32, String, String) {
     let findings = load(text).findings;
     assert_eq!(findings.len(), 1, "{findings:?}");
@@ -303,7 +303,7 @@ fn arguments_override_the_file() {
     assert!(loaded.origin_of("port").is_none());
 }
 
-/// What the first finding about `args` says: the line and the reason.
+/// Returns the line text and the reason of the first finding for `args`.
 fn first_error(args: &[&str]) -> String {
     let findings = load_with(b"", args, &mut no_files).findings;
     format!("'{}' {}", findings[0].text, findings[0].reason)

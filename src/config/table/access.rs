@@ -1,10 +1,11 @@
-//! Directives of who may do what: passwords, ACL, protected actions.
+//! Access control directives: passwords, ACL and protected actions.
 //!
-//! *Duty:* the rows of the parameters that authentication and the command gates read. `user`, `rename-command` and
-//! `loadmodule` are lines, not parameters; the parser keeps them.
-//! *Does not know:* how words are read and printed (`directive`, `special`), and what a change entails.
-//! *Invariants:* the bounds lie within the field's type; flags are those of 7.0.15 (`table/tests.rs`).
-//! *Counterpart in C Redis:* the same rows of `static_configs[]`.
+//! Authentication and the pre-execution checks read these parameters. `user`, `rename-command` and `loadmodule` are not
+//! in the table; the parser stores their lines.
+//!
+//! Invariants: bounds fit the field's type, and flags match Redis 7.0.15 (see `table/tests.rs`).
+//!
+//! Counterpart in C Redis: the same entries of `static_configs[]`.
 
 use crate::config::directive::{Directive, Flags, Kind};
 use crate::config::number::NumberFormat;

@@ -1,12 +1,13 @@
-//! Refusals of single directives that the grammar of their kind does not know.
+//! Validators for individual directives, beyond the syntax of their value type.
 //!
-//! *Duty:* file names that must not be paths, host names, title templates, what this build cannot do.
-//! *Does not know:* other directives' values; checks across directives are `config::check`'s.
-//! *Counterpart in C Redis:* the `isValid…` functions of `config.c`.
+//! Covers file names, host names, addresses and process title templates. Checks that involve several directives are in
+//! `config::check`.
+//!
+//! Counterpart in C Redis: the `isValid…` functions of `config.c`.
 
 use crate::config::directive::ConfigResult;
 
-/// One more than the longest host name.
+/// The maximum host name length plus one.
 const HOST_NAME_LIMIT: usize = 256;
 
 fn reject_if(is_invalid: bool, text: &'static str) -> ConfigResult {
@@ -47,9 +48,9 @@ pub(super) fn optional_ipv6(text: &[u8]) -> ConfigResult {
     reject_if(!is_valid, "Invalid IPv6 address")
 }
 
-/// INFO shows it as the rest of a line.
+/// Rejects control characters, because INFO prints the name within one line.
 pub(super) fn availability_zone(name: &[u8]) -> ConfigResult {
-    reject_if(name.iter().any(u8::is_ascii_control), "the name of a zone is one line")
+    reject_if(name.iter().any(u8::is_ascii_control), "availability-zone can't contain control characters")
 }
 
 pub(super) fn proc_title_template(template: &[u8]) -> ConfigResult {
@@ -58,7 +59,8 @@ pub(super) fn proc_title_template(template: &[u8]) -> ConfigResult {
     reject_if(is_nonblank != Some(true), message)
 }
 
-/// Whether `template` is sure to give a title that is not blank; `None` when it is malformed. `{{` is a brace.
+/// Returns whether `template` always expands to a non-blank title, or `None` if it is malformed. `{{` is a literal
+/// brace.
 fn is_title_nonblank(template: &[u8]) -> Option<bool> {
     let mut is_nonblank = false;
     let mut rest = template;

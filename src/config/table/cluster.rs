@@ -1,10 +1,9 @@
-//! Directives of cluster mode.
+//! Cluster directives.
 //!
-//! *Duty:* the rows of the parameters that the cluster core and its driver read.
-//! *Does not know:* how words are read and printed (`directive`, `special`), and what a change entails.
-//! *Invariants:* the bounds lie within the field's type; flags are those of 7.0.15 (`table/tests.rs`).
-//! *Counterpart in C Redis:* the same rows of `static_configs[]`; `cluster-slot-stats-enabled` and
-//! `cluster-announce-client-*` are Valkey's.
+//! Invariants: bounds fit the field's type, and flags match Redis 7.0.15 (see `table/tests.rs`).
+//!
+//! Counterpart in C Redis: the same entries of `static_configs[]`. `cluster-slot-stats-enabled` and
+//! `cluster-announce-client-*` come from Valkey.
 
 use super::{checks, special};
 use crate::config::directive::{Directive, Kind};

@@ -1,9 +1,8 @@
-//! Directives of memory: the limit, eviction, expiry, lazy freeing, defragmentation, encodings.
+//! Memory directives: the limit, eviction, expiry, lazy freeing, defragmentation and encodings.
 //!
-//! *Duty:* the rows of the parameters that the keyspace and the value types read.
-//! *Does not know:* how words are read and printed (`directive`, `special`), and what a change entails.
-//! *Invariants:* the bounds lie within the field's type; flags are those of 7.0.15 (`table/tests.rs`).
-//! *Counterpart in C Redis:* the same rows of `static_configs[]`.
+//! Invariants: bounds fit the field's type, and flags match Redis 7.0.15 (see `table/tests.rs`).
+//!
+//! Counterpart in C Redis: the same entries of `static_configs[]`.
 
 use crate::config::directive::{Directive, Flags, Kind};
 use crate::config::number::NumberFormat;

@@ -1,21 +1,22 @@
-//! The directive table, in themes; and looking a directive up by name.
+//! The directive table, grouped by topic, and lookup by name.
 //!
-//! *Duty:* one row per parameter: name, alias, flags, bounds, and where its field is.
-//! *Does not know:* how words are read (`directive`), and what a change entails.
-//! *Invariants:* names and aliases are unique and lower case; each row's default, printed and set again, is itself.
-//! *Counterpart in C Redis:* `static_configs[]`, `lookupConfig`.
+//! Each entry has a parameter's name, alias, flags, bounds and field accessors. Parsing is in `directive`.
+//!
+//! Invariants: names and aliases are unique and lowercase. Each default survives formatting and parsing unchanged.
+//!
+//! Counterpart in C Redis: `static_configs[]`, `lookupConfig`.
 
 use super::directive::{Directive, Flags};
 use super::newer::canonical_name;
 
-/// `yes` or `no`.
+/// Defines a boolean directive (`yes` or `no`).
 macro_rules! yes_no {
     ($name:literal, $field:ident) => {
         Directive::new($name, Kind::YesNo { get: |c| c.$field, put: |c, value| c.$field = value })
     };
 }
 
-/// A number within bounds that its field's type covers; a `Form` other than the plain one may follow.
+/// Defines a numeric directive. The bounds must fit the field's type. The optional last argument is a `NumberFormat`.
 macro_rules! number {
     ($name:literal, $field:ident, $min:expr, $max:expr) => {
         number!($name, $field, $min, $max, NumberFormat::Integer)
@@ -34,7 +35,7 @@ macro_rules! number {
     };
 }
 
-/// A name out of a closed list.
+/// Defines a directive whose value is one of a fixed list of names.
 macro_rules! choice {
     ($name:literal, $field:ident) => {
         Directive::new(
@@ -48,14 +49,14 @@ macro_rules! choice {
     };
 }
 
-/// Text, empty when unset.
+/// Defines a UTF-8 string directive. An empty string means unset.
 macro_rules! text {
     ($name:literal, $field:ident) => {
         Directive::new($name, Kind::Text { get: |c| &c.$field, put: |c, value| c.$field = value })
     };
 }
 
-/// A password: any bytes.
+/// Defines a binary-safe password directive.
 macro_rules! secret {
     ($name:literal, $field:ident) => {
         Directive::new($name, Kind::Bytes { get: |c| &c.$field, put: |c, value| c.$field = value })
@@ -85,19 +86,20 @@ const GROUPS: [&[Directive]; 8] = [
     cluster::DIRECTIVES,
 ];
 
-/// Every directive.
+/// Returns an iterator over all directives.
 pub fn table() -> impl Iterator<Item = &'static Directive> {
     static TABLE: [&[Directive]; 8] = GROUPS;
     TABLE.iter().copied().flatten()
 }
 
-/// The directive called `name`, by its name, its alias or the name of a later release, in any case.
+/// Looks up a directive by its name, its alias or its name in a newer release, ignoring case.
 pub fn lookup(name: &[u8]) -> Option<&'static Directive> {
     let name = canonical_name(name);
     table().find(|directive| directive.matches_name(name))
 }
 
-/// Whether the value of what a request calls `name` must not be shown: also a key's password, which 7.0.15 shows.
+/// Returns true if the value of the directive `name` must be redacted. This includes TLS key passphrases, which Redis
+/// 7.0.15 does not redact.
 pub fn is_secret(name: &[u8]) -> bool {
     lookup(name).is_some_and(|directive| directive.has(Flags::SENSITIVE) || directive.name.ends_with("-pass"))
 }

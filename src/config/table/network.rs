@@ -1,9 +1,8 @@
-//! Directives of connections: addresses, ports, limits per client, TLS.
+//! Network directives: addresses, ports, per-client limits and TLS.
 //!
-//! *Duty:* the rows of the parameters that the listener, the clients' buffers and TLS read.
-//! *Does not know:* how words are read and printed (`directive`, `special`), and what a change entails.
-//! *Invariants:* the bounds lie within the field's type; flags are those of 7.0.15 (`table/tests.rs`).
-//! *Counterpart in C Redis:* the same rows of `static_configs[]`.
+//! Invariants: bounds fit the field's type, and flags match Redis 7.0.15 (see `table/tests.rs`).
+//!
+//! Counterpart in C Redis: the same entries of `static_configs[]`.
 
 use super::special;
 use crate::config::directive::{Directive, Flags, Kind};

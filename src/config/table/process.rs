@@ -1,10 +1,10 @@
-//! Directives of the process: daemon, log, title, signals, the kernel's view of it.
+//! Process directives: daemonizing, logging, the process title, signals and kernel settings.
 //!
-//! *Duty:* the rows of the parameters that startup, the logger, the signal handlers and the cron read.
-//! *Does not know:* how words are read and printed (`directive`, `special`), and what a change entails.
-//! *Invariants:* the bounds lie within the field's type; flags are those of 7.0.15 (`table/tests.rs`).
-//! *Counterpart in C Redis:* the same rows of `static_configs[]`; `config-obsolete`, `huge-pages` and
-//! `logfile-max-size` are ours, `locale-collate` is that of 7.2, `availability-zone` Valkey's.
+//! Invariants: bounds fit the field's type, and flags match Redis 7.0.15 (see `table/tests.rs`).
+//!
+//! Counterpart in C Redis: the same entries of `static_configs[]`. `config-obsolete`, `huge-pages` and
+//! `logfile-max-size` are Redstart extensions. `locale-collate` comes from Redis 7.2 and `availability-zone` from
+//! Valkey.
 
 use super::{checks, special};
 use crate::config::directive::{Directive, Flags, Kind};

@@ -1,9 +1,11 @@
-//! Directives with a grammar of their own: lists, flags, addresses.
+//! Directives with a custom syntax: lists, flag sets and addresses.
 //!
-//! *Duty:* read all words at once, refuse in 7.0.15's words, and print the canonical form.
-//! *Does not know:* that lines of a file may add up (`save`); the parser asks [`parse_save`] for the points.
-//! *Invariants:* a refused list leaves the old one in place, whichever word was wrong.
-//! *Counterpart in C Redis:* the `setConfig…Option`/`getConfig…Option` pairs of `config.c`.
+//! Each directive parses all of its arguments at once, uses the error messages of Redis 7.0.15 and formats its value
+//! canonically. The file parser accumulates multiple `save` lines itself, using `parse_save`.
+//!
+//! Invariants: if any argument is invalid, the old value is kept.
+//!
+//! Counterpart in C Redis: the `setConfig…Option`/`getConfig…Option` pairs of `config.c`.
 
 use crate::base::ids::RunId;
 use crate::config::directive::{ConfigError, ConfigResult, Directive, Flags, Kind, one_of_error};
@@ -17,7 +19,7 @@ const BIND_MAX: usize = 16;
 const WRONG_COUNT: &str = "wrong number of arguments";
 const INVALID_SAVE: &str = "Invalid save parameters";
 
-/// A row for one of the grammars below.
+/// Creates a directive with a custom parser and formatter.
 const fn custom(
     name: &'static str,
     get: fn(&Config) -> String,
@@ -63,7 +65,8 @@ fn voters_text(config: &Config) -> String {
     }
 }
 
-/// An even number of voters survives no more losses than one less, and could be halved by a cut.
+/// Parses `auto`, `masters` or an odd number of node IDs. An even number of voters tolerates no more failures than one
+/// voter fewer, and a partition could split it in half.
 fn parse_voters(words: &[Vec<u8>]) -> Result<ClusterVoters, ConfigError> {
     match words {
         [only] if only.eq_ignore_ascii_case(b"auto") => return Ok(ClusterVoters::Auto),
@@ -71,15 +74,15 @@ fn parse_voters(words: &[Vec<u8>]) -> Result<ClusterVoters, ConfigError> {
         _ => {}
     }
     let nodes: Option<Vec<RunId>> = words.iter().map(|word| RunId::parse(word)).collect();
-    let nodes = nodes.ok_or("argument must be 'auto', 'masters' or the ids of nodes")?;
+    let nodes = nodes.ok_or("argument must be 'auto', 'masters' or a list of node IDs")?;
     let is_duplicate = |at: usize| nodes[..at].contains(&nodes[at]);
     if nodes.len().is_multiple_of(2) || (0..nodes.len()).any(is_duplicate) {
-        return Err("voters are an odd number of different nodes".into());
+        return Err("argument must list an odd number of distinct node IDs".into());
     }
     Ok(ClusterVoters::Nodes(nodes))
 }
 
-/// Pairs of seconds and changes; one empty word is no pair.
+/// Parses pairs of seconds and changes. A single empty argument means no save points.
 pub(in crate::config) fn parse_save(words: &[Vec<u8>]) -> Result<Vec<SavePoint>, ConfigError> {
     if matches!(words, [only] if only.is_empty()) {
         return Ok(Vec::new());
@@ -118,7 +121,7 @@ fn set_output_limits(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     Ok(())
 }
 
-/// Hard limit, soft limit, seconds above the soft one.
+/// Parses the hard limit, the soft limit and the seconds allowed above the soft limit.
 fn parse_output_limit(words: &[Vec<u8>]) -> Option<OutputLimit> {
     let bytes = |word: &[u8]| u64::try_from(parse_memory(word)?).ok();
     let seconds = u64::try_from(parse_lenient(&words[2])?).ok()?;
@@ -133,7 +136,7 @@ fn output_limit_text(config: &Config) -> String {
     entries.join(" ")
 }
 
-/// `hz` is a wish: what is beyond its range is brought into it, not refused.
+/// `hz` is only a hint: values outside 1 to 500 are clamped, not rejected.
 pub(super) const HZ: Directive = custom(
     "hz",
     |config| config.hz.to_string(),
@@ -268,7 +271,7 @@ mod tests {
         line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
     }
 
-    /// What setting `line` leads to: the printed value, or the refusal.
+    /// Sets `directive` to `line` and returns the formatted value or the error message.
     fn set(directive: &Directive, line: &str) -> String {
         let mut config = Config::default();
         match directive.set(&mut config, &words(line)) {

@@ -1,11 +1,12 @@
-//! The table against the facts of 7.0.15 in `tests/data/config-defaults-7.0.15.txt`, and against itself.
+//! Tests the table for consistency and against the Redis data in `tests/data/config-defaults-7.0.15.txt`.
 
 use crate::config::directive::{Change, Directive, Flags, Kind};
 use crate::config::fields::Config;
 use crate::config::table::{lookup, table};
 use std::collections::BTreeSet;
 
-/// Parameters that 7.0.15 does not have; those of COMMANDLOG, SLOT-STATS and zones are Valkey's, `locale-collate` came with 7.2.
+/// Parameters that Redis 7.0.15 does not have. The COMMANDLOG, SLOT-STATS and zone parameters come from Valkey, and
+/// `locale-collate` from Redis 7.2.
 const EXTENSIONS: [&str; 22] = [
     "aof-checksum",
     "availability-zone",
@@ -41,7 +42,7 @@ fn redis_directives() -> Vec<RedisDirective> {
     let lines = include_str!("../../../tests/data/config-defaults-7.0.15.txt").lines();
     let directives = lines.filter(|line| !line.starts_with('#')).map(|line| {
         let [name, flags, default] = line.splitn(3, '\t').collect::<Vec<_>>()[..] else {
-            panic!("a fact has three columns: {line}");
+            panic!("expected three columns: {line}");
         };
         RedisDirective { name, flags, default }
     });
@@ -52,7 +53,7 @@ fn text(directive: &Directive, config: &Config) -> String {
     String::from_utf8(directive.get(config)).unwrap()
 }
 
-/// `directive`'s value given back to it as CONFIG SET does.
+/// Sets `directive` from a string, splitting it as CONFIG SET does.
 fn set_text(directive: &Directive, config: &mut Config, text: &str) -> Result<Change, String> {
     let words: Vec<Vec<u8>> = match text {
         "" if directive.has(Flags::MULTI_ARG) => Vec::new(),
@@ -67,7 +68,7 @@ fn names_match_redis_7_0_15_plus_extensions() {
     let known: BTreeSet<&str> = table().flat_map(Directive::names).collect();
     let expected: BTreeSet<&str> = redis_directives().iter().map(|redis| redis.name).chain(EXTENSIONS).collect();
     assert_eq!(known, expected);
-    assert_eq!(table().flat_map(Directive::names).count(), known.len(), "no name twice");
+    assert_eq!(table().flat_map(Directive::names).count(), known.len(), "names must be unique");
     let shown = table().filter(|directive| !directive.has(Flags::HIDDEN)).flat_map(Directive::names).count();
     assert_eq!(shown, 192 + EXTENSIONS.len());
 }
@@ -117,7 +118,7 @@ fn lookup_ignores_case_and_accepts_aliases() {
     assert!(lookup(b"").is_none());
 }
 
-/// A value other than the default that suits `directive`.
+/// Returns a valid value for `directive` that differs from the one in `config`.
 fn another_value(directive: &Directive, config: &Config) -> String {
     match directive.kind {
         Kind::YesNo { get, .. } => if get(config) { "no" } else { "yes" }.to_owned(),
@@ -146,7 +147,7 @@ fn another_value(directive: &Directive, config: &Config) -> String {
     }
 }
 
-/// All but the one that refuses its default when it is spelled out.
+/// Returns all directives except `replicaof`, which rejects its own formatted default.
 fn settable() -> impl Iterator<Item = &'static Directive> {
     table().filter(|directive| directive.name != "replicaof")
 }

@@ -1,8 +1,9 @@
-//! [`Chain`]: how far the certificates lead that a side shows of itself.
+//! `Chain`, a completeness check for a local certificate chain.
 //!
-//! *Duty:* find what is missing between a certificate and an authority that others know. *Does not know:* whom others
-//! trust, so an end that is open may be as it should: the chain that was in force tells more ([`Chain::lacks`]).
-//! *Counterpart in C Redis:* none; OpenSSL takes a file as it is.
+//! Finds issuers that are missing between a certificate and a CA. The CAs that peers trust are unknown, so an
+//! incomplete chain may be intentional. `Chain::missing_issuer` therefore compares it with the previous chain.
+//!
+//! Counterpart in C Redis: none; OpenSSL uses the file as it is.
 
 use rustls::pki_types::CertificateDer;
 
@@ -11,21 +12,21 @@ use crate::sys::x509::X509;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chain {
-    /// Issuers that the file brings.
+    /// The number of issuer certificates that the file provides.
     issuers_in_file: usize,
-    /// Certificates of the file that have signed nothing in it.
+    /// The number of certificates in the file that are not part of the chain.
     unrelated: usize,
     end: ChainEnd,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum ChainEnd {
-    /// Signed by itself: there is nothing behind it.
+    /// The chain ends in a self-signed certificate.
     #[default]
     SelfSigned,
-    /// An authority that is known here.
+    /// The chain ends at a configured CA.
     TrustedCa,
-    /// Nobody here knows who has signed the last one.
+    /// The issuer of the last certificate is neither in the file nor a configured CA.
     UnknownIssuer { last: String, issuer: String },
 }
 
@@ -59,8 +60,9 @@ impl Chain {
         Chain { issuers_in_file, unrelated: left.len(), end }
     }
 
-    /// What is missing, as far as that can be known: the file has other certificates in its place, or the chain `before`
-    /// this one led to a known authority, or had somebody between it and its authority.
+    /// Returns a message naming the missing issuer, if the chain is probably incomplete by mistake. That is the case if
+    /// the file has gained unrelated certificates, or if the previous chain (`before`) reached a configured CA or had
+    /// intermediates while this one has none.
     pub fn missing_issuer(&self, before: Option<&Chain>) -> Option<String> {
         let ChainEnd::UnknownIssuer { last, issuer } = &self.end else { return None };
         let was_more_complete = before.is_some_and(|before| {
@@ -103,22 +105,26 @@ mod tests {
             let chain = chain(presented, known);
             assert!(!matches!(chain.end, ChainEnd::UnknownIssuer { .. }), "{presented:?} {known:?}: {chain:?}");
         }
-        // `other` has the name of `ca`, and has signed nothing.
+        // `other` has the same subject name as `ca`, but did not sign `server`.
         assert!(matches!(chain(&["server"], &["other"]).end, ChainEnd::UnknownIssuer { .. }));
     }
 
     #[test]
     fn missing_issuer_is_detected_from_previous_chain_or_unrelated_certs() {
         let alone = chain(&["leaf"], &["root"]);
-        assert_eq!(alone.missing_issuer(None), None, "clients may know who has signed it");
-        assert_eq!(alone.missing_issuer(Some(&alone)), None, "and so they did before");
+        assert_eq!(alone.missing_issuer(None), None, "clients may trust the issuer");
+        assert_eq!(alone.missing_issuer(Some(&alone)), None, "the previous chain was the same");
         assert_eq!(chain(&["leaf", "middle"], &[]).missing_issuer(Some(&chain(&["leaf", "middle"], &[]))), None);
         let missing = "the file lacks the certificate of 'CN=middle.localhost', which has signed 'CN=leaf.localhost'";
         for before in [chain(&["leaf", "middle"], &[]), chain(&["server"], &["ca"])] {
             assert_eq!(alone.missing_issuer(Some(&before)).as_deref(), Some(missing), "{before:?}");
         }
         let other = chain(&["leaf", "root"], &["ca"]);
-        assert_eq!(other.missing_issuer(None).as_deref(), Some(missing), "another in its place");
-        assert_eq!(other.missing_issuer(Some(&other)), None, "and so it was before");
+        assert_eq!(
+            other.missing_issuer(None).as_deref(),
+            Some(missing),
+            "an unrelated certificate replaces the issuer"
+        );
+        assert_eq!(other.missing_issuer(Some(&other)), None, "the previous chain was the same");
     }
 }

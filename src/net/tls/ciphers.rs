@@ -11,7 +11,7 @@ use rustls::{
     CipherSuite, CipherSuiteCommon, SupportedCipherSuite, SupportedProtocolVersion, Tls12CipherSuite, version,
 };
 
-/// TLS 1.2. The others that OpenSSL has either keep no secret once the key is lost, or are no longer held for safe.
+/// The supported TLS 1.2 suites. OpenSSL's other suites lack forward secrecy or are no longer considered safe.
 const CIPHERS: [(&str, CipherSuite); 6] = [
     ("ECDHE-ECDSA-AES256-GCM-SHA384", CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384),
     ("ECDHE-RSA-AES256-GCM-SHA384", CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384),
@@ -21,7 +21,7 @@ const CIPHERS: [(&str, CipherSuite); 6] = [
     ("ECDHE-RSA-AES128-GCM-SHA256", CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
 ];
 
-/// TLS 1.3.
+/// The supported TLS 1.3 suites.
 const SUITES: [(&str, CipherSuite); 3] = [
     ("TLS_AES_256_GCM_SHA384", CipherSuite::TLS13_AES_256_GCM_SHA384),
     ("TLS_CHACHA20_POLY1305_SHA256", CipherSuite::TLS13_CHACHA20_POLY1305_SHA256),
@@ -52,15 +52,15 @@ pub fn protocols(text: &str, warnings: &mut Vec<String>) -> Result<Vec<&'static 
     Ok(selected)
 }
 
-/// All suites. rustls ends a connection with TLS 1.2 and AES-GCM after 2^24 records, since it cannot change its keys: a
-/// few minutes for a busy client. OpenSSL does not, and neither do these.
+/// Returns all suites, with the TLS 1.2 record limit removed. By default rustls closes a TLS 1.2 AES-GCM connection
+/// after 2^24 records because it cannot rekey, and a busy client reaches that in minutes. OpenSSL has no such limit.
 fn all() -> &'static [SupportedCipherSuite] {
     static ALL: OnceLock<Vec<SupportedCipherSuite>> = OnceLock::new();
     ALL.get_or_init(|| {
         let unlimited = |suite: &Tls12CipherSuite| {
             let common = CipherSuiteCommon { confidentiality_limit: u64::MAX, ..suite.common };
             let suite = Tls12CipherSuite { common, ..*suite };
-            // Made once, for all connections.
+            // Leaked only once and shared by all connections.
             SupportedCipherSuite::Tls12(Box::leak(Box::new(suite)))
         };
         let known = aws_lc_rs::ALL_CIPHER_SUITES.iter();

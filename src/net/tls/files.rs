@@ -1,8 +1,11 @@
-//! Certificates and keys, as files have them.
+//! Loading of certificates and private keys.
 //!
-//! *Duty:* read PEM: chains, keys (with a password too), bundles and folders of trusted certificates; say when a
-//! certificate is valid and whose it is. *Does not know:* what they are for. *Invariant:* an error names the file and
-//! what is wrong with it. *Counterpart in C Redis:* `createSSLContext`; OpenSSL reads the files itself.
+//! Reads PEM certificate chains, private keys (including encrypted ones), CA bundles and CA directories. Extracts a
+//! certificate's validity period and names.
+//!
+//! Invariants: every error names the file and the problem.
+//!
+//! Counterpart in C Redis: `createSSLContext`; OpenSSL reads the files itself.
 
 use std::fs;
 use std::io;
@@ -27,10 +30,10 @@ use super::rsa_pss::{self, PssKey};
 use crate::base::errors::reason;
 use crate::sys::x509;
 
-/// What a side shows of itself.
+/// The certificate and private key files that this side presents to its peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// A file with its certificate, and those between it and a trusted one.
+    /// The path of the file with the certificate and any intermediate certificates.
     pub certificate: String,
     pub key: String,
     pub password: String,
@@ -41,10 +44,10 @@ impl Identity {
         self.certificate.is_empty() && self.key.is_empty()
     }
 
-    /// Reads both files; a key that does not fit is an error.
+    /// Loads the certificate chain and the key. Fails if the key does not match the certificate.
     pub fn load(&self, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, String> {
         let chain: Vec<_> = certificates(Path::new(&self.certificate))?.iter().map(without_trust_settings).collect();
-        let leaf = parse(&chain[0]).map_err(|error| format!("{}: no certificate: {error}", self.certificate))?;
+        let leaf = parse(&chain[0]).map_err(|error| format!("{}: invalid certificate: {error}", self.certificate))?;
         let certified = leaf.tbs_certificate().subject_public_key_info();
         let key = unwrap_rsa_pss(read_key(&self.key, &self.password)?);
         let mut key = provider.key_provider.load_private_key(key).map_err(|_| {
@@ -90,7 +93,7 @@ fn unwrap_rsa_pss(key: PrivateKeyDer<'static>) -> PrivateKeyDer<'static> {
     }
 }
 
-/// The certificates of a file, one at least.
+/// Returns the certificates in a PEM file. Fails if there are none.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let name = path.display();
     let text = read_pem(path).map_err(|error| format!("Failed to load certificate: {name}: {}", reason(&error)))?;
@@ -134,7 +137,7 @@ pub fn certificates_of_dir(path: &Path, warnings: &mut Vec<String>) -> Vec<Certi
     found
 }
 
-/// Eight hexadecimal digits and a number: `9d66eef0.0`.
+/// Returns true for a hashed certificate name: eight hexadecimal digits, a dot and a number, such as `9d66eef0.0`.
 fn is_hashed(name: &str) -> bool {
     let Some((hash, number)) = name.split_once('.') else { return false };
     hash.len() == 8
@@ -143,7 +146,7 @@ fn is_hashed(name: &str) -> bool {
         && number.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// A file, without the mark that some editors put before its first line.
+/// Reads a file and strips any UTF-8 byte order mark.
 fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
     let mut text = fs::read(path)?;
     if text.starts_with(b"\xef\xbb\xbf") {
@@ -163,7 +166,7 @@ fn read_key(path: &str, password: &str) -> Result<PrivateKeyDer<'static>, String
     if password.is_empty() {
         return Err(failed("the key is encrypted, and no password is configured for it"));
     }
-    // Only the pkcs8 crate knows scrypt, and only AWS-LC knows the schemes before PBES2.
+    // Only the pkcs8 crate supports scrypt, and only AWS-LC supports the schemes older than PBES2.
     let der = decrypt_pbes2(&text, password).or_else(|| x509::decrypt_private_key(text.as_bytes(), password));
     der.map(|der| PrivatePkcs8KeyDer::from(der).into()).ok_or_else(|| {
         failed(
@@ -183,22 +186,22 @@ fn decrypt_pbes2(text: &str, password: &str) -> Option<Vec<u8>> {
     Some(encrypted.decrypt(password).ok()?.as_bytes().to_vec())
 }
 
-/// What a certificate says.
+/// The fields of an X.509 certificate that the server uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// Hexadecimal, as OpenSSL prints it.
+    /// The serial number in hexadecimal, as OpenSSL prints it.
     pub serial: String,
     pub not_before: SystemTime,
     pub not_after: SystemTime,
-    /// The name of its subject.
+    /// The subject's common name (CN).
     pub common_name: Option<String>,
-    /// Addresses that it also stands for.
+    /// The URIs among the subject alternative names.
     pub uris: Vec<String>,
 }
 
 impl Certificate {
     pub fn from_der(bytes: &CertificateDer<'_>) -> Result<Certificate, String> {
-        let parsed = parse(bytes).map_err(|error| format!("no certificate: {error}"))?;
+        let parsed = parse(bytes).map_err(|error| format!("invalid certificate: {error}"))?;
         let inner = parsed.tbs_certificate();
         let names = inner.get_extension::<SubjectAltName>().ok().flatten();
         let names = names.map(|(_, names)| names.0).unwrap_or_default();
@@ -224,7 +227,7 @@ impl Certificate {
         }
     }
 
-    /// Seconds until it expires; negative since when it has.
+    /// Returns the seconds until the certificate expires, or a negative number if it has expired.
     pub fn expires_in(&self) -> i64 {
         match self.not_after.duration_since(SystemTime::now()) {
             Ok(left) => left.as_secs() as i64,

@@ -1,9 +1,12 @@
-//! [`Settings`] and what comes of them: [`TlsContext`], of which an [`Acceptor`] is made for those who connect, and a
-//! [`Connector`] for where we connect to.
+//! TLS settings, and the `TlsContext` built from them.
 //!
-//! *Duty:* read the files, choose protocols and ciphers, say what is wrong. *Does not know:* which directive or flag says
-//! what, nor the time: whether a certificate is still valid is for whoever shows it. *Invariant:* a key fits its certificate.
-//! *Counterpart in C Redis:* `tlsConfigure`.
+//! `Settings::read` loads the CA certificates and selects protocols and ciphers. The context then creates an `Acceptor`
+//! for incoming connections or a `Connector` for outgoing ones. The caller checks the validity dates of its own
+//! certificates.
+//!
+//! Invariants: a loaded key matches its certificate.
+//!
+//! Counterpart in C Redis: `tlsConfigure`.
 
 use std::io;
 use std::path::Path;
@@ -21,18 +24,18 @@ use super::ciphers;
 use super::files::{Identity, certificates, certificates_of_dir};
 use super::trust::{TrustStore, Verifier};
 
-/// How both sides speak, and whom they trust.
+/// The trusted CAs, protocols and ciphers, shared by incoming and outgoing connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     pub ca_file: String,
     pub ca_dir: String,
-    /// In the words of OpenSSL.
+    /// The protocol list. Like the two cipher lists, it uses OpenSSL syntax.
     pub protocols: String,
     pub ciphers: String,
     pub ciphersuites: String,
 }
 
-/// Whether those who connect are asked for a certificate.
+/// Whether clients are asked for a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
     Off,
@@ -40,30 +43,30 @@ pub enum ClientAuth {
     Required,
 }
 
-/// For connections that others open.
+/// The TLS configuration for incoming connections.
 #[derive(Clone, Debug)]
 pub struct Acceptor(pub(super) Arc<ServerConfig>);
 
-/// For connections that this process opens.
+/// The TLS configuration for outgoing connections.
 #[derive(Clone, Debug)]
 pub struct Connector {
     pub(super) config: Arc<ClientConfig>,
-    /// Told to the server if a name was given.
+    /// The server name, which is sent as SNI if one was configured.
     pub(super) name: ServerName<'static>,
 }
 
 impl Connector {
-    /// The client's side for a connection that is read and written by somebody else.
+    /// Creates a client session for a connection whose I/O the caller performs.
     pub fn session(&self) -> io::Result<ClientConnection> {
         ClientConnection::new(Arc::clone(&self.config), self.name.clone()).map_err(io::Error::other)
     }
 }
 
-/// What the settings say, read once for all that is made of it.
+/// Loaded and validated `Settings`, from which acceptors and connectors are created.
 pub struct TlsContext {
     provider: Arc<CryptoProvider>,
     versions: Vec<&'static SupportedProtocolVersion>,
-    /// The certificates that are trusted: those of this machine unless others are named.
+    /// The trusted CA certificates: the configured ones, or the system's if none are configured.
     pub trusted: Vec<CertificateDer<'static>>,
     has_configured_cas: bool,
     store: Arc<TrustStore>,
@@ -99,7 +102,7 @@ impl Settings {
 }
 
 impl TlsContext {
-    /// Reads what a side shows of itself; a key that does not fit is an error.
+    /// Loads a certificate chain and its key. Fails if the key does not match the certificate.
     pub fn load_identity(&self, files: &Identity) -> Result<Arc<CertifiedKey>, String> {
         files.load(&self.provider)
     }
@@ -129,7 +132,8 @@ impl TlsContext {
         Ok(Acceptor(Arc::new(config)))
     }
 
-    /// `name`: what the server is told to whom the connection goes. `anybody`: no certificate is too bad.
+    /// Creates a connector. `name` is the server name to send as SNI. If `insecure` is true, the server's certificate
+    /// chain is not verified.
     pub fn connector(
         &self,
         certified_key: Option<&Arc<CertifiedKey>>,
@@ -161,15 +165,15 @@ impl TlsContext {
         Arc::new(Verifier { store, client_auth_mandatory, algorithms: self.provider.signature_verification_algorithms })
     }
 
-    /// How far the certificates of `own` lead.
+    /// Checks how complete the certificate chain of `certified_key` is.
     pub fn chain(&self, certified_key: &CertifiedKey) -> Chain {
-        // Those of the machine say little about whom clients know: they are older or newer than theirs.
+        // Ignore the system's CAs, because the clients' trust stores may be older or newer.
         let configured = if self.has_configured_cas { self.trusted.as_slice() } else { &[] };
         Chain::of(&certified_key.cert, configured)
     }
 }
 
-/// Where distributions keep what they trust: Debian, Fedora, SUSE, Alpine.
+/// The locations of the system CA bundle on Debian, Fedora, SUSE and Alpine.
 const SYSTEM_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",

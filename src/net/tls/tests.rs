@@ -1,4 +1,4 @@
-//! Both ends in one process, over sockets that take little, with reads and writes of all sizes.
+//! Tests with both TLS endpoints in one process, using small socket buffers and reads and writes of many sizes.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ fn settings(protocols: &str) -> Settings {
     Settings { ca_file: file("ca.crt"), protocols: protocols.to_owned(), ..Settings::default() }
 }
 
-/// The server's end, and the client's.
+/// Returns the server and client ends of a new connection.
 fn pair(protocols: &str) -> (Stream, Stream) {
     pair_with(protocols, Some("plain"))
 }
 
-/// The same with a client that shows the certificate of this name, or none.
+/// Like `pair`, but the client presents the named certificate, or none.
 fn pair_with(protocols: &str, client_cert: Option<&str>) -> (Stream, Stream) {
     let context = settings(protocols).read().unwrap();
     let own = |name| context.load_identity(&identity(name)).unwrap();
@@ -42,7 +42,7 @@ fn pair_with(protocols: &str, client_cert: Option<&str>) -> (Stream, Stream) {
     (far.accept_tls(&acceptor).unwrap(), near.connect_tls(&connector).unwrap())
 }
 
-/// One direction: what is written on one end, and what has come at the other.
+/// One direction of a connection: the bytes to send and the bytes received.
 struct Transfer {
     bytes: Vec<u8>,
     written: usize,
@@ -83,7 +83,7 @@ fn data_arrives_intact_and_in_order() {
         }
         assert!(transfers.iter().all(|transfer| transfer.received == transfer.bytes), "{protocols}");
         assert_eq!(server.peer_certificate().unwrap().common_name.as_deref(), Some("plain"));
-        // Who leaves says so, and what he said before is heard.
+        // Data written just before `close_notify` must still be delivered.
         while client.write(b"bye").unwrap() != IoStatus::Bytes(3) {}
         drop(client);
         let mut buf = [0; 16];
@@ -111,7 +111,7 @@ fn rejected_client_receives_an_alert() {
         let client_error = loop {
             match poll_client() {
                 Ok(IoStatus::WouldBlock) => {}
-                ended => break ended.expect_err("no word").to_string(),
+                ended => break ended.expect_err("expected an alert").to_string(),
             }
         };
         assert!(client_error.contains("CertificateRequired"), "{protocols}: {client_error}");
@@ -124,7 +124,10 @@ fn handshake_is_deferred_when_the_budget_is_used_up() {
     assert!(!client.is_connected().unwrap());
     SPENT_NS.set(1_000_000_000);
     assert_eq!(server.read(&mut [0; 16]).unwrap(), IoStatus::WouldBlock);
-    assert!(server.may_have_more() && !client.is_connected().unwrap(), "it is asked again in the next turn");
+    assert!(
+        server.may_have_more() && !client.is_connected().unwrap(),
+        "the handshake must be retried in the next iteration"
+    );
     reset_handshake_budget();
     while !client.is_connected().unwrap() {
         assert_eq!(server.read(&mut [0; 16]).unwrap(), IoStatus::WouldBlock);
@@ -166,10 +169,10 @@ fn arbitrary_text_before_pem_blocks_is_ignored() {
     std::fs::remove_dir_all(&dir).unwrap();
 }
 
-/// What a stranger may send first, and what somebody whom we know may send later.
+/// Covers invalid input both before and after the handshake.
 #[test]
 fn malformed_records_fail_the_connection() {
-    // Two messages in one record, of which the first is none.
+    // Two messages in one record, of which the first is invalid.
     let two: &[u8] = &[22, 3, 1, 0, 8, 1, 0, 0, 0, 1, 0, 0, 0];
     let endless = [22, 3, 1, 0, 1, 1].repeat(40_000);
     for bytes in [two, b"GET / HTTP/1.1\r\n\r\n", &[22, 3, 1, 255, 255, 0], &[21, 3, 3, 0, 2, 2, 40]] {
@@ -192,7 +195,8 @@ fn malformed_records_fail_the_connection() {
     );
 }
 
-/// How a connection takes bytes that its client never meant: they come over the client's own socket.
+/// Sends raw `bytes` on the client's socket, bypassing TLS, and returns the server's first read result other than
+/// `WouldBlock`.
 fn send_raw_and_read(mut server: Stream, bytes: &[u8]) -> io::Result<IoStatus> {
     let peer = CLIENT_SOCKET.take().expect("the client's socket");
     let mut at = 0;

@@ -1,9 +1,9 @@
-//! What the command line asks for.
+//! Selects the startup mode from the command line.
 //!
-//! *Duty:* the words that are no configuration (`--version`, `--help`, `--check-config`), and whether a sentinel is meant:
-//! by its name, or by `--sentinel`.
-//! *Does not know:* directives; the names of the tools, which the program itself looks for before it comes here.
-//! *Counterpart in C Redis:* the first part of `main`.
+//! Handles the options that are not configuration (`--version`, `--help`, `--check-config`), and detects sentinel mode
+//! from the program name or `--sentinel`. The names of the tools are dispatched before this module runs.
+//!
+//! Counterpart in C Redis: the first part of `main`.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;

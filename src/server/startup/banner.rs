@@ -1,8 +1,9 @@
-//! What a start says: the lines that people read and scripts wait for.
+//! The startup banner and warnings, plus `--test-memory` and `--check-system`.
 //!
-//! *Duty:* the markers of 7.0.15 in their order, advice about the kernel once and in one line each, and a plain
-//! refusal of what this release cannot do yet. *Counterpart in C Redis:* `redisAsciiArt`,
-//! `linuxMemoryWarnings`, `checkTcpBacklogSettings`.
+//! Logs the startup lines of Redis 7.0.15 in the same order, because scripts wait for them. Warns once, in one line,
+//! about each problematic kernel setting, and rejects features that are not implemented.
+//!
+//! Counterpart in C Redis: `redisAsciiArt`, `linuxMemoryWarnings`, `checkTcpBacklogSettings`.
 
 use super::{StartupConfig, files};
 use crate::config::parse::LoadedConfig;
@@ -12,14 +13,16 @@ use crate::server::version::{REDIS_VERSION, REDSTART_VERSION};
 use crate::sys::clock::Clock;
 use crate::sys::{kernel, log as server_log, memory_test};
 
-/// Refuses a configuration that promises what is not built: a server that silently did without would lose data.
+/// Adds an error for each `loadmodule` line. Modules are not implemented, and silently running without them would lose
+/// data.
 pub fn reject_modules(loaded: &mut LoadedConfig) {
-    let text = "loadmodule: modules are not part of this release yet. Remove the directive to start without.";
+    let text =
+        "loadmodule: modules are not supported in this release. Remove the directive to start without the module.";
     let errors = loaded.config.loadmodule.iter().map(|line| Finding::new(Severity::Error, &line.origin, text));
     loaded.findings.extend(errors);
 }
 
-/// A `maxmemory` below this leaves hardly any room beside the server itself.
+/// A `maxmemory` below this value leaves almost no room for data, and causes a warning.
 const SMALL_MAXMEMORY: u64 = 1 << 20;
 
 pub fn log_starting(config: &Config, source: &StartupConfig, clock: &Clock) {
@@ -30,7 +33,7 @@ pub fn log_starting(config: &Config, source: &StartupConfig, clock: &Clock) {
          {REDSTART_VERSION})",
         usize::BITS
     );
-    // Arguments and standard input are a configuration, too.
+    // Arguments and standard input also count as a configuration.
     match source.file.is_some() || !source.loaded.origins.is_empty() {
         true => log::info!("Configuration loaded"),
         false => log::warn!(
@@ -69,7 +72,7 @@ pub fn log_mode(srv: &Server) {
     if srv.config.save.is_empty() {
         log::info!("No save points: nothing is written to disk unless SAVE or BGSAVE is called.");
     } else {
-        log::info!("Snapshots go to {}/{}", srv.config.dir, srv.config.dbfilename);
+        log::info!("Snapshots are saved to {}/{}", srv.config.dir, srv.config.dbfilename);
     }
 }
 
@@ -89,7 +92,7 @@ fn logo(mode: &str, port: u16) -> String {
     )
 }
 
-/// Kernel settings that will hurt, one line each.
+/// Logs one warning for each kernel setting that is likely to cause problems.
 pub fn warn_about_kernel_settings(srv: &Server) {
     let config = &srv.config;
     let checks = kernel::kernel_checks();
@@ -102,7 +105,7 @@ pub fn warn_about_kernel_settings(srv: &Server) {
         );
     }
     if srv.sentinel.is_some() {
-        // The rest is about large data sets.
+        // The remaining checks only matter for large datasets.
         return;
     }
     if checks.overcommit_memory.is_some_and(|mode| mode != 1) {
@@ -133,19 +136,21 @@ pub fn log_ready(srv: &Server) {
     }
 }
 
-/// Rounds over the memory: each takes a second or two for a gigabyte.
+/// The number of memory test passes. Each takes one or two seconds per gigabyte.
 const ROUNDS: u32 = 50;
 
-/// `--test-memory`: the exit code.
+/// Runs `--test-memory` and returns the exit code.
 pub fn test_memory(megabytes: usize) -> i32 {
     let report_round = |round| println!("Round {round} of {ROUNDS} over {megabytes} MB");
     match memory_test::test_free_memory(megabytes.saturating_mul(1 << 20), ROUNDS, report_round) {
         None => {
-            eprintln!("This machine does not give {megabytes} MB.");
+            eprintln!("Unable to allocate {megabytes} MB.");
             1
         }
         Some(false) => {
-            println!("MEMORY ERROR: what was written is not what was read. Replace the memory of this machine.");
+            println!(
+                "MEMORY ERROR: the data read back differs from the data written. Replace the memory of this machine."
+            );
             1
         }
         Some(true) => {
@@ -157,7 +162,7 @@ pub fn test_memory(megabytes: usize) -> i32 {
     }
 }
 
-/// `--check-system`: whether the kernel is set as a server wants it; the exit code.
+/// Runs `--check-system`, which checks the kernel settings, and returns the exit code.
 pub fn check_system() -> i32 {
     let checks = kernel::kernel_checks();
     let results = [
@@ -167,18 +172,18 @@ pub fn check_system() -> i32 {
                 .clocksource
                 .as_deref()
                 .is_none_or(|source| ["tsc", "kvm-clock", "arch_sys_counter"].contains(&source)),
-            "the clock needs a system call: put 'tsc' into \
-             /sys/devices/system/clocksource/clocksource0/current_clocksource if the machine has it",
+            "reading the clock needs a system call: write 'tsc' to \
+             /sys/devices/system/clocksource/clocksource0/current_clocksource if it is available",
         ),
         (
             "overcommit",
             checks.overcommit_memory.is_none_or(|mode| mode == 1),
-            "a background save may fail when memory is short: sysctl vm.overcommit_memory=1",
+            "a background save may fail when memory is low: run sysctl vm.overcommit_memory=1",
         ),
         (
             "transparent huge pages",
             checks.transparent_hugepages.as_deref() != Some("always"),
-            "a background save copies more memory than it must: put 'madvise' into \
+            "a background save copies more memory than necessary: write 'madvise' to \
              /sys/kernel/mm/transparent_hugepage/enabled",
         ),
     ];

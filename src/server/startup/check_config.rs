@@ -1,8 +1,9 @@
-//! `--check-config`: whether a server would start with this file.
+//! `--check-config`, which reports whether a server would start with a given file.
 //!
-//! *Duty:* print all that is to be said about a configuration, correct it if asked, and try the start as far as nobody
-//! else notices. *Does not know:* what can go wrong in a start: [`super::prepare`] decides that for both.
-//! *Counterpart in C Redis:* none.
+//! Prints all findings, corrects the file if requested, and runs the startup steps that have no externally visible
+//! effects. Those steps are in `prepare`, which a real start also uses.
+//!
+//! Counterpart in C Redis: none.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -18,10 +19,10 @@ use crate::sys::files::replace_file;
 use crate::sys::kernel;
 use crate::sys::log::{self as server_log, LogOptions};
 
-/// For the case that the file goes while it is read.
+/// The permissions of the corrected file if the original has disappeared since it was read.
 const FIXED_MODE: u32 = 0o640;
 
-/// Prints all findings, writes the corrected file if asked; the exit code.
+/// Prints all findings, writes the corrected file if `repair` is set, and returns the exit code.
 pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) -> i32 {
     let file = &path.display().to_string();
     let text = match std::fs::read(path) {
@@ -45,14 +46,14 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
     } else {
         text
     };
-    // Resolved before `judged` changes the working directory.
+    // Resolved before `finish_and_validate` changes the working directory.
     let absolute_path = files::to_absolute(path);
     let mut loader = Loader::new(mode);
     parse::parse_lines(&text, file, &mut loader, &mut files::read_include);
     let source = files::finish_and_validate(loader, None, mode);
     let mut findings = source.loaded.findings.clone();
     if mode == Mode::Server {
-        // All of these are about a data set.
+        // These checks only apply to a server with a dataset.
         findings.extend(check::check(&source.loaded, &machine_facts()));
     }
     if !finding::is_fatal(&findings) {
@@ -67,9 +68,9 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
     bad as i32
 }
 
-/// What ends a start for which every line is good.
+/// Does a dry run of startup and returns the error that would abort it, if any.
 fn dry_run_error(argv: &[OsString], source: &StartupConfig, file: &str) -> Option<Finding> {
-    // What a start says on its way is part of the reason, and nothing else of it is to be seen.
+    // Discard the log output, but keep the warnings to include in the error.
     let silent = LogOptions { file: Some("/dev/null".into()), ..LogOptions::default() };
     let prepared = server_log::init(silent).map_err(|error| error.to_string()).and_then(|()| {
         server_log::capture_warnings();

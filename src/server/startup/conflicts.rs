@@ -1,9 +1,12 @@
-//! The part of `--check-config` that finds ports and files which running processes hold.
+//! The part of `--check-config` that finds ports and files held by running processes.
 //!
-//! *Duty:* report each conflict, unless the holder is the server that the checked file configures, because a restart
-//! releases what that server holds. *Does not know:* other reasons for a start to fail.
-//! *Invariants:* no file is created or changed, and no password is sent. A holder that cannot be identified causes a
-//! warning, never an error. *Counterpart in C Redis:* none.
+//! Reports each conflict, unless the holder is the server that the checked file configures, because a restart releases
+//! what that server holds.
+//!
+//! Invariants: no file is created or changed, and no password is sent. A holder that cannot be identified causes a
+//! warning, never an error.
+//!
+//! Counterpart in C Redis: none.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::SocketAddr;

@@ -1,7 +1,9 @@
-//! The files of a start: the configuration, the working folder, the locks.
+//! Files used at startup: the configuration, the working directory and the data file locks.
 //!
-//! *Duty:* read what `config::parse` asks for, say all that is wrong with it, and make sure that no other running
-//! instance writes the same files. *Counterpart in C Redis:* `loadServerConfig`.
+//! Reads the configuration sources for `config::parse`, reports all of their errors, and ensures that no other running
+//! instance writes the same data files.
+//!
+//! Counterpart in C Redis: `loadServerConfig`.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -24,7 +26,7 @@ use crate::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
 use crate::sys::files::{may_create, may_write};
 use crate::sys::process;
 
-/// Reads all sources of a configuration. The text of a refusal is what belongs on standard error.
+/// Reads all configuration sources. An error is the text to print to standard error.
 pub fn load(line: &CommandLine, mode: Mode) -> Result<StartupConfig, StartupError> {
     let mut loader = Loader::new(mode);
     let mut file = None;
@@ -51,8 +53,8 @@ pub fn load(line: &CommandLine, mode: Mode) -> Result<StartupConfig, StartupErro
     Ok(source)
 }
 
-/// What was read, with everything that is wrong with its lines. The working folder is that of the configuration from here
-/// on, as other names count from there.
+/// Finishes loading and runs the remaining checks. Also changes the working directory to `dir`, because other paths are
+/// relative to it.
 pub fn finish_and_validate(loader: Loader, file: Option<PathBuf>, mode: Mode) -> StartupConfig {
     let mut loaded = loader.finish();
     users::validate(&mut loaded, mode);
@@ -72,7 +74,8 @@ pub fn finish_and_validate(loader: Loader, file: Option<PathBuf>, mode: Mode) ->
     StartupConfig { loaded, file, mode }
 }
 
-/// A sentinel must keep what it knows and whom it voted for, and this is where.
+/// In sentinel mode, checks that there is a writable configuration file, where the sentinel persists its state and
+/// votes.
 pub fn check_sentinel_config_writable(source: &StartupConfig) -> Result<(), StartupError> {
     let Some(file) = source.file.as_deref().filter(|_| source.mode == Mode::Sentinel) else {
         return match source.mode {
@@ -85,8 +88,8 @@ pub fn check_sentinel_config_writable(source: &StartupConfig) -> Result<(), Star
     })
 }
 
-/// The absolute path of a file. A link stays one, since it may lead elsewhere by the time of a rewrite; but names like
-/// `/dev/stdin` mean what is open now.
+/// Returns the absolute path of a file. Symlinks are not resolved, because their target may change before a CONFIG
+/// REWRITE. Paths under `/dev` and `/proc`, such as `/dev/stdin`, are resolved because they refer to what is open now.
 pub fn to_absolute(name: &Path) -> Option<PathBuf> {
     if name.starts_with("/dev") || name.starts_with("/proc") {
         return fs::canonicalize(name).ok();
@@ -102,8 +105,8 @@ pub fn to_absolute(name: &Path) -> Option<PathBuf> {
     std::path::absolute(dir.join(rest)).ok()
 }
 
-/// The message for a main file that cannot be read. If there is none of the name, the nearest name that there is may be
-/// meant.
+/// Returns the error message for an unreadable configuration file. If the file does not exist, suggests the most
+/// similar name in its directory.
 pub fn unreadable_config_error(name: &str, error: &io::Error) -> StartupError {
     let path = Path::new(name);
     let dir = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -131,8 +134,8 @@ pub fn read_include(include: Include<'_>) -> Result<Vec<(String, Vec<u8>)>, Stri
     paths.into_iter().map(read).collect()
 }
 
-/// All files that match a pattern, in order of their names. A link that leads nowhere is one, and an error when it is
-/// read: what stands in it may be a password.
+/// Returns the files that match a glob pattern, sorted by name. Dangling symlinks are included so that reading them
+/// fails, because the missing file might set a password.
 fn expand(pattern: &Path) -> Vec<PathBuf> {
     let mut found = vec![PathBuf::new()];
     for part in pattern.components() {
@@ -158,8 +161,8 @@ fn expand(pattern: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Makes `dir` the working folder, and an absolute path. Where that cannot be told, because the folder was removed or its
-/// name is no UTF-8, it stays the folder where the process is.
+/// Changes the working directory to `dir` and makes `dir` absolute. If the directory was removed or its path is not
+/// UTF-8, `dir` becomes `.`.
 fn enter_dir(config: &mut Config) -> Result<(), StartupError> {
     if !config.dir.is_empty() {
         std::env::set_current_dir(&config.dir).map_err(|error| {
@@ -171,7 +174,7 @@ fn enter_dir(config: &mut Config) -> Result<(), StartupError> {
     Ok(())
 }
 
-/// Whether there can be a log.
+/// Checks that the log file, if any, is writable.
 fn check_log_writable(config: &Config) -> Result<(), StartupError> {
     match config.logfile.as_str() {
         "" => Ok(()),
@@ -179,7 +182,7 @@ fn check_log_writable(config: &Config) -> Result<(), StartupError> {
     }
 }
 
-/// Whether there is a place for the other files that a start makes: the Unix socket, the append only folder.
+/// Checks that the Unix socket and the AOF directory can be created.
 pub fn check_paths(config: &Config) -> Result<(), StartupError> {
     if !config.unixsocket.is_empty() {
         listener::try_socket(Path::new(&config.unixsocket))
@@ -202,7 +205,7 @@ pub fn check_paths(config: &Config) -> Result<(), StartupError> {
     })
 }
 
-/// Why there is no log.
+/// Returns the error message for a log file that cannot be opened.
 pub fn log_open_error(config: &Config, error: &io::Error) -> StartupError {
     format!(
         "Can't open the log file: {} (logfile '{}', as user {})",
@@ -228,10 +231,11 @@ pub fn lock_data_at_start(config: &Config, file: Option<&Path>) -> Result<Vec<Fi
     locked.map(|()| locks)
 }
 
-/// Locks every file that this instance would write, so that a second one cannot overwrite it. Of `held`, what is still
-/// needed stays, as do those of folders that are `in_use` still, and the rest goes when all that is new is had: a refusal
-/// leaves everything as it was. The locks are a help: where there can be none, a warning says so, and everything else is
-/// as it would be.
+/// Locks every data file that this instance writes, so that another instance cannot overwrite it.
+///
+/// Locks in `held` are kept if they are still needed or their directory is in `in_use`. The others are released only
+/// after all new locks are acquired, so a conflict leaves `held` unchanged. Locking is best effort: if a lock cannot be
+/// created, a warning is logged and the server continues.
 pub fn lock_data(
     config: &Config,
     file: Option<&Path>,
@@ -272,7 +276,8 @@ pub fn lock_data(
     }
     if let Some((data, error)) = failure {
         log::warn!(
-            "Can't lock {}: {} (as user {}). The server goes on; nothing keeps another one from writing the same files.",
+            "Can't lock {}: {} (as user {}). Continuing without the lock, so another server could overwrite \
+             these files.",
             data.display(),
             reason(&error),
             process::user_name()
@@ -286,7 +291,7 @@ pub fn lock_data(
     Ok(())
 }
 
-/// Folder, name and directive of each file that is this instance's alone, or shared with others that could do without.
+/// Returns the directory, file name, directive and lock mode of each data file to lock.
 pub fn files_to_lock(config: &Config) -> Vec<(PathBuf, &str, &'static str, LockMode)> {
     let dir = Path::new(&config.dir);
     let mut wanted = Vec::new();
@@ -295,14 +300,14 @@ pub fn files_to_lock(config: &Config) -> Vec<(PathBuf, &str, &'static str, LockM
         wanted.push((aof_dir, config.appendfilename.as_str(), "appendfilename", LockMode::Exclusive));
     }
     if config.file_lock && !config.save.is_empty() && !config.dbfilename.is_empty() {
-        // With an append only file the snapshot is not what the next start loads.
+        // With the AOF enabled, the next start does not load the RDB file, so it may be shared.
         let hold = if config.appendonly { LockMode::Shared } else { LockMode::Exclusive };
         wanted.push((dir.to_owned(), config.dbfilename.as_str(), "dbfilename", hold));
     }
     wanted
 }
 
-/// Another instance has a data file: names it, and what to change.
+/// Returns the error message for a data file locked by another instance, including what to change.
 pub fn lock_conflict_error(
     config: &Config,
     data: &Path,
@@ -319,7 +324,7 @@ pub fn lock_conflict_error(
     )
 }
 
-/// Whether standard output is a terminal, where a person looks.
+/// Returns true if standard output is a terminal.
 pub fn on_terminal() -> bool {
     std::io::stdout().is_terminal()
 }

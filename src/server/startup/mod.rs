@@ -1,8 +1,10 @@
-//! From `main` to the first turn of the loop.
+//! Server startup, from `main` to the first event loop iteration.
 //!
-//! *Duty:* the order of a start: arguments, configuration, limits, log, background, locks, sockets, data, "ready".
-//! Whatever fails says so in one line, on the log and (in the foreground or through the waiting parent of a daemon) on
-//! standard error, and ends in exit code 1. *Counterpart in C Redis:* `main`, `initServer`.
+//! Runs the steps in order: arguments, configuration, logging, daemonizing, limits, locks, sockets, data loading and
+//! the ready notification. A failure is reported in one line, in the log and on standard error (through the waiting
+//! parent when daemonizing), and the process exits with code 1.
+//!
+//! Counterpart in C Redis: `main`, `initServer`.
 
 mod arguments;
 mod banner;
@@ -34,7 +36,7 @@ pub use files::lock_data;
 pub use open::{build, open_tcp};
 pub use supervisor::notify_supervisor;
 
-/// Runs a server as the command line says; returns the exit code.
+/// Runs the server according to the command line and returns the exit code.
 pub fn main() -> i32 {
     let argv = title::init();
     crate::sys::process::remember_start_dir();
@@ -51,7 +53,7 @@ pub fn main() -> i32 {
     }
 }
 
-/// What a failed start leaves to say.
+/// The error message of a failed startup.
 type StartupError = String;
 
 fn serve(argv: &[OsString], line: CommandLine, mode: Mode) -> i32 {
@@ -65,14 +67,14 @@ fn serve(argv: &[OsString], line: CommandLine, mode: Mode) -> i32 {
             if let Some(daemon) = daemon.take()
                 && let Err(error) = daemon.ready()
             {
-                log::warn!("Letting go of the terminal failed: {}", reason(&error));
+                log::warn!("Failed to detach from the terminal: {}", reason(&error));
             }
             let code = srv.run();
             srv.release_for_exit();
             code
         }
         Err(reason) => {
-            // What led to it stands in the log alone, where somebody who starts a server may not look.
+            // Repeat the earlier warnings on standard error, because the user may not look at the log.
             let mut messages = server_log::take_captured_warnings();
             log::warn!("{reason}");
             messages.push(reason);
@@ -85,14 +87,14 @@ fn serve(argv: &[OsString], line: CommandLine, mode: Mode) -> i32 {
     }
 }
 
-/// Says why there is no server; the exit code.
+/// Prints a startup error to standard error and returns the exit code.
 fn fail(text: &str) -> i32 {
-    // Whether somebody reads it or not.
+    // Ignore write errors, since standard error may be closed.
     let _ = writeln!(std::io::stderr(), "{text}");
     1
 }
 
-/// A configuration, and where it came from.
+/// A loaded configuration and the file that it came from.
 pub struct StartupConfig {
     pub loaded: LoadedConfig,
     /// The absolute path of the main file.
@@ -100,8 +102,8 @@ pub struct StartupConfig {
     pub mode: Mode,
 }
 
-/// The part of a start that nobody else notices: `--check-config` ends with it, and a server goes on from there.
-/// `aside` is what a server does on the way that others do notice.
+/// Runs the startup steps that have no externally visible effects, shared by `--check-config` and a real start.
+/// `setup_process` runs first and performs the visible steps of a real start.
 fn prepare(
     argv: &[OsString],
     source: &StartupConfig,
@@ -140,7 +142,7 @@ fn start(argv: &[OsString], source: &StartupConfig, daemon: &mut Option<Daemon>)
     }
     match listen_and_load(&mut srv, background, daemon) {
         Ok(()) => {
-            // Of one that ended before there was a handler no signal tells.
+            // Reap inherited children that exited before the SIGCHLD handler was installed.
             fork::reap_unknown_children(|pid| srv.is_child(pid));
             Ok(srv)
         }
@@ -154,16 +156,16 @@ fn start(argv: &[OsString], source: &StartupConfig, daemon: &mut Option<Daemon>)
 
 fn daemonize(config: &Config) -> Result<Daemon, StartupError> {
     let log_file = (!config.logfile.is_empty()).then(|| PathBuf::from(&config.logfile));
-    daemon::daemonize(log_file.as_deref()).map_err(|error| format!("Can't go to the background: {}", reason(&error)))
+    daemon::daemonize(log_file.as_deref()).map_err(|error| format!("Can't daemonize: {}", reason(&error)))
 }
 
-/// The process becomes that of a server: signals, crash report, limits.
+/// Sets up the process: signal handlers, the crash reporter and resource limits.
 fn init_process(config: &mut Config, source: &StartupConfig) -> Result<Clock, StartupError> {
     signals::install().map_err(|error| format!("Can't install signal handlers: {}", reason(&error)))?;
     crash::install(crate::server::version::REDIS_VERSION, config.crash_log_enabled);
     crash::set_exit_on_panic(config.use_exit_on_panic);
     let clock = Clock::new();
-    // As the reference: before it knows what it is. Only a sentinel does from the beginning.
+    // Like Redis 7.0, log with the child role until the role is known. A sentinel knows its role from the start.
     let is_sentinel = source.mode == Mode::Sentinel;
     server_log::set_role(if is_sentinel { server_log::Role::Sentinel } else { server_log::Role::Child });
     banner::log_starting(config, source, &clock);
@@ -175,13 +177,13 @@ fn init_process(config: &mut Config, source: &StartupConfig) -> Result<Clock, St
     }
     limit_clients(config)?;
     if config.disable_thp {
-        // Kernels without the switch have nothing to switch off.
+        // This fails only on kernels without the option, where there is nothing to disable.
         let _ = kernel::disable_transparent_hugepages();
     }
     Ok(clock)
 }
 
-/// Others can find the server from here on, and it loads its data.
+/// Starts listening, writes the pid file and loads the dataset.
 fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemon>) -> Result<(), StartupError> {
     srv.listen_all()?;
     open::set_pidfile_and_title(srv, background);
@@ -198,7 +200,7 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
     srv.replication.expect_role(srv.config.replicaof.is_some());
     srv.load_at_start()?;
     if srv.event_loop.exit.is_some() {
-        // It was told to end in the middle of loading.
+        // A shutdown was requested during loading.
         return Ok(());
     }
     srv.cluster_loaded()?;
@@ -214,7 +216,7 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
     Ok(())
 }
 
-/// The same for a sentinel, which has no data to load.
+/// Finishes startup for a sentinel, which has no dataset to load.
 fn start_sentinel(srv: &mut Server) -> Result<(), StartupError> {
     srv.start_sentinel()?;
     set_cpu_affinity(&srv.config);
@@ -223,7 +225,8 @@ fn start_sentinel(srv: &mut Server) -> Result<(), StartupError> {
     Ok(())
 }
 
-/// Last: what was started before, the background thread, has a list of its own.
+/// Applies `server_cpulist` to the main thread. This runs last, so that the background thread, which has its own CPU
+/// list, does not inherit it.
 fn set_cpu_affinity(config: &Config) {
     if let Err(error) = affinity::bind_thread(&config.server_cpulist) {
         log::warn!("{}", affinity::failure_message("server_cpulist", &config.server_cpulist, &error));
@@ -244,7 +247,7 @@ pub fn open_log(config: &Config) -> Result<(), StartupError> {
     server_log::init(options).map_err(|error| files::log_open_error(config, &error))
 }
 
-/// The log's level for a configured one.
+/// Converts a configured `loglevel` to the logger's level.
 pub fn log_level(level: crate::config::LogLevel) -> server_log::Level {
     use crate::config::LogLevel;
     match level {
@@ -256,10 +259,10 @@ pub fn log_level(level: crate::config::LogLevel) -> server_log::Level {
     }
 }
 
-/// Descriptors that the server needs beside its clients: files, pipes, listeners.
+/// The number of descriptors reserved for files, pipes and listeners, in addition to the clients.
 pub const RESERVED_FDS: u64 = 32;
 
-/// Raises the limit of open files to what `maxclients` needs, or lowers `maxclients` to what there is.
+/// Raises the open file limit to what `maxclients` needs, or lowers `maxclients` to fit the limit.
 fn limit_clients(config: &mut Config) -> Result<(), StartupError> {
     let wanted = config.maxclients as u64 + RESERVED_FDS;
     let Ok(limit) = process::adjust_nofile_limit(wanted) else {

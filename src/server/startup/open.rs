@@ -1,7 +1,6 @@
-//! Building the server: its state, its sockets, its name in the process list.
+//! Server construction: state, listening sockets, pid file and process title.
 //!
-//! *Duty:* put the tree of subsystems together, listen where the configuration says, write the pidfile and the
-//! process title. *Counterpart in C Redis:* `initServer`, `listenToPort`, `redisSetProcTitle`, `createPidFile`.
+//! Counterpart in C Redis: `initServer`, `listenToPort`, `redisSetProcTitle`, `createPidFile`.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
@@ -30,7 +29,7 @@ use crate::sys::process::PidFile;
 use crate::sys::{affinity, alloc, crash, process, signals, title};
 use crate::tracking::{Keys, Tracking};
 
-/// Where the pid is written when a daemon names no file.
+/// The pid file of a daemon that has no `pidfile` configured.
 const DEFAULT_PIDFILE: &str = "/var/run/redis.pid";
 
 pub fn build(
@@ -41,7 +40,7 @@ pub fn build(
     mode: Mode,
 ) -> Result<Box<Server>, StartupError> {
     alloc::claim_main_thread();
-    // Random by the kernel's doing, as a client must not be able to guess it; no file is needed for that.
+    // Clients must not be able to guess the seed. `RandomState` gets kernel randomness without opening a file.
     let mut rng = Rng::new(RandomState::new().hash_one(std::process::id()));
     let mut net = reactor()?;
     if let Some(fd) = signals::wake_fd() {
@@ -106,12 +105,12 @@ pub fn build(
 fn reactor() -> Result<Reactor, String> {
     let mut net = Reactor::new().map_err(|e| format!("Can't create the event loop: {}", reason(&e)))?;
     if let Err(error) = net.add_timer() {
-        log::debug!("The event loop has no timer, and sets a limit to each wait: {}", reason(&error));
+        log::debug!("Can't create the event loop timer; using poll timeouts instead: {}", reason(&error));
     }
     Ok(net)
 }
 
-/// An empty one.
+/// Creates an empty keyspace.
 fn keyspace(config: &Config, clock: &Clock, seed: u64) -> Keyspace {
     let mut ks = Keyspace::new(config.databases as usize, seed);
     ks.access.tick(clock.steady());
@@ -121,7 +120,7 @@ fn keyspace(config: &Config, clock: &Clock, seed: u64) -> Keyspace {
     ks
 }
 
-/// Says which `rename-command` lines no server can follow.
+/// Adds an error finding for each invalid `rename-command` line.
 pub fn validate_renames(loaded: &mut LoadedConfig, mode: Mode) {
     if loaded.config.rename_command.is_empty() {
         return;
@@ -134,7 +133,7 @@ pub fn validate_renames(loaded: &mut LoadedConfig, mode: Mode) {
     }
 }
 
-/// Does what a `rename-command` line says.
+/// Applies one `rename-command` line to `registry`.
 fn rename(line: &RawDirective, registry: &mut Registry) -> Result<(), StartupError> {
     let [old, new] = line.words.as_slice() else { return Ok(()) };
     if registry.command(old).is_none() {
@@ -189,13 +188,13 @@ impl Server {
         drop(clients);
     }
 
-    /// Watches one more listening socket.
+    /// Registers a listening socket with the event loop.
     pub fn add_listener(&mut self, mut listener: Listener) -> Result<(), StartupError> {
         let mark = self.config.socket_mark_id;
         if mark != 0
             && let Err(error) = listener.mark(mark)
         {
-            log::warn!("socket-mark-id {mark}: the kernel refuses: {}", reason(&error));
+            log::warn!("Failed to set socket-mark-id {mark} on a listening socket: {}", reason(&error));
         }
         let index = self.event_loop.listeners.len() as u32;
         let token = self.net.add(&mut listener, Route::Listener(index));
@@ -205,7 +204,7 @@ impl Server {
     }
 }
 
-/// A server whom nobody can reach does not start.
+/// Returns an error if the configuration has no port or Unix socket to listen on.
 pub fn check_has_endpoint(config: &Config) -> Result<(), StartupError> {
     let has_port = config.main_port() != 0 && !config.bind.is_empty();
     if !has_port && config.unixsocket.is_empty() {
@@ -214,16 +213,16 @@ pub fn check_has_endpoint(config: &Config) -> Result<(), StartupError> {
     Ok(())
 }
 
-/// Why there is no Unix socket, and what to change.
+/// Returns the error message for a Unix socket that cannot be opened, with a hint if the path is in use.
 pub fn unix_socket_error(path: &str, error: &io::Error) -> StartupError {
     let hint = match error.kind() {
-        ErrorKind::AddrInUse => "; a running server has it, or it is no socket: change 'unixsocket'",
+        ErrorKind::AddrInUse => "; the path is used by a running server or is not a socket: change 'unixsocket'",
         _ => "",
     };
     format!("Failed opening Unix socket: bind: {} ({path}{hint})", reason(error))
 }
 
-/// The listening sockets of `bind`, `port` and `tls-port`.
+/// Opens the listening sockets for `port` and `tls-port` on every `bind` address.
 pub fn open_tcp(config: &Config) -> Result<Vec<Listener>, StartupError> {
     let open = |port| open_on_each_address(config, port, |address| Listener::tcp(address, config.tcp_backlog));
     let mut listeners = open(config.port)?;
@@ -231,7 +230,7 @@ pub fn open_tcp(config: &Config) -> Result<Vec<Listener>, StartupError> {
     Ok(listeners)
 }
 
-/// Has `open` make a socket for this port at each address of `bind`.
+/// Calls `open` for `port` on each `bind` address and returns the results.
 pub fn open_on_each_address<T>(
     config: &Config,
     port: u16,
@@ -243,7 +242,7 @@ pub fn open_on_each_address<T>(
     }
     let mut sockets = Vec::new();
     for word in &config.bind {
-        // A leading dash: go on without it where this machine has no such address.
+        // A leading dash makes the address optional: it is skipped if this machine does not have it.
         let (optional, name) = match word.strip_prefix('-') {
             Some(name) => (true, name),
             None => (false, word.as_str()),
@@ -261,8 +260,8 @@ pub fn open_on_each_address<T>(
     Ok(sockets.into_iter().map(|(_, socket)| socket).collect())
 }
 
-/// A name may have several addresses, `localhost` one of each family. That this machine lacks one of them is an error
-/// only if it lacks them all.
+/// Opens a socket on each address that `name` resolves to (`localhost` has one per family). Unavailable addresses are
+/// an error only if none is available.
 fn open_name<T>(
     name: &str,
     port: u16,
@@ -289,13 +288,13 @@ fn open_name<T>(
     missing.filter(|_| !served).map_or(Ok(()), Err)
 }
 
-/// This machine does without IPv6, or without IPv4.
+/// Returns true if `error` means that this machine does not support the address family.
 fn is_family_unsupported(error: &io::Error) -> bool {
     let missing = [libc::EAFNOSUPPORT, libc::EPFNOSUPPORT, libc::EPROTONOSUPPORT, libc::ESOCKTNOSUPPORT];
     error.raw_os_error().is_some_and(|errno| missing.contains(&errno) || errno == libc::ENOPROTOOPT)
 }
 
-/// The pidfile and the title: what the process shows of itself.
+/// Writes the pid file and sets the process title.
 pub fn set_pidfile_and_title(srv: &mut Server, background: bool) {
     if let Some(path) = pidfile(&srv.config, background) {
         match PidFile::write(Path::new(&path)) {
@@ -304,7 +303,7 @@ pub fn set_pidfile_and_title(srv: &mut Server, background: bool) {
                 srv.identity.pidfile = Some(file);
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => warn_of_shared_pidfile(&path),
-            // As in the reference, a pid that cannot be written is no reason not to serve.
+            // As in Redis 7.0, failing to write the pid file is not fatal.
             Err(error) => log::warn!("Failed to write PID file {path}: {}", reason(&error)),
         }
     }
@@ -313,16 +312,17 @@ pub fn set_pidfile_and_title(srv: &mut Server, background: bool) {
     }
 }
 
-/// The file stays as it is, because scripts find the other server by it.
+/// Warns that another server holds the pid file. The file is left unchanged, because scripts use it to find that
+/// server.
 fn warn_of_shared_pidfile(path: &str) {
     let holder = process::read_pid_file(Path::new(path)).map_or_else(String::new, |pid| format!(" (process {pid})"));
     log::warn!(
-        "The PID file {path} belongs to another running server{holder}, and this one writes none. Give each server a \
-         'pidfile' of its own."
+        "The PID file {path} belongs to another running server{holder}, so this server does not write one. \
+         Give each server its own 'pidfile'."
     );
 }
 
-/// The pidfile of this configuration, if it has one.
+/// Returns the path of the pid file, if one is to be written.
 fn pidfile(config: &Config, background: bool) -> Option<String> {
     match config.pidfile.as_str() {
         "" if background => Some(DEFAULT_PIDFILE.to_owned()),
@@ -332,7 +332,7 @@ fn pidfile(config: &Config, background: bool) -> Option<String> {
 }
 
 impl Server {
-    /// The title that `proc-title-template` asks for.
+    /// Returns the process title, expanded from `proc-title-template`.
     pub fn process_title(&self) -> String {
         let address = match self.config.bind.first().map(|a| a.trim_start_matches('-')) {
             _ if self.config.main_port() == 0 => String::new(),

@@ -1,20 +1,22 @@
-//! What a service manager is told.
+//! Notifications to the service manager (systemd or upstart).
 //!
-//! *Duty:* find out by `supervised` whether one waits for word from this process, and tell it. *Does not know:* how a
-//! message travels. *Counterpart in C Redis:* `redisIsSupervised`, `redisCommunicateSystemd`.
+//! Uses the `supervised` directive and the environment to detect a service manager, and reports the server's state to
+//! it.
+//!
+//! Counterpart in C Redis: `redisIsSupervised`, `redisCommunicateSystemd`.
 
 use crate::base::errors::reason;
 use crate::config::{Config, Supervised};
 use crate::sys::notify;
 
-/// Whether a service manager waits for word from us; then this process does not go to the background. One that the
-/// configuration names and that has not started this process is none.
+/// Sets up supervision and returns true if a service manager supervises this process, which must then not daemonize.
+/// Returns false if the configured manager did not start this process.
 pub fn init_supervision(config: &Config) -> bool {
     let (by_systemd, by_upstart) = (notify::is_supervised_systemd(), notify::is_supervised_upstart());
     match config.supervised {
         Supervised::No => false,
         Supervised::Upstart | Supervised::Auto if by_upstart => {
-            // Upstart wants to see the process stop itself; whether it did is upstart's affair.
+            // Upstart expects the process to stop itself, and handles a failure to do so.
             let _ = notify::upstart_ready();
             true
         }
@@ -29,13 +31,13 @@ pub fn init_supervision(config: &Config) -> bool {
 }
 
 fn warn_not_supervised(manager: &str, variable: &str) -> bool {
-    log::warn!("{manager} supervision requested, but {variable} not found: {manager} has not started this process.");
+    log::warn!("{manager} supervision requested, but {variable} not found: {manager} did not start this process.");
     false
 }
 
-/// Sends a state such as `READY=1` or `STATUS=...` to systemd, if that has started this process.
+/// Sends a state such as `READY=1` or `STATUS=...` to systemd, if it supervises this process.
 pub fn notify_supervisor(state: &str) {
     if let Err(error) = notify::send_state(state) {
-        log::warn!("Telling the service manager failed: {}", reason(&error));
+        log::warn!("Failed to notify the service manager: {}", reason(&error));
     }
 }

@@ -1,8 +1,9 @@
-//! `user` lines of a configuration, judged with everything else that is wrong with it.
+//! Validation of the `user` lines of a configuration, so that their errors are reported with all others.
 //!
-//! *Duty:* findings about rules that no user can have, and about users whom one file declares twice. *Does not know:* whether
-//! the commands that a rule names exist: 7.0.15 asks that later in the start, and so does `access/files.rs`.
-//! *Counterpart in C Redis:* `ACLAppendUserForLoading`.
+//! Finds invalid ACL rules and users declared twice in one file. As in Redis 7.0.15, unknown command names are detected
+//! later in startup, when the users are loaded.
+//!
+//! Counterpart in C Redis: `ACLAppendUserForLoading`.
 
 use crate::acl::user::merge_selectors;
 use crate::acl::{Commands, RuleContext, RuleError, User};
@@ -21,7 +22,8 @@ pub fn validate(loaded: &mut LoadedConfig, mode: Mode) {
     let grammar = RuleContext { commands: &commands, all_channels };
     for (index, line) in config.user.iter().enumerate() {
         let (name, rules) = (&line.words[0], &line.words[1..]);
-        // Of two files the later one counts, as with every directive: a rewrite leaves included ones as they are.
+        // A later file may redeclare a user, as with any directive. CONFIG REWRITE relies on this, because it does not
+        // modify included files.
         let is_same_user =
             |earlier: &RawDirective| earlier.words[0] == *name && earlier.origin.source == line.origin.source;
         let is_duplicate = config.user[..index].iter().any(is_same_user);
