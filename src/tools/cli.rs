@@ -1,8 +1,10 @@
-//! redis-cli: commands for a server, from the arguments, a pipe or a person; and what else a client can find out.
+//! redis-cli, the command-line client.
 //!
-//! *Duty:* arguments → the mode that they ask for, and its exit code. *Does not know:* how any mode works: each has a file
-//! in `cli/`. *Invariants:* the server and Lua are not linked in; a password appears in no message.
-//! *Counterpart in C Redis:* `redis-cli.c`, whose texts and exit codes these are.
+//! Parses the arguments, runs the selected mode and returns its exit code. The modes are implemented in `cli/`.
+//!
+//! Invariants: the server and Lua are not linked in, and no message contains a password.
+//!
+//! Counterpart in C Redis: `redis-cli.c`, whose messages and exit codes are reproduced.
 
 mod client;
 mod cluster;
@@ -48,7 +50,7 @@ use stdio::eprint_line;
 use crate::base::errors::reason;
 use crate::base::text_file;
 
-/// An end before the end: the text is for standard error.
+/// A fatal error. The program prints `text` to standard error, unless it is empty, and exits with code 1.
 pub struct CliError {
     text: String,
 }
@@ -60,7 +62,7 @@ impl CliError {
 }
 
 impl From<io::Error> for CliError {
-    /// Standard output takes no more. A reader that has gone away wants no explanation.
+    /// Converts a failed write to standard output. A broken pipe exits without a message.
     fn from(error: io::Error) -> CliError {
         CliError::new(match error.kind() {
             ErrorKind::BrokenPipe => String::new(),
@@ -75,10 +77,10 @@ impl From<ConnectionError> for CliError {
     }
 }
 
-/// Runs the program; returns its exit code.
+/// Runs redis-cli and returns its exit code.
 pub fn main(argv: &[OsString], version: &str) -> i32 {
     let argv: Vec<Vec<u8>> = argv.iter().skip(1).map(|arg| arg.clone().into_vec()).collect();
-    // FAKETTY makes a pipe a terminal, for tests.
+    // For tests, FAKETTY makes a pipe count as a terminal.
     let terminal = io::stdout().is_terminal() || env::var_os("FAKETTY").is_some();
     let password = env_var("AUTH").map(OsStringExt::into_vec);
     let mut options = Options::new(terminal, password);
@@ -98,12 +100,13 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
     })
 }
 
-/// `REDISCLI_…`, also as Valkey spells it.
+/// Returns the environment variable `REDISCLI_<name>`, or else `VALKEYCLI_<name>`.
 fn env_var(name: &str) -> Option<OsString> {
     ["REDISCLI_", "VALKEYCLI_"].iter().find_map(|program| env::var_os([program, name].concat()))
 }
 
-/// The file that a variable names, or the usual one at home. An empty variable means none.
+/// Returns the path in the environment variable `name`, or `default_name` in the home directory. An empty variable
+/// disables the file.
 fn dotfile_path(name: &str, default_name: &str) -> Option<PathBuf> {
     match env_var(name) {
         Some(path) => Some(PathBuf::from(path)).filter(|path| !path.as_os_str().is_empty()),
@@ -154,7 +157,7 @@ fn run(mut options: Options) -> Result<i32, CliError> {
     }
 }
 
-/// The command of the arguments.
+/// Runs the command given in the arguments.
 fn run_command(options: &Options) -> Result<i32, CliError> {
     let mut args = options.args.clone();
     if options.quoted_input {
@@ -169,7 +172,7 @@ fn run_command(options: &Options) -> Result<i32, CliError> {
     Ok(i32::from(!is_done))
 }
 
-/// `-x` and `-X`: standard input as an argument.
+/// Implements `-x` and `-X`, which use standard input as an argument.
 fn apply_stdin_arg(options: &Options, args: &mut Vec<Vec<u8>>) -> Result<(), CliError> {
     if options.last_from_stdin {
         args.push(read_stdin()?);
@@ -180,7 +183,7 @@ fn apply_stdin_arg(options: &Options, args: &mut Vec<Vec<u8>>) -> Result<(), Cli
     Ok(())
 }
 
-/// EVAL of a script from a file; a comma alone stands between the keys and the other arguments.
+/// Builds the EVAL command for a script file. A lone comma separates the keys from the other arguments.
 fn eval_command(options: &Options, file: &[u8]) -> Result<Vec<Vec<u8>>, CliError> {
     let script = fs::read(OsStr::from_bytes(file)).map_err(|error| {
         CliError::new(format!("Can't open file '{}': {}", String::from_utf8_lossy(file), reason(&error)))
@@ -204,7 +207,7 @@ fn utf8_text<'a>(text: &'a [u8], name: &str) -> Result<&'a [u8], CliError> {
     Ok(text_file::strip_bom(text))
 }
 
-/// A connection for a mode that cannot do without.
+/// Opens a connection, for modes that cannot run without one.
 fn connect(options: &Options) -> Result<Client, CliError> {
     let mut client = Client::new(options.server.clone(), options.protocol);
     client.open().map_err(CliError::new)?;
@@ -219,7 +222,7 @@ fn read_stdin() -> Result<Vec<u8>, CliError> {
     Ok(bytes)
 }
 
-/// A password from standard input, which a terminal does not show.
+/// Reads a password from standard input, with echo disabled on a terminal.
 fn ask_password(question: &str) -> Result<Vec<u8>, CliError> {
     let (input, mut line) = (io::stdin(), String::new());
     let hidden = terminal::disable_echo(&input);

@@ -1,9 +1,11 @@
-//! How a program reaches a server: where it is, who logs in, and a conversation of single questions.
+//! Connection options and a blocking connection, shared by the client tools.
 //!
-//! *Duty:* the options that all programs which connect have in common (`-h -p -s -a --user -u -3`, the variable
-//! REDISCLI_AUTH), the URI that may stand for them, and a connection that waits for each reply. For programs with a
-//! loop of their own: a connection that is only begun ([`Door::begin`]). *Does not know:* what is asked.
-//! *Invariant:* a password appears in no message. *Counterpart in C Redis:* `cli_common.c`, hiredis.
+//! Parses the common options (`-h -p -s -a --user -u -3` and REDISCLI_AUTH) and the equivalent URI. `Session` is a
+//! blocking connection. Tools with their own event loop use `ResolvedAddr::start_connect` instead.
+//!
+//! Invariants: no message contains a password.
+//!
+//! Counterpart in C Redis: `cli_common.c`, hiredis.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -26,7 +28,7 @@ use crate::resp::reader::{self, Element};
 use crate::sys::socket;
 use crate::tools::tls::{self, TlsStream};
 
-/// Where a server listens.
+/// A server's host and port, or its Unix socket path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Endpoint {
     Tcp { host: String, port: u16 },
@@ -43,10 +45,10 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// The address at which a server has answered: nothing is left to look up.
+/// The resolved address of a server that has accepted a connection. Reconnecting needs no DNS lookup.
 #[derive(Clone, Debug)]
 pub enum ResolvedAddr {
-    /// `multipath`: as [`ConnectOptions`] has it.
+    /// A TCP address. `multipath` selects Multipath TCP.
     Tcp {
         address: SocketAddr,
         multipath: bool,
@@ -55,7 +57,7 @@ pub enum ResolvedAddr {
 }
 
 impl ResolvedAddr {
-    /// Begins a connection without waiting for it.
+    /// Starts a non-blocking connection.
     pub fn start_connect(&self) -> io::Result<Stream> {
         match self {
             ResolvedAddr::Tcp { address, multipath } => {
@@ -68,7 +70,8 @@ impl ResolvedAddr {
                     Some(connector) => stream.connect_tls(connector),
                 }
             }
-            // It is there at once, unless the listener's queue is full; then nobody would tell when it has room.
+            // Connect in blocking mode. This is immediate unless the backlog is full, and in that case no event would
+            // signal free space.
             ResolvedAddr::Unix(path) => UnixStream::connect(path).and_then(|stream| {
                 stream.set_nonblocking(true)?;
                 Ok(mio::net::UnixStream::from_std(stream).into())
@@ -76,7 +79,7 @@ impl ResolvedAddr {
         }
     }
 
-    /// Where a further connection finds it.
+    /// Returns the address as an `Endpoint`, for opening another connection.
     pub fn endpoint(&self) -> Endpoint {
         match self {
             ResolvedAddr::Tcp { address, .. } => Endpoint::Tcp { host: address.ip().to_string(), port: address.port() },
@@ -92,7 +95,7 @@ impl ResolvedAddr {
     }
 }
 
-/// Who a connection belongs to, and how it speaks.
+/// The credentials, protocol version and database of a connection.
 #[derive(Clone, Default)]
 pub struct Login {
     pub user: Option<Vec<u8>>,
@@ -102,13 +105,14 @@ pub struct Login {
 }
 
 impl Login {
-    /// AUTH, if there is a password.
+    /// Returns the AUTH command, if there is a password.
     pub fn auth(&self) -> Option<Vec<&[u8]>> {
         let password = self.password.as_deref()?;
         Some([Some(b"AUTH".as_slice()), self.user.as_deref(), Some(password)].into_iter().flatten().collect())
     }
 
-    /// What a connection says first, as bytes, and how many replies that has.
+    /// Returns the encoded AUTH, HELLO and SELECT commands that a new connection needs, and the number of replies to
+    /// expect.
     pub fn handshake(&self) -> (Vec<u8>, u32) {
         let (mut bytes, mut replies) = (Vec::new(), 0);
         let mut append = |args: &[&[u8]]| {
@@ -128,19 +132,19 @@ impl Login {
     }
 }
 
-/// How a connection is made.
+/// Options for establishing a TCP connection.
 #[derive(Clone, Copy, Default)]
 pub struct ConnectOptions {
-    /// So long each address may take to answer. `None`: as long as the system waits.
+    /// The connect timeout for each address. `None` uses the system default.
     pub timeout: Option<Duration>,
-    /// Which addresses of a name are tried first: those of IPv6, or the others. `None`: as the system has them.
+    /// Whether to try IPv6 or IPv4 addresses first. `None` keeps the resolver's order.
     pub v6_first: Option<bool>,
-    /// By several paths at once, where the server knows that too (Multipath TCP).
+    /// Whether to use Multipath TCP, if the server supports it.
     pub multipath: bool,
 }
 
 impl ConnectOptions {
-    /// Tries one address after the other.
+    /// Tries each resolved address in order.
     fn connect(self, host_port: (&str, u16)) -> io::Result<TcpStream> {
         let mut outcome = Err(ErrorKind::AddrNotAvailable.into());
         for address in self.addresses(host_port)? {
@@ -154,7 +158,7 @@ impl ConnectOptions {
             }
         }
         let stream = outcome?;
-        // With TLS the connection is there only when the server has answered.
+        // Apply the timeout to the TLS handshake as well.
         stream.set_read_timeout(self.timeout).and(stream.set_write_timeout(self.timeout))?;
         Ok(stream)
     }
@@ -168,7 +172,7 @@ impl ConnectOptions {
     }
 }
 
-/// What the options say.
+/// The server to connect to and how, as given by the command-line options.
 #[derive(Clone)]
 pub struct Server {
     pub host: String,
@@ -181,7 +185,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// The server of this machine at the usual port; `password` is that of the environment (REDISCLI_AUTH).
+    /// Returns the default options, for 127.0.0.1:6379. `password` comes from the environment (REDISCLI_AUTH).
     pub fn new(password: Option<Vec<u8>>) -> Server {
         let login = Login { password, ..Login::default() };
         let (host, tls, connect_options) = ("127.0.0.1".to_owned(), tls::Options::default(), ConnectOptions::default());
@@ -195,7 +199,7 @@ impl Server {
         }
     }
 
-    /// What the options exclude: whoever takes options in asks when all are known.
+    /// Checks for conflicting options. Call this after all options are parsed.
     pub fn check(&self) -> Result<(), String> {
         match self.connect_options.multipath && self.socket.is_some() {
             true => Err("Options --mptcp is only supported by TCP.".to_owned()),
@@ -203,7 +207,7 @@ impl Server {
         }
     }
 
-    /// Takes an option that has a value. `None`: it is not one of these.
+    /// Applies a connection option that has a value. Returns `None` if `name` is not such an option.
     pub fn option(&mut self, name: &str, value: &[u8]) -> Option<Result<(), String>> {
         let text = || String::from_utf8_lossy(value).into_owned();
         match name {
@@ -219,8 +223,8 @@ impl Server {
         Some(Ok(()))
     }
 
-    /// `redis://[user[:password]@][host[:port]][/database]`; what it leaves out stays as it is. What other clients read behind
-    /// a question mark means nothing here.
+    /// Applies a URI of the form `redis://[user[:password]@][host[:port]][/database]`. Omitted parts keep their values,
+    /// and a query string is ignored.
     fn apply_uri(&mut self, apply_uri: &[u8]) -> Result<(), String> {
         let begins =
             |scheme: &[u8]| apply_uri.get(..scheme.len()).is_some_and(|head| head.eq_ignore_ascii_case(scheme));
@@ -237,7 +241,7 @@ impl Server {
             Some(at) => {
                 let mut parts = server[..at].splitn(2, |b| *b == b':');
                 let (first, second) = (parts.next().unwrap_or_default(), parts.next());
-                // A name alone is the password, and nobody's name is empty.
+                // User info without a colon is the password. An empty user name means no user.
                 let user = second.map(|_| first).filter(|user| !user.is_empty());
                 self.login.user = user.map(percent_decode).transpose()?;
                 self.login.password = Some(percent_decode(second.unwrap_or(first))?);
@@ -247,7 +251,7 @@ impl Server {
         };
         let plain = |part: &'_ [u8]| part.iter().position(|b| matches!(b, b'?' | b'#' | b'/')).unwrap_or(part.len());
         let (address, database) = (&address[..plain(address)], &database[..plain(database)]);
-        // The colons of an IPv6 address stand in brackets.
+        // The colons of an IPv6 address are inside brackets.
         let colon = address.iter().rposition(|b| *b == b':').filter(|colon| !address[*colon..].contains(&b']'));
         if let Some(colon) = colon {
             self.port = port_of(&address[colon + 1..])?;
@@ -269,7 +273,7 @@ fn port_of(text: &[u8]) -> Result<u16, String> {
     port.ok_or_else(|| "Invalid server port.".to_owned())
 }
 
-/// `%41` is `A`.
+/// Decodes percent escapes, such as `%41` for `A`.
 fn percent_decode(text: &[u8]) -> Result<Vec<u8>, String> {
     let (mut bytes, mut rest) = (Vec::new(), text);
     while let [first, tail @ ..] = rest {
@@ -289,24 +293,24 @@ fn percent_decode(text: &[u8]) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// A connection that waits for each reply.
+/// A blocking connection to a server.
 pub struct Session {
     stream: BufReader<Socket>,
     resolved_addr: ResolvedAddr,
 }
 
-/// More than any reply to a question about the server itself.
+/// A size limit well above that of any reply to an administrative command.
 const MAX_REPLY_LEN: usize = 64 << 20;
 
 impl Session {
-    /// By the way that somebody has asked for; waits for ever.
+    /// Connects with the given options. Reads and writes have no timeout.
     pub fn open(endpoint: &Endpoint, options: ConnectOptions) -> io::Result<Session> {
         let session = Session::connect_to(endpoint, options)?;
         session.stream.get_ref().set_timeout(None)?;
         Ok(session)
     }
 
-    /// Waits no longer than `limit`: for each address, and later for each piece of a reply.
+    /// Connects with `limit` as the timeout for each address and for each later read or write.
     pub fn open_with_timeout(endpoint: &Endpoint, limit: Duration) -> io::Result<Session> {
         let session =
             Session::connect_to(endpoint, ConnectOptions { timeout: Some(limit), ..ConnectOptions::default() })?;
@@ -314,8 +318,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Gives each address so long to answer, if nobody has asked for less or more, and later waits for a reply until the
-    /// host vanishes.
+    /// Connects with `limit` as the default timeout for each address. Reads have no timeout, but TCP keepalive detects
+    /// a dead host.
     pub fn open_with_keepalive(endpoint: &Endpoint, limit: Duration, options: ConnectOptions) -> io::Result<Session> {
         let session =
             Session::connect_to(endpoint, ConnectOptions { timeout: options.timeout.or(Some(limit)), ..options })?;
@@ -343,12 +347,12 @@ impl Session {
         Ok(Session { stream: BufReader::new(socket), resolved_addr })
     }
 
-    /// Where this connection led.
+    /// Returns the address that this session is connected to.
     pub fn resolved_addr(&self) -> &ResolvedAddr {
         &self.resolved_addr
     }
 
-    /// One command, and the bytes of its reply ([`elements`]).
+    /// Sends one command and returns the raw bytes of its reply, which `elements` can parse.
     pub fn call(&mut self, command: &[&[u8]]) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         encode::request(&mut bytes, command.iter().copied());
@@ -356,13 +360,13 @@ impl Session {
         reader::read(&mut self.stream, MAX_REPLY_LEN)
     }
 
-    /// Bytes as they are; their replies are read from [`Session::input`].
+    /// Sends raw bytes. The caller reads the replies from `input`.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.get_mut().write_all(bytes)
     }
 
-    /// Waits until something can be read, an end included, or with `write` room to write; at most so long. Says which of
-    /// both it is; `None`: neither came in time.
+    /// Waits up to `timeout` until data or EOF can be read or, if `write` is true, the socket is writable. Returns
+    /// `(readable, writable)`, or `None` on timeout.
     pub fn wait(&mut self, write: bool, timeout: Option<Duration>) -> io::Result<Option<(bool, bool)>> {
         let began = Instant::now();
         loop {
@@ -387,14 +391,14 @@ impl Session {
             }
             let found = socket[0].revents().unwrap_or(PollFlags::empty());
             let (can_read, can_write) = (found.intersects(!PollFlags::POLLOUT), found.contains(PollFlags::POLLOUT));
-            // With TLS what has come may be no word of the server: the next round knows.
+            // With TLS, a readable socket may hold no application data. The next iteration checks that.
             if can_write || !is_tls {
                 return Ok(Some((can_read && !is_tls, can_write)));
             }
         }
     }
 
-    /// What the server says, as it arrives.
+    /// Returns the buffered reader for the server's replies.
     pub fn input(&mut self) -> &mut BufReader<impl Read + use<>> {
         &mut self.stream
     }
@@ -416,11 +420,11 @@ impl AsFd for Socket {
     }
 }
 
-/// Begins a connection that may take several paths, without waiting for it.
+/// Starts a non-blocking Multipath TCP connection.
 fn begin_multipath(address: SocketAddr) -> io::Result<TcpStream> {
     let fd = socket::multipath(address.is_ipv6()).map_err(|error| match error.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EPROTONOSUPPORT | Errno::ENOPROTOOPT) => {
-            io::Error::other("this system has no Multipath TCP, or it is switched off (sysctl net.mptcp.enabled)")
+            io::Error::other("Multipath TCP is unsupported or disabled on this system (sysctl net.mptcp.enabled)")
         }
         _ => error,
     })?;
@@ -441,7 +445,7 @@ fn connect_multipath(address: SocketAddr, limit: Option<Duration>) -> io::Result
     Ok(stream)
 }
 
-/// Ends a connection whose other side has been silent for `longest`, even to the kernel's own questions.
+/// Enables TCP keepalive, so that the connection fails if the peer is unresponsive for about `timeout`.
 fn keep_alive(socket: &impl AsFd, timeout: Duration) -> io::Result<()> {
     let step = u32::try_from(timeout.as_secs() / 4).unwrap_or(u32::MAX).clamp(1, 15);
     setsockopt(socket, sockopt::KeepAlive, &true)?;
@@ -450,7 +454,7 @@ fn keep_alive(socket: &impl AsFd, timeout: Duration) -> io::Result<()> {
     Ok(setsockopt(socket, sockopt::TcpKeepCount, &3)?)
 }
 
-/// The elements of a whole reply in a row, those that hold others before what they hold.
+/// Flattens a complete reply into its elements, with each aggregate before its contents.
 pub fn elements(reply: &[u8]) -> Vec<Element<'_>> {
     let (mut found, mut rest) = (Vec::new(), reply);
     while let Ok(Some((element, tail))) = reader::next(rest) {
@@ -460,7 +464,7 @@ pub fn elements(reply: &[u8]) -> Vec<Element<'_>> {
     found
 }
 
-/// Why there is no connection, in the words of C.
+/// Returns the message for a connection error, worded as the C library does.
 pub fn reason(error: &io::Error) -> String {
     if error.kind() == ErrorKind::TimedOut {
         return "Connection timed out".to_owned();

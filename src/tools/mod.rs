@@ -1,11 +1,13 @@
-//! The programs beside the server: redis-cli, redis-benchmark, redis-stat, redis-check-dump (also named
-//! redis-check-rdb) and redis-check-aof.
+//! The tools: redis-cli, redis-benchmark, redis-stat, redis-check-dump (also named redis-check-rdb) and
+//! redis-check-aof.
 //!
-//! *Duty:* which of them a program's name means, and what is common to them: text to standard output, an exit code.
-//! *Does not know:* the server; of it only the table of commands is looked at.
-//! *Invariants:* exit code 0 says that everything was read and is good; anything else is 1. A reader of the output
-//! that goes away ends the program quietly.
-//! *Counterpart in C Redis:* `redis-check-rdb.c`, `redis-check-aof.c`, and the first lines of `main`, which tell by the
+//! Selects a checker tool by program name, and provides shared output and exit code handling. The tools use nothing
+//! from the server except its command table.
+//!
+//! Invariants: exit code 0 means that all input was read and is valid; otherwise the code is 1. A closed output pipe
+//! ends the program without a message.
+//!
+//! Counterpart in C Redis: `redis-check-rdb.c`, `redis-check-aof.c`, and the start of `main`, which dispatches on the
 //! name under which redis-server was started.
 
 pub mod benchmark;
@@ -23,7 +25,7 @@ use std::path::Path;
 
 use crate::base::errors::reason;
 
-/// Returns the error with which the server would refuse these function libraries. The program supplies the function, so
+/// Returns the error with which the server would reject these function libraries. The binary supplies this function, so
 /// that the other tools are not linked with Lua.
 pub type LibraryCheck = fn(&[Vec<u8>]) -> Result<(), Vec<u8>>;
 
@@ -39,7 +41,7 @@ pub enum Tool {
 }
 
 impl Tool {
-    /// The tool that a program of this path is.
+    /// Returns the tool selected by the file name in the path `program`, if any.
     pub fn from_program_name(program: &OsStr) -> Option<Tool> {
         let name = Path::new(program).file_name()?.as_bytes();
         let is = |tool: &[u8]| name.windows(tool.len()).any(|part| part == tool);
@@ -49,7 +51,7 @@ impl Tool {
         is(b"redis-check-aof").then_some(Tool::CheckAof)
     }
 
-    /// Runs the tool; returns the exit code. `version` is what it says to be.
+    /// Runs the tool and returns the exit code. `version` is the version that it reports.
     pub fn run(self, argv: &[OsString], version: &str, check_libraries: LibraryCheck) -> i32 {
         let mut out = BufWriter::new(io::stdout().lock());
         let done = match self {
@@ -67,13 +69,13 @@ impl Tool {
     }
 }
 
-/// The arguments of this process, when its name is that of a tool.
+/// Returns the tool and this process's arguments, if the program name selects a tool.
 pub fn invoked_tool() -> Option<(Tool, Vec<OsString>)> {
     let argv: Vec<OsString> = std::env::args_os().collect();
     Tool::from_program_name(argv.first()?).map(|tool| (tool, argv))
 }
 
-/// Bytes from a file, for a line of text: what a terminal would obey is spelled out.
+/// Escapes ASCII control characters, so that bytes from a file are safe to print to a terminal.
 fn escape_control(bytes: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(bytes.len());
     for &byte in bytes {
@@ -85,7 +87,7 @@ fn escape_control(bytes: &[u8]) -> Vec<u8> {
     text
 }
 
-/// As [`plain`], for a format string.
+/// Like `escape_control`, but returns a `String`.
 fn printable(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&escape_control(bytes)).into_owned()
 }

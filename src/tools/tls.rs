@@ -1,9 +1,11 @@
-//! TLS for the programs that connect.
+//! TLS for the client tools.
 //!
-//! *Duty:* the options that all of them have for it, and a connection that waits for each reply. It is a matter of the
-//! whole process: whoever reaches one node of a cluster by TLS reaches all of them so. *Does not know:* who connects.
-//! *Invariant:* what comes is shown as soon as it is there; nothing waits in here for more. *Counterpart in C Redis:*
-//! `cliSecureConnection`, hiredis' `ssl.c`.
+//! Provides the shared TLS options and a blocking TLS connection. The setting is process-wide, so a tool uses TLS for
+//! all nodes of a cluster or for none.
+//!
+//! Invariants: decrypted data is returned as soon as it is available, without waiting for more.
+//!
+//! Counterpart in C Redis: `cliSecureConnection`, hiredis' `ssl.c`.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -17,7 +19,7 @@ use crate::net::tls::{Caller, Connector, Identity, Settings};
 
 static CONNECTOR: OnceLock<Connector> = OnceLock::new();
 
-/// How connections of this process are enciphered, if they are.
+/// Returns the process-wide TLS connector, or `None` if TLS is disabled.
 pub fn connector() -> Option<&'static Connector> {
     CONNECTOR.get()
 }
@@ -25,7 +27,7 @@ pub fn connector() -> Option<&'static Connector> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
     pub enabled: bool,
-    /// No certificate of a server is too bad.
+    /// Whether to skip verification of the server's certificate.
     insecure: bool,
     sni: Option<String>,
     identity: Identity,
@@ -33,7 +35,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Takes an option without a value; `false`: it is none of these.
+    /// Applies a TLS option without a value. Returns false if `name` is not such an option.
     pub fn flag(&mut self, name: &str) -> bool {
         match name {
             "--tls" => self.enabled = true,
@@ -43,7 +45,7 @@ impl Options {
         true
     }
 
-    /// Takes an option with a value; `false`: it is none of these.
+    /// Applies a TLS option with a value. Returns false if `name` is not such an option.
     pub fn value(&mut self, name: &str, value: &[u8]) -> bool {
         let text = String::from_utf8_lossy(value).into_owned();
         match name {
@@ -59,7 +61,7 @@ impl Options {
         true
     }
 
-    /// From here on all connections of this process speak TLS, if that was asked for.
+    /// If TLS is enabled, installs the connector that all later connections of this process use.
     pub fn install(&self) -> Result<(), String> {
         if self.enabled {
             let context = self.settings.read()?;
@@ -76,11 +78,11 @@ impl Options {
     }
 }
 
-/// The options that have a value.
+/// The TLS options that take a value.
 pub const VALUE_OPTIONS: [&str; 7] =
     ["--sni", "--cacert", "--cacertdir", "--cert", "--key", "--tls-ciphers", "--tls-ciphersuites"];
 
-/// A connection that waits for whatever is asked of it.
+/// A blocking TLS connection.
 pub struct TlsStream {
     socket: TcpStream,
     session: Caller,
@@ -98,7 +100,7 @@ impl TlsStream {
         Ok(TlsStream { socket, session })
     }
 
-    /// Takes in what the kernel has, without waiting; whether there is something to read, an end included.
+    /// Processes the available records without blocking. Returns true if data or EOF can be read.
     pub fn has_input(&mut self) -> io::Result<bool> {
         loop {
             match self.session.reader().read(&mut []) {
@@ -115,7 +117,7 @@ impl TlsStream {
         }
     }
 
-    /// Bytes that the kernel had; 0: there will be no more.
+    /// Reads and processes records from the socket. Returns the number of bytes read, or 0 at EOF.
     fn read_records(&mut self) -> io::Result<usize> {
         let count = self.session.read_tls(&mut self.socket)?;
         self.session.process_new_packets().map_err(io::Error::other)?;
@@ -134,7 +136,7 @@ impl Read for TlsStream {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     self.read_records()?;
                 }
-                // Some servers end without a word.
+                // Some servers close the connection without sending `close_notify`.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(0),
                 read => return read,
             }

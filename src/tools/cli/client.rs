@@ -1,9 +1,11 @@
-//! The connection of redis-cli: opened, greeted, lost and opened again.
+//! `Client`, the connection of redis-cli to a server.
 //!
-//! *Duty:* connect, log in, select the database, agree on a protocol; requests out, replies in; go to another node when
-//! a cluster says so. *Does not know:* what is asked, and what is printed of it.
-//! *Invariant:* after a trouble with the connection there is none; the next [`Client::open`] makes a new one.
-//! *Counterpart in C Redis:* `cliConnect`, `cliAuth`, `cliSelect`, `cliSwitchProto`.
+//! Connects, authenticates, selects the database and negotiates the protocol. Sends requests, reads replies and follows
+//! cluster redirections.
+//!
+//! Invariants: any connection error closes the connection. The next `Client::open` creates a new one.
+//!
+//! Counterpart in C Redis: `cliConnect`, `cliAuth`, `cliSelect`, `cliSwitchProto`.
 
 use std::io::{self, BufRead, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -18,7 +20,7 @@ use super::stdio::eprint_line;
 use crate::resp::{encode, reader};
 use crate::tools::connection::{self, Endpoint, Login, Server, Session};
 
-/// Why a conversation has ended.
+/// An I/O or protocol error that ended the connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionError(pub String);
 
@@ -26,22 +28,22 @@ impl ConnectionError {
     pub fn from_io(error: &io::Error) -> ConnectionError {
         ConnectionError(match error.kind() {
             ErrorKind::UnexpectedEof => "Server closed the connection".to_owned(),
-            ErrorKind::InvalidData => "Protocol error, this is no reply".to_owned(),
+            ErrorKind::InvalidData => "Protocol error, malformed reply".to_owned(),
             _ => connection::reason(error),
         })
     }
 }
 
 pub struct Client {
-    /// Where the next connection goes to.
+    /// The server that the next `open` connects to.
     pub server: Server,
     protocol: Protocol,
     session: Option<Session>,
-    /// The database of this connection.
+    /// The database selected on this connection.
     pub database: i64,
-    /// Who has logged in since the greeting: a user, perhaps, and a password.
+    /// The optional user name and the password of the last successful AUTH command after the handshake.
     pub last_auth: Option<(Option<Vec<u8>>, Vec<u8>)>,
-    /// So long a connection and each reply may take; `None`: for ever.
+    /// The timeout for connecting and for each reply. `None` waits forever.
     pub timeout: Option<Duration>,
 }
 
@@ -58,9 +60,11 @@ impl Client {
         self.session = None;
     }
 
-    /// A new connection. A login that fails is told and no reason to stop, since a server without passwords refuses each;
-    /// nor is RESP3 that the server does not know. `Err` after the greeting means that commands would go to another
-    /// database, or speak another protocol, than was asked for.
+    /// Opens a new connection and performs the handshake.
+    ///
+    /// A failed AUTH is printed but not fatal, because a server without a password rejects every AUTH. The same applies
+    /// to a failed HELLO 3. Returns an error if the connection or SELECT fails, since commands would then go to the
+    /// wrong database.
     pub fn open(&mut self) -> Result<(), String> {
         self.close();
         (self.database, self.last_auth) = (0, None);
@@ -87,7 +91,7 @@ impl Client {
         self.select(login.database)
     }
 
-    /// SELECT, if this connection has another database.
+    /// Sends SELECT, unless `database` is already selected.
     pub fn select(&mut self, database: i64) -> Result<(), String> {
         if database == self.database {
             return Ok(());
@@ -105,7 +109,7 @@ impl Client {
         self.call(args).map_err(|ConnectionError(text)| format!("Error: {text}"))
     }
 
-    /// One command and its reply; what the server says unasked in between is dropped.
+    /// Sends one command and returns its reply. Push messages that arrive first are discarded.
     pub fn call(&mut self, args: &[&[u8]]) -> Result<Reply, ConnectionError> {
         self.send(args)?;
         loop {
@@ -126,7 +130,7 @@ impl Client {
         self.with_session(|session| session.send(bytes))
     }
 
-    /// The next thing that the server says.
+    /// Reads the next reply or push message.
     pub fn read(&mut self) -> Result<Reply, ConnectionError> {
         if let Some(limit) = self.timeout
             && !self.is_readable(limit)?
@@ -148,11 +152,13 @@ impl Client {
 
     fn close_on_timeout(&mut self, limit: Duration) -> ConnectionError {
         self.close();
-        ConnectionError(format!("No answer within {} seconds", limit.as_secs()))
+        ConnectionError(format!("No reply within {} seconds", limit.as_secs()))
     }
 
-    /// Waits for one of several replies. Valkey lets some commands wait for its replicas (CLUSTER SETSLOT), and 9.1 looks at
-    /// what came behind them meanwhile only when still more comes. So it gets empty lines, which are no requests.
+    /// Waits for the next reply of a pipeline, sending empty lines meanwhile.
+    ///
+    /// Valkey blocks some commands (CLUSTER SETSLOT) on its replicas, and 9.1 resumes the commands pipelined after them
+    /// only when more input arrives. Empty lines provide that input without being requests.
     pub fn wait_for_pipelined_reply(&mut self) -> Result<(), ConnectionError> {
         let begun = Instant::now();
         while !self.is_readable(Duration::from_millis(100))? {
@@ -164,7 +170,7 @@ impl Client {
         Ok(())
     }
 
-    /// Does something with the connection, and gives it up if that fails.
+    /// Calls `act` with the session, and closes the connection if it fails.
     pub fn with_session<T>(&mut self, act: impl FnOnce(&mut Session) -> io::Result<T>) -> Result<T, ConnectionError> {
         let session =
             self.session.as_mut().ok_or_else(|| ConnectionError("Server closed the connection".to_owned()))?;
@@ -174,7 +180,7 @@ impl Client {
         })
     }
 
-    /// Where this connection finds keys, for another one. `None`: there is no connection.
+    /// Returns the address and login with which a second connection sees the same keys, or `None` if not connected.
     pub fn key_source(&self) -> Option<KeySource> {
         let endpoint = self.session.as_ref()?.resolved_addr().endpoint();
         let mut login = Login { database: self.database, resp3: false, ..self.server.login.clone() };
@@ -184,7 +190,7 @@ impl Client {
         Some(KeySource { endpoint, login })
     }
 
-    /// Whether the server has closed the connection while nothing was asked.
+    /// Returns true if the server has closed the idle connection.
     pub fn is_closed_by_server(&mut self) -> bool {
         let alive = self.with_session(|session| match session.wait(false, Some(Duration::ZERO))? {
             Some(_) if session.input().fill_buf()?.is_empty() => Err(ErrorKind::UnexpectedEof.into()),
@@ -193,12 +199,13 @@ impl Client {
         alive.is_err()
     }
 
-    /// Waits for the server and for others. `None`: the server has said something, or closed the connection; else which of
-    /// the others has something to read. They come first, since a busy server never ceases.
+    /// Waits until the server or one of `others` is readable. Returns the index of the readable descriptor in `others`,
+    /// or `None` if the server sent data or closed the connection. `others` take priority, because a busy server is
+    /// always readable.
     pub fn poll_with(&mut self, others: &[BorrowedFd<'_>]) -> Result<Option<usize>, ConnectionError> {
         self.with_session(|session| {
             loop {
-                // With TLS what has come may be no word of the server: this call knows.
+                // With TLS, a readable socket may hold no application data. `Session::wait` checks for that.
                 let has_input = session.wait(false, Some(Duration::ZERO))?.is_some();
                 let fds = [session.as_fd()].into_iter().chain(others.iter().copied());
                 let mut fds: Vec<PollFd<'_>> = fds.map(|end| PollFd::new(end, PollFlags::POLLIN)).collect();
@@ -211,13 +218,13 @@ impl Client {
         })
     }
 
-    /// Waits until something can be read, a closed connection included.
+    /// Waits up to `limit` and returns true if data or EOF can be read.
     pub fn is_readable(&mut self, limit: Duration) -> Result<bool, ConnectionError> {
         self.with_session(|session| Ok(session.wait(false, Some(limit))?.is_some()))
     }
 
-    /// Makes the next connection go where `MOVED 3999 127.0.0.1:6381` or `ASK …` points; returns what there is to tell of
-    /// it. `None`: the error is another one.
+    /// If `error` is a redirection such as `MOVED 3999 127.0.0.1:6381` or `ASK …`, points the next connection at that
+    /// node and returns the message to print. Returns `None` for other errors.
     pub fn apply_redirect(&mut self, error: &[u8]) -> Option<String> {
         let mut words = str::from_utf8(error).ok()?.split(' ');
         if !matches!(words.next()?, "MOVED" | "ASK") {
@@ -225,7 +232,7 @@ impl Client {
         }
         let (slot, (host, port)) = (words.next()?, words.next()?.rsplit_once(':')?);
         self.server.port = port.parse().ok()?;
-        // Without a host it is this one.
+        // An empty host means the current host.
         if !host.is_empty() {
             self.server.host = host.to_owned();
         }
@@ -234,7 +241,7 @@ impl Client {
     }
 }
 
-/// As messages of redis-cli have it: an IPv6 address without brackets.
+/// Formats an endpoint as in redis-cli messages, with no brackets around an IPv6 address.
 pub fn format_endpoint(endpoint: &Endpoint) -> String {
     match endpoint {
         Endpoint::Tcp { host, port } => format!("{host}:{port}"),

@@ -1,8 +1,10 @@
-//! `--cluster`: a cluster made, looked at, changed and mended as a whole.
+//! `--cluster`: creates, inspects, changes and repairs a cluster.
 //!
-//! *Duty:* which subcommand is meant, and those that only pass something on to all nodes; the others have a file each.
-//! *Does not know:* how nodes agree. *Counterpart in C Redis:* the `clusterManager` functions of `redis-cli.c`, whose
-//! texts and exit codes these are where scripts look at them.
+//! Dispatches the subcommand and implements `call` and `set-timeout`, which only send commands to all nodes. The other
+//! subcommands are in submodules.
+//!
+//! Counterpart in C Redis: the `clusterManager` functions of `redis-cli.c`, whose messages and exit codes are kept
+//! where scripts depend on them.
 
 mod atomic_migration;
 mod check;
@@ -79,7 +81,7 @@ The host and port may be those of any node that works. The password and user of 
 The options are also known as Valkey spells them: primary for master, replica for slave.
 ";
 
-/// The subcommands, and how many arguments each has at least and at most.
+/// The subcommands, with their minimum and maximum number of arguments.
 const SUBCOMMANDS: &[(&str, usize, usize)] = &[
     ("create", 1, usize::MAX),
     ("check", 1, usize::MAX),
@@ -149,7 +151,7 @@ pub fn run(options: &Options, words: &[Vec<u8>]) -> Result<i32, CliError> {
     }
 }
 
-/// `host:port`, given so or apart.
+/// Returns `host:port` from one `host:port` argument or from separate host and port arguments.
 fn addr_from_args(words: &[&str]) -> Result<String, CliError> {
     let addr = if let [host, port, ..] = words { format!("{host}:{port}") } else { words.concat() };
     nodes::split_addr(&addr).map(|(host, port)| format!("{host}:{port}")).ok_or_else(|| {
@@ -169,7 +171,7 @@ fn call(mut cluster: Cluster<'_>, command: &[Vec<u8>]) -> Result<i32, CliError> 
         if is_skipped {
             continue;
         }
-        // It may be a long one.
+        // The command may run for a long time.
         node.client.timeout = None;
         match node.client.call(&words) {
             Ok(reply) => {

@@ -1,9 +1,11 @@
-//! `--ldb`: a script that is run line by line, by somebody who asks it questions meanwhile.
+//! `--ldb`, the client side of the Lua debugger.
 //!
-//! *Duty:* begin a session, pass lines on to the server, show in colours what it says, and begin anew.
-//! *Does not know:* the commands of the debugger; the server has them. *Invariant:* when the session has ended, lines are
-//! commands for the server as ever, on a new connection. *Counterpart in C Redis:* `evalMode`, and what `repl` and
-//! `cliFormatReplyRaw` do for it.
+//! Starts a debugging session, forwards input lines to the server, which implements the debugger commands, and prints
+//! its output in colour. The session can be restarted.
+//!
+//! Invariants: after the session ends, input lines are ordinary commands on a new connection.
+//!
+//! Counterpart in C Redis: `evalMode`, and the debugger parts of `repl` and `cliFormatReplyRaw`.
 
 use std::io::{self, Write};
 
@@ -25,7 +27,7 @@ help    -- Show Lua script debugging commands.
 
 ";
 
-/// What the server says last, before the reply of the script.
+/// The last line that the debugger sends before the script's reply.
 const END_SESSION: &[u8] = b"<endsession>";
 
 pub fn run(options: &Options, file: &[u8], debug_mode: DebugMode) -> Result<i32, CliError> {
@@ -33,7 +35,7 @@ pub fn run(options: &Options, file: &[u8], debug_mode: DebugMode) -> Result<i32,
     let mut source = lines::open_source(&mut repl)?;
     loop {
         print(BANNER.as_bytes())?;
-        // Read anew, since it may have been mended.
+        // Reread the script on every restart, because it may have been edited.
         let command = eval_command(options, file)?;
         repl.client.open().map_err(CliError::new)?;
         let mode = if debug_mode == DebugMode::Sync { b"sync".as_slice() } else { b"yes" };
@@ -59,7 +61,7 @@ pub fn run(options: &Options, file: &[u8], debug_mode: DebugMode) -> Result<i32,
     }
 }
 
-/// Lines for the debugger. [`ControlFlow::Continue`]: the session has ended.
+/// Runs the debugger prompt. Returns `ControlFlow::Continue` when the session has ended.
 fn debug(repl: &mut Repl<'_>, source: &mut dyn LineSource, debug_mode: DebugMode) -> Result<ControlFlow, CliError> {
     while let Some(line) = source.read_line("lua debugger> ", InputHelp::default())? {
         let Some((args, times)) = lines::split_repeat_count(split_line(&line))? else { continue };
@@ -86,7 +88,7 @@ fn debug(repl: &mut Repl<'_>, source: &mut dyn LineSource, debug_mode: DebugMode
     Ok(ControlFlow::Quit)
 }
 
-/// The arguments of a line. Lua code is one, whatever quotes it has.
+/// Splits a line into arguments. The Lua code after `eval` is a single argument, regardless of quotes.
 fn split_line(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let line = text_file::strip_bom(line).trim_ascii_start();
     match line.iter().position(|byte| *byte == b' ').map(|at| line.split_at(at)) {
@@ -95,7 +97,7 @@ fn split_line(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     }
 }
 
-/// Sends a command and shows the answer. `Some`: the session has ended, with this reply of the script.
+/// Sends a debugger command and prints the output. Returns the script's reply if the session has ended.
 fn send_and_print(repl: &mut Repl<'_>, command: &[Vec<u8>]) -> Result<Option<Reply>, ConnectionError> {
     let client = &mut repl.client;
     client.send(&command.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
@@ -116,7 +118,8 @@ fn send_and_print(repl: &mut Repl<'_>, command: &[Vec<u8>]) -> Result<Option<Rep
     if has_ended { client.read().map(Some) } else { Ok(None) }
 }
 
-/// Lines of the source have one of their own if they are next or have a breakpoint; others say by a tag what they are.
+/// Returns the ANSI colour of a debugger output line. Source lines are highlighted if they are current or have a
+/// breakpoint. Other lines are coloured by their tag.
 fn colour(line: &[u8]) -> &'static [u8] {
     const PLAIN: &[u8] = b"0;37;49";
     const BRIGHT: &[u8] = b"1;37;49";

@@ -1,16 +1,17 @@
-//! A reply as text: for people, for pipes, as CSV and as JSON.
+//! Formatting of replies: standard, raw, CSV, JSON and quoted JSON.
 //!
-//! *Duty:* the five forms, byte for byte as redis-cli 7.0.15 prints them. *Does not know:* who asked for what.
-//! *Quirks that programs may rely on:* an error in JSON is `error:"…"`; `--quoted-json` doubles each backslash of the
-//! quoted text, so that a quotation mark in it ends the string.
-//! *Counterpart in C Redis:* `cliFormatReply` and what it calls.
+//! The output matches redis-cli 7.0.15 byte for byte, including quirks that programs may rely on. An error in JSON is
+//! printed as `error:"…"`. `--quoted-json` doubles each backslash of the quoted text, so an embedded quotation mark
+//! ends the string.
+//!
+//! Counterpart in C Redis: `cliFormatReply` and the functions it calls.
 
 use super::reply::Reply;
 use crate::base::quote;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// For people: types are told, texts are quoted.
+    /// Human-readable output, with type annotations and quoted strings.
     Standard,
     Raw,
     Csv,
@@ -18,13 +19,14 @@ pub enum Output {
     QuotedJson,
 }
 
-/// What stands between the parts of a reply and behind a whole one, if it is raw.
+/// The delimiters of raw output: between elements (`-d`) and after each reply (`-D`).
 pub struct Delimiters {
     pub element: Vec<u8>,
     pub reply: Vec<u8>,
 }
 
-/// The whole of what is printed. `as_is`: the reply is a text for people already, as that of INFO.
+/// Formats a complete reply. If `verbatim` is true, the reply is already human-readable, like that of INFO, and is
+/// output unchanged.
 pub fn render(reply: &Reply, output: Output, verbatim: bool, delimiters: &Delimiters) -> Vec<u8> {
     let mut out = Vec::new();
     match output {
@@ -46,7 +48,7 @@ pub fn render(reply: &Reply, output: Output, verbatim: bool, delimiters: &Delimi
     out
 }
 
-/// `prefix` stands before all lines of a reply but the first.
+/// Formats a reply in the standard format. `prefix` indents every line except the first.
 fn standard(out: &mut Vec<u8>, reply: &Reply, prefix: &str) {
     let mut line = |kind: &str, text: &[u8]| {
         out.extend_from_slice(kind.as_bytes());
@@ -83,7 +85,7 @@ fn standard(out: &mut Vec<u8>, reply: &Reply, prefix: &str) {
         if let Some(value) = entry.get(1) {
             out.pop();
             out.extend_from_slice(b" => ");
-            // Several entries, wherever they are, stand below the key.
+            // A multi-line value starts on the line below its key.
             if is_multiline(value) {
                 out.push(b'\n');
                 out.extend_from_slice(inner.as_bytes());
@@ -93,7 +95,7 @@ fn standard(out: &mut Vec<u8>, reply: &Reply, prefix: &str) {
     }
 }
 
-/// Whether there is an entry below another.
+/// Returns true if `reply` has more than one entry at any nesting level.
 fn is_multiline(reply: &Reply) -> bool {
     let (parts, one) = (reply.elements(), if matches!(reply, Reply::Map(_)) { 2 } else { 1 });
     parts.len() > one || parts.iter().any(is_multiline)
@@ -147,7 +149,7 @@ fn csv(out: &mut Vec<u8>, reply: &Reply) {
     }
 }
 
-/// What CSV and JSON write alike.
+/// Formats a number or boolean, which look the same in CSV and JSON.
 fn number(out: &mut Vec<u8>, reply: &Reply) {
     match reply {
         Reply::Bool(value) => out.extend_from_slice(if *value { b"true" } else { b"false" }),
@@ -191,7 +193,7 @@ fn json(out: &mut Vec<u8>, reply: &Reply, is_quoted: bool) {
     }
 }
 
-/// A key of a JSON object, which must be a string.
+/// Formats a key of a JSON object, adding quotes if it is not a string.
 fn json_key(out: &mut Vec<u8>, key: &Reply, is_quoted: bool) {
     let mut text = Vec::new();
     json(&mut text, key, is_quoted);
@@ -217,7 +219,7 @@ fn string(out: &mut Vec<u8>, text: &[u8], is_quoted: bool) {
     quote::json(out, text);
 }
 
-/// What the server says unasked. For people, keys that are no longer valid have a line of their own kind.
+/// Formats a push message. In the standard format, an invalidation message is printed as one special line.
 pub fn push(parts: Vec<Reply>, output: Output, delimiters: &Delimiters) -> Vec<u8> {
     match parts.as_slice() {
         [kind, keys] if output == Output::Standard && kind.text() == Some(b"invalidate") => {

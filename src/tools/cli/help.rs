@@ -1,7 +1,9 @@
-//! `help`: the manual in a few lines, from the table of commands.
+//! The `help` command, generated from the built-in command table.
 //!
-//! *Duty:* the entry of a command, of all commands of a group, or how to ask for one; the arguments of a command as people
-//! write them. *Does not know:* the server that is connected. *Counterpart in C Redis:* `cliOutputHelp`, `help.h`.
+//! Prints the entry of a command, the entries of a group or general usage, and formats the syntax of a command's
+//! arguments. The connected server is not consulted.
+//!
+//! Counterpart in C Redis: `cliOutputHelp`, `help.h`.
 
 use std::io::{self, Write};
 
@@ -29,7 +31,7 @@ To set redis-cli preferences:
 Set your preferences in ~/.redisclirc
 ";
 
-/// What `help` says to these words behind it. `version`: that of this program.
+/// Prints the help for the arguments `words`. `version` is the version of redis-cli.
 pub fn print_help(words: &[Vec<u8>], version: &str, out: &mut impl Write) -> io::Result<()> {
     if words.is_empty() {
         return write!(out, "redis-cli {version}\n{GENERAL}");
@@ -51,7 +53,8 @@ pub fn print_help(words: &[Vec<u8>], version: &str, out: &mut impl Write) -> io:
     Ok(())
 }
 
-/// Whether the words of a name begin with those that are wanted: `config` means its subcommands too.
+/// Returns true if the command name starts with the whole words in `wanted`, so that `config` also matches its
+/// subcommands.
 fn starts_with_words(name: &str, wanted: &[u8]) -> bool {
     let (name, len) = (name.replace('|', " "), wanted.len());
     name.as_bytes().get(..len).is_some_and(|head| head.eq_ignore_ascii_case(wanted))
@@ -69,12 +72,12 @@ fn entry(spec: &Spec, with_group: bool, out: &mut impl Write) -> io::Result<()> 
     writeln!(out, "\r")
 }
 
-/// `CONFIG GET`
+/// Returns the display name of a command, such as `CONFIG GET`.
 pub fn name(spec: &Spec) -> String {
     spec.name.replace('|', " ").to_ascii_uppercase()
 }
 
-/// Each argument as people write it: `key`, `[NX|XX]`, `[field value ...]`.
+/// Returns the syntax of each argument, such as `key`, `[NX|XX]` or `[field value ...]`.
 pub fn arguments(spec: &Spec) -> Vec<String> {
     syntax::parse(spec).iter().map(format_argument).collect()
 }
@@ -91,17 +94,17 @@ fn format_argument(argument: &Argument) -> String {
     ArgumentSyntax { optional, multiple, multiple_token, token: argument.token.map(str::to_owned) }.format(&value)
 }
 
-/// How an argument may be given.
+/// The token and flags that determine how an argument's syntax is displayed.
 pub struct ArgumentSyntax {
     pub optional: bool,
     pub multiple: bool,
-    /// The token is repeated with each of several values.
+    /// Whether the token is repeated before each value.
     pub multiple_token: bool,
     pub token: Option<String>,
 }
 
 impl ArgumentSyntax {
-    /// An argument whose value is written so.
+    /// Formats the argument, using `value` as the text of its value.
     pub fn format(&self, value: &str) -> String {
         let once = match (self.token.as_deref(), value) {
             (Some(""), value) => format!("\"\" {value}").trim_end().to_owned(),

@@ -1,8 +1,11 @@
-//! The lines that were typed before, in `~/.rediscli_history`.
+//! The command history file, `~/.rediscli_history`.
 //!
-//! *Duty:* read them and add one. *Does not know:* how they are searched; the line editor does that.
-//! *Invariants:* a line with a secret in it is never kept. The file has plain lines, which redis-cli 7.0.15 reads and
-//! writes too, and is its owner's alone. *Counterpart in C Redis:* `linenoiseHistorySave`, `isSensitiveCommand`.
+//! Loads and appends lines. The line editor searches them.
+//!
+//! Invariants: a line that contains a secret is never saved. The file has plain lines, compatible with redis-cli
+//! 7.0.15, and is created readable only by its owner.
+//!
+//! Counterpart in C Redis: `linenoiseHistorySave`, `isSensitiveCommand`.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -12,7 +15,7 @@ use std::path::PathBuf;
 use super::dotfile_path;
 use crate::base::quote::split_args;
 
-/// So many lines are remembered. The file grows to twice as many before it is cut.
+/// The number of lines to keep. The file is trimmed once it has more than twice as many.
 pub const MAX_LINES: usize = 1000;
 
 pub struct History {
@@ -24,9 +27,9 @@ impl History {
         History { path: dotfile_path("HISTFILE", ".rediscli_history") }
     }
 
-    /// The last lines, the oldest first.
+    /// Returns the most recent lines, oldest first, and trims the file if it is too long.
     pub fn lines(&self) -> Vec<String> {
-        // The first time there is no file.
+        // The file does not exist on first use.
         let bytes = self.path.as_ref().and_then(|path| fs::read(path).ok()).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         let lines: Vec<&str> = text.lines().filter(|line| !line.is_empty()).collect();
@@ -37,12 +40,12 @@ impl History {
         last.iter().map(|line| (*line).to_owned()).collect()
     }
 
-    /// Adds a line, unless it has a secret in it. False: it has.
+    /// Appends a line. Returns false, without saving it, if it contains a secret.
     pub fn add(&self, line: &str) -> bool {
         if is_secret(line) {
             return false;
         }
-        // A folder that takes no file is no reason to stop.
+        // An unwritable history file is not an error.
         let _ = self.write(true, &format!("{line}\n"));
         true
     }
@@ -55,7 +58,7 @@ impl History {
     }
 }
 
-/// Directives whose values are names or passwords of users.
+/// Directives whose values are user names or passwords.
 const SECRETS: &[&str] = &[
     "masterauth",
     "masteruser",
@@ -70,7 +73,7 @@ const SECRETS: &[&str] = &[
     "sentinel-user",
 ];
 
-/// Whether a line may hold a password. One that cannot be taken apart is judged by its words.
+/// Returns true if a line may contain a password. A line with unbalanced quotes is split at whitespace and quotes.
 fn is_secret(line: &str) -> bool {
     let rough =
         || line.split(|c: char| c.is_whitespace() || matches!(c, '"' | '\'')).map(|word| word.as_bytes().to_vec());

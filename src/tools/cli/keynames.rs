@@ -1,9 +1,11 @@
-//! Names of keys, to complete one that is being typed.
+//! Tab completion of key names.
 //!
-//! *Duty:* whether a key is being typed, and which keys begin so (SCAN). *Does not know:* who types.
-//! *Invariants:* the connection of the prompt is left alone, since each search has its own. A search takes a moment and a
-//! few short requests, however many keys there are. If it is refused or late, nothing is found and nothing said.
-//! *Counterpart in C Redis:* none.
+//! Detects whether the word being typed is a key, and finds the keys with that prefix using SCAN.
+//!
+//! Invariants: each search uses its own connection, so the prompt's connection is unaffected. A search is limited to a
+//! short time and a few requests, regardless of the number of keys. Errors and timeouts are silent.
+//!
+//! Counterpart in C Redis: none.
 
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
@@ -16,26 +18,26 @@ use crate::server::specs;
 use crate::spec::extract_keys;
 use crate::tools::connection::{Endpoint, Login, Session};
 
-/// When a search ends: it took so long, so many keys were found, or so many requests have looked at so many keys each.
+/// The limits of one search: its duration, the number of matches, the number of SCAN requests and their COUNT.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(250);
 const MAX_MATCHES: usize = 100;
 const MAX_REQUESTS: usize = 10;
 const SCAN_COUNT: &[u8] = b"1000";
-/// More than the names of one reply.
+/// A size limit well above that of any expected SCAN reply.
 const MAX_REPLY_LEN: usize = 16 << 20;
 
-/// Where keys are looked for, and as whom.
+/// The server and login used to look up key names.
 pub struct KeySource {
     pub endpoint: Endpoint,
     pub login: Login,
 }
 
 impl KeySource {
-    /// What the last word of a line may become, and where it begins. `None`: it is no key.
+    /// Returns the start offset and the completions of the last word of `line`, or `None` if that word is not a key.
     pub fn complete(&self, line: &str) -> Option<(usize, Vec<String>)> {
         let (start, prefix) = typed_key(line)?;
         let mut names = Vec::new();
-        // Who completes a word wants no explanation.
+        // Completion is best effort, so errors are ignored.
         let _ = self.search(&prefix, &mut names);
         names.sort();
         names.dedup();
@@ -46,12 +48,13 @@ impl KeySource {
         let until = Instant::now() + SEARCH_TIMEOUT;
         let mut session = Session::open_with_timeout(&self.endpoint, SEARCH_TIMEOUT)?;
         let (mut bytes, handshake_replies) = self.login.handshake();
-        // On a large server SCAN may find longer names only, and not the one that is there already.
+        // On a large dataset the limited SCAN may miss the key that equals the prefix, so check for it directly.
         encode::request(&mut bytes, [b"EXISTS", prefix].into_iter());
         session.send(&bytes)?;
         let replies =
             (0..=handshake_replies).map(|_| read_reply(&mut session, until)).collect::<io::Result<Vec<Reply>>>()?;
-        // SELECT is the last greeting. A server without passwords refuses AUTH, which means nothing.
+        // SELECT is the last handshake command. AUTH errors are ignored, because a server without a password rejects
+        // AUTH.
         if self.login.database != 0 && replies[replies.len() - 2].error().is_some() {
             return Ok(());
         }
@@ -83,7 +86,7 @@ fn read_reply(session: &mut Session, until: Instant) -> io::Result<Reply> {
     Reply::parse(&bytes).ok_or_else(|| ErrorKind::InvalidData.into())
 }
 
-/// All that begins so, as MATCH has it.
+/// Returns a MATCH pattern for all keys that start with `prefix`.
 fn pattern(prefix: &[u8]) -> Vec<u8> {
     let mut pattern = Vec::new();
     for byte in prefix {
@@ -96,7 +99,7 @@ fn pattern(prefix: &[u8]) -> Vec<u8> {
     pattern
 }
 
-/// A name as it is typed: in quotes if it needs them.
+/// Formats a key name as it must be typed, quoting it if needed.
 fn quote_if_needed(name: &[u8]) -> String {
     let is_plain = |c: char| !c.is_whitespace() && !c.is_control() && !matches!(c, '"' | '\'');
     match str::from_utf8(name) {
@@ -109,14 +112,15 @@ fn quote_if_needed(name: &[u8]) -> String {
     }
 }
 
-/// The last word of a line, if the command takes a key there, and where it begins. With a blank at the end it is empty.
+/// Returns the start offset and text of the last word of `line`, if the command takes a key at that position. After a
+/// trailing space the word is empty.
 fn typed_key(line: &str) -> Option<(usize, Vec<u8>)> {
     let (start, words) = words(line)?;
     let at = words.len() - 1;
     let table = specs::table();
     let spec = table.lookup(&words[0], words.get(1).map(Vec::as_slice)).ok()?.spec;
     let mut args = Argv::from_args(&words.iter().map(Vec::as_slice).collect::<Vec<_>>());
-    // Keys are found in whole requests, so what is still to come is made up.
+    // Key positions are only defined for complete commands, so pad the arguments.
     let is_key = (0..16).any(|_| {
         let is_found = extract_keys(spec, Args::of(&args)).iter().any(|(index, _)| *index == at);
         args.push(b"");
@@ -125,7 +129,7 @@ fn typed_key(line: &str) -> Option<(usize, Vec<u8>)> {
     (at > 0 && is_key).then(|| (start, words[at].clone()))
 }
 
-/// The words of a line that is being typed, and where the last one begins.
+/// Splits a partially typed line. Returns the start offset of the last word, and all words.
 fn words(line: &str) -> Option<(usize, Vec<Vec<u8>>)> {
     // A quote may still be open.
     let closed = |end: &'static str| Some((end, split_args(&[line, end].concat().into_bytes())?));

@@ -1,8 +1,8 @@
-//! All keys of a server, and which of them are big or hot.
+//! `--scan`, `--bigkeys`, `--memkeys` and `--hotkeys`, plus the keyspace scan that `--keystats` uses.
 //!
-//! *Duty:* `--scan`, `--bigkeys`, `--memkeys`, `--hotkeys`, and the walk of `--keystats`. *Does not know:* how a key is
-//! stored; the server tells its size. *Invariant:* a key that goes or changes its type meanwhile is passed over with a word.
-//! *Counterpart in C Redis:* `scanMode`, `findBigKeys`, `findHotKeys`.
+//! Invariants: a key that is deleted or changes its type during the scan causes at most a warning.
+//!
+//! Counterpart in C Redis: `scanMode`, `findBigKeys`, `findHotKeys`.
 
 use std::io::{self, BufWriter, Write};
 use std::thread;
@@ -17,7 +17,7 @@ use super::{CliError, connect};
 use crate::base::{num, quote};
 use crate::resp::encode;
 
-/// A walk over all keys that the pattern takes.
+/// A SCAN iteration over all keys that match the pattern.
 pub struct KeyScan<'a> {
     pub client: Client,
     options: &'a Options,
@@ -30,7 +30,7 @@ impl<'a> KeyScan<'a> {
         Ok(KeyScan { client: connect(options)?, options, cursor })
     }
 
-    /// Some keys, perhaps none. The walk is over when the cursor is 0 again.
+    /// Returns the next batch of keys, which may be empty. The scan is complete when the cursor is 0 again.
     fn next(&mut self) -> Result<Vec<Vec<u8>>, CliError> {
         let mut words = vec![b"SCAN".as_slice(), &self.cursor];
         if let Some(pattern) = &self.options.pattern {
@@ -50,8 +50,8 @@ impl<'a> KeyScan<'a> {
         }
     }
 
-    /// As [`Walk::next`], each with the place of its type among `kinds`, which take in types that were not known: those of
-    /// modules and of later releases. What has gone meanwhile is left out.
+    /// Like `next`, but pairs each key with the index of its type in `kinds`. Unknown types, from modules or newer
+    /// releases, are appended to `kinds`. Keys deleted meanwhile are omitted.
     pub fn next_typed(&mut self, kinds: &mut Vec<KeyType>) -> Result<Vec<(usize, Vec<u8>)>, CliError> {
         let keys = self.next()?;
         let types = self.call_for_each(keys.iter(), |_| vec![b"TYPE"], &[])?;
@@ -69,7 +69,7 @@ impl<'a> KeyScan<'a> {
         self.cursor == b"0"
     }
 
-    /// One command for each key; the replies in the same order.
+    /// Pipelines one command per key and returns the replies in the same order.
     pub fn call_for_each<'k>(
         &mut self,
         keys: impl Iterator<Item = &'k Vec<u8>> + Clone,
@@ -126,11 +126,11 @@ pub fn scan(options: &Options) -> Result<i32, CliError> {
 
 pub type CommandWords = &'static [&'static [u8]];
 
-/// What is known of one type.
+/// The description and accumulated statistics of one key type.
 pub struct KeyType {
     pub name: String,
     pub unit: &'static str,
-    /// The command that tells how many of these it has.
+    /// The command that returns a key's size in `unit`.
     pub size_command: CommandWords,
     count: u64,
     total: u64,
@@ -160,7 +160,7 @@ fn print_header(what: &str, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "# per 100 SCAN commands (not usually needed).\n")
 }
 
-/// `memory`: sizes are those of MEMORY USAGE, with so many samples.
+/// Runs `--bigkeys`, or `--memkeys` if `memory` is set. Its inner value is the SAMPLES argument of MEMORY USAGE.
 pub fn find_big_keys(options: &Options, memory: Option<Option<i64>>) -> Result<i32, CliError> {
     let (mut scanner, mut kinds, mut rounds) = (KeyScan::start(options)?, builtin_types(), 0);
     let total = scanner.total()?;
@@ -238,14 +238,14 @@ pub fn percentage(count: u64, total: u64) -> f64 {
     if total == 0 { 0.0 } else { 100.0 * count as f64 / total as f64 }
 }
 
-/// `-i`, once in 100 rounds.
+/// Sleeps for the `-i` interval after every 100 SCAN calls.
 pub fn throttle(options: &Options, rounds: u64) {
     if options.interval_us > 0 && rounds.is_multiple_of(100) {
         thread::sleep(Duration::from_micros(options.interval_us));
     }
 }
 
-/// So many keys are told at the end.
+/// The number of hot keys in the summary.
 const HOTTEST: usize = 16;
 
 pub fn find_hot_keys(options: &Options) -> Result<i32, CliError> {
@@ -288,7 +288,7 @@ pub fn find_hot_keys(options: &Options) -> Result<i32, CliError> {
     Ok(0)
 }
 
-/// The number behind `name:` in the text of INFO.
+/// Returns the integer value of the field `name` in INFO output.
 pub fn field(info: &str, name: &str) -> Option<i64> {
     let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     num::parse_i64(value.trim_end().as_bytes())

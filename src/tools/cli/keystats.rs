@@ -1,8 +1,9 @@
-//! `--keystats`: what the keys of a server weigh and how many parts they have, from one walk over all of them.
+//! `--keystats`: memory usage and length statistics of all keys, from a single scan.
 //!
-//! *Duty:* the largest keys, the sums of each type, and how sizes are spread. Ctrl-C ends the walk and not the report, which
-//! names the cursor to go on from. *Does not know:* how a key is stored; the server tells its size.
-//! *Counterpart in C Redis:* `keyStats`, since 8.0.
+//! Reports the largest keys, the totals per type and the distribution of sizes. Ctrl-C stops the scan but still prints
+//! the report, with the cursor to resume from.
+//!
+//! Counterpart in C Redis: `keyStats`, since 8.0.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
@@ -25,15 +26,15 @@ const HEADER: &str = "
 # Ctrl-C to stop the scan.
 ";
 
-/// So long the server may take for some keys: Ctrl-C does not end a wait.
+/// The reply timeout, which is needed because Ctrl-C does not interrupt a read.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What is known of one type.
+/// The accumulated statistics of one key type.
 #[derive(Default)]
 struct TypeTotals {
     keys: u64,
     bytes: u64,
-    /// Parts, or the bytes of a string.
+    /// The total number of elements, or of bytes for strings.
     length: u64,
     largest: Option<(u64, String)>,
     longest: Option<(u64, String)>,
@@ -42,7 +43,7 @@ struct TypeTotals {
 struct Stats {
     kinds: Vec<KeyType>,
     sums: Vec<TypeTotals>,
-    /// The largest keys, with their types.
+    /// The largest keys, as size, type index and name.
     top: Vec<(u64, usize, String)>,
     top_limit: usize,
     sizes: Latencies,
@@ -62,7 +63,7 @@ fn human(bytes: u64) -> String {
     String::from_utf8_lossy(&text).into_owned()
 }
 
-/// `16 items`, or the size of a string.
+/// Formats a key's length, such as `16 items`, or as a size for a string.
 fn length(kind: &KeyType, count: u64) -> String {
     match kind.unit {
         "bytes" => human(count),
@@ -111,12 +112,12 @@ impl Stats {
         let known = || self.kinds.iter().zip(&self.sums).filter(|(_, sum)| sum.keys > 0);
         writeln!(out, "\n--- Top size per type ---")?;
         for (kind, sum) in known() {
-            let (bytes, name) = sum.largest.as_ref().expect("it has a key");
+            let (bytes, name) = sum.largest.as_ref().expect("the type has at least one key");
             writeln!(out, "{:<10} {name} is {}", kind.name, human(*bytes))?;
         }
         writeln!(out, "\n--- Top length and cardinality per type ---")?;
         for (kind, sum) in known() {
-            let (count, name) = sum.longest.as_ref().expect("it has a key");
+            let (count, name) = sum.longest.as_ref().expect("the type has at least one key");
             writeln!(out, "{:<10} {name} has {}", kind.name, length(kind, *count))?;
         }
         writeln!(out, "\nKey size Percentile Total keys\n-------- ---------- -----------")?;
@@ -149,7 +150,7 @@ impl Stats {
     }
 }
 
-/// Half of the keys, half of the rest, and so on up to the last, each with what they do not exceed.
+/// Prints the distribution of `sizes` at the percentiles 0, 50, 75, 87.5 and so on, until all keys are covered.
 fn print_distribution(sizes: &Latencies, width: usize, out: &mut impl Write) -> io::Result<()> {
     let (mut percent, mut printed) = (0.0, 0);
     while printed < sizes.count() {
@@ -183,7 +184,7 @@ pub fn run(options: &Options, samples: Option<i64>) -> Result<i32, CliError> {
         let bytes = scanner.call_for_each(names(), |_| vec![b"MEMORY".as_slice(), b"USAGE"], &extra_args)?;
         let lengths = scanner.call_for_each(names(), |index| commands[index].to_vec(), &[])?;
         for ((kind, key), (bytes, length)) in known.iter().zip(bytes.iter().zip(&lengths)) {
-            // A key that has gone meanwhile has no size, and one that has changed its type no length.
+            // Skip a key that was deleted (no size) or changed its type (no length) during the scan.
             if let (Some(bytes), Some(length)) = (bytes.int(), length.int()) {
                 stats.add(*kind, key, bytes.unsigned_abs(), length.unsigned_abs());
             }
@@ -203,7 +204,7 @@ pub fn run(options: &Options, samples: Option<i64>) -> Result<i32, CliError> {
     stats.print_report(&mut out)?;
     if is_interrupted {
         let cursor = String::from_utf8_lossy(&scanner.cursor).into_owned();
-        writeln!(out, "\nThe scan was interrupted. It goes on from there with --cursor {cursor}")?;
+        writeln!(out, "\nThe scan was interrupted. Resume it with --cursor {cursor}")?;
     }
     Ok(0)
 }

@@ -1,7 +1,8 @@
-//! How long the server takes to answer, and how long this machine itself stands still.
+//! `--latency`, `--latency-history`, `--latency-dist` and `--intrinsic-latency`.
 //!
-//! *Duty:* `--latency`, `--latency-history`, `--latency-dist`, `--intrinsic-latency`. *Does not know:* why it takes that
-//! long. *Counterpart in C Redis:* `latencyMode`, `latencyDistMode`, `intrinsicLatencyMode`.
+//! The first three measure the round-trip time of PING. The last measures scheduling stalls on the local machine.
+//!
+//! Counterpart in C Redis: `latencyMode`, `latencyDistMode`, `intrinsicLatencyMode`.
 
 use std::hint::black_box;
 use std::io::{self, Write};
@@ -32,7 +33,7 @@ impl LatencyStats {
         let LatencyStats { min, max, count, .. } = self;
         let average = self.total as f64 / *count as f64;
         match output {
-            // The line before is written over.
+            // Overwrite the previous line.
             Output::Standard => {
                 write!(out, "\x1b[0G\x1b[2Kmin: {min}, max: {max}, avg: {average:.2} ({count} samples)")
             }
@@ -46,7 +47,8 @@ impl LatencyStats {
     }
 }
 
-/// Ends by itself only where nobody looks on.
+/// Runs `--latency` or `--latency-history`. Only `--latency` with a non-standard output format exits by itself, after
+/// one interval.
 pub fn run(options: &Options, is_history: bool) -> Result<i32, CliError> {
     let interval = |default_s| match options.interval_us {
         0 => Duration::from_secs(default_s),
@@ -73,7 +75,7 @@ pub fn run(options: &Options, is_history: bool) -> Result<i32, CliError> {
     }
 }
 
-/// The letters of the spectrum, each with the longest time that it stands for. The last stands for all above.
+/// The characters of the spectrum, each with its upper latency bound in microseconds. The last one has no bound.
 const BUCKETS: &[(char, u64)] = &[
     ('.', 10),
     ('-', 125),
@@ -108,9 +110,9 @@ const BUCKETS: &[(char, u64)] = &[
     ('?', u64::MAX),
 ];
 
-/// Colours of a terminal from none to all.
+/// The terminal colours for a bucket's share of the samples, from 0 to 100%.
 const PALETTE: &[u8] = &[0, 233, 234, 235, 237, 239, 241, 243, 245, 247, 144, 143, 142, 184, 226, 214, 208, 202, 196];
-/// The same without colours.
+/// The greyscale palette for `--mono`.
 const GREYS: &[u8] = &[0, 233, 234, 235, 237, 239, 241, 243, 245, 247, 249, 251, 253];
 
 const LEGEND: &str = "\
@@ -151,7 +153,7 @@ pub fn spectrum(options: &Options) -> Result<i32, CliError> {
     }
 }
 
-/// Works without a pause and looks for gaps: those are times in which the kernel ran something else.
+/// Runs a busy loop and reports the longest gap, during which the kernel ran something else.
 pub fn intrinsic(seconds: u64) -> Result<i32, CliError> {
     let (begun, mut out) = (Instant::now(), io::stdout().lock());
     let (mut runs, mut worst_ns) = (0u64, 0);

@@ -1,7 +1,8 @@
-//! Lines with a command each, from a person or a pipe.
+//! The read-eval-print loop, for lines from a terminal or a pipe.
 //!
-//! *Duty:* what a line asks for: a command, a command with a number of times before it, or one of the few words for the
-//! program itself. *Does not know:* where a line comes from. *Counterpart in C Redis:* the body of `repl`.
+//! A line is a server command, optionally preceded by a repeat count, or one of redis-cli's built-in commands.
+//!
+//! Counterpart in C Redis: the body of `repl`.
 
 use std::collections::VecDeque;
 use std::env;
@@ -18,39 +19,40 @@ use super::{CliError, prompt, utf8_text};
 use crate::base::errors::reason;
 use crate::base::{quote, text_file};
 
-/// What comes after a line.
+/// What the loop does after a line.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ControlFlow {
     Continue,
     Quit,
-    /// The script is debugged once more.
+    /// Restart the Lua debugging session.
     Restart,
 }
 
-/// What helps a person to type a command.
+/// The hint and completion settings for the next input line.
 #[derive(Default)]
 pub struct InputHelp {
-    /// The arguments that are to come are shown.
+    /// Whether to show the remaining arguments as a hint.
     pub hints: bool,
-    /// Names of keys are completed from here.
+    /// The source for key name completion, if enabled.
     pub keys: Option<KeySource>,
 }
 
-/// Where lines come from.
+/// A source of input lines.
 pub trait LineSource {
-    /// The next line, without its end. `None`: there are no more. A person sees the prompt, and has help.
+    /// Reads the next line without its line ending, or returns `None` at the end of input. Only interactive sources use
+    /// `prompt` and `help`.
     fn read_line(&mut self, prompt: &str, help: InputHelp) -> Result<Option<Vec<u8>>, CliError>;
 
-    /// Whether there is a line already, which is not to wait for a message.
+    /// Returns true if a line is already buffered, so that the caller should not wait for Pub/Sub messages.
     fn has_line(&self) -> bool {
         false
     }
 
-    /// Looks which further commands the server has. Only a person is helped by that.
+    /// Fetches the server's additional commands for hints and completion. Does nothing for non-interactive sources.
     fn load_server_commands(&mut self, _: &mut Client) {}
 }
 
-/// Standard input that is no terminal.
+/// Standard input that is not a terminal.
 struct Pipe {
     is_first_line: bool,
     /// The remaining lines of an input with CR line ends.
@@ -78,7 +80,7 @@ impl LineSource for Pipe {
     }
 }
 
-/// Where the lines of standard input come from. Preferences are those of a person.
+/// Returns the line source for standard input. Loads the user's preferences if the source is interactive.
 pub fn open_source(repl: &mut Repl<'_>) -> Result<Box<dyn LineSource>, CliError> {
     let source: Box<dyn LineSource> = match io::stdin().is_terminal() {
         true => {
@@ -92,7 +94,7 @@ pub fn open_source(repl: &mut Repl<'_>) -> Result<Box<dyn LineSource>, CliError>
     Ok(source)
 }
 
-/// All lines of standard input.
+/// Runs all lines of standard input.
 pub fn run(options: &Options) -> Result<i32, CliError> {
     let mut repl = Repl::new(options, true);
     let mut source = open_source(&mut repl)?;
@@ -103,13 +105,13 @@ pub fn run(options: &Options) -> Result<i32, CliError> {
     run_loop(&mut repl, source.as_mut()).map(|_| 0)
 }
 
-/// Lines until there are no more, or somebody has enough.
+/// Reads and executes lines until the input ends or the user quits or restarts.
 pub fn run_loop(repl: &mut Repl<'_>, source: &mut dyn LineSource) -> Result<ControlFlow, CliError> {
     loop {
         let interrupted_by_input = !source.has_line() && repl.print_messages()?;
         let mut line = source.read_line(&prompt::text(repl), repl.input_help())?;
         if interrupted_by_input && line.as_ref().is_some_and(Vec::is_empty) {
-            // That was the Enter which called for the prompt.
+            // This empty line is the Enter that interrupted the message display.
             line = source.read_line(&prompt::text(repl), repl.input_help())?;
         }
         let Some(line) = line else { return Ok(ControlFlow::Quit) };
@@ -120,8 +122,8 @@ pub fn run_loop(repl: &mut Repl<'_>, source: &mut dyn LineSource) -> Result<Cont
     }
 }
 
-/// The words of a line, and how often they are meant: a number may stand before them. `None`: there is nothing to do, and
-/// the reason has been told.
+/// Splits off the optional repeat count and returns the arguments and the count. Returns `None` for an empty line, or
+/// after printing an error.
 pub fn split_repeat_count(words: Option<Vec<Vec<u8>>>) -> io::Result<Option<(Vec<Vec<u8>>, i64)>> {
     let Some(mut args) = words else {
         writeln!(LenientStdout, "Invalid argument(s)")?;
@@ -165,7 +167,7 @@ pub fn execute_line(repl: &mut Repl<'_>, line: &[u8]) -> Result<ControlFlow, Cli
             Ok(Some(value)) => writeln!(out, "{}", u8::from(value))?,
             Err(text) => writeln!(out, "{text}")?,
         },
-        // With a number before it, it is a command for the server as any other.
+        // With a repeat count before it, `peek` is sent to the server like any other command.
         (b"peek", 2) if repl.is_at_terminal && line.trim_ascii_start()[..4].eq_ignore_ascii_case(b"peek") => {
             repl.peek(&args[1])?;
         }
@@ -182,7 +184,7 @@ pub fn execute_line(repl: &mut Repl<'_>, line: &[u8]) -> Result<ControlFlow, Cli
     Ok(ControlFlow::Continue)
 }
 
-/// As `strtol` sees it, to which an empty text is 0.
+/// Returns true if `strtol` would consume all of `text`. An empty string counts as 0.
 fn is_number(text: &[u8]) -> bool {
     let digits = text.trim_ascii_start();
     let digits = digits.strip_prefix(b"+").or_else(|| digits.strip_prefix(b"-")).unwrap_or(digits);

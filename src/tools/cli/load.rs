@@ -1,7 +1,6 @@
-//! The server's state in a row of columns; and a load that shows how well it evicts.
+//! `--stat`, which prints server statistics in columns, and `--lru-test`, which simulates a cache workload.
 //!
-//! *Duty:* `--stat`, `--lru-test`. *Does not know:* how the server counts. *Counterpart in C Redis:* `statMode`,
-//! `LRUTestMode`.
+//! Counterpart in C Redis: `statMode`, `LRUTestMode`.
 
 use std::io::{self, Write};
 use std::thread;
@@ -26,7 +25,7 @@ pub fn stat(options: &Options) -> Result<i32, CliError> {
     let (mut client, mut out) = (connect(options)?, io::stdout().lock());
     let (mut lines, mut before) = (0, None);
     loop {
-        // A server that restarts is waited for.
+        // Keep reconnecting, because the server may be restarting.
         let reply = match client.call(&[b"INFO"]) {
             Ok(reply) => reply,
             Err(_) => {
@@ -51,7 +50,7 @@ pub fn stat(options: &Options) -> Result<i32, CliError> {
     }
 }
 
-/// `before`: how many requests there had been at the row before.
+/// Formats one line of `--stat`. `before` holds the request count of the previous line and is updated.
 fn format_stat_line(info: &str, before: &mut Option<i64>) -> String {
     let number = |name: &str| field(info, name).unwrap_or(0);
     let keys: i64 =
@@ -86,7 +85,7 @@ fn size(bytes: i64) -> String {
 
 const PIPELINE: usize = 250;
 
-/// Writes and reads keys `lru:N`, few of them often and many seldom, and tells each second how many were found.
+/// Writes and reads `lru:N` keys with a power-law distribution, and prints the hit rate every second.
 pub fn lru_test(options: &Options, keys: u64) -> Result<i32, CliError> {
     let (mut client, mut out) = (connect(options)?, io::stdout().lock());
     let mut rng = Rng::new(clock::monotonic_ns());
@@ -120,7 +119,8 @@ pub fn lru_test(options: &Options, keys: u64) -> Result<i32, CliError> {
     }
 }
 
-/// A number from 1 to `max`, small ones most often; `chance` lies between 0 and 1.
+/// Maps `uniform`, which is between 0 and 1, to a number from 1 to `max` with a power-law distribution that favours
+/// small numbers.
 fn by_power_law(max: u64, uniform: f64) -> u64 {
     const POWER: f64 = 7.2;
     let most = ((max + 1) as f64).powf(POWER);

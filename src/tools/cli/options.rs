@@ -1,8 +1,10 @@
-//! What the arguments of redis-cli ask for.
+//! Parsing of redis-cli's command-line options.
 //!
-//! *Duty:* arguments → [`Options`], or the line that says what is wrong with them. *Does not know:* how any of it is
-//! done; the environment, of which it is told. *Invariant:* an option that is not here is refused by name.
-//! *Counterpart in C Redis:* `parseOptions`, `parseEnv`.
+//! The caller passes in the relevant environment settings.
+//!
+//! Invariants: an unknown option is rejected with an error that names it.
+//!
+//! Counterpart in C Redis: `parseOptions`, `parseEnv`.
 
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use super::stdio::eprint_line;
 use crate::base::quote;
 use crate::tools::connection::Server;
 
-/// What the program is asked to do, if not to send a command.
+/// The operating mode selected by the options.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Mode {
     Command,
@@ -21,7 +23,7 @@ pub enum Mode {
     Cluster(Vec<Vec<u8>>),
     Scan,
     Pipe,
-    /// A snapshot into a file; of the functions alone.
+    /// Saves an RDB snapshot to `file`. If `functions` is true, it contains only the functions.
     Snapshot {
         file: Vec<u8>,
         functions: bool,
@@ -33,43 +35,43 @@ pub enum Mode {
     LatencySpectrum,
     IntrinsicLatency(u64),
     BigKeys,
-    /// With that many SAMPLES for MEMORY USAGE.
+    /// `--memkeys`, with the SAMPLES argument for MEMORY USAGE.
     MemoryKeys(Option<i64>),
     HotKeys,
-    /// Sizes and lengths; with that many SAMPLES for MEMORY USAGE.
+    /// `--keystats`, with the SAMPLES argument for MEMORY USAGE.
     KeyStats(Option<i64>),
     LruTest(u64),
 }
 
-/// Where a script that is debugged does its work.
+/// The mode of the Lua debugger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DebugMode {
-    /// In a copy of the data set, which is thrown away; the server goes on.
+    /// `--ldb`: the script runs in a fork and its changes are discarded. The server keeps serving clients.
     Forked,
-    /// In the data set, while all others wait.
+    /// `--ldb-sync-mode`: the script changes the real dataset and blocks the server.
     Sync,
 }
 
-/// How the server is asked to speak.
+/// The protocol version to request from the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// As it does by itself.
+    /// Use the server's default, without sending HELLO.
     ServerDefault,
     Resp2,
     Resp3,
-    /// RESP3, unless the server does not know it.
+    /// RESP3, unless the server does not support it.
     Resp3IfSupported,
 }
 
 pub struct Options {
-    /// That of this program.
+    /// The version of redis-cli.
     pub version: String,
     pub server: Server,
     pub protocol: Protocol,
     pub output: Output,
     pub delimiters: Delimiters,
     pub show_pushes: bool,
-    /// Negative: for ever.
+    /// How often to run the command. A negative value repeats forever.
     pub repeat: i64,
     pub interval_us: u64,
     pub follow_redirects: bool,
@@ -81,23 +83,23 @@ pub struct Options {
     pub ask_password: bool,
     pub warn_about_password: bool,
     pub pattern: Option<Vec<u8>>,
-    /// For SCAN: about so many keys in one reply, and where to begin.
+    /// The COUNT argument of SCAN. `cursor` is the cursor to start from.
     pub scan_count: Option<i64>,
     pub cursor: Option<Vec<u8>>,
-    /// So many of the largest keys are listed.
+    /// The number of largest keys that `--keystats` lists.
     pub top: usize,
-    /// The spectrum has no colours.
+    /// Whether `--latency-dist` uses greyscale.
     pub monochrome: bool,
     pub pipe_timeout_s: u64,
     pub mode: Mode,
-    /// With [`Mode::Eval`].
+    /// The debugger mode. Only valid with `Mode::Eval`.
     pub debugging: Option<DebugMode>,
     pub cluster: ClusterOptions,
     /// The command and its arguments.
     pub args: Vec<Vec<u8>>,
 }
 
-/// Why there are no options.
+/// A reason for option parsing to end the program.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EarlyExit {
     Usage,
@@ -110,7 +112,8 @@ fn usage_error<T>(text: impl Into<String>) -> Result<T, EarlyExit> {
 }
 
 impl Options {
-    /// `terminal`: standard output is one. `password` is that of the environment.
+    /// Returns the default options. `terminal` is true if standard output is a terminal. `password` comes from the
+    /// environment.
     pub fn new(terminal: bool, password: Option<Vec<u8>>) -> Options {
         Options {
             version: String::new(),
@@ -142,7 +145,7 @@ impl Options {
         }
     }
 
-    /// Takes the arguments behind the program's name.
+    /// Parses the arguments that follow the program name.
     pub fn parse(mut self, argv: &[Vec<u8>]) -> Result<Options, EarlyExit> {
         let (mut rest, mut quiet) = (argv, false);
         while let [first, following @ ..] = rest {
@@ -159,7 +162,7 @@ impl Options {
                         rest = &following[1..];
                         continue;
                     }
-                    // The arguments of a subcommand stand before the next option.
+                    // Other words are arguments of the `--cluster` subcommand.
                     _ if !name.starts_with('-') && matches!(self.mode, Mode::Cluster(_)) => {
                         if let Mode::Cluster(words) = &mut self.mode {
                             words.push(first.clone());
@@ -179,7 +182,7 @@ impl Options {
         self.validate()
     }
 
-    /// Options that exclude or need each other.
+    /// Checks options that exclude or require each other.
     fn validate(mut self) -> Result<Options, EarlyExit> {
         self.server.check().map_err(EarlyExit::Error)?;
         if self.server.socket.is_some() && self.follow_redirects {
@@ -199,7 +202,7 @@ impl Options {
         Ok(self)
     }
 
-    /// An option without a value. False: it is not one.
+    /// Applies an option without a value. Returns false if `name` is not such an option.
     fn parse_flag(&mut self, name: &str) -> Result<bool, EarlyExit> {
         match name {
             "--help" => return Err(EarlyExit::Usage),
@@ -249,7 +252,7 @@ impl Options {
         Ok(true)
     }
 
-    /// An option with a value. False: it is not one.
+    /// Applies an option with a value. Returns false if `name` is not such an option.
     fn parse_value_option(&mut self, name: &str, value: &[u8]) -> Result<bool, EarlyExit> {
         let server = if name == "--pass" { "-a" } else { name };
         if let Some(taken) = self.server.option(server, value) {
@@ -302,7 +305,7 @@ impl Options {
     }
 }
 
-/// The one argument that a quoted text stands for; a text without quotes stands for itself.
+/// Unquotes a single quoted argument. Text that does not start with a quote is returned unchanged.
 pub fn unquoted(text: &[u8]) -> Option<Vec<u8>> {
     if !matches!(text, [b'"' | b'\'', ..]) {
         return Some(text.to_vec());
@@ -311,7 +314,7 @@ pub fn unquoted(text: &[u8]) -> Option<Vec<u8>> {
     args.pop().filter(|_| args.is_empty())
 }
 
-/// The number that a text begins with, as `atoi` has it: 0 if there is none.
+/// Parses a leading integer like C's `atoi`, returning 0 if there is none.
 pub fn parse_int(text: &[u8]) -> i64 {
     let text = text.trim_ascii_start();
     let signs = usize::from(matches!(text, [b'-' | b'+', ..]));

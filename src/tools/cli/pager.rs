@@ -1,7 +1,8 @@
-//! A long reply, page by page.
+//! Shows long replies in a pager: the program in `PAGER`, or `less`.
 //!
-//! *Duty:* hand a text to the program of `PAGER`, or to `less`. *Does not know:* whose text it is.
-//! *Invariant:* Ctrl-C is meant for the pager, and leaves this program as it is. *Counterpart in C Redis:* none.
+//! Invariants: Ctrl-C affects only the pager, not redis-cli.
+//!
+//! Counterpart in C Redis: none.
 
 use std::env;
 use std::io::{self, ErrorKind, Write};
@@ -12,20 +13,20 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 use crate::sys::terminal;
 
-/// The exit code by which a shell says that there is no such program.
+/// The shell's exit code for a command that was not found.
 const COMMAND_NOT_FOUND: i32 = 127;
 
-/// Whether a text is longer than the terminal at standard output, if that is one.
+/// Returns true if standard output is a terminal and `text` does not fit on one screen.
 pub fn is_needed(text: &[u8]) -> bool {
     let Some((rows, columns)) = terminal::size(&io::stdout()) else { return false };
     let lines = text.split(|byte| *byte == b'\n');
     lines.map(|line| line.len().div_ceil(columns).max(1)).sum::<usize>() > rows
 }
 
-/// False: there is no pager, and nobody has seen the text.
+/// Shows `text` in the pager. Returns false if the pager program was not found.
 pub fn show(text: &[u8]) -> io::Result<bool> {
     let program = env::var_os("PAGER").filter(|program| !program.is_empty()).unwrap_or_else(|| "less".into());
-    // Without options less would take the text away when it ends.
+    // By default, less would clear the text from the screen when it exits.
     let options = env::var_os("LESS").unwrap_or_else(|| "FX".into());
     let signals: SigSet = [Signal::SIGINT, Signal::SIGQUIT].into_iter().collect();
     signals.thread_block()?;
@@ -41,7 +42,7 @@ fn run_pager(pager: &mut Command, text: &[u8]) -> io::Result<bool> {
     let written = child.stdin.take().map_or(Ok(()), |mut input| input.write_all(text));
     let status = child.wait()?;
     match written {
-        // Who has seen enough reads no further.
+        // A broken pipe means that the user quit the pager early.
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error),
         _ => Ok(status.code() != Some(COMMAND_NOT_FOUND)),
     }

@@ -1,7 +1,8 @@
-//! `peek KEY`: what a key holds.
+//! The `peek KEY` command, which shows a key's type, size, TTL and the start of its value.
 //!
-//! *Duty:* its type, size and time to live, and the beginning of its value, by the commands for that type.
-//! *Does not know:* who asks. *Invariant:* of a large value only a part is fetched. *Counterpart in C Redis:* none.
+//! Invariants: only a part of a large value is fetched.
+//!
+//! Counterpart in C Redis: none.
 
 use super::client::{Client, ConnectionError};
 use super::format::{self, Delimiters, Output};
@@ -10,11 +11,11 @@ use super::pretty;
 use super::reply::Reply;
 use crate::base::quote::repr;
 
-/// So much is shown of a text that is no JSON, and so many elements of anything else.
+/// The number of bytes shown of a string that is not JSON. `MAX_ELEMENTS` is the limit for collections.
 const MAX_BYTES: usize = 1000;
 const MAX_ELEMENTS: usize = 10;
 
-/// The command that fetches the beginning of a value, and what stands behind the key.
+/// Returns the command that fetches the start of a value of this type, and the arguments that follow the key.
 fn preview_command(kind: &str) -> (&'static [u8], &'static [&'static [u8]]) {
     match kind {
         "string" => (b"GETRANGE", &[b"0", b"9999"]),
@@ -26,7 +27,8 @@ fn preview_command(kind: &str) -> (&'static [u8], &'static [&'static [u8]]) {
     }
 }
 
-/// What there is to show. An error of the server is shown as ever. `follows`: go where a cluster has the key.
+/// Returns the output of `peek`. Error replies are formatted as usual. If `follow_redirects` is true, follows one
+/// cluster redirection.
 pub fn describe_key(
     client: &mut Client,
     key: &[u8],
@@ -47,7 +49,7 @@ pub fn describe_key(
     let (command, extra_args) = preview_command(&known.name);
     let reply = client.call(&[&[command, key], extra_args].concat())?;
     let (Some(size), None) = (size.int(), reply.error()) else {
-        // Its type has changed since, or somebody may not read it.
+        // The key's type has changed meanwhile, or the user lacks permission to read it.
         return Ok(show(&reply));
     };
     let ttl = pttl.int().filter(|left| *left >= 0);
@@ -62,7 +64,7 @@ pub fn describe_key(
     Ok([head, show(&value), if more { b"...\n".to_vec() } else { Vec::new() }].concat())
 }
 
-/// The first elements; names with values or scores are pairs.
+/// Returns the first elements of a value. Hashes and sorted sets become a map.
 fn preview(kind: &str, reply: &Reply) -> Reply {
     let parts = match (kind, reply.elements()) {
         ("set" | "hash", [_cursor, parts]) => parts.elements(),
@@ -71,7 +73,7 @@ fn preview(kind: &str, reply: &Reply) -> Reply {
     match kind {
         "string" => truncated(reply),
         "hash" | "zset" => {
-            // RESP3 has members and scores in lists of two.
+            // In RESP3, each member and its score form a nested array.
             let flat = parts
                 .iter()
                 .flat_map(|part| if part.elements().is_empty() { std::slice::from_ref(part) } else { part.elements() });

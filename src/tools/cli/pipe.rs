@@ -1,7 +1,8 @@
-//! `--pipe`: standard input as it is to the server, as fast as it takes it.
+//! `--pipe`, which sends standard input to the server unchanged, for mass insertion.
 //!
-//! *Duty:* send, count replies, tell errors, and know when the last reply has come: an ECHO of random bytes follows the
-//! input. *Does not know:* what is sent. *Counterpart in C Redis:* `pipeMode`.
+//! Counts the replies and prints errors. An ECHO of random bytes follows the input, and its reply marks the end.
+//!
+//! Counterpart in C Redis: `pipeMode`.
 
 use std::io::{self, BufRead, ErrorKind, Read, Write};
 use std::time::Duration;
@@ -70,12 +71,13 @@ pub fn run(options: &Options) -> Result<i32, CliError> {
     Ok(i32::from(count.errors > 0))
 }
 
-/// Whether something can be read, and be written. `None`: all is sent and nothing came in time.
+/// Waits and returns whether the connection is readable and writable. Returns `None` if all input has been sent and no
+/// reply arrived within `timeout`.
 fn ready(client: &mut Client, wants_write: bool, timeout: Option<Duration>) -> Result<Option<(bool, bool)>, CliError> {
     Ok(client.with_session(|session| session.wait(wants_write, timeout.filter(|_| !wants_write)))?)
 }
 
-/// What has come on standard input; returns how much. 0: it has ended.
+/// Reads the next chunk of standard input into `to_send`. Returns its length, or 0 at EOF.
 fn fill(to_send: &mut Vec<u8>) -> Result<usize, CliError> {
     to_send.resize(16 << 10, 0);
     let len = io::stdin().lock().read(to_send);
@@ -95,7 +97,7 @@ fn fill_first(to_send: &mut Vec<u8>) -> Result<usize, CliError> {
     Ok(start.len())
 }
 
-/// Takes whole replies off; true when the last has come.
+/// Consumes and counts the complete replies in `arrived`. Returns true once the final ECHO reply is found.
 fn consume_replies(arrived: &mut Vec<u8>, marker: &[u8], count: &mut Count) -> Result<bool, CliError> {
     let malformed = |_| CliError::new("Error reading replies from server");
     let mut at = 0;

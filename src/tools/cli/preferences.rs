@@ -1,7 +1,8 @@
-//! What a person prefers at the prompt.
+//! Preferences of the interactive prompt.
 //!
-//! *Duty:* `:set` and `:get`, typed or in `~/.redisclirc`. *Does not know:* what a preference changes.
-//! *Counterpart in C Redis:* `cliSetPreferences`, `cliLoadPreferences`.
+//! Implements `:set` and `:get`, whether typed or read from `~/.redisclirc`.
+//!
+//! Counterpart in C Redis: `cliSetPreferences`, `cliLoadPreferences`.
 
 use std::fs;
 use std::io::{self, Write};
@@ -11,15 +12,15 @@ use super::stdio::LenientStdout;
 use crate::base::quote::split_args;
 use crate::base::text_file;
 
-/// `:set NAME` switches one on, `:set noNAME` off.
+/// The user's preferences. `:set NAME` enables one and `:set noNAME` disables it.
 pub struct Preferences {
-    /// The arguments that are to come are shown while a command is typed.
+    /// Whether to show the remaining arguments while a command is typed.
     pub hints: bool,
-    /// Tab completes names of keys, which the server is asked for.
+    /// Whether Tab completes key names by querying the server.
     pub keys: bool,
-    /// A text that is JSON is shown over several lines.
+    /// Whether to pretty-print strings that contain JSON.
     pub json: bool,
-    /// What is longer than the terminal goes to a pager.
+    /// Whether to use a pager for output that does not fit on the screen.
     pub pager: bool,
 }
 
@@ -38,8 +39,8 @@ impl Preferences {
         }
     }
 
-    /// Obeys a line for the program itself. `Some`: the value that was asked for. `Err` says what nobody knows.
-    /// `listening`: the connection has subscribed to something, which `:get pubsub` tells.
+    /// Executes a `:set` or `:get` line. Returns the value for `:get`, or an error for an unknown command or
+    /// preference. `is_subscribed` is the value that `:get pubsub` reports.
     pub fn execute(&mut self, words: &[Vec<u8>], is_subscribed: bool) -> Result<Option<bool>, String> {
         let text = |index: usize| words.get(index).map(|word| String::from_utf8_lossy(word)).unwrap_or_default();
         let (command, name) = (text(0), text(1));
@@ -59,7 +60,7 @@ impl Preferences {
         }
     }
 
-    /// Obeys the file of preferences, if there is one. What is wrong in it is told and no reason to stop.
+    /// Executes the preferences file, if there is one. Errors in it are printed but not fatal.
     pub fn load(&mut self) -> io::Result<()> {
         let text = dotfile_path("RCFILE", ".redisclirc").and_then(|path| fs::read(path).ok()).unwrap_or_default();
         if text_file::is_utf16(&text) {

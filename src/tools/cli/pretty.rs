@@ -1,12 +1,13 @@
-//! JSON over several lines.
+//! A JSON pretty-printer, which puts each member of an object or array on its own line.
 //!
-//! *Duty:* an object or a list of JSON → the same with a line for each member. *Does not know:* where it comes from.
-//! *Invariant:* what is shown moves no cursor: control characters are escaped. *Counterpart in C Redis:* none.
+//! Invariants: control characters are escaped, so the output cannot control the terminal.
+//!
+//! Counterpart in C Redis: none.
 
-/// Deeper than any text that people read.
+/// The maximum nesting depth. Deeper documents are not pretty-printed.
 const DEPTH_MAX: usize = 100;
 
-/// `None`: the text is something else, a single number or string of JSON included.
+/// Pretty-prints `text`. Returns `None` unless it is a valid JSON object or array.
 pub fn json(text: &[u8]) -> Option<String> {
     let rest = str::from_utf8(text).ok()?.trim_start_matches(WHITESPACE);
     let mut printer = Printer { rest, out: String::new(), depth: 0 };
@@ -26,7 +27,8 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
-    /// Takes `mark`, and the blanks behind it.
+    /// Copies `token` from the input to the output and skips the whitespace after it. Returns `None` if the input does
+    /// not start with `token`.
     fn consume(&mut self, token: &str) -> Option<()> {
         self.rest = self.rest.strip_prefix(token)?.trim_start_matches(WHITESPACE);
         self.out.push_str(token);

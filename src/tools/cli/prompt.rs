@@ -1,7 +1,10 @@
-//! The prompt: a line editor with history, completion and hints.
+//! The interactive prompt: a line editor with history, completion and hints.
 //!
-//! *Duty:* where a person types, lines come from here. *Does not know:* what a line does; `lines.rs` has that.
-//! *Invariant:* no line that was typed ahead or pasted is lost. *Counterpart in C Redis:* `repl`, `linenoise.c`.
+//! The lines are executed in `lines.rs`.
+//!
+//! Invariants: no line that was typed ahead or pasted is lost.
+//!
+//! Counterpart in C Redis: `repl`, `linenoise.c`.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -27,16 +30,16 @@ use crate::server::specs;
 use crate::spec::Spec;
 use crate::tools::connection::Endpoint;
 
-/// Whoever types the lines.
+/// A line source that reads from a terminal with line editing.
 pub struct LineEditor {
     editor: Editor<CommandHelper, MemHistory>,
     history: History,
-    /// The further lines of a pasted text.
+    /// The remaining lines of a multi-line paste.
     pasted: VecDeque<String>,
 }
 
 fn terminal_error(error: ReadlineError) -> CliError {
-    CliError::new(format!("The terminal failed: {error}"))
+    CliError::new(format!("Terminal error: {error}"))
 }
 
 impl LineEditor {
@@ -91,10 +94,10 @@ impl LineSource for LineEditor {
     }
 }
 
-/// FAKETTY_WITH_PROMPT makes a pipe a terminal without an editor, for tests: Enter is the only key.
+/// A line source for tests (FAKETTY_WITH_PROMPT) that shows the prompt but reads from a pipe, without line editing.
 pub struct FakeTty {
     history: History,
-    /// The last line ended with a return, to which a newline may belong.
+    /// Whether the last line ended with CR, so that a following LF must be skipped.
     had_return: bool,
 }
 
@@ -130,7 +133,7 @@ impl LineSource for FakeTty {
     }
 }
 
-/// `127.0.0.1:6379[3](TX)> `, `127.0.0.1:6379(subscribed mode)> `
+/// Returns the prompt, such as `127.0.0.1:6379[3](TX)> ` or `127.0.0.1:6379(subscribed mode)> `.
 pub fn text(repl: &Repl<'_>) -> String {
     if !repl.client.is_open() {
         return "not connected> ".to_owned();
@@ -148,7 +151,7 @@ pub fn text(repl: &Repl<'_>) -> String {
     format!("{endpoint}{database}{transaction}{channels}> ")
 }
 
-/// What the editor knows of commands.
+/// The rustyline helper that provides hints and completions.
 struct CommandHelper {
     help: InputHelp,
     server_commands: Vec<ServerCommand>,
@@ -158,7 +161,7 @@ fn specs() -> impl Iterator<Item = &'static Spec> {
     specs::DATA.iter().chain(&specs::SERVER)
 }
 
-/// The arguments that are still to come; they are shown and cannot be taken over.
+/// A hint with the remaining arguments. It is only displayed and cannot be accepted as a completion.
 struct ArgumentHint(String);
 
 impl Hint for ArgumentHint {
@@ -213,7 +216,8 @@ impl Completer for CommandHelper {
     }
 }
 
-/// Where the word begins that is completed, and what it may become, in the letters that are typed.
+/// Returns the start offset and the candidates for completing a command or group name. Command names are lowercase
+/// unless `typed` contains an uppercase letter.
 fn candidates(typed: &str, server_commands: &[ServerCommand]) -> (usize, Vec<String>) {
     let start = match typed.get(..5) {
         Some(word) if word.eq_ignore_ascii_case("help ") => 5,

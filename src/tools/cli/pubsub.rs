@@ -1,24 +1,25 @@
-//! Channels and patterns that a person listens to, and may type commands beside.
+//! Pub/Sub subscription state of the interactive prompt, where commands can be typed while subscribed.
 //!
-//! *Duty:* tell their messages from replies; count them. *Does not know:* how a message is shown.
-//! *Counterpart in C Redis:* `isPubsubPush`, `handlePubSubMode` (7.2).
+//! Distinguishes Pub/Sub messages from command replies and counts the subscriptions.
+//!
+//! Counterpart in C Redis: `isPubsubPush`, `handlePubSubMode` (7.2).
 
 use super::reply::Reply;
 
 #[derive(Default)]
 pub struct Subscriptions {
-    /// As the server counts them: those of a shard for themselves.
+    /// The number of channel and pattern subscriptions. Like the server, `sharded` counts shard channels separately.
     plain: i64,
     sharded: i64,
-    /// Messages are pushed, as RESP3 has it; other lists are replies then.
+    /// Whether messages arrive as RESP3 pushes. If so, arrays are always command replies.
     pub uses_push: bool,
 }
 
-/// What a connection says of its channels.
+/// A Pub/Sub event received on the connection.
 #[derive(Debug, PartialEq, Eq)]
 pub enum PubsubEvent {
     Message,
-    /// The answer to the command of this name.
+    /// The confirmation of the subscribe or unsubscribe command with this name.
     Confirmation(Vec<u8>),
 }
 
@@ -33,7 +34,8 @@ impl Subscriptions {
         self.plain + self.sharded > 0
     }
 
-    /// `None`: it is the reply to another command. `awaited`: a confirmation is.
+    /// Classifies `reply` and updates the counts. Returns `None` if it is an ordinary command reply.
+    /// `expects_confirmation` is true while a subscribe or unsubscribe command is pending.
     pub fn classify(&mut self, reply: &Reply, expects_confirmation: bool) -> Option<PubsubEvent> {
         let is_pushed = matches!(reply, Reply::Push(_));
         if !expects_confirmation && (!self.is_subscribed() || self.uses_push && !is_pushed) {

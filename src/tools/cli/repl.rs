@@ -1,8 +1,9 @@
-//! Commands for a server, and what is printed of their replies.
+//! `Repl`, which sends commands and prints their replies.
 //!
-//! *Duty:* send a command as often as asked, print what comes; go on listening after SUBSCRIBE, MONITOR and PSYNC;
-//! follow a cluster; open a lost connection again. *Does not know:* where commands come from.
-//! *Counterpart in C Redis:* `issueCommandRepeat`, `cliSendCommand`, `cliReadReply`.
+//! Repeats a command as requested, keeps reading after SUBSCRIBE, MONITOR and PSYNC, follows cluster redirections and
+//! reconnects after a lost connection. The caller supplies the commands.
+//!
+//! Counterpart in C Redis: `issueCommandRepeat`, `cliSendCommand`, `cliReadReply`.
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -23,30 +24,30 @@ use super::{CliError, help, pager, peek, pretty, replica};
 pub struct Repl<'a> {
     pub options: &'a Options,
     pub client: Client,
-    /// Commands come one after another, so an error is not the end.
+    /// Whether commands are read in a loop, so that an error does not end the program.
     pub is_interactive: bool,
-    /// The database from before MULTI, while one is open.
+    /// While a transaction is open, the database that was selected before MULTI.
     pub multi: Option<i64>,
     pub preferences: Preferences,
-    /// Lines are typed at a prompt.
+    /// Whether a user types the lines at a terminal prompt.
     pub is_at_terminal: bool,
     pub subscriptions: Subscriptions,
-    /// So long somebody has read in a pager, which is no time of the server.
+    /// The time spent in the pager, which is excluded from the reported command duration.
     pub pager_time: Duration,
-    /// The command has no other purpose than what it shows.
+    /// Whether the current command only streams output (SUBSCRIBE, MONITOR), so that a broken pipe ends it.
     is_streaming: bool,
 }
 
-/// What a command makes of the conversation behind it.
+/// How the replies of a command are read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReplyMode {
     Single,
     Subscribe,
-    /// One confirmation for each channel is the reply.
+    /// The reply is one confirmation per channel.
     Confirmations,
     Monitor,
     Replica,
-    /// The server ends, so a connection that closes is the reply.
+    /// The server exits, so a closed connection counts as the reply.
     Shutdown,
 }
 
@@ -63,7 +64,7 @@ impl ReplyMode {
     }
 }
 
-/// Replies that are texts for people already.
+/// Returns true for commands whose reply is human-readable text that is printed verbatim.
 fn has_verbatim_reply(args: &[Vec<u8>]) -> bool {
     let word = |index: usize| args.get(index).map(|arg| arg.to_ascii_lowercase()).unwrap_or_default();
     let (command, sub) = (word(0), word(1));
@@ -94,14 +95,15 @@ impl<'a> Repl<'a> {
         }
     }
 
-    /// A new connection, which knows of no transaction and of no channels.
+    /// Opens a new connection and resets the transaction and subscription state.
     pub fn open(&mut self) -> Result<(), String> {
         self.multi = None;
         self.subscriptions = Subscriptions::default();
         self.client.open()
     }
 
-    /// Sends a command `times` (for ever if negative). False: there was no reply, and the reason has been told.
+    /// Sends a command `times` times, or forever if negative. Returns false, after printing the error, if no reply was
+    /// received.
     pub fn command(&mut self, args: &[Vec<u8>], times: i64) -> Result<bool, CliError> {
         if matches!(args[0].to_ascii_lowercase().as_slice(), b"help" | b"?") {
             help::print_help(&args[1..], &self.options.version, &mut LenientStdout)?;
@@ -109,7 +111,7 @@ impl<'a> Repl<'a> {
         }
         let mut left = times;
         while left != 0 {
-            // Over a new connection a command that was not sent yet can go, but not the rest of a transaction.
+            // An unsent command can go over a new connection, but not in the middle of a transaction.
             if self.is_interactive && self.client.is_open() && self.client.is_closed_by_server() && self.multi.is_some()
             {
                 eprint_line("Error: Server closed the connection");
@@ -119,7 +121,8 @@ impl<'a> Repl<'a> {
                 && let Err(text) = self.open()
             {
                 eprint_line(text);
-                // Who typed the command sees the reason, and the prompt another database.
+                // If only SELECT failed, an interactive user sees the error and the actual database in the prompt, so
+                // continue.
                 if !(self.is_interactive && self.client.is_open()) {
                     return Ok(false);
                 }
@@ -132,7 +135,7 @@ impl<'a> Repl<'a> {
                     eprint_line(text);
                     return Ok(false);
                 }
-                // The server may have obeyed it, so it is not sent again.
+                // The server may have executed the command, so do not resend it.
                 Err(CommandError::Connection(ConnectionError(text))) => {
                     eprint_line(format_args!("Error: {text}"));
                     return Ok(false);
@@ -144,7 +147,7 @@ impl<'a> Repl<'a> {
 
     fn run_once(&mut self, args: &[Vec<u8>]) -> Result<(), CommandError> {
         let mode = match ReplyMode::for_command(&args[0]) {
-            // A person goes on typing meanwhile.
+            // At the prompt, the user can keep typing commands while subscribed.
             ReplyMode::Subscribe if self.is_at_terminal => ReplyMode::Confirmations,
             mode => mode,
         };
@@ -211,7 +214,7 @@ impl<'a> Repl<'a> {
         Ok(())
     }
 
-    /// Goes to the node that an error points to. False: it is another error.
+    /// Follows a MOVED or ASK redirection. Returns false for any other error.
     fn follow_redirect(&mut self, error: &[u8]) -> Result<bool, CommandError> {
         let Some(message) = self.client.apply_redirect(error) else { return Ok(false) };
         if self.is_interactive {
@@ -224,7 +227,7 @@ impl<'a> Repl<'a> {
         Ok(true)
     }
 
-    /// After Ctrl-C the prompt is back, on a connection that hears nothing of what was listened to.
+    /// Returns to the prompt after Ctrl-C, on a new connection that is no longer subscribed or monitoring.
     fn stop_streaming(&mut self) -> io::Result<()> {
         self.print(b"\n")?;
         if let Err(text) = self.open() {
@@ -239,7 +242,7 @@ impl<'a> Repl<'a> {
         out.write_all(text).and_then(|()| out.flush())
     }
 
-    /// Prints a reply as the person prefers it.
+    /// Prints a reply according to the output format and the user's preferences.
     fn show(&mut self, reply: &Reply, verbatim: bool) -> io::Result<()> {
         let Options { output, delimiters, .. } = self.options;
         let json = reply.text().filter(|_| self.preferences.json && *output == Output::Standard);
@@ -260,10 +263,10 @@ impl<'a> Repl<'a> {
         if is_shown { Ok(()) } else { self.print(text) }
     }
 
-    /// Shows what a key holds.
+    /// Runs the `peek` command for `key`.
     pub fn peek(&mut self, key: &[u8]) -> Result<(), CliError> {
         if self.multi.is_some() || self.subscriptions.is_subscribed() {
-            let why = "peek asks several questions, which is not possible inside MULTI or in subscribed mode.\n";
+            let why = "peek sends several commands, which is not possible inside MULTI or in subscribed mode.\n";
             self.print(why.as_bytes())?;
             return Ok(());
         }
@@ -273,7 +276,7 @@ impl<'a> Repl<'a> {
             }
             peek::describe_key(&mut self.client, key, self.options.follow_redirects, &self.options.delimiters)
         };
-        // A connection that has rested may have been closed long ago.
+        // Retry once, because the server may have closed an idle connection.
         match try_peek().or_else(|_| try_peek()) {
             Ok(text) => self.print_long(&text)?,
             Err(ConnectionError(text)) => eprint_line(format_args!("Error: {text}")),
@@ -281,7 +284,8 @@ impl<'a> Repl<'a> {
         Ok(())
     }
 
-    /// Shows what comes from channels that a person listens to, until there are none or something is typed. True: it is.
+    /// Prints Pub/Sub messages until no subscription remains or the user enters a line. Returns true in the latter
+    /// case.
     pub fn print_messages(&mut self) -> Result<bool, CliError> {
         if !self.subscriptions.is_subscribed() {
             return Ok(false);
@@ -316,19 +320,19 @@ impl<'a> Repl<'a> {
         Ok(false)
     }
 
-    /// What helps to type the next line.
+    /// Returns the hint and completion settings for the next line.
     pub fn input_help(&self) -> InputHelp {
         let can_complete_keys = self.preferences.keys && self.multi.is_none() && !self.subscriptions.is_subscribed();
         InputHelp { hints: self.preferences.hints, keys: self.client.key_source().filter(|_| can_complete_keys) }
     }
 
-    /// The database and the transaction, which the prompt shows and a new connection needs.
+    /// Tracks the database, login and transaction state, which the prompt and reconnects need.
     fn track_state(&mut self, args: &[Vec<u8>], reply: &Reply) {
         let succeeded = reply.error().is_none();
         let database = self.client.database;
         match (args[0].to_ascii_lowercase().as_slice(), args.len()) {
             (b"select", 2) if succeeded => self.set_database(parse_int(&args[1])),
-            // What could not be selected before the login can be now.
+            // Retry a SELECT that failed before authentication.
             (b"auth", 2 | 3) if succeeded => {
                 self.client.last_auth =
                     Some(((args.len() == 3).then(|| args[1].clone()), args[args.len() - 1].clone()));
@@ -360,10 +364,10 @@ impl<'a> Repl<'a> {
     }
 }
 
-/// Why a command did not come to its end.
+/// The reason that a command did not complete.
 enum CommandError {
     Connection(ConnectionError),
-    /// There is no way to where the cluster has pointed.
+    /// The target of a cluster redirection is unreachable.
     Unreachable(String),
     Output(io::Error),
     Fatal(CliError),

@@ -1,7 +1,8 @@
-//! A replica that keeps nothing: it shows the commands that its master sends.
+//! `--replica`, which acts as a replica, discards the snapshot and prints the replication stream.
 //!
-//! *Duty:* `--replica`, and what follows after SYNC or PSYNC as a command. *Does not know:* how a data set arrives.
-//! *Counterpart in C Redis:* `slaveMode`.
+//! Also used when SYNC or PSYNC is sent as a command.
+//!
+//! Counterpart in C Redis: `slaveMode`.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -16,14 +17,15 @@ use super::{CliError, connect};
 pub fn run(options: &Options) -> Result<i32, CliError> {
     let mut client = connect(options)?;
     transfer::send_replconf(&mut client, "capa", "eof")?;
-    // A data set of nothing, where the master knows how.
+    // Request an empty snapshot, if the master supports that.
     transfer::send_replconf(&mut client, "rdb-filter-only", "")?;
     client.send_bytes(b"SYNC\r\n")?;
     print_stream(&mut client, options)?;
     Ok(0)
 }
 
-/// The request has been sent. Ends only with the connection.
+/// Discards the snapshot and prints the master's commands until the connection ends. SYNC or PSYNC must already have
+/// been sent.
 pub fn print_stream(client: &mut Client, options: &Options) -> Result<(), CliError> {
     let end = transfer::read_header(client)?;
     match &end {
@@ -44,7 +46,7 @@ pub fn print_stream(client: &mut Client, options: &Options) -> Result<(), CliErr
     }
     let mut out = io::stdout().lock();
     loop {
-        // The master begins to send when it hears that its data have come, and may not listen yet the first time.
+        // The master starts streaming after it receives an ACK. Repeat the ACK, because the first may arrive too early.
         while !client.is_readable(Duration::from_secs(1))? {
             client.send(&[b"REPLCONF", b"ACK", b"0"])?;
         }

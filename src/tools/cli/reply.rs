@@ -1,8 +1,9 @@
-//! A reply as a tree, with all of its bytes.
+//! `Reply`, an owned tree of a parsed RESP reply.
 //!
-//! *Duty:* bytes → [`Reply`]. *Does not know:* how it is shown; `format.rs` has that.
-//! *Invariants:* a tree is never deeper than [`DEPTH_MAX`], so walking it takes little stack. What is said about an
-//! element (an attribute) is left out. *Counterpart in C Redis:* hiredis' `redisReply`.
+//! Invariants: a tree is never deeper than `DEPTH_MAX`, so recursion needs little stack. RESP3 attributes are
+//! discarded.
+//!
+//! Counterpart in C Redis: hiredis' `redisReply`.
 
 use crate::resp::reader::{self, Element};
 
@@ -21,13 +22,13 @@ pub enum Reply {
     BigNumber(Vec<u8>),
     Array(Vec<Reply>),
     Set(Vec<Reply>),
-    /// Keys and values in turn.
+    /// Alternating keys and values.
     Map(Vec<Reply>),
     Push(Vec<Reply>),
 }
 
 impl Reply {
-    /// The reply that `bytes` are, whole and nothing else. `None`: it is nested too deeply.
+    /// Parses `bytes`, which must be exactly one complete reply. Returns `None` if it is nested too deeply.
     pub fn parse(bytes: &[u8]) -> Option<Reply> {
         parse_next(&mut &*bytes, 0)
     }
@@ -53,7 +54,7 @@ impl Reply {
         }
     }
 
-    /// What it holds; nothing if it is a single value.
+    /// Returns the elements of an aggregate reply, or an empty slice for a scalar.
     pub fn elements(&self) -> &[Reply] {
         match self {
             Reply::Array(parts) | Reply::Set(parts) | Reply::Map(parts) | Reply::Push(parts) => parts,

@@ -1,8 +1,9 @@
-//! Commands that the server has and the table of this program has not: those of modules, and of later releases.
+//! Commands that the server has but redis-cli's built-in table lacks, such as those of modules or newer releases.
 //!
-//! *Duty:* their names and arguments, for the prompt (COMMAND LIST, COMMAND DOCS). *Does not know:* who types.
-//! *Invariant:* a server that does not tell them costs nothing but the hints.
-//! *Counterpart in C Redis:* `cliInitHelp` (7.2), which asks for all commands.
+//! Fetches their names and arguments with COMMAND LIST and COMMAND DOCS, for hints and completion. If the server
+//! rejects these queries, only the hints are missing.
+//!
+//! Counterpart in C Redis: `cliInitHelp` (7.2), which fetches all commands.
 
 use super::client::Client;
 use super::help;
@@ -11,7 +12,7 @@ use crate::server::specs;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerCommand {
-    /// In small letters, a subcommand behind `|`.
+    /// The lowercase name. A subcommand has the form `command|subcommand`.
     pub name: String,
     pub arguments: Vec<String>,
 }
@@ -20,7 +21,7 @@ fn text(reply: &Reply) -> Option<String> {
     reply.text().map(|text| String::from_utf8_lossy(text).into_owned())
 }
 
-/// The value behind a name, in a map or in a list that stands for one.
+/// Returns the value for `name` in a RESP3 map or a flat RESP2 array of pairs.
 fn field<'r>(map: &'r Reply, name: &str) -> Option<&'r Reply> {
     map.elements().chunks_exact(2).find(|pair| pair[0].text() == Some(name.as_bytes())).map(|pair| &pair[1])
 }
@@ -38,7 +39,7 @@ pub fn fetch(client: &mut Client) -> Vec<ServerCommand> {
     client.call(&words).map_or(Vec::new(), |docs| parse_docs(&docs))
 }
 
-/// The reply to COMMAND DOCS: names and descriptions in turn.
+/// Parses a COMMAND DOCS reply, which alternates names and descriptions.
 fn parse_docs(docs: &Reply) -> Vec<ServerCommand> {
     let commands = docs.elements().chunks_exact(2).filter_map(|pair| {
         let arguments =

@@ -1,9 +1,11 @@
-//! `--rdb`, `--functions-rdb`: a snapshot of a running server as a file here.
+//! `--rdb` and `--functions-rdb`, which save a running server's snapshot to a local file.
 //!
-//! *Duty:* ask as a replica does, and write what comes. *Does not know:* what is in it.
-//! *Invariant:* a file that was there before is replaced by a whole snapshot or stays, unless its folder takes no other file
-//! and no other name: then it is written to.
-//! *Counterpart in C Redis:* `getRDB`.
+//! Requests the snapshot as a replica does and writes it without parsing.
+//!
+//! Invariants: an existing file is either replaced by a complete snapshot or left unchanged. If a temporary file cannot
+//! be created or renamed in its directory, the file is overwritten in place instead.
+//!
+//! Counterpart in C Redis: `getRDB`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -28,7 +30,8 @@ pub fn run(options: &Options, name: &[u8], functions: bool) -> Result<i32, CliEr
     Ok(0)
 }
 
-/// The connection is of no further use afterwards.
+/// Sends SYNC and writes the snapshot to the file `name`, or to standard output for `-`. The connection cannot be
+/// reused afterwards.
 pub fn fetch(client: &mut Client, name: &[u8]) -> Result<(), CliError> {
     let display_name = String::from_utf8_lossy(name).into_owned();
     client.send_bytes(b"SYNC\r\n")?;
@@ -63,7 +66,7 @@ pub fn fetch(client: &mut Client, name: &[u8]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// A file that takes its name when it is whole. A device or pipe is written to as it is.
+/// An output file that is renamed into place once it is complete. A device or pipe is written directly.
 struct OutputFile {
     file: File,
     names: Option<(PathBuf, PathBuf)>,
@@ -71,7 +74,7 @@ struct OutputFile {
 
 impl OutputFile {
     fn open(path: &Path) -> io::Result<OutputFile> {
-        // A link goes on pointing where it does.
+        // Resolve symlinks, so that the link's target is replaced and not the link.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         if fs::metadata(&path).is_ok_and(|found| !found.is_file()) {
             return Ok(OutputFile { file: OpenOptions::new().write(true).open(&path)?, names: None });
@@ -89,13 +92,13 @@ impl OutputFile {
 
     fn finish(self) -> io::Result<()> {
         match self.file.sync_all() {
-            // Pipes and devices know nothing of it.
+            // Pipes and devices do not support fsync.
             Err(error) if self.names.is_none() && error.kind() == ErrorKind::InvalidInput => {}
             synced => synced?,
         }
         let Some((part, path)) = &self.names else { return Ok(()) };
         match files::rename_durable(part, path) {
-            // The file is a mount of its own, as containers have them.
+            // The file is a mount point, as is common in containers.
             Err(error) if files::requires_in_place_write(&error) => {
                 let mut file = overwrite(path)?;
                 io::copy(&mut File::open(part)?, &mut file)?;
@@ -113,7 +116,7 @@ fn overwrite(path: &Path) -> io::Result<File> {
 impl Drop for OutputFile {
     fn drop(&mut self) {
         if let Some((part, _)) = &self.names {
-            // It has got its name, or what remains of a transfer that failed helps nobody.
+            // Remove the temporary file. After a successful rename it no longer exists.
             let _ = fs::remove_file(part);
         }
     }

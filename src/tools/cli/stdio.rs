@@ -1,20 +1,21 @@
-//! Standard output and standard error, whose readers may go away.
+//! Writers for standard output and standard error that tolerate a closed pipe.
 //!
-//! *Duty:* errors are told, and the replies of many commands written, without an end of the program when nobody reads them
-//! any more. *Does not know:* what is said. What has no other purpose than its output writes to standard output itself, and
-//! ends with its reader. *Counterpart in C Redis:* `main`, which ignores SIGPIPE where it calls `repl`.
+//! Error messages and the replies of a command sequence must not end the program when the reader exits. Modes whose
+//! only purpose is their output write to standard output directly, and exit with their reader.
+//!
+//! Counterpart in C Redis: `main`, which ignores SIGPIPE before it calls `repl`.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
 
-/// A line on standard error.
+/// Prints a line to standard error.
 pub fn eprint_line(text: impl Display) {
-    // There is nobody else to tell that nobody listens.
+    // There is nowhere to report a failure to write to standard error.
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-/// Standard output for commands that come one after another. In `redis-cli < commands | grep -q OK` those behind the first
-/// OK are obeyed too.
+/// A standard output writer that ignores a broken pipe. With `redis-cli < commands | grep -q OK`, the commands after
+/// the first OK still run.
 pub struct LenientStdout;
 
 fn ignore_broken_pipe<T>(done: io::Result<T>, fallback: T) -> io::Result<T> {

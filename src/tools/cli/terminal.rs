@@ -1,7 +1,7 @@
-//! The terminal while a secret is typed, or messages are shown.
+//! Terminal handling for password input and Ctrl-C.
 //!
-//! *Duty:* a password is not shown, and what is typed afterwards is, also when a signal ends or stops the program in the
-//! middle. Ctrl-C can be waited for in place of ending the program. *Does not know:* who asks.
+//! Disables echo while a password is typed and restores it afterwards, even if a signal terminates or stops the
+//! program. `Interrupts` makes Ctrl-C pollable instead of fatal.
 
 use std::io::{self, Stdin, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -13,17 +13,17 @@ use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 
 use super::stdio::eprint_line;
 
-/// What a terminal or somebody else may send meanwhile.
+/// The signals that may terminate or stop the program while echo is disabled.
 const SIGNALS: [Signal; 5] = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGTSTP];
 
-/// Shows again what is typed when it is dropped.
+/// A guard that restores terminal echo when dropped.
 pub struct EchoGuard<'a> {
     input: &'a Stdin,
     before: Termios,
     no_echo: Termios,
 }
 
-/// `None`: the input is no terminal.
+/// Disables echo. Returns `None` if `input` is not a terminal.
 pub fn disable_echo(input: &Stdin) -> Option<EchoGuard<'_>> {
     let before = tcgetattr(input).ok()?;
     let mut no_echo = before.clone();
@@ -33,7 +33,8 @@ pub fn disable_echo(input: &Stdin) -> Option<EchoGuard<'_>> {
 }
 
 impl EchoGuard<'_> {
-    /// Puts the question and waits until a line can be read. Signals have their effect after the terminal is as it was.
+    /// Prints `question` and waits until a line can be read. Signals take effect only after the terminal settings are
+    /// restored.
     pub fn prompt(&self, question: &str) -> io::Result<()> {
         let signals: SigSet = SIGNALS.into_iter().collect();
         signals.thread_block()?;
@@ -51,7 +52,7 @@ impl EchoGuard<'_> {
             eprint_line("");
             raise(signal)?;
             signals.thread_unblock()?;
-            // Only a program that was stopped comes here.
+            // Reached only if the program was stopped and then continued.
             signals.thread_block()?;
             tcsetattr(self.input, SetArg::TCSAFLUSH, &self.no_echo)?;
             write!(io::stderr(), "{question}")?;
@@ -59,7 +60,7 @@ impl EchoGuard<'_> {
     }
 
     fn restore(&self) {
-        // There is nobody left to tell if the terminal has gone.
+        // Nothing can be done if the terminal is gone.
         let _ = tcsetattr(self.input, SetArg::TCSANOW, &self.before);
     }
 }
@@ -70,7 +71,7 @@ impl Drop for EchoGuard<'_> {
     }
 }
 
-/// Ctrl-C as something that comes and can be polled, as long as this lives.
+/// A guard that blocks SIGINT and makes it pollable through a signalfd.
 pub struct Interrupts {
     signal_fd: SignalFd,
 }
@@ -92,7 +93,7 @@ impl AsFd for Interrupts {
 
 impl Drop for Interrupts {
     fn drop(&mut self) {
-        // One that has been heard shall not end the program now.
+        // Discard pending signals, so that unblocking SIGINT does not terminate the program.
         while let Ok(Some(_)) = self.signal_fd.read_signal() {}
         let signals: SigSet = [Signal::SIGINT].into_iter().collect();
         let _ = signals.thread_unblock();

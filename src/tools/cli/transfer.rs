@@ -1,7 +1,10 @@
-//! The data set that a master sends to a replica.
+//! Receives the RDB payload of a full sync.
 //!
-//! *Duty:* ask for it, read how it will come, and hand it on piece by piece. *Does not know:* the format of a snapshot.
-//! *Invariant:* it ends where the master says, or with an error. *Counterpart in C Redis:* `sendSync`, `sendReplconf`.
+//! Configures the transfer, reads its header and passes the bytes to a callback without parsing them.
+//!
+//! Invariants: a transfer ends either where the master indicated or with an error.
+//!
+//! Counterpart in C Redis: `sendSync`, `sendReplconf`.
 
 use std::io::{self, BufRead, ErrorKind, Read};
 
@@ -12,16 +15,16 @@ use super::stdio::eprint_line;
 use crate::base::errors::reason;
 use crate::base::num;
 
-/// How the end of the data set is known.
+/// How the end of the RDB payload is detected.
 pub enum PayloadEnd {
     Length(u64),
-    /// Behind it stand these bytes, which are no part of it.
+    /// The payload is followed by this EOF marker.
     EofMarker(Vec<u8>),
-    /// There is none: the master goes on where the replica was.
+    /// There is no payload, because the master accepted a partial resync.
     None,
 }
 
-/// `REPLCONF name value`. False: the server does not know it, which has been told.
+/// Sends `REPLCONF name value`. Prints the error and returns false if the server rejects it.
 pub fn send_replconf(client: &mut Client, name: &str, value: &str) -> Result<bool, CliError> {
     eprint_line(format_args!("sending REPLCONF {name} {value}"));
     let reply = client.call(&[b"REPLCONF", name.as_bytes(), value.as_bytes()])?;
@@ -31,7 +34,7 @@ pub fn send_replconf(client: &mut Client, name: &str, value: &str) -> Result<boo
     Ok(reply.error().is_none())
 }
 
-/// Reads what comes before the data set; SYNC or PSYNC has been sent.
+/// Reads the header that precedes the payload. SYNC or PSYNC must already have been sent.
 pub fn read_header(client: &mut Client) -> Result<PayloadEnd, CliError> {
     loop {
         let mut line = Vec::new();
@@ -40,7 +43,7 @@ pub fn read_header(client: &mut Client) -> Result<PayloadEnd, CliError> {
             _ => Ok(()),
         })?;
         match line.trim_ascii_end() {
-            // The master is still preparing it.
+            // A keepalive newline: the master is still preparing the snapshot.
             [] => {}
             [b'-', text @ ..] => {
                 return Err(CliError::new(format!("SYNC with master failed: {}", String::from_utf8_lossy(text))));
@@ -53,13 +56,13 @@ pub fn read_header(client: &mut Client) -> Result<PayloadEnd, CliError> {
             }
             other => {
                 let text = String::from_utf8_lossy(other).into_owned();
-                return Err(CliError::new(format!("SYNC with master failed: it answers '{text}'")));
+                return Err(CliError::new(format!("SYNC with master failed: unexpected reply '{text}'")));
             }
         }
     }
 }
 
-/// Reads the data set up to its end; returns its length.
+/// Passes the payload to `sink` in chunks and returns its length.
 pub fn copy(
     client: &mut Client,
     end: &PayloadEnd,
@@ -73,7 +76,7 @@ pub fn copy(
             PayloadEnd::None => return Ok(0),
             PayloadEnd::Length(total) if *total == len => return Ok(len),
             PayloadEnd::Length(total) => total - len,
-            // The master says nothing behind the mark before it is told that the data set has come.
+            // The master sends nothing after the marker until it receives an ACK.
             PayloadEnd::EofMarker(_) => u64::MAX,
         };
         let before = held.len();

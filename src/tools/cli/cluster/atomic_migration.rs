@@ -1,8 +1,9 @@
-//! Slots that a master sends to another one by itself, all together.
+//! Atomic slot migration, in which the source master transfers the slots by itself.
 //!
-//! *Duty:* give the order, which servers of Valkey 9 know (CLUSTER MIGRATESLOTS), and wait until it is carried out. The slots
-//! change their owner at its end, all at once: there is no slot half moved, whatever fails. *Does not know:* servers that
-//! lack this; [`super::moving`] serves them. *Counterpart in Valkey:* `clusterManagerMigrateSlots`.
+//! Sends CLUSTER MIGRATESLOTS (Valkey 9) and waits for the job to finish. All slots change owner together at the end,
+//! so a failure leaves no slot half migrated. Servers without this command use the key-by-key `migration` module.
+//!
+//! Counterpart in Valkey: `clusterManagerMigrateSlots`.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -16,7 +17,7 @@ use crate::cluster::slots::{Slot, SlotSet};
 use crate::tools::cli::CliError;
 use crate::tools::cli::reply::Reply;
 
-/// What a master says of slots that it sends or has sent.
+/// One migration job, as CLUSTER GETSLOTMIGRATIONS reports it.
 struct Job {
     name: String,
     state: String,
@@ -36,7 +37,7 @@ impl Job {
 }
 
 impl Node {
-    /// `None`: it does not know the command.
+    /// Returns the node's migration jobs, or `None` if it does not support atomic slot migration.
     fn jobs(&mut self) -> Result<Option<Vec<Job>>, String> {
         match self.call(&["CLUSTER", "GETSLOTMIGRATIONS"]) {
             Ok(reply) => Ok(Some(reply.elements().iter().map(Job::from_reply).collect())),
@@ -47,7 +48,8 @@ impl Node {
 }
 
 impl Cluster<'_> {
-    /// Has `source` send slots to `target`. `false`: one of the two does not know how, which is told.
+    /// Migrates `slots` atomically from `source` to `target`. Prints a warning and returns false if either node lacks
+    /// support.
     pub fn migrate_atomically(
         &mut self,
         source: usize,
@@ -59,7 +61,9 @@ impl Cluster<'_> {
             let node = &mut self.nodes[at];
             if node.jobs().map_err(|text| node.fatal_error(&text))?.is_none() {
                 let addr = &node.addr;
-                output::warn(format!("*** {addr} does not know atomic slot migration: keys move a few at a time."));
+                output::warn(format!(
+                    "*** {addr} does not support atomic slot migration. Falling back to key-by-key migration."
+                ));
                 return Ok(false);
             }
         }
@@ -70,7 +74,9 @@ impl Cluster<'_> {
         }
         let to = self.nodes[target].myself.id.clone();
         self.nodes[source].send_slots(&set, &to).map_err(|text| {
-            output::fatal(format!("\nAtomic slot migration failed: {text}\nNo slot is half moved: try again."))
+            output::fatal(format!(
+                "\nAtomic slot migration failed: {text}\nNo slot is partially migrated, so it is safe to retry."
+            ))
         })?;
         for slot in slots {
             self.nodes[source].myself.slots.remove(*slot);
@@ -84,18 +90,18 @@ impl Cluster<'_> {
 }
 
 impl Node {
-    /// Returns when the node with the id `to` has them.
+    /// Starts migrating `slots` to the node with ID `to` and waits until the job ends.
     fn send_slots(&mut self, slots: &SlotSet, to: &str) -> Result<(), String> {
         let old: BTreeSet<String> = self.jobs()?.into_iter().flatten().map(|job| job.name).collect();
         let mut command: Vec<String> = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"].map(str::to_owned).into();
         command.extend(slots.ranges().into_iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]));
         command.extend(["NODE", to].map(str::to_owned));
-        // Over a connection that is lost the order may have come, so it is not given again.
+        // Do not retry after a lost connection, because the command may already have run.
         self.call_once(&command)?;
         loop {
             let jobs = self.jobs()?.unwrap_or_default();
             let Some(job) = jobs.into_iter().find(|job| !old.contains(&job.name)) else {
-                return Err("the node knows nothing of it any more".to_owned());
+                return Err("the node no longer lists the migration".to_owned());
             };
             match job.state.as_str() {
                 "success" => return Ok(()),

@@ -1,8 +1,9 @@
-//! Is a cluster whole?
+//! The `info` and `check` subcommands.
 //!
-//! *Duty:* `info` and `check`: who has how many keys and slots; whether all nodes agree, no slot is on its way, and none is
-//! without an owner. For `fix` it also hands on what is wrong. *Does not know:* how that is mended.
-//! *Counterpart in C Redis:* `clusterManagerCheckCluster`.
+//! Reports the keys and slots of each master. Checks that all nodes agree, that no slot is open (migrating or
+//! importing) and that every slot has an owner. For `fix`, passes each problem on to the `fix` module.
+//!
+//! Counterpart in C Redis: `clusterManagerCheckCluster`.
 
 use std::collections::BTreeSet;
 
@@ -28,12 +29,12 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// A node as `check`, `create` and `reshard` show it.
+    /// Prints a node in the format used by `check`, `create` and `reshard`.
     pub fn show(&self, node: &Node, indent: &str) {
         let (myself, letter) = (&node.myself, if node.is_master() { 'M' } else { 'S' });
         let flags: Vec<&str> = myself.flags.iter().map(String::as_str).filter(|flag| *flag != "myself").collect();
         output::line(format!("{indent}{letter}: {} {}", myself.id, node.addr));
-        // A replica that is only planned has none.
+        // A replica that `create` has only planned has no flags yet.
         if !flags.is_empty() {
             let slots = format!("slots:{} ({} slots) {}", ranges(&myself.slots), myself.slots.len(), flags.join(","));
             output::line(format!("{indent}   {slots}"));
@@ -50,12 +51,13 @@ impl Cluster<'_> {
         self.nodes.iter().for_each(|node| self.show(node, ""));
     }
 
-    /// Whether all is well.
+    /// Checks the cluster and returns true if there are no problems.
     pub fn check(&mut self, is_quiet: bool) -> Result<bool, CliError> {
         self.check_or_fix(is_quiet, false)
     }
 
-    /// `mends`: what is wrong is mended, and the answer is whether that was done.
+    /// Checks the cluster and, if `fix` is set, repairs the problems found. Returns true if there were none or the
+    /// repair succeeded.
     pub fn check_or_fix(&mut self, is_quiet: bool, fix: bool) -> Result<bool, CliError> {
         output::step(format!(">>> Performing Cluster Check (using node {})", self.nodes[0].addr));
         if !is_quiet {
@@ -110,7 +112,7 @@ impl Cluster<'_> {
         open
     }
 
-    /// The slots that no node has, as far as they answer.
+    /// Returns the slots that no reachable node owns.
     pub fn uncovered(&self) -> SlotSet {
         Slot::all().filter(|slot| !self.nodes.iter().any(|node| node.myself.slots.has(*slot))).collect()
     }

@@ -1,8 +1,11 @@
-//! A cluster out of empty nodes.
+//! The `create` subcommand, which builds a cluster from empty nodes.
 //!
-//! *Duty:* who becomes a master and who a replica, which slots each has; make them know each other, and wait until they
-//! agree. *Does not know:* nodes with data, which it refuses. *Invariant:* nothing is changed before the question has been
-//! answered with yes. *Counterpart in C Redis:* `clusterManagerCommandCreate`, which refuses less than three masters.
+//! Chooses masters and replicas, assigns slots, introduces the nodes to each other and waits until they agree. Nodes
+//! with data are rejected.
+//!
+//! Invariants: nothing is changed until the user confirms.
+//!
+//! Counterpart in C Redis: `clusterManagerCommandCreate`, which rejects fewer than three masters.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +54,7 @@ fn host(addr: &str) -> &str {
     addr.rsplit_once(':').map_or(addr, |(host, _)| host)
 }
 
-/// Nodes of different hosts in turn, so that masters stand on as many as possible.
+/// Interleaves the nodes by host, so that the masters are spread over as many hosts as possible.
 fn interleave_by_host(nodes: Vec<Node>) -> Vec<Node> {
     let mut seen = BTreeMap::<String, usize>::new();
     let mut ranked: Vec<(usize, Node)> = Vec::new();
@@ -64,12 +67,13 @@ fn interleave_by_host(nodes: Vec<Node>) -> Vec<Node> {
     ranked.into_iter().map(|(_, node)| node).collect()
 }
 
-/// The first slot of a master; that of the next one ends its share.
+/// Returns the first slot of master `number`. Its range ends before the first slot of the next master.
 fn first_slot(number: usize, masters: usize) -> usize {
     (number as f64 * SLOTS as f64 / masters as f64).round() as usize
 }
 
-/// Replicas with their masters, by place in the list: as even as can be, on another host where there is one.
+/// Returns `(replica, master)` index pairs. Replicas are spread evenly and, where possible, placed on a different host
+/// than their master.
 fn assign_replicas(hosts: &[String], masters: usize) -> Vec<(usize, usize)> {
     let mut counts = vec![0; masters];
     let mut pairs = Vec::new();
@@ -83,7 +87,7 @@ fn assign_replicas(hosts: &[String], masters: usize) -> Vec<(usize, usize)> {
 }
 
 impl Cluster<'_> {
-    /// Who shall be what. The nodes do not know yet.
+    /// Plans the roles and slots locally, without sending anything to the nodes.
     fn plan_layout(&mut self, masters: usize) {
         for (number, node) in self.nodes.iter_mut().take(masters).enumerate() {
             let (first, end) = (first_slot(number, masters), first_slot(number + 1, masters));
@@ -106,7 +110,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// Says of a cluster with one or two masters what will fail over.
+    /// Reports whether a cluster with one or two masters can fail over automatically.
     fn report_failover_support(&mut self, masters: usize) -> Result<(), CliError> {
         let mut can_vote = self.nodes.len() >= 3;
         for node in &mut self.nodes {
@@ -114,15 +118,16 @@ impl Cluster<'_> {
             can_vote &= field(&state, "cluster_voters").is_some();
         }
         if masters == self.nodes.len() {
-            output::warn("[WARNING] No master has a replica, so none can be replaced when it fails.");
+            output::warn("[WARNING] No master has a replica, so no failover is possible.");
         } else if can_vote {
             output::success(
-                "[OK] Any one node may fail: three of them decide, and a replica takes the place of its master.",
+                "[OK] The cluster tolerates the failure of any one node: three nodes vote, and a replica \
+                 replaces a failed master.",
             );
         } else {
             output::warn(format!(
-                "[WARNING] With {masters} master(s) of this kind no replica takes over by itself: a majority of the masters \
-                has to be left. CLUSTER FAILOVER TAKEOVER does it by hand."
+                "[WARNING] With {masters} master(s), these servers cannot fail over automatically, because \
+                 that needs a majority of the masters. Use CLUSTER FAILOVER TAKEOVER to fail over manually."
             ));
         }
         Ok(())
@@ -137,7 +142,7 @@ impl Cluster<'_> {
         output::step(">>> Nodes configuration updated");
         output::step(">>> Assign a different config epoch to each node");
         for (number, node) in self.nodes.iter_mut().enumerate() {
-            // A node that has an epoch already keeps it; the nodes settle equal ones themselves.
+            // A node that already has an epoch keeps it. The nodes resolve epoch collisions themselves.
             let _ = node.call(&["CLUSTER", "SET-CONFIG-EPOCH", &(number + 1).to_string()]);
         }
         output::step(">>> Sending CLUSTER MEET messages to join the cluster");

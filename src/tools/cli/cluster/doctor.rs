@@ -1,7 +1,8 @@
-//! What is wrong with a cluster, and would it survive the loss of a master?
+//! The `doctor` subcommand, which finds problems and reports whether the cluster would survive the loss of a master.
 //!
-//! *Duty:* a verdict on each node, and one on the whole. *Does not know:* how any of it is mended; nothing is changed.
-//! *Invariant:* a node that says nothing costs seconds, not the verdict.
+//! Prints a verdict for each node and one for the whole cluster. Nothing is changed.
+//!
+//! Invariants: an unresponsive node delays the report by a few seconds but does not prevent it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,12 +16,12 @@ use crate::tools::cli::options::Options;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a node tells of itself.
+/// The INFO, CLUSTER INFO and authentication settings of one node.
 #[derive(Default)]
 struct Facts {
     info: String,
     state: String,
-    /// `None`: whoever asks may not know.
+    /// The `requirepass` value. Like the next two fields, it is `None` if CONFIG GET is denied.
     password: Option<String>,
     master_password: Option<String>,
     master_user: Option<String>,
@@ -51,10 +52,10 @@ impl Facts {
     }
 }
 
-/// Prints all verdicts. The exit code is 1 if something is wrong.
+/// Prints all verdicts. Returns exit code 1 if there are problems.
 pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     let mut first = Node::open_with_timeout(options, addr, NODE_TIMEOUT)?;
-    // What it does not know itself, it has from its peers.
+    // A node learns its own address only from its peers, so use the address from the command line.
     first.myself.addr.clone_from(&first.addr);
     let known = [vec![first.myself.clone()], first.others.clone()].concat();
     let (mut nodes, mut unreachable) = (vec![first], Vec::new());
@@ -75,7 +76,7 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
             print_verdict(&heading(&cluster, node, node_facts), &node_problems(&cluster, node, node_facts, &facts));
     }
     for (line, reason) in unreachable {
-        let reason = if reason.is_empty() { "It does not answer as a node of a cluster".to_owned() } else { reason };
+        let reason = if reason.is_empty() { "It does not respond as a cluster node".to_owned() } else { reason };
         let role = if line.has("slave") { "replica" } else { "master" };
         problems += print_verdict(&format!("{} {role}", line.addr), &[reason]);
     }
@@ -84,7 +85,7 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     Ok(i32::from(problems > 0))
 }
 
-/// Returns how many faults there are.
+/// Prints one verdict and returns the number of problems.
 fn print_verdict(about: &str, problems: &[String]) -> usize {
     if problems.is_empty() {
         output::success(format!("[OK] {about}"));
@@ -113,16 +114,16 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
     let mut problems = Vec::new();
     if node_facts.info_field("cluster_state") != Some("ok") {
         let reason = node_facts.info_field("cluster_fault").map_or(String::new(), |reason| format!(": {reason}"));
-        problems.push(format!("It says that the cluster is down{reason}"));
+        problems.push(format!("It reports that the cluster is down{reason}"));
     }
     if !node.myself.slots.is_empty() && cluster.replicas(&node.myself.id) == 0 {
-        problems.push("It has no replica that answers: nobody takes its place when it fails".to_owned());
+        problems.push("It has no reachable replica, so it cannot fail over".to_owned());
     }
     if let Some(status) = node_facts.info_field("master_link_status").filter(|status| *status != "up") {
         let reason = match node_facts.info_field("master_link_error") {
             Some(reason) => format!(": {reason}"),
             None if node_facts.info_field("master_link_down_since_seconds") == Some("-1") => {
-                " and has not been up yet: ask again in a moment, and see its log if that lasts".to_owned()
+                " and has never been up: retry in a moment, and check its log if this persists".to_owned()
             }
             None => String::new(),
         };
@@ -134,15 +135,16 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
     let fallback = node_facts.password.as_ref().filter(|_| node_facts.info_field("cluster_failover").is_some());
     match &node_facts.master_password {
         Some(given) if given.is_empty() && passwords.clone().any(|password| Some(password) != fallback) => {
-            problems.push("masterauth is missing: it gets no data from a master that wants a password".to_owned());
+            problems
+                .push("masterauth is missing: it cannot replicate from a master that requires a password".to_owned());
         }
-        // Another user has another password.
+        // Compare only if `masteruser` is unset, because another user has a different password.
         Some(given)
             if !given.is_empty()
                 && node_facts.master_user.as_deref() == Some("")
                 && passwords.any(|one| one != given) =>
         {
-            problems.push("masterauth is not the password of all other nodes".to_owned());
+            problems.push("masterauth does not match the requirepass of every node".to_owned());
         }
         _ => {}
     }
@@ -162,45 +164,46 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
     let seen: Vec<String> = seen.into_iter().collect();
     if !disconnected_peers.is_empty() {
         problems.push(format!(
-            "Its peers look for it at {} and do not reach it there: {}",
+            "It is known as {}, where these peers cannot reach it: {}",
             seen.join(", "),
             disconnected_peers.join(", ")
         ));
     } else if seen.len() > 1 {
-        problems.push(format!("Its peers know different addresses of it: {}", seen.join(", ")));
+        problems.push(format!("Its peers know it under different addresses: {}", seen.join(", ")));
     }
-    for (word, open) in [("gives away", &node.myself.migrating), ("takes over", &node.myself.importing)] {
+    for (word, open) in [("is migrating", &node.myself.migrating), ("is importing", &node.myself.importing)] {
         if !open.is_empty() {
             let slots = ranges(&open.iter().map(|open| open.slot).collect());
-            problems.push(format!("It {word} {slots}, and --cluster fix goes on with what has stopped"));
+            problems.push(format!("It {word} slots {slots}: if the migration was interrupted, run --cluster fix"));
         }
     }
     problems
 }
 
-/// Whether a failover would happen now, and the faults of the whole.
+/// Returns a description of whether a failover is possible now, and the cluster-wide problems.
 fn check_cluster(cluster: &Cluster<'_>, facts: &[Facts], known: &[NodeInfo]) -> (String, Vec<String>) {
     let mut problems = Vec::new();
     let failover = match quorum(cluster, facts, known) {
         Ok(text) => text,
         Err(text) => {
             problems.push(text);
-            "if a master fails now, nobody takes its place".to_owned()
+            "no failover is possible if a master fails now".to_owned()
         }
     };
     let uncovered = cluster.uncovered();
     if !uncovered.is_empty() {
-        problems.push(format!("No node that answers has the slots {}", ranges(&uncovered)));
+        problems.push(format!("No reachable node owns the slots {}", ranges(&uncovered)));
     }
     if !cluster.is_consistent() {
-        problems.push("The nodes do not agree who has which slots".to_owned());
+        problems.push("The nodes disagree about slot ownership".to_owned());
     }
     let owners = cluster.nodes.iter().map(|node| node.myself.slots.len()).filter(|slots| *slots > 0);
     let owners: Vec<(usize, f32)> = owners.map(|slots| (slots, 1.0)).collect();
     if uncovered.is_empty() && reshard::balance(&owners, cluster.options.cluster.threshold).is_some() {
         let sizes = owners.iter().map(|(slots, _)| slots);
         let (least, most) = (sizes.clone().min().unwrap_or(&0), sizes.max().unwrap_or(&0));
-        problems.push(format!("Slots are uneven, from {least} to {most} a master: --cluster rebalance spreads them"));
+        problems
+            .push(format!("Slots are unevenly distributed ({least} to {most} per master): run --cluster rebalance"));
     }
     let mut versions = BTreeMap::<String, Vec<&str>>::new();
     for (node, facts) in cluster.nodes.iter().zip(facts) {
@@ -214,20 +217,21 @@ fn check_cluster(cluster: &Cluster<'_>, facts: &[Facts], known: &[NodeInfo]) -> 
     (failover, problems)
 }
 
-/// Servers that know say it themselves. Elsewhere a majority of the masters has to be left when one more of them fails.
+/// Checks whether a failover quorum exists. Uses `cluster_failover_possible` if the servers report it. Otherwise a
+/// majority of the masters must remain after one more fails.
 fn quorum(cluster: &Cluster<'_>, facts: &[Facts], known: &[NodeInfo]) -> Result<String, String> {
     let failover_possible = |facts: &&Facts| field(&facts.state, "cluster_failover_possible");
     if let Some(facts) = facts.iter().find(|facts| failover_possible(facts) == Some(0)) {
         return Err(facts
             .info_field("cluster_failover")
-            .unwrap_or("A node says that no failover is possible")
+            .unwrap_or("A node reports that no failover is possible")
             .to_owned());
     }
     if facts.iter().all(|facts| failover_possible(&facts) == Some(1)) {
         let count = |name: &str| field(&facts[0].state, name).unwrap_or(0);
         let (reachable, voters) = (count("cluster_voters_reachable"), count("cluster_voters"));
         return Ok(format!(
-            "a failover is possible, {reachable} of {voters} voters answer, {} decide",
+            "a failover is possible, {reachable} of {voters} voters are reachable, quorum is {}",
             count("cluster_quorum")
         ));
     }
@@ -235,9 +239,10 @@ fn quorum(cluster: &Cluster<'_>, facts: &[Facts], known: &[NodeInfo]) -> Result<
     let alive = cluster.nodes.iter().filter(|node| !node.myself.slots.is_empty()).count();
     let needed = masters / 2 + 1;
     match alive > needed {
-        true => Ok(format!("a failover is possible, {alive} of {masters} masters answer, {needed} decide")),
+        true => Ok(format!("a failover is possible, {alive} of {masters} masters are reachable, quorum is {needed}")),
         false => Err(format!(
-            "{alive} of {masters} masters answer and {needed} must agree: when one fails, too few are left to replace it"
+            "{alive} of {masters} masters are reachable and the quorum is {needed}: if one fails, too few \
+             remain to elect a replacement"
         )),
     }
 }

@@ -1,10 +1,13 @@
-//! Slots that are in disorder: half moved, without an owner, or with several.
+//! The `fix` subcommand, which repairs slots that are open (half migrated), have no owner or have several.
 //!
-//! *Duty:* choose an owner for each such slot, and bring all of its keys there. Slots that need the same orders get them
-//! together: with each order that comes alone a node writes a file. *Does not know:* how the disorder came about.
-//! *Invariants:* a node gives a slot up before another claims it anew: a master that loses a slot by gossip drops its keys.
-//! While a master is away nothing is mended unless that is asked for: its slots only seem to be free.
-//! *Counterpart in C Redis:* `clusterManagerFixOpenSlot`, `clusterManagerFixSlotsCoverage`,
+//! Chooses an owner for each such slot and moves all of its keys there. Slots that need the same commands are pipelined
+//! together, because a node rewrites nodes.conf for each command that arrives alone.
+//!
+//! Invariants: a node releases a slot before another node claims it, because a master that loses a slot through gossip
+//! deletes its keys. While a master is unreachable nothing is repaired unless the user forces it, because that master's
+//! slots only appear to be unowned.
+//!
+//! Counterpart in C Redis: `clusterManagerFixOpenSlot`, `clusterManagerFixSlotsCoverage`,
 //! `clusterManagerFixMultipleSlotOwners`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,12 +19,12 @@ use super::topology::Cluster;
 use crate::cluster::slots::{Slot, SlotSet};
 use crate::tools::cli::CliError;
 
-/// What the masters say of a slot.
+/// The masters' views of one slot. Nodes are identified by their index in `Cluster::nodes`.
 struct SlotClaims {
     slot: Slot,
-    /// Masters that have it, as far as they know.
+    /// The masters that claim to own the slot.
     owners: Vec<usize>,
-    /// How many keys each master has in it.
+    /// The number of keys that each master has in the slot.
     keys: Vec<(usize, i64)>,
 }
 
@@ -30,12 +33,12 @@ impl SlotClaims {
         self.keys.iter().find(|(at, _)| *at == node).map_or(0, |(_, keys)| *keys)
     }
 
-    /// Masters with keys, but `owner`.
+    /// Returns the masters, other than `owner`, that have keys in the slot.
     fn holders(&self, owner: Option<usize>) -> Vec<usize> {
         self.keys.iter().filter(|(at, keys)| *keys > 0 && Some(*at) != owner).map(|(at, _)| *at).collect()
     }
 
-    /// Who should have it: who has most of its keys, if possible one that claims it.
+    /// Returns the master with the most keys in the slot, choosing among the claimants if there are any.
     fn best_owner(&self) -> Option<usize> {
         let claims = |at: usize| self.owners.is_empty() || self.owners.contains(&at);
         let fit = self.keys.iter().filter(|(at, _)| claims(*at));
@@ -47,12 +50,13 @@ fn slots_of(all: &[SlotClaims]) -> Vec<Slot> {
     all.iter().map(|claims| claims.slot).collect()
 }
 
-/// How an open slot is closed.
+/// The way to close an open slot.
 #[derive(PartialEq, Eq)]
 enum SlotFix {
-    /// A move that was cut off goes on. The `rest` waits for the slot in vain.
+    /// Resume an interrupted migration. The nodes in `rest` are also importing the slot and are set to STABLE.
     Move { from: usize, to: usize, rest: Vec<usize> },
-    /// One master has it, with all the keys. `open`: where it is on its way.
+    /// Make `owner` the only owner and move all keys to it. `open` lists the nodes that are migrating or importing the
+    /// slot.
     Assign { owner: usize, open: Vec<usize> },
 }
 
@@ -61,21 +65,22 @@ fn join_addrs(cluster: &Cluster<'_>, nodes: &[usize]) -> String {
 }
 
 impl Cluster<'_> {
-    /// Refuses to judge the slots of masters that are not there.
+    /// Returns an error if a master is unreachable, unless the user has allowed that.
     fn require_all_masters(&self, what: &str) -> Result<(), CliError> {
         if self.unreachable_masters == 0 || self.options.cluster.fix_with_unreachable_masters {
             return Ok(());
         }
         output::warn(format!(
-            "*** Fixing {what} with {} unreachable masters is dangerous: slots that they still have would be taken for free \
-            and given to others, without their keys. Bring them back first. If replicas have taken their place, or they are \
-            gone for good, use the --cluster-fix-with-unreachable-masters option.",
+            "*** Fixing {what} with {} unreachable masters is dangerous: their slots would be treated as \
+             unowned and assigned to other nodes, without their keys. Bring those masters back first. If they \
+             have been failed over or are permanently gone, use the --cluster-fix-with-unreachable-masters \
+             option.",
             self.unreachable_masters
         ));
         Err(CliError::new(""))
     }
 
-    /// What is said of these slots, in the same order.
+    /// Queries the masters for their claims and key counts of `slots`, and returns them in the same order.
     fn query_claims(&mut self, slots: &[Slot]) -> Result<Vec<SlotClaims>, CliError> {
         let masters = self.masters();
         let owners = |slot: Slot| masters.iter().copied().filter(|at| self.nodes[*at].myself.slots.has(slot)).collect();
@@ -88,7 +93,7 @@ impl Cluster<'_> {
         Ok(claims)
     }
 
-    /// Whether all of them could be closed.
+    /// Closes the open slots. Returns true if all of them were closed.
     pub fn close_slots(&mut self, open: &BTreeSet<Slot>) -> Result<bool, CliError> {
         self.require_all_masters("open slots")?;
         let are_closed = self.close_groups(open);
@@ -104,8 +109,8 @@ impl Cluster<'_> {
         let mut owners: Vec<usize> = self.masters();
         owners.retain(|at| !self.nodes[*at].myself.slots.is_empty());
         while !left.is_empty() {
-            // As long as all masters stay what they are, what is known of the slots stays true: each question is one for
-            // every master, and there may be many groups.
+            // The claims stay valid until a master becomes a replica. Reuse them, because each query goes to every
+            // master and there may be many groups.
             for (fix, claims) in self.group_by_fix(&left)? {
                 if !self.close_group(&fix, &claims)? {
                     return Ok(false);
@@ -119,7 +124,7 @@ impl Cluster<'_> {
         Ok(true)
     }
 
-    /// Closes slots that have the same remedy, some at a time.
+    /// Closes slots that need the same fix, in batches.
     fn close_group(&mut self, fix: &SlotFix, mut claims: &[SlotClaims]) -> Result<bool, CliError> {
         while !claims.is_empty() {
             let most = match fix {
@@ -138,7 +143,8 @@ impl Cluster<'_> {
         Ok(true)
     }
 
-    /// Whether one of these masters follows another one, since it has given its last slot away. It is an owner no more.
+    /// Removes the masters without slots from `owners`. Returns true if one of them has become a replica after losing
+    /// its last slot.
     fn has_new_replicas(&mut self, owners: &mut Vec<usize>) -> Result<bool, CliError> {
         let mut found = false;
         for at in owners.extract_if(.., |at| self.nodes[*at].myself.slots.is_empty()).collect::<Vec<_>>() {
@@ -149,7 +155,7 @@ impl Cluster<'_> {
         Ok(found)
     }
 
-    /// Open slots, those with the same remedy together.
+    /// Groups the open slots by the fix that they need.
     fn group_by_fix(&mut self, open: &[Slot]) -> Result<Vec<(SlotFix, Vec<SlotClaims>)>, CliError> {
         let mut groups: Vec<(SlotFix, Vec<SlotClaims>)> = Vec::new();
         for claims in self.query_claims(open)? {
@@ -159,13 +165,14 @@ impl Cluster<'_> {
                 None => groups.push((fix, vec![claims])),
             }
         }
-        // A master that gives its last slot away becomes a replica, and drops what it still has of others.
+        // Handle last the moves that take a master's last slot: it then becomes a replica and drops its keys of other
+        // slots.
         let empties = |from: usize, claims: &[SlotClaims]| self.nodes[from].myself.slots.len() <= claims.len();
         groups.sort_by_key(|(fix, claims)| matches!(fix, SlotFix::Move { from, .. } if empties(*from, claims)));
         Ok(groups)
     }
 
-    /// The masters that are giving a slot away, and the others that are getting it.
+    /// Returns the masters that are migrating `slot`, and the other masters that are importing it.
     fn migrating_and_importing(&self, slot: Slot) -> (Vec<usize>, Vec<usize>) {
         let has = |open: &[OpenSlot]| open.iter().any(|open| open.slot == slot);
         let (migrating, others): (Vec<usize>, Vec<usize>) =
@@ -173,7 +180,7 @@ impl Cluster<'_> {
         (migrating, others.into_iter().filter(|at| has(&self.nodes[*at].myself.importing)).collect())
     }
 
-    /// `None`: there is no master.
+    /// Chooses how to close a slot. Returns `None` if there is no master.
     fn choose_fix(&self, claims: &SlotClaims) -> Option<SlotFix> {
         let (migrating, importing) = self.migrating_and_importing(claims.slot);
         let open = [migrating, importing.clone()].concat();
@@ -230,8 +237,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// Where the owner was moving the slot to, unless further nodes have keys of it. The goal has another id if it has
-    /// been replaced meanwhile.
+    /// Returns the target of the owner's interrupted migration, unless further nodes have keys in the slot. The
+    /// target's ID differs from the recorded one if it has been failed over.
     fn migration_target(&self, claims: &SlotClaims, owner: usize, others: &[usize]) -> Option<usize> {
         let open = self.nodes[owner].myself.migrating.iter().find(|open| open.slot == claims.slot)?;
         match others {
@@ -243,19 +250,20 @@ impl Cluster<'_> {
         }
     }
 
-    /// Makes a master the only owner of these slots, with all the keys. `open`: where they are on their way.
+    /// Makes `owner` the only owner of the slots and moves all their keys to it. `open` lists the nodes that are
+    /// migrating or importing them.
     fn assign_slots(&mut self, all: &[SlotClaims], owner: usize, open: &[usize]) -> Result<(), String> {
         let slots = slots_of(all);
         if open.contains(&owner) {
             self.nodes[owner].set_slots(&slots, &["STABLE"])?;
         }
-        // Until now clients were sent to where the slot was on its way, perhaps with new keys.
-        let all = &self.query_claims(&slots).map_err(|_| "Its keys cannot be counted.")?;
+        // Count again: until now, clients were redirected to the importing node and may have created keys there.
+        let all = &self.query_claims(&slots).map_err(|_| "Failed to count the keys of the slots.")?;
         let (complete, scattered): (Vec<&SlotClaims>, Vec<&SlotClaims>) =
             all.iter().partition(|claims| claims.holders(Some(owner)).is_empty());
         self.take_over(&complete, owner)?;
         for claims in scattered {
-            // Clients are answered from here on, so the keys come before the next slot's turn.
+            // The owner serves the slot from here on, so move its keys before handling the next slot.
             self.take_over(&[claims], owner)?;
             self.gather_keys(claims, owner)?;
         }
@@ -273,7 +281,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Makes a master the only one that has these slots.
+    /// Makes the other masters release these slots, and `owner` claim them.
     fn take_over(&mut self, all: &[&SlotClaims], owner: usize) -> Result<(), String> {
         let id = self.nodes[owner].myself.id.clone();
         for claims in all {
@@ -287,11 +295,11 @@ impl Cluster<'_> {
         if new.is_empty() { Ok(()) } else { self.claim(owner, &new) }
     }
 
-    /// Brings the keys of a slot to its owner.
+    /// Moves all keys of a slot to its owner.
     fn gather_keys(&mut self, claims: &SlotClaims, owner: usize) -> Result<(), String> {
         let (slot, id) = (claims.slot, self.nodes[owner].myself.id.clone());
         for at in claims.holders(Some(owner)) {
-            // A node that does not import the slot would send MIGRATE away.
+            // The node would redirect MIGRATE unless it is importing the slot.
             self.nodes[at].set_slots_if_master(&[slot], &["NODE", &id])?;
             self.nodes[at].set_slots(&[slot], &["IMPORTING", &id])?;
             let (from, to) = (&self.nodes[at].addr, &self.nodes[owner].addr);
@@ -304,18 +312,19 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Lets a master take slots, whoever had them before as far as it knows.
+    /// Makes `owner` claim the slots, regardless of their previous owners.
     fn claim(&mut self, owner: usize, slots: &[Slot]) -> Result<(), String> {
         let node = &mut self.nodes[owner];
         let id = node.myself.id.clone();
-        // First, so that the claim is newer from its first moment on than any other, that of a master that is gone included.
+        // Bump the epoch first, so that the claim always wins over other claims, including those of unreachable
+        // masters.
         node.call(&["CLUSTER", "BUMPEPOCH"])?;
         node.set_slots(slots, &["NODE", &id])?;
         slots.iter().for_each(|slot| node.myself.slots.insert(*slot));
         Ok(())
     }
 
-    /// Finds owners for slots without one, if the answers are yes. Whether any was found.
+    /// Assigns owners to uncovered slots after asking for confirmation. Returns true if any slot was assigned.
     pub fn cover(&mut self, uncovered: &SlotSet) -> Result<bool, CliError> {
         self.require_all_masters("slots coverage")?;
         output::step(">>> Fixing slots coverage...");
@@ -333,7 +342,7 @@ impl Cluster<'_> {
             }
             output::line(format!("The following uncovered slots {description}:"));
             output::line(ranges(&slots_of(&some).into_iter().collect()));
-            // Also with --cluster-yes: data may be at stake.
+            // Ask even with `--cluster-yes`, because data may be lost.
             if !output::confirm(&format!("Fix these slots by {question}? (type 'yes' to accept): "))? {
                 continue;
             }
@@ -356,7 +365,8 @@ impl Cluster<'_> {
         Ok(is_covered)
     }
 
-    /// Looks for slots that several masters have, or have keys in. Whether all is well in the end.
+    /// Finds slots that several masters claim or have keys in, and repairs them if `fix` is set. Returns true if none
+    /// remain.
     pub fn check_multiple_owners(&mut self, fix: bool) -> Result<bool, CliError> {
         let mut is_healthy = true;
         for claims in self.query_claims(&Slot::all().collect::<Vec<_>>())? {
@@ -372,7 +382,7 @@ impl Cluster<'_> {
             if fix {
                 self.require_all_masters("slots with several owners")?;
                 output::step(format!(">>> Fixing multiple owners for slot {slot}..."));
-                let owner = claims.best_owner().expect("there are two");
+                let owner = claims.best_owner().expect("the slot has at least two owners");
                 output::step(format!(">>> Setting slot {slot} owner: {}", self.nodes[owner].addr));
                 if let Err(text) = self.assign_slots(&[claims], owner, &[]) {
                     output::error(format!("Failed to fix multiple owners for slot {slot}\n{text}"));
@@ -388,16 +398,16 @@ impl Cluster<'_> {
 }
 
 impl Node {
-    /// Gives a slot up for another master, and keeps its keys: in one piece, so that no message comes in between by which
-    /// the node would drop them.
+    /// Releases a slot to another master but keeps its keys. Uses MULTI/EXEC, so that no gossip message in between
+    /// makes the node delete the keys.
     fn release_slot(&mut self, slot: &str, owner: &str) -> Result<(), String> {
         self.call(&["MULTI"])?;
-        // On another connection they would be no transaction.
+        // Do not reconnect: a new connection would be outside the transaction.
         let queued = self
             .call_once(&["CLUSTER", "DELSLOTS", slot])
             .and_then(|_| self.call_once(&["CLUSTER", "SETSLOT", slot, "IMPORTING", owner]));
         if queued.is_err() {
-            // Else what is asked next would be queued too, and count as done.
+            // Otherwise later commands would be queued too, and appear to succeed.
             self.client.close();
         }
         queued?;

@@ -1,8 +1,9 @@
-//! Data from outside into a cluster, and copies of it to keep.
+//! The `import` and `backup` subcommands.
 //!
-//! *Duty:* `import` takes the keys of a server that is no node; `backup` fetches a snapshot of each master, and writes down
-//! who the nodes are. *Does not know:* what the keys hold. *Counterpart in C Redis:* `clusterManagerCommandImport`,
-//! `clusterManagerCommandBackup`.
+//! `import` migrates the keys of a standalone server into the cluster. `backup` fetches an RDB snapshot from each
+//! master and writes the cluster layout to `nodes.json`.
+//!
+//! Counterpart in C Redis: `clusterManagerCommandImport`, `clusterManagerCommandBackup`.
 
 use std::path::Path;
 
@@ -20,7 +21,7 @@ use crate::tools::cli::reply::Reply;
 use crate::tools::cli::{CliError, ask_password, snapshot};
 use crate::tools::connection::Login;
 
-/// The server that has the keys, and the name under which it was given.
+/// The server to import from, with its address as given on the command line.
 struct ImportSource {
     client: Client,
     addr: String,
@@ -69,7 +70,7 @@ impl Cluster<'_> {
         loop {
             let reply = source.call(&[b"SCAN", &cursor, b"COUNT", b"1000"])?;
             let [next, keys] = reply.elements() else {
-                return Err(output::fatal(format!("Source {from} does not answer SCAN as a Redis does")));
+                return Err(output::fatal(format!("Source {from} sent an unexpected reply to SCAN")));
             };
             for key in keys.elements().iter().filter_map(Reply::text) {
                 self.import_key(&mut source, key)?;
@@ -95,7 +96,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// A file for each master, and `nodes.json`.
+    /// Writes an RDB file for each master, and `nodes.json`, to `dir`.
     pub fn back_up(&mut self, dir: &str) -> Result<i32, CliError> {
         let is_healthy = self.check(false)?;
         std::fs::create_dir_all(dir).map_err(|error| {
@@ -131,7 +132,7 @@ impl Cluster<'_> {
     }
 }
 
-/// A node as JSON. All texts in it are ids, addresses and flags, which need no escapes.
+/// Formats a node as JSON. Its strings are IDs, addresses and flags, which need no escaping.
 fn node_json(node: &Node, error_count: usize) -> String {
     let myself = &node.myself;
     let text = |value: &str| format!("\"{value}\"");

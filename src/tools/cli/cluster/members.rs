@@ -1,8 +1,10 @@
-//! Nodes that come and go.
+//! The `add-node` and `del-node` subcommands.
 //!
-//! *Duty:* `add-node` and `del-node`. *Does not know:* slots; a new master has none, and one that goes must have none.
-//! *Invariant:* a node with data or other acquaintances is not taken in.
-//! *Counterpart in C Redis:* `clusterManagerCommandAddNode`, `clusterManagerCommandDeleteNode`.
+//! Neither moves slots: a new master has none, and a node to be removed must have none.
+//!
+//! Invariants: a node that has data or knows other nodes is never added.
+//!
+//! Counterpart in C Redis: `clusterManagerCommandAddNode`, `clusterManagerCommandDeleteNode`.
 
 use super::nodes::Node;
 use super::output;
@@ -11,7 +13,7 @@ use crate::tools::cli::CliError;
 use crate::tools::cli::keys::field;
 use crate::tools::cli::stdio::eprint_line;
 
-/// Refuses a node that has keys or knows others.
+/// Returns an error if the node has keys or knows other nodes.
 pub fn require_empty_node(node: &mut Node) -> Result<(), CliError> {
     let mut ask = |words: &[&str]| node.call_for_string(words).map_err(|text| node.fatal_error(&text));
     let (info, state) = (ask(&["INFO", "keyspace"])?, ask(&["CLUSTER", "INFO"])?);
@@ -26,7 +28,7 @@ pub fn require_empty_node(node: &mut Node) -> Result<(), CliError> {
 }
 
 impl Cluster<'_> {
-    /// Takes in the node at `place`, as a master without slots or as a replica.
+    /// Adds the node at `addr` to the cluster, as a replica or as a master without slots.
     pub fn add(&mut self, addr: &str) -> Result<i32, CliError> {
         if !self.check(false)? {
             return Ok(1);
@@ -50,12 +52,12 @@ impl Cluster<'_> {
             CliError::new("")
         })?;
         require_empty_node(&mut node)?;
-        // A replica has them from its master.
+        // A replica gets the functions from its master.
         if master.is_none() {
             self.copy_functions(&mut node)?;
         }
         output::step(format!(">>> Send CLUSTER MEET to node {addr} to make it join the cluster."));
-        // Each of them, since some may not listen to talk of it: for a minute after they had to forget it.
+        // Meet every member directly, because nodes ignore gossip about a node for a minute after CLUSTER FORGET.
         for member in &mut self.nodes {
             let meet_args = member.meet_args();
             node.call_or_fail(&[vec!["CLUSTER".to_owned(), "MEET".to_owned()], meet_args].concat())?;
@@ -78,7 +80,9 @@ impl Cluster<'_> {
         let functions = match self.nodes[0].call(&["FUNCTION", "DUMP"]) {
             Ok(reply) => reply.text().unwrap_or_default().to_vec(),
             Err(text) => {
-                output::step(format!(">>> The cluster has no functions, as its version does not know them ('{text}')"));
+                output::step(format!(
+                    ">>> No functions to copy: the cluster's version does not support them ('{text}')"
+                ));
                 return Ok(());
             }
         };
@@ -94,12 +98,13 @@ impl Cluster<'_> {
         node.call_or_fail(&[b"FUNCTION".as_slice(), b"RESTORE", &functions]).map(drop)
     }
 
-    /// Makes all others forget a node without slots, and the node forget them if it can be reached.
+    /// Removes a node without slots: all other nodes forget it, and it is reset if it is reachable.
     pub fn remove(&mut self, id: &str) -> Result<i32, CliError> {
         let removed = self.find(id);
         let (addr, id) = self.removable(id, removed)?;
         output::step(">>> Sending CLUSTER FORGET messages to the cluster...");
-        // First of all, since a node of ours tells all others to forget too, and a replica keeps its master.
+        // Move its replicas first: a Redstart node broadcasts FORGET to all others, and a replica cannot forget its
+        // master.
         for at in 0..self.nodes.len() {
             if self.nodes[at].myself.master.as_ref() != Some(&id) {
                 continue;
@@ -114,7 +119,7 @@ impl Cluster<'_> {
         }
         for at in (0..self.nodes.len()).filter(|at| Some(*at) != removed) {
             match self.nodes[at].call(&["CLUSTER", "FORGET", &id]) {
-                // Another one has told it.
+                // Another node has already propagated the FORGET.
                 Err(text) if text.contains("Unknown node") => {}
                 done => {
                     done.map_err(|text| self.nodes[at].fatal_error(&text))?;
@@ -132,7 +137,7 @@ impl Cluster<'_> {
         Ok(0)
     }
 
-    /// Returns the address and the id of a node that owns no slots. `reached` is its index, if it answers.
+    /// Checks that the node owns no slots, and returns its address and ID. `reached` is its index, if it is reachable.
     fn removable(&self, id: &str, reached: Option<usize>) -> Result<(String, String), CliError> {
         if let Some(node) = reached.map(|at| &self.nodes[at]) {
             let addr = node.addr.clone();
@@ -141,7 +146,7 @@ impl Cluster<'_> {
             }
             return Ok((addr, node.myself.id.clone()));
         }
-        // The node cannot speak for itself, so all others must agree that it has no slots.
+        // The node is unreachable, so all other nodes must agree that it has no slots.
         let views = || self.nodes.iter().flat_map(|node| &node.others).filter(|line| line.id.eq_ignore_ascii_case(id));
         let line = views().next().ok_or_else(|| output::fatal(format!("[ERR] No such node ID {id}")))?;
         if views().any(|line| !line.slots.is_empty()) {

@@ -1,9 +1,12 @@
-//! Slots go from one master to another, with their keys.
+//! Key-by-key migration of slots between two masters.
 //!
-//! *Duty:* the orders to both in the right turn, the keys in between, and what to do when a key is there already.
-//! *Does not know:* which slot shall go where.
-//! *Invariants:* the slot has an owner at each moment, and each key is at one of the two nodes at least. Whatever fails,
-//! `fix` can go on. *Counterpart in C Redis:* `clusterManagerMoveSlot`, `clusterManagerMigrateKeysInSlot`.
+//! Sends the CLUSTER SETSLOT commands to both nodes in the required order, moves the keys with MIGRATE, and handles
+//! keys that already exist on the target.
+//!
+//! Invariants: a slot always has an owner, and every key exists on at least one of the two nodes. After any failure,
+//! `fix` can resume the migration.
+//!
+//! Counterpart in C Redis: `clusterManagerMoveSlot`, `clusterManagerMigrateKeysInSlot`.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -20,23 +23,23 @@ use crate::tools::cli::CliError;
 use crate::tools::cli::reply::Reply;
 use crate::tools::connection::Login;
 
-/// What is shown of it.
+/// The level of detail of the progress output.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
     /// A line for each slot, and a dot for each key.
     Keys,
-    /// A sign for each slot, by whoever moves them.
+    /// One character per slot, printed by the caller.
     Slots,
 }
 
-/// So many slots are on their way at once, and so many keys. A client that asks for a key of such a slot may be sent to two
-/// nodes, so it is not to take long.
+/// The maximum number of slots migrated in one batch. Batches are kept small, in keys too, because a client may need
+/// two round trips for a key in an open slot.
 pub const MAX_BATCH_SLOTS: usize = 64;
 const MAX_BATCH_KEYS: i64 = 1000;
-/// When so many slots have moved, all masters are told.
+/// The number of moved slots after which the new owners are broadcast to all masters.
 const BROADCAST_THRESHOLD: usize = 1000;
 
-/// How many slots with so many keys each may be on their way together, counted from the first.
+/// Returns how many leading slots fit in one batch, given their key counts. The result is at least 1.
 pub fn batch_len(counts: impl Iterator<Item = i64>) -> usize {
     let mut keys = 0;
     let fits = |count: &i64| {
@@ -47,13 +50,14 @@ pub fn batch_len(counts: impl Iterator<Item = i64>) -> usize {
 }
 
 impl Cluster<'_> {
-    /// How many of these slots of `source` may be on their way together, counted from the first.
+    /// Returns how many of the leading `slots` of `source` fit in one batch.
     pub fn next_batch_len(&mut self, source: usize, slots: &[Slot]) -> Result<usize, CliError> {
         let counts = self.nodes[source].count_keys(&slots[..slots.len().min(MAX_BATCH_SLOTS)])?;
         Ok(batch_len(counts.into_iter()))
     }
 
-    /// Gives slots of `source` to `target`, all at once: with each order that comes alone a node writes a file.
+    /// Migrates a batch of slots from `source` to `target`. The commands are pipelined, because a node rewrites
+    /// nodes.conf for each one that arrives alone.
     pub fn move_slots(
         &mut self,
         source: usize,
@@ -62,9 +66,10 @@ impl Cluster<'_> {
         progress: Progress,
     ) -> Result<(), String> {
         let (from, to) = (self.nodes[source].myself.id.clone(), self.nodes[target].myself.id.clone());
-        // Whoever takes must know it first: the other sends clients there from now on.
+        // The target must be importing first, because the source starts to redirect clients to it.
         self.nodes[target].set_slots(slots, &["IMPORTING", &from])?;
-        // If this fails the slots stay open at the other end, where `fix` sees it: there may be keys from an earlier try.
+        // If this fails, leave the slots open on the target for `fix` to find. The target may have keys from an earlier
+        // attempt.
         self.nodes[source].set_slots(slots, &["MIGRATING", &to])?;
         let mut moved = Ok(());
         let mut completed = 0;
@@ -82,24 +87,26 @@ impl Cluster<'_> {
             }
             completed += 1;
         }
-        // One that fails does not leave the others open.
+        // Close the completed slots even if a later one failed.
         let finished =
             if completed > 0 { self.transfer_ownership(source, target, &slots[..completed]) } else { Ok(()) };
         moved.and(finished)
     }
 
-    /// Makes `target` the owner of slots whose keys it has.
+    /// Makes `target` the owner of slots whose keys it has received.
     fn transfer_ownership(&mut self, source: usize, target: usize, slots: &[Slot]) -> Result<(), String> {
-        // No slot gets new keys while it is on its way. If one did, the source would drop them now.
+        // A migrating slot should get no new keys on the source. Check anyway, because the source would delete them
+        // now.
         let left = match self.keys_in(source, slots) {
-            // It is away: its replica must hear of the new owner before it takes over. If it has done so, it may have new keys.
+            // The source is unreachable. Continue, so that its replica learns the new owner before a failover. After a
+            // failover the replica may have new keys, so that case is an error.
             Err(_) if !self.nodes[source].client.is_open() && !self.has_lost(source, slots) => Vec::new(),
             left => left?,
         };
         for (slot, keys) in slots.iter().zip(left) {
             self.move_keys(source, target, *slot, keys, Progress::Slots)?;
         }
-        // The new owner is the first to know, else nobody has a slot if it fails now.
+        // Update the target first. Otherwise a failure at this point would leave the slots without an owner.
         let to = self.nodes[target].myself.id.clone();
         self.nodes[target].set_slots(slots, &["NODE", &to])?;
         for slot in slots {
@@ -111,7 +118,7 @@ impl Cluster<'_> {
         if self.unannounced.len() < BROADCAST_THRESHOLD { Ok(()) } else { self.broadcast_owners() }
     }
 
-    /// Whether another master has one of these slots of `master` by now, as far as anybody knows.
+    /// Returns true if any other master reports that `master` no longer owns all of `slots`.
     fn has_lost(&mut self, master: usize, slots: &[Slot]) -> bool {
         let id = self.nodes[master].myself.id.clone();
         let others = self.masters().into_iter().filter(|at| *at != master);
@@ -119,12 +126,15 @@ impl Cluster<'_> {
         others.collect::<Vec<_>>().into_iter().any(|at| self.nodes[at].sees(&id, has_lost))
     }
 
-    /// Tells all masters who has the slots that have moved since the last time. They hear of it from the owners too, only
-    /// later, so this can wait until there are many: each time, every master writes its file anew.
+    /// Sends the new owners of the recently moved slots to all masters.
+    ///
+    /// The masters also learn them later through gossip, so calls can be batched. Each call makes every master rewrite
+    /// nodes.conf.
     pub fn broadcast_owners(&mut self) -> Result<(), String> {
         let mut moved = std::mem::take(&mut self.unannounced);
         for owner in moved.values().copied().collect::<BTreeSet<_>>() {
-            // If it has been replaced meanwhile, this is old news, and would take the slots from who has them now.
+            // Skip slots that the owner has lost, for example in a failover. Broadcasting them would take them from
+            // their current owner.
             let node = &mut self.nodes[owner];
             let is_still_master = node.refresh().is_ok() && node.is_master();
             moved.retain(|slot, at| *at != owner || is_still_master && node.myself.slots.has(*slot));
@@ -137,24 +147,24 @@ impl Cluster<'_> {
                 requests.extend(setslot_requests(&[*slot], &["NODE", &self.nodes[*owner].myself.id]));
                 count += 1;
             }
-            // A connection that is lost has no answer either, and that is looked at.
+            // A send failure is detected below, when the replies are read.
             let _ = self.nodes[at].client.send_bytes(&requests);
             sent.push((at, requests, count));
         }
-        // Each answer is read, whatever the others say: the next question must not get it.
+        // Read all replies even after an error, so that a later command does not receive a stale reply.
         let mut done = Ok(());
         for (at, requests, count) in sent {
             let node = &mut self.nodes[at];
             let result = node.read_replies(count).and_then(|replies| check_setslot_replies(&replies));
-            // What has failed may do so for a moment only.
+            // Retry once, because the failure may be transient.
             let result = result.or_else(|_| check_setslot_replies(&node.call_pipelined(&requests, count)?));
             done =
-                done.and(result.map_err(|text| format!("{} has not heard who has the slots now: {text}", node.addr)));
+                done.and(result.map_err(|text| format!("Failed to send the new slot owners to {}: {text}", node.addr)));
         }
         done
     }
 
-    /// The first keys of each slot, as many as travel together.
+    /// Returns the first keys of each slot, as many as fit in one MIGRATE.
     pub fn keys_in(&mut self, node: usize, slots: &[Slot]) -> Result<Vec<Reply>, String> {
         let count = self.pipeline().to_string();
         let mut requests = Vec::new();
@@ -171,7 +181,7 @@ impl Cluster<'_> {
         usize::try_from(self.options.cluster.pipeline).unwrap_or(0).max(1)
     }
 
-    /// Sends the keys of a slot, a few at a time. `keys`: the first of them.
+    /// Migrates all keys of a slot in batches. `keys` is the first batch.
     pub fn move_keys(
         &mut self,
         source: usize,
@@ -225,11 +235,13 @@ impl Cluster<'_> {
         let mut others: Vec<&mut Node> = before.iter_mut().chain(after).filter(|node| node.is_master()).collect();
         let id = from.myself.id.clone();
         let is_replaced = |line: &NodeInfo| line.has("fail") && line.slots.is_empty();
-        // The limit counts each step, and big keys have many. But one that has been replaced may never come to an end.
+        // The timeout applies to each I/O step, and big keys take many, so keep waiting. Give up only if the source has
+        // been failed over, because it may then never reply.
         from.call_slow(&words, limit, || others.iter_mut().any(|node| node.sees(&id, is_replaced))).map(drop)
     }
 
-    /// Where other servers find a node. The place that was typed may lead elsewhere from there, as 127.0.0.1 does.
+    /// Returns the host and port at which other servers reach a node. The address on the command line, such as
+    /// 127.0.0.1, may not work from there.
     pub fn addr_for_peers(&self, node: usize) -> (String, String) {
         let this_node = &self.nodes[node];
         let mut lines = self.nodes.iter().flat_map(|other| &other.others).filter(|line| line.id == this_node.myself.id);
@@ -238,8 +250,8 @@ impl Cluster<'_> {
         (host.to_owned(), port.to_string())
     }
 
-    /// Some keys are at both nodes, as a MIGRATE leaves them that was cut off. Where both have the same value the copy
-    /// at the node that does not own the slot is dropped; else somebody has to choose.
+    /// Resolves keys that exist on both nodes after an interrupted MIGRATE. If all values are equal, deletes the copies
+    /// on the node that does not own the slot. Otherwise fails, so that the user can choose.
     fn resolve_duplicate_keys(
         &mut self,
         source: usize,
@@ -263,11 +275,11 @@ impl Cluster<'_> {
             ));
             different.iter().for_each(|key| output::error(format!("    - {}", display_key(key))));
             output::error(
-                "Remove the wrong copy of each, or use --cluster-replace: then those of the source node stay.",
+                "Delete the wrong copy of each key, or use --cluster-replace to keep the source node's values.",
             );
             return Err("keys differ".to_owned());
         }
-        output::warn("*** They are the same. Dropping one copy of each...");
+        output::warn("*** The values are equal. Deleting the duplicate of each key...");
         let non_owner = if self.nodes[source].myself.slots.has(slot) { target } else { source };
         for key in same {
             self.nodes[non_owner].call_with_asking(&[b"UNLINK".as_slice(), key])?;
@@ -276,19 +288,20 @@ impl Cluster<'_> {
     }
 }
 
-/// Whether MIGRATE may well succeed soon. A node that has just joined, or has missed the others for a moment, takes nothing
-/// yet, and ends the connections on which something was changed: also that of the server which sends the keys. One that
-/// cannot be connected to is gone.
+/// Returns true if a MIGRATE error is likely to be transient.
+///
+/// A node that has just joined or briefly lost contact with the cluster rejects writes and closes connections that have
+/// written, including the source's. A failure to connect means that the node is down.
 fn is_transient(error: &str) -> bool {
     error.contains("CLUSTERDOWN") || (error.starts_with("IOERR") && !error.contains("connecting"))
 }
 
-/// Whether something has lasted for less than a cluster may take to come to itself.
+/// Returns true while failures have lasted less time than a cluster may need to recover. The first call sets `since`.
 fn within_retry_window(since: &mut Option<Instant>) -> bool {
     since.get_or_insert_with(Instant::now).elapsed() < Duration::from_secs(15)
 }
 
-/// How MIGRATE logs in to the other server.
+/// Returns the AUTH or AUTH2 arguments for MIGRATE.
 pub fn credentials(login: &Login) -> Vec<&[u8]> {
     match (&login.user, &login.password) {
         (Some(user), Some(password)) => vec![b"AUTH2", user, password],
@@ -304,7 +317,8 @@ pub fn no_errors(replies: &[Reply]) -> Result<(), String> {
     }
 }
 
-/// A master that has lost its last slot is a replica by now, and hears of slots from its master.
+/// Returns the first error in CLUSTER SETSLOT replies, ignoring the one from a master that lost its last slot and
+/// became a replica. That node learns the slots from its master.
 fn check_setslot_replies(replies: &[Reply]) -> Result<(), String> {
     let is_replica = |text: &&[u8]| text.ends_with(b"Please use SETSLOT only with masters.");
     match replies.iter().filter_map(Reply::error).find(|text| !is_replica(text)) {
@@ -313,7 +327,7 @@ fn check_setslot_replies(replies: &[Reply]) -> Result<(), String> {
     }
 }
 
-/// The same order for each of these slots.
+/// Encodes one CLUSTER SETSLOT request with the same `args` for each slot.
 fn setslot_requests(slots: &[Slot], args: &[&str]) -> Vec<u8> {
     let mut requests = Vec::new();
     for slot in slots {
@@ -336,8 +350,8 @@ pub fn display_key(key: &[u8]) -> Cow<'_, str> {
 }
 
 impl Node {
-    /// Whether this is so with another node, as far as this one knows. One of 7.0.15 that takes a slot does not hear who has it
-    /// meanwhile, so more than one must be asked.
+    /// Returns true if this node's view of node `id` satisfies `predicate`. Callers must ask several nodes, because
+    /// Redis 7.0.15 ignores ownership changes of a slot that it is importing.
     fn sees(&mut self, id: &str, predicate: impl Fn(&NodeInfo) -> bool) -> bool {
         self.refresh().is_ok() && self.others.iter().any(|line| line.id == id && predicate(line))
     }
@@ -346,24 +360,24 @@ impl Node {
         no_errors(&self.call_pipelined(&setslot_requests(slots, args), slots.len())?)
     }
 
-    /// Tells a master how it is with slots that have moved.
+    /// Like `set_slots`, but succeeds if the node has become a replica.
     pub fn set_slots_if_master(&mut self, slots: &[Slot], args: &[&str]) -> Result<(), String> {
         check_setslot_replies(&self.call_pipelined(&setslot_requests(slots, args), slots.len())?)
     }
 
-    /// A command for a slot that the node does not own, or not yet.
+    /// Sends ASKING and then a command, for a slot that the node does not own.
     fn call_with_asking(&mut self, words: &[&[u8]]) -> Result<Reply, String> {
         let mut requests = Vec::new();
         encode::request(&mut requests, [b"ASKING".as_slice()].into_iter());
         encode::request(&mut requests, words.iter().copied());
-        // Together: on another connection the first would say nothing of the second.
+        // Pipeline both, because ASKING would be lost if the node reconnected in between.
         no_error(self.call_pipelined(&requests, 2)?.remove(1))
     }
 
-    /// All that a key holds, in an order that does not depend on the node. `None`: it is not there.
+    /// Returns the type and contents of a key in a canonical order, or `None` if the key does not exist.
     fn value(&mut self, key: &[u8]) -> Result<Option<Vec<Reply>>, String> {
         let mut ask = |words: &[&[u8]]| match self.call_with_asking(words) {
-            // The key has left already.
+            // The key has already been migrated.
             Err(text) if text.starts_with("ASK ") => Ok(Reply::Status(b"none".to_vec())),
             reply => reply,
         };

@@ -1,7 +1,6 @@
-//! A node of a cluster, and what it says of itself and the others (CLUSTER NODES).
+//! `Node`, a connection to one cluster node together with its parsed CLUSTER NODES output.
 //!
-//! *Duty:* connect to a node and talk to it; its slots, its master, what it believes of the others.
-//! *Does not know:* what is right. *Counterpart in C Redis:* `clusterManagerNode`, `clusterManagerNodeLoadInfo`.
+//! Counterpart in C Redis: `clusterManagerNode`, `clusterManagerNodeLoadInfo`.
 
 use std::net::IpAddr;
 use std::thread;
@@ -16,34 +15,34 @@ use crate::tools::cli::options::Options;
 use crate::tools::cli::reply::Reply;
 use crate::tools::connection::ResolvedAddr;
 
-/// So long a question may take. A node that is busy for longer has been replaced by then.
+/// The timeout of a request. A node that is blocked for longer has been failed over by then.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// So long a node may lose its connections again and again.
+/// How long to keep reconnecting to a node that keeps closing the connection.
 const RECONNECT_WINDOW: Duration = Duration::from_secs(15);
 
-/// How a node answers that has started and still reads its data.
+/// The error prefix of a node that is still loading its dataset.
 const LOADING_PREFIX: &[u8] = b"LOADING ";
 
-/// A slot on its way, with the id of the node at the other end.
+/// A migrating or importing slot, with the ID of the other node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OpenSlot {
     pub slot: Slot,
     pub peer: String,
 }
 
-/// A line of CLUSTER NODES.
+/// One parsed line of CLUSTER NODES.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeInfo {
     pub id: String,
-    /// Where clients reach it, without the port of the bus.
+    /// The client address as `host:port`, without the bus port.
     pub addr: String,
-    /// The port at which nodes talk to it.
+    /// The cluster bus port.
     pub bus_port: u16,
     pub flags: Vec<String>,
     pub master: Option<String>,
     pub epoch: u64,
-    /// Whether whoever says this has a connection to it.
+    /// Whether the reporting node has a bus link to this node.
     pub is_linked: bool,
     pub slots: SlotSet,
     pub migrating: Vec<OpenSlot>,
@@ -61,7 +60,7 @@ impl NodeInfo {
         };
         let mut address = address.split(['@', ',']);
         let addr = address.next()?;
-        // A node of Redis 3 does not tell its bus, which is always so far away.
+        // Redis 3 does not list the bus port, which is always the client port plus 10000.
         let default_bus_port = || Some(addr.rsplit_once(':')?.1.parse::<u16>().ok()?.saturating_add(10_000));
         Some(NodeInfo {
             id: (*id).to_owned(),
@@ -90,7 +89,7 @@ fn slot_of(text: &str) -> Option<Slot> {
     Slot::new(text.parse().ok()?)
 }
 
-/// `[0-5460],[7000]`
+/// Formats slots as ranges, such as `[0-5460],[7000]`.
 pub fn ranges(slots: &SlotSet) -> String {
     let text = |(first, last): (Slot, Slot)| match first == last {
         true => format!("[{first}]"),
@@ -101,12 +100,12 @@ pub fn ranges(slots: &SlotSet) -> String {
 
 pub struct Node {
     pub client: Client,
-    /// `host:port`, as it was given.
+    /// The `host:port` used to connect.
     pub addr: String,
-    /// What it says of itself.
+    /// The node's own line in CLUSTER NODES.
     pub myself: NodeInfo,
     pub others: Vec<NodeInfo>,
-    /// It has been replaced while it was silent.
+    /// Whether the node was failed over while unresponsive. It then gets no more requests.
     is_abandoned: bool,
 }
 
@@ -115,7 +114,7 @@ impl Node {
         Node::open_with_timeout(options, addr, REQUEST_TIMEOUT)
     }
 
-    /// A node that says nothing for `longest` counts as unreachable.
+    /// Like `open`, but the node counts as unreachable if it does not reply within `timeout`.
     pub fn open_with_timeout(options: &Options, addr: &str, timeout: Duration) -> Result<Node, CliError> {
         let (host, port) = split_addr(addr).ok_or_else(|| CliError::new(format!("Invalid address format: {addr}")))?;
         let mut server = options.server.clone();
@@ -135,12 +134,12 @@ impl Node {
         }
     }
 
-    /// Asks again what it knows.
+    /// Reloads the node's view of the cluster with CLUSTER NODES.
     pub fn refresh(&mut self) -> Result<(), String> {
         let text = self.call_for_string(&["CLUSTER", "NODES"])?;
         let (own, others) =
             text.lines().filter_map(NodeInfo::parse).partition::<Vec<NodeInfo>, _>(|line| line.has("myself"));
-        self.myself = own.into_iter().next().ok_or("does not know itself")?;
+        self.myself = own.into_iter().next().ok_or("does not list itself in CLUSTER NODES")?;
         self.others = others;
         Ok(())
     }
@@ -149,13 +148,13 @@ impl Node {
         self.myself.is_master()
     }
 
-    /// One command; an error as reply is an error too.
+    /// Sends one command, reconnecting if needed. An error reply is returned as `Err`.
     pub fn call<T: AsRef<[u8]>>(&mut self, words: &[T]) -> Result<Reply, String> {
         self.with_retry(|node| node.call_once(words))
     }
 
-    /// As [`Node::ask`], for what may take long. Each time that `limit` is over, `is_replaced` says whether the node has lost
-    /// its place meanwhile: it may be stuck for ever then, and is asked no more.
+    /// Like `call`, for a slow command. Each time `limit` elapses, calls `is_replaced` to check whether the node has
+    /// been failed over. If so, it may never reply and is abandoned.
     pub fn call_slow(
         &mut self,
         words: &[&[u8]],
@@ -179,12 +178,14 @@ impl Node {
     }
 
     fn abandoned_error(&self) -> String {
-        format!("{} does not answer, and has been replaced", self.addr)
+        format!("{} is unresponsive and has been failed over", self.addr)
     }
 
-    /// A connection that has been lost is made anew for a while, since a master that was cut off for a moment ends those on
-    /// which something was changed, and a busy machine may do that to it again. One that has started again reads its data
-    /// first. What is asked so may be asked twice.
+    /// Calls `request`, retrying for a while after a lost connection or a LOADING error. The request may therefore run
+    /// more than once.
+    ///
+    /// A master that was briefly partitioned closes connections that have written, and on a busy machine this can
+    /// happen repeatedly. A restarted node must load its data first.
     fn with_retry<T>(&mut self, mut request: impl FnMut(&mut Node) -> Result<T, String>) -> Result<T, String> {
         if self.is_abandoned {
             return Err(self.abandoned_error());
@@ -215,7 +216,7 @@ impl Node {
         Ok(String::from_utf8_lossy(self.call(words)?.text().unwrap_or_default()).into_owned())
     }
 
-    /// As [`Node::ask`]; an error is told and ends the work.
+    /// Like `call`, but an error is printed and is fatal.
     pub fn call_or_fail<T: AsRef<[u8]>>(&mut self, words: &[T]) -> Result<Reply, CliError> {
         self.call(words).map_err(|text| self.fatal_error(&text))
     }
@@ -224,7 +225,7 @@ impl Node {
         output::fatal(format!("Node {} replied with error:\n{text}", self.addr))
     }
 
-    /// Many commands at once, and the reply to each, which may be an error.
+    /// Sends `count` pipelined requests and returns their replies, which may be error replies.
     pub fn call_pipelined(&mut self, requests: &[u8], count: usize) -> Result<Vec<Reply>, String> {
         self.with_retry(|node| {
             node.client.send_bytes(requests).map_err(|error| error.0)?;
@@ -236,7 +237,7 @@ impl Node {
         })
     }
 
-    /// The replies to what has been sent.
+    /// Reads `count` replies, skipping push messages.
     pub fn read_replies(&mut self, count: usize) -> Result<Vec<Reply>, String> {
         let mut replies = Vec::with_capacity(count);
         while replies.len() < count {
@@ -251,7 +252,7 @@ impl Node {
         Ok(replies)
     }
 
-    /// How many keys it has in each of these slots.
+    /// Returns the number of keys in each of `slots`.
     pub fn count_keys(&mut self, slots: &[Slot]) -> Result<Vec<i64>, CliError> {
         let mut counts = Vec::with_capacity(slots.len());
         for some in slots.chunks(1000) {
@@ -264,14 +265,16 @@ impl Node {
                 );
             }
             for reply in self.call_pipelined(&requests, some.len()).map_err(|text| self.fatal_error(&text))? {
-                let to_error = || self.fatal_error(&String::from_utf8_lossy(reply.error().unwrap_or(b"no number")));
+                let to_error = || {
+                    self.fatal_error(&String::from_utf8_lossy(reply.error().unwrap_or(b"the reply is not an integer")))
+                };
                 counts.push(reply.int().ok_or_else(to_error)?);
             }
         }
         Ok(counts)
     }
 
-    /// The address that the connection leads to.
+    /// Returns the IP address of the connection's peer.
     pub fn address(&mut self) -> Option<IpAddr> {
         match self.client.with_session(|session| Ok(session.resolved_addr().clone())).ok()? {
             ResolvedAddr::Tcp { address, .. } => Some(address.ip()),
@@ -279,7 +282,7 @@ impl Node {
         }
     }
 
-    /// What another node is told to MEET: address, port, and the port of the bus if it is not the usual one.
+    /// Returns the CLUSTER MEET arguments for this node: its address, its port and, if not the default, its bus port.
     pub fn meet_args(&mut self) -> Vec<String> {
         let port = self.client.server.port;
         let address = self.address().map_or(self.client.server.host.clone(), |address| address.to_string());
@@ -288,7 +291,7 @@ impl Node {
         [address, port.to_string()].into_iter().chain(bus).collect()
     }
 
-    /// Who has which slots, as this node sees it.
+    /// Returns the slots of each owner in this node's view, sorted by node ID.
     pub fn slot_owners(&self) -> Vec<(&str, &SlotSet)> {
         let owners = self.others.iter().chain([&self.myself]).filter(|line| !line.slots.is_empty());
         let mut owners: Vec<_> = owners.map(|line| (line.id.as_str(), &line.slots)).collect();
@@ -297,7 +300,7 @@ impl Node {
     }
 }
 
-/// An error as reply is an error.
+/// Converts an error reply to `Err`.
 pub fn no_error(reply: Reply) -> Result<Reply, String> {
     match reply.error() {
         Some(text) => Err(String::from_utf8_lossy(text).into_owned()),
@@ -305,7 +308,7 @@ pub fn no_error(reply: Reply) -> Result<Reply, String> {
     }
 }
 
-/// Host and port of `host:port` or `host:port@bus`; an IPv6 address may stand in brackets.
+/// Splits `host:port` or `host:port@bus` into host and port. An IPv6 address may be in brackets.
 pub fn split_addr(addr: &str) -> Option<(&str, u16)> {
     let (host, port) = addr.split('@').next()?.rsplit_once(':')?;
     let port = port.parse().ok().filter(|port| *port > 0)?;

@@ -1,7 +1,6 @@
-//! The options named `--cluster-…`.
+//! Parsing of the `--cluster-…` options.
 //!
-//! *Duty:* option → [`ClusterOptions`]. *Does not know:* which subcommand heeds which of them.
-//! *Counterpart in C Redis:* `clusterManagerCommand`, and its part of `parseOptions`.
+//! Counterpart in C Redis: `clusterManagerCommand`, and the related part of `parseOptions`.
 
 use crate::tools::cli::options::{parse_float, parse_int};
 
@@ -10,24 +9,24 @@ pub struct ClusterOptions {
     pub yes: bool,
     pub only_masters: bool,
     pub only_replicas: bool,
-    /// Node ids, or `all`; of an import the server that has the keys.
+    /// For `reshard`, the source node IDs or `all`. For `import`, the address of the source server.
     pub from: Option<String>,
     pub to: Option<String>,
-    /// 0: to be asked for.
+    /// The number of slots to move. 0 prompts for it.
     pub slots: i64,
-    /// For each step of MIGRATE.
+    /// The timeout argument of MIGRATE, which applies to each I/O step.
     pub timeout_ms: i64,
-    /// So many keys in one MIGRATE.
+    /// The number of keys per MIGRATE.
     pub pipeline: i64,
     pub replace: bool,
     pub copy: bool,
-    /// `id=weight`
+    /// Node weights for `rebalance`, each as `id=weight`.
     pub weights: Vec<String>,
     pub use_empty_masters: bool,
-    /// In percent of the slots that a master should have.
+    /// The imbalance that `rebalance` tolerates, in percent of a master's slots.
     pub threshold: f32,
     pub simulate: bool,
-    /// By the servers themselves, where they know how.
+    /// Whether to use atomic slot migration on servers that support it.
     pub use_atomic_migration: bool,
     pub search_multiple_owners: bool,
     pub fix_with_unreachable_masters: bool,
@@ -69,7 +68,7 @@ impl Default for ClusterOptions {
 }
 
 impl ClusterOptions {
-    /// An option without a value, also as Valkey spells it. False: it is not one.
+    /// Applies an option without a value, in Redis or Valkey spelling. Returns false if `name` is not such an option.
     pub fn parse_flag(&mut self, name: &str) -> bool {
         let flag = match name {
             "--cluster-yes" => &mut self.yes,
@@ -92,7 +91,7 @@ impl ClusterOptions {
         true
     }
 
-    /// An option with a value. False: it is not one.
+    /// Applies an option with a value. Returns false if `name` is not such an option.
     pub fn parse_value_option(&mut self, name: &str, value: &[u8]) -> bool {
         let text = || Some(String::from_utf8_lossy(value).into_owned());
         match name {
@@ -111,7 +110,7 @@ impl ClusterOptions {
         true
     }
 
-    /// `--cluster-weight` has as many values as there are weights behind it; returns how many.
+    /// Parses the `id=weight` arguments that follow `--cluster-weight`, and returns how many it consumed.
     pub fn parse_weights(&mut self, following: &[Vec<u8>]) -> Result<usize, String> {
         if !self.weights.is_empty() {
             return Err("WARNING: you cannot use --cluster-weight more than once.\n\

@@ -1,8 +1,11 @@
-//! What `--cluster` says while it works.
+//! Console output and prompts of `--cluster`.
 //!
-//! *Duty:* lines on standard output, coloured in a terminal; questions and their answers. *Does not know:* what they are
-//! about. *Invariant:* nobody who stops reading stops the work: a slot would stay half moved.
-//! *Counterpart in C Redis:* `clusterManagerLog`, `confirmWithYes`.
+//! Writes to standard output, in colour on a terminal.
+//!
+//! Invariants: write errors, such as a closed pipe, never abort an operation, because that could leave a slot half
+//! migrated.
+//!
+//! Counterpart in C Redis: `clusterManagerLog`, `confirmWithYes`.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
@@ -12,7 +15,7 @@ use crate::tools::cli::CliError;
 
 fn write(text: &str) {
     let mut out = io::stdout().lock();
-    // See the invariant.
+    // Ignore errors, because aborting could leave a slot half migrated.
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
@@ -21,7 +24,7 @@ fn coloured(colour: &str, text: impl Display) {
     write(&if has_colours { format!("\x1b[{colour}m{text}\x1b[0m\n") } else { format!("{text}\n") });
 }
 
-/// The next step.
+/// Prints a line in bold to announce the next step.
 pub fn step(text: impl Display) {
     coloured("29;1", text);
 }
@@ -42,36 +45,36 @@ pub fn line(text: impl Display) {
     write(&format!("{text}\n"));
 }
 
-/// The beginning or a piece of a line.
+/// Prints `text` without a newline.
 pub fn partial_line(text: impl Display) {
     write(&text.to_string());
 }
 
-/// Tells why the program ends. Scripts look for it on standard output.
+/// Prints a fatal error to standard output, where scripts expect it, and returns an error with no further message.
 pub fn fatal(text: impl Display) -> CliError {
     error(text);
     CliError::new("")
 }
 
-/// Asks until there is an answer.
+/// Prompts until the user enters a non-empty answer.
 pub fn prompt(question: &str) -> Result<String, CliError> {
     loop {
         partial_line(question);
         match read_answer()? {
-            None => return Err(CliError::new("\nStandard input has ended before the answer.")),
+            None => return Err(CliError::new("\nStandard input was closed before an answer was given.")),
             Some(text) if text.is_empty() => {}
             Some(text) => return Ok(text),
         }
     }
 }
 
-/// Whether the answer is yes.
+/// Prompts once and returns true if the answer is `yes`.
 pub fn confirm(question: &str) -> Result<bool, CliError> {
     partial_line(question);
     Ok(read_answer()?.as_deref() == Some("yes"))
 }
 
-/// `None`: the input is at its end.
+/// Reads one trimmed line from standard input, or returns `None` at EOF.
 fn read_answer() -> Result<Option<String>, CliError> {
     let mut text = String::new();
     let len = io::stdin().read_line(&mut text);

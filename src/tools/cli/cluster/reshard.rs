@@ -1,8 +1,10 @@
-//! Slots for other masters: so many as somebody says, or as balance asks for.
+//! The `reshard` and `rebalance` subcommands.
 //!
-//! *Duty:* `reshard` and `rebalance`: which slots go from where to where, and the questions before.
-//! *Does not know:* how a slot moves. *Invariant:* in a cluster with faults nothing moves.
-//! *Counterpart in C Redis:* `clusterManagerCommandReshard`, `clusterManagerCommandRebalance`.
+//! Decides which slots move between which masters, prompting the user where needed.
+//!
+//! Invariants: no slot is moved if the cluster check finds problems.
+//!
+//! Counterpart in C Redis: `clusterManagerCommandReshard`, `clusterManagerCommandRebalance`.
 
 use super::migration::Progress;
 use super::nodes::Node;
@@ -12,7 +14,8 @@ use crate::cluster::slots::{SLOTS, Slot, SlotSet};
 use crate::tools::cli::CliError;
 use crate::tools::cli::options::{parse_float, parse_int};
 
-/// The slots to be taken, with the place of their master: from each in proportion to what it has, its lowest first.
+/// Chooses `count` slots to move and returns each with the index of its master. Every source contributes in proportion
+/// to its size, lowest slots first.
 fn plan(cluster: &Cluster<'_>, sources: &[usize], count: usize) -> Vec<(usize, Slot)> {
     let size = |at: usize| cluster.nodes[at].myself.slots.len();
     let total: usize = sources.iter().map(|at| size(*at)).sum();
@@ -29,7 +32,7 @@ fn plan(cluster: &Cluster<'_>, sources: &[usize], count: usize) -> Vec<(usize, S
 }
 
 impl Cluster<'_> {
-    /// Gives slots of `source` to `target`.
+    /// Moves `slots` from `source` to `target`, with atomic slot migration if it is requested and supported.
     fn transfer_slots(
         &mut self,
         source: usize,
@@ -41,12 +44,12 @@ impl Cluster<'_> {
             return Ok(());
         }
         let moved = self.move_in_batches(source, target, slots, progress);
-        // Also when that has failed: some have moved.
+        // Broadcast even after a failure, because some slots may have moved.
         let broadcast = self.broadcast_owners().map_err(CliError::new);
         moved.and(broadcast)
     }
 
-    /// A move that has failed leaves slots that `fix` closes.
+    /// Moves `slots` in batches. A failure leaves open slots, which `fix` can close.
     fn move_in_batches(
         &mut self,
         source: usize,
@@ -62,7 +65,8 @@ impl Cluster<'_> {
                     Progress::Slots => format!("\n*** clusterManagerMoveSlot: {text}"),
                 });
                 return Err(CliError::new(format!(
-                    "Slots may be half moved: {}. Their keys are still there: redis-cli --cluster fix {} goes on with them.",
+                    "These slots may be partially migrated: {}. No keys are lost: run redis-cli --cluster fix \
+                     {} to finish the migration.",
                     some.iter().copied().collect::<SlotSet>(),
                     self.nodes[0].addr
                 )));
@@ -125,7 +129,7 @@ impl Cluster<'_> {
                 }
             },
             count => {
-                fits(count).ok_or_else(|| CliError::new(format!("--cluster-slots is a number from 1 to {SLOTS}.")))
+                fits(count).ok_or_else(|| CliError::new(format!("--cluster-slots must be a number from 1 to {SLOTS}.")))
             }
         }
     }
@@ -136,7 +140,7 @@ impl Cluster<'_> {
         })
     }
 
-    /// `None`: it is the target, which is told.
+    /// Looks up a source master by ID. If it is the target, prints an error and returns `None`.
     fn source(&self, id: &str, target: usize) -> Result<Option<usize>, CliError> {
         let source = self.master(id)?;
         if source == target {
@@ -175,7 +179,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// The weight of each master that takes part; an id may be cut short.
+    /// Returns the index and weight of each master that takes part in rebalancing. Node IDs may be abbreviated.
     fn weights(&self) -> Result<Vec<(usize, f32)>, CliError> {
         let cluster_options = &self.options.cluster;
         let mut weights: Vec<(usize, f32)> = self.masters().into_iter().map(|at| (at, 1.0)).collect();
@@ -184,7 +188,7 @@ impl Cluster<'_> {
             let has_id_prefix = |node: &Node| node.myself.id.starts_with(&id.to_ascii_lowercase());
             let named = self.nodes.iter().position(has_id_prefix);
             let named = named.ok_or_else(|| output::fatal(format!("*** No such master node {id}")))?;
-            // A master that has lost all its slots may have become a replica meanwhile. Then its weight counts for nothing.
+            // A master that lost all its slots may have become a replica. Its weight is then ignored.
             if let Some((_, node_weight)) = weights.iter_mut().find(|(at, _)| *at == named) {
                 *node_weight = (parse_float(weight.as_bytes()) as f32).max(0.0);
             }
@@ -221,7 +225,8 @@ impl Cluster<'_> {
         self.even_out(&mut nodes)
     }
 
-    /// From those with the largest surplus, at the end, to those that lack most, at the beginning.
+    /// Moves slots from the masters with the largest surplus to those with the largest deficit. `nodes` must be sorted
+    /// by ascending surplus.
     fn even_out(&mut self, nodes: &mut [(usize, i64)]) -> Result<i32, CliError> {
         let (mut taker, mut giver) = (0, nodes.len().saturating_sub(1));
         while taker < giver {
@@ -247,8 +252,8 @@ impl Cluster<'_> {
     }
 }
 
-/// How many slots each master has too many (negative: lacks), from its slots and its weight. `None`: all have what they
-/// should, give or take `threshold` percent.
+/// Returns each master's slot surplus (negative for a deficit), given its slot count and weight. Returns `None` if all
+/// are within `threshold` percent of their share.
 pub fn balance(masters: &[(usize, f32)], threshold: f32) -> Option<Vec<i64>> {
     let total: f32 = masters.iter().map(|(_, weight)| weight).sum();
     let share = |weight: f32| (SLOTS as f32 / total * weight) as i64;
@@ -260,7 +265,7 @@ pub fn balance(masters: &[(usize, f32)], threshold: f32) -> Option<Vec<i64>> {
         return None;
     }
     let mut surplus: Vec<i64> = masters.iter().map(|(slots, weight)| *slots as i64 - share(*weight)).collect();
-    // Shares are rounded down; what is left over goes to those that take some anyway.
+    // Shares are rounded down. The remainder goes to the masters that have no surplus.
     let mut left: i64 = surplus.iter().sum();
     while left > 0 {
         for one in surplus.iter_mut().filter(|one| **one <= 0) {
@@ -281,7 +286,7 @@ mod tests {
     fn slots_are_spread_by_weight() {
         assert_eq!(balance(&[(5461, 1.0), (5462, 1.0), (5461, 1.0)], 2.0), None);
         assert_eq!(balance(&[(16384, 1.0), (0, 1.0)], 2.0), Some(vec![8192, -8192]));
-        // What is rounded away is taken by those that lack some.
+        // The rounding remainder goes to the masters with a deficit.
         assert_eq!(balance(&[(16384, 1.0), (0, 1.0), (0, 1.0)], 2.0), Some(vec![10923, -5462, -5461]));
         assert_eq!(balance(&[(8192, 0.0), (8192, 1.0)], 2.0), Some(vec![8192, -8192]));
         assert_eq!(balance(&[(16384, 0.0)], 2.0), None);

@@ -1,8 +1,10 @@
-//! A cluster, as far as it can be reached from here.
+//! `Cluster`, the set of reachable nodes that a `--cluster` subcommand works on.
 //!
-//! *Duty:* one connection to each node; who is a master, whose replica is who; whether they agree.
-//! *Does not know:* what is to be done. *Invariant:* the first node is the one that was named.
-//! *Counterpart in C Redis:* `clusterManagerLoadInfoFromNode`, `clusterManagerWaitForClusterJoin`.
+//! Holds one connection per node, answers queries about masters and replicas, and waits until the nodes agree.
+//!
+//! Invariants: the first node is the one named on the command line.
+//!
+//! Counterpart in C Redis: `clusterManagerLoadInfoFromNode`, `clusterManagerWaitForClusterJoin`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -15,22 +17,22 @@ use crate::tools::cli::CliError;
 use crate::tools::cli::options::Options;
 use crate::tools::cli::stdio::eprint_line;
 
-/// Nodes that can reach each other agree within seconds.
+/// How long to wait for the nodes to agree. Nodes that can reach each other need only seconds.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Cluster<'a> {
     pub options: &'a Options,
     pub nodes: Vec<Node>,
-    /// Masters that the first node knows and that do not answer.
+    /// The number of masters that the first node knows but that are unreachable.
     pub unreachable_masters: usize,
-    /// What `check` has found.
+    /// The number of problems that `check` has found.
     pub error_count: usize,
-    /// Slots that have moved, with the owner whom not all masters have been told yet.
+    /// Moved slots whose new owner (an index into `nodes`) has not been broadcast to all masters yet.
     pub unannounced: BTreeMap<Slot, usize>,
 }
 
 impl<'a> Cluster<'a> {
-    /// The node at `place` and all that it knows.
+    /// Connects to the node at `addr` and to every node that it knows.
     pub fn open(options: &'a Options, addr: &str) -> Result<Cluster<'a>, CliError> {
         let first = Node::open(options, addr)?;
         let others = first.others.clone();
@@ -39,7 +41,7 @@ impl<'a> Cluster<'a> {
             let is_down = |line: &super::nodes::NodeInfo| line.has("noaddr") || line.has("fail");
             let found = if is_down(&line) { None } else { cluster.try_connect(&line.addr) };
             match found {
-                // One that has moved may be named twice for a while.
+                // A node whose address has changed may be listed twice for a while.
                 Some(node) if cluster.nodes.iter().any(|known| known.myself.id == node.myself.id) => {}
                 Some(node) => cluster.nodes.push(node),
                 None => cluster.unreachable_masters += usize::from(!line.has("slave")),
@@ -83,24 +85,24 @@ impl<'a> Cluster<'a> {
         self.nodes.iter().filter(|node| node.myself.master.as_deref() == Some(master)).count()
     }
 
-    /// The master with the fewest replicas, `but` that one.
+    /// Returns the master with the fewest replicas, other than `except`.
     pub fn master_with_fewest_replicas(&self, except: Option<usize>) -> Option<usize> {
         let masters = self.masters().into_iter().filter(|at| Some(*at) != except);
         masters.min_by_key(|at| self.replicas(&self.nodes[*at].myself.id))
     }
 
-    /// Whether all nodes know the same owners.
+    /// Returns true if all nodes agree on the slot owners.
     pub fn is_consistent(&self) -> bool {
         self.nodes.iter().all(|node| node.slot_owners() == self.nodes[0].slot_owners())
     }
 
-    /// Until all nodes know each other, and all agree and are what they shall be.
+    /// Waits until all nodes know each other, agree on the slot owners and satisfy `is_ready`.
     pub fn wait_for_join(&mut self, is_ready: impl Fn(usize, &Node) -> bool) -> Result<(), CliError> {
         let begun = Instant::now();
         while !self.has_joined(&is_ready)? {
             if begun.elapsed() > JOIN_TIMEOUT {
                 self.report_broken_links();
-                return Err(CliError::new("[ERR] The nodes do not find each other."));
+                return Err(CliError::new("[ERR] Timed out waiting for the nodes to join the cluster."));
             }
             output::partial_line(".");
             thread::sleep(Duration::from_millis(200));
@@ -109,7 +111,8 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// A node that has just come is unknown to some, and they give it no slots.
+    /// Waits until all nodes know each other, because a node rejects slot assignments to a node that it has not met
+    /// yet.
     pub fn wait_for_new_nodes(&mut self) -> Result<(), CliError> {
         if self.has_joined(&|_, _| true)? {
             return Ok(());
@@ -122,7 +125,7 @@ impl<'a> Cluster<'a> {
         for node in &mut self.nodes {
             node.refresh().map_err(|text| node.fatal_error(&text))?;
         }
-        // While two nodes greet each other they go by made-up ids.
+        // During a handshake, nodes list each other under temporary random IDs.
         let ids: BTreeSet<&str> = self.nodes.iter().map(|node| node.myself.id.as_str()).collect();
         let knows_all = |node: &Node| {
             let known = node.others.iter().map(|line| line.id.as_str()).filter(|id| ids.contains(id));
@@ -142,6 +145,9 @@ impl<'a> Cluster<'a> {
                 output::error(format!(" - The port {bus} of node {host} may be unreachable from:\n   {from}"));
             }
         }
-        output::error("Each node must reach the others at that port too, which is not the one of the clients.");
+        output::error(
+            "Each node must be able to reach the cluster bus port of every other node, in addition to the client \
+             port.",
+        );
     }
 }
