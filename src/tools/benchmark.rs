@@ -1,9 +1,11 @@
-//! redis-benchmark: how many requests does a server answer in a second, and how soon?
+//! redis-benchmark: measures the throughput and latency of a server.
 //!
-//! *Duty:* the order of things: connect, look at the server, run the tests one after the other, tell each result.
-//! *Does not know:* options (`options`), load (`crew`, `worker`), output (`report`), two servers (`versus`).
-//! *Invariants:* what cannot be measured ends the program with exit code 1 and a line on standard error. Results go to
-//! standard output. *Counterpart in C Redis:* `redis-benchmark.c`.
+//! Connects, reads the server's configuration, runs the tests in order and prints each result.
+//!
+//! Invariants: results go to standard output. If a test cannot be measured, the program prints an error to standard
+//! error and exits with code 1.
+//!
+//! Counterpart in C Redis: `redis-benchmark.c`.
 
 mod functions;
 mod fuzz;
@@ -35,17 +37,17 @@ use requests::Test;
 use versus::Process;
 
 const DEFAULT_REQUESTS: u64 = 100_000;
-/// Descriptors beside those of the connections.
+/// File descriptors needed in addition to those of the connections.
 const RESERVED_FDS: u64 = 64;
 
-/// The whole program; answers its exit code.
+/// Runs redis-benchmark and returns its exit code.
 pub fn main(argv: &[OsString], version: &str) -> i32 {
     let password = std::env::var_os("REDISCLI_AUTH").map(OsString::into_vec);
     let out = &mut io::stdout().lock();
     let options = match Options::parse(argv.get(1..).unwrap_or_default(), password, version) {
         Ok(options) => options,
         Err(stop) => {
-            // Where nobody reads, nothing is to be said.
+            // A failure to write the help text cannot be reported anywhere.
             let _ = out.write_all(stop.out.as_bytes());
             eprint!("{}", stop.error);
             return stop.code;
@@ -62,7 +64,7 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
     }
 }
 
-/// The servers of one side: what is loaded, and what they say of themselves.
+/// One benchmark target (a server or a cluster) and the settings that its nodes report.
 struct Target {
     nodes: Vec<Node>,
     persistence: Vec<Option<Persistence>>,
@@ -70,7 +72,7 @@ struct Target {
 }
 
 fn run(mut options: Options, out: &mut dyn Write) -> Result<(), String> {
-    // Calibrates the counter by which latencies are measured; itself it is not looked at.
+    // Creating the clock calibrates the tick counter that measures latencies. The clock is not otherwise used.
     let _clock = Clock::new();
     if options.last_from_stdin {
         let mut last = Vec::new();
@@ -89,7 +91,7 @@ fn run(mut options: Options, out: &mut dyn Write) -> Result<(), String> {
              to use a lot of clients/requests"
         );
     }
-    // Where it cannot be raised, the connection that is one too many says so.
+    // If the limit cannot be raised, the first connection that exceeds it reports the error.
     let _ = process::adjust_nofile_limit((options.clients * targets.len()) as u64 + RESERVED_FDS);
     if options.idle {
         return idle(&options, &targets[0], out);
@@ -100,7 +102,7 @@ fn run(mut options: Options, out: &mut dyn Write) -> Result<(), String> {
     measure(&options, &targets, out)
 }
 
-/// A connection that has logged in.
+/// Opens a connection and authenticates.
 fn connect(server: &Server, address: &Endpoint) -> Result<Session, String> {
     let failed = |error: &io::Error| format!("Could not connect to Redis at {address}: {}", reason(error));
     let mut session = Session::open(address, server.connect_options).map_err(|error| failed(&error))?;
@@ -211,21 +213,21 @@ fn idle(options: &Options, target: &Target, out: &mut dyn Write) -> Result<(), S
         .and_then(|()| out.flush())
         .map_err(|error| output_error(&error))?;
     with_pool(&load_config(options, target, Test::from_command(&[b"PING".to_vec()]), 0), |pool| {
-        // A reader of the output who has gone away does not end the connections.
+        // Write errors are ignored so that the connections stay open if standard output is closed.
         let on_progress =
             &mut |progress: pool::Progress| drop(write!(out, "clients: {}\r", progress.clients).and(out.flush()));
         pool.run(Job::Idle, on_progress).map(|_| ())
     })
 }
 
-/// What is ordered for one of `parts` equal parts of a test.
+/// Returns the job for one of `parts` equal parts of a test.
 fn test_job(options: &Options, parts: u64) -> Job {
     let within_ns = options.duration.map_or(u64::MAX, seconds_to_ns) / parts;
     let requests = options.requests.unwrap_or(if options.duration.is_some() { u64::MAX } else { DEFAULT_REQUESTS });
     Job::Send { requests: requests.div_ceil(parts), within_ns }
 }
 
-/// What is ordered before it, and does not count.
+/// Returns the warm-up job, whose results are discarded, if `--warmup` was given.
 fn warmup_job(options: &Options) -> Option<Job> {
     (options.warmup > 0.0).then(|| Job::Send { requests: u64::MAX, within_ns: seconds_to_ns(options.warmup) })
 }
@@ -241,7 +243,7 @@ fn measure(options: &Options, targets: &[Target], out: &mut dyn Write) -> Result
     let names = options.tests.iter().flatten().map(String::as_str);
     let unknown: Vec<&str> = names.filter(|name| !requests::is_known(name) && !name.is_empty()).collect();
     for name in &unknown {
-        eprintln!("WARNING: there is no test {name}");
+        eprintln!("WARNING: unknown test {name}");
     }
     let written = match (targets, options.output) {
         ([a, b], output) => versus::print_header(output, [&a.nodes[0], &b.nodes[0]], out),
@@ -262,7 +264,7 @@ fn measure(options: &Options, targets: &[Target], out: &mut dyn Write) -> Result
     loop {
         for test in &tests {
             targets.iter().try_for_each(|target| prepare(options, target, test))?;
-            // Each test has keys of its own, and two servers have the same.
+            // Each test uses different keys. With `--vs`, both servers get the same keys.
             let seed = seeds.next_u64();
             match targets {
                 [a, b] => {
@@ -291,7 +293,7 @@ fn measure(options: &Options, targets: &[Target], out: &mut dyn Write) -> Result
     Ok(())
 }
 
-/// Does what a test needs on each server.
+/// Runs the test's setup command, if any, on each node.
 fn prepare(options: &Options, target: &Target, test: &Test) -> Result<(), String> {
     let Some(before) = &test.setup else { return Ok(()) };
     let words: Vec<&[u8]> = before.iter().map(Vec::as_slice).collect();
@@ -305,7 +307,7 @@ fn prepare(options: &Options, target: &Target, test: &Test) -> Result<(), String
     Ok(())
 }
 
-/// One test on one side.
+/// Runs one test against one target and prints the result.
 fn run_test(options: &Options, target: &Target, load: Load, out: &mut dyn Write) -> Result<(), String> {
     let is_shown = matches!(options.output, Output::Blocks | Output::Quiet);
     let (mut running, mut written) = (ProgressLine::default(), Ok(()));
@@ -325,7 +327,7 @@ fn run_test(options: &Options, target: &Target, load: Load, out: &mut dyn Write)
         .map_err(|error| output_error(&error))
 }
 
-/// Why the results cannot be written; nothing when nobody reads them any more.
+/// Returns the message for a failed write to standard output. The message is empty for a broken pipe.
 fn output_error(error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::BrokenPipe {
         return String::new();

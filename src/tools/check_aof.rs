@@ -1,11 +1,14 @@
-//! redis-check-aof: is this append only file whole, and where not?
+//! redis-check-aof: checks an append-only file and reports where it is damaged.
 //!
-//! *Duty:* the command line, the lines and the exit codes of redis-check-aof: a manifest with all its files, or a
-//! single file of the old kind, with an RDB in front of the commands or without. Beyond them: the checksums beside a
-//! file, and the commands that the server would refuse. *Does not know:* the format of commands ([`scan`]), of
-//! checksums ([`seal`]), of the manifest ([`aof::manifest`]). *Invariants:* without `--fix`, `--accept` and
-//! `--truncate-to-timestamp` nothing is written. Only the last file is cut, and what is cut off is kept in a file
-//! beside it where there is room. Exit code 0 says that the server can load all of it. *Counterpart in C Redis:* `redis-check-aof.c`.
+//! Has the command line, output and exit codes of Redis's tool. Accepts a manifest with all its files, or a single
+//! old-style file with or without an RDB preamble. In addition, it verifies the checksum file and finds commands that
+//! the server would refuse to load.
+//!
+//! Invariants: nothing is written without `--fix`, `--accept` or `--truncate-to-timestamp`. Only the last file is
+//! truncated, and the removed tail is saved next to it if there is disk space. Exit code 0 means that the server can
+//! load the whole AOF.
+//!
+//! Counterpart in C Redis: `redis-check-aof.c`.
 
 mod checksums;
 mod scan;
@@ -27,22 +30,22 @@ use validate::CommandValidator;
 
 const MAX_ANSWER_LEN: u64 = 1000;
 
-/// What to do with what is wrong.
+/// The action selected on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Check,
     Fix,
     /// Keep every well-formed file as it is, and replace checksums that do not match it.
     Accept,
-    /// Cut the last file before the first annotation that is later than this.
+    /// Truncate the last file before the first annotation that is later than this Unix time.
     Timestamp(i64),
 }
 
-/// Why the program is over.
+/// The reason why the check ended early.
 enum CheckError {
-    /// What is wrong has been said.
+    /// The check failed, and the reason has been printed.
     Reported,
-    /// Nobody listens any more.
+    /// Writing the output failed.
     Output(io::Error),
 }
 
@@ -52,29 +55,29 @@ impl From<io::Error> for CheckError {
     }
 }
 
-/// What became of one file.
+/// The result for one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Valid,
     Empty,
     Truncated,
     TimestampTruncated,
-    /// Its checksums have been made anew, it is as it was.
+    /// The file is unchanged, and its checksums were replaced.
     Accepted,
-    /// It is whole, but so many commands in it would end the server's start.
+    /// The file is well-formed, but this many of its commands would abort the server's startup.
     Refused(u64),
     /// The file is well-formed, but the server cannot load its RDB preamble.
     UnloadablePreamble,
 }
 
-/// One run.
+/// The state of one run of the checker.
 struct Check<'o> {
     out: &'o mut dyn Write,
     answers: &'o mut dyn BufRead,
     mode: Mode,
     validator: CommandValidator,
     check_libraries: LibraryCheck,
-    /// As in redis-check-aof the lines of all files are counted on.
+    /// The current line number. As in Redis's tool, it continues across files.
     line: u64,
     /// Commands and RDB preambles that the server would refuse, in all files.
     refused: u64,
@@ -93,7 +96,7 @@ fn usage(argv: &[OsString]) -> String {
     format!("Usage: {program} [--fix|--accept|--truncate-to-timestamp $timestamp] <file.manifest|file.aof>")
 }
 
-/// The whole program. `answers` is standard input.
+/// Runs redis-check-aof and returns its exit code. `answers` is standard input.
 pub fn run(
     argv: &[OsString],
     version: &str,
@@ -115,7 +118,7 @@ pub fn run(
         [b"--fix", file] => (file, Mode::Fix),
         [b"--accept", file] => (file, Mode::Accept),
         [b"--truncate-to-timestamp", timestamp, file] => match scan::leading_number(timestamp) {
-            // As in redis-check-aof zero is no limit.
+            // As in Redis's tool, zero means no limit.
             (0, used) if used == timestamp.len() && used > 0 => (file, Mode::Check),
             (at, used) if used == timestamp.len() && used > 0 => (file, Mode::Timestamp(at)),
             _ => {
@@ -184,12 +187,13 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Whether this file is gone because a running server has rewritten its AOF. Then all begins anew.
+    /// Returns true if `part` is missing because a running server has rewritten its AOF. The caller must then restart
+    /// the check.
     fn was_replaced(&mut self, manifest_path: &Path, manifest: &Manifest, part: &Path) -> Result<bool, CheckError> {
         if part.exists() || self.read_manifest(manifest_path)? == *manifest {
             return Ok(false);
         }
-        writeln!(self.out, "The server has rewritten this AOF meanwhile")?;
+        writeln!(self.out, "The server rewrote this AOF during the check. Starting again.")?;
         (self.line, self.refused) = (1, 0);
         Ok(true)
     }
@@ -212,7 +216,7 @@ impl Check<'_> {
         }
     }
 
-    /// What sort of file this is, by its first bytes.
+    /// Detects the kind of a file from its first bytes.
     fn detect_kind(&mut self, path: &Path) -> Result<FileKind, CheckError> {
         match FileKind::of(path) {
             Ok(kind) => Ok(kind),
@@ -236,23 +240,26 @@ impl Check<'_> {
                 writeln!(self.out, "{what} {name} is well-formed, but the server cannot load its RDB data")?;
             }
             (Verdict::Refused(count), _) => {
-                writeln!(self.out, "{what} {name} is whole, but the server would refuse {count} of its commands")?;
+                writeln!(
+                    self.out,
+                    "{what} {name} is well-formed, but the server would refuse {count} of its commands"
+                )?;
             }
         }
         Ok(())
     }
 
-    /// Says the last line of this run.
+    /// Prints a final error message and ends the check.
     fn fail<T>(&mut self, text: std::fmt::Arguments<'_>) -> Result<T, CheckError> {
         writeln!(self.out, "{text}")?;
         Err(CheckError::Reported)
     }
 
-    /// Asks on standard input.
+    /// Asks for confirmation on standard input, and fails unless the answer is yes.
     fn confirm(&mut self) -> Result<(), CheckError> {
         write!(self.out, "Continue? [y/N]: ")?;
         self.out.flush()?;
-        // All of the line, since there may be a second question.
+        // Consume the whole line, because a second prompt may follow.
         let mut answer = Vec::new();
         let read = self.answers.take(MAX_ANSWER_LEN).read_until(b'\n', &mut answer);
         if read.is_ok() && answer.first().is_some_and(|first| first.eq_ignore_ascii_case(&b'y')) {
@@ -265,14 +272,14 @@ impl Check<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FileKind {
     Manifest,
-    /// It begins with an RDB.
+    /// The file starts with RDB data.
     Rdb,
     Commands,
 }
 
 impl FileKind {
     fn of(path: &Path) -> io::Result<FileKind> {
-        /// Room for the comments that may stand before a manifest's first line.
+        /// Large enough to skip any comments before a manifest's first entry.
         const PROBE_BYTES: u64 = 64 * 1024;
         let mut head = Vec::new();
         File::open(path)?.take(PROBE_BYTES).read_to_end(&mut head)?;

@@ -1,10 +1,13 @@
-//! redis-check-dump, which is redis-check-rdb by its older name: is this snapshot whole?
+//! redis-check-rdb, also installed under its older name redis-check-dump: checks an RDB file.
 //!
-//! *Duty:* the lines of redis-check-rdb, so that what reads them goes on working, and beyond them a summary by type and
-//! by database, with `--keys` a line for each key, and with `--stats` the counts that Valkey's checker has. Started as
-//! redis-check-dump it ends with the line of that program, which counted opcodes. *Does not know:* the format ([`rdb`]
-//! reads it). *Invariants:* the file is only read. Whatever is wrong, a file that cannot be opened and a wrong argument
-//! included, ends in exit code 1. *Counterpart in C Redis:* `redis-check-rdb.c`; up to 3.0 `redis-check-dump.c`.
+//! Prints the same lines as Redis's tool, so that scripts that parse them keep working. It adds a summary by type and
+//! database, one line per key with `--keys`, and the statistics of Valkey's checker with `--stats`. When run as
+//! redis-check-dump, it ends with that program's opcode count. The `rdb` module parses the file.
+//!
+//! Invariants: the file is only read. Every failure, including an unreadable file or an invalid argument, gives exit
+//! code 1.
+//!
+//! Counterpart in C Redis: `redis-check-rdb.c`; `redis-check-dump.c` up to 3.0.
 
 mod loadable;
 mod stats;
@@ -23,12 +26,12 @@ use crate::sys::clock;
 use loadable::LoadCheck;
 use stats::{Format, Stats};
 
-/// What is told beside the lines that 7.0.15 has.
+/// Output to print in addition to the lines of Redis 7.0.15.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Extra {
     pub summary: bool,
     pub keys: bool,
-    /// The last lines of redis-check-dump.
+    /// Whether to print the final lines of redis-check-dump.
     pub opcodes: bool,
     pub stats: Option<Format>,
     /// The snapshot is the base of an AOF, from which the server also loads expired keys.
@@ -43,7 +46,7 @@ pub(super) struct Intact {
     pub is_loadable: bool,
 }
 
-/// The arguments.
+/// The parsed command line.
 #[derive(Default)]
 struct Options<'a> {
     file: Option<&'a [u8]>,
@@ -54,7 +57,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// `None`: they make no sense.
+    /// Returns `None` if the arguments are invalid.
     fn parse(args: &[&'a [u8]]) -> Option<Options<'a>> {
         let mut options = Options::default();
         let mut rest = args.iter();
@@ -72,7 +75,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The whole program.
+/// Runs redis-check-rdb and returns its exit code.
 pub fn run(argv: &[OsString], version: &str, check_libraries: LibraryCheck, out: &mut dyn Write) -> io::Result<i32> {
     let program = argv.first().map_or(OsStr::new("redis-check-rdb"), OsString::as_os_str);
     let args: Vec<&[u8]> = argv.iter().skip(1).map(|arg| arg.as_bytes()).collect();
@@ -127,7 +130,7 @@ const OPTIONS_HELP: &str = "       --keys                        print a line fo
 The exit code is 0 if the file is intact and the server can load it, otherwise 1.
 ";
 
-/// A new file: what is there already might be the snapshot.
+/// Creates the output file. Fails if the path exists, so that a snapshot is never overwritten by mistake.
 fn create(path: &Path) -> io::Result<BufWriter<File>> {
     File::options().write(true).create_new(true).open(path).map(BufWriter::new)
 }
@@ -136,14 +139,14 @@ fn contains(text: &[u8], part: &[u8]) -> bool {
     text.windows(part.len()).any(|window| window == part)
 }
 
-/// A file, and its size if it has one.
+/// Opens a file and returns its size if it is a regular file.
 fn open(path: &Path) -> io::Result<(File, Option<u64>)> {
     let file = File::open(path)?;
     let metadata = file.metadata()?;
     Ok((file, metadata.is_file().then_some(metadata.len())))
 }
 
-/// Checks `input`, of which `size` bytes can come, and says what it finds. Returns `None` if it is damaged.
+/// Checks `input`, which has at most `size` bytes, and prints the findings. Returns `None` if the data is damaged.
 pub(super) fn check_rdb(
     input: impl Read,
     size: Option<u64>,
@@ -209,10 +212,10 @@ pub(super) fn check_rdb(
 const HEADER_BYTES: u64 = 9;
 const CHECKSUM_BYTES: u64 = 8;
 
-/// What is told while the file is read, and what is kept of it for the end.
+/// Prints progress while the file is read, and collects totals for the summary.
 struct Report<'o> {
     out: &'o mut dyn Write,
-    /// The first failure of `out`.
+    /// The first write error on `out`, if any.
     written: io::Result<()>,
     extra: Extra,
     totals: Totals,
@@ -253,7 +256,7 @@ fn note_line(note: &CheckNote) -> Option<String> {
         CheckNote::Aux { name, value } => format!("AUX FIELD {} = '{}'", printable(name), printable(value)),
         CheckNote::SelectDb(id) => format!("Selecting DB ID {id}"),
         CheckNote::ModuleAux { module, .. } => format!("MODULE AUX for: {}", printable(module)),
-        CheckNote::EmptyKey { key } => format!("Key '{}' has no elements: it is not loaded", printable(key)),
+        CheckNote::EmptyKey { key } => format!("Key '{}' has no elements and will not be loaded", printable(key)),
         CheckNote::Checksum(Checksum::Verified) => "Checksum OK".to_owned(),
         CheckNote::Checksum(Checksum::NotWritten) => {
             "RDB file was saved with checksum disabled: no check performed.".to_owned()
@@ -264,7 +267,7 @@ fn note_line(note: &CheckNote) -> Option<String> {
     })
 }
 
-/// The key comes last, since it may hold anything.
+/// Formats a line for `--keys`. The key comes last because it may contain any byte.
 fn key_line(key: &KeyInfo<'_>) -> String {
     let expire = key.expire.map_or("none".to_owned(), |at| at.0.to_string());
     format!(
@@ -289,7 +292,7 @@ fn generic_info(checked: &CheckStats, keys: u64, out: &mut dyn Write) -> io::Res
     writeln!(out, "[info] {} already expired", checked.already_expired)
 }
 
-/// What is wrong, in the frame and, where it had words for it, in the words of redis-check-rdb.
+/// Prints an error in the layout of Redis's tool, with its message where it has one.
 fn print_failure(failure: &CheckFailure, out: &mut dyn Write) -> io::Result<()> {
     let kind = &failure.error.kind;
     let known = match kind {
@@ -312,11 +315,11 @@ fn print_failure(failure: &CheckFailure, out: &mut dyn Write) -> io::Result<()> 
     if known.is_some() {
         writeln!(out, "[additional info] Which means: {kind}")?;
     }
-    // The damaged key has been read too.
+    // The damaged key counts as read.
     generic_info(&failure.stats, failure.stats.keys + u64::from(failure.key.is_some()), out)
 }
 
-/// One type, or one database.
+/// The totals of one type or one database.
 #[derive(Clone, Debug, Default)]
 struct Total {
     keys: u64,
@@ -361,8 +364,8 @@ fn summary(checked: &CheckStats, totals: &Totals, size: Option<u64>, out: &mut d
     for (name, total) in &totals.types {
         let Total { keys, elements, bytes, largest, .. } = total;
         let counted = match *name {
-            "string" => format!("{elements} bytes of text"),
-            "module" => "not looked into".to_owned(),
+            "string" => format!("{elements} bytes of string data"),
+            "module" => "not inspected".to_owned(),
             _ => format!("{elements} elements"),
         };
         let (most, key) = (largest.0, printable(&largest.1));
@@ -382,7 +385,7 @@ fn summary(checked: &CheckStats, totals: &Totals, size: Option<u64>, out: &mut d
     }
 }
 
-/// A line of redis-check-dump: a title in a rule of 80 columns.
+/// Prints a title inside an 80-column rule, as redis-check-dump does.
 fn centered(title: &str, out: &mut dyn Write) -> io::Result<()> {
     const LEFT: usize = 4;
     const BETWEEN: usize = 74;
@@ -424,7 +427,7 @@ mod tests {
         );
         assert!(all.contains("[summary] DB 3: 1 keys, 0 expires, 11 bytes\n"), "{all}");
         assert!(
-            all.contains("[summary] string: 1 keys, 5 bytes of text, 11 bytes, largest 11 bytes: 'key'\n"),
+            all.contains("[summary] string: 1 keys, 5 bytes of string data, 11 bytes, largest 11 bytes: 'key'\n"),
             "{all}"
         );
         let line = all.lines().rev().nth(1).unwrap();

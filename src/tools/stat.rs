@@ -1,10 +1,11 @@
-//! redis-stat: what servers do, how long they take, and what is wrong with them.
+//! redis-stat: monitors the activity, latency and health of servers.
 //!
-//! *Duty:* arguments → what is looked at and how it is told; the exit code. *Does not know:* how any of it works: each
-//! has a file in `stat/`. *Invariants:* nothing here changes a server. A server that goes away, hangs or comes back
-//! ends nothing. The exit codes are those of [`Status`], and 3 for a usage error. A
-//! password appears in no message. *Counterpart in C Redis:* none; two other programs had this name, and their command
-//! lines work here.
+//! This file selects the mode from the arguments and determines the exit code. Each mode has its own module in `stat/`.
+//!
+//! Invariants: the program never modifies a server, and it keeps running when a server goes down, hangs or restarts.
+//! The exit codes are those of `Status`, and 3 for a usage error. No message contains a password.
+//!
+//! Counterpart in C Redis: none. Two earlier programs had this name, and their command lines work here.
 
 mod bars;
 mod check;
@@ -54,12 +55,12 @@ use crate::sys::log::local_offset;
 use crate::sys::terminal;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a round of looks may take.
+/// The time limit for one round of sampling.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The exit code of a usage error: UNKNOWN in Nagios' convention.
 const EXIT_USAGE: i32 = 3;
 
-/// An end before the end: the text is for standard error.
+/// An early exit, with a message for standard error and the exit code.
 pub struct ExitError {
     text: String,
     code: i32,
@@ -72,7 +73,7 @@ impl From<String> for ExitError {
 }
 
 impl From<io::Error> for ExitError {
-    /// Standard output takes no more. A reader that has gone away wants no explanation.
+    /// Converts a failed write to standard output. A broken pipe exits silently with code 0.
     fn from(error: io::Error) -> ExitError {
         match error.kind() {
             ErrorKind::BrokenPipe => ExitError { text: String::new(), code: 0 },
@@ -101,7 +102,7 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
     })
 }
 
-/// How servers are reached, and which they are: with `--sentinel` those that the sentinels tell.
+/// Sets up TLS and, with `--sentinel`, replaces the server list with the servers that the sentinels report.
 fn resolve_servers(mut options: Options) -> Result<Options, ExitError> {
     let mut endpoints = options.servers.iter().chain(options.sentinels.iter().flat_map(|all| &all.servers));
     if let Some(server) = endpoints.find(|server| server.tls.enabled) {
@@ -118,7 +119,7 @@ fn print_text(text: &str, out: &mut dyn Write) -> Result<i32, ExitError> {
     Ok(0)
 }
 
-/// What `--columns` says.
+/// Returns the output of `--columns`.
 fn columns() -> String {
     let line = |metric: &metrics::Metric| format!("{:<8} {:<22} {}\n", metric.column, metric.key, metric.help);
     let head = format!("{:<8} {:<22} {}\n", "column", "in JSON", "meaning");
@@ -155,7 +156,7 @@ fn fleet(options: &Options) -> Fleet {
     fleet
 }
 
-/// Those that are named, and with --cluster all that they name.
+/// Returns the servers from the command line and, with `--cluster`, all nodes that they know.
 fn servers(options: &Options) -> Vec<Server> {
     if !options.cluster {
         return options.servers.clone();
@@ -165,14 +166,14 @@ fn servers(options: &Options) -> Vec<Server> {
     fleet.members.into_iter().map(|member| member.server).collect()
 }
 
-/// The time of day here.
+/// Returns the local time of day as `HH:MM:SS`.
 fn time_of_day() -> String {
     let seconds = wall_us().div_euclid(1_000_000);
     let second = (seconds + local_offset(seconds)).rem_euclid(86_400);
     format!("{:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60)
 }
 
-/// Looks again and again, and tells each time.
+/// Samples the servers at each interval and prints the results.
 fn watch(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     let interval = options.interval.unwrap_or(DEFAULT_INTERVAL);
     let mut file = options.csv.as_deref().map(|path| csv_file(path, options.verbose)).transpose()?;
@@ -182,7 +183,7 @@ fn watch(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
         options.listen.as_ref().map(|listen| serve::start(listen, options.token_file.as_deref())).transpose()?;
     serve::publish(&mut web, &fleet)?;
     let mut table = Table::new(screen(options), options.verbose, options.mode == Mode::Overview);
-    // A service has nobody who reads its table.
+    // When serving HTTP without a terminal, the program runs as a service and the table is not printed.
     let is_shown = options.output == Output::Table && (web.is_none() || io::stdout().is_terminal());
     match options.output {
         Output::Table if is_shown => table.print_summary(&fleet, out)?,
@@ -196,7 +197,7 @@ fn watch(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     let (mut next, mut printed) = (Instant::now(), 0);
     loop {
         out.flush()?;
-        // A machine that slept does not make up for what it missed.
+        // Do not catch up on missed intervals, for example after the machine was suspended.
         next = (next + interval).max(Instant::now());
         thread::sleep(next.saturating_duration_since(Instant::now()));
         fleet.poll(POLL_TIMEOUT);
@@ -226,7 +227,7 @@ fn watch(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     }
 }
 
-/// The file of `--csv=FILE`, which is begun anew, and its name for messages.
+/// Creates or truncates the file of `--csv=FILE`, writes the header, and returns the file with its name for messages.
 fn csv_file(path: &Path, verbose: bool) -> Result<(File, String), ExitError> {
     let name = path.display().to_string();
     let failed = |error: io::Error| ExitError::from(format!("{name}: {}", reason(&error)));
@@ -264,7 +265,7 @@ fn checks(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
         let (status, text) = check_server(&options.checks, member);
         lines.push((status, format!("{}: {}\n", printable(member.name.as_bytes()), printable(text.as_bytes()))));
     }
-    // The first line is what Nagios shows, so the worst stands there.
+    // Nagios shows only the first line, so put the worst status there.
     lines.sort_by_key(|(status, _)| std::cmp::Reverse(*status));
     let status = lines.first().map_or(Status::Ok, |(status, _)| *status);
     let lines: String = lines.into_iter().map(|(_, line)| line).collect();
@@ -313,9 +314,9 @@ fn check_limit(limit: &Limit, pair: &SamplePair<'_>) -> (Status, String) {
     match limit.holds(value) {
         Some(holds) => {
             let text =
-                value.known().map_or("had nothing to measure".to_owned(), |n| format_short(limit.metric.unit, n));
+                value.known().map_or("has no data in this interval".to_owned(), |n| format_short(limit.metric.unit, n));
             (if holds { Status::Ok } else { Status::Failed }, format!("{column} {text}"))
         }
-        None => (Status::Unknown, format!("{column} is unknown: this server does not tell it")),
+        None => (Status::Unknown, format!("{column} is unknown: this server does not report it")),
     }
 }

@@ -1,14 +1,16 @@
-//! The tests of functions: how fast is a library loaded, and a function of it called?
+//! The `function_load` and `fcall` tests.
 //!
-//! *Duty:* the library, and the two commands. *Does not know:* when they are sent. *Counterpart in C Redis:* none;
-//! `generateFunctionScript` of Valkey's benchmark, whose names for library and functions these are.
+//! Generates the function library and the two commands.
+//!
+//! Counterpart in C Redis: none. The library and function names are those of `generateFunctionScript` in Valkey's
+//! benchmark.
 
 use super::requests::{NODE_TAG, Test};
 
-/// The names by which `-t` chooses them. Without `-t` they are not run: they leave a library behind.
+/// The test names for `-t`. These tests do not run by default, because they leave a library on the server.
 pub const NAMES: [&str; 2] = ["function_load", "fcall"];
 
-/// A library of so many functions, each of which answers its first key.
+/// Returns a library with `functions` functions, each of which returns its first key.
 fn library(functions: usize) -> Vec<u8> {
     let mut text = "#!lua name=benchlib\n".to_owned();
     for number in 1..=functions {
@@ -21,8 +23,8 @@ fn load_command(functions: usize) -> Vec<Vec<u8>> {
     vec![b"FUNCTION".to_vec(), b"LOAD".to_vec(), b"REPLACE".to_vec(), library(functions)]
 }
 
-/// Those that are `chosen`. `functions`: so many has the library that is loaded; `keys`: so many has each call. `tagged`:
-/// keys say in which slot they are.
+/// Returns the tests named in `chosen`. The loaded library has `functions` functions, and each call has `keys` keys. If
+/// `tagged` is set, keys contain a hash tag.
 pub fn tests(chosen: &[String], functions: usize, keys: usize, tagged: bool) -> Vec<Test> {
     let is_chosen = |name: &str| chosen.iter().any(|chosen| chosen == name);
     let mut tests = Vec::new();

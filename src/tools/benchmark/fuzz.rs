@@ -1,9 +1,11 @@
-//! `--fuzz`: random commands, to find what a server cannot take.
+//! `--fuzz`: sends random commands to find crashes, hangs and protocol errors in a server.
 //!
-//! *Duty:* send them on several connections, and notice a server that ends, hangs or talks nonsense; tell the commands
-//! before it. *Does not know:* which commands (`commands`), and whether a reply is right. *Invariant:* a connection waits
-//! for each reply, so the last command is the one that had none. *Counterpart in C Redis:* none; `fuzzer_client.c` of
-//! Valkey.
+//! Uses several connections and prints the last commands sent before a failure. It does not check that replies are
+//! correct.
+//!
+//! Invariants: each connection waits for every reply, so the last command printed is the one that got no reply.
+//!
+//! Counterpart in C Redis: none; `fuzzer_client.c` in Valkey.
 
 mod commands;
 
@@ -28,15 +30,15 @@ use commands::{Command, Generator};
 pub use commands::Extras;
 
 const DEFAULT_KEYS: u64 = 20;
-/// No command that is sent takes longer.
+/// No generated command should take longer than this.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
-/// No reply that is asked for is longer.
+/// No generated command should produce a longer reply.
 const MAX_REPLY_LEN: usize = 1 << 30;
-/// So many commands are told of a connection that has failed.
+/// The number of recent commands printed for a failed connection.
 const HISTORY_LEN: usize = 10;
 const MAX_SHOWN_BYTES: usize = 100;
 
-/// What is printed.
+/// The verbosity of the fuzzer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
 pub enum LogLevel {
     Off,
@@ -46,7 +48,7 @@ pub enum LogLevel {
 }
 
 impl LogLevel {
-    /// As `--fuzz-loglevel` names it.
+    /// Parses the value of `--fuzz-loglevel`.
     pub fn from_name(name: &str) -> Option<LogLevel> {
         match name {
             "none" => Some(LogLevel::Off),
@@ -58,27 +60,27 @@ impl LogLevel {
     }
 }
 
-/// What all connections have in common.
+/// State shared by all connections.
 struct Shared<'a> {
     options: &'a Options,
     limit: u64,
     end: Option<Instant>,
-    /// Commands that somebody has taken upon himself.
+    /// The number of commands that connections have claimed.
     issued: AtomicU64,
     stop: AtomicBool,
 }
 
-/// What became of the commands of a connection.
+/// Counts of command outcomes on one connection.
 #[derive(Default)]
 struct Tally {
     answered: u64,
     errors: u64,
-    /// Refused since the words are no command, as far as the server says.
+    /// Error replies that report a syntax error, a wrong argument count or an unknown command or option.
     syntax_errors: u64,
     closed: u64,
 }
 
-/// Sends the commands; an error is a server that could not take them.
+/// Runs the fuzzer. Returns an error if the server crashed, hung or violated the protocol.
 pub fn run(options: &Options, nodes: &[Node], out: &mut dyn Write) -> Result<(), String> {
     let seed = options.seed.unwrap_or_else(clock::monotonic_ns);
     let began = Instant::now();
@@ -110,9 +112,9 @@ pub fn run(options: &Options, nodes: &[Node], out: &mut dyn Write) -> Result<(),
         };
         let threads: Vec<_> = (0..count).map(work).collect();
         drop(log_tx);
-        // Where nobody reads them the commands are sent all the same.
+        // Write errors are ignored so that fuzzing continues if standard output is closed.
         lines.iter().for_each(|line: String| drop(writeln!(out, "{line}")));
-        threads.into_iter().map(|thread| thread.join().expect("a panic has ended the program")).collect()
+        threads.into_iter().map(|thread| thread.join().expect("a panic aborts the process")).collect()
     });
     let mut sum = Tally::default();
     let mut failures = Vec::new();
@@ -135,22 +137,22 @@ pub fn run(options: &Options, nodes: &[Node], out: &mut dyn Write) -> Result<(),
         let seconds = began.elapsed().as_secs_f64();
         writeln!(
             out,
-            "{answered} commands in {seconds:.2} seconds: {errors} were refused, {syntax_errors} of them as no command; \
-             {closed} connections were closed by the server"
+            "{answered} commands in {seconds:.2} seconds: {errors} error replies, of which {syntax_errors} \
+             were syntax errors; {closed} connections were closed by the server"
         )
         .map_err(|error| output_error(&error))?;
     }
     Ok(())
 }
 
-/// One connection, made anew when the server closes it.
+/// One fuzzing connection. It reconnects when the server closes it.
 struct FuzzClient<'a> {
     shared: &'a Shared<'a>,
     node: &'a Node,
     session: Session,
     generator: Generator,
     history: VecDeque<String>,
-    /// Where each command goes with its reply, if all are to be told.
+    /// Receives each command with its reply at log level `debug`.
     log_tx: SyncSender<String>,
     tally: Tally,
 }
@@ -177,7 +179,7 @@ impl<'a> FuzzClient<'a> {
                     return Ok(self.tally);
                 }
                 if !self.send(&command)? {
-                    // What is left of a transaction has no beginning any more.
+                    // The new connection is not inside MULTI, so skip the rest of the transaction.
                     break;
                 }
             }
@@ -185,7 +187,7 @@ impl<'a> FuzzClient<'a> {
         Ok(self.tally)
     }
 
-    /// `false`: the server has closed the connection, and another one is there.
+    /// Sends a command. Returns false if the server closed the connection and a new one was opened.
     fn send(&mut self, command: &Command) -> Result<bool, String> {
         if self.history.len() == HISTORY_LEN {
             self.history.pop_front();
@@ -199,7 +201,7 @@ impl<'a> FuzzClient<'a> {
             Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::TimedOut) => {
                 Err(self.failure(&error))
             }
-            // A server may close a connection that asks for too much. One that has ended takes no other.
+            // A server may close a connection that exceeds a limit. If reconnecting fails too, the server is down.
             Err(error) => match connect(&self.shared.options.server, &self.node.resolved_addr.endpoint()) {
                 Ok(session) => {
                     self.session = session;
@@ -234,16 +236,16 @@ impl<'a> FuzzClient<'a> {
         if self.shared.options.fuzz_log_level == LogLevel::Debug
             && let Some(command) = self.history.back()
         {
-            // Who listens does so to the end.
+            // The receiver outlives all senders, so this cannot fail.
             let _ = self.log_tx.send(format!("{command} -> {}", format_reply(reply)));
         }
     }
 
     fn failure(&self, error: &io::Error) -> String {
         let why = match error.kind() {
-            ErrorKind::InvalidData => "what it says is no reply".to_owned(),
+            ErrorKind::InvalidData => "the reply is not valid RESP".to_owned(),
             ErrorKind::TimedOut => format!("no reply within {} seconds", REPLY_TIMEOUT.as_secs()),
-            ErrorKind::UnexpectedEof => "it has closed the connection, and takes no other".to_owned(),
+            ErrorKind::UnexpectedEof => "the server closed the connection, and reconnecting failed".to_owned(),
             _ => reason(error),
         };
         let last: Vec<&str> = self.history.iter().map(String::as_str).collect();
@@ -251,7 +253,7 @@ impl<'a> FuzzClient<'a> {
     }
 }
 
-/// A command as it could be typed, cut where it is long.
+/// Formats a command as it would be typed, truncating long arguments.
 fn format_command(command: &Command) -> String {
     let word = |word: &Vec<u8>| {
         let mut text = Vec::new();

@@ -1,11 +1,14 @@
-//! [`Latencies`]: how long replies took, counted to a fixed number of significant digits.
+//! `Latencies`: a latency histogram with a fixed number of significant digits.
 //!
-//! *Duty:* count a duration a few nanoseconds long, and answer percentiles, the mean and the extremes afterwards.
-//! *Does not know:* clocks. *Invariants:* a counter stands for values that differ by less than one unit of the last
-//! significant digit; the mean, the least and the greatest value are exact. *Counterpart in C Redis:*
-//! `deps/hdr_histogram`. The histogram of the server (`base::histogram`) has two digits and ends at a second.
+//! Records a duration in a few nanoseconds and reports percentiles, mean, minimum and maximum. The server's histogram
+//! (`base::histogram`) is not used because it has two digits and ends at one second.
+//!
+//! Invariants: the values in one bucket differ by less than one unit of the last significant digit. The mean, minimum
+//! and maximum are exact.
+//!
+//! Counterpart in C Redis: `deps/hdr_histogram`.
 
-/// Sub-buckets of a doubling, as a power of two, for 0 to 4 significant digits: at least 2 × 10^digits.
+/// Log2 of the number of sub-buckets for 0 to 4 significant digits. The number is at least 2 × 10^digits.
 const BITS: [u32; 5] = [1, 5, 8, 11, 15];
 
 #[derive(Clone, Debug)]
@@ -18,7 +21,7 @@ pub struct Latencies {
     max: u64,
 }
 
-/// What a percentile is: so many durations were at most so long.
+/// A point of the cumulative distribution: `count` durations were at most `ns` nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CumulativeCount {
     pub ns: u64,
@@ -31,7 +34,7 @@ impl Latencies {
         Latencies { bits, counts: Vec::new(), total: 0, sum: 0, min: u64::MAX, max: 0 }
     }
 
-    /// Counts a duration `times` times.
+    /// Records a duration `times` times.
     #[inline]
     pub fn record(&mut self, ns: u64, times: u64) {
         let bucket = self.bucket(ns);
@@ -51,14 +54,15 @@ impl Latencies {
         self.counts[bucket] = times;
     }
 
-    /// Values below 2^bits have a counter each; above, each doubling has half as many.
+    /// Returns the bucket index for `ns`. Each value below 2^bits has its own bucket; each higher power-of-two range
+    /// has half that many buckets.
     #[inline]
     fn bucket(&self, ns: u64) -> usize {
         let doubling = (u64::BITS - ns.leading_zeros()).saturating_sub(self.bits);
         ((doubling as usize) << (self.bits - 1)) + (ns >> doubling) as usize
     }
 
-    /// The greatest value that is counted at a place.
+    /// Returns the largest value that falls into a bucket.
     fn bucket_max(&self, bucket: usize) -> u64 {
         let half = 1usize << (self.bits - 1);
         let doubling = (bucket / half).saturating_sub(1);
@@ -81,7 +85,7 @@ impl Latencies {
         self.total
     }
 
-    /// In nanoseconds; 0 when nothing was counted.
+    /// Returns the mean in nanoseconds, or 0 if the histogram is empty.
     pub fn mean(&self) -> f64 {
         if self.total == 0 { 0.0 } else { self.sum as f64 / self.total as f64 }
     }
@@ -94,7 +98,7 @@ impl Latencies {
         self.max
     }
 
-    /// The duration that `percent` of all do not exceed.
+    /// Returns the duration that `percent` percent of the samples do not exceed.
     pub fn percentile(&self, percent: f64) -> CumulativeCount {
         let rank = ((percent / 100.0 * self.total as f64).ceil() as u64).clamp(1, self.total.max(1));
         let mut count = 0;
@@ -107,7 +111,7 @@ impl Latencies {
         CumulativeCount { ns: 0, count: 0 }
     }
 
-    /// For each power of two, as far as there are any, how many durations lie between the one before it and it.
+    /// Returns `(upper bound, count)` for each power-of-two range, from 1024 ns up to the largest sample.
     pub fn power_of_two_buckets(&self) -> Vec<(u64, u64)> {
         let (mut found, mut before) = (Vec::new(), 0);
         for upto in (10..64).map(|log2| 1u64 << log2) {
@@ -121,7 +125,7 @@ impl Latencies {
         found
     }
 
-    /// How many durations are counted up to the place of `ns`.
+    /// Returns the number of samples in all buckets up to and including that of `ns`.
     pub fn count_up_to(&self, ns: u64) -> u64 {
         self.counts.iter().take(self.bucket(ns) + 1).sum()
     }
@@ -132,7 +136,7 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
 
-    /// Durations of every size, short ones more often.
+    /// Returns random durations of all magnitudes, biased towards short ones.
     fn durations(rng: &mut Rng) -> Vec<u64> {
         let len = 1 + rng.index(400);
         (0..len).map(|_| rng.next_u64() >> (20 + rng.below(44))).collect()
@@ -144,7 +148,7 @@ mod tests {
         for round in 0..100 {
             let digits = round % 5;
             let mut all = durations(&mut rng);
-            // In two parts, as two threads count.
+            // Record into two histograms and merge them, as two threads would.
             let (mut counted, mut other) = (Latencies::new(digits), Latencies::new(digits));
             let half = rng.index(all.len());
             all[..half].iter().for_each(|ns| counted.record(*ns, 1));
@@ -161,7 +165,7 @@ mod tests {
                 assert!(reported.ns >= exact && reported.count >= rank as u64, "{percent} of {all:?}");
                 assert!(
                     (reported.ns - exact) as f64 <= exact as f64 / 10f64.powi(digits as i32),
-                    "{exact} told as {reported:?}"
+                    "{exact} reported as {reported:?}"
                 );
                 assert_eq!(counted.count_up_to(reported.ns), reported.count);
             }

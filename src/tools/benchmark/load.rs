@@ -1,6 +1,6 @@
-//! [`Load`]: what the threads are to do, decided before they start.
+//! `Load`: the parameters of one test run.
 //!
-//! *Duty:* plain values, shared by all threads and changed by none. *Does not know:* where they come from.
+//! The values are fixed before the threads start and are shared read-only.
 
 use super::requests::{Request, Test};
 use super::topology::NodeSelection;
@@ -9,18 +9,18 @@ use crate::tools::connection::{ConnectOptions, Login, ResolvedAddr};
 /// One server, or one node of a cluster.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// That of the cluster; empty without one.
+    /// The cluster node id; empty outside cluster mode.
     pub id: String,
-    /// As messages name it.
+    /// The address as shown in messages.
     pub name: String,
     pub resolved_addr: ResolvedAddr,
-    /// What a key says to be in a slot of this node. `None`: there is no cluster.
+    /// A hash tag that maps to a slot of this node; `None` outside cluster mode.
     pub tag: Option<[u8; 5]>,
 }
 
 pub struct Load {
     pub nodes: Vec<Node>,
-    /// What those of a cluster are.
+    /// Which cluster nodes are in `nodes`.
     pub selection: NodeSelection,
     pub test: Test,
     pub login: Login,
@@ -28,16 +28,16 @@ pub struct Load {
     pub tracking: bool,
     pub clients: usize,
     pub threads: usize,
-    /// The report tells of threads: somebody has asked for them.
+    /// Whether the report shows the thread count, which it does with `--threads` or `--cluster`.
     pub reports_threads: bool,
     pub pipeline: usize,
-    /// Connections stay open from one sending to the next.
+    /// Whether connections stay open between batches.
     pub keepalive: bool,
-    /// The numbers in keys are below it.
+    /// The exclusive upper bound of the numbers in keys (`-r`).
     pub range: Option<u64>,
-    /// They count up, and are not random.
+    /// Whether the numbers are sequential instead of random.
     pub sequential: bool,
-    /// Requests in a second, of all threads together.
+    /// The target requests per second, over all threads.
     pub rate: Option<f64>,
     pub seed: u64,
     /// Significant digits of latencies.
@@ -45,17 +45,17 @@ pub struct Load {
 }
 
 impl Load {
-    /// How many requests travel together.
+    /// Returns the number of requests in one pipelined batch.
     pub fn batch_size(&self) -> u64 {
         self.pipeline as u64 * self.test.commands
     }
 
-    /// What is sent to a node with this tag.
+    /// Builds the batch for a node with this hash tag.
     pub fn request(&self, tag: Option<&[u8; 5]>) -> Request {
         Request::new(&self.test.bytes, self.pipeline, self.range, self.sequential, tag)
     }
 
-    /// How many connections a thread has: the first ones have one more where it does not come out even.
+    /// Returns the number of connections of a thread. The remainder goes to the first threads, one each.
     pub fn clients_of(&self, thread: usize) -> usize {
         self.clients / self.threads + usize::from(thread < self.clients % self.threads)
     }

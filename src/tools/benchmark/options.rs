@@ -1,8 +1,9 @@
 //! The command line of redis-benchmark.
 //!
-//! *Duty:* every option with its meaning, and the help. *Does not know:* the servers. *Invariant:* a value that cannot
-//! be what it should be is refused before anything is connected; C's program takes the digits in front, or zero.
-//! *Counterpart in C Redis:* `parseOptions`.
+//! Invariants: an invalid value is rejected before any connection is made. The C program uses the leading digits, or
+//! zero.
+//!
+//! Counterpart in C Redis: `parseOptions`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -16,7 +17,7 @@ pub const THREADS_MAX: usize = 500;
 const SIZE_MAX: usize = 1 << 30;
 const USAGE: &str = include_str!("usage.txt");
 
-/// How results are told.
+/// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {
     Blocks,
@@ -28,23 +29,23 @@ pub enum Output {
 #[derive(Clone)]
 pub struct Options {
     pub server: Server,
-    /// The server that takes turns with the first.
+    /// The second server, given with `--vs`.
     pub versus: Option<Server>,
     pub clients: usize,
-    /// Of each test; `None`: not said.
+    /// The number of requests per test; `None` without `-n`.
     pub requests: Option<u64>,
-    /// Seconds of each test, and those before it that do not count.
+    /// The length of each test in seconds. `warmup` is the number of unmeasured seconds before it.
     pub duration: Option<f64>,
     pub warmup: f64,
     pub size: usize,
     pub threads: usize,
     pub cluster: bool,
-    /// Of a cluster.
+    /// Which cluster nodes receive load (`--rfr`).
     pub selection: NodeSelection,
     pub tracking: bool,
     pub keepalive: bool,
     pub range: Option<u64>,
-    /// Numbers count up, and are not random.
+    /// Whether the numbers in keys are sequential instead of random.
     pub sequential: bool,
     pub pipeline: usize,
     pub rate: Option<f64>,
@@ -53,20 +54,20 @@ pub struct Options {
     pub output: Output,
     pub forever: bool,
     pub idle: bool,
-    /// Random commands in place of the tests.
+    /// Whether to send random commands instead of running the tests.
     pub is_fuzzing: bool,
     pub fuzz: Extras,
     pub fuzz_log_level: LogLevel,
     pub tests: Option<Vec<String>>,
-    /// Those of functions: so many has the library, and so many keys a call.
+    /// The number of functions in the `function_load` library. `function_keys` is the number of keys per FCALL.
     pub functions: usize,
     pub function_keys: usize,
     pub last_from_stdin: bool,
-    /// A command of the user's own.
+    /// A custom command to run instead of the built-in tests.
     pub command: Vec<Vec<u8>>,
 }
 
-/// Why there is nothing to run: what to print, where, and the exit code.
+/// An early exit from option parsing: the text for standard output and standard error, and the exit code.
 #[derive(Debug, PartialEq, Eq)]
 pub struct EarlyExit {
     pub out: String,
@@ -115,10 +116,10 @@ impl Options {
         }
     }
 
-    /// Everything behind the program's name. `password`: REDISCLI_AUTH.
+    /// Parses the arguments after the program name. `password` is the value of `REDISCLI_AUTH`.
     pub fn parse(args: &[OsString], password: Option<Vec<u8>>, version: &str) -> Result<Options, EarlyExit> {
         let mut options = Options::new(password);
-        // The second server has the login of the first, wherever that is said.
+        // `--vs` is resolved last, because the second server inherits credentials from options that may follow it.
         let mut versus = None;
         let mut rest = args.iter().map(|arg| arg.as_bytes());
         while let Some(arg) = rest.next() {
@@ -156,7 +157,7 @@ impl Options {
         options.check()
     }
 
-    /// An option without a value; `false`: it is none.
+    /// Applies an option that takes no value. Returns false if `name` is not such an option.
     fn apply_flag(&mut self, name: &str) -> bool {
         match name {
             "-3" => self.server.login.resp3 = true,
@@ -196,7 +197,7 @@ impl Options {
             "-c" => self.clients = size()?,
             "-n" => {
                 let requests = u64::try_from(integer()?).ok().filter(|requests| *requests > 0);
-                self.requests = Some(requests.ok_or("Invalid value of -n: there must be a request at least")?);
+                self.requests = Some(requests.ok_or("Invalid value of -n: at least one request is required")?);
             }
             "-d" => self.size = size()?.min(SIZE_MAX),
             "--dbnum" => self.server.login.database = integer()?,
@@ -229,7 +230,7 @@ impl Options {
                 self.selection = NodeSelection::from_name(&text).ok_or_else(known)?;
             }
             "--seed" => self.seed = Some(integer()? as u64),
-            _ => unreachable!("takes_value names no others"),
+            _ => unreachable!("takes_value accepts no other option"),
         }
         Ok(())
     }
@@ -237,13 +238,13 @@ impl Options {
     fn check(self) -> Result<Options, EarlyExit> {
         std::iter::once(&self.server).chain(&self.versus).try_for_each(Server::check)?;
         let conflicts = [
-            (
-                self.selection != NodeSelection::Masters && !self.cluster,
-                "--rfr is for the nodes of a cluster: it needs --cluster",
-            ),
+            (self.selection != NodeSelection::Masters && !self.cluster, "--rfr requires --cluster"),
             (self.versus.is_some() && self.cluster, "--vs compares two servers, not clusters"),
-            (self.versus.is_some() && (self.idle || self.is_fuzzing), "--vs compares loads, not -I or --fuzz"),
-            (self.last_from_stdin && self.command.is_empty(), "-x needs a command, whose last argument it reads"),
+            (self.versus.is_some() && (self.idle || self.is_fuzzing), "--vs cannot be combined with -I or --fuzz"),
+            (
+                self.last_from_stdin && self.command.is_empty(),
+                "-x requires a command; it reads the command's last argument",
+            ),
         ];
         match conflicts.iter().find(|(wrong, _)| *wrong) {
             Some((_, words)) => Err((*words).to_owned().into()),
@@ -259,7 +260,7 @@ fn takes_value(name: &str) -> bool {
     NAMES.split(' ').chain(tls::VALUE_OPTIONS).any(|known| known == name)
 }
 
-/// HOST:PORT, the path of a socket, or a URI.
+/// Parses the value of `--vs`: `HOST:PORT`, a socket path or a URI. Other settings are copied from `first`.
 fn second_server(first: &Server, address: &[u8]) -> Result<Server, String> {
     let mut server = Server { socket: None, ..first.clone() };
     let text = String::from_utf8_lossy(address);
@@ -314,11 +315,11 @@ mod tests {
     fn invalid_options_are_reported() {
         for (line, words) in [
             ("-n ten", "Invalid value of -n: \"ten\" is not a number\n"),
-            ("-n 0", "Invalid value of -n: there must be a request at least\n"),
+            ("-n 0", "Invalid value of -n: at least one request is required\n"),
             ("--rps -1", "Invalid value of --rps: \"-1\" is not a number above 0\n"),
             ("-p 70000", "Invalid server port.\n"),
             ("--vs here", "Invalid value of --vs: HOST:PORT is expected\n"),
-            ("-x", "-x needs a command, whose last argument it reads\n"),
+            ("-x", "-x requires a command; it reads the command's last argument\n"),
         ] {
             let stop = parse(line).err().unwrap();
             assert_eq!((stop.error.as_str(), stop.code), (words, 1), "{line}");

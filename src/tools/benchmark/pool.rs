@@ -1,9 +1,12 @@
-//! [`WorkerPool`]: the threads that load a server, and what they are told to do.
+//! `WorkerPool`: the threads that generate load.
 //!
-//! *Duty:* start the threads with their connections open, give them one order after the other, gather what came of it,
-//! and tell in between how it goes. *Does not know:* connections, which are [`Worker`]'s. *Invariants:* an order begins
-//! when all connections are open, and ends when every reply has come; between two orders the threads sleep. They share
-//! counters and nothing else. *Counterpart in C Redis:* `startBenchmarkThreads`, `showThroughput`.
+//! Starts the threads, waits until their connections are open, sends them one job at a time, reports progress and
+//! merges their results. `Worker` handles the connections.
+//!
+//! Invariants: a job starts when all connections are open and ends when every reply has arrived. The threads sleep
+//! between jobs. They share only counters.
+//!
+//! Counterpart in C Redis: `startBenchmarkThreads`, `showThroughput`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -16,19 +19,18 @@ use super::worker::Worker;
 use crate::base::errors::reason;
 use crate::sys::clock::monotonic_ns;
 
-/// How often progress is told.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What all threads do together.
+/// A job that all threads run together.
 #[derive(Clone, Copy, Debug)]
 pub enum Job {
-    /// So many requests, or as many as begin within so many nanoseconds, whichever ends first.
+    /// Sends `requests` requests, or stops starting new ones after `within_ns` nanoseconds, whichever comes first.
     Send { requests: u64, within_ns: u64 },
-    /// Keep the connections open, for ever.
+    /// Keeps the connections open indefinitely.
     Idle,
 }
 
-/// What became of an order.
+/// The result of a job.
 pub struct Outcome {
     pub latencies: Latencies,
     pub ns: u64,
@@ -44,17 +46,17 @@ impl Outcome {
     }
 }
 
-/// How it goes.
+/// Running totals of the current job.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
     pub ns: u64,
     pub requests: u64,
-    /// The latencies of them all together.
+    /// The sum of the latencies of all completed requests.
     pub latency_ns: u64,
     pub clients: u64,
 }
 
-/// What one thread says while it works. Only that thread writes it, so it has a cache line of its own.
+/// Progress counters of one thread. Only that thread writes them, so they get their own cache line.
 #[derive(Default)]
 #[repr(align(64))]
 pub struct ThreadCounters {
@@ -63,15 +65,15 @@ pub struct ThreadCounters {
     pub clients: AtomicU64,
 }
 
-/// What the threads have in common.
+/// State shared by all threads.
 pub struct Shared {
-    /// Requests of this order that somebody has taken upon himself.
+    /// The number of requests of the current job that threads have claimed.
     pub issued: AtomicU64,
     pub stop: AtomicBool,
     counters: Vec<ThreadCounters>,
 }
 
-/// What one thread reports: that its connections are open, or what it has measured, from when to when.
+/// A message from a worker: its connections are open, or it has finished a job (with start and end times).
 pub enum Report {
     Open,
     Done { latencies: Latencies, began: u64, ended: u64 },
@@ -84,7 +86,7 @@ pub struct WorkerPool<'a> {
     digits: usize,
 }
 
-/// Has `work` done with a crew whose connections are open; closes them afterwards.
+/// Runs `work` with a pool whose connections are all open, then closes the connections.
 pub fn with_pool<T>(load: &Load, work: impl FnOnce(&mut WorkerPool<'_>) -> Result<T, String>) -> Result<T, String> {
     let counters = (0..load.threads).map(|_| ThreadCounters::default()).collect();
     let shared = Shared { issued: AtomicU64::new(0), stop: AtomicBool::new(false), counters };
@@ -97,7 +99,7 @@ pub fn with_pool<T>(load: &Load, work: impl FnOnce(&mut WorkerPool<'_>) -> Resul
                 let worked =
                     Worker::new(number, load, shared, meter).and_then(|mut worker| worker.work(&job_rx, &report_tx));
                 if let Err(error) = worked {
-                    // Nobody listens any more when another thread has failed before.
+                    // The receiver is gone if another thread failed first.
                     let _ = report_tx.send(Err(error));
                 }
             };
@@ -117,7 +119,7 @@ pub fn with_pool<T>(load: &Load, work: impl FnOnce(&mut WorkerPool<'_>) -> Resul
 }
 
 impl WorkerPool<'_> {
-    /// Gives an order and waits for its end.
+    /// Runs a job on all threads and waits for it to finish.
     pub fn run(&mut self, job: Job, on_progress: &mut dyn FnMut(Progress)) -> Result<Outcome, String> {
         self.shared.issued.store(0, Relaxed);
         for meter in &self.shared.counters {
@@ -126,7 +128,7 @@ impl WorkerPool<'_> {
         }
         let start = monotonic_ns();
         for sender in &self.job_senders {
-            sender.send(job).map_err(|_| "a thread has ended".to_owned())?;
+            sender.send(job).map_err(|_| "a worker thread exited unexpectedly".to_owned())?;
         }
         let mut latencies = Latencies::new(self.digits);
         let (mut began, mut ended) = (u64::MAX, 0);
@@ -139,14 +141,14 @@ impl WorkerPool<'_> {
         Ok(Outcome { latencies, ns: ended.saturating_sub(began) })
     }
 
-    /// One report of each thread.
+    /// Waits for one report from each thread.
     fn collect_reports(&mut self, start: u64, on_progress: &mut dyn FnMut(Progress)) -> Result<Vec<Report>, String> {
         let mut reports = Vec::new();
         while reports.len() < self.shared.counters.len() {
             match self.reports.recv_timeout(PROGRESS_INTERVAL) {
                 Ok(report) => reports.push(report?),
                 Err(RecvTimeoutError::Timeout) => on_progress(self.progress(start)),
-                Err(RecvTimeoutError::Disconnected) => return Err("a thread has ended".to_owned()),
+                Err(RecvTimeoutError::Disconnected) => return Err("a worker thread exited unexpectedly".to_owned()),
             }
         }
         Ok(reports)

@@ -1,31 +1,34 @@
-//! [`Replies`]: how many replies have come, without keeping any.
+//! `Replies`: a streaming RESP parser that counts replies without storing them.
 //!
-//! *Duty:* walk over what arrives, in whichever pieces, and count whole replies; show the text of errors. *Does not
-//! know:* what was asked. *Invariants:* text is stepped over and never copied; only a line that is cut in two is kept
-//! until its other half comes. What a server says unasked (`>`) is no reply. *Counterpart in C Redis:*
-//! `redisGetReply`, which makes an object of each reply. `resp::reader` wants a reply whole in one place.
+//! Accepts input in arbitrary chunks and passes error replies to a callback. `resp::reader` is not used because it
+//! needs each reply in one buffer.
+//!
+//! Invariants: bulk payloads are skipped, never copied. Only a line that is split across chunks is buffered. Push
+//! messages (`>`) are not counted as replies.
+//!
+//! Counterpart in C Redis: `redisGetReply`, which allocates an object for each reply.
 
 use crate::base::num;
 use crate::resp::reader::Malformed;
 
-/// A line longer than this is no part of a reply.
+/// A longer line is a protocol error.
 const MAX_LINE_LEN: usize = 1 << 20;
 
-/// Where in the stream of replies the last piece ended.
+/// The parser state between two chunks of input.
 #[derive(Default)]
 pub struct Replies {
-    /// Elements that the reply at hand still lacks; 0 between replies.
+    /// The number of elements still missing from the current reply; 0 between replies.
     missing: u64,
-    /// What is at hand is not a reply.
+    /// Whether the current message is a push message.
     is_push: bool,
-    /// Bytes of text, its line end included, that are stepped over.
+    /// Bytes of a bulk payload still to skip, including its CRLF.
     skip: usize,
-    /// The beginning of a line whose end has not come.
+    /// The start of a line whose end has not arrived yet.
     partial_line: Vec<u8>,
 }
 
 impl Replies {
-    /// Takes what has arrived; answers how many replies ended in it. `error` is shown each error that is a reply.
+    /// Parses a chunk and returns the number of replies completed in it. Calls `error` for each top-level error reply.
     #[inline]
     pub fn feed(&mut self, mut bytes: &[u8], mut error: impl FnMut(&[u8])) -> Result<u64, Malformed> {
         let mut ended = 0;
@@ -58,7 +61,7 @@ impl Replies {
         }
     }
 
-    /// The first line of an element, line end included: what it adds to what is missing.
+    /// Parses the first line of an element, including its CRLF, and updates `missing` and `skip`.
     #[inline]
     fn line(&mut self, line: &[u8], error: &mut impl FnMut(&[u8])) -> Result<(), Malformed> {
         let (kind, text) = line.strip_suffix(b"\r\n").and_then(<[u8]>::split_first).ok_or(Malformed)?;
@@ -90,7 +93,7 @@ impl Replies {
         Ok(())
     }
 
-    /// 1 if a reply has ended with it.
+    /// Finishes an element. Returns 1 if the element completes a reply, otherwise 0.
     #[inline]
     fn end_of_element(&mut self) -> u64 {
         self.missing -= 1;

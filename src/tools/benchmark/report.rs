@@ -1,8 +1,10 @@
-//! What is printed of one test: the line that is rewritten while it runs, and its result in each form.
+//! The output of one test: the progress line and the result in each format.
 //!
-//! *Duty:* the lines of redis-benchmark 7.0.15, and the same figures as JSON. *Does not know:* how they came about.
-//! *Invariant:* a title may hold any text; it leaves its quotes in neither CSV nor JSON. *Counterpart in C Redis:*
-//! `showThroughput`, `showLatencyReport`.
+//! Prints the lines of redis-benchmark 7.0.15, or the same statistics as JSON.
+//!
+//! Invariants: a title may contain any character and is always quoted correctly in CSV and JSON.
+//!
+//! Counterpart in C Redis: `showThroughput`, `showLatencyReport`.
 
 use std::io::{self, Write};
 
@@ -16,7 +18,7 @@ use crate::base::quote;
 pub const CSV_HEADER: &str = "\"test\",\"rps\",\"avg_latency_ms\",\"min_latency_ms\",\"p50_latency_ms\",\
                             \"p95_latency_ms\",\"p99_latency_ms\",\"max_latency_ms\"";
 
-/// What a server says of its own persistence.
+/// The persistence settings that a server reports.
 #[derive(Clone, Debug, Default)]
 pub struct Persistence {
     pub save: String,
@@ -27,7 +29,7 @@ fn ms(ns: u64) -> f64 {
     ns as f64 / 1e6
 }
 
-/// The line that is written over and over.
+/// The progress line, which is overwritten in place.
 #[derive(Default)]
 pub struct ProgressLine {
     printed: usize,
@@ -38,7 +40,8 @@ impl ProgressLine {
     pub fn print(&mut self, title: &str, now: Progress, out: &mut dyn Write) -> io::Result<()> {
         let rate = |requests: u64, ns: u64| requests as f64 * 1e9 / ns.max(1) as f64;
         let mean = |latency_ns: u64, requests: u64| ms(latency_ns) / requests.max(1) as f64;
-        // Each thread tells its two counters one after the other, so the latency may be that of a moment before.
+        // A thread updates its two counters separately, so the latency sum may be slightly older than the request
+        // count.
         let (requests, latency) =
             (now.requests.saturating_sub(self.last.requests), now.latency_ns.saturating_sub(self.last.latency_ns));
         let line = format!(
@@ -54,13 +57,13 @@ impl ProgressLine {
         out.flush()
     }
 
-    /// Blanks over the line, so that a shorter one may follow.
+    /// Overwrites the line with spaces, so that a shorter line can follow.
     pub fn clear(&self, out: &mut dyn Write) -> io::Result<()> {
         write!(out, "{:1$}\r", " ", self.printed)
     }
 }
 
-/// The result of a test.
+/// Prints the result of a test.
 pub fn print_result(
     output: Output,
     load: &Load,
@@ -143,7 +146,8 @@ fn print_setup(
     }
 }
 
-/// Halfway to 100 % again and again, then by steps of 0.1 ms up to 2 ms and of 1 ms from there.
+/// Prints two distributions: by percentile, halving the distance to 100% at each step, and by latency, in steps of 0.1
+/// ms up to 2 ms and of 1 ms above.
 fn print_distribution(latencies: &Latencies, out: &mut dyn Write) -> io::Result<()> {
     let line = |percent: f64, upto: CumulativeCount, out: &mut dyn Write| {
         writeln!(out, "{percent:.3}% <= {:.3} milliseconds (cumulative count {})", ms(upto.ns), upto.count)
@@ -172,7 +176,7 @@ fn print_distribution(latencies: &Latencies, out: &mut dyn Write) -> io::Result<
     writeln!(out)
 }
 
-/// A JSON string.
+/// Returns `text` as a quoted JSON string.
 pub fn json(text: &str) -> String {
     let mut quoted = Vec::new();
     quote::json(&mut quoted, text.as_bytes());

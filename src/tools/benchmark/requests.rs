@@ -1,17 +1,20 @@
-//! What is sent: the commands of the known tests, and [`Request`], the bytes of one, made once.
+//! The commands of the built-in tests, and `Request`, a pre-encoded batch.
 //!
-//! *Duty:* names, titles and commands of the tests; a command as often as the pipeline is long, in one piece, with the
-//! places where each sending puts new random numbers. *Does not know:* sockets. *Invariant:* nothing is allocated
-//! between two sendings. *Counterpart in C Redis:* the end of `main` in `redis-benchmark.c`, `randomizeClientKey`.
+//! A `Request` holds a command repeated to the pipeline depth, with the offsets of the placeholders that get new
+//! numbers for each batch.
+//!
+//! Invariants: nothing is allocated between two batches.
+//!
+//! Counterpart in C Redis: the end of `main` in `redis-benchmark.c`, `randomizeClientKey`.
 
 use super::functions;
 use crate::base::num;
 use crate::base::rng::Rng;
 use crate::resp::encode;
 
-/// Where a number goes, written with twelve digits.
+/// The placeholder for a 12-digit number.
 const NUMBER: &[u8] = b"__rand_int__";
-/// Where the same number goes as often as the word stands in a command.
+/// Named placeholders. All occurrences of one name in a command get the same number.
 const NAMED_NUMBERS: [&[u8]; 9] = [
     b"__rand_1st__",
     b"__rand_2nd__",
@@ -23,34 +26,35 @@ const NAMED_NUMBERS: [&[u8]; 9] = [
     b"__rand_8th__",
     b"__rand_9th__",
 ];
-/// Where a command of the user's own gets the value of the tests.
+/// The placeholder for the `-d` payload in a custom command.
 const DATA: &[u8] = b"__data__";
-/// Where the slot of a cluster's node is chosen.
+/// The placeholder for the hash tag that selects a slot of a cluster node.
 const TAG: &[u8] = b"{tag}";
-/// The same behind the first part of a key.
+/// The hash tag placeholder as it follows the first part of a key.
 pub const NODE_TAG: &str = ":{tag}";
-/// Between two commands of a sequence.
+/// The separator between the commands of a sequence.
 const SEPARATOR: &[u8] = b";";
-/// So often a command may be repeated in a sequence.
+/// The maximum repeat count of a command in a sequence.
 const MAX_REPEATS: u64 = 100_000;
 
-/// What is measured by one block of the report.
+/// One benchmark test, which produces one block of the report.
 #[derive(Clone, Debug, Default)]
 pub struct Test {
     pub title: String,
-    /// The command as it is sent, or a sequence of them.
+    /// The encoded command or command sequence.
     pub bytes: Vec<u8>,
-    /// How many that are.
+    /// The number of commands in `bytes`.
     pub commands: u64,
-    /// What the report calls the payload.
+    /// The payload size shown in the report.
     pub payload: usize,
-    /// What each server must have done before.
+    /// A command to run on each server before the test.
     pub setup: Option<Vec<Vec<u8>>>,
 }
 
 impl Test {
-    /// What the user gives: `[N] COMMAND ARGS... [; [N] COMMAND ARGS...]...`, with the values that it asks for. `hides_last`:
-    /// its last word is standard input, which may be long, and has no place in the title.
+    /// Builds a test from a custom command line, `[N] COMMAND ARGS... [; [N] COMMAND ARGS...]...`, and fills in
+    /// `__data__`. If `hides_last` is set, the last word came from standard input and is left out of the title because
+    /// it may be long.
     pub fn with_data(words: &[Vec<u8>], size: usize, hides_last: bool) -> Result<Test, String> {
         let filled = |word: &Vec<u8>| {
             let mut word = word.clone();
@@ -62,7 +66,7 @@ impl Test {
         let (own, input) = words.split_at(words.len() - usize::from(hides_last));
         let mut sequence: Vec<Vec<Vec<u8>>> =
             own.split(|word| word == SEPARATOR).map(|command| command.iter().map(filled).collect()).collect();
-        sequence.last_mut().expect("what is split has a part").extend_from_slice(input);
+        sequence.last_mut().expect("split yields at least one part").extend_from_slice(input);
         let mut test = Test { title: title(own), ..Test::default() };
         for command in sequence.iter().filter(|command| !command.is_empty()) {
             let (times, command) = match command.split_first() {
@@ -81,14 +85,14 @@ impl Test {
         if test.commands == 0 { Err("There is no command between the semicolons".to_owned()) } else { Ok(test) }
     }
 
-    /// One command as it is.
+    /// Builds a test that sends one command unchanged.
     pub fn from_command(words: &[Vec<u8>]) -> Test {
         let mut bytes = Vec::new();
         encode::request(&mut bytes, words.iter().map(Vec::as_slice));
         Test { title: title(words), payload: bytes.len(), bytes, commands: 1, setup: None }
     }
 
-    /// Whether its keys can be led to a node.
+    /// Returns true if the command has a `{tag}` placeholder, so that its keys can be routed to a node.
     pub fn has_tag(&self) -> bool {
         !find_all(&self.bytes, TAG).is_empty()
     }
@@ -98,8 +102,8 @@ fn title(words: &[Vec<u8>]) -> String {
     words.iter().map(|word| String::from_utf8_lossy(word)).collect::<Vec<_>>().join(" ")
 }
 
-/// The known tests: the names by which `-t` chooses them, the title, the command. `MEMBER`, `DATA` and `SCORE` stand for
-/// what depends on options.
+/// The built-in tests: names for `-t`, title and command. `MEMBER`, `DATA` and `SCORE` are replaced according to the
+/// options.
 const TESTS: &[(&[&str], &str, &str)] = &[
     (&["ping_inline", "ping"], "PING_INLINE", ""),
     (&["ping_mbulk", "ping"], "PING_MBULK", "PING"),
@@ -129,12 +133,13 @@ const TESTS: &[(&[&str], &str, &str)] = &[
     (&["xadd"], "XADD", "XADD mystream{} * myfield DATA"),
 ];
 
-/// Whether `-t` may name this.
+/// Returns true if `name` is a valid test name for `-t`.
 pub fn is_known(name: &str) -> bool {
     TESTS.iter().any(|(names, ..)| names.contains(&name)) || functions::NAMES.contains(&name)
 }
 
-/// The tests that `chosen` names, or all. `random`: scores differ, too. `tagged`: keys say in which slot they are.
+/// Returns the tests named in `chosen`, or all tests. If `random` is set, scores are random too. If `tagged` is set,
+/// keys contain a hash tag.
 pub fn tests(chosen: Option<&[String]>, data: &[u8], random: bool, tagged: bool) -> Vec<Test> {
     let is_chosen =
         |names: &[&str]| chosen.is_none_or(|chosen| chosen.iter().any(|name| names.contains(&name.as_str())));
@@ -160,35 +165,36 @@ pub fn tests(chosen: Option<&[String]>, data: &[u8], random: bool, tagged: bool)
     made.collect()
 }
 
-/// The value of the tests, always the same: letters that do not compress to nothing.
+/// Returns the payload of the tests: a fixed pseudo-random string, so that it does not compress well.
 pub fn data(len: usize) -> Vec<u8> {
     let mut rng = Rng::new(1234);
     (0..len).map(|_| b'0' + rng.below(64) as u8).collect()
 }
 
-/// The bytes of one sending.
+/// One encoded batch of requests.
 #[derive(Clone, Debug)]
 pub struct Request {
     bytes: Vec<u8>,
     numbers: Vec<Placeholder>,
-    /// Numbers are below it.
+    /// The exclusive upper bound of the numbers.
     range: u64,
-    /// They count up, and are not random.
+    /// Whether the numbers are sequential instead of random.
     sequential: bool,
 }
 
-/// A place for a number.
+/// A number placeholder in a batch.
 #[derive(Clone, Debug)]
 struct Placeholder {
     at: usize,
-    /// It is the same as at the place before.
+    /// Whether this placeholder gets the same number as the previous one.
     repeats_previous: bool,
-    /// If numbers count up: how many of this name a command has, and which of those in a sending this is.
+    /// For sequential numbers: how far this placeholder's counter advances per command. `offset` is the placeholder's
+    /// position in that counter's sequence within the batch.
     step: u64,
     offset: u64,
 }
 
-/// The places in a command, `pipeline` times.
+/// Returns the placeholders of a batch that repeats `command` `pipeline` times.
 fn placeholders(command: &[u8], pipeline: usize) -> Vec<Placeholder> {
     let own = find_all(command, NUMBER);
     let same = NAMED_NUMBERS.map(|word| find_all(command, word));
@@ -215,8 +221,8 @@ fn placeholders(command: &[u8], pipeline: usize) -> Vec<Placeholder> {
 }
 
 impl Request {
-    /// `pipeline` times the command; it gets numbers if there is a `range`. `tag`: what takes the place of the five bytes
-    /// of [`TAG`].
+    /// Builds a batch that repeats `command` `pipeline` times. Number placeholders are filled only if there is a
+    /// `range`. `tag` replaces the five bytes of each `{tag}`.
     pub fn new(
         command: &[u8],
         pipeline: usize,
@@ -232,7 +238,8 @@ impl Request {
         Request { bytes: command.repeat(pipeline), numbers, range: range.unwrap_or(0), sequential }
     }
 
-    /// With new numbers. `before`: so often the command has been sent, by all threads.
+    /// Fills in new numbers and returns the batch. `before` is how often all threads together have sent the command so
+    /// far.
     #[inline]
     pub fn next(&mut self, rng: &mut Rng, before: u64) -> &[u8] {
         let mut value = 0;
@@ -252,7 +259,7 @@ impl Request {
     }
 }
 
-/// Where `word` stands in `text`.
+/// Returns the offsets of all occurrences of `word` in `text`.
 fn find_all(text: &[u8], word: &[u8]) -> Vec<usize> {
     let mut found = Vec::new();
     let mut at = 0;
@@ -304,7 +311,7 @@ mod checks {
         assert!(numbers.len() == 2 && numbers[0] != numbers[1] && numbers.iter().all(|n| *n < 1000), "{lines}");
         assert!(lines.lines().all(|line| line.ends_with("{x}}}")));
         assert_ne!(request.next(&mut rng, 0), lines.as_bytes());
-        // Without a range the words stay, and all requests have the same key.
+        // Without a range the placeholders stay, so all requests use the same key.
         assert_eq!(Request::new(command, 1, None, false, None).next(&mut rng, 0), command);
     }
 
@@ -331,7 +338,7 @@ mod checks {
         assert_eq!(
             (test.title.as_str(), test.bytes.ends_with(b"<__data__>\r\n")),
             ("SET k", true),
-            "standard input stays"
+            "standard input is sent unchanged"
         );
     }
 
@@ -344,7 +351,7 @@ mod checks {
         };
         let text = "*1 $5 MULTI *2 $4 INCR $1 a *2 $4 INCR $1 a *1 $4 EXEC ";
         assert_eq!(of("MULTI ; 2 INCR a ; EXEC ;", false), Ok((4, "MULTI ; 2 INCR a ; EXEC ;".into(), text.into())));
-        // Standard input is a value, whatever it says.
+        // A word from standard input is always a value, even if it is `;`.
         assert_eq!(of("ECHO ;", true), Ok((1, "ECHO".into(), "*2 $4 ECHO $1 ; ".into())));
         assert_eq!(of("5", false), Ok((1, "5".into(), "*1 $1 5 ".into())));
         assert_eq!(of("; ;", false), Err("There is no command between the semicolons".to_owned()));

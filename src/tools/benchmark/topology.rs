@@ -1,7 +1,10 @@
-//! The nodes of a cluster that are loaded, and for each a tag that puts keys into one of its slots.
+//! Discovers the cluster nodes to benchmark, and a hash tag for each that maps to one of its slots.
 //!
-//! *Duty:* read CLUSTER NODES. *Does not know:* what is asked of them. *Invariant:* a slot that is on its way to another
-//! node is not chosen. *Counterpart in C Redis:* `fetchClusterConfiguration`, `crc16_slottable.h`.
+//! The topology comes from CLUSTER NODES.
+//!
+//! Invariants: a slot that is migrating to another node is never chosen.
+//!
+//! Counterpart in C Redis: `fetchClusterConfiguration`, `crc16_slottable.h`.
 
 use std::io;
 
@@ -10,17 +13,17 @@ use crate::cluster::slots::{SLOTS, Slot};
 use crate::resp::reader::Element;
 use crate::tools::connection::{Endpoint, ResolvedAddr, Session, elements, reason};
 
-/// Which nodes of a cluster are asked.
+/// Which cluster nodes receive requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeSelection {
     Masters,
-    /// Replicas answer reads where a connection has said READONLY.
+    /// Replicas serve reads on connections that have sent READONLY.
     Replicas,
     All,
 }
 
 impl NodeSelection {
-    /// As `--rfr` names it.
+    /// Parses the value of `--rfr`.
     pub fn from_name(name: &str) -> Option<NodeSelection> {
         match name {
             "no" => Some(NodeSelection::Masters),
@@ -30,7 +33,7 @@ impl NodeSelection {
         }
     }
 
-    /// What such nodes are called.
+    /// Returns the description of these nodes for messages.
     pub fn name(self) -> &'static str {
         match self {
             NodeSelection::Masters => "master nodes",
@@ -48,7 +51,7 @@ impl NodeSelection {
     }
 }
 
-/// A node that has slots, or copies of them.
+/// A master with slots, or a replica of one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub id: String,
@@ -57,7 +60,7 @@ pub struct Member {
     pub is_replica: bool,
 }
 
-/// The nodes that are to be `asked`, as one of them knows them.
+/// Returns the selected nodes, as seen by the node at `at`.
 pub fn fetch_members(session: &mut Session, at: &Endpoint, selection: NodeSelection) -> Result<Vec<Member>, String> {
     let reply = session.call(&[b"CLUSTER", b"NODES"]).map_err(|error| format!("Error: {}", reason(&error)))?;
     match elements(&reply).first() {
@@ -73,7 +76,8 @@ pub fn fetch_members(session: &mut Session, at: &Endpoint, selection: NodeSelect
     }
 }
 
-/// Masters first. `own`: the address of the node that was asked, which may not know it itself.
+/// Parses CLUSTER NODES and returns the masters first. `own` is the address of the queried node, which may not know its
+/// own IP address.
 fn parse_members(text: &str, own: &Endpoint) -> Result<Vec<Member>, String> {
     let (mut masters, mut replicas) = (Vec::<Member>::new(), Vec::new());
     for line in text.lines() {
@@ -83,7 +87,8 @@ fn parse_members(text: &str, own: &Endpoint) -> Result<Vec<Member>, String> {
         };
         let has = |flag: &str| flags.split(',').any(|known| known == flag);
         let is_replica = has("slave");
-        // A master that has failed is missed, since its slots are gone with it. A replica is not.
+        // Failed replicas are skipped. A failed master is kept so that it causes an error, because its slots are
+        // unavailable.
         if is_replica && ["fail", "noaddr", "handshake"].into_iter().any(has) {
             continue;
         }
@@ -116,7 +121,7 @@ fn parse_address(address: &str, own: &Endpoint) -> Option<Endpoint> {
     Some(Endpoint::Tcp { host: host.to_owned(), port })
 }
 
-/// Three letters in braces, whose slot is one of these ranges.
+/// Returns a hash tag, three characters in braces, whose slot is in one of `ranges`.
 fn find_tag(ranges: &[&str]) -> Option<[u8; 5]> {
     const LETTERS: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     let mut own = vec![false; SLOTS];
@@ -125,7 +130,7 @@ fn find_tag(ranges: &[&str]) -> Option<[u8; 5]> {
         let (first, last): (usize, usize) = (first.parse().ok()?, last.parse().ok()?);
         own.get_mut(first..=last)?.fill(true);
     }
-    // `[93->-ID]`: it is on its way.
+    // `[93->-ID]` marks a migrating slot.
     let migrating =
         ranges.iter().filter_map(|range| range.strip_prefix('[')?.split_once("->-")?.0.parse::<usize>().ok());
     migrating.for_each(|slot| own[slot % SLOTS] = false);
@@ -133,7 +138,7 @@ fn find_tag(ranges: &[&str]) -> Option<[u8; 5]> {
     tags.into_iter().find(|tag| own[Slot::of(tag).index()]).map(|[a, b, c]| [b'{', a, b, c, b'}'])
 }
 
-/// The tags of the load's nodes as they are now.
+/// Fetches the current topology and returns a new hash tag for each node of `load`.
 pub fn refresh_tags(resolved_addr: &ResolvedAddr, load: &Load) -> Result<Vec<[u8; 5]>, String> {
     let failed = |error: io::Error| format!("Failed to update cluster slots configuration: {}", reason(&error));
     let address = resolved_addr.endpoint();
@@ -141,12 +146,12 @@ pub fn refresh_tags(resolved_addr: &ResolvedAddr, load: &Load) -> Result<Vec<[u8
     if let Some(auth) = load.login.auth() {
         session.call(&auth).map_err(failed)?;
     }
-    // Who has said READONLY is answered by a node in whichever role.
+    // After READONLY a node serves reads in either role, so role changes do not matter.
     let selection = if load.selection == NodeSelection::Masters { NodeSelection::Masters } else { NodeSelection::All };
     let members = fetch_members(&mut session, &address, selection)?;
     let tag_of = |node: &Node| {
         let member = members.iter().find(|member| member.id == node.id);
-        member.map(|member| member.tag).ok_or_else(|| format!("Error: {} has no slots any more", node.name))
+        member.map(|member| member.tag).ok_or_else(|| format!("Error: {} no longer has any slots", node.name))
     };
     load.nodes.iter().map(tag_of).collect()
 }

@@ -1,9 +1,11 @@
-//! `--vs`: two servers take turns under the same load, and their figures stand side by side.
+//! `--vs`: runs the same load against two servers alternately and compares the results.
 //!
-//! *Duty:* for each test several pairs of turns, the processor time that the servers have used in them, and one line with
-//! the ratios. *Does not know:* how load is made. *Invariants:* while one server works, the other has nothing to do; who
-//! begins a pair changes from pair to pair, and the first pair does not count. A ratio is the median of those of the
-//! pairs, so a moment in which the machine was busy with something else spoils one pair and not the result.
+//! Each test consists of several pairs of runs. One line per test shows the throughput, the servers' CPU time and the
+//! ratios.
+//!
+//! Invariants: one server is idle while the other is measured. The server that runs first alternates, and the first
+//! pair is discarded. The reported ratio is the median over the pairs, so brief outside load on the machine affects one
+//! pair and not the result.
 
 use std::fs;
 use std::io::{self, Write};
@@ -15,15 +17,15 @@ use super::report::json;
 use crate::resp::reader::Element;
 use crate::tools::connection::{Session, elements};
 
-/// Pairs of turns that count.
+/// The number of measured pairs of runs.
 pub const PAIRS: u64 = 9;
 
-/// A process of this machine, whose processor time can be read.
+/// A local process whose CPU time can be read.
 #[derive(Clone, Copy, Debug)]
 pub struct Process(u64);
 
 impl Process {
-    /// That of the server, if it runs here.
+    /// Returns the server's process, if the server runs on this machine.
     pub fn of(session: &mut Session) -> Option<Process> {
         if !session.resolved_addr().is_local() {
             return None;
@@ -35,7 +37,7 @@ impl Process {
         Process(id).cpu_ns().map(|_| Process(id))
     }
 
-    /// What its threads have used: to the nanosecond where the kernel counts so, else in hundredths of a second.
+    /// Returns the CPU time of all threads in nanoseconds. The resolution is 10 ms if the kernel has no `schedstat`.
     fn cpu_ns(self) -> Option<u64> {
         let threads = fs::read_dir(format!("/proc/{}/task", self.0)).ok()?;
         let of_thread =
@@ -45,18 +47,18 @@ impl Process {
             return Some(sum);
         }
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.0)).ok()?;
-        // Behind the name, which may hold anything: user and system time are the 12th and 13th field.
+        // The process name may contain anything. User and system time are the 12th and 13th fields after it.
         let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
         let mut ticks = || fields.next()?.parse::<u64>().ok();
         Some((ticks()? + ticks()?) * 10_000_000)
     }
 }
 
-/// One server's turn.
+/// The result of one run against one server.
 #[derive(Clone, Copy, Debug)]
 struct Run {
     per_second: f64,
-    /// Microseconds of the server's processor time for a request.
+    /// The server's CPU time per request, in microseconds.
     cpu_us: Option<f64>,
 }
 
@@ -64,12 +66,12 @@ fn measure_run(pool: &mut WorkerPool<'_>, job: Job, process: Option<Process>) ->
     let before = process.and_then(Process::cpu_ns);
     let done = pool.run(job, &mut |_| ())?;
     let used = process.and_then(Process::cpu_ns).zip(before).map(|(after, before)| after.saturating_sub(before));
-    // No time at all: that process is not the one that has worked.
+    // Zero CPU time means that this process is not the server that handled the requests.
     let cpu_us = used.filter(|ns| *ns > 0).map(|ns| ns as f64 / 1000.0 / done.requests().max(1) as f64);
     Ok(Run { per_second: done.per_second(), cpu_us })
 }
 
-/// The median of an odd number of values, and between what all lie.
+/// The median, minimum and maximum of an odd number of values.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Spread {
     median: f64,
@@ -83,7 +85,7 @@ fn spread(mut values: Vec<f64>) -> Option<Spread> {
     Some(Spread { median, min: *values.first()?, max: *values.last()? })
 }
 
-/// What two servers did in one respect: each one's median, and the ratio of the first to the second.
+/// One metric for two servers: the median of each, and the ratio of the first to the second.
 struct MetricComparison {
     first: f64,
     second: f64,
@@ -97,7 +99,7 @@ fn compare(pairs: &[[Run; 2]], of: impl Fn(&Run) -> Option<f64>) -> Option<Metri
     Some(MetricComparison { first: all(0)?.median, second: all(1)?.median, ratio })
 }
 
-/// The line above the lines of the tests.
+/// Prints the table header.
 pub fn print_header(output: Output, nodes: [&Node; 2], out: &mut dyn Write) -> io::Result<()> {
     match output {
         Output::Json => Ok(()),
@@ -107,11 +109,7 @@ pub fn print_header(output: Output, nodes: [&Node; 2], out: &mut dyn Write) -> i
              \"cpu_us_a\",\"cpu_us_b\",\"cpu_ratio\",\"cpu_ratio_min\",\"cpu_ratio_max\""
         ),
         Output::Blocks | Output::Quiet => {
-            writeln!(
-                out,
-                "A is {}, B is {}; {PAIRS} pairs of turns, median [least-greatest]\n",
-                nodes[0].name, nodes[1].name
-            )?;
+            writeln!(out, "A is {}, B is {}; {PAIRS} pairs of runs, median [min-max]\n", nodes[0].name, nodes[1].name)?;
             let (rates, cpu) = ("requests per second", "server's CPU, us per request");
             writeln!(out, "{:<24} {rates:<41}   {cpu}", "")?;
             let columns = format!("{:>10} {:>10} {:<19}", "A", "B", "A/B");
@@ -121,13 +119,13 @@ pub fn print_header(output: Output, nodes: [&Node; 2], out: &mut dyn Write) -> i
     out.flush()
 }
 
-/// What came of a test: requests per second, and the processor time for each where both are known.
+/// The result of one test: requests per second, and CPU time per request if it is known for both servers.
 pub struct Comparison {
     rates: MetricComparison,
     cpu: Option<MetricComparison>,
 }
 
-/// Runs one test on both; the first pair of turns, which does not count, has an order of its own.
+/// Runs one test against both servers. The first pair runs the `warmup` job and is discarded.
 pub fn test(loads: &[Load; 2], processes: [Option<Process>; 2], warmup: Job, job: Job) -> Result<Comparison, String> {
     let pairs = with_pool(&loads[0], |first| {
         with_pool(&loads[1], |second| {
@@ -169,7 +167,7 @@ impl Comparison {
             format!("{:>10.digits$} {:>10.digits$} {ratio:<19}", of.first, of.second)
         };
         let cpu = self.cpu.as_ref().map_or(format!("{:>10} {:>10}", "-", "-"), |cpu| cell(cpu, 3));
-        // Less what the tests have in brackets behind their names.
+        // Drop the parenthesized part of the title.
         let title: String = title.split(" (").next().unwrap_or(title).chars().take(24).collect();
         writeln!(out, "{title:<24} {}   {}", cell(&self.rates, 0), cpu.trim_end())
     }

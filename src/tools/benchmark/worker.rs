@@ -1,9 +1,12 @@
-//! [`Worker`]: one thread of load, with its own event loop and its own connections.
+//! `Worker`: one load-generating thread with its own event loop and connections.
 //!
-//! *Duty:* open connections, send the request on each as soon as the last one is answered (or when it is due), and take
-//! the time. *Does not know:* what is asked, and what the other threads do, but for the count of requests that all take
-//! from. *Invariants:* each connection has one sending under way at most; a reply costs one read and one write, and
-//! nothing is allocated for it. *Counterpart in C Redis:* `readHandler`, `writeHandler`, `clientDone`.
+//! Sends a new batch on a connection as soon as the previous one is answered, or when it is due under `--rps`, and
+//! measures the latency. Workers claim requests from one shared counter.
+//!
+//! Invariants: each connection has at most one batch in flight. A reply costs one read and one write, and no
+//! allocation.
+//!
+//! Counterpart in C Redis: `readHandler`, `writeHandler`, `clientDone`.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -27,12 +30,13 @@ use crate::sys::clock::{monotonic_ns, ns_to_ticks, ticks, ticks_to_ns};
 use crate::tools::connection::reason;
 use crate::tools::tls;
 
-/// The longest sleep, after which a thread looks whether it shall stop.
+/// The longest wait before a thread checks its stop flag.
 const MAX_POLL_TIMEOUT: Duration = Duration::from_millis(100);
 const READ_BUFFER_SIZE: usize = 64 << 10;
-/// So many connections are begun at a time: what the queue of a listener holds.
+/// The maximum number of concurrent connection attempts, chosen to fit into a listen backlog.
 const MAX_CONNECTING: usize = 64;
-/// So long a connection may take at least before it is begun anew, and so many times what the quickest one took.
+/// A connection attempt is retried after this time, or after `SLOW_CONNECT_FACTOR` times the fastest connect time if
+/// that is longer.
 const SLOW_CONNECT_NS: u64 = 50_000_000;
 const SLOW_CONNECT_FACTOR: u64 = 10;
 
@@ -50,16 +54,16 @@ struct Connection {
     token: Token,
     node: usize,
     phase: Phase,
-    /// Replies that are to come.
+    /// The number of outstanding replies.
     pending: u64,
-    /// When the request began, or the connection, in ticks.
+    /// The start time of the current batch or connection attempt, in ticks.
     start: u64,
     replies: Replies,
-    /// What the kernel has not taken yet.
+    /// Bytes that did not fit into the socket buffer yet.
     unsent: Vec<u8>,
 }
 
-/// When the next sending is due, where there is a rate.
+/// The schedule for `--rps`: when the next batch is due and the interval between batches, in ticks.
 struct RateLimiter {
     due: u64,
     gap: u64,
@@ -70,10 +74,10 @@ pub struct Worker<'a> {
     shared: &'a Shared,
     meter: &'a ThreadCounters,
     net: Reactor<usize>,
-    /// The room for events, kept from turn to turn.
+    /// The event buffer, reused across event loop iterations.
     ready: VecDeque<Ready<usize>>,
     connections: Vec<Connection>,
-    /// One for each node.
+    /// One batch per node.
     requests: Vec<Request>,
     handshake: (Vec<u8>, u32),
     buffer: Vec<u8>,
@@ -81,17 +85,17 @@ pub struct Worker<'a> {
     latencies: Latencies,
     latency_ns: u64,
     rate_limiter: Option<RateLimiter>,
-    /// Connections that wait until a sending is due.
+    /// Connections that are waiting until the next batch is due.
     waiting: VecDeque<usize>,
-    /// Connections that are not free.
+    /// The number of connections that are not idle.
     busy: usize,
-    /// Requests of this order, of all threads; 0 between orders.
+    /// The number of requests in the current job, over all threads; 0 between jobs.
     limit: u64,
-    /// When no more requests are begun, in ticks.
+    /// The time after which no new requests are sent, in ticks.
     end: u64,
-    /// When the slots of a cluster were last asked for.
+    /// When the cluster's slot map was last fetched, in ticks.
     slots_fetched_at: u64,
-    /// What the quickest connection took, in ticks.
+    /// The shortest connect time so far, in ticks.
     fastest_connect: u64,
 }
 
@@ -117,7 +121,8 @@ impl<'a> Worker<'a> {
             load,
             shared,
             meter,
-            net: Reactor::new().map_err(|error| format!("FATAL: no event loop: {}", reason(&error)))?,
+            net: Reactor::new()
+                .map_err(|error| format!("FATAL: Failed to create the event loop: {}", reason(&error)))?,
             ready: VecDeque::new(),
             connections: Vec::new(),
             requests: load.nodes.iter().map(|node| of(&node.tag)).collect(),
@@ -138,9 +143,9 @@ impl<'a> Worker<'a> {
         Ok(worker)
     }
 
-    /// Does what is ordered until nobody orders any more.
+    /// Runs jobs until the job channel is closed.
     pub fn work(&mut self, jobs: &Receiver<Job>, report_tx: &Sender<Result<Report, String>>) -> Result<(), String> {
-        // Whoever has ended the crew does not listen.
+        // The receiver is gone if the pool has been shut down.
         let _ = report_tx.send(Ok(Report::Open));
         while let Ok(job) = jobs.recv() {
             match job {
@@ -160,11 +165,11 @@ impl<'a> Worker<'a> {
         self.shared.stop.load(Relaxed)
     }
 
-    /// Opens this thread's connections and waits until each has greeted.
+    /// Opens this thread's connections and waits until all have completed their handshake.
     fn open(&mut self, number: usize) -> Result<(), String> {
         let (threads, nodes) = (self.load.threads, self.load.nodes.len());
         for at in 0..self.load.clients_of(number) {
-            // All nodes have their turn, whether there are more of them or of threads.
+            // Spread the connections over all nodes, whether there are more nodes or more threads.
             let node = (at * threads + number) % nodes;
             let stream = Stream::null();
             let (phase, replies, unsent) = (Phase::Idle, Replies::default(), Vec::new());
@@ -179,7 +184,7 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// Until less than so many connections are being opened.
+    /// Runs the event loop until fewer than `limit` connections are still being opened.
     fn open_until(&mut self, limit: usize) -> Result<(), String> {
         let mut checked_at = ticks();
         while self.busy >= limit && !self.stopped() {
@@ -193,13 +198,13 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// Begins connections anew that were begun before a moment. A listener whose queue is full drops who comes, and the
-    /// kernel tries again only after one second, then two, then four.
+    /// Restarts the connection attempts that began before `before`. A listener with a full backlog drops SYNs, and the
+    /// kernel retransmits only after 1, 2, 4, ... seconds.
     fn retry_slow_connects(&mut self, before: u64) -> Result<(), String> {
         for at in 0..self.connections.len() {
             let connection = &mut self.connections[at];
             let is_late = connection.phase == Phase::Connecting && connection.start < before;
-            // With TLS the server has a part in it, which may take long.
+            // With TLS, connecting includes the server's side of the handshake, which may be slow.
             if is_late && tls::connector().is_none() && matches!(connection.stream.is_connected(), Ok(false)) {
                 self.net.remove(&mut connection.stream, connection.token);
                 self.connect(at)?;
@@ -257,7 +262,7 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// Until the next sending is due, less a part of a millisecond: the kernel sleeps whole ones.
+    /// Returns the time until the next batch is due, rounded down to milliseconds, the resolution of the poll timeout.
     fn poll_timeout(&self) -> Duration {
         let Some(limiter) = self.rate_limiter.as_ref().filter(|_| !self.waiting.is_empty()) else {
             return MAX_POLL_TIMEOUT;
@@ -276,7 +281,7 @@ impl<'a> Worker<'a> {
             limiter.due += limiter.gap;
             self.waiting.pop_front();
             self.busy += 1;
-            // It was free when its time came: that it is sent a little late is this program's doing.
+            // The connection was idle at the due time, so any delay is this program's and does not count as latency.
             self.send(at, now, None)?;
         }
         Ok(())
@@ -284,7 +289,9 @@ impl<'a> Worker<'a> {
 
     fn poll_once(&mut self, timeout: Duration) -> Result<(), String> {
         let mut ready = std::mem::take(&mut self.ready);
-        self.net.wait(timeout, &mut ready).map_err(|error| format!("FATAL: the event loop: {}", reason(&error)))?;
+        self.net
+            .wait(timeout, &mut ready)
+            .map_err(|error| format!("FATAL: Failed to wait for events: {}", reason(&error)))?;
         let served = ready.drain(..).try_for_each(|event| self.serve(event));
         self.ready = ready;
         served
@@ -342,23 +349,24 @@ impl<'a> Worker<'a> {
                 first_error.get_or_insert_with(|| error.to_vec());
             });
             let (more, pending) = (connection.stream.may_have_more(), connection.pending);
-            // A server that is full says so before it is asked.
+            // A server at `maxclients` sends an error before any request, so check for errors before checking the
+            // count.
             if let Some(error) = first_error {
                 self.on_error_reply(at, &error)?;
             }
             let count = count.ok().filter(|count| *count <= pending);
-            let count = count.ok_or("Error: Protocol error: the server sends what is no reply")?;
+            let count = count.ok_or("Error: Protocol error: the server sent an invalid or unexpected reply")?;
             if count > 0 {
                 self.on_replies(at, count, now)?;
             }
-            // With `-k 0` it may be another connection by now, of which events will tell.
+            // With `-k 0` the connection may have been replaced by now. The new one gets its own events.
             if !more || self.connections[at].phase == Phase::Connecting {
                 return Ok(());
             }
         }
     }
 
-    /// The other side has closed. That is no failure for a connection that only stays open.
+    /// Handles a closed connection. This is an error unless the connection is idle and no job is sending requests.
     fn on_disconnect(&mut self, at: usize, why: &str) -> Result<(), String> {
         let connection = &mut self.connections[at];
         if connection.phase != Phase::Idle || self.limit > 0 {
@@ -389,7 +397,8 @@ impl<'a> Worker<'a> {
         self.send_next(at, now)
     }
 
-    /// The connection has nothing to do: it takes the next requests upon itself, if there are any left and it is time.
+    /// Sends the next batch on a connection that has no outstanding replies, or queues the connection until the batch
+    /// is due.
     fn send_next(&mut self, at: usize, now: u64) -> Result<(), String> {
         let mut due = None;
         if let Some(limiter) = self.rate_limiter.as_mut().filter(|_| self.limit > 0) {
@@ -398,7 +407,7 @@ impl<'a> Worker<'a> {
                 self.waiting.push_back(at);
                 return Ok(());
             }
-            // It is late because the server was: that counts.
+            // The batch is late because the server was slow, so the delay counts as latency.
             due = Some(limiter.due);
             limiter.due += limiter.gap;
         }
@@ -410,7 +419,7 @@ impl<'a> Worker<'a> {
         self.busy -= 1;
     }
 
-    /// Takes requests and sends them, if there are any left. They count from when they were `due`.
+    /// Claims a batch and sends it, if any requests are left. Latency is measured from `due` if it is given.
     fn send(&mut self, at: usize, now: u64, due: Option<u64>) -> Result<(), String> {
         let batch_size = self.load.batch_size();
         let is_over = self.limit == 0 || now >= self.end;
@@ -430,8 +439,8 @@ impl<'a> Worker<'a> {
         write_or_buffer(&mut self.connections[at], bytes).or_else(|why| self.on_disconnect(at, &why))
     }
 
-    /// The server has answered with an error. What it measures then is not what was asked for, so that is the end, unless
-    /// a slot has moved.
+    /// Handles an error reply. An error invalidates the measurement and ends the run, unless it indicates that a slot
+    /// has moved.
     fn on_error_reply(&mut self, at: usize, error: &[u8]) -> Result<(), String> {
         let connection = &self.connections[at];
         let node = &self.load.nodes[connection.node];
@@ -459,14 +468,14 @@ impl<'a> Worker<'a> {
     }
 }
 
-/// A further connection has failed: the first, by which the server was looked at, was there.
+/// Returns the message for a failed load connection. The initial connection to the same server had succeeded.
 fn connect_error(name: &str, error: &io::Error) -> String {
-    // A server that is full says so, but not before both have agreed on TLS.
-    let hint = if error.kind() == ErrorKind::ConnectionReset { ". It may be full: see its maxclients" } else { "" };
+    // A server at `maxclients` normally sends an error, but it cannot do so before the TLS handshake.
+    let hint = if error.kind() == ErrorKind::ConnectionReset { ". The server may have reached maxclients" } else { "" };
     format!("Error: {} ({name}){hint}", reason(error))
 }
 
-/// Writes, and keeps what the kernel does not take.
+/// Writes `bytes` and buffers the part that the socket does not accept.
 #[inline]
 fn write_or_buffer(connection: &mut Connection, bytes: &[u8]) -> Result<(), String> {
     let written = match connection.stream.write(bytes) {

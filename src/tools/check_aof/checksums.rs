@@ -1,9 +1,11 @@
-//! The checksums beside an AOF: what they say of its bytes, and how they are made to fit again.
+//! Verifies and rewrites the checksum file of an AOF.
 //!
-//! *Duty:* hold a whole file against the records beside it; after a cut, or when somebody accepts the bytes as they
-//! are, write records that fit. *Does not know:* commands. *Invariants:* the AOF is only read here. New records are
-//! made only behind old ones that are known to be sound, and the file of records changes as a whole or not at all.
-//! *Counterpart in C Redis:* none; `aof::sums` has the format.
+//! The records are rewritten after a truncation, or when the user accepts the file with `--accept`.
+//!
+//! Invariants: this module never writes to the AOF. New records are appended only after records that are known to be
+//! valid, and the checksum file is replaced atomically.
+//!
+//! Counterpart in C Redis: none. The `aof` module defines the format.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -14,20 +16,20 @@ use crate::aof;
 use crate::aof::checksum::{self, ChecksumFileError, Checksums, Coverage, Damage, RunningChecksum, Verifier};
 use crate::sys::files;
 
-/// Only the owner reads data files.
+/// Data files are readable only by their owner.
 const MODE: u32 = 0o600;
 
 const CHUNK_SIZE: usize = 256 * 1024;
 
-/// What the checksums say.
+/// The result of verifying an AOF against its checksum file.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ChecksumStatus {
-    /// There are none.
+    /// There is no checksum file.
     Absent,
-    /// The file beside is none of checksums.
+    /// The checksum file cannot be parsed.
     Unusable(ChecksumFileError),
     Damaged(Damage),
-    /// From this offset on stands what another program has written, which knows no checksums.
+    /// The data from this offset on was written by another program that does not maintain checksums.
     ForeignTail(u64),
     /// The checksums do not match, and `--accept` says that the file is right.
     Overruled,
@@ -35,7 +37,7 @@ pub enum ChecksumStatus {
 }
 
 impl ChecksumStatus {
-    /// The commands that end at this offset or before are those that were written.
+    /// Returns the offset up to which the checksums show no damage.
     pub fn trusted_up_to(&self) -> u64 {
         match self {
             ChecksumStatus::Damaged(damage) => damage.from,
@@ -43,7 +45,7 @@ impl ChecksumStatus {
         }
     }
 
-    /// Up to where the records are about this file.
+    /// Returns the offset up to which the checksum records describe this file.
     pub fn applies_up_to(&self) -> u64 {
         match self {
             ChecksumStatus::ForeignTail(from) => *from,
@@ -61,7 +63,7 @@ impl ChecksumStatus {
     }
 }
 
-/// The file of checksums beside `aof`.
+/// Returns the path of the checksum file for `aof`.
 pub fn checksum_path(aof: &Path) -> PathBuf {
     let mut name = OsString::from(aof);
     name.push(aof::CHECKSUM_SUFFIX);
@@ -76,7 +78,7 @@ fn records(aof: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Reads `file`, which is the AOF `path`, from its beginning to its end.
+/// Verifies all of `file`, the AOF at `path`, against its checksum file.
 pub fn inspect(path: &Path, file: &mut File) -> io::Result<ChecksumStatus> {
     let sums = match records(path)?.as_deref().map(Checksums::parse) {
         None => return Ok(ChecksumStatus::Absent),
@@ -91,14 +93,15 @@ pub fn inspect(path: &Path, file: &mut File) -> io::Result<ChecksumStatus> {
         }
     })?;
     let Some(damage) = damage else { return Ok(ChecksumStatus::Intact(verifier.coverage())) };
-    // As the server decides it.
+    // Distinguish damage from foreign data in the same way as the server.
     file.seek(SeekFrom::Start(damage.from))?;
     let is_foreign = !sums.matches_after(damage, file)?;
     Ok(if is_foreign { ChecksumStatus::ForeignTail(damage.from) } else { ChecksumStatus::Damaged(damage) })
 }
 
-/// Makes the checksums of the AOF `path` fit its first `len` bytes, which `file` holds and of which the records say
-/// nothing bad; those behind `holds` are about another file. Nothing is made where there were none.
+/// Rewrites the checksum file to match the first `len` bytes of `file`, the AOF at `path`. The existing records must
+/// show no damage in those bytes; records after `applies_up_to` describe another file and are dropped. Does nothing if
+/// there is no checksum file.
 pub fn rewrite(path: &Path, file: &mut File, len: u64, applies_up_to: u64) -> io::Result<()> {
     let Some(mut records) = records(path)? else { return Ok(()) };
     match Checksums::parse(&records) {
@@ -113,7 +116,7 @@ pub fn rewrite(path: &Path, file: &mut File, len: u64, applies_up_to: u64) -> io
     files::replace_file(&checksum_path(path), &records, MODE)
 }
 
-/// Hands the first `len` bytes of the file to `each`.
+/// Passes the first `len` bytes of the file to `each`, in chunks.
 fn for_each_chunk(file: &mut File, len: u64, mut each: impl FnMut(&[u8])) -> io::Result<()> {
     file.seek(SeekFrom::Start(0))?;
     let mut input = file.take(len);
@@ -132,7 +135,7 @@ fn for_each_chunk(file: &mut File, len: u64, mut each: impl FnMut(&[u8])) -> io:
 mod tests {
     use super::*;
 
-    /// An AOF of groups with a record behind each, in a folder of its own.
+    /// Creates an AOF in a new directory, with one checksum record per group of bytes.
     fn aof_with_checksums(name: &str, groups: &[&[u8]]) -> (PathBuf, File) {
         let dir = std::env::temp_dir().join(format!("redstart-seal-{name}-{}", std::process::id()));
         let _ = fs::remove_dir_all(&dir);

@@ -1,23 +1,23 @@
-//! [`Scan`]: the commands and annotations of an AOF, with the offsets and lines that redis-check-aof tells.
+//! `Scan`: reads the commands and annotations of an AOF, with the offsets and line numbers that redis-check-aof
+//! reports.
 //!
-//! *Duty:* walk from a command to the next one; where that fails, say what stands there in the words of
-//! redis-check-aof. *Does not know:* whether the server has such a command, checksums, what is printed.
-//! *Invariants:* of an argument no more than [`KEPT`] bytes are held, however long it says to be. After anything but a
-//! command or an annotation the walk is over.
-//! *Counterpart in C Redis:* `processRESP`, `readArgc`, `readString`, `consumeNewline` of `redis-check-aof.c`.
+//! Syntax errors use the messages of Redis's tool. The server loads with `aof::Reader`; this separate parser exists
+//! because it also tracks line numbers, the offset of the invalid part, and the end of the last command outside MULTI.
 //!
-//! The reader that the server loads with is [`aof::Reader`](crate::aof::Reader). This one is beside it because of what
-//! it counts: lines, the offset of the part that is wrong, and where the last command outside a MULTI ended.
+//! Invariants: at most `MAX_STORED_ARG` bytes of an argument are stored, whatever its declared length. The scan ends
+//! after any event other than a command or an annotation.
+//!
+//! Counterpart in C Redis: `processRESP`, `readArgc`, `readString` and `consumeNewline` in `redis-check-aof.c`.
 
 use std::io::{self, BufRead, BufReader, Read};
 
 use crate::resp::request::STRICT_MAX;
 use crate::tools::printable;
 
-/// Of a name or a first argument, so much is kept.
+/// The number of bytes stored of a command's name and first argument.
 pub const MAX_STORED_ARG: usize = 128;
 
-/// The longest line of a number that is read at once, and that of an annotation.
+/// The maximum lengths of a length-prefix line and of an annotation line.
 const MAX_NUMBER_LINE: usize = 127;
 const MAX_ANNOTATION: usize = 1023;
 
@@ -26,23 +26,24 @@ pub struct Command {
     pub at: u64,
     pub argc: i64,
     pub name: Vec<u8>,
-    /// The first argument: a subcommand or, mostly, a key.
+    /// The first argument, usually a key or a subcommand.
     pub first: Option<Vec<u8>>,
-    /// A number in it is not written as servers do: signs, blanks, leading zeros, or too large.
+    /// Whether a length prefix has a sign, whitespace or leading zeros, or is too large. No server writes such a
+    /// prefix.
     pub noncanonical: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
     Command(Command),
-    /// A line that begins with `#`, its end included.
+    /// A line that starts with `#`, including its line ending.
     Annotation {
         at: u64,
         line: Vec<u8>,
     },
-    /// The file is over.
+    /// The end of the file.
     End,
-    /// What should be a command is none; [`Scan::error`] may say why.
+    /// A malformed or truncated command or annotation. `Scan::error` may have the reason.
     Broken,
     /// Neither a command nor an annotation begins here.
     BadFormat,
@@ -50,24 +51,24 @@ pub enum Event {
 
 pub struct Scan<R> {
     input: BufReader<R>,
-    /// The name in messages.
+    /// The path shown in messages.
     path: String,
     at: u64,
     size: u64,
-    /// Line ends so far, and one.
+    /// The current line number, starting at 1.
     pub line: u64,
-    /// Up to where whole commands go, a MULTI with its EXEC counted as one.
+    /// The offset after the last complete command. A transaction is complete only after its EXEC.
     pub valid_up_to: u64,
-    /// The line at which `sound` is.
+    /// The line number at `valid_up_to`.
     pub valid_up_to_line: u64,
     pub error: Option<String>,
-    /// Where the part begins that is being read.
+    /// The offset of the part that is being read.
     part_offset: u64,
     multi: i64,
     noncanonical: bool,
 }
 
-/// Why a part of a command could not be read: [`Scan::error`] says it, or the file has ended.
+/// A part of a command could not be read. `Scan::error` has the reason, unless the file ended.
 struct SyntaxError;
 
 type Part<T> = io::Result<Result<T, SyntaxError>>;
@@ -83,8 +84,8 @@ macro_rules! part {
 }
 
 impl<R: Read> Scan<R> {
-    /// `input` stands at byte `at` of the file, which had `size` bytes. What has been written to it since is read only
-    /// as far as it belongs to a command that had begun.
+    /// Creates a scanner for `input`, which is positioned at byte `at` of a file of `size` bytes. Data appended since
+    /// then is read only to complete a command or transaction that had already begun.
     pub fn new(input: R, at: u64, size: u64, line: u64, path: String) -> Scan<R> {
         let input = BufReader::with_capacity(256 * 1024, input);
         Scan {
@@ -120,7 +121,7 @@ impl<R: Read> Scan<R> {
                 if line.last() == Some(&b'\n') {
                     return Ok(Event::Annotation { at: self.part_offset, line });
                 }
-                // redis-check-aof takes the end of the file for the end of the line; no server wrote it so.
+                // Redis's tool treats EOF as the end of the line, but no server writes such an annotation.
                 self.set_error(format!("Expected the annotation to end, got {} bytes", line.len()));
                 Ok(Event::Broken)
             }
@@ -167,7 +168,7 @@ impl<R: Read> Scan<R> {
         Ok(Ok(command))
     }
 
-    /// `false`: a MULTI in a MULTI, or an EXEC without.
+    /// Tracks MULTI and EXEC. Returns false for a nested MULTI or an EXEC without MULTI.
     fn track_multi(&mut self, name: &[u8]) -> bool {
         let (step, word) = match name {
             _ if name.eq_ignore_ascii_case(b"multi") => (1, "MULTI"),
@@ -234,13 +235,13 @@ impl<R: Read> Scan<R> {
             self.line += 1;
             return true;
         }
-        // Bytes above 127 are printed as the negative numbers that they are in C.
+        // Bytes above 127 are sign-extended, to match the output of the C tool.
         let [a, b] = bytes.map(|byte| byte as i8 as i32 as u32);
         self.set_error(format!("Expected \\r\\n, got: {a:02x}{b:02x}"));
         false
     }
 
-    /// Bytes up to and including the next line feed, but at most `max`.
+    /// Reads up to and including the next line feed, but at most `max` bytes.
     fn read_line(&mut self, max: usize) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
         (&mut self.input).take(max as u64).read_until(b'\n', &mut line)?;
@@ -249,7 +250,7 @@ impl<R: Read> Scan<R> {
     }
 }
 
-/// The number that `text` begins with, and how many bytes spell it; 0 and 0 if there is none.
+/// Returns the number at the start of `text` and its length in bytes, or `(0, 0)` if there is none.
 pub fn leading_number(text: &[u8]) -> (i64, usize) {
     let blanks = text.iter().take_while(|b| **b == b' ' || (9..=13).contains(*b)).count();
     let sign = usize::from(matches!(text.get(blanks), Some(b'-' | b'+')));
@@ -268,7 +269,7 @@ pub fn leading_number(text: &[u8]) -> (i64, usize) {
 mod tests {
     use super::*;
 
-    /// All events, then the sound offset, the line and the error.
+    /// Returns all events, the valid offset, the line number and the error.
     fn scan_all(bytes: &[u8]) -> (Vec<Event>, u64, u64, Option<String>) {
         let mut scan = Scan::new(bytes, 0, bytes.len() as u64, 1, "x.aof".to_owned());
         let mut events = Vec::new();

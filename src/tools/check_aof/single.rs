@@ -1,10 +1,13 @@
-//! One file of an AOF: what is in it, what is wrong, and the cut.
+//! Checks one file of an AOF and truncates it on request.
 //!
-//! *Duty:* the order of the checks (checksums, RDB, commands), the verdict, and with the user's consent the cut and the
-//! new checksums. *Does not know:* the other files; whether this is the last one is an argument.
-//! *Invariants:* a cut goes between commands and never into a MULTI; what is cut off lies in a file of its own before
-//! the cut is made, unless the user knows that it cannot; no server runs meanwhile; the checksums fit the file again before the program says that it was successful.
-//! *Counterpart in C Redis:* `checkSingleAof`, `processAnnotations`.
+//! Checks the checksums, the RDB preamble and the commands, in that order. With the user's confirmation, truncates the
+//! file and rewrites its checksums.
+//!
+//! Invariants: a file is truncated only between commands and never inside MULTI. The tail is saved to a separate file
+//! first, unless the user was warned that this is not possible. No server uses the AOF during the truncation. The
+//! checksums match the file again before success is reported.
+//!
+//! Counterpart in C Redis: `checkSingleAof`, `processAnnotations`.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -20,7 +23,7 @@ use crate::sys::file_lock::FileLock;
 use crate::tools::check_dump::{self, Extra, Intact};
 use crate::tools::{printable, reason};
 
-/// Of commands that are refused, and of those among damaged bytes, so many are shown.
+/// The maximum number of commands listed, both for refused commands and for those in a damaged range.
 const MAX_LISTED: usize = 10;
 
 /// The file that is being checked.
@@ -33,19 +36,19 @@ struct CheckedFile<'n> {
     checksums: ChecksumStatus,
 }
 
-/// What the walk over the commands has found.
+/// The result of scanning the commands of a file.
 struct ScanResult {
-    /// Up to where all is well.
+    /// The offset up to which the file is valid.
     valid_up_to: u64,
-    /// Where a later timestamp stands.
+    /// The offset of the first annotation after the `--truncate-to-timestamp` time.
     later_annotation: Option<u64>,
     refused: u64,
-    /// Commands behind `sound`, as far as they can be told.
+    /// The number of readable commands after `valid_up_to`.
     lost: u64,
 }
 
 impl Check<'_> {
-    /// Checks the file `path`, which messages call `name`.
+    /// Checks the file at `path`, which is shown as `name` in messages.
     pub(super) fn check_file(
         &mut self,
         name: &[u8],
@@ -99,10 +102,11 @@ impl Check<'_> {
                 return self.fail(format_args!("Cannot open file {}: {}, aborting...", path.display(), reason(&error)));
             }
         };
-        // As in the server: a snapshot has a checksum of its own.
+        // As in the server, a file with an RDB preamble relies on the RDB's own checksum.
         let inspected = if preamble { Ok(ChecksumStatus::Absent) } else { checksums::inspect(path, &mut file) };
         let inspected = if self.mode == Mode::Accept { inspected.map(ChecksumStatus::overruled) } else { inspected };
-        // A running server writes checksums behind what they are about: asked for later, the size is no smaller.
+        // Read the size after the checksums. A running server writes data before its checksums, so the size then covers
+        // them.
         match inspected.and_then(|seal| Ok((seal, file.metadata()?.len()))) {
             Ok((checksums, size)) => Ok(CheckedFile { name: printable(name), path, file, size, last, checksums }),
             Err(error) => self.unreadable(&printable(name), &error),
@@ -113,7 +117,7 @@ impl Check<'_> {
         self.fail(format_args!("Failed to read from AOF {name}: {}, aborting...", reason(error)))
     }
 
-    /// Checks the RDB at the file's beginning; returns where it ends.
+    /// Checks the RDB preamble and returns its end offset and whether it can be loaded.
     fn check_preamble(&mut self, aof: &mut CheckedFile<'_>, name: &[u8]) -> Result<Intact, CheckError> {
         if let Err(error) = aof.file.seek(SeekFrom::Start(0)) {
             return self.unreadable(&aof.name, &error);
@@ -128,7 +132,7 @@ impl Check<'_> {
         Ok(rdb)
     }
 
-    /// Walks over the commands, and says what is wrong with them.
+    /// Scans the commands and prints any errors.
     fn scan_commands(&mut self, aof: &mut CheckedFile<'_>, begin: u64) -> Result<ScanResult, CheckError> {
         if let Err(error) = aof.file.seek(SeekFrom::Start(begin)) {
             return self.unreadable(&aof.name, &error);
@@ -213,7 +217,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Is this annotation a time behind the one that the user gave?
+    /// Returns true if `line` is a timestamp annotation later than the time that the user gave.
     fn is_later(&mut self, line: &[u8]) -> Result<bool, CheckError> {
         let (Mode::Timestamp(limit), Some(rest)) = (self.mode, line.strip_prefix(b"#TS:")) else {
             return Ok(false);
@@ -236,7 +240,7 @@ impl Check<'_> {
         if commands.is_empty() {
             return Ok(());
         }
-        writeln!(self.out, "The commands that begin there now:")?;
+        writeln!(self.out, "Commands that start in the damaged range:")?;
         for command in commands.iter().take(MAX_LISTED) {
             let first = command.first.as_deref().map(|first| format!(" {}", printable(first))).unwrap_or_default();
             let (name, more) = (printable(&command.name), if command.argc > 2 { " ..." } else { "" });
@@ -244,20 +248,20 @@ impl Check<'_> {
             writeln!(self.out, "  byte {}: {name}{first}{more}{why}", command.at)?;
         }
         if commands.len() > MAX_LISTED {
-            writeln!(self.out, "  and others")?;
+            writeln!(self.out, "  and more")?;
         }
         Ok(())
     }
 
-    /// A file whose commands are all there: what remains are its checksums.
+    /// Reports the checksum status of a file whose commands are all well-formed.
     fn finish_well_formed(&mut self, aof: &mut CheckedFile<'_>, scanned: &ScanResult) -> Result<Verdict, CheckError> {
         let name = aof.name.clone();
         match &aof.checksums {
             ChecksumStatus::Intact(Coverage::UpTo(covered)) => {
                 let rest = aof.size - covered;
-                writeln!(self.out, "Checksums of AOF {name} are right; its last {rest} bytes have none yet")?;
+                writeln!(self.out, "Checksums of AOF {name} are valid; its last {rest} bytes have no checksum yet")?;
             }
-            ChecksumStatus::Intact(Coverage::Complete) => writeln!(self.out, "Checksums of AOF {name} are right")?,
+            ChecksumStatus::Intact(Coverage::Complete) => writeln!(self.out, "Checksums of AOF {name} are valid")?,
             ChecksumStatus::Intact(Coverage::Truncated { written, .. }) => {
                 let missing = written - aof.size;
                 writeln!(
@@ -294,7 +298,8 @@ impl Check<'_> {
         self.fail(format_args!("AOF {name} is not valid. Use the --fix option to try fixing it."))
     }
 
-    /// The file is good up to `walk.sound`: says so, or cuts it there.
+    /// Handles a file that is valid only up to `scanned.valid_up_to`: reports the error, or truncates the file with
+    /// `--fix`.
     fn report_or_fix(&mut self, aof: &mut CheckedFile<'_>, scanned: &ScanResult) -> Result<Verdict, CheckError> {
         let (name, size, valid_up_to) = (aof.name.clone(), aof.size, scanned.valid_up_to);
         if self.mode != Mode::Fix {
@@ -310,7 +315,7 @@ impl Check<'_> {
             "This will shrink the AOF {name} from {size} bytes, with {diff} bytes, to {valid_up_to} bytes"
         )?;
         if scanned.lost > 0 {
-            writeln!(self.out, "The bytes that go begin with {} commands that can be read", scanned.lost)?;
+            writeln!(self.out, "The removed data starts with {} readable commands", scanned.lost)?;
         }
         let save_tail = self.can_save_tail(aof, valid_up_to)?;
         self.confirm()?;
@@ -344,32 +349,36 @@ impl Check<'_> {
         Ok(Verdict::TimestampTruncated)
     }
 
-    /// No server writes to this file, nor does one begin until the lock is dropped. That is soon: a server that finds it
-    /// locked does not start, so nobody is asked meanwhile.
+    /// Locks the AOF against servers and checks that the file's size has not changed. The caller must not hold the lock
+    /// during a prompt, because a server that finds the AOF locked does not start.
     fn lock(&mut self, aof: &CheckedFile<'_>) -> Result<Option<FileLock>, CheckError> {
         let lock = match truncate::lock_aof(aof.path) {
             Ok(lock) => lock,
             Err(held) => {
-                return self.fail(format_args!("AOF {} is in use, {held}. End that server first.", aof.name));
+                return self.fail(format_args!("AOF {} is in use, {held}. Stop that server first.", aof.name));
             }
         };
         match aof.file.metadata() {
             Ok(now) if now.len() == aof.size => Ok(lock),
-            Ok(_) => self.fail(format_args!("AOF {} has changed meanwhile: check it again", aof.name)),
+            Ok(_) => self.fail(format_args!("AOF {} changed during the check. Run the check again.", aof.name)),
             Err(error) => self.unreadable(&aof.name, &error),
         }
     }
 
-    /// Whether what is cut off at `len` can be kept; says so if not.
+    /// Returns true if the tail from offset `len` on can be saved. Otherwise prints a warning.
     fn can_save_tail(&mut self, aof: &CheckedFile<'_>, len: u64) -> Result<bool, CheckError> {
         let space = truncate::check_disk_space(aof.path, len, aof.size - len);
         if let Err(error) = &space {
-            writeln!(self.out, "What is cut off will be lost, since it cannot be kept here: {}", reason(error))?;
+            writeln!(
+                self.out,
+                "The removed data will be lost, because it cannot be saved in this directory: {}",
+                reason(error)
+            )?;
         }
         Ok(space.is_ok())
     }
 
-    /// Cuts the file, what is cut off being kept if it can be, and makes its checksums fit.
+    /// Saves the tail if `save_tail` is set, truncates the file to `len` bytes and rewrites its checksums.
     fn shrink(
         &mut self,
         aof: &mut CheckedFile<'_>,
@@ -379,10 +388,10 @@ impl Check<'_> {
     ) -> Result<(), CheckError> {
         let _lock = self.lock(aof)?;
         match save_tail.then(|| truncate::save_tail(aof.path, &mut aof.file, len)).transpose() {
-            Ok(Some(kept)) => writeln!(self.out, "What is cut off is kept in {}", kept.display())?,
+            Ok(Some(kept)) => writeln!(self.out, "The removed data was saved to {}", kept.display())?,
             Ok(None) => {}
             Err(error) => {
-                return self.fail(format_args!("{failed}: what is cut off cannot be kept: {}", reason(&error)));
+                return self.fail(format_args!("{failed}: cannot save the removed data: {}", reason(&error)));
             }
         }
         if let Err(error) = aof.file.set_len(len).and_then(|()| aof.file.sync_all()) {
@@ -391,7 +400,8 @@ impl Check<'_> {
         self.rewrite_checksums(aof, len).map(drop)
     }
 
-    /// Makes the checksums fit. `false`: there are none any more, for want of room.
+    /// Rewrites the checksums to match the file. Returns false if the file is left without checksums, for example
+    /// because the disk is full.
     fn rewrite_checksums(&mut self, aof: &mut CheckedFile<'_>, len: u64) -> Result<bool, CheckError> {
         if aof.checksums == ChecksumStatus::Absent {
             return Ok(false);
@@ -400,21 +410,22 @@ impl Check<'_> {
             return Ok(true);
         };
         let (checksum_path, error) = (checksums::checksum_path(aof.path), reason(&error));
-        // A file without any can be loaded, one with those of before can not.
+        // The server can load an AOF without checksums, but not one with stale checksums.
         if std::fs::remove_file(&checksum_path).is_err() {
-            return self.fail(format_args!("Cannot write the checksums {}: {error}", checksum_path.display()));
+            return self.fail(format_args!("Cannot write the checksum file {}: {error}", checksum_path.display()));
         }
-        writeln!(self.out, "AOF {} has no checksums from now on, since they cannot be written: {error}", aof.name)?;
+        writeln!(self.out, "AOF {} no longer has checksums, because they could not be written: {error}", aof.name)?;
         Ok(false)
     }
 }
 
-/// A file to which a server may be writing: where it ends, the rest of a command may be on its way.
+/// A reader for a file that a server may be appending to. At EOF it retries once, in case a command is only partly
+/// written.
 struct GrowingFile<'f>(&'f File);
 
 impl Read for GrowingFile<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        /// The kernel shows a long write piece by piece.
+        /// A large write becomes visible to readers in pieces.
         const RETRY_DELAY: Duration = Duration::from_millis(10);
         match self.0.read(buffer)? {
             0 => {

@@ -1,8 +1,11 @@
-//! What a cut needs: that no server writes to the file, and a place for what is cut off.
+//! Preparation for truncating an AOF: locking it and saving the removed tail.
 //!
-//! *Duty:* the lock that a running server has on its AOF, whether there is room to keep a tail, and keeping it. *Does not
-//! know:* where to cut, and whether the user agrees. *Invariant:* the AOF is only read here.
-//! *Counterpart in C Redis:* none.
+//! Takes the lock that a running server holds on its AOF, checks for disk space and copies the tail to a new file. The
+//! caller chooses the offset and asks the user.
+//!
+//! Invariants: this module never writes to the AOF.
+//!
+//! Counterpart in C Redis: none.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -16,18 +19,19 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use crate::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
 use crate::sys::{clock, files};
 
-/// Keeps servers away from the AOF that this file is a part of, until the lock is dropped. An error: one runs with it.
+/// Locks the AOF that `part` belongs to, so that no server can use it until the lock is dropped. Fails if a running
+/// server holds the lock.
 pub fn lock_aof(part: &Path) -> Result<Option<FileLock>, LockError> {
     let info = LockInfo { pid: std::process::id() as i32, port: 0, config: "redis-check-aof".to_owned() };
     match FileLock::acquire(&lock_path(part), LockMode::Exclusive, &info) {
         Ok(lock) => Ok(Some(lock)),
-        // Where there can be no locks, no server has one.
+        // If locking is not possible here, no server holds a lock either.
         Err(LockError::Io { .. }) => Ok(None),
         Err(held) => Err(held),
     }
 }
 
-/// By what name a server locks the AOF: `appendonly.aof` for `appendonly.aof.1.incr.aof`.
+/// Returns the path under which a server locks the AOF: `appendonly.aof` for `appendonly.aof.1.incr.aof`.
 fn lock_path(part: &Path) -> PathBuf {
     let name = part.file_name().unwrap_or_default().as_bytes();
     let numbered = |kind: &[u8]| {
@@ -39,19 +43,19 @@ fn lock_path(part: &Path) -> PathBuf {
     part.with_file_name(OsStr::from_bytes(&name[..len]))
 }
 
-/// Whether `len` bytes that are cut off at `from` can be kept; if not, why.
+/// Checks that there is disk space to save the `len` bytes that start at offset `from`.
 pub fn check_disk_space(path: &Path, from: u64, len: u64) -> io::Result<()> {
     let (tail_path, file) = create_tail_file(path, from)?;
     let reserved = fallocate(&file, FallocateFlags::empty(), 0, len as i64);
     std::fs::remove_file(tail_path)?;
     match reserved {
-        // There are file systems that cannot say it beforehand.
+        // Some file systems do not support preallocation.
         Ok(()) | Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Copies what stands behind `from` to a new file beside; returns its name.
+/// Copies everything from offset `from` on to a new file in the same directory and returns its path.
 pub fn save_tail(path: &Path, file: &mut File, from: u64) -> io::Result<PathBuf> {
     let (tail_path, mut copy) = create_tail_file(path, from)?;
     file.seek(SeekFrom::Start(from))?;
@@ -59,14 +63,14 @@ pub fn save_tail(path: &Path, file: &mut File, from: u64) -> io::Result<PathBuf>
         .and_then(|_| copy.sync_all())
         .and_then(|()| files::fsync_dir(files::parent_dir(&tail_path)));
     if let Err(error) = copied {
-        // A part of it is of no use; the first error is what matters.
+        // A partial copy is useless. Report the copy error even if the removal fails.
         let _ = std::fs::remove_file(&tail_path);
         return Err(error);
     }
     Ok(tail_path)
 }
 
-/// A new file for what is cut off at `from`, named as the server names it.
+/// Creates the file for a tail that starts at `from`, with the same naming scheme as the server.
 fn create_tail_file(path: &Path, from: u64) -> io::Result<(PathBuf, File)> {
     let (mut number, seconds) = (0, clock::wall_us() / 1_000_000);
     loop {

@@ -1,9 +1,10 @@
-//! [`Judge`]: would the server take this command when it loads the file?
+//! `CommandValidator`: checks whether the server would accept a command when it loads the AOF.
 //!
-//! *Duty:* names and numbers of arguments, by the specifications that the server itself has, and the stricter form that
-//! its reader wants. *Does not know:* the server's configuration (a renamed command is unknown here), what a command
-//! does with its arguments. *Counterpart in C Redis:* the lookup in `loadSingleAppendOnlyFile`; the checker there does
-//! not look.
+//! Checks the name and argument count against the server's command table, and the stricter number syntax that the
+//! server's reader requires. Argument values are not checked. The server's configuration is not available, so a renamed
+//! command is reported as unknown.
+//!
+//! Counterpart in C Redis: the command lookup in `loadSingleAppendOnlyFile`. Redis's checker has no such check.
 
 use super::scan::Command;
 use crate::base::num;
@@ -21,7 +22,7 @@ impl CommandValidator {
         CommandValidator { table: specs::table() }
     }
 
-    /// Why the server would end its start at this command.
+    /// Returns the reason why this command would abort the server's startup, if there is one.
     pub fn load_error(&self, command: &Command) -> Option<String> {
         let Some(argc) = usize::try_from(command.argc).ok().filter(|argc| *argc > 0) else {
             return Some("a command without a name".to_owned());
@@ -37,21 +38,17 @@ impl CommandValidator {
             Ok(entry) if !entry.spec.arity_fits(argc) => {
                 Some(format!("wrong number of arguments for '{name}': {}", argc - 1))
             }
-            Ok(entry) if !entry.spec.belongs_in_aof(entry.is_data) => {
-                Some(format!("'{name}' is no command that changes data"))
-            }
+            Ok(entry) if !entry.spec.belongs_in_aof(entry.is_data) => Some(format!("'{name}' is not a write command")),
             Ok(entry) if entry.spec.name == "select" && !is_number(command.first.as_deref()) => {
-                Some("there is no such database".to_owned())
+                Some("invalid database number".to_owned())
             }
-            Ok(_) if command.noncanonical => {
-                Some(format!("the numbers before the arguments of '{name}' are not plain digits"))
-            }
+            Ok(_) if command.noncanonical => Some(format!("a length prefix in '{name}' is not a plain decimal number")),
             Ok(_) => None,
         }
     }
 }
 
-/// How many databases there are is a matter of configuration.
+/// Returns true for any unsigned integer. The range is not checked, because the number of databases is configurable.
 fn is_number(text: Option<&[u8]>) -> bool {
     text.is_some_and(|text| num::parse_u64(text).is_some())
 }
@@ -75,12 +72,12 @@ mod tests {
         };
         assert_eq!(refusal(3, "SET", Some("k")), None);
         assert_eq!(refusal(5, "xgroup", Some("create")), None);
-        assert_eq!(refusal(4, "XCFGSET", Some("s")), None, "which tells of no data");
+        assert_eq!(refusal(4, "XCFGSET", Some("s")), None, "this command does not affect the data");
         assert_eq!(refusal(2, "SET", Some("k")).unwrap(), "wrong number of arguments for 'SET': 1");
         assert_eq!(refusal(3, "SEU", Some("k")).unwrap(), "unknown command 'SEU'");
         assert_eq!(refusal(5, "XGROUP", Some("creatf")).unwrap(), "unknown subcommand 'creatf' of 'XGROUP'");
-        assert_eq!(refusal(1, "PING", None).unwrap(), "'PING' is no command that changes data");
-        let odd = "the numbers before the arguments of 'DEL' are not plain digits";
+        assert_eq!(refusal(1, "PING", None).unwrap(), "'PING' is not a write command");
+        let odd = "a length prefix in 'DEL' is not a plain decimal number";
         assert_eq!((refusal(8, "DEL", Some("k")), refusal(9, "DEL", Some("k")).as_deref()), (None, Some(odd)));
         assert_eq!(refusal(0, "", None).unwrap(), "a command without a name");
     }

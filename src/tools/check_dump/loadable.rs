@@ -1,7 +1,9 @@
 //! Finds the contents of an intact snapshot that the server refuses to load.
 //!
-//! *Duty:* module keys and data, duplicate keys, and function libraries that fail to load. *Does not know:* the server's
-//! configuration. *Counterpart in C Redis:* none.
+//! These are module keys and data, duplicate keys, and function libraries that fail to load. The server's configuration
+//! is not available here.
+//!
+//! Counterpart in C Redis: none.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};

@@ -1,9 +1,11 @@
-//! What a snapshot holds, counted by database and type: `--stats` of redis-check-rdb.
+//! `redis-check-rdb --stats`: key statistics by database and type.
 //!
-//! *Duty:* count keys as they pass, and write the counts as a table, as CSV or as lines
-//! `db.0.type.string.keys.total:1`, under the names that Valkey gives them. *Does not know:* the file. *Invariant:*
-//! sizes are what the file holds of a key, compressed or not, its name included. *Counterpart:* `--stats` of Valkey's
-//! checker. It reads the values to tell the sizes of elements, which are not here.
+//! Prints a table, CSV, or lines such as `db.0.type.string.keys.total:1`, with Valkey's field names.
+//!
+//! Invariants: a key's size is the number of bytes that it occupies in the file, compressed or not, including its name.
+//!
+//! Counterpart: `--stats` of Valkey's checker, which also decodes values to report element sizes. Those are omitted
+//! here.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -32,7 +34,7 @@ impl Format {
     }
 }
 
-/// Keys of one type in one database.
+/// The counters for the keys of one type in one database.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     keys: u64,
@@ -61,7 +63,7 @@ const ROWS: [Row; 8] = [
 pub struct Stats(BTreeMap<u64, [Counts; TYPES.len()]>);
 
 impl Stats {
-    /// A database that is there, maybe without keys.
+    /// Registers a database, which may have no keys.
     pub fn add_database(&mut self, id: u64) {
         self.0.entry(id).or_default();
     }
@@ -74,7 +76,7 @@ impl Stats {
         counts.expired += u64::from(key.expire.is_some_and(|at| at < now));
         counts.name_bytes += key.name.len() as u64;
         counts.bytes += key.bytes;
-        // A string is one element, whose length is told in the place of a number.
+        // For a string, `key.elements` is its length. A string counts as one element.
         let elements = if key.type_name == "string" { 1 } else { key.elements };
         counts.elements += elements;
         counts.max_elements = counts.max_elements.max(elements);

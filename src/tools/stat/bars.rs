@@ -1,11 +1,12 @@
-//! A distribution as a graph: one line for each doubling.
+//! Draws a histogram as a bar chart, with one line per power of two.
 //!
-//! *Duty:* lines with a size, a bar and a count. *Does not know:* what is counted. *Invariant:* what was counted has a
-//! bar at least one sign long, so that a single slow reply among a million is seen.
+//! Invariants: a non-empty bucket has a bar of at least one character, so that one slow reply among a million is
+//! visible.
 
 const MAX_BAR_WIDTH: f64 = 40.0;
 
-/// `places`: up to which value, and how many, in rising order. `logscale`: each sign stands for a multiple.
+/// Returns the lines of the chart. `buckets` holds upper bounds and counts in ascending order. With `logscale`, bar
+/// lengths are logarithmic.
 pub fn lines(buckets: &[(String, u64)], unicode: bool, logscale: bool) -> Vec<String> {
     let scale = |count: u64| if logscale { (count as f64).ln_1p() } else { count as f64 };
     let greatest = buckets.iter().map(|(_, count)| scale(*count)).fold(0.0, f64::max);
@@ -19,7 +20,7 @@ pub fn lines(buckets: &[(String, u64)], unicode: bool, logscale: bool) -> Vec<St
     buckets[first..end].iter().map(line).collect()
 }
 
-/// Counts for each power of two that `values` need.
+/// Counts `values` in power-of-two buckets and returns `(upper bound, count)` pairs.
 pub fn power_of_two_buckets(values: impl IntoIterator<Item = u64>) -> Vec<(u64, u64)> {
     let mut counts = vec![0; 65];
     values.into_iter().for_each(|value| counts[value.max(1).next_power_of_two().trailing_zeros() as usize] += 1);

@@ -1,8 +1,8 @@
-//! [`Check`]: a condition that figures must meet.
+//! `Check`: a `--check` condition on a server's metrics.
 //!
-//! *Duty:* read `p99<5ms`, and say of a figure whether it holds. *Does not know:* servers. *Invariants:* a
-//! figure that is not known meets no condition and breaks none. Where nothing happened there was nothing that could
-//! have been too slow, so that holds.
+//! Parses conditions such as `p99<5ms` and evaluates them.
+//!
+//! Invariants: an unknown metric neither passes nor fails. A metric with nothing to measure in the interval passes.
 
 use super::metrics::{METRICS, Metric, Unit, Value};
 use crate::base::units::parse_memory;
@@ -41,7 +41,7 @@ impl Status {
 
 #[derive(Clone, Copy)]
 pub enum Check {
-    /// Nothing is wrong with the server.
+    /// The server has no problems (`--check well`).
     Healthy,
     Limit(Limit),
 }
@@ -58,7 +58,7 @@ impl Limit {
         self.metric.column == "lag"
     }
 
-    /// `None`: nobody can say.
+    /// Returns whether `value` meets the limit, or `None` if the value is unknown.
     pub fn holds(&self, value: Value) -> Option<bool> {
         match value {
             Value::Known(value) => Some((self.holds)(value, self.value)),
@@ -74,12 +74,11 @@ impl Check {
         if text == "well" {
             return Ok(Check::Healthy);
         }
-        let at =
-            text.find(['<', '>']).ok_or_else(|| invalid("NAME<VALUE, NAME>VALUE or well is expected".to_owned()))?;
+        let at = text.find(['<', '>']).ok_or_else(|| invalid("expected NAME<VALUE, NAME>VALUE or well".to_owned()))?;
         let (name, rest) = text.split_at(at);
         let metric = Metric::from_name(name.trim()).ok_or_else(|| {
             let names: Vec<&str> = METRICS.iter().map(|metric| metric.column).collect();
-            invalid(format!("there is no \"{}\", only {}", name.trim(), names.join(" ")))
+            invalid(format!("unknown metric \"{}\"; valid names are {}", name.trim(), names.join(" ")))
         })?;
         let (holds, value): (fn(f64, f64) -> bool, &str) = match rest.as_bytes() {
             [b'<', b'=', ..] => (|a, b| a <= b, &rest[2..]),
@@ -94,7 +93,7 @@ impl Check {
                 Unit::Bytes => "2gb",
                 Unit::Seconds => "5ms, 200us or 1s",
             };
-            invalid(format!("a value like {example} is expected behind the sign"))
+            invalid(format!("expected a value like {example} after the operator"))
         })?;
         Ok(Check::Limit(Limit { metric, holds, value }))
     }
@@ -106,7 +105,7 @@ fn number(unit: Unit, text: &str) -> Option<f64> {
         Unit::Count => plain(text),
         Unit::Percent => plain(text.strip_suffix('%').unwrap_or(text)),
         Unit::Bytes => parse_memory(text.as_bytes()).map(|bytes| bytes as f64),
-        // Nobody can tell what a bare number would be.
+        // A time without a unit would be ambiguous.
         Unit::Seconds => [("us", 1e6), ("ms", 1e3), ("s", 1.0)]
             .iter()
             .find_map(|(suffix, parts)| Some(plain(text.strip_suffix(suffix)?.trim_end())? / parts)),
@@ -145,7 +144,7 @@ mod tests {
     fn invalid_check_is_rejected_with_an_example() {
         for (text, words) in [
             ("p99", "NAME<VALUE"),
-            ("speed>1", "there is no \"speed\", only us sy"),
+            ("speed>1", "unknown metric \"speed\"; valid names are us sy"),
             ("p99<5", "a value like 5ms"),
             ("p99<", "a value like 5ms"),
             ("mem<much", "a value like 2gb"),

@@ -1,9 +1,11 @@
-//! `doctor`: everything that is or may become wrong with each server, and what to do about it.
+//! `redis-stat doctor`: reports current and potential problems of each server, with remedies.
 //!
-//! *Duty:* beside what the table shows ([`verdicts`](super::verdicts)): settings that hurt, what a failure would cost,
-//! and where the server runs here its kernel. *Does not know:* how to change anything, and changes nothing.
-//! *Invariants:* what could not be asked is said, and never counts as good. No password is shown. Where all is good one
-//! line says of what. 0: nothing is wrong, 1: something is, 2: a server refuses clients or did not answer.
+//! In addition to the findings that the table shows (`verdicts`), it checks for harmful settings, the consequences of a
+//! failure, and the kernel settings if the server is local. It changes nothing.
+//!
+//! Invariants: anything that could not be queried is reported and never counts as good. No password is shown. One line
+//! lists the areas without findings. The exit code is 0 if nothing is wrong, 1 if something is, and 2 if a server
+//! refuses clients or does not answer.
 
 use std::io::{self, Write};
 use std::thread;
@@ -24,11 +26,11 @@ use crate::sys::kernel::{self, KernelChecks};
 use crate::tools::connection::elements;
 use crate::tools::printable;
 
-/// What is examined of each server, in the words of the last line.
+/// The areas checked on each server, as named in the last line of the report.
 const SUBJECTS: &[&str] =
     &["answers", "disk", "replication", "memory", "clients", "speed", "cluster", "masters", "access", "kernel"];
 
-/// What a server says of its directives; those with a secret too.
+/// The server's configuration from `CONFIG GET *`, including secrets.
 #[derive(Default)]
 struct Settings(Info);
 
@@ -52,7 +54,7 @@ impl Settings {
         self.0.is(name, value)
     }
 
-    /// Whether it is there and says anything.
+    /// Returns true if the directive exists and is not empty.
     fn has(&self, name: &str) -> bool {
         self.0.text(name).is_some_and(|value| !value.is_empty())
     }
@@ -68,7 +70,7 @@ pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
 fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
     let (mut fleet, screen) = (fleet(options), screen(options));
     fleet.poll(POLL_TIMEOUT);
-    // Some things show only in what has changed.
+    // Some problems show only in the difference between two samples.
     thread::sleep(options.interval.unwrap_or(Duration::from_millis(500)));
     fleet.poll(POLL_TIMEOUT);
     fleet.probe_write_pauses();
@@ -92,12 +94,12 @@ fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
         found.into_iter().for_each(|verdict| findings.add(&name, verdict));
     }
     writeln!(out)?;
-    // All nodes know the same cluster, so one is enough: one that does not think itself cut off.
+    // All nodes describe the same cluster, so one view is enough. Prefer a node that reports the cluster as up.
     let clusters = fleet.members.iter().filter_map(|member| member.current()?.cluster.as_ref());
     if let Some(cluster) = clusters.max_by_key(|cluster| cluster.info.is("cluster_state", "ok")) {
         let found = failovers(cluster);
         if found.is_empty() {
-            good.push("each master of the cluster can be replaced");
+            good.push("every master of the cluster can fail over");
         }
         found.into_iter().for_each(|verdict| findings.add("the cluster", verdict));
     }
@@ -105,7 +107,7 @@ fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
     Ok(status)
 }
 
-/// What was found, each once with all servers that it is true of.
+/// The distinct findings, each with the names of the servers that it applies to.
 #[derive(Default)]
 struct Findings(Vec<(Verdict, Vec<String>)>);
 
@@ -117,7 +119,7 @@ impl Findings {
         }
     }
 
-    /// The worst first, and in one line what is good everywhere.
+    /// Prints the findings, worst first, then one line with the areas that are good on all servers.
     fn print(mut self, servers: usize, good: &[&str], screen: Screen, out: &mut dyn Write) -> io::Result<()> {
         self.0.sort_by_key(|(verdict, _)| verdict.rank());
         for (verdict, names) in &self.0 {
@@ -140,7 +142,7 @@ impl Findings {
     }
 }
 
-/// A word, and beside it a text of several lines.
+/// Prints a label with wrapped text next to it.
 fn paragraph(word: &str, colour: &str, text: &str, screen: Screen, out: &mut dyn Write) -> io::Result<()> {
     const INDENT: usize = 8;
     for (at, conn) in wrapped(&printable(text.as_bytes()), screen.columns - INDENT).iter().enumerate() {
@@ -151,15 +153,19 @@ fn paragraph(word: &str, colour: &str, text: &str, screen: Screen, out: &mut dyn
     Ok(())
 }
 
-/// What was found, and which subjects gave no reason for anything.
+/// Checks one server. Returns the findings and the areas that had none.
 fn diagnose_server(member: &Member, pair: &SamplePair<'_>) -> (Vec<Verdict>, Vec<&'static str>) {
     let mut conn = member.new_connection();
     let (settings, is_sentinel) = (Settings::read(&mut conn), pair.now.info.text("sentinel_masters").is_some());
     let mut found = Vec::new();
-    // A sentinel has no such command, and neither data nor snapshots.
+    // A sentinel has no CONFIG command, data or snapshots.
     if let (Err(why), false) = (&settings, is_sentinel) {
-        let what = format!("its settings cannot be looked at: {why}");
-        found.push(Verdict::new(Level::Note, what, "let this user run CONFIG GET to have them examined"));
+        let what = format!("the configuration cannot be read: {why}");
+        found.push(Verdict::new(
+            Level::Note,
+            what,
+            "allow this user to run CONFIG GET so that the configuration can be checked",
+        ));
     }
     let (info, is_local, is_known) = (&pair.now.info, conn.is_local(), settings.is_ok());
     let settings = settings.unwrap_or_default();
@@ -196,24 +202,28 @@ fn disk(info: &Info, settings: &Settings) -> Vec<Verdict> {
     let unsaved = info.number("rdb_changes_since_last_save").unwrap_or(0.0);
     let age = info.number("rdb_last_save_time").map(|at| wall_us() as f64 / 1e6 - at).unwrap_or(0.0);
     if settings.0.text("save").is_some() && !saves && !appends {
-        let what = "it keeps nothing: after a restart all keys are gone";
-        found.push(Verdict::new(Level::Note, what, "right for a cache; else CONFIG SET appendonly yes"));
+        let what = "persistence is off: all keys are lost on restart";
+        found.push(Verdict::new(Level::Note, what, "fine for a cache; otherwise run CONFIG SET appendonly yes"));
     } else if saves && !appends && unsaved > 0.0 && age > 86_400.0 {
         let what = format!(
-            "{} changes are in no file, and the last snapshot is {} old",
+            "{} changes are not saved, and the last snapshot is {} old",
             format_short(Unit::Count, unsaved),
             format_span(age)
         );
-        found.push(Verdict::new(Level::Warning, what, "BGSAVE, or CONFIG SET appendonly yes to lose a second at most"));
+        found.push(Verdict::new(
+            Level::Warning,
+            what,
+            "run BGSAVE, or CONFIG SET appendonly yes to lose at most one second of writes",
+        ));
     }
     if appends && settings.is("appendfsync", "no") {
-        let what = "the append only file reaches the disk when the kernel likes, some 30 s late";
+        let what = "the AOF is not fsynced: the kernel may take about 30 s to write it to disk";
         found.push(Verdict::new(Level::Note, what, "CONFIG SET appendfsync everysec"));
     }
     found
 }
 
-/// `limit`: that of the control group, where it can be seen.
+/// Checks memory usage. `limit` is the cgroup memory limit, if it is known.
 fn memory(info: &Info, limit: Option<u64>) -> Vec<Verdict> {
     let mut found = Vec::new();
     let number = |name| info.number(name).unwrap_or(0.0);
@@ -224,24 +234,28 @@ fn memory(info: &Info, limit: Option<u64>) -> Vec<Verdict> {
         let size = format_short(Unit::Bytes, available);
         if maxmemory > available * 0.9 {
             let what = format!(
-                "maxmemory {} is nearly all of the {size} that there are, or more",
+                "maxmemory {} is close to or above the {size} of available memory",
                 format_short(Unit::Bytes, maxmemory)
             );
-            found.push(Verdict::new(Level::Warning, what, "three quarters leave room for snapshots and clients"));
+            found.push(Verdict::new(
+                Level::Warning,
+                what,
+                "set maxmemory to three quarters of the available memory, to leave room for snapshots and clients",
+            ));
         } else if maxmemory == 0.0 && rss > available * 0.7 {
             let what = format!(
-                "it takes {} of {size} and has no limit: the kernel will end it",
+                "the server uses {} of {size} and has no maxmemory: the OOM killer may terminate it",
                 format_short(Unit::Bytes, rss)
             );
             found.push(Verdict::new(Level::Error, what, "CONFIG SET maxmemory and maxmemory-policy, or remove keys"));
         } else if maxmemory == 0.0 {
-            let what = format!("it has no limit; at {size} the kernel would end it");
-            found.push(Verdict::new(Level::Note, what, "CONFIG SET maxmemory to three quarters of that"));
+            let what = format!("maxmemory is not set: at {size} the OOM killer would terminate the server");
+            found.push(Verdict::new(Level::Note, what, "CONFIG SET maxmemory to three quarters of that size"));
         }
     }
     if rss > used * 1.5 && rss - used > 200e6 {
-        let what = format!("{} of its memory lie idle between the data", format_short(Unit::Bytes, rss - used));
-        found.push(Verdict::new(Level::Warning, what, "MEMORY PURGE; a restart or a failover gives it all back"));
+        let what = format!("{} of memory is lost to fragmentation", format_short(Unit::Bytes, rss - used));
+        found.push(Verdict::new(Level::Warning, what, "run MEMORY PURGE; a restart or a failover releases all of it"));
     }
     found
 }
@@ -253,19 +267,19 @@ fn replication(info: &Info, settings: &Settings) -> Vec<Verdict> {
     // A Redstart cluster node tries its own password.
     let has_fallback = info.text("cluster_failover").is_some();
     if may_become_one && !has_fallback && settings.has("requirepass") && !settings.has("masterauth") {
-        let what =
-            "it has a password and no masterauth: as a replica it could not log in at a master that has the same one";
+        let what = "requirepass is set but masterauth is not: as a replica, this server could not authenticate to a \
+                    master with the same password";
         found.push(Verdict::new(Level::Warning, what, "CONFIG SET masterauth, then CONFIG REWRITE"));
     }
     if is_replica && (settings.is("replica-read-only", "no") || settings.is("slave-read-only", "no")) {
-        let what = "this replica takes writes, which no other server gets and the next full copy removes";
+        let what = "this replica accepts writes; they are not replicated, and the next full sync discards them";
         found.push(Verdict::new(Level::Warning, what, "CONFIG SET replica-read-only yes"));
     }
     if info.is("role", "master") && !info.is("cluster_enabled", "1") && info.replicas().next().is_none() {
         found.push(Verdict::new(
             Level::Note,
-            "it has no replica: while it is down, nobody has its data",
-            "a second server with replicaof",
+            "this master has no replica: its data is unavailable while it is down",
+            "start a second server with replicaof",
         ));
     }
     found
@@ -282,11 +296,11 @@ fn access(settings: &Settings) -> Vec<Verdict> {
         && !settings.is("protected-mode", "yes")
         && settings.0.text("requirepass").is_some()
     {
-        let what = "whoever reaches it may do everything: it has no password and no protected mode";
+        let what = "anyone who can connect has full access: there is no password, and protected mode is off";
         found.push(Verdict::new(Level::Error, what, "CONFIG SET requirepass, or bind 127.0.0.1"));
     } else if is_open && !password.is_empty() && password.len() < 16 {
-        let what = "its password is short, and thousands can be tried each second";
-        found.push(Verdict::new(Level::Warning, what, "a random one of 32 letters (ACL GENPASS)"));
+        let what = "the password is short, and an attacker can try thousands per second";
+        found.push(Verdict::new(Level::Warning, what, "use a random password of 32 characters (ACL GENPASS)"));
     }
     found
 }
@@ -295,25 +309,26 @@ fn speed(pair: &SamplePair<'_>, settings: &Settings) -> Vec<Verdict> {
     let mut found = Vec::new();
     let info = &pair.now.info;
     if let Some(us) = info.number("latest_fork_usec").filter(|us| *us > 100_000.0) {
-        let what = format!("it stood still for {} at the last fork", format_short(Unit::Seconds, us / 1e6));
-        let remedy = "snapshots on a replica; transparent huge pages off; smaller servers";
+        let what = format!("the last fork blocked the server for {}", format_short(Unit::Seconds, us / 1e6));
+        let remedy =
+            "take snapshots on a replica, disable transparent huge pages, or split the data over smaller servers";
         found.push(Verdict::new(Level::Warning, what, remedy));
     }
     if let Some((name, us)) =
         pair.now.durations.as_ref().ok().and_then(|all| all.slowest()).filter(|(_, us)| *us > 100_000)
     {
         let what = format!(
-            "{name} took up to {} since the start, and all others waited",
+            "{name} has taken up to {} since startup, blocking all other clients",
             format_short(Unit::Seconds, us as f64 / 1e6)
         );
         found.push(Verdict::new(
             Level::Warning,
             what,
-            "SLOWLOG GET shows on which keys; SCAN in place of KEYS, UNLINK of DEL",
+            "SLOWLOG GET shows the keys; use SCAN instead of KEYS, and UNLINK instead of DEL",
         ));
     }
     if settings.is("loglevel", "debug") {
-        found.push(Verdict::new(Level::Warning, "it logs everything (loglevel debug)", "CONFIG SET loglevel notice"));
+        found.push(Verdict::new(Level::Warning, "debug logging is on (loglevel debug)", "CONFIG SET loglevel notice"));
     }
     found
 }
@@ -321,58 +336,61 @@ fn speed(pair: &SamplePair<'_>, settings: &Settings) -> Vec<Verdict> {
 fn kernel_settings(checks: &KernelChecks, settings: &Settings) -> Vec<Verdict> {
     let mut found = Vec::new();
     if checks.overcommit_memory.is_some_and(|value| value != 1) {
-        let what = "a snapshot may fail when memory is short (vm.overcommit_memory is not 1)";
-        let remedy = "sysctl vm.overcommit_memory=1, and the same line in /etc/sysctl.conf";
+        let what = "a snapshot may fail when memory is low (vm.overcommit_memory is not 1)";
+        let remedy = "run sysctl vm.overcommit_memory=1, and add the setting to /etc/sysctl.conf";
         found.push(Verdict::new(Level::Warning, what, remedy));
     }
     if checks.transparent_hugepages.as_deref() == Some("always") && !settings.is("disable-thp", "yes") {
-        let what = "transparent huge pages make snapshots slow and large";
+        let what = "transparent huge pages slow down snapshots and increase their memory use";
         found.push(Verdict::new(Level::Warning, what, "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled"));
     }
     let backlog = settings.0.number("tcp-backlog").unwrap_or(0.0);
     if let Some(somaxconn) = checks.somaxconn.filter(|somaxconn| f64::from(*somaxconn) < backlog) {
-        let what = format!("only {somaxconn} new connections can wait, not {backlog} (tcp-backlog)");
+        let what = format!("the kernel limits the listen backlog to {somaxconn}, below tcp-backlog {backlog}");
         found.push(Verdict::new(Level::Note, what, format!("sysctl net.core.somaxconn={backlog}")));
     }
     found
 }
 
-/// Would each master be replaced now if it failed?
+/// Returns the findings that would prevent a failover if a master failed now.
 fn failovers(cluster: &Cluster) -> Vec<Verdict> {
     let mut found = Vec::new();
     let masters: Vec<_> = cluster.masters().collect();
     let (reachable, quorum) = (masters.iter().filter(|master| !master.has_failed()).count(), masters.len() / 2 + 1);
-    // Redstart has voters beside the masters, and says itself whether they suffice.
+    // Redstart can have voters other than the masters, and reports itself whether it has a quorum.
     let is_possible = match cluster.info.text("cluster_failover_possible") {
         Some(reported) => reported == "1",
         None => reachable > quorum,
     };
     let count = |name: &str| cluster.info.number(name);
     if !is_possible && count("cluster_voters_reachable") > count("cluster_quorum") {
-        let what = "a master that fails now may not be replaced: it has no replica that is up and synchronized";
+        let what = "a master that fails now may not be failed over: it has no replica that is up and synchronized";
         found.push(Verdict::new(Level::Warning, what, "see cluster_failover in INFO, and the replicas' logs"));
     } else if !masters.is_empty() && !is_possible {
         let what = format!(
-            "a master that fails now is not replaced: {quorum} of {} must agree, and {} would be left",
+            "a master that fails now cannot be failed over: {quorum} of {} masters must agree, and only {} \
+             would be left",
             masters.len(),
             reachable.saturating_sub(1)
         );
         found.push(Verdict::new(
             Level::Warning,
             what,
-            "a third master (an odd number of them), or voters where the server has them",
+            "add a master so that there is an odd number of at least three, or add voters if the server \
+             supports them",
         ));
     }
     for master in &masters {
         let replicas = cluster.nodes.iter().filter(|node| node.master.as_ref() == Some(&master.id));
         if !replicas.into_iter().any(|replica| !replica.has_failed()) {
-            let what = format!("{} has no replica: its {} slots end with it", master.address, master.slots);
-            found.push(Verdict::new(Level::Warning, what, "start another node, and there CLUSTER REPLICATE"));
+            let what =
+                format!("{} has no replica: its {} slots become unavailable if it fails", master.address, master.slots);
+            found.push(Verdict::new(Level::Warning, what, "start another node and run CLUSTER REPLICATE on it"));
         }
     }
     for node in cluster.nodes.iter().filter(|node| node.has_failed()) {
-        let what = format!("{} is down, as the others see it", node.address);
-        found.push(Verdict::new(Level::Warning, what, "start it again, or CLUSTER FORGET it on all nodes"));
+        let what = format!("{} is marked as failing by the other nodes", node.address);
+        found.push(Verdict::new(Level::Warning, what, "restart it, or run CLUSTER FORGET for it on all nodes"));
     }
     found.sort_by_key(|verdict| verdict.level);
     found
@@ -406,7 +424,7 @@ mod tests {
             ("requirepass: protected-mode:yes bind:*", &[]),
             ("requirepass:johnny protected-mode:yes bind:*", &[Warning]),
             ("requirepass:abcdefghijklmnopqrstuvwxyz bind:*", &[]),
-            // Nobody could ask.
+            // CONFIG GET was not available.
             ("", &[]),
         ] {
             assert_eq!(levels(&access(&settings(text))), expected, "{text}");
@@ -426,7 +444,8 @@ mod tests {
         );
     }
 
-    /// Masters with 100 slots each, and for each of them whether it runs and has a replica.
+    /// Builds a cluster of masters with 100 slots each. Each tuple says whether the master is up and whether it has a
+    /// replica.
     fn cluster(masters: &[(bool, bool)], info: &str) -> Cluster {
         let node = |id: String, flags: &str, master, slots| {
             let address = Endpoint::Tcp { host: id.clone(), port: 1 };
@@ -451,7 +470,7 @@ mod tests {
         let no_data = "cluster_failover_possible:0\r\ncluster_voters_reachable:3\r\ncluster_quorum:2";
         assert_eq!(count_findings(&[(true, true); 3], no_data), 1, "the replicas have no data");
         assert_eq!(count_findings(&[(true, true), (true, false), (true, true)], ""), 1);
-        // The one that is down is named, and another loss could not be borne.
+        // One finding for the failed master, and one because a second failure would lose the quorum.
         assert_eq!(count_findings(&[(true, true), (false, true), (true, true)], ""), 2);
     }
 }

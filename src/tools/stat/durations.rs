@@ -1,27 +1,28 @@
-//! [`Durations`]: how long the commands of an interval took, as the server itself has counted.
+//! `Durations`: command execution times as measured by the server.
 //!
-//! *Duty:* read LATENCY HISTOGRAM (since 7.0), take what was counted before away from what is counted now, and answer
-//! percentiles. *Does not know:* the round trip, which the server never sees.
-//! *Invariants:* the server tells in which doubling a duration lies, no more. So a percentile is the upper end of its
-//! doubling: no command of that share took longer, and some may have been quicker by half. What redis-stat itself asks
-//! counts for nobody.
+//! Parses LATENCY HISTOGRAM (Redis 7.0 and later), subtracts an earlier sample and computes percentiles. Network time
+//! is not included.
+//!
+//! Invariants: the server reports only power-of-two buckets, so a percentile is the upper bound of its bucket and the
+//! true value may be as low as half of it. The commands that redis-stat itself sends are excluded.
 
 use std::collections::BTreeMap;
 
 use crate::resp::reader::Element;
 
-/// For each command its durations: up to so many microseconds, so many calls.
+/// A histogram for each command, mapping a bucket's upper bound in microseconds to its number of calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Durations(BTreeMap<String, BTreeMap<u64, u64>>);
 
-/// Sent by redis-stat and its like, and slower than most that clients send.
+/// Returns true for commands that redis-stat and other monitoring tools send. They are slower than most client
+/// commands.
 pub fn is_monitoring_command(command: &str) -> bool {
     let command = command.split('|').next().unwrap_or(command);
     ["info", "latency", "cluster", "slowlog", "config"].contains(&command)
 }
 
 impl Durations {
-    /// The reply of LATENCY HISTOGRAM; `None`: it is something else.
+    /// Parses the reply of LATENCY HISTOGRAM. Returns `None` for any other reply.
     pub fn parse(reply: &[Element<'_>]) -> Option<Durations> {
         let mut elements = reply.iter();
         let commands = match elements.next()? {
@@ -33,7 +34,7 @@ impl Durations {
         for _ in 0..commands {
             let Element::Bulk(name) = elements.next()? else { return None };
             let (Element::Array(4) | Element::Map(2)) = elements.next()? else { return None };
-            // `calls`, their number, `histogram_usec`.
+            // Skip `calls`, its value and `histogram_usec`.
             elements.nth(2)?;
             let buckets = match elements.next()? {
                 Element::Array(parts) => parts / 2,
@@ -45,7 +46,7 @@ impl Durations {
                 let (Element::Int(upto), Element::Int(calls)) = (elements.next()?, elements.next()?) else {
                     return None;
                 };
-                // Each place counts those below it too.
+                // The counts in the reply are cumulative.
                 let calls = u64::try_from(*calls).ok()?;
                 counts.insert(u64::try_from(*upto).ok()?, calls.checked_sub(before)?);
                 before = calls;
@@ -55,7 +56,7 @@ impl Durations {
         Some(Durations(all))
     }
 
-    /// What was counted since. After CONFIG RESETSTAT that is all there is.
+    /// Returns the calls counted since `before`. After CONFIG RESETSTAT, that is all current counts.
     pub fn since(&self, before: &Durations) -> Durations {
         let subtract = |now: &BTreeMap<u64, u64>, then: &BTreeMap<u64, u64>| {
             let rest = now.iter().map(|(upto, calls)| Some((*upto, calls.checked_sub(*then.get(upto).unwrap_or(&0))?)));
@@ -69,7 +70,8 @@ impl Durations {
         Durations(self.0.iter().map(of).collect())
     }
 
-    /// Microseconds within which `percent` of all calls ended. `None`: there were none.
+    /// Returns the time in microseconds within which `percent` percent of the calls finished, or `None` if there were
+    /// no calls.
     pub fn percentile(&self, percent: f64) -> Option<u64> {
         let mut all = BTreeMap::new();
         for (upto, calls) in
@@ -87,14 +89,14 @@ impl Durations {
         bucket.map(|(upto, _)| upto)
     }
 
-    /// The command whose slowest call took longest, and how long.
+    /// Returns the command with the slowest call, and that call's duration in microseconds.
     pub fn slowest(&self) -> Option<(&str, u64)> {
         let greatest = |buckets: &BTreeMap<u64, u64>| buckets.iter().rev().find(|(_, calls)| **calls > 0).map(|p| *p.0);
         let all = self.0.iter().filter(|(name, _)| !is_monitoring_command(name));
         all.filter_map(|(name, buckets)| Some((name.as_str(), greatest(buckets)?))).max_by_key(|(_, upto)| *upto)
     }
 
-    /// Each command with its places, for those who add up by themselves.
+    /// Returns each command with its histogram.
     pub fn commands(&self) -> impl Iterator<Item = (&str, &BTreeMap<u64, u64>)> {
         self.0.iter().map(|(name, buckets)| (name.as_str(), buckets))
     }
@@ -105,7 +107,7 @@ mod tests {
     use super::*;
     use crate::tools::connection::elements;
 
-    /// The reply for commands with their cumulative counts.
+    /// Builds and parses a reply from commands and their cumulative counts.
     fn reply(commands: &[(&str, &[(u64, u64)])]) -> Durations {
         let mut text = format!("*{}\r\n", 2 * commands.len());
         for (name, buckets) in commands {
@@ -122,7 +124,7 @@ mod tests {
         let now =
             reply(&[("get", &[(1, 1000), (2, 1098), (8454, 1110)]), ("info", &[(528, 9)]), ("set", &[(16, 100)])]);
         let since = now.since(&before);
-        // 98 of GET up to 2 us, 100 of SET up to 16, 2 of GET up to 8,454; of INFO nobody wants to know.
+        // 98 GETs up to 2 us, 100 SETs up to 16 us and 2 GETs up to 8,454 us. INFO is excluded.
         let percentiles = [49.0, 50.0, 99.0, 99.5, 100.0].map(|percent| since.percentile(percent).unwrap());
         assert_eq!(percentiles, [2, 16, 16, 8454, 8454]);
         assert_eq!(since.slowest(), Some(("get", 8454)));

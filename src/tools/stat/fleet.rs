@@ -1,9 +1,10 @@
-//! [`Fleet`]: the servers that are watched, each by a thread of its own.
+//! `Fleet`: the monitored servers, each sampled by its own thread.
 //!
-//! *Duty:* have all looked at in the same moment; remember of each the last two looks, and since when one does not
-//! answer; take in the nodes of a cluster that the others name. *Does not know:* what is shown. *Invariants:* a server
-//! that hangs holds nobody up: after the time that a round may take, it counts as silent until its thread comes back.
-//! Threads share nothing; orders and answers travel through channels.
+//! Samples all servers at the same time, keeps the last two samples of each, records since when a server has been
+//! unreachable, and discovers cluster nodes.
+//!
+//! Invariants: a hanging server does not block the others. After the round's time limit, it counts as unreachable until
+//! its thread returns. The threads communicate only through channels.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
@@ -12,31 +13,31 @@ use std::time::{Duration, Instant};
 use super::sample::{Cluster, Connection, Node, Sample, SampleOptions, writes_are_paused};
 use crate::tools::connection::{Endpoint, Server};
 
-/// How long one is waited for that has not answered the last time.
+/// How long to wait for a server that did not answer in the previous round.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub struct Member {
     pub name: String,
-    /// That of a node of a cluster.
+    /// The cluster node id, if known.
     id: Option<String>,
     pub server: Server,
     requests: Sender<SampleOptions>,
-    /// Since when its thread has not come back.
+    /// When the outstanding sample was requested, if there is one.
     requested_at: Option<Instant>,
     pub now: Option<Sample>,
-    /// The look before, if the same process has answered it.
+    /// The previous sample, if it came from the same server process.
     pub before: Option<Sample>,
-    /// Why there is nothing new, and since when.
+    /// Why sampling fails, and since when.
     pub error: Option<(String, Instant)>,
 }
 
 impl Member {
-    /// What it says now; `None`: it does not answer.
+    /// Returns the latest sample, or `None` if the server does not answer.
     pub fn current(&self) -> Option<&Sample> {
         self.now.as_ref().filter(|_| self.error.is_none())
     }
 
-    /// A connection of its own, for further questions.
+    /// Returns a separate connection for additional commands.
     pub fn new_connection(&self) -> Connection {
         Connection::new(self.server.clone())
     }
@@ -70,13 +71,13 @@ pub struct Fleet {
     pub members: Vec<Member>,
     results: (Sender<SampleResult>, Receiver<SampleResult>),
     wants: SampleOptions,
-    /// Whether nodes that the members name are watched too.
+    /// Whether to add the cluster nodes that the members know.
     discovers_nodes: bool,
-    /// Further servers, which somebody else tells.
+    /// Receives additional servers that are discovered through sentinels.
     pub discovered: Option<Receiver<Vec<Server>>>,
 }
 
-/// The name of the member, and what came of the look.
+/// A member's name and the result of sampling it.
 type SampleResult = (String, Result<Sample, String>);
 
 impl Fleet {
@@ -86,7 +87,7 @@ impl Fleet {
         fleet
     }
 
-    /// `id`: of a node that others have named.
+    /// Adds a server unless it is already monitored. `id` is given for a discovered cluster node.
     fn add(&mut self, server: Server, id: Option<String>) {
         let name = server.endpoint().to_string();
         if self.members.iter().any(|member| member.name == name) {
@@ -94,7 +95,7 @@ impl Fleet {
         }
         let (requests, inbox) = channel();
         let (results, own, mut conn) = (self.results.0.clone(), name.clone(), Connection::new(server.clone()));
-        // It ends when its member or the fleet has gone.
+        // The thread exits when its member or the fleet is dropped.
         thread::spawn(move || {
             while let Ok(wants) = inbox.recv() {
                 if results.send((own.clone(), conn.sample(wants))).is_err() {
@@ -114,7 +115,7 @@ impl Fleet {
         });
     }
 
-    /// Looks at all of them; who has not answered after `limit` is silent.
+    /// Samples all servers. A server that has not answered within `limit` counts as unreachable.
     pub fn poll(&mut self, limit: Duration) {
         let discovered: Vec<Server> =
             self.discovered.iter().flat_map(|discovered| discovered.try_iter().flatten()).collect();
@@ -144,7 +145,7 @@ impl Fleet {
         });
     }
 
-    /// Looks at the members from this one on. Those that still owe an older answer are not waited for.
+    /// Samples the members from index `from` on. Members with an outstanding earlier request are not waited for.
     fn poll_round(&mut self, from: usize, end: Instant) {
         while let Ok((name, result)) = self.results.1.try_recv() {
             self.record(&name, result);
@@ -163,7 +164,7 @@ impl Fleet {
             };
             let until = match waited().next() {
                 None => break,
-                // One that was silent before holds up the others no second time.
+                // Wait only briefly for servers that were already unreachable.
                 Some(_) if waited().all(|member| member.error.is_some()) => end.min(begun + UNREACHABLE_TIMEOUT),
                 Some(_) => end,
             };
@@ -172,7 +173,7 @@ impl Fleet {
             self.record(&name, result);
         }
         for member in self.members[from..].iter_mut().filter(|member| member.requested_at.is_some()) {
-            // What was wrong before is probably still the reason.
+            // Keep an earlier error, which is probably still the cause.
             if member.error.is_none() {
                 member.set_error("no answer".to_owned());
             }
@@ -180,18 +181,18 @@ impl Fleet {
     }
 
     fn record(&mut self, name: &str, result: Result<Sample, String>) {
-        // One that was let go may answer yet.
+        // A member that was removed may still deliver a result.
         if let Some(member) = self.members.iter_mut().find(|member| member.name == name) {
             member.record(result);
         }
     }
 
-    /// Every node that a member names and nobody watches yet. Nodes are told apart by their ids: the address that one
-    /// was asked at need not be the one that it has in its cluster.
+    /// Adds every cluster node that a member knows and that is not monitored yet. Nodes are matched by id, because the
+    /// address used to reach a node may differ from its cluster address.
     fn add_discovered_nodes(&mut self) {
         let named = self.members.iter().filter_map(|member| Some((member, member.current()?.cluster.as_ref()?)));
         let nodes = named.flat_map(|(member, cluster)| cluster.nodes.iter().map(move |node| (member, node)));
-        // One that is silent may have another address by now.
+        // An unreachable node may have moved to another address.
         let watches = |member: &Member, node: &Node| {
             member.id.as_ref() == Some(&node.id)
                 && (member.current().is_some() || member.name == node.address.to_string())
@@ -209,8 +210,8 @@ impl Fleet {
         }
     }
 
-    /// A node that is silent and that nobody names any more has left the cluster. One that answers at two addresses is
-    /// watched at the first.
+    /// Removes unreachable nodes that no member knows any more. A node that answers at two addresses is kept only under
+    /// the first.
     fn remove_departed_nodes(&mut self) {
         let clusters = self.members.iter().filter_map(|member| member.current()?.cluster.as_ref());
         let named: Vec<String> =
@@ -234,7 +235,7 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
 
-    /// A server that answers everything with this text; it ends with the test.
+    /// Starts a mock server that sends `answer` for every request and runs until the test process exits.
     fn mock_server(answer: String) -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -262,16 +263,16 @@ mod tests {
             false,
             SampleOptions::default(),
         );
-        assert_eq!(fleet.members.len(), 3, "the same server twice is one");
+        assert_eq!(fleet.members.len(), 3, "duplicate servers are merged");
         fleet.poll(Duration::from_millis(300));
         fleet.poll(Duration::from_millis(300));
         let [good, hangs, other] = &fleet.members[..] else { unreachable!() };
         assert!(good.current().is_some() && good.before.is_some());
         assert!(hangs.current().is_none() && hangs.error.as_ref().unwrap().0.starts_with("no answer"));
-        assert!(other.error.as_ref().unwrap().0.contains("names no version"), "{:?}", other.error);
+        assert!(other.error.as_ref().unwrap().0.contains("has no redis_version"), "{:?}", other.error);
     }
 
-    /// A member that knows these nodes, itself the first; `None`: it is silent.
+    /// Sets a member's id and the nodes that it knows. `None` makes the member unreachable.
     fn set(member: &mut Member, id: &str, nodes: Option<&[(&str, u16)]>) {
         member.id = Some(id.to_owned());
         let node = |(id, port): &(&str, u16)| Node {

@@ -1,9 +1,9 @@
-//! The figures for programs: CSV and JSON.
+//! Machine-readable output: CSV and JSON.
 //!
-//! *Duty:* a row or an object for each server and interval, with plain numbers: bytes, seconds, percent. *Does not
-//! know:* files, sockets. *Invariants:* a name from a server leaves its quotes in neither form. A figure that a server
-//! does not tell is left out of the JSON and empty in the CSV; `null` says that nothing happened which could be
-//! measured.
+//! Produces one row or object per server and interval, with unscaled numbers in bytes, seconds or percent.
+//!
+//! Invariants: strings from a server are always quoted correctly. A metric that the server does not report is omitted
+//! from JSON and empty in CSV. `null` means that there was nothing to measure.
 
 use super::fleet::Member;
 use super::metrics::{METRICS, Metric, Value};
@@ -11,7 +11,7 @@ use super::table::pair;
 use super::verdicts::current_problems;
 use crate::base::quote;
 
-/// As the gem has them, then ours.
+/// The default CSV columns: those of the redis-stat Ruby gem, then the additional ones.
 const CSV_COLUMNS: &[&str] = &[
     "us", "sy", "cl", "bcl", "mem", "rss", "keys", "cmd/s", "exp/s", "evt/s", "hit%/s", "hit/s", "mis/s", "aofcs",
     "p50", "p99", "avg", "lag", "slots",
@@ -27,7 +27,7 @@ pub fn csv_header(verbose: bool) -> String {
     format!("time,{},server\n", names.join(","))
 }
 
-/// A server that does not answer has a row too.
+/// Returns the CSV row of a server. An unreachable server gets a row with empty cells.
 pub fn csv_row(member: &Member, time: &str, verbose: bool) -> String {
     let cell = |metric: &Metric| {
         let value = pair(member).and_then(|pair| metric.of(&pair).known());
@@ -37,7 +37,7 @@ pub fn csv_row(member: &Member, time: &str, verbose: bool) -> String {
     format!("{time},{},\"{}\"\n", cells.join(","), member.name.replace('"', "\"\""))
 }
 
-/// A number as JSON and CSV have them; microseconds are the least that is told.
+/// Formats a number for JSON and CSV, with at most six decimals (one microsecond).
 fn plain(value: f64) -> String {
     let text = format!("{value:.6}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
@@ -49,7 +49,7 @@ pub fn json_string(text: &str) -> String {
     String::from_utf8_lossy(&quoted).into_owned()
 }
 
-/// `seconds`: since 1970.
+/// Returns the JSON object of a server. `seconds` is the Unix time of the sample.
 pub fn json(member: &Member, seconds: f64) -> String {
     let mut text = format!("{{\"time\":{seconds:.3},\"server\":{}", json_string(&member.name));
     text += &format!(",\"answers\":{}", member.current().is_some());
@@ -68,7 +68,7 @@ pub fn json(member: &Member, seconds: f64) -> String {
             }
         }
     }
-    // Asked for by the page only.
+    // The slow log is sampled only for the web page.
     let slow = member.current().map_or(&[][..], |now| &now.slow).iter().map(|slow| {
         let (command, client) = (json_string(&slow.command), json_string(&slow.client));
         format!(

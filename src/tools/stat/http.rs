@@ -1,11 +1,13 @@
-//! The few words of HTTP that a page and a scraper need.
+//! A minimal HTTP/1 implementation for the web page and the Prometheus endpoint.
 //!
-//! *Duty:* read the head of a request, decide who may have what, and write the head of the answer. *Does not know:*
-//! sockets. There is no framework under it: requests are GET without a body, each connection has one of them, and
-//! nothing is negotiated; a page, a text and a stream of events is all there is. *Invariants:* a request whose Host is
-//! a name that we do not have is refused, so that a foreign page cannot reach us under its own name (DNS rebinding). An
-//! address is no name, and nobody can give it to another machine; and no foreign page has the token. The page holds no
-//! data; data need the token, if there is one. The browser may run only the script that is in the page.
+//! Parses a request head, authorizes it and builds the response; the caller performs the I/O. No framework is needed:
+//! each connection carries one GET without a body, nothing is negotiated, and the only resources are the page, the
+//! metrics and an event stream.
+//!
+//! Invariants: a request with an unknown name in `Host` is rejected, which prevents DNS rebinding. An IP address is
+//! accepted because it cannot be rebound, and so is any request with the token, which a foreign page does not have. The
+//! page contains no data; data requires the token if there is one. The browser may run only the script embedded in the
+//! page.
 
 use std::net::IpAddr;
 
@@ -13,7 +15,7 @@ use sha2::{Digest, Sha256};
 
 const PAGE: &str = include_str!("page.html");
 
-/// What there is to have.
+/// The resource that a request asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
     Page,
@@ -21,20 +23,21 @@ pub enum Resource {
     Metrics,
 }
 
-/// Who may have it.
+/// The access rules for requests.
 #[derive(Clone, Debug, Default)]
 pub struct AccessPolicy {
-    /// A name that is ours beside `localhost`.
+    /// A host name to accept in addition to `localhost`.
     pub name: Option<String>,
     pub token: Option<String>,
-    /// Without a page there are only metrics.
+    /// Whether the page and its event stream are served in addition to the metrics.
     pub has_page: bool,
 }
 
-/// What came so far is no head yet; longer than this it never will be.
+/// The size at which an incomplete request head is rejected.
 pub const MAX_HEAD_LEN: usize = 8192;
 
-/// `None`: the head is not whole yet. `Err`: the whole answer.
+/// Parses and authorizes a request. Returns `None` if the head is incomplete. An `Err` holds the complete error
+/// response.
 pub fn parse_request(bytes: &[u8], policy: &AccessPolicy) -> Option<Result<Resource, Vec<u8>>> {
     let Some(end) = bytes.windows(4).position(|part| part == b"\r\n\r\n") else {
         return (bytes.len() >= MAX_HEAD_LEN)
@@ -46,10 +49,10 @@ pub fn parse_request(bytes: &[u8], policy: &AccessPolicy) -> Option<Result<Resou
 fn route(head: &str, policy: &AccessPolicy) -> Result<Resource, (&'static str, &'static str)> {
     let (first, rest) = head.split_once("\r\n").unwrap_or((head, ""));
     let [method, target, version] = first.split(' ').collect::<Vec<_>>()[..] else {
-        return Err(("400 Bad Request", "this is no request of HTTP"));
+        return Err(("400 Bad Request", "not an HTTP request"));
     };
     if !version.starts_with("HTTP/1.") {
-        return Err(("400 Bad Request", "this is no request of HTTP/1"));
+        return Err(("400 Bad Request", "not an HTTP/1 request"));
     }
     let fields = rest.split("\r\n").filter_map(|line| line.split_once(':'));
     let header_values = |name: &str| {
@@ -71,27 +74,27 @@ fn route(head: &str, policy: &AccessPolicy) -> Result<Resource, (&'static str, &
         _ => {
             return Err((
                 "421 Misdirected Request",
-                "ask by address, by localhost, by the name that was given to --server, or with the token",
+                "unknown Host: use an IP address, localhost or the name given to --server, or send the token",
             ));
         }
     }
     if method != "GET" {
-        return Err(("405 Method Not Allowed", "there is only GET"));
+        return Err(("405 Method Not Allowed", "only GET is supported"));
     }
     let resource = match target.split('?').next().unwrap_or(target) {
         "/" if policy.has_page => return Ok(Resource::Page),
         "/events" if policy.has_page => Resource::Events,
         "/metrics" => Resource::Metrics,
-        _ => return Err(("404 Not Found", "there is /metrics, and / with --server")),
+        _ => return Err(("404 Not Found", "only /metrics is served, and / with --server")),
     };
     if has_token || policy.token.is_none() {
         Ok(resource)
     } else {
-        Err(("401 Unauthorized", "the header Authorization: Bearer TOKEN is missing or wrong"))
+        Err(("401 Unauthorized", "the Authorization: Bearer TOKEN header is missing or wrong"))
     }
 }
 
-/// The Host of a request: an address, localhost or our name, with or without a port.
+/// Returns true if a `Host` value is an IP address, `localhost` or `name`, with or without a port.
 fn is_allowed_host(host: &str, name: Option<&str>) -> bool {
     let bare = match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((address, _)) => address,
@@ -102,7 +105,7 @@ fn is_allowed_host(host: &str, name: Option<&str>) -> bool {
         || name.is_some_and(|name| bare.eq_ignore_ascii_case(name))
 }
 
-/// Takes the same time wherever they differ.
+/// Compares two strings in a time that does not depend on where they differ.
 fn constant_time_eq(a: &str, b: &str) -> bool {
     let differing = a.bytes().zip(b.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
     a.len() == b.len() && differing == 0
@@ -131,7 +134,7 @@ pub fn page() -> Vec<u8> {
     response("200 OK", "text/html; charset=utf-8", &policy, PAGE.as_bytes())
 }
 
-/// The head of a stream of events, which has no end.
+/// Returns the response head of the server-sent event stream, which has no length.
 pub fn events() -> Vec<u8> {
     head("200 OK", "text/event-stream", "X-Accel-Buffering: no\r\n")
 }
@@ -200,7 +203,7 @@ mod tests {
         }
         assert_eq!(get("/metrics?x=1", "\r\nAuthorization: Bearer s3cret"), "Metrics");
         assert_eq!(get("/metrics?token=s3cret", ""), "401");
-        // Prometheus asks by the name that the machine has for it.
+        // Prometheus uses whatever host name it has for this machine.
         let by_name = |token: &str| format!("GET /metrics HTTP/1.1\r\nHost: db1:9121\r\nAuthorization: Bearer {token}");
         assert_eq!([by_name("s3cret"), by_name("s3cre")].map(|head| status(&head, &policy)), ["Metrics", "421"]);
     }
@@ -223,7 +226,7 @@ mod tests {
     fn page_complies_with_content_security_policy() {
         assert_eq!([&b""[..], b"f", b"fo", b"foo", b"foob"].map(base64), ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg=="]);
         assert_eq!((PAGE.matches("<script").count(), PAGE.matches("<style").count()), (1, 1));
-        // Text of a server must never be read as markup, nor anything be fetched from elsewhere.
+        // The page must never interpret server data as markup or load anything from another origin.
         for word in
             ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "://", " style=", "onclick="]
         {

@@ -1,7 +1,8 @@
-//! [`Info`]: what a server says of itself, by name.
+//! `Info`: the fields of an INFO or CLUSTER INFO reply, by name.
 //!
-//! *Duty:* the lines of INFO and CLUSTER INFO, and the parts of those lines that have several (`db0:keys=1,…`).
-//! *Does not know:* what a field means. *Invariant:* a field that the server does not have is `None` and never zero.
+//! Also parses fields with several parts, such as `db0:keys=1,…`.
+//!
+//! Invariants: a field that the server does not report is `None`, never zero.
 
 use std::collections::BTreeMap;
 
@@ -27,41 +28,43 @@ impl Info {
         self.text(name) == Some(value)
     }
 
-    /// Its own release: clients of some servers are told which release of Redis they resemble.
+    /// Returns the server's own version. For Redstart and Valkey, `redis_version` is only the Redis version that they
+    /// are compatible with.
     pub fn version(&self) -> Option<String> {
         let own = |name: &&str| Some(format!("{name}-{}", self.text(&format!("{name}_version"))?));
         ["redstart", "valkey"].iter().find_map(own).or_else(|| Some(self.text("redis_version")?.to_owned()))
     }
 
-    /// All fields whose name is `prefix` and more, with that more.
+    /// Returns all fields whose name starts with `prefix`, with the prefix removed.
     pub fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
         let from = self.0.range(prefix.to_owned()..);
         from.map_while(move |(name, value)| Some((name.strip_prefix(prefix)?, value.as_str())))
     }
 
-    /// Databases by number, each with `keys=1,expires=0,…`.
+    /// Returns each database's number and its `keys=1,expires=0,…` value.
     pub fn databases(&self) -> impl Iterator<Item = (&str, &str)> {
         self.with_prefix("db").filter(|(number, _)| number.bytes().all(|byte| byte.is_ascii_digit()))
     }
 
-    /// The replicas of a master: `ip=…,port=…,state=…,offset=…,lag=…`.
+    /// Returns the replicas of a master, each as `ip=…,port=…,state=…,offset=…,lag=…`.
     pub fn replicas(&self) -> impl Iterator<Item = &str> {
         self.numbered("slave")
     }
 
-    /// The masters of a sentinel: `name=…,status=…,address=…,slaves=…,sentinels=…`.
+    /// Returns the masters that a sentinel monitors, each as `name=…,status=…,address=…,slaves=…,sentinels=…`.
     pub fn monitored_masters(&self) -> impl Iterator<Item = &str> {
         self.numbered("master")
     }
 
-    /// `master0`, `master1` and so on, but not `master_host`.
+    /// Returns the values of the fields named `prefix` plus a number: `master0`, `master1` and so on, but not
+    /// `master_host`.
     fn numbered<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
         let numbered = self.with_prefix(prefix).filter(|(number, _)| number.bytes().all(|byte| byte.is_ascii_digit()));
         numbered.map(|(_, parts)| parts)
     }
 }
 
-/// One of `a=1,b=2`.
+/// Returns the value of `name` in a list such as `a=1,b=2`.
 pub fn part<'a>(parts: &'a str, name: &str) -> Option<&'a str> {
     parts.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }

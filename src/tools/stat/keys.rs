@@ -1,9 +1,11 @@
-//! `keys` and `ondisk-size`: which keys are large or much used, from a sample.
+//! The `keys` and `ondisk-size` modes: estimate key sizes and usage from a random sample.
 //!
-//! *Duty:* take keys at random, ask their sizes, and tell the distribution, the largest and the most used. *Does not
-//! know:* all keys: `redis-cli --bigkeys` and `--memkeys` walk over them. *Invariants:* nothing is scanned, and no
-//! question is about more than one key, so no client waits. A large value is never serialized only to learn its size. A
-//! key counts each time that it is drawn; so the distribution is that of all keys.
+//! Prints the size distribution and the largest and most used keys. For an exact result, `redis-cli --bigkeys` and
+//! `--memkeys` scan all keys.
+//!
+//! Invariants: nothing is scanned and each command touches one key, so clients are not blocked. A large value is never
+//! serialized just to learn its size. A key counts every time it is drawn, so the distribution estimates that of all
+//! keys.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -18,20 +20,20 @@ use crate::resp::reader::Element;
 use crate::tools::connection::{Server, elements};
 use crate::tools::printable;
 
-/// Whose value takes more memory is not serialized.
+/// Values that use more memory than this are not serialized.
 const SERIALIZED_MAX: u64 = 1 << 20;
-/// Version and checksum behind a serialized value, which stand in a snapshot once.
+/// The size of the version and checksum at the end of a DUMP payload. An RDB file does not store them per key.
 const DUMP_FOOTER_LEN: u64 = 10;
 const MAX_LISTED: usize = 10;
 
 struct Key {
     name: Vec<u8>,
     kind: String,
-    /// In memory or on disk.
+    /// The size in bytes: serialized if `is_serialized`, otherwise in memory.
     size: u64,
-    /// How often it is used, on the scale of OBJECT FREQ.
+    /// The access frequency, as reported by OBJECT FREQ.
     frequency: Option<i64>,
-    /// Seconds since somebody used it.
+    /// The seconds since the last access.
     idle: Option<i64>,
     is_serialized: bool,
 }
@@ -52,7 +54,7 @@ pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     Ok(code)
 }
 
-/// How many keys there are, and those that were drawn. Each database has its share of them.
+/// Returns the total number of keys and the sampled keys. Each database is sampled in proportion to its size.
 fn sample(server: &Server, options: &Options) -> Result<(u64, Vec<Key>), String> {
     let mut conn = Connection::new(server.clone());
     let now = conn.sample(SampleOptions::default())?;
@@ -62,7 +64,7 @@ fn sample(server: &Server, options: &Options) -> Result<(u64, Vec<Key>), String>
         .filter_map(|(number, parts)| Some((number.to_owned(), part_number(parts, "keys")? as u64)))
         .collect();
     let total: u64 = databases.iter().map(|(_, keys)| keys).sum();
-    // That we look is no use of a key (since 7.2; elsewhere it counts as one).
+    // Keep the sampling from counting as key access. Servers before 7.2 do not support this.
     conn.call(&[b"CLIENT", b"NO-TOUCH", b"ON"])?;
     let is_lfu = now.info.text("maxmemory_policy").is_some_and(|policy| policy.contains("lfu"));
     let (mut found, on_disk) = (Vec::new(), options.mode == Mode::SizesOnDisk);
@@ -75,7 +77,7 @@ fn sample(server: &Server, options: &Options) -> Result<(u64, Vec<Key>), String>
     Ok((total, found))
 }
 
-/// A key; `None`: it, or all keys, have gone in between.
+/// Samples one random key. Returns `None` if the key was deleted in the meantime or the database is empty.
 fn sample_key(conn: &mut Connection, on_disk: bool, is_lfu: bool) -> Result<Option<Key>, String> {
     let reply = conn.call(&[b"RANDOMKEY"])?;
     check_error(&reply)?;
@@ -87,7 +89,7 @@ fn sample_key(conn: &mut Connection, on_disk: bool, is_lfu: bool) -> Result<Opti
             _ => None,
         })
     };
-    // Since 4.0.
+    // MEMORY USAGE exists since Redis 4.0.
     let memory = number(&[b"MEMORY", b"USAGE"])?.map(|bytes| bytes as u64);
     let (frequency, idle) = match is_lfu {
         true => (number(&[b"OBJECT", b"FREQ"])?, None),
@@ -139,7 +141,7 @@ fn print_report(
     let location = if on_disk || keys.iter().all(|key| key.is_serialized) { "on disk" } else { "in memory" };
     writeln!(
         out,
-        "values {location}: {} on average, about {} in all",
+        "values {location}: {} on average, about {} in total",
         bytes(sum / keys.len() as u64),
         format_short(Unit::Bytes, all)
     )?;
@@ -151,7 +153,7 @@ fn print_report(
     }
     let large = keys.iter().filter(|key| !key.is_serialized).count();
     if on_disk && large > 0 {
-        writeln!(out, "of {large} larger ones the size is that in memory")?;
+        writeln!(out, "{large} values were too large to serialize; their size in memory is used")?;
     }
     let mut kinds: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for key in keys {
@@ -176,13 +178,15 @@ fn print_report(
         list("most used, 0 to 255", &unique, screen, out, |key| key.frequency.unwrap_or(0).to_string())?;
     } else {
         unique.sort_by_key(|key| key.idle);
-        list("used last", &unique, screen, out, |key| key.idle.map_or("-".to_owned(), |idle| format!("{idle}s")))?;
-        writeln!(out, "How often keys are used a server counts only with a maxmemory-policy of lfu.")?;
+        list("most recently used", &unique, screen, out, |key| {
+            key.idle.map_or("-".to_owned(), |idle| format!("{idle}s"))
+        })?;
+        writeln!(out, "The server tracks access frequency only with an LFU maxmemory-policy.")?;
     }
     writeln!(out)
 }
 
-/// The first few, with their names as redis-cli would take them.
+/// Prints the first `MAX_LISTED` keys, with their names quoted as for redis-cli.
 fn list(
     title: &str,
     keys: &[&Key],

@@ -1,8 +1,9 @@
-//! Replication lag: how many seconds the data of a replica are behind.
+//! Replication lag: how many seconds a replica's data is behind.
 //!
-//! *Duty:* convert replication offsets into an age, by remembering when each offset was first seen. *Does not know:*
-//! thresholds or output formats. *Invariant:* a replica that has applied everything has lag 0, however long its master
-//! has been idle, unless an acknowledgement or a heartbeat is overdue.
+//! Converts replication offsets into an age by remembering when each offset was first seen.
+//!
+//! Invariants: a replica that has applied everything has lag 0, however long its master has been idle, unless an
+//! acknowledgement or a heartbeat is late.
 
 use std::collections::VecDeque;
 use std::time::Instant;

@@ -1,8 +1,10 @@
-//! `latency`: the round trip beside the server's own time, and which of the two is slow.
+//! The `latency` mode: compares round-trip time with the server's execution time and names the slow part.
 //!
-//! *Duty:* ask each server for PONG a hundred times a second, and set how long that took beside what the server says of
-//! the same interval. *Does not know:* what redis-cli prints for `--latency`. *Invariants:* each server has a thread of
-//! its own, so none waits for another. Where a release does not tell enough to name the cause, that is said.
+//! Sends PING to each server about 100 times per second and shows the result next to the server's own statistics for
+//! the same interval.
+//!
+//! Invariants: each server has its own thread, so one server cannot delay another. If a server version does not report
+//! enough to find the cause, the output says so.
 
 use std::io::{self, Write};
 use std::sync::mpsc::{Sender, channel};
@@ -20,13 +22,13 @@ use crate::tools::benchmark::latency::Latencies;
 use crate::tools::connection::{Server, elements};
 use crate::tools::printable;
 
-/// Between two questions.
+/// The pause between two PINGs.
 const PING_INTERVAL: Duration = Duration::from_millis(10);
-/// A usual wait that people notice when an application asks many times, and a single one that they notice.
+/// The thresholds for a slow median round trip and for a single slow round trip, in seconds.
 const SLOW_MEDIAN_S: f64 = 0.001;
 const SLOW_MAX_S: f64 = 0.01;
 
-/// An interval of one server.
+/// The measurements of one server in one interval.
 struct Row {
     server: usize,
     begun: Instant,
@@ -38,18 +40,19 @@ struct Row {
 #[derive(Clone, Debug, PartialEq)]
 enum Cause {
     Fast,
-    /// A command, and how long it took at most, in microseconds.
+    /// A slow command and the upper bound of its duration in microseconds.
     Command(String, u64),
-    /// So long, in seconds, this machine stood still.
+    /// The local machine stalled for this many seconds.
     Machine(f64),
     Queue,
     Network,
-    /// This release does not tell how long single commands take.
+    /// The server version does not report the durations of individual commands.
     Unclear,
 }
 
 impl Cause {
-    /// `usual` and `most`: of the round trip, in seconds. `here`: how long this machine stood still, if that is known.
+    /// Determines the cause from the `median` and `max` round trip, in seconds. `local_stall` is the longest stall of
+    /// the local machine, if it was measured.
     fn of(median: f64, max: f64, local_stall: Option<f64>, pair: &SamplePair<'_>) -> Cause {
         let trip = match (median >= SLOW_MEDIAN_S, max >= SLOW_MAX_S) {
             (true, _) => median,
@@ -57,7 +60,7 @@ impl Cause {
             _ => return Cause::Fast,
         };
         let durations = pair.durations();
-        // A duration is known to within a doubling.
+        // The server reports a duration only to within a factor of two.
         let slowest = durations
             .as_ref()
             .and_then(|durations| durations.slowest())
@@ -89,20 +92,20 @@ impl Cause {
             Cause::Fast => return None,
             Cause::Command(name, us) => {
                 let took = format_short(Unit::Seconds, *us as f64 / 1e6);
-                format!("command: {name} took up to {took}, and all others waited; SLOWLOG GET shows it")
+                format!("command: {name} took up to {took} and blocked all other clients; see SLOWLOG GET")
             }
             Cause::Machine(seconds) => {
                 let stall = format_short(Unit::Seconds, *seconds);
-                format!("machine: this one stood still for up to {stall}, so the server need not be slow")
+                format!("machine: the local machine stalled for up to {stall}, so the server may not be the cause")
             }
-            Cause::Queue => "queue: each command is quick, but the server never rests; spread the load".to_owned(),
+            Cause::Queue => "queue: each command is fast, but the server is saturated; spread the load".to_owned(),
             Cause::Network => {
-                "network: the server itself was quick. Time is lost on the way, or because this machine or that \
-                           one is busy; --intrinsic shows whether it is this one"
+                "network: the server itself was fast. The time was lost in the network, or the client or \
+                 server machine is busy; --intrinsic checks the local machine"
                     .to_owned()
             }
             Cause::Unclear => {
-                "slow: before 7.0 a server does not tell how long commands take; SLOWLOG GET may show one".to_owned()
+                "slow: servers before 7.0 do not report command durations; SLOWLOG GET may show the cause".to_owned()
             }
         })
     }
@@ -113,7 +116,7 @@ pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     let servers = servers(options);
     for (number, server) in servers.iter().cloned().enumerate() {
         let sender = sender.clone();
-        // It ends with the program.
+        // The thread runs until the program exits.
         thread::spawn(move || measure(number, server, interval, &sender));
     }
     let names = servers.iter().map(|server| printable(server.endpoint().to_string().as_bytes())).collect();
@@ -139,7 +142,7 @@ pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
 struct Report {
     screen: Screen,
     names: Vec<String>,
-    /// Of this program, not of a server.
+    /// Measures stalls of the machine that redis-stat runs on (`--intrinsic`).
     machine: Option<StallMonitor>,
     verbose: bool,
     logscale: bool,
@@ -150,12 +153,13 @@ impl Report {
         self.names.len() == 1
     }
 
-    /// Whether there is room for p99.9.
+    /// Returns true if there is room for the p99.9 column.
     fn shows_p999(&self) -> bool {
         self.is_single() && self.machine.is_none()
     }
 
-    /// The width of the first column: the time of a single server, or the end of the name of one of several.
+    /// Returns the width of the first column, which holds the time for a single server, or otherwise the end of the
+    /// server's name.
     fn first_column_width(&self) -> usize {
         if self.is_single() { 8 } else { 14 }
     }
@@ -175,7 +179,7 @@ impl Report {
         )
     }
 
-    /// `cause`: what was slow in the interval before.
+    /// Prints one row. `cause` holds the cause from the previous interval and is updated.
     fn row(&mut self, row: &Row, cause: &mut Cause, out: &mut dyn Write) -> io::Result<()> {
         let (name, first) = (&self.names[row.server], self.first_column_width());
         let end = name.chars().skip(name.chars().count().saturating_sub(first)).collect::<String>();
@@ -191,7 +195,7 @@ impl Report {
         let stall =
             local_stall.map_or(String::new(), |seconds| format!(" {:>5}", format_short(Unit::Seconds, seconds)));
         writeln!(out, "{head} {}{stall} {}", format_stats(&row.trips, &pair, self.shows_p999()), found.word())?;
-        // Again only when it is another one.
+        // Print the explanation only when the cause changes.
         if found.word() != cause.word() {
             let text = found.explanation().map(|text| printable(text.as_bytes()));
             for line in text.iter().flat_map(|text| wrapped(text, self.screen.columns - 2)) {
@@ -238,7 +242,7 @@ fn format_stats(trips: &Latencies, pair: &SamplePair<'_>, with_p999: bool) -> St
     )
 }
 
-/// Asks one server until nobody reads the rows any more.
+/// Measures one server until the receiver of `rows` is dropped.
 fn measure(number: usize, server: Server, interval: Duration, rows: &Sender<Row>) {
     let (mut conn, mut before) = (Connection::new(server), None);
     loop {
@@ -256,7 +260,7 @@ fn measure(number: usize, server: Server, interval: Duration, rows: &Sender<Row>
                 match conn.call(&[b"PING"]).as_deref().map(elements).as_deref() {
                     Ok([Element::Status(_)]) => trips.record(sent_at.elapsed().as_nanos() as u64, 1),
                     Ok([Element::Error(text)]) => failed = Some(String::from_utf8_lossy(text).into_owned()),
-                    Ok(_) => failed = Some("its reply to PING is not understood".to_owned()),
+                    Ok(_) => failed = Some("unexpected reply to PING".to_owned()),
                     Err(why) => failed = Some(why.to_string()),
                 }
             }

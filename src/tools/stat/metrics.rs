@@ -1,8 +1,9 @@
-//! The figures of a server: one table for every form in which they are told and checked.
+//! The table of server metrics, shared by all output formats and checks.
 //!
-//! *Duty:* from two looks at a server to its figures; their names, units and what they mean. *Does not know:* columns
-//! on a screen, files, pages. *Invariants:* what a server does not tell is [`Value::Unknown`], and a mean of nothing is
-//! [`Value::Idle`]: neither is ever zero. Rates are those of the interval between the looks.
+//! Defines each metric's names, unit and description, and computes it from two samples.
+//!
+//! Invariants: a metric that the server does not report is `Value::Unknown`, and an average over no events is
+//! `Value::Idle`; neither is ever zero. Rates cover the interval between the two samples.
 
 use super::durations::Durations;
 use super::info::{Info, part_number};
@@ -11,7 +12,7 @@ use super::sample::Sample;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Value {
     Known(f64),
-    /// There was nothing to measure: no command came, or a master has no replica.
+    /// There was nothing to measure: no command ran, or a master has no replica.
     Idle,
     Unknown,
 }
@@ -39,7 +40,7 @@ pub enum Unit {
     Seconds,
 }
 
-/// Two looks at the same process.
+/// Two consecutive samples of the same server process.
 #[derive(Clone, Copy)]
 pub struct SamplePair<'a> {
     pub now: &'a Sample,
@@ -51,7 +52,7 @@ impl SamplePair<'_> {
         &self.now.info
     }
 
-    /// By how much a counter has grown; `None` also when it was set back.
+    /// Returns the increase of a counter, or `None` if it is missing or was reset.
     pub fn delta(&self, field: &str) -> Option<f64> {
         let delta = self.now.info.number(field)? - self.before?.info.number(field)?;
         (delta >= 0.0).then_some(delta)
@@ -66,7 +67,7 @@ impl SamplePair<'_> {
         Some(self.delta(field)? / self.seconds()?)
     }
 
-    /// What the server's commands took in the interval.
+    /// Returns the durations of the commands that ran in the interval.
     pub fn durations(&self) -> Option<Durations> {
         let (Ok(now), Ok(before)) = (&self.now.durations, &self.before?.durations) else { return None };
         Some(now.since(before))
@@ -79,7 +80,8 @@ impl SamplePair<'_> {
         }
     }
 
-    /// The mean of all commands but those of redis-stat itself, from what every release since 2.6 tells.
+    /// Returns the mean duration of all commands except monitoring commands. Uses INFO commandstats, which exists since
+    /// Redis 2.6.
     fn mean(&self) -> Value {
         let Some(before) = self.before else { return Value::Unknown };
         let (mut calls, mut us, mut is_reported) = (0.0, 0.0, false);
@@ -110,14 +112,14 @@ impl SamplePair<'_> {
         }
     }
 
-    /// Bytes that the slowest replica of a master has not confirmed.
+    /// Returns the bytes that the slowest replica of a master has not acknowledged.
     fn behind(&self) -> Option<f64> {
         let end = self.info().number("master_repl_offset")?;
         let offsets = self.info().replicas().filter_map(|parts| part_number(parts, "offset"));
         offsets.map(|offset| (end - offset).max(0.0)).reduce(f64::max)
     }
 
-    /// The mean turn of the event loop (7.2 and Redstart).
+    /// Returns the mean duration of an event loop iteration (Redis 7.2 and Redstart).
     pub fn mean_iteration(&self) -> Value {
         match (self.delta("eventloop_duration_sum"), self.delta("eventloop_cycles")) {
             (Some(_), Some(0.0)) => Value::Idle,
@@ -126,7 +128,7 @@ impl SamplePair<'_> {
         }
     }
 
-    /// Processor time of the thread that runs the commands, as a share of one core.
+    /// Returns the CPU usage of the main thread, in percent of one core.
     pub fn busy(&self) -> Option<f64> {
         let main = |kind: &str| {
             self.rate(&format!("used_cpu_{kind}_main_thread")).or_else(|| self.rate(&format!("used_cpu_{kind}")))
@@ -139,23 +141,23 @@ fn keys(info: &Info) -> f64 {
     info.databases().filter_map(|(_, parts)| part_number(parts, "keys")).fold(0.0, |sum, keys| sum + keys)
 }
 
-/// Where a figure comes from.
+/// How a metric is computed.
 #[derive(Clone, Copy)]
 enum Source {
     Field(&'static str),
     Rate(&'static str),
-    /// A share of a core.
+    /// The rate of a CPU time counter, in percent of one core.
     Cpu(&'static str),
     Computed(fn(&SamplePair<'_>) -> Value),
 }
 
 pub struct Metric {
-    /// The title of its column, and its name in a check.
+    /// The column title, which is also the name for `--check`.
     pub column: &'static str,
-    /// Its name where a program reads it.
+    /// The key in JSON output.
     pub key: &'static str,
     pub unit: Unit,
-    /// Whether the figures of several servers add up to one.
+    /// Whether the values of several servers can be summed.
     pub is_additive: bool,
     pub help: &'static str,
     source: Source,
@@ -190,52 +192,52 @@ const fn metric(
 use Source::{Computed, Cpu, Field, Rate};
 use Unit::{Bytes, Count, Percent, Seconds};
 
-/// In the order of the columns.
+/// All metrics, in column order.
 #[rustfmt::skip]
 pub static METRICS: &[Metric] = &[
-    metric("us", "cpu_user_percent", Percent, true, Cpu("used_cpu_user"), "processor time of the server's own code, of one core"),
-    metric("sy", "cpu_system_percent", Percent, true, Cpu("used_cpu_sys"), "processor time of the kernel for the server, of one core"),
-    metric("cl", "clients", Count, true, Field("connected_clients"), "connections of clients"),
-    metric("bcl", "blocked_clients", Count, true, Field("blocked_clients"), "clients that wait in a command, as in BLPOP"),
-    metric("mem", "memory_bytes", Bytes, true, Field("used_memory"), "memory that the data and the server take"),
-    metric("rss", "memory_rss_bytes", Bytes, true, Field("used_memory_rss"), "memory that the process has from the system"),
+    metric("us", "cpu_user_percent", Percent, true, Cpu("used_cpu_user"), "user CPU time, in percent of one core"),
+    metric("sy", "cpu_system_percent", Percent, true, Cpu("used_cpu_sys"), "system CPU time, in percent of one core"),
+    metric("cl", "clients", Count, true, Field("connected_clients"), "connected clients"),
+    metric("bcl", "blocked_clients", Count, true, Field("blocked_clients"), "clients blocked in a command such as BLPOP"),
+    metric("mem", "memory_bytes", Bytes, true, Field("used_memory"), "memory used by the data and the server"),
+    metric("rss", "memory_rss_bytes", Bytes, true, Field("used_memory_rss"), "resident set size of the process"),
     metric("frag", "fragmentation_ratio", Count, false, Field("mem_fragmentation_ratio"), "rss divided by mem"),
     metric("keys", "keys", Count, true, Computed(|pair| Value::Known(keys(pair.info()))), "keys in all databases"),
-    metric("cmd/s", "commands_per_second", Count, true, Rate("total_commands_processed"), "commands, those of redis-stat too"),
-    metric("cmd", "commands", Count, true, Field("total_commands_processed"), "commands since the start"),
-    metric("p50", "p50_seconds", Seconds, false, Computed(|pair| pair.percentile(50.0)), "half of the commands took no longer in the server"),
-    metric("p99", "p99_seconds", Seconds, false, Computed(|pair| pair.percentile(99.0)), "99 of 100 commands took no longer in the server"),
-    metric("avg", "mean_seconds", Seconds, false, Computed(|pair| pair.mean()), "mean time of a command in the server"),
-    metric("exp/s", "expired_per_second", Count, true, Rate("expired_keys"), "keys whose time was over"),
-    metric("exp", "expired", Count, true, Field("expired_keys"), "the same since the start"),
-    metric("evt/s", "evicted_per_second", Count, true, Rate("evicted_keys"), "keys thrown out because memory was full"),
-    metric("evt", "evicted", Count, true, Field("evicted_keys"), "the same since the start"),
-    metric("hit%/s", "hit_percent", Percent, false, Computed(|pair| pair.hit_percent()), "lookups that found their key"),
-    metric("hit/s", "hits_per_second", Count, true, Rate("keyspace_hits"), "lookups that found their key, each second"),
-    metric("hit", "hits", Count, true, Field("keyspace_hits"), "the same since the start"),
-    metric("mis/s", "misses_per_second", Count, true, Rate("keyspace_misses"), "lookups that found no key, each second"),
-    metric("mis", "misses", Count, true, Field("keyspace_misses"), "the same since the start"),
-    metric("aofcs", "aof_bytes", Bytes, true, Field("aof_current_size"), "size of the append only file"),
-    metric("aofbs", "aof_base_bytes", Bytes, true, Field("aof_base_size"), "its size after the last rewrite"),
+    metric("cmd/s", "commands_per_second", Count, true, Rate("total_commands_processed"), "commands per second, including those of redis-stat"),
+    metric("cmd", "commands", Count, true, Field("total_commands_processed"), "commands since startup"),
+    metric("p50", "p50_seconds", Seconds, false, Computed(|pair| pair.percentile(50.0)), "median command execution time in the server"),
+    metric("p99", "p99_seconds", Seconds, false, Computed(|pair| pair.percentile(99.0)), "99th percentile of command execution time in the server"),
+    metric("avg", "mean_seconds", Seconds, false, Computed(|pair| pair.mean()), "mean command execution time in the server"),
+    metric("exp/s", "expired_per_second", Count, true, Rate("expired_keys"), "expired keys per second"),
+    metric("exp", "expired", Count, true, Field("expired_keys"), "expired keys since startup"),
+    metric("evt/s", "evicted_per_second", Count, true, Rate("evicted_keys"), "keys evicted per second because of maxmemory"),
+    metric("evt", "evicted", Count, true, Field("evicted_keys"), "evicted keys since startup"),
+    metric("hit%/s", "hit_percent", Percent, false, Computed(|pair| pair.hit_percent()), "percentage of lookups that found their key"),
+    metric("hit/s", "hits_per_second", Count, true, Rate("keyspace_hits"), "keyspace hits per second"),
+    metric("hit", "hits", Count, true, Field("keyspace_hits"), "keyspace hits since startup"),
+    metric("mis/s", "misses_per_second", Count, true, Rate("keyspace_misses"), "keyspace misses per second"),
+    metric("mis", "misses", Count, true, Field("keyspace_misses"), "keyspace misses since startup"),
+    metric("aofcs", "aof_bytes", Bytes, true, Field("aof_current_size"), "size of the AOF"),
+    metric("aofbs", "aof_base_bytes", Bytes, true, Field("aof_base_size"), "size of the AOF after the last rewrite"),
     metric("chsv", "changes_unsaved", Count, true, Field("rdb_changes_since_last_save"), "changes since the last snapshot"),
-    metric("psch", "channels", Count, true, Field("pubsub_channels"), "channels that somebody listens to"),
-    metric("psp", "channel_patterns", Count, true, Field("pubsub_patterns"), "patterns of channels that somebody listens to"),
-    metric("lag", "lag_seconds", Seconds, false, Computed(|pair| super::lag::seconds(pair.now)), "how far the data of a replica are behind; on a master, those of its slowest replica"),
-    metric("behind", "behind_bytes", Bytes, false, Computed(|pair| pair.behind().into()), "master: what its slowest replica has not confirmed"),
-    metric("slots", "slots", Count, true, Computed(|pair| pair.now.cluster.as_ref().and_then(|c| c.myself()).map(|own| f64::from(own.slots)).into()), "slots of a node of a cluster"),
-    metric("turn", "turn_seconds", Seconds, false, Computed(|pair| pair.mean_iteration()), "mean turn of the event loop"),
-    metric("busy", "busy_percent", Percent, false, Computed(|pair| pair.busy().into()), "the thread that runs commands, of one core"),
-    metric("conn", "connections", Count, true, Field("total_connections_received"), "connections since the start"),
-    metric("rep", "replicas", Count, false, Field("connected_slaves"), "replicas that are connected"),
-    metric("fork", "fork_seconds", Seconds, false, Computed(|pair| pair.info().number("latest_fork_usec").map(|us| us / 1e6).into()), "standstill at the last fork"),
+    metric("psch", "channels", Count, true, Field("pubsub_channels"), "Pub/Sub channels with subscribers"),
+    metric("psp", "channel_patterns", Count, true, Field("pubsub_patterns"), "Pub/Sub patterns with subscribers"),
+    metric("lag", "lag_seconds", Seconds, false, Computed(|pair| super::lag::seconds(pair.now)), "replication lag of a replica; on a master, that of its slowest replica"),
+    metric("behind", "behind_bytes", Bytes, false, Computed(|pair| pair.behind().into()), "on a master, bytes that its slowest replica has not acknowledged"),
+    metric("slots", "slots", Count, true, Computed(|pair| pair.now.cluster.as_ref().and_then(|c| c.myself()).map(|own| f64::from(own.slots)).into()), "hash slots owned by a cluster node"),
+    metric("turn", "turn_seconds", Seconds, false, Computed(|pair| pair.mean_iteration()), "mean duration of an event loop iteration"),
+    metric("busy", "busy_percent", Percent, false, Computed(|pair| pair.busy().into()), "CPU time of the main thread, in percent of one core"),
+    metric("conn", "connections", Count, true, Field("total_connections_received"), "connections since startup"),
+    metric("rep", "replicas", Count, false, Field("connected_slaves"), "connected replicas"),
+    metric("fork", "fork_seconds", Seconds, false, Computed(|pair| pair.info().number("latest_fork_usec").map(|us| us / 1e6).into()), "duration of the last fork"),
 ];
 
-/// In five characters where that can be: `12.3k`, `1.5G`, `264us`.
+/// Formats a value in at most five characters where possible: `12.3k`, `1.5G`, `264us`.
 pub fn format_short(unit: Unit, value: f64) -> String {
     let scaled = |step: f64, units: &[&str]| {
         let mut rest = value;
         let mut unit = 0;
-        // What would be rounded to the step belongs to the next unit.
+        // A value that would round up to `step` moves to the next unit.
         while rest.abs() >= step - 0.5 && unit + 1 < units.len() {
             (rest, unit) = (rest / step, unit + 1);
         }
@@ -266,7 +268,7 @@ pub fn format_short(unit: Unit, value: f64) -> String {
     }
 }
 
-/// `45s`, `12m`, `3h`, `40d`.
+/// Formats a duration as `45s`, `12m`, `3h` or `40d`.
 pub fn format_span(seconds: f64) -> String {
     match seconds {
         s if s < 99.5 => format!("{s:.0}s"),
@@ -281,7 +283,7 @@ pub mod tests {
     use super::*;
     use std::time::{Duration, Instant};
 
-    /// Two looks, two seconds apart, at a server with these fields.
+    /// Returns two samples, two seconds apart, with the given INFO fields.
     pub fn two_samples(before: &str, now: &str) -> [Sample; 2] {
         let at = Instant::now();
         [(before, at), (now, at + Duration::from_secs(2))].map(|(text, at)| Sample {
@@ -311,7 +313,7 @@ pub mod tests {
         assert_eq!((known("cmd/s"), known("cmd"), known("us")), (Some(20.0), Some(50.0), Some(50.0)));
         assert_eq!((known("hit%/s"), known("hit_percent")), (Some(75.0), Some(75.0)));
         assert_eq!(known("avg"), Some(0.000_01));
-        // Set back by CONFIG RESETSTAT, or not told by this release.
+        // Reset by CONFIG RESETSTAT, or not reported by this server version.
         assert_eq!((value("exp/s", &samples), value("p99", &samples)), (Value::Unknown, Value::Unknown));
         assert_eq!((value("slots", &samples), value("evt", &samples)), (Value::Unknown, Value::Unknown));
     }

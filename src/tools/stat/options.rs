@@ -1,7 +1,8 @@
-//! The command line of redis-stat: that of the gem, and that of the program which had the name before it.
+//! The command line of redis-stat.
 //!
-//! *Duty:* arguments → which servers, what of them, how often and in which form; the help. *Does not know:* the
-//! servers. *Invariant:* what cannot be meant is refused before anything is connected.
+//! Accepts the syntax of the redis-stat Ruby gem and that of the original C program of the same name.
+//!
+//! Invariants: invalid arguments are rejected before any connection is made.
 
 use std::ffi::OsStr;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
@@ -15,7 +16,7 @@ use crate::tools::connection::{Login, Server, reason};
 use crate::tools::tls;
 
 pub const USAGE: &str = include_str!("usage.txt");
-/// That of the gem.
+/// The default port of the web page, as in the Ruby gem.
 const DEFAULT_WEB_PORT: u16 = 63790;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,13 +50,13 @@ pub enum Output {
     Prometheus,
 }
 
-/// Where browsers and Prometheus are served.
+/// The address of the HTTP server for browsers and Prometheus.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listen {
     pub address: SocketAddr,
-    /// As it was typed: a browser may call us so.
+    /// The host as given on the command line, which is accepted in the `Host` header.
     pub name: Option<String>,
-    /// The page too, not only /metrics.
+    /// Whether to serve the web page in addition to `/metrics`.
     pub page: bool,
 }
 
@@ -63,16 +64,16 @@ pub struct Options {
     /// Never empty.
     pub servers: Vec<Server>,
     pub cluster: bool,
-    /// Who tells of the servers.
+    /// The sentinels that provide the server list (`--sentinel`).
     pub sentinels: Option<Sentinels>,
     pub mode: Mode,
     pub output: Output,
-    /// A file beside the table.
+    /// A CSV file to write in addition to the main output.
     pub csv: Option<PathBuf>,
     pub interval: Option<Duration>,
     pub count: Option<u64>,
     pub verbose: bool,
-    /// `None`: as the environment says.
+    /// Whether to draw with Unicode characters; `None` follows the locale.
     pub unicode: Option<bool>,
     pub colour: bool,
     pub checks: Vec<Check>,
@@ -80,11 +81,11 @@ pub struct Options {
     pub token_file: Option<PathBuf>,
     pub samples: u64,
     pub logscale: bool,
-    /// `--intrinsic`
+    /// Whether to measure stalls of the local machine (`--intrinsic`).
     pub intrinsic: bool,
 }
 
-/// What there is to do in place of a run.
+/// A reason to exit after parsing instead of running.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EarlyExit {
     Usage,
@@ -100,7 +101,7 @@ impl From<String> for EarlyExit {
 }
 
 impl Options {
-    /// Everything behind the program's name. `password`: REDISCLI_AUTH.
+    /// Parses the arguments after the program name. `password` is the value of `REDISCLI_AUTH`.
     pub fn parse(args: &[Vec<u8>], password: Option<Vec<u8>>) -> Result<Options, EarlyExit> {
         let mut options = Options {
             servers: Vec::new(),
@@ -133,7 +134,7 @@ impl Options {
                 Some(mode) => (options.mode, has_type) = (mode, true),
                 None if text == "help" && args.len() == 1 => return Err(EarlyExit::Usage),
                 None if matches!(&*text, "vmstat" | "vmpage") && is_first => {
-                    return Err(format!("{text}: Redis has no virtual memory of its own any more (since 2.6).").into());
+                    return Err(format!("{text}: Redis has no virtual memory feature since 2.6.").into());
                 }
                 None if has_type && options.legacy_keyword(&text, &mut base, &mut rest)? => {}
                 None => options.positional(&text, arg, &mut hosts)?,
@@ -155,7 +156,7 @@ impl Options {
         options.check()
     }
 
-    /// A word of the first redis-stat, behind a type; `false`: it is none.
+    /// Applies a keyword argument of the original redis-stat, which follows a type. Returns false if `word` is not one.
     fn legacy_keyword<'a>(
         &mut self,
         word: &str,
@@ -178,7 +179,8 @@ impl Options {
         Ok(true)
     }
 
-    /// Numbers are the interval and the count; all else is a host.
+    /// Applies a positional argument: the first two numbers are the interval and the count, and anything else is a
+    /// host.
     fn positional<'a>(&mut self, text: &str, arg: &'a [u8], hosts: &mut Vec<&'a [u8]>) -> Result<(), EarlyExit> {
         if text.parse::<f64>().is_err() {
             hosts.push(arg);
@@ -187,7 +189,7 @@ impl Options {
         } else if self.count.is_none() {
             self.count = Some(parse_count("the count", text)?);
         } else {
-            return Err(format!("\"{text}\": the interval and the count are given already").into());
+            return Err(format!("\"{text}\": the interval and the count were already given").into());
         }
         Ok(())
     }
@@ -199,7 +201,8 @@ impl Options {
         base: &mut Server,
         rest: &mut impl Iterator<Item = &'a Vec<u8>>,
     ) -> Result<(), EarlyExit> {
-        // `--name=value` is `--name value`; the value of some may be left out, and is then never the next word.
+        // `--name=value` is the same as `--name value`. An optional value must use `=` and is never taken from the next
+        // argument.
         let equals = arg.iter().position(|byte| *byte == b'=').filter(|_| text.starts_with("--"));
         let name = text.split('=').next().filter(|_| equals.is_some()).unwrap_or(text);
         let inline_value = equals.map(|at| &arg[at + 1..]);
@@ -218,10 +221,12 @@ impl Options {
             ("--csv", Some(_)) => self.csv = inline_value.map(|path| PathBuf::from(OsStr::from_bytes(path))),
             ("--server", address) => self.listen = Some(listen(name, address.as_deref().unwrap_or(""), true)?),
             ("--daemon", None) => {
-                return Err("--daemon: let the service manager or nohup run it in the background".to_owned().into());
+                return Err("--daemon is not supported: use a service manager or nohup to run in the background"
+                    .to_owned()
+                    .into());
             }
             ("--es", _) => {
-                return Err("--es: nothing is sent to Elasticsearch; a shipper can read the lines of --json"
+                return Err("--es is not supported: have a log shipper send the output of --json to Elasticsearch"
                     .to_owned()
                     .into());
             }
@@ -231,7 +236,7 @@ impl Options {
                 let value = value.ok_or_else(|| EarlyExit::Invalid(format!("{name} needs a value")))?;
                 self.value(name, value, base)?;
             }
-            _ => return Err(format!("There is no option {name}; --help names all").into()),
+            _ => return Err(format!("Unknown option {name}; see --help").into()),
         }
         Ok(())
     }
@@ -259,7 +264,7 @@ impl Options {
             "--check" => self.checks.push(Check::parse(&text)?),
             "--listen" => self.listen = Some(listen(name, &text, false)?),
             "--token-file" => self.token_file = Some(PathBuf::from(OsStr::from_bytes(value))),
-            _ => unreachable!("takes_value names no others"),
+            _ => unreachable!("takes_value accepts no other option"),
         }
         Ok(())
     }
@@ -268,16 +273,16 @@ impl Options {
         let with_tls = self.servers.iter().filter(|server| server.tls.enabled).count();
         let is_table = self.mode == Mode::Table;
         let conflicts = [
-            (![0, self.servers.len()].contains(&with_tls), "all servers are reached by TLS, or none"),
-            (!self.checks.is_empty() && !is_table, "--check needs no type"),
-            (!self.checks.is_empty() && self.listen.is_some(), "--check looks once; --server and --listen go on"),
+            (![0, self.servers.len()].contains(&with_tls), "either all servers or none must use TLS"),
+            (!self.checks.is_empty() && !is_table, "--check cannot be combined with a type"),
+            (!self.checks.is_empty() && self.listen.is_some(), "--check cannot be combined with --server or --listen"),
             (
                 self.output != Output::Table && !is_table,
-                "--csv, --json and --prometheus tell the figures of the table only",
+                "--csv, --json and --prometheus cannot be combined with a type",
             ),
-            (self.cluster && self.sentinels.is_some(), "--cluster and --sentinel exclude each other"),
-            (self.intrinsic && self.mode != Mode::Latency, "--intrinsic belongs to the type latency"),
-            (self.listen.is_some() && !is_table, "--server and --listen serve the figures of the table only"),
+            (self.cluster && self.sentinels.is_some(), "--cluster and --sentinel are mutually exclusive"),
+            (self.intrinsic && self.mode != Mode::Latency, "--intrinsic requires the type latency"),
+            (self.listen.is_some() && !is_table, "--server and --listen cannot be combined with a type"),
         ];
         match conflicts.iter().find(|(wrong, _)| *wrong) {
             Some((_, words)) => Err((*words).to_owned().into()),
@@ -291,7 +296,7 @@ fn takes_value(name: &str) -> bool {
     NAMES.split(' ').chain(tls::VALUE_OPTIONS).any(|known| known == name)
 }
 
-/// A time or a size of time: more than nothing, and less than a year.
+/// Parses a duration, which must be above 0 and below 3e7 (about a year in seconds).
 fn parse_duration(what: &str, text: &str) -> Result<f64, EarlyExit> {
     let number = text.parse::<f64>().ok().filter(|number| *number > 0.0 && *number < 3e7);
     number.ok_or_else(|| format!("Invalid value of {what}: \"{text}\" is not a time above 0").into())
@@ -302,7 +307,7 @@ fn parse_count(what: &str, text: &str) -> Result<u64, EarlyExit> {
     number.ok_or_else(|| format!("Invalid value of {what}: \"{text}\" is not a whole number above 0").into())
 }
 
-/// `HOST[:PORT][/PASSWORD]`, the path of a socket, or a URI; what it leaves out is that of the options.
+/// Parses `HOST[:PORT][/PASSWORD]`, a socket path or a URI. Missing parts are taken from `base`.
 fn server(base: &Server, word: &[u8]) -> Result<Server, EarlyExit> {
     let mut server = Server { socket: None, ..base.clone() };
     if word.windows(3).any(|part| part == b"://") {
@@ -331,7 +336,7 @@ fn server(base: &Server, word: &[u8]) -> Result<Server, EarlyExit> {
     Ok(server)
 }
 
-/// Host and port. An IPv6 address stands in brackets when a port follows.
+/// Splits `text` into host and port. An IPv6 address needs brackets if a port follows.
 fn split_host_port(text: &str) -> (&str, Option<&str>) {
     if let Some((host, rest)) = text.strip_prefix('[').and_then(|text| text.split_once(']')) {
         return (host, rest.strip_prefix(':'));
@@ -343,7 +348,7 @@ fn split_host_port(text: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// `[HOST:]PORT`; without a host only this machine is served.
+/// Parses `[HOST:]PORT`. Without a host, the server listens on the loopback address only.
 fn listen(option: &str, text: &str, page: bool) -> Result<Listen, EarlyExit> {
     let (host, port) = match split_host_port(text) {
         ("", port) => (None, port.unwrap_or("")),
@@ -401,7 +406,7 @@ mod tests {
         assert_eq!((options.mode, addresses(&options)), (Mode::Latency, "db:7000".to_owned()));
         assert_eq!((options.interval, options.samples), (Some(Duration::from_millis(100)), 50));
         assert_eq!([parse("help").err(), parse("overview help").err()], [const { Some(EarlyExit::Usage) }; 2]);
-        // A host may have any name that is no type.
+        // A word is a type only in the first position; otherwise it is a host name.
         assert_eq!(addresses(&parse_ok("host latency")), "host:6379 latency:6379");
         assert_eq!(addresses(&parse_ok("doctor db1 db2")), "db1:6379 db2:6379");
     }
@@ -431,10 +436,10 @@ mod tests {
     #[test]
     fn invalid_options_are_reported() {
         for (line, words) in [
-            ("--nothing", "There is no option --nothing"),
+            ("--nothing", "Unknown option --nothing"),
             ("-p", "-p needs a value"),
             ("db:port", "Invalid server port."),
-            ("1 2 3", "\"3\": the interval and the count are given already"),
+            ("1 2 3", "\"3\": the interval and the count were already given"),
             ("0", "Invalid value of the interval"),
             ("1 1.5", "Invalid value of the count"),
             ("nan", "Invalid value of the interval"),
@@ -443,13 +448,13 @@ mod tests {
             ("--listen=here:x", "Invalid value of --listen"),
             ("--style=neon", "Invalid value of --style"),
             ("--check p99", "Invalid check"),
-            ("--check well latency", "--check needs no type"),
+            ("--check well latency", "--check cannot be combined with a type"),
             ("doctor --json", "--csv, --json"),
             ("--sentinel", "--sentinel needs a value"),
-            ("--sentinel main --cluster", "--cluster and --sentinel exclude"),
-            ("--intrinsic", "--intrinsic belongs to the type latency"),
+            ("--sentinel main --cluster", "--cluster and --sentinel are mutually exclusive"),
+            ("--intrinsic", "--intrinsic requires the type latency"),
             ("vmstat", "vmstat: Redis has no virtual memory"),
-            ("--es=x", "--es: nothing is sent"),
+            ("--es=x", "--es is not supported"),
         ] {
             let Err(EarlyExit::Invalid(error)) = parse(line) else { panic!("{line}") };
             assert!(error.starts_with(words), "{line}: {error}");

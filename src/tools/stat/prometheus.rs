@@ -1,9 +1,9 @@
-//! The figures in the text format of Prometheus.
+//! Renders metrics in the Prometheus text format.
 //!
-//! *Duty:* counters, gauges and the histograms of the commands, under the names that the usual exporter of Redis gives
-//! them, so that its dashboards and alarms work. *Does not know:* who asks. *Invariants:* a family stands together
-//! under its own head. What a server does not tell is not there; `redis_up` says whether it answers. A label may hold
-//! anything.
+//! Counters, gauges and command histograms use the names of `redis_exporter`, so that its dashboards and alerts work.
+//!
+//! Invariants: all samples of a metric family follow its single header. A metric that a server does not report is
+//! omitted, and `redis_up` shows whether the server answers. Label values are escaped.
 
 mod names;
 
@@ -16,7 +16,7 @@ use names::{CLUSTER_FIELDS, FIELDS, LABELED_FIELDS, REPLICA_FIELDS, STATUS_FIELD
 
 pub fn render(fleet: &Fleet) -> String {
     let mut text = String::new();
-    header(&mut text, "redis_up", "whether the server answers");
+    header(&mut text, "redis_up", "1 if the server answers");
     for member in &fleet.members {
         line(&mut text, "redis_up", &[("server", &member.name)], flag(member.current().is_some()));
     }
@@ -25,7 +25,7 @@ pub fn render(fleet: &Fleet) -> String {
     text + &samples(&all)
 }
 
-/// What those say that answer.
+/// Renders the metrics of the servers that answered.
 fn samples(all: &[(&str, &Sample)]) -> String {
     let mut text = String::new();
     instance(&mut text, all);
@@ -78,9 +78,9 @@ fn instance(text: &mut String, all: &[(&str, &Sample)]) {
         "process_id",
         "master_replid",
     ];
-    family(text, "redis_instance_info", "version and role", all, |info, put| {
+    family(text, "redis_instance_info", "server version and role", all, |info, put| {
         let of = |name| match name {
-            // Valkey has another word for it.
+            // Valkey calls this field `server_mode`.
             "redis_mode" => info.text(name).or_else(|| info.text("server_mode")),
             name => info.text(name),
         };
@@ -88,18 +88,18 @@ fn instance(text: &mut String, all: &[(&str, &Sample)]) {
     });
 }
 
-/// Both sides of it.
+/// Renders the replication metrics of masters and replicas.
 fn replication(text: &mut String, all: &[(&str, &Sample)]) {
     fn master(info: &Info) -> Option<[(&str, &str); 2]> {
         Some([("master_host", info.text("master_host")?), ("master_port", info.text("master_port")?)])
     }
-    family(text, "redis_slave_info", "a replica, and whose", all, |info, put| {
+    family(text, "redis_slave_info", "information about a replica and its master", all, |info, put| {
         if let Some(master) = master(info) {
             let read_only = info.text("slave_read_only").unwrap_or("");
             put(&[&master[..], &[("read_only", read_only)]].concat(), 1.0);
         }
     });
-    family(text, "redis_master_link_up", "whether a replica has its master", all, |info, put| {
+    family(text, "redis_master_link_up", "1 if the replica's link to its master is up", all, |info, put| {
         if let (Some(master), Some(status)) = (master(info), info.text("master_link_status")) {
             put(&master, flag(status == "up"));
         }
@@ -112,8 +112,8 @@ fn replication(text: &mut String, all: &[(&str, &Sample)]) {
         });
     }
     for (name, field, help) in [
-        ("redis_connected_slave_offset_bytes", "offset", "what a replica has confirmed of the stream of changes"),
-        ("redis_connected_slave_lag_seconds", "lag", "since a replica has confirmed anything"),
+        ("redis_connected_slave_offset_bytes", "offset", "replication offset acknowledged by a replica"),
+        ("redis_connected_slave_lag_seconds", "lag", "seconds since a replica's last acknowledgement"),
     ] {
         family(text, name, help, all, |info, put| {
             for parts in info.replicas() {
@@ -127,20 +127,20 @@ fn replication(text: &mut String, all: &[(&str, &Sample)]) {
     }
 }
 
-/// The masters of a sentinel.
+/// Renders the metrics of the masters that a sentinel monitors.
 fn sentinel_masters(text: &mut String, all: &[(&str, &Sample)]) {
     fn labels(parts: &str) -> [(&str, &str); 2] {
         [("master_name", part(parts, "name").unwrap_or("")), ("master_address", part(parts, "address").unwrap_or(""))]
     }
-    family(text, "redis_sentinel_master_status", "1 if a sentinel finds its master well", all, |info, put| {
+    family(text, "redis_sentinel_master_status", "1 if the sentinel considers the master healthy", all, |info, put| {
         for parts in info.monitored_masters() {
             let status = part(parts, "status").unwrap_or("");
             put(&[&labels(parts)[..], &[("master_status", status)]].concat(), flag(status == "ok"));
         }
     });
     for (name, field, help) in [
-        ("redis_sentinel_master_slaves", "slaves", "replicas that it knows of a master"),
-        ("redis_sentinel_master_sentinels", "sentinels", "sentinels that watch a master, itself among them"),
+        ("redis_sentinel_master_slaves", "slaves", "known replicas of a master"),
+        ("redis_sentinel_master_sentinels", "sentinels", "sentinels monitoring a master, including this one"),
     ] {
         family(text, name, help, all, |info, put| {
             for parts in info.monitored_masters() {
@@ -163,13 +163,13 @@ fn cluster(text: &mut String, all: &[(&str, &Sample)]) {
         }
     };
     let state = |info: &Info| info.text("cluster_state").map(|state| flag(state == "ok"));
-    of_all("redis_cluster_state", "1 if the cluster answers, as this node sees it", &state);
+    of_all("redis_cluster_state", "1 if this node considers the cluster up", &state);
     for (name, field, help) in CLUSTER_FIELDS {
         of_all(name, help, &|info| info.number(field));
     }
 }
 
-/// Those that the server has counted since its start.
+/// Renders the latency percentiles that the server has computed since startup.
 fn percentiles(text: &mut String, all: &[(&str, &Sample)]) {
     const NAME: &str = "redis_latency_percentiles_usec";
     let mut lines = String::new();
@@ -178,7 +178,7 @@ fn percentiles(text: &mut String, all: &[(&str, &Sample)]) {
             let labels = [("server", *server), ("cmd", command)];
             for (percent, us) in parts.split(',').filter_map(|part| part.strip_prefix('p')?.split_once('=')) {
                 if let (Ok(percent), Ok(us)) = (percent.parse::<f64>(), us.parse()) {
-                    // Prometheus wants a share. Rounded, since 99.9 divided by 100 is not 0.999.
+                    // Prometheus expects a quantile. Round it, because 99.9 / 100 is not exactly 0.999.
                     let quantile = ((percent * 1e6).round() / 1e8).to_string();
                     line(&mut lines, NAME, &[&labels[..], &[("quantile", &quantile)]].concat(), us);
                 }
@@ -192,12 +192,15 @@ fn percentiles(text: &mut String, all: &[(&str, &Sample)]) {
         }
     }
     if !lines.is_empty() {
-        let _ = writeln!(text, "# HELP {NAME} how long commands took in the server\n# TYPE {NAME} summary");
+        let _ = writeln!(
+            text,
+            "# HELP {NAME} percentiles of command execution time in microseconds\n# TYPE {NAME} summary"
+        );
         text.push_str(&lines);
     }
 }
 
-/// One family of all servers; `of` puts labels and values.
+/// Renders one metric family for all servers. `of` emits the labels and values of one server.
 fn family(
     text: &mut String,
     name: &str,
@@ -217,7 +220,7 @@ fn family(
     }
 }
 
-/// From LATENCY HISTOGRAM; the sum is that of INFO commandstats.
+/// Renders the histograms from LATENCY HISTOGRAM, with the sums from INFO commandstats.
 fn histograms(text: &mut String, all: &[(&str, &Sample)]) {
     const NAME: &str = "redis_commands_latencies_usec";
     let mut lines = String::new();
@@ -240,7 +243,10 @@ fn histograms(text: &mut String, all: &[(&str, &Sample)]) {
         }
     }
     if !lines.is_empty() {
-        let _ = writeln!(text, "# HELP {NAME} time that commands took in the server\n# TYPE {NAME} histogram");
+        let _ = writeln!(
+            text,
+            "# HELP {NAME} histogram of command execution time in microseconds\n# TYPE {NAME} histogram"
+        );
         text.push_str(&lines);
     }
 }
@@ -301,7 +307,7 @@ mod tests {
         }
         let heads: Vec<&str> = output.lines().filter(|line| line.starts_with("# TYPE ")).collect();
         let once: std::collections::BTreeSet<&str> = heads.iter().copied().collect();
-        assert_eq!(once.len(), heads.len(), "each family has one head");
+        assert_eq!(once.len(), heads.len(), "each family has one header");
     }
 
     #[test]

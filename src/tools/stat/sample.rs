@@ -1,8 +1,9 @@
-//! [`Sample`]: one look at one server.
+//! `Sample`: the state of one server at one moment.
 //!
-//! *Duty:* ask INFO, LATENCY HISTOGRAM and, of a node of a cluster, what it knows of the others. *Does not know:* what
-//! was there before, nor what is good. *Invariants:* only INFO must be answered; what a release does not have, or the
-//! user may not ask, is missing from the sample, with the reason. Nothing here changes a server or walks over its keys.
+//! Queries INFO, LATENCY HISTOGRAM and, on a cluster node, its view of the cluster.
+//!
+//! Invariants: only INFO must succeed. Data that the server version lacks or the user may not read is left out of the
+//! sample, with the reason. Sampling never modifies a server or scans its keys.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -13,15 +14,15 @@ use super::lag::{self, PendingOffsets};
 use crate::resp::reader::Element;
 use crate::tools::connection::{Endpoint, Server, Session, elements, reason};
 
-/// How long a connection or a reply is waited for.
+/// The timeout for connecting and for each reply.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the reply to the pause probe may take before writes count as paused.
 const PAUSE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is asked beside INFO.
+/// Optional data to include in a sample.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SampleOptions {
-    /// The latest entries of the slow log.
+    /// Whether to fetch the latest slow log entries.
     pub slowlog: bool,
 }
 
@@ -29,7 +30,7 @@ pub struct SampleOptions {
 pub struct Sample {
     pub at: Instant,
     pub info: Info,
-    /// The reason stands in place of what the server does not tell.
+    /// The command durations, or the reason why they are not available.
     pub durations: Result<Durations, String>,
     pub cluster: Option<Cluster>,
     pub slow: Vec<SlowlogEntry>,
@@ -51,7 +52,7 @@ pub struct Probes {
     pub writes_paused: bool,
 }
 
-/// An entry of the slow log. Whatever it says came from clients.
+/// A slow log entry. Its strings come from clients and are untrusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlowlogEntry {
     pub id: i64,
@@ -61,7 +62,7 @@ pub struct SlowlogEntry {
     pub client: String,
 }
 
-/// What a node knows of its cluster.
+/// One node's view of its cluster.
 #[derive(Clone)]
 pub struct Cluster {
     pub info: Info,
@@ -73,7 +74,7 @@ pub struct Node {
     pub id: String,
     pub address: Endpoint,
     pub flags: String,
-    /// The id of the master of a replica.
+    /// For a replica, the id of its master.
     pub master: Option<String>,
     pub slots: u32,
 }
@@ -93,17 +94,17 @@ impl Cluster {
         self.nodes.iter().find(|node| node.is("myself"))
     }
 
-    /// Masters that have slots: those who vote.
+    /// Returns the masters that own slots, which are the ones that vote in a failover.
     pub fn masters(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.is("master") && node.slots > 0)
     }
 }
 
-/// A connection that comes back by itself.
+/// A connection that reconnects on demand.
 pub struct Connection {
     server: Server,
     session: Option<Session>,
-    /// Why this server does not tell durations.
+    /// The cached reason why this server does not report durations.
     durations_error: Option<String>,
 }
 
@@ -112,7 +113,7 @@ impl Connection {
         Connection { server, session: None, durations_error: None }
     }
 
-    /// A look; a connection on which anything went wrong is given up, and the next look begins with a new one.
+    /// Takes a sample. After any error the connection is closed, and the next call opens a new one.
     pub fn sample(&mut self, options: SampleOptions) -> Result<Sample, String> {
         let result = self.try_sample(options);
         if result.is_err() {
@@ -124,14 +125,16 @@ impl Connection {
     fn try_sample(&mut self, options: SampleOptions) -> Result<Sample, String> {
         let info = Info::parse(&string_reply(&self.call(&[b"INFO", b"all"])?)?);
         if info.text("redis_version").is_none() {
-            return Err("its INFO names no version: this is no Redis, or the user may not ask it".to_owned());
+            return Err(
+                "INFO has no redis_version: this is not a Redis server, or the user may not run INFO".to_owned()
+            );
         }
         let at = Instant::now();
         let durations = match &self.durations_error {
             Some(why) => Err(why.clone()),
             None => durations(&self.call(&[b"LATENCY", b"HISTOGRAM"])?),
         };
-        // An unknown command and a missing right stay what they are, as long as the connection does.
+        // An unknown command or a missing permission is remembered for the lifetime of the connection.
         self.durations_error =
             durations.as_ref().err().filter(|why| why.starts_with("ERR") || why.starts_with("NOPERM")).cloned();
         let cluster = if info.is("cluster_enabled", "1") { self.cluster()? } else { None };
@@ -166,12 +169,12 @@ impl Connection {
         })
     }
 
-    /// The bytes of a reply, from a connection that is made when there is none.
+    /// Sends a command and returns the raw reply. Connects first if necessary.
     pub fn call(&mut self, command: &[&[u8]]) -> Result<Vec<u8>, String> {
         let session = match &mut self.session {
             Some(session) => session,
             none => {
-                // Another server may stand there by now.
+                // The new connection may reach a different server.
                 self.durations_error = None;
                 none.insert(connect(&self.server, IO_TIMEOUT)?)
             }
@@ -179,17 +182,17 @@ impl Connection {
         session.call(command).map_err(|error| describe_io_error(&error))
     }
 
-    /// The next question finds a new connection.
+    /// Closes the connection. The next command opens a new one.
     pub fn disconnect(&mut self) {
         self.session = None;
     }
 
-    /// Whether the server runs on this machine, so that its kernel can be looked at.
+    /// Returns true if the server runs on this machine, so that its kernel settings can be checked.
     pub fn is_local(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.resolved_addr().is_local())
     }
 
-    /// `None`: the user may not ask.
+    /// Queries CLUSTER INFO and CLUSTER NODES. Returns `None` if the user may not run them.
     fn cluster(&mut self) -> Result<Option<Cluster>, String> {
         let info = self.call(&[b"CLUSTER", b"INFO"])?;
         let nodes = self.call(&[b"CLUSTER", b"NODES"])?;
@@ -199,13 +202,13 @@ impl Connection {
     }
 }
 
-/// The reply of LATENCY HISTOGRAM, or why there are no durations.
+/// Parses the reply of LATENCY HISTOGRAM, or returns the reason why there are no durations.
 fn durations(reply: &[u8]) -> Result<Durations, String> {
     let elements = elements(reply);
     if let Some(Element::Error(text)) = elements.first() {
         return Err(String::from_utf8_lossy(text).into_owned());
     }
-    Durations::parse(&elements).ok_or_else(|| "its reply to LATENCY HISTOGRAM is not understood".to_owned())
+    Durations::parse(&elements).ok_or_else(|| "unexpected reply to LATENCY HISTOGRAM".to_owned())
 }
 
 /// Returns true if the server holds back writes, as after CLIENT PAUSE WRITE.
@@ -221,7 +224,7 @@ pub fn writes_are_paused(server: &Server) -> bool {
     queued.is_err_and(|error| matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut))
 }
 
-/// A connection that has logged in.
+/// Opens a connection and authenticates.
 fn connect(server: &Server, timeout: Duration) -> Result<Session, String> {
     let mut session =
         Session::open_with_timeout(&server.endpoint(), timeout).map_err(|error| describe_io_error(&error))?;
@@ -233,32 +236,32 @@ fn connect(server: &Server, timeout: Duration) -> Result<Session, String> {
             if ["ERR max number of clients", "DENIED", "BUSY", "LOADING"].iter().any(|start| text.starts_with(start)) {
                 return Err(text.into_owned());
             }
-            return Err(format!("it refuses the password: {text}"));
+            return Err(format!("the server rejected the password: {text}"));
         }
     }
     Ok(session)
 }
 
-/// What went wrong with a connection.
+/// Returns the message for a connection error.
 fn describe_io_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => format!("no answer within {} s", IO_TIMEOUT.as_secs()),
-        io::ErrorKind::UnexpectedEof => "it closed the connection".to_owned(),
-        io::ErrorKind::InvalidData => "what answers there does not speak the protocol of Redis".to_owned(),
+        io::ErrorKind::UnexpectedEof => "the server closed the connection".to_owned(),
+        io::ErrorKind::InvalidData => "the peer does not speak the Redis protocol".to_owned(),
         _ => reason(error),
     }
 }
 
-/// A reply that is a text.
+/// Returns the contents of a bulk, verbatim or status reply, or the error message.
 pub fn string_reply(reply: &[u8]) -> Result<Vec<u8>, String> {
     match elements(reply).first() {
         Some(Element::Bulk(text) | Element::Verbatim { text, .. } | Element::Status(text)) => Ok(text.to_vec()),
         Some(Element::Error(text)) => Err(String::from_utf8_lossy(text).into_owned()),
-        _ => Err("its reply is not understood".to_owned()),
+        _ => Err("unexpected reply".to_owned()),
     }
 }
 
-/// A line of CLUSTER NODES. A node that does not know its own address has the one that it was asked at.
+/// Parses a line of CLUSTER NODES. A node that reports no IP address gets the host of `queried`.
 fn parse_node(line: &str, queried: &Server) -> Option<Node> {
     let fields: Vec<&str> = line.split(' ').collect();
     let [id, address, flags, master, _, _, _, _, ranges @ ..] = &fields[..] else { return None };
@@ -274,7 +277,7 @@ fn parse_node(line: &str, queried: &Server) -> Option<Node> {
     Some(Node { id: (*id).to_owned(), address, flags: (*flags).to_owned(), master, slots })
 }
 
-/// The reply of SLOWLOG GET; before 4.0 it does not name the client.
+/// Parses the reply of SLOWLOG GET. Before Redis 4.0 the entries have no client.
 fn slow_entries(reply: &[u8]) -> Vec<SlowlogEntry> {
     let all = elements(reply);
     let (mut rest, mut found) = (all.get(1..).unwrap_or_default(), Vec::new());

@@ -1,7 +1,9 @@
-//! `--sentinel NAME`: the servers that sentinels watch under one name.
+//! `--sentinel NAME`: discovers a master and its replicas through sentinels.
 //!
-//! *Duty:* ask for the master and its replicas, at the start and ever again, since replicas come. *Does not know:* which of
-//! them leads; each server says that itself. *Invariant:* a sentinel gets a password only if it asks for one.
+//! Queries the sentinels at startup and then periodically, because replicas can be added. The roles are not tracked
+//! here; each server reports its own.
+//!
+//! Invariants: a password is sent to a sentinel only if the sentinel requires one.
 
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
@@ -11,22 +13,22 @@ use super::sample::Connection;
 use crate::resp::reader::Element;
 use crate::tools::connection::{Login, Server, elements};
 
-/// Where sentinels usually listen.
+/// The default sentinel port.
 pub const PORT: u16 = 26379;
-/// Between two questions for new replicas.
+/// The time between two queries for new replicas.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub struct Sentinels {
-    /// Any of them may be away.
+    /// The sentinels to query. Any of them may be down.
     pub servers: Vec<Server>,
     pub name: Vec<u8>,
-    /// That of the servers that they watch.
+    /// The credentials for the monitored servers.
     pub login: Login,
 }
 
 impl Sentinels {
-    /// Master and replicas, as the first sentinel tells them that knows the name.
+    /// Returns the master and its replicas, from the first sentinel that knows the name.
     pub fn discover(&self) -> Result<Vec<Server>, String> {
         let mut reasons = Vec::new();
         for sentinel in &self.servers {
@@ -44,13 +46,13 @@ impl Sentinels {
                 Err(why) => reasons.push(format!("{}: {why}", sentinel.endpoint())),
             }
         }
-        Err(format!("No sentinel tells of {}. {}", String::from_utf8_lossy(&self.name), reasons.join("; ")))
+        Err(format!("No sentinel reports the master {}. {}", String::from_utf8_lossy(&self.name), reasons.join("; ")))
     }
 
-    /// What they tell from now on. That none answers for a while is no news.
+    /// Starts a thread that sends the current server list periodically. Nothing is sent while no sentinel answers.
     pub fn follow(&self) -> Receiver<Vec<Server>> {
         let ((sender, receiver), sentinels) = (channel(), self.clone());
-        // It ends when nobody listens any more.
+        // The thread exits when the receiver is dropped.
         thread::spawn(move || {
             while sentinels.discover().map_or(Ok(()), |servers| sender.send(servers)).is_ok() {
                 thread::sleep(REFRESH_INTERVAL);
@@ -77,11 +79,13 @@ fn query_addresses(sentinel: &Server, name: &[u8]) -> Result<Vec<(String, u16)>,
     let address = match elements(&master)[..] {
         [Element::Array(2), Element::Bulk(host), Element::Bulk(port)] => parse_address(host, port),
         [Element::Error(text)] => return Err(String::from_utf8_lossy(text).into_owned()),
-        [Element::NullArray | Element::NullBulk | Element::Null] => return Err("it knows no such master".to_owned()),
+        [Element::NullArray | Element::NullBulk | Element::Null] => {
+            return Err("the sentinel does not know this master".to_owned());
+        }
         _ => None,
     };
-    let mut found = vec![address.ok_or("its reply is not understood")?];
-    // The old word, which all releases know.
+    let mut found = vec![address.ok_or("unexpected reply")?];
+    // SLAVES is the old name, which all versions support.
     let replicas = call(b"SLAVES")?;
     for fields in elements(&replicas).split(|element| matches!(element, Element::Array(_))) {
         let field = |name: &[u8]| {

@@ -1,8 +1,9 @@
-//! Who is served the page and the metrics, and what they are told.
+//! Starts the HTTP server for the web page and the metrics, and publishes samples to it.
 //!
-//! *Duty:* open the port, find or make up the token, say where it is, and publish each look. *Does not know:* requests
-//! (`http`), connections (`web`). *Invariants:* who can connect from another machine needs a token. One that was made up
-//! is shown once, on standard error; one from a file never.
+//! Opens the port, reads or generates the access token, and prints the URL.
+//!
+//! Invariants: a token is required whenever other machines can connect. A generated token is printed once, to standard
+//! error. A token from a file is never printed.
 
 use std::fs;
 use std::io;
@@ -26,10 +27,10 @@ pub fn start(listen: &Listen, token_file: Option<&Path>) -> Result<Web, ExitErro
     let web = Web::start(listen, policy).map_err(|error| format!("{}: {}", listen.address, reason(&error)))?;
     let address = SocketAddr::new(listen.address.ip(), web.port);
     match (listen.page, token.filter(|_| token_file.is_none())) {
-        // Behind the # it is for the browser only.
+        // The browser does not send the URL fragment to the server.
         (true, Some(token)) => eprintln!("Serving http://{address}/#{token}"),
         (true, None) => eprintln!("Serving http://{address}/"),
-        (false, Some(token)) => eprintln!("Serving http://{address}/metrics, to who has the bearer token {token}"),
+        (false, Some(token)) => eprintln!("Serving http://{address}/metrics with the bearer token {token}"),
         (false, None) => eprintln!("Serving http://{address}/metrics"),
     }
     Ok(web)
@@ -40,17 +41,21 @@ pub fn publish(web: &mut Option<Web>, fleet: &Fleet) -> Result<(), ExitError> {
     let seconds = wall_us() as f64 / 1e6;
     let all: Vec<String> = fleet.members.iter().map(|member| formats::json(member, seconds)).collect();
     let update = Update { event: format!("[{}]", all.join(",")), metrics: prometheus::render(fleet) };
-    if web.publish(update) { Ok(()) } else { Err("The page is served no more: its thread has ended".to_owned().into()) }
+    if web.publish(update) {
+        Ok(())
+    } else {
+        Err("The HTTP server thread has exited, so the page is no longer served".to_owned().into())
+    }
 }
 
-/// What has to be known where somebody from elsewhere could connect.
+/// Returns the token from `file`, or a generated one unless `address` is a loopback address.
 fn token(address: IpAddr, file: Option<&Path>) -> Result<Option<String>, String> {
     match file {
         Some(path) => from_file(path).map(Some),
         None if address.is_loopback() => Ok(None),
-        None => {
-            generate_token().map(Some).map_err(|error| format!("The kernel gives no random bytes: {}", reason(&error)))
-        }
+        None => generate_token()
+            .map(Some)
+            .map_err(|error| format!("Cannot get random bytes for the token: {}", reason(&error))),
     }
 }
 
@@ -58,12 +63,15 @@ fn from_file(path: &Path) -> Result<String, String> {
     let text = fs::read_to_string(path).map_err(|error| format!("{}: {}", path.display(), reason(&error)))?;
     let token = text.trim();
     if token.len() < TOKEN_MIN || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(format!("{}: a token has {TOKEN_MIN} characters at least, and no blanks", path.display()));
+        return Err(format!(
+            "{}: the token must have at least {TOKEN_MIN} characters and no whitespace",
+            path.display()
+        ));
     }
     Ok(token.to_owned())
 }
 
-/// 128 random bits.
+/// Generates a token of 128 random bits.
 fn generate_token() -> io::Result<String> {
     let mut bytes = [0; 16];
     random::fill(&mut bytes)?;

@@ -1,8 +1,11 @@
-//! [`Machine`]: how long this machine itself stands still.
+//! `StallMonitor`: measures how long the local machine stalls.
 //!
-//! *Duty:* sleep and work in turn, and notice when either takes longer than it should: the kernel ran something else, or
-//! the host of a virtual machine did. *Does not know:* any server. *Invariant:* it takes a tenth of one processor.
-//! *Counterpart in C Redis:* `--intrinsic-latency` of redis-cli, which takes a whole one and nothing else meanwhile.
+//! Alternates between sleeping and spinning, and detects when either takes too long because the kernel or hypervisor
+//! ran something else.
+//!
+//! Invariants: it uses a tenth of one CPU.
+//!
+//! Counterpart in C Redis: `redis-cli --intrinsic-latency`, which uses a whole CPU and does nothing else meanwhile.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, channel};
@@ -11,10 +14,10 @@ use std::time::{Duration, Instant};
 
 const SLEEP_TIME: Duration = Duration::from_millis(9);
 const SPIN_TIME: Duration = Duration::from_millis(1);
-/// What is older is forgotten.
+/// Older measurements are discarded.
 const RETENTION: Duration = Duration::from_secs(600);
 
-/// When a round was over, and the longest standstill in it.
+/// The end time of a measurement round and the longest stall in it.
 type Gap = (Instant, Duration);
 
 pub struct StallMonitor {
@@ -23,7 +26,7 @@ pub struct StallMonitor {
 }
 
 impl StallMonitor {
-    /// Looks from now on, until this is dropped.
+    /// Starts measuring in a thread that runs until the monitor is dropped.
     pub fn start() -> StallMonitor {
         let (sender, receiver) = channel();
         thread::spawn(move || {
@@ -37,7 +40,7 @@ impl StallMonitor {
         StallMonitor { receiver, gaps: VecDeque::new() }
     }
 
-    /// The longest standstill since then.
+    /// Returns the longest stall since `begun`.
     pub fn worst_since(&mut self, begun: Instant) -> Duration {
         self.gaps.extend(self.receiver.try_iter());
         while self.gaps.front().is_some_and(|(at, _)| at.elapsed() > RETENTION) {

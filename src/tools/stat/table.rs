@@ -1,8 +1,9 @@
-//! The table: what is wrong first, then a row for each server and interval.
+//! The terminal table: problems first, then one row per server and interval.
 //!
-//! *Duty:* choose the columns that fit the screen, and lay out rows. *Does not know:* how figures come about.
-//! *Invariants:* no row is wider than the screen, unless all columns are asked for. Colour never says anything that a
-//! word or a sign does not say too. What a terminal would obey is spelled out.
+//! Chooses the columns that fit the screen and lays out the rows.
+//!
+//! Invariants: no row is wider than the screen, unless all columns were requested. Color is never the only indication
+//! of anything. Terminal control characters are escaped.
 
 use std::io::{self, Write};
 
@@ -13,25 +14,25 @@ use super::verdicts::{Level, Verdict, current_problems};
 use crate::sys::clock::wall_us;
 use crate::tools::printable;
 
-/// How the screen is.
+/// The size and capabilities of the terminal.
 #[derive(Clone, Copy, Debug)]
 pub struct Screen {
     pub columns: usize,
-    /// Lines between two headers.
+    /// The number of rows between two headers.
     pub lines: usize,
     pub unicode: bool,
     pub colour: bool,
 }
 
-/// Columns in the order in which they are given up when the screen is narrow, the last first. All those of the gem, and
-/// of ours those that a server has anything to say to.
+/// The default columns by priority. On a narrow screen the last ones are dropped first. These are all columns of the
+/// Ruby gem, plus additional ones that are shown if a server reports them.
 const BY_PRIORITY: &[&str] = &[
     "cmd/s", "p99", "avg", "mem", "cl", "keys", "us", "lag", "sy", "hit%/s", "evt/s", "bcl", "p50", "exp/s", "slots",
     "rss", "mis/s", "hit/s", "aofcs",
 ];
-/// Of the first program of this name.
+/// The columns of the original redis-stat's `overview`.
 const OVERVIEW: &[&str] = &["keys", "mem", "cl", "bcl", "cmd/s", "cmd", "conn"];
-/// Shown only where there is something to show.
+/// Columns that are shown only if some server has a value for them.
 const OPTIONAL: &[&str] = &["p50", "p99", "avg", "lag", "behind", "slots", "turn", "busy"];
 
 const RED: &str = "31;1";
@@ -39,14 +40,14 @@ const YELLOW: &str = "33";
 const BOLD: &str = "1";
 
 pub struct Table {
-    /// As it is now: a window may have another size by the next row.
+    /// The current screen. The window may be resized between rows.
     pub screen: Screen,
     verbose: bool,
     is_overview: bool,
     columns: Vec<&'static Metric>,
-    /// Rows since the last header.
+    /// The number of rows since the last header.
     rows: usize,
-    /// What was wrong when it was last told.
+    /// The problems of the previous interval.
     previous_problems: Vec<(String, Verdict)>,
 }
 
@@ -55,7 +56,7 @@ impl Table {
         Table { screen, verbose, is_overview, columns: Vec::new(), rows: usize::MAX, previous_problems: Vec::new() }
     }
 
-    /// Who they are, one line for each, and what is wrong at once.
+    /// Prints one summary line per server, followed by any current problems.
     pub fn print_summary(&mut self, fleet: &Fleet, out: &mut dyn Write) -> io::Result<()> {
         let width = name_width(fleet, 30);
         let head = format!("{:<width$} {:<14} {:<8} {:>4} {:>5}  aof  pid", "server", "version", "role", "up", "saved");
@@ -77,10 +78,10 @@ impl Table {
         writeln!(out)
     }
 
-    /// The rows of one interval.
+    /// Prints the rows of one interval.
     pub fn rows(&mut self, fleet: &Fleet, time: &str, out: &mut dyn Write) -> io::Result<()> {
         let (problems, is_single) = (all_problems(fleet), fleet.members.len() == 1);
-        // The figures in a message change all the time; what counts is whether there is another one.
+        // Compare the remedies, because the numbers in a message change all the time.
         let kinds =
             |all: &[(String, Verdict)]| -> Vec<_> { all.iter().map(|(n, v)| (n.clone(), v.remedy.clone())).collect() };
         let has_changed = kinds(&problems) != kinds(&self.previous_problems);
@@ -92,14 +93,15 @@ impl Table {
                 writeln!(out)?;
             }
             if has_changed && problems.is_empty() {
-                writeln!(out, "{time} all is well again")?;
+                writeln!(out, "{time} all problems are resolved")?;
             }
-            // Who does not answer has the reason in the row; only what is new is told with what to do.
+            // An unreachable server's row already shows the reason, so list the server only when the problems have
+            // changed.
             let is_listed = |(name, _): &&(String, Verdict)| {
                 has_changed || fleet.members.iter().any(|member| member.name == *name && member.current().is_some())
             };
             let now: Vec<_> = problems.iter().filter(is_listed).cloned().collect();
-            // The introduction has just said the same.
+            // Before the first row, the summary has just printed the same problems.
             if has_changed || !is_first {
                 self.messages(&now, is_single, has_changed, out)?;
             }
@@ -118,10 +120,10 @@ impl Table {
         Ok(())
     }
 
-    /// `width`: that of the names, where there are several servers.
+    /// Prints one server's row. `width` is the width of the name column if there are several servers.
     fn row(&self, member: &Member, time: &str, width: Option<usize>, out: &mut dyn Write) -> io::Result<()> {
         let name = printable(member.name.as_bytes());
-        // The end of a long name tells more than its beginning: there is the port.
+        // Keep the end of a long name, which has the port.
         let cut = name.chars().count().saturating_sub(width.unwrap_or(0));
         let head =
             width.map_or(time.to_owned(), |width| format!("{:<width$}", name.chars().skip(cut).collect::<String>()));
@@ -143,7 +145,7 @@ impl Table {
         writeln!(out, "{}", format!("{head}{cells}").trim_end())
     }
 
-    /// `with_remedies`: also what to do about it.
+    /// Prints the problems, each with its remedy if `with_remedies` is set.
     fn messages(
         &self,
         problems: &[(String, Verdict)],
@@ -183,18 +185,18 @@ impl Table {
         writeln!(out, "{}", (if self.screen.unicode { "─" } else { "-" }).repeat(line.chars().count()))
     }
 
-    /// What fits, in the order of the table.
+    /// Returns the columns that fit into `room` characters, in table order.
     fn choose_columns(&self, fleet: &Fleet, mut room: usize) -> Vec<&'static Metric> {
         let has_value = |metric: &Metric| {
             let mut pairs = fleet.members.iter().filter_map(pair);
             pairs.any(|pair| match metric.of(&pair) {
                 Value::Known(_) => true,
-                // Without replicas there will be no lag; commands may come.
+                // An idle `lag` means that there are no replicas. Other idle metrics get values once commands arrive.
                 Value::Idle => metric.column != "lag",
                 Value::Unknown => false,
             })
         };
-        // The mean stands in for percentiles that one of them does not tell.
+        // Show the mean if any server does not report percentiles.
         let lacks_percentiles = Metric::from_name("p99")
             .is_some_and(|p99| fleet.members.iter().filter_map(pair).any(|pair| p99.of(&pair) == Value::Unknown));
         let is_shown = |metric: &&Metric| {
@@ -207,7 +209,7 @@ impl Table {
         let names = if self.is_overview { OVERVIEW } else { BY_PRIORITY };
         let mut chosen: Vec<&str> = Vec::new();
         for metric in names.iter().filter_map(|name| Metric::from_name(name)).filter(is_shown) {
-            // The blank behind the last one is not written.
+            // The last column needs no trailing space.
             if width(metric) <= room {
                 room = room.saturating_sub(width(metric) + 1);
                 chosen.push(metric.column);
@@ -230,7 +232,7 @@ impl Table {
         line
     }
 
-    /// The last row of several servers. Percentiles and shares do not add up.
+    /// Prints the totals row for several servers. Percentiles and ratios are not summed.
     fn sum(&self, fleet: &Fleet, out: &mut dyn Write) -> io::Result<()> {
         let mut line = format!("{:<1$} ", "all", name_width(fleet, 21));
         let all: Vec<SamplePair<'_>> = fleet.members.iter().filter_map(pair).collect();
@@ -253,7 +255,7 @@ impl Table {
     }
 }
 
-/// What a server says now, beside what it said before.
+/// Returns a server's latest sample with its previous one, or `None` if the server does not answer.
 pub fn pair(member: &Member) -> Option<SamplePair<'_>> {
     Some(SamplePair { now: member.current()?, before: member.before.as_ref() })
 }
@@ -290,7 +292,7 @@ fn name_width(fleet: &Fleet, max: usize) -> usize {
     names.max().unwrap_or(0).clamp(8, max)
 }
 
-/// What is wrong with any of them, the worst first.
+/// Returns the problems of all servers, worst first.
 fn all_problems(fleet: &Fleet) -> Vec<(String, Verdict)> {
     let of = |member: &Member| {
         current_problems(member).into_iter().map(|verdict| (member.name.clone(), verdict)).collect::<Vec<_>>()
@@ -304,7 +306,7 @@ fn worst(member: &Member) -> Level {
     current_problems(member).first().map_or(Level::Good, |verdict| verdict.level)
 }
 
-/// What does not change from row to row.
+/// Returns the summary of a server: version, role, uptime, last save, AOF state and process id.
 pub fn server_summary(info: &Info) -> String {
     let field = |name: &str| info.text(name).map(|text| printable(text.as_bytes()));
     let version = info.version().map(|text| printable(text.as_bytes())).unwrap_or_default();
@@ -323,7 +325,7 @@ pub fn server_summary(info: &Info) -> String {
     format!("{version:<14} {role:<8} {up:>4} {saved:>5}  {aof:<4} {process}")
 }
 
-/// What a forked process does.
+/// Returns what the server's child process is doing.
 fn child(info: &Info) -> &'static str {
     match (info.is("rdb_bgsave_in_progress", "1"), info.is("aof_rewrite_in_progress", "1")) {
         (true, true) => "BGSAVE+AOF",
@@ -333,11 +335,11 @@ fn child(info: &Info) -> &'static str {
     }
 }
 
-/// Lines of at most `width` characters, broken at blanks.
+/// Wraps `text` at spaces into lines of at most `width` characters. A longer word is not split.
 pub fn wrapped(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split(' ') {
-        let line = lines.last_mut().expect("there is a line at least");
+        let line = lines.last_mut().expect("there is at least one line");
         if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > width {
             lines.push(word.to_owned());
         } else {

@@ -1,10 +1,11 @@
-//! What is wrong with a server, as far as its own figures tell.
+//! Detects problems of a server from its samples.
 //!
-//! *Duty:* from the looks at a server to [`Verdict`]s, the worst first: the same for the table, the page, `--check
-//! well` and the doctor, who adds what only a longer examination finds. *Does not know:* where they are shown.
-//! *Invariants:* each says what is the matter and what to do about it. `Wrong`: clients are refused or data are in
-//! danger. `Warning`: that may come. Texts of the server stand in them as they are, so whoever shows them makes them
-//! harmless.
+//! The table, the web page and `--check well` show the same `Verdict`s, worst first. The doctor adds findings that need
+//! further queries.
+//!
+//! Invariants: each verdict states the problem and a remedy. `Level::Error` means that clients are refused or data is
+//! at risk; `Level::Warning` means that this may happen. Strings from the server are included unescaped, so the caller
+//! must escape them for display.
 
 use super::check::Status;
 use super::fleet::Member;
@@ -36,9 +37,9 @@ impl Level {
 pub struct Verdict {
     pub level: Level,
     pub problem: String,
-    /// What to do about it; empty where all is good.
+    /// What to do about the problem; empty for `Level::Good`.
     pub remedy: String,
-    /// True if clients are refused or kept waiting. The level is then `Wrong`.
+    /// True if clients are refused or kept waiting. The level is then `Error`.
     pub is_critical: bool,
 }
 
@@ -66,14 +67,14 @@ impl Verdict {
     }
 }
 
-/// Replicas confirm each second.
+/// The seconds without an acknowledgement after which a replica is reported. Replicas acknowledge every second.
 const LAG_WARNING_S: f64 = 10.0;
 
 /// Error codes that the state of the server causes, not a mistake of the client. READONLY is left out because a
 /// healthy replica returns it.
 const REFUSALS: [&str; 7] = ["OOM", "MISCONF", "NOREPLICAS", "MASTERDOWN", "CLUSTERDOWN", "LOADING", "BUSY"];
 
-/// What must be known now, the worst first; empty when all is well.
+/// Returns the current problems of a server, worst first.
 pub fn current_problems(member: &Member) -> Vec<Verdict> {
     if let Some((why, since)) = &member.error {
         let seconds = since.elapsed().as_secs_f64();
@@ -93,13 +94,13 @@ fn is_login_error(why: &str) -> bool {
     !why.starts_with("DENIED") && ["the password", "NOAUTH", "NOPERM"].iter().any(|word| why.contains(word))
 }
 
-/// What to do about a server that tells nothing, from the reason.
+/// Returns the remedy for a server that cannot be sampled, based on the error message.
 fn connection_remedy(why: &str) -> &'static str {
     let contains_any = |words: &[&str]| words.iter().any(|word| why.contains(word));
     if is_login_error(why) {
-        "set the password as REDISCLI_AUTH in the environment, and the user with --user, if there is one"
+        "set the password in the REDISCLI_AUTH environment variable, and pass --user if needed"
     } else if contains_any(&["Name or service not known", "No address associated"]) {
-        "check the name of the host"
+        "check the host name"
     } else if why.starts_with("BUSY") {
         "wait for the script, or stop it with SCRIPT KILL or FUNCTION KILL"
     } else if contains_any(&["max number of clients"]) {
@@ -109,11 +110,11 @@ fn connection_remedy(why: &str) -> &'static str {
     } else if why.starts_with("no answer") {
         "check for CLIENT PAUSE, a slow command or a stopped process, and that this machine can reach the server"
     } else {
-        "see whether it runs (systemctl status, its log) and whether this machine may reach it"
+        "check that the server is running (systemctl status, its log) and that this machine can reach it"
     }
 }
 
-/// The same, each under what it is about.
+/// Returns the problems of a server, grouped by area.
 pub fn by_subject(pair: &SamplePair<'_>) -> [(&'static str, Vec<Verdict>); 7] {
     let mut all = [
         ("disk", persistence(pair)),
@@ -162,28 +163,30 @@ fn write_pause(pair: &SamplePair<'_>) -> Option<Verdict> {
     is_paused.then(|| Verdict::critical("writes are paused", "wait for the pause to end, or run CLIENT UNPAUSE"))
 }
 
-/// What a sentinel says of its masters.
+/// Returns the problems that a sentinel reports about its masters and itself.
 fn sentinel(info: &Info) -> Vec<Verdict> {
     let mut found = Vec::new();
     for parts in info.monitored_masters() {
         let [name, address] = ["name", "address"].map(|field| part(parts, field).unwrap_or("?"));
         let (level, what, remedy) = match part(parts, "status") {
-            Some("sdown") => {
-                (Level::Warning, "does not answer it", "see whether it runs, and what other sentinels say")
-            }
+            Some("sdown") => (
+                Level::Warning,
+                "does not respond to this sentinel",
+                "check that the master is running, and what the other sentinels report",
+            ),
             Some("odown") => {
-                (Level::Error, "is down", "wait for the failover; SENTINEL CKQUORUM says whether there can be one")
+                (Level::Error, "is down", "wait for the failover; SENTINEL CKQUORUM shows whether one is possible")
             }
             _ => continue,
         };
-        found.push(Verdict::new(level, format!("its master {name} at {address} {what}"), remedy));
+        found.push(Verdict::new(level, format!("master {name} at {address} {what}"), remedy));
     }
     if info.is("sentinel_tilt", "1") {
-        let what = "it does not trust its clock and does nothing (TILT)";
+        let what = "the sentinel is in TILT mode and takes no action";
         found.push(Verdict::new(
             Level::Warning,
             what,
-            "wait 30 s; if it comes again, see why the machine stands still",
+            "wait 30 s; if it happens again, check for clock jumps and machine stalls",
         ));
     }
     found
@@ -193,11 +196,11 @@ fn persistence(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let (info, mut found) = (&pair.now.info, Vec::new());
     if info.is("loading", "1") {
         let left = info.number("loading_eta_seconds").map(|left| format!(", {} left", format_span(left.max(0.0))));
-        let what = format!("it loads its data and answers nobody{} (LOADING)", left.unwrap_or_default());
+        let what = format!("the server is loading its data and refuses commands{} (LOADING)", left.unwrap_or_default());
         found.push(Verdict::critical(what, "wait"));
     }
     if info.is("rdb_last_bgsave_status", "err") {
-        let remedy = "see its log and the disk (df -h, rights of its folder), then BGSAVE";
+        let remedy = "check the server's log and the disk (df -h, permissions of its directory), then run BGSAVE";
         found.push(match pair.now.probes.ping.as_deref() {
             // There are no save points, or stop-writes-on-bgsave-error is off.
             Some("PONG") => Verdict::new(Level::Error, "the last snapshot failed", remedy),
@@ -209,10 +212,10 @@ fn persistence(pair: &SamplePair<'_>) -> Vec<Verdict> {
     }
     if info.is("aof_last_write_status", "err") {
         let what = "the append only file cannot be written, so writes are refused (MISCONF)";
-        found.push(Verdict::critical(what, "see its log and the disk (df -h)"));
+        found.push(Verdict::critical(what, "check the server's log and the disk (df -h)"));
     }
     if info.is("aof_last_bgrewrite_status", "err") {
-        let remedy = "see its log and the disk (df -h), then BGREWRITEAOF";
+        let remedy = "check the server's log and the disk (df -h), then run BGREWRITEAOF";
         found.push(Verdict::new(Level::Warning, "the last rewrite of the append only file failed", remedy));
     }
     found
@@ -247,14 +250,14 @@ fn replication(pair: &SamplePair<'_>) -> Vec<Verdict> {
         let master =
             format!("{}:{}", info.text("master_host").unwrap_or("its master"), info.text("master_port").unwrap_or("?"));
         if info.is("master_sync_in_progress", "1") {
-            let what = format!("it copies all data of {master} and is not up to date");
-            found.push(Verdict::new(Level::Warning, what, "wait; when it never ends, see the log of the master"));
+            let what = format!("a full sync from {master} is in progress, so the data is not up to date");
+            found.push(Verdict::new(Level::Warning, what, "wait; if the sync does not finish, check the master's log"));
         } else {
             let since = info.number("master_link_down_since_seconds").filter(|seconds| *seconds >= 0.0);
             let since =
                 since.map(|seconds| format!(" for {}", format_span(seconds))).unwrap_or_else(|| " yet".to_owned());
             let why = info.text("master_link_error").map(|why| format!(": {why}")).unwrap_or_default();
-            let remedy = "see whether the master runs, and whether masterauth and the address are right";
+            let remedy = "check that the master is running, and that masterauth and the master's address are correct";
             found.push(Verdict::new(Level::Error, format!("no link to {master}{since}{why}"), remedy));
         }
     }
@@ -263,13 +266,21 @@ fn replication(pair: &SamplePair<'_>) -> Vec<Verdict> {
         let lag = part_number(parts, "lag").filter(|lag| *lag >= LAG_WARNING_S);
         match (part(parts, "state"), lag) {
             (Some("online"), Some(lag)) => {
-                let what = format!("its replica {name} has confirmed nothing for {}", format_span(lag));
-                found.push(Verdict::new(Level::Warning, what, "see whether that server hangs, or the network"));
+                let what = format!("replica {name} has not acknowledged anything for {}", format_span(lag));
+                found.push(Verdict::new(
+                    Level::Warning,
+                    what,
+                    "check whether the replica is hanging or the network is down",
+                ));
             }
             (Some("online") | None, _) => {}
             (Some(_), _) => {
-                let what = format!("its replica {name} is not up to date yet");
-                found.push(Verdict::new(Level::Warning, what, "wait; when it never ends, see the log of the master"));
+                let what = format!("replica {name} is not up to date yet");
+                found.push(Verdict::new(
+                    Level::Warning,
+                    what,
+                    "wait; if the sync does not finish, check the master's log",
+                ));
             }
         }
     }
@@ -289,7 +300,7 @@ fn memory(pair: &SamplePair<'_>) -> Vec<Verdict> {
         Some(_) => has_any("keys"),
         None => true,
     };
-    // A cache that is full does its work.
+    // Being full is normal for a cache that can evict.
     if can_evict || used < maxmemory * 0.9 {
         return Vec::new();
     }
@@ -308,7 +319,7 @@ fn memory(pair: &SamplePair<'_>) -> Vec<Verdict> {
 fn clients(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let info = &pair.now.info;
     if pair.delta("rejected_connections").is_some_and(|more| more > 0.0) {
-        let remedy = "CLIENT LIST shows who they are; raise maxclients, or set timeout to close idle ones";
+        let remedy = "inspect the clients with CLIENT LIST; raise maxclients, or set timeout to close idle connections";
         return vec![Verdict::critical(
             "connections were refused in the last interval (maxclients or protected mode)",
             remedy,
@@ -327,20 +338,21 @@ fn clients(pair: &SamplePair<'_>) -> Vec<Verdict> {
     if clients < maxclients * 0.9 {
         return Vec::new();
     }
-    let what = format!("{clients} clients of {maxclients} that it takes at most");
-    vec![Verdict::new(Level::Warning, what, "CLIENT LIST shows who they are; raise maxclients")]
+    let what = format!("{clients} of at most {maxclients} clients are connected");
+    vec![Verdict::new(Level::Warning, what, "inspect the clients with CLIENT LIST, or raise maxclients")]
 }
 
 fn speed(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let busy = pair.busy().filter(|busy| *busy >= 90.0).map(|busy| {
-        let what = format!("it is busy for {:.0} % of the time: clients wait for each other", busy.min(100.0));
-        let remedy = "SLOWLOG GET and INFO commandstats show with what; spread the keys over more servers";
+        let what = format!("the server is busy {:.0} % of the time, so clients wait for each other", busy.min(100.0));
+        let remedy =
+            "find the expensive commands with SLOWLOG GET and INFO commandstats; spread the keys over more servers";
         Verdict::new(Level::Warning, what, remedy)
     });
     busy.into_iter().collect()
 }
 
-/// What a node knows of its cluster.
+/// Returns a verdict if the node reports that the cluster is down or that some slots are not served.
 fn cluster_state(cluster: &Cluster) -> Option<Verdict> {
     let missing = SLOTS as f64 - cluster.info.number("cluster_slots_assigned").unwrap_or(0.0);
     let is_up = cluster.info.is("cluster_state", "ok");
@@ -351,12 +363,16 @@ fn cluster_state(cluster: &Cluster) -> Option<Verdict> {
     let failed = cluster.nodes.iter().filter(|node| node.has_failed() && node.slots > 0);
     let failed: Vec<String> = failed.map(|node| node.address.to_string()).collect();
     let (why, remedy) = match (missing > 0.0, failed.is_empty()) {
-        (true, _) => (format!("{missing} slots belong to nobody"), "give them to masters: CLUSTER ADDSLOTSRANGE"),
+        (true, _) => (format!("{missing} slots are not assigned"), "assign them to masters with CLUSTER ADDSLOTSRANGE"),
         (_, false) => (
-            format!("it misses {}", failed.join(" ")),
-            "start it; else CLUSTER FAILOVER TAKEOVER on its replica, which may lose the latest writes",
+            format!("cannot reach {}", failed.join(" ")),
+            "restart the failed master, or run CLUSTER FAILOVER TAKEOVER on its replica, which may lose the \
+             latest writes",
         ),
-        _ => ("it does not see most masters".to_owned(), "see whether the nodes reach each other at port + 10000"),
+        _ => (
+            "this node cannot reach a majority of the masters".to_owned(),
+            "check that the nodes can reach each other on the cluster bus port (port + 10000)",
+        ),
     };
     let state = if is_up { "some slots are not served" } else { "the cluster is down" };
     Some(Verdict::critical(format!("{state}: {why} (CLUSTERDOWN)"), remedy))
@@ -381,7 +397,7 @@ mod tests {
                     connected_clients:5 maxclients:10000 rejected_connections:7 slave0:ip=a,port=1,state=online,lag=1";
         assert_eq!(problems(text, text), []);
         assert_eq!(problems("", ""), []);
-        // A cache that is full does its work.
+        // Being full is normal for a cache that can evict.
         let full = "used_memory:99 maxmemory:100 maxmemory_policy:allkeys-lru db0:keys=1,expires=0";
         assert_eq!(problems(full, full), []);
     }
@@ -418,16 +434,20 @@ mod tests {
 
     #[test]
     fn connection_remedy_matches_the_error() {
-        assert!(connection_remedy("it refuses the password: WRONGPASS invalid").contains("REDISCLI_AUTH"));
+        assert!(connection_remedy("the server rejected the password: WRONGPASS invalid").contains("REDISCLI_AUTH"));
         assert!(connection_remedy("NOAUTH Authentication required.").contains("REDISCLI_AUTH"));
-        assert!(connection_remedy("Name or service not known").contains("name of the host"));
-        assert!(connection_remedy("Connection refused").contains("whether it runs"));
+        assert!(connection_remedy("Name or service not known").contains("host name"));
+        assert!(connection_remedy("Connection refused").contains("server is running"));
     }
 
     #[test]
     fn each_problem_has_its_level_and_details() {
         for (now, level, words) in [
-            ("loading:1 loading_eta_seconds:120", Level::Error, "it loads its data and answers nobody, 2m left"),
+            (
+                "loading:1 loading_eta_seconds:120",
+                Level::Error,
+                "the server is loading its data and refuses commands, 2m left",
+            ),
             ("rdb_last_bgsave_status:err", Level::Error, "the last snapshot failed"),
             ("aof_last_write_status:err", Level::Error, "the append only file cannot be written"),
             (
@@ -435,16 +455,24 @@ mod tests {
                 Level::Error,
                 "no link to h:7 for 30s",
             ),
-            ("slave0:ip=h,port=7,state=online,lag=20", Level::Warning, "its replica h:7 has confirmed nothing for 20s"),
-            ("slave0:ip=h,port=7,state=wait_bgsave,lag=0", Level::Warning, "its replica h:7 is not up to date yet"),
+            (
+                "slave0:ip=h,port=7,state=online,lag=20",
+                Level::Warning,
+                "replica h:7 has not acknowledged anything for 20s",
+            ),
+            ("slave0:ip=h,port=7,state=wait_bgsave,lag=0", Level::Warning, "replica h:7 is not up to date yet"),
             ("used_memory:95 maxmemory:100 maxmemory_policy:noeviction", Level::Warning, "95 % of maxmemory 100"),
             ("used_memory:101 maxmemory:100 maxmemory_policy:noeviction", Level::Error, "101 % of maxmemory 100"),
-            ("master0:name=m,status=odown,address=h:7", Level::Error, "its master m at h:7 is down"),
-            ("master0:name=m,status=sdown,address=h:7", Level::Warning, "its master m at h:7 does not answer it"),
-            ("sentinel_tilt:1", Level::Warning, "it does not trust its clock"),
+            ("master0:name=m,status=odown,address=h:7", Level::Error, "master m at h:7 is down"),
+            (
+                "master0:name=m,status=sdown,address=h:7",
+                Level::Warning,
+                "master m at h:7 does not respond to this sentinel",
+            ),
+            ("sentinel_tilt:1", Level::Warning, "the sentinel is in TILT mode"),
             ("rejected_connections:8", Level::Error, "connections were refused"),
-            ("connected_clients:95 maxclients:100", Level::Warning, "95 clients of 100"),
-            ("used_cpu_user:1.9 used_cpu_sys:0.0", Level::Warning, "it is busy for 95 % of the time"),
+            ("connected_clients:95 maxclients:100", Level::Warning, "95 of at most 100 clients"),
+            ("used_cpu_user:1.9 used_cpu_sys:0.0", Level::Warning, "the server is busy 95 % of the time"),
         ] {
             let before = "rejected_connections:7 used_cpu_user:0.0 used_cpu_sys:0.0";
             let [(actual_level, actual)] = &problems(before, now)[..] else { panic!("{now}") };

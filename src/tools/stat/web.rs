@@ -1,9 +1,11 @@
-//! [`Web`]: the page, its events and the metrics, for any number of browsers.
+//! `Web`: the HTTP server for the page, its event stream and the metrics.
 //!
-//! *Duty:* a thread with one loop over all connections; what there is to tell arrives through a channel. *Does not
-//! know:* what a request may ask (`http`), nor what is told. *Invariants:* events are kept once, and every browser
-//! reads them from there as fast as it can: one that is slow misses some, and costs no memory. A connection that does
-//! not get on is closed, and there are only so many. Nothing that happens here holds up the looks at the servers.
+//! One thread runs an event loop over all connections and receives updates through a channel. The `http` module parses
+//! and authorizes requests.
+//!
+//! Invariants: events are stored once and each browser reads them at its own pace; a slow browser misses events and
+//! uses no extra memory. The number of connections is limited, and a stalled request is closed. The HTTP server never
+//! delays sampling.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -23,15 +25,15 @@ use crate::net::{Listener, Reactor, Stream};
 use crate::sys::pipe;
 
 const MAX_CONNECTIONS: usize = 64;
-/// How long a request, and its answer, may take.
+/// The time limit for receiving a request and sending its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// What a browser that comes later still gets: some minutes of one server.
+/// The limits of the event history that a new browser receives: a few minutes for one server.
 const EVENTS_MAX: usize = 300;
 const BYTES_MAX: usize = 1 << 20;
 
-/// What there is to tell now.
+/// The data of one round of sampling.
 pub struct Update {
-    /// A JSON array, without line ends.
+    /// A JSON array without newlines.
     pub event: String,
     pub metrics: String,
 }
@@ -65,7 +67,7 @@ impl Web {
         Ok(Web { updates, wake, port })
     }
 
-    /// `false`: the thread has ended.
+    /// Sends an update to the server thread. Returns false if the thread has exited.
     pub fn publish(&mut self, update: Update) -> bool {
         self.updates.send(update).is_ok() && self.wake.write_all(b"!").is_ok()
     }
@@ -78,11 +80,11 @@ enum Route {
     Client(usize),
 }
 
-/// The latest events, each with its number.
+/// The most recent events, numbered consecutively.
 #[derive(Default)]
 struct Events {
     history: VecDeque<Vec<u8>>,
-    /// The number of the first.
+    /// The number of the oldest stored event.
     first: u64,
     bytes: usize,
 }
@@ -103,7 +105,7 @@ impl Events {
     }
 }
 
-/// A connection, and how far it is.
+/// An HTTP connection and its state.
 struct HttpClient {
     stream: Stream,
     token: Token,
@@ -113,13 +115,13 @@ struct HttpClient {
 
 enum State {
     ReadingRequest(Vec<u8>),
-    /// An answer, and how much of it has gone; behind that of a stream come events.
+    /// Sending a response, of which `sent` bytes are written. If `events` is set, the event stream follows.
     SendingResponse {
         response: Vec<u8>,
         sent: usize,
         events: bool,
     },
-    /// The number of an event, and how much of it has gone.
+    /// Streaming events: `sent` bytes of event number `event` are written.
     Streaming {
         event: u64,
         sent: usize,
@@ -140,7 +142,7 @@ struct HttpServer {
 impl HttpServer {
     fn run(&mut self) {
         let mut ready = VecDeque::new();
-        // Without its poll there is nothing that it could do; who publishes next hears of the end.
+        // If polling fails, the thread exits and the next `publish` returns false.
         while self.reactor.wait(Duration::from_secs(1), &mut ready).is_ok() {
             for route in ready.drain(..).map(|ready| ready.route).collect::<Vec<_>>() {
                 match route {
@@ -175,7 +177,7 @@ impl HttpServer {
     }
 
     fn accept_clients(&mut self) {
-        // One that could not be accepted has gone, or comes with the next.
+        // After an accept error, the connection is either gone or accepted with the next event.
         while let Ok(Some(stream)) = self.listener.accept() {
             if self.clients.len() < MAX_CONNECTIONS {
                 let entry = self.clients.vacant_entry();
@@ -208,18 +210,19 @@ impl HttpServer {
 }
 
 impl HttpClient {
-    /// Reads what has come; `false`: the other side has gone.
+    /// Reads the available input and prepares the response once the request is complete. Returns false if the
+    /// connection must be closed.
     fn read_request(&mut self, policy: &AccessPolicy, metrics: &str) -> bool {
         let mut piece = [0; 4096];
         loop {
             let len = match self.stream.read(&mut piece) {
                 Ok(IoStatus::Bytes(len)) => len,
                 Ok(IoStatus::WouldBlock) => return true,
-                // Who has said all may still want to hear the answer.
+                // A client that has shut down its write side may still be waiting for the response.
                 Ok(IoStatus::Closed) => return matches!(self.state, State::SendingResponse { events: false, .. }),
                 Err(_) => return false,
             };
-            // What comes behind a request is nothing to us.
+            // Input after the request is ignored.
             let State::ReadingRequest(head) = &mut self.state else { continue };
             head.extend_from_slice(&piece[..len]);
             let Some(request) = http::parse_request(head, policy) else { continue };
@@ -233,7 +236,8 @@ impl HttpClient {
         }
     }
 
-    /// Writes as much as is taken; `false`: all is said, or nobody listens.
+    /// Writes as much as the socket accepts. Returns false if the response is complete or the connection must be
+    /// closed.
     fn write_output(&mut self, events: &Events) -> bool {
         loop {
             let (rest, sent) = match &mut self.state {
@@ -248,7 +252,7 @@ impl HttpClient {
                 State::SendingResponse { response, sent, .. } => (&response[*sent..], sent),
                 State::Streaming { event, sent } => {
                     if *event < events.first {
-                        // What it has missed does not matter, unless it has heard the half of it.
+                        // Missed events can be skipped, but a partly sent one cannot be completed.
                         if *sent > 0 {
                             return false;
                         }
@@ -284,6 +288,10 @@ mod tests {
         assert_eq!((events.get(4), events.get(5)), (None, Some(b"data: 5\n\n".as_slice())));
         assert_eq!(events.get(EVENTS_MAX as u64 + 5), None);
         events.push(&"x".repeat(2 * BYTES_MAX));
-        assert_eq!((events.history.len(), events.bytes > BYTES_MAX), (1, true), "the latest stays, whatever its size");
+        assert_eq!(
+            (events.history.len(), events.bytes > BYTES_MAX),
+            (1, true),
+            "the latest event is kept, whatever its size"
+        );
     }
 }

@@ -1,24 +1,24 @@
-//! [`Generator`]: random commands that a server should be able to take, made from what the manual says of their arguments.
+//! `Generator`: builds random commands from the argument syntax in the command table.
 //!
-//! *Duty:* which commands there are, and words for each argument. *Does not know:* connections, replies.
-//! *Invariants:* no command ends or stops a server, empties it, writes a file of its own accord or makes it connect to
-//! another one; none turns a connection into something other than questions and replies, and none waits for long. So
-//! commands are listed that may be sent, not those that may not. *Counterpart in C Redis:* none;
-//! `fuzzer_command_generator.c` of Valkey.
+//! Invariants: no generated command shuts down, pauses or flushes the server, makes it write a file or connect to
+//! another server, takes the connection out of request/reply mode, or blocks for long. For that reason the commands
+//! come from an allowlist, not a denylist.
+//!
+//! Counterpart in C Redis: none; `fuzzer_command_generator.c` in Valkey.
 
 use crate::base::rng::Rng;
 use crate::server::specs;
 use crate::spec::syntax::{self, Argument, ArgumentType};
 use crate::spec::{ADMIN, BLOCKING, Group, Spec};
 
-/// What may be sent beside the commands that need nothing but the keyspace.
+/// Allowed commands in addition to those that use only the keyspace.
 const OTHER_ALLOWED: &str = "acl|cat acl|genpass acl|whoami client|getname client|id client|info client|list client|setname \
     client|setinfo command|count command|docs command|getkeys command|getkeysandflags command|info command|list echo eval \
     eval_ro evalsha evalsha_ro fcall fcall_ro function|delete function|dump function|list function|load function|stats info \
     lastsave lolwut memory|stats memory|usage ping publish pubsub|channels pubsub|numpat pubsub|numsub role script|exists \
     script|load spublish time";
 
-/// Directives that may be set to these values at any time.
+/// Directives and the values that are always safe to set.
 const DIRECTIVES: &[(&str, &str)] = &[
     ("active-expire-effort", "1 5 10"),
     ("hash-max-listpack-entries", "0 4 128"),
@@ -48,7 +48,7 @@ const SCRIPTS: &[&str] = &[
 ];
 const LIBRARY: &str = "#!lua name=fuzz\nredis.register_function('foo', function(keys, args) return #keys + #args end)";
 
-/// Values that are at the edge of what a number or a text can be.
+/// Boundary values for numbers and strings.
 const EDGE_CASES: &[&[u8]] = &[
     b"",
     b"-1",
@@ -60,17 +60,17 @@ const EDGE_CASES: &[&[u8]] = &[
     b"\r\n\0\xff",
 ];
 
-/// What else than good commands of data is sent.
+/// Kinds of commands to send in addition to valid data commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extras {
-    /// Some commands have words too many, too few, or that cannot be right.
+    /// Some commands have extra, missing or invalid arguments.
     pub malformed: bool,
-    /// CONFIG SET.
+    /// Some commands are CONFIG SET.
     pub config: bool,
 }
 
 impl Extras {
-    /// As `--fuzz-mode` names them.
+    /// Parses the value of `--fuzz-mode`.
     pub fn from_names(list: &str) -> Result<Extras, String> {
         let mut extras = Extras::default();
         for name in list.split(',') {
@@ -94,12 +94,12 @@ pub type Command = Vec<Vec<u8>>;
 pub struct Generator {
     commands: Vec<CommandSyntax>,
     rng: Rng,
-    /// So many keys of each type.
+    /// The number of keys of each type.
     keys: u64,
-    /// What each key begins with: in a cluster the slot that all are in.
+    /// The prefix of every key. In a cluster, this is a hash tag that puts all keys in one slot.
     prefix: Vec<u8>,
     extras: Extras,
-    /// As many as the next repeated argument has: a number before it says so.
+    /// The count just generated for `numkeys` or `numfields`, which the next repeated argument must match.
     repeat_count: Option<u64>,
 }
 
@@ -134,7 +134,7 @@ impl Generator {
         of[self.rng.index(of.len())]
     }
 
-    /// What is sent next: a command, or a transaction of some.
+    /// Returns the next commands to send: a single command or a transaction.
     pub fn next(&mut self) -> Vec<Command> {
         if !self.one_in(50) {
             return vec![self.command()];
@@ -156,7 +156,7 @@ impl Generator {
         let arguments = std::mem::take(&mut self.commands[at].arguments);
         arguments.iter().for_each(|argument| self.argument(spec, argument, &mut words));
         self.commands[at].arguments = arguments;
-        // A wait without end is a good answer to a wrong limit.
+        // Blocking commands are not corrupted, because a changed timeout could validly block forever.
         if self.extras.malformed && !spec.flags.has(BLOCKING) && self.one_in(20) {
             self.corrupt(&mut words);
         }
@@ -200,7 +200,7 @@ impl Generator {
         }
     }
 
-    /// Keys of a type have a name of their own, so most commands find what they are for.
+    /// Returns a key name. Each type has its own key names, so most commands find a value of the right type.
     fn key(&mut self, group: Group) -> Vec<u8> {
         const DATA: &[Group] = &[
             Group::String,
@@ -225,7 +225,7 @@ impl Generator {
                 self.repeat_count = Some(count);
                 integer(count)
             }
-            // In seconds, or in milliseconds where it is a whole number.
+            // Integer timeouts are in milliseconds, others in seconds.
             ("timeout", ArgumentType::Integer) => b"10".to_vec(),
             ("timeout", _) => b"0.01".to_vec(),
             ("cursor", _) => b"0".to_vec(),
