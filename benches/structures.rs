@@ -1,12 +1,11 @@
-//! How fast the structures of `ds` are, and how long their slowest step takes.
+//! Microbenchmarks of the data structures in `ds`: mean and worst-case time per operation.
 //!
-//! *Duty:* one line for each operation of a structure: nanoseconds for one, and the longest single one, for a small and
-//! a large number of elements. *Does not know:* what is fast enough; docs/benchmarks.md says what was measured. *Method:* the
-//! operations are timed one by one with the monotonic clock, whose own time (some 20 ns) is taken off. The longest one is
-//! told by the processor time of the thread, since a machine that does other things adds milliseconds to the other clock.
+//! The output has one line per operation. docs/benchmarks.md has the measured results. Each operation is timed
+//! individually with the monotonic clock, and the cost of reading that clock (about 20 ns) is subtracted. The worst
+//! case uses the thread's CPU time instead, because other load on the machine adds milliseconds to elapsed time.
 //!
-//! `cargo bench --bench structures [-- NAME]`; with a NAME only structures whose name begins so. Without `--bench`
-//! (as under `cargo test --benches`) each runs with a few elements, to see that it works.
+//! Run `cargo bench --bench structures [-- NAME]`, where `NAME` selects structures by prefix. Without `--bench` (as
+//! under `cargo test --benches`), each benchmark runs with few elements as a smoke test.
 
 use std::hint::black_box;
 use std::ops::ControlFlow;
@@ -25,12 +24,12 @@ use redstart::ds::quicklist::{End, NodeLimits, Quicklist};
 use redstart::ds::wheel::Wheel;
 use redstart::ds::zset_tree::ZsetTree;
 
-/// Processor time of this thread.
+/// Returns the CPU time of the current thread.
 fn thread_cpu_time() -> Duration {
-    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("every Linux has this clock").into()
+    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("Linux always supports CLOCK_THREAD_CPUTIME_ID").into()
 }
 
-/// Runs `step` `count` times and prints what one takes and what the longest took.
+/// Runs `step` `count` times and prints the mean and maximum time per call.
 fn measure<R>(name: &str, count: usize, mut step: impl FnMut(usize) -> R) {
     let clock = Instant::now();
     (0..1000).for_each(|_| _ = black_box(Instant::now()));
@@ -80,7 +79,7 @@ fn packs(_: usize) {
     measure("listpack find", 100_000, |_| list.as_ref().find(&key(rng.index(128)), 1));
 }
 
-/// Long elements, so that there are many nodes.
+/// Benchmarks the quicklist with long elements, so that it has many nodes.
 fn quicklist(large: usize) {
     let (mut list, mut rng) = (Quicklist::new(NodeLimits::default()), Rng::new(1));
     let long = [b'x'; 200];
@@ -131,7 +130,7 @@ fn wheel(large: usize) {
     });
 }
 
-/// Runs with this many elements.
+/// A benchmark function. Its argument is the number of elements.
 type Bench = fn(usize);
 
 fn main() {

@@ -1,5 +1,7 @@
-//! A base in AOF format of a real 7.0.15 beside the snapshot of the same data, in tests/data/aof (`make.sh` there made
-//! them): what is written for the snapshot must be that base, as far as 7.0.15 itself has an order.
+//! Tests that the AOF rewriter produces the same base file as Redis 7.0.15, apart from hash table order.
+//!
+//! tests/data/aof contains a base file in AOF format and an RDB snapshot of the same data, both generated with Redis by
+//! `make.sh` in that directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,7 +31,7 @@ fn commands(aof: &[u8]) -> Vec<Command> {
     }
 }
 
-/// The commands of each key in their order, under its database; those without a key under none.
+/// Groups commands by database and key, preserving their order. Commands without a key are grouped under the empty key.
 fn by_key(commands: Vec<Command>) -> BTreeMap<(Vec<u8>, Vec<u8>), Vec<Command>> {
     let (mut keys, mut db) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
     for command in commands {
@@ -47,7 +49,7 @@ fn by_key(commands: Vec<Command>) -> BTreeMap<(Vec<u8>, Vec<u8>), Vec<Command>> 
     keys
 }
 
-/// Puts the elements of a hash table into an order: they stay in batches of the lengths they had.
+/// Sorts the elements across a key's SADD, HMSET or ZADD commands, preserving the length of each command.
 fn sort_elements(commands: &mut [Command]) {
     let width = match &commands[0][0][..] {
         b"SADD" => 1,
@@ -92,7 +94,7 @@ fn aof_rewrite_matches_redis_base_file() {
     assert_eq!(ours.keys().collect::<Vec<_>>(), theirs.keys().collect::<Vec<_>>());
     for (key, theirs) in &mut theirs {
         let ours = ours.get_mut(key).unwrap();
-        // The small forms of hashes and sorted sets have an order, as have integers: it must be the same.
+        // Listpack-encoded hashes and sorted sets, and intsets, have a defined order, which must match.
         let is_ordered = [&b"short"[..], b"ints", b"100", b"scores"].iter().any(|tail| key.1.ends_with(tail));
         if !is_ordered {
             sort_elements(theirs);

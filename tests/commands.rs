@@ -1,9 +1,11 @@
-//! Runs the transcripts of tests/commands/*.txt in this process, and checks the command table.
+//! Runs the transcripts in `tests/commands/*.txt` in-process and checks the command table.
 //!
-//! *Duty:* each block gets an empty keyspace and a clock of its own; replies, and effects where the block lists them,
-//! must be what the file says. `BLESS=1 cargo test --test commands` writes what happened into the files instead.
-//! *Does not know:* a server, a connection, a real clock. tests/commands/FORMAT.md tells what the lines mean.
-//! *Reading order:* `transcript` (the file), `world` (running a request), `reply` (bytes to lines), `rows`.
+//! Each block runs on an empty keyspace with its own simulated clock, without a server or connection. The replies, and
+//! the effects if the block lists them, must match the file. `BLESS=1 cargo test --test commands` writes the actual
+//! results to the files instead. tests/commands/FORMAT.md describes the format.
+//!
+//! Suggested reading order: `transcript` (parsing), `executor` (running a request), `reply` (rendering replies),
+//! `table`.
 
 #[path = "commands/executor.rs"]
 mod executor;
@@ -33,8 +35,8 @@ fn files() -> Vec<PathBuf> {
     files
 }
 
-/// What differs between the file and what happened, one text each, and the lines that would be right, by the number
-/// of the step's line.
+/// Result of replaying a transcript: a description of each mismatch, and the correct outcome lines keyed by the step's
+/// line number.
 #[derive(Default)]
 struct Findings {
     differences: Vec<String>,

@@ -1,13 +1,14 @@
-//! Damaged payloads and snapshots by the hundred thousand: the one reader of RDB must survive them all.
+//! Fuzz tests of the RDB reader with corrupted DUMP payloads and snapshots.
 //!
-//! *Duty:* take sound payloads and files, damage them at random, and read them. Whatever comes in: no panic, no more
-//! memory than the input can ask for, no stall; and what is accepted is sound: it can be walked, changed, written and
-//! read again. *Does not know:* coverage. Damage is done where it hurts: lengths, types, counts, ends.
-//! *Invariants:* the same seed tries the same inputs in the same order, for as long as the time allows. A failure
-//! prints seed, number and input.
+//! Valid inputs are mutated at random and then read. No input may cause a panic, a stall, or memory use out of
+//! proportion to its size. An accepted value must be valid: it can be iterated, modified, serialized and read back. The
+//! fuzzer is not coverage-guided; its mutations target lengths, types, counts and terminators.
 //!
-//! `FUZZ_SECONDS` (2 for each target) is how long, `FUZZ_SEED` (1) what, `FUZZ_FROM` (0) the number to begin with.
-//! `cargo test --release --test fuzz -- --nocapture` tells how many inputs were tried.
+//! Invariants: a given seed produces the same inputs in the same order until the time limit. A failure prints the seed,
+//! the iteration number and the input.
+//!
+//! `FUZZ_SECONDS` (default 2) sets the time per target, `FUZZ_SEED` (default 1) the seed, and `FUZZ_FROM` (default 0)
+//! the first iteration. `cargo test --release --test fuzz -- --nocapture` shows how many inputs were tried.
 
 #[path = "fuzz/corpus.rs"]
 mod corpus;
@@ -22,18 +23,19 @@ use redstart::base::rng::Rng;
 use redstart::rdb::{Item, ReadOptions, Reader, Trailing, Unsupported, parse_payload};
 use redstart::sys::alloc::{control_action, control_number};
 
-/// Memory for each byte of input: a byte of LZF can become 88, two bytes of a listpack a member of a sorted set or a
-/// deadline of a hash's field.
+/// Memory allowed per input byte. One byte of LZF can expand to 88, and two bytes of a listpack can become a sorted set
+/// member or a hash field TTL.
 const MEMORY_PER_INPUT_BYTE: usize = 4096;
 const BASE_MEMORY_LIMIT: usize = 1 << 20;
-/// Generous, as tests share the machine: what is hunted takes seconds.
+/// Time limit per input. It is generous because tests share the machine, and the stalls of interest take seconds.
 const TIME_LIMIT: Duration = Duration::from_millis(500);
 
 fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
+    std::env::var(name)
+        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
 }
 
-/// Feeds damaged copies of `seeds` to `target`, which tells whether it accepted the input, until time is up.
+/// Feeds mutated copies of `seeds` to `target` until the time is up. `target` returns true if it accepted the input.
 fn fuzz(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -> bool) {
     let (seed, first) = (setting("FUZZ_SEED", 1), setting("FUZZ_FROM", 0));
     let end = Instant::now() + Duration::from_secs(setting("FUZZ_SECONDS", 2));
@@ -44,10 +46,13 @@ fn fuzz(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -
         for _ in 0..1 + rng.below(3) {
             mutate(&mut input, seeds, &mut rng);
         }
-        control_action(c"thread.peak.reset").expect("jemalloc counts for each thread");
+        control_action(c"thread.peak.reset").expect("jemalloc tracks per-thread peak memory");
         let began = Instant::now();
         let result = catch_unwind(AssertUnwindSafe(|| target(&input, &mut rng)));
-        let (took, peak) = (began.elapsed(), control_number(c"thread.peak.read", None).expect("as above") as usize);
+        let (took, peak) = (
+            began.elapsed(),
+            control_number(c"thread.peak.read", None).expect("jemalloc tracks per-thread peak memory") as usize,
+        );
         let shown = || format!("{name}: FUZZ_SEED={seed} FUZZ_FROM={number}: \"{}\"", input.escape_ascii());
         match result {
             Ok(taken) => accepted += u64::from(taken),
@@ -58,27 +63,28 @@ fn fuzz(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -
         }
         let allowed = BASE_MEMORY_LIMIT + input.len() * MEMORY_PER_INPUT_BYTE;
         assert!(peak <= allowed, "{peak} bytes of memory for {} of input: {}", input.len(), shown());
-        assert!(took < TIME_LIMIT + Duration::from_micros(input.len() as u64), "it took {took:?}: {}", shown());
+        assert!(took < TIME_LIMIT + Duration::from_micros(input.len() as u64), "reading took {took:?}: {}", shown());
         max_peak = max_peak.max((peak, input.len()));
         number += 1;
     }
     let tried = number - first;
     let (peak, len) = (max_peak.0 >> 10, max_peak.1);
     eprintln!("{name}: {tried} inputs tried, {accepted} accepted, at most {peak} KiB of memory (for {len} bytes)");
-    assert!(tried >= 100, "hardly anything was tried: {tried}");
+    assert!(tried >= 100, "too few inputs were tried: {tried}");
     assert!(
         accepted > 0 && accepted < tried,
-        "{accepted} of {tried} were accepted: the damage is not what it should be"
+        "{accepted} of {tried} inputs were accepted, but the mutations should produce both valid and invalid \
+         inputs"
     );
 }
 
-/// Does one thing to the input.
+/// Applies one random mutation to `input`.
 fn mutate(input: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut Rng) {
     const INTERESTING_BYTES: [u8; 17] =
         [0, 1, 2, 0x3f, 0x40, 0x7f, 0x80, 0x81, 0xbf, 0xc0, 0xc3, 0xdf, 0xe0, 0xf0, 0xf4, 0xfe, 0xff];
     let len = input.len();
     let at = rng.index(len + 1);
-    // Most of what is believed or not stands in front.
+    // Favor the start of the input, where most type and length fields are.
     let at = if rng.below(2) == 0 { at.min(rng.index(24)) } else { at };
     let upto = (at + 1 + rng.index(20)).min(len);
     match rng.below(12) {
@@ -98,7 +104,7 @@ fn mutate(input: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut Rng) {
             input.splice(at.., other[from..].iter().copied()).for_each(drop);
         }
         _ => {
-            // A length beyond everything.
+            // Insert an oversized 64-bit length.
             let huge = [1 << 31, 1 << 40, u64::MAX, len as u64 + 1, 1 << 20][rng.index(5)];
             let encoded = [&[0x81], &huge.to_be_bytes()[..]].concat();
             input.splice(at..(at + 1).min(len), encoded).for_each(drop);
@@ -106,7 +112,7 @@ fn mutate(input: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut Rng) {
     }
 }
 
-/// A whole payload, as of a version that every body fits.
+/// Appends a footer to `body`: an RDB version that allows every body in the corpus, and a zero checksum.
 fn payload(body: &[u8]) -> Vec<u8> {
     [body, &[11, 0], &[0; 8]].concat()
 }
@@ -144,7 +150,7 @@ fn corrupted_rdb_file_is_parsed_or_rejected() {
             match reader.next_item() {
                 Ok(Item::Entry(entry)) => {
                     let value = entry.value.into_owned();
-                    // The values themselves are the other target's affair.
+                    // Check only a sample of the values, because the payload target covers them.
                     if rng.below(16) == 0 {
                         invariants::check(value, &limits, rng);
                     }
@@ -160,12 +166,12 @@ fn corrupted_rdb_file_is_parsed_or_rejected() {
         }
     };
     for file in &files {
-        assert!(read(file, &mut Rng::new(2)), "a sound file was refused: \"{}\"", file[..50].escape_ascii());
+        assert!(read(file, &mut Rng::new(2)), "a valid file was rejected: \"{}\"", file[..50].escape_ascii());
     }
     fuzz("snapshots", &files, read);
 }
 
-/// What stalls and bloats servers that believe a length: 21 bytes or fewer that promise billions.
+/// Payloads of at most 21 bytes that declare lengths in the billions would stall or bloat a reader that trusts them.
 #[test]
 fn small_payloads_with_huge_lengths_are_rejected_quickly() {
     let limits = &corpus::limits()[0];
@@ -180,15 +186,15 @@ fn small_payloads_with_huge_lengths_are_rejected_quickly() {
     for code in 0..=30u8 {
         for length in huge {
             let body = [&[code], length].concat();
-            control_action(c"thread.peak.reset").expect("jemalloc counts for each thread");
-            // The best of some tries: the machine may be busy.
+            control_action(c"thread.peak.reset").expect("jemalloc tracks per-thread peak memory");
+            // Use the best of five runs, because the machine may be busy.
             let times = (0..5).map(|_| {
                 let began = Instant::now();
                 assert!(parse_payload(&payload(&body), limits, false).is_err(), "type {code}");
                 began.elapsed()
             });
-            let took = times.min().expect("it was tried");
-            let peak = control_number(c"thread.peak.read", None).expect("as above");
+            let took = times.min().expect("there is at least one run");
+            let peak = control_number(c"thread.peak.read", None).expect("jemalloc tracks per-thread peak memory");
             assert!(took < Duration::from_millis(10), "type {code} took {took:?}");
             assert!(peak < 1 << 20, "type {code} took {peak} bytes");
         }

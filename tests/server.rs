@@ -1,7 +1,7 @@
-//! Tests of the built program as a process: real sockets, files, signals, exit codes.
+//! Integration tests that run the built server as a process, with real sockets, files, signals and exit codes.
 //!
-//! *Duty:* one test binary (one link step) for all of them; a module per subject under tests/server/.
-//! *Does not know:* the inside of the server: what can be tested without a process is tested there.
+//! All modules under `tests/server/` share one test binary, so they need only one link step. Behaviour that can be
+//! tested without a process belongs in unit tests.
 
 #[path = "server/harness.rs"]
 mod harness;

@@ -1,13 +1,15 @@
-//! Random operations on every structure of `ds`, against a container of the standard library.
+//! Differential fuzz tests of the data structures in `ds` against standard library containers.
 //!
-//! *Duty:* the fuzz targets of the structures: sequences of operations drawn from a seed, each answer compared, and for
-//! the packed forms damaged bytes, which are refused or can be walked to their end. *Does not know:* coverage; the
-//! model tests beside each structure look inside it. *Invariants:* the same seed tries the same sequences in the same
-//! order, for as long as the time allows. A failure prints seed and number. `Table` and `Blocks` are tried as [`Dict`],
-//! which puts records of all sizes into them.
+//! Each target runs seeded random operation sequences and compares every result. For the compact encodings, it also
+//! corrupts the bytes, which must then either be rejected or be iterable to the end. The fuzzer is not coverage-guided,
+//! and the unit tests of each structure check its internals. `Table` and `Blocks` are tested through `Dict`, which
+//! stores records of all sizes in them.
 //!
-//! `FUZZ_SECONDS` (1 for each target) is how long, `FUZZ_SEED` (1) what, `FUZZ_FROM` (0) the number to begin with.
-//! `cargo test --release --test structures -- --nocapture` tells how much was tried.
+//! Invariants: a given seed produces the same sequences in the same order until the time limit. A failure prints the
+//! seed and the iteration number.
+//!
+//! `FUZZ_SECONDS` (default 1) sets the time per target, `FUZZ_SEED` (default 1) the seed, and `FUZZ_FROM` (default 0)
+//! the first iteration. `cargo test --release --test structures -- --nocapture` shows how many operations were run.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::ControlFlow;
@@ -27,10 +29,12 @@ use redstart::ds::wheel::Wheel;
 use redstart::ds::zset_tree::ZsetTree;
 
 fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
+    std::env::var(name)
+        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
 }
 
-/// Runs `target` with one generator after the other until time is up. It tells how many operations it did.
+/// Calls `target` with a newly seeded RNG repeatedly until the time is up. `target` returns the number of operations
+/// that it ran.
 fn fuzz(name: &str, mut target: impl FnMut(&mut Rng) -> u64) {
     let (seed, first) = (setting("FUZZ_SEED", 1), setting("FUZZ_FROM", 0));
     let end = Instant::now() + Duration::from_secs(setting("FUZZ_SECONDS", 1));
@@ -47,10 +51,10 @@ fn fuzz(name: &str, mut target: impl FnMut(&mut Rng) -> u64) {
         number += 1;
     }
     eprintln!("{name}: {} sequences, {operations} operations tried", number - first);
-    assert!(operations >= 100, "hardly anything was tried: {operations}");
+    assert!(operations >= 100, "too few operations were run: {operations}");
 }
 
-/// Short and long texts, integers of every width, and texts that look like integers.
+/// Returns a random string: short, long, an integer of any width, or a string that resembles an integer.
 fn random_string(rng: &mut Rng) -> Vec<u8> {
     match rng.below(9) {
         0 => (rng.next_u64() as i64 >> rng.below(64)).to_string().into_bytes(),
@@ -90,7 +94,8 @@ fn dict_matches_hash_map() {
         }
         let (mut cursor, mut seen) = (0, BTreeMap::new());
         loop {
-            cursor = dict.scan(cursor, |key, value| assert!(seen.insert(key, value).is_none(), "twice in one walk"));
+            cursor = dict
+                .scan(cursor, |key, value| assert!(seen.insert(key, value).is_none(), "a scan returned a key twice"));
             if cursor == 0 {
                 break;
             }
@@ -120,7 +125,7 @@ fn intset_matches_btree_set() {
         set.as_ref().write_wire(&mut wire);
         let again = Intset::from_wire(&wire);
         assert!(model.is_empty() || again.is_some_and(|again| again.as_ref().iter().eq(model.iter().copied())));
-        // Damaged bytes are refused, or hold ascending integers.
+        // Corrupted bytes must either be rejected or decode to ascending integers.
         for _ in 0..4 {
             let at = index(rng, wire.len());
             wire[at] = rng.next_u64() as u8;
@@ -134,7 +139,7 @@ fn intset_matches_btree_set() {
 
 #[test]
 fn forward_listpack_matches_vec() {
-    fuzz("pack", |rng| {
+    fuzz("forward listpack", |rng| {
         let (mut pack, mut model) = (ForwardListpack::new(), Vec::<Vec<u8>>::new());
         let count = rng.below(120);
         for _ in 0..count {
@@ -209,7 +214,7 @@ fn listpack_matches_vec_deque_in_both_directions() {
             }
         }
         let strings = |pack: ListpackRef<'_>| pack.iter().map(|(_, elem)| elem.to_vec()).collect::<Vec<_>>();
-        let back = (0..pack.len()).map(|i| pack.as_ref().nth_back(i).expect("so many there are"));
+        let back = (0..pack.len()).map(|i| pack.as_ref().nth_back(i).expect("the index is within the length"));
         let back: Vec<_> = back.map(|at| pack.as_ref().get(at).to_vec()).collect();
         assert!(back.iter().rev().eq(model.iter()));
         assert_eq!((pack.len(), strings(pack.as_ref())), (model.len(), Vec::from(model)));
@@ -281,7 +286,7 @@ fn quicklist_matches_vec_deque() {
     });
 }
 
-/// A score as something that has an order.
+/// Maps a score to an integer with the same ordering, so that it can be used in a `BTreeSet`.
 fn ordered(score: f64) -> i64 {
     let bits = score.to_bits() as i64;
     bits ^ ((bits >> 63) as u64 >> 1) as i64
@@ -289,7 +294,7 @@ fn ordered(score: f64) -> i64 {
 
 #[test]
 fn zset_tree_orders_by_score_then_member() {
-    fuzz("ranked", |rng| {
+    fuzz("zset tree", |rng| {
         let mut tree = ZsetTree::new(HashSeed::new(rng.next_u64()));
         let (mut scores, mut order) = (HashMap::<Vec<u8>, f64>::new(), BTreeSet::new());
         let (count, members, spread) = (rng.below(3000), 1 + rng.below(1500), 1 + rng.below(200));
@@ -329,7 +334,8 @@ fn zset_tree_orders_by_score_then_member() {
     });
 }
 
-/// How early the record of a deadline may fire: by what the wheel leaves of deadlines that far ahead when it is filed.
+/// Returns how many milliseconds early a record may fire, because the wheel rounds an expire time that is `ahead`
+/// milliseconds away when it is scheduled.
 fn rounding(ahead: i64) -> i64 {
     const DAY: i64 = 86_400_000;
     match ahead {
@@ -343,7 +349,7 @@ fn rounding(ahead: i64) -> i64 {
 fn timing_wheel_fires_on_time_or_early_within_rounding() {
     fuzz("wheel", |rng| {
         let (mut wheel, mut now) = (Wheel::new(), 1_700_000_000_000_i64);
-        // By number: deadline and time of filing.
+        // Maps each record number to its expire time and the time when it was scheduled.
         let mut model = BTreeMap::<u64, (i64, i64)>::new();
         let (count, furthest) = (rng.below(600), 1 + rng.below(40));
         for number in 0..count {
@@ -358,7 +364,7 @@ fn timing_wheel_fires_on_time_or_early_within_rounding() {
             let (mut fired, budget, mut calls) = (Vec::new(), 1 + index(rng, 50), 0);
             while wheel.advance(Millis(now), budget, &mut fired).more {
                 calls += 1;
-                assert!(calls < 10_000, "it does not come to rest");
+                assert!(calls < 10_000, "advance() does not terminate");
             }
             for record in fired {
                 let (expire_at, scheduled_at) = model.remove(&record.hash40).expect("a record fires once");

@@ -1,8 +1,10 @@
-//! [`World`]: a keyspace, a clock and one connection's state; runs a request and tells what followed.
+//! `Executor`: runs transcript requests against a keyspace, a simulated clock and the state of one connection.
 //!
-//! *Duty:* for a data command what the server does for it: arity, the handler, its own propagation; and the few
-//! server commands that transcripts need to say what they mean (SELECT, CONFIG SET of settings of the keyspace).
-//! *Invariants:* a command that refuses has written and changed nothing; one that is only read changes nothing.
+//! For data commands, it does what the server does: check the arity, call the handler and propagate the command. It
+//! also implements the few server commands that transcripts need (SELECT, and CONFIG SET for keyspace settings).
+//!
+//! Invariants: a command that returns an error has written no reply and changed no data. A read-only command changes no
+//! data.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +19,7 @@ use redstart::resp::{Argv, Proto, ReplyBuf};
 
 use crate::reply;
 
-/// Where the clock of a block begins.
+/// Initial clock value of each block.
 const START: Millis = Millis(1000);
 const EXPIRE_BUDGET: usize = 100;
 
@@ -29,7 +31,7 @@ pub struct Executor {
     commands: BTreeMap<&'static str, &'static DataCommand>,
 }
 
-/// Transcript lines.
+/// The reply and effects of a step, as transcript lines.
 #[derive(Default)]
 pub struct Outcome {
     pub reply: Vec<String>,
@@ -72,10 +74,13 @@ impl Executor {
         let mut reply = ReplyBuf::new(self.proto);
         let mut fx = all_effects();
         match self.run(Args::of(&argv), &mut reply, &mut fx) {
-            Ok(()) if fx.block.is_some() => assert!(reply.is_empty(), "{line}: replied, and blocks"),
+            Ok(()) if fx.block.is_some() => assert!(reply.is_empty(), "{line}: the command both replied and blocked"),
             Ok(()) => {}
             Err(error) => {
-                assert!(reply.is_empty() && fx.dirty == 0, "{line}: did something, then refused");
+                assert!(
+                    reply.is_empty() && fx.dirty == 0,
+                    "{line}: the command replied or changed data before it returned an error"
+                );
                 reply.error(&error.message());
             }
         }
@@ -91,7 +96,7 @@ impl Executor {
         let sub = args.opt(1).map(|sub| String::from_utf8_lossy(sub).to_ascii_lowercase());
         let sub = sub.and_then(|sub| self.commands.get(format!("{name}|{sub}").as_str()));
         let command =
-            *sub.or_else(|| self.commands.get(name.as_str())).unwrap_or_else(|| panic!("{name} is no data command"));
+            *sub.or_else(|| self.commands.get(name.as_str())).unwrap_or_else(|| panic!("{name} is not a data command"));
         if !command.spec.arity_fits(args.len()) {
             return Err(CmdError::Arity(command.spec.name.into()));
         }
@@ -131,18 +136,18 @@ impl Executor {
             "maxmemory-policy" => self.ks.access.lfu = value.ends_with("lfu"),
             "list-max-listpack-size" => settings.limits.list_max_listpack_size = value.parse().expect("a number"),
             "zset-max-listpack-entries" => settings.limits.zset_max_listpack_entries = value.parse().expect("a number"),
-            _ => panic!("the world has no {directive}"),
+            _ => panic!("transcripts do not support the directive {directive}"),
         }
     }
 }
 
-/// Effects of which all are recorded.
+/// Returns an `Effects` that records propagated commands, modified keys and all keyspace events.
 fn all_effects() -> Effects {
     let mask = EffectMask { ops: true, touched: true, events: Class(u16::MAX), ..EffectMask::default() };
     Effects { mask, ..Effects::default() }
 }
 
-/// Operations, then events, then what the caller waits for, each in order.
+/// Renders the effects as transcript lines: propagated commands, then keyspace events, then the blocking request.
 fn effect_lines(fx: &Effects) -> Vec<String> {
     let mut lines = Vec::new();
     for op in fx.ops.iter() {
@@ -163,12 +168,12 @@ fn effect_lines(fx: &Effects) -> Vec<String> {
     lines
 }
 
-/// Nothing for database 0, of which nearly all lines are.
+/// Returns the `dbN ` prefix of an effect line. It is empty for database 0, which nearly all lines use.
 fn db_prefix(db: DbId) -> String {
     if db.0 == 0 { String::new() } else { format!("db{} ", db.0) }
 }
 
-/// Each word with a blank before it; quoted when it would not read back as one.
+/// Formats arguments with a space before each, quoting those that would not parse back as one argument.
 fn format_arguments<'a>(args: impl Iterator<Item = &'a [u8]>) -> String {
     let mut out = String::new();
     for arg in args {

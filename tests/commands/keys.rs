@@ -1,8 +1,8 @@
-//! The keys that are found in a request before it runs, and those that the command then looks at.
+//! Tests that key extraction finds the keys that a command actually accesses.
 //!
-//! *Duty:* random requests, with the words of options as names of keys; what a command misses or changes must be among the
-//! keys that the server finds for users' rights, COMMAND GETKEYS and client-side caching, what it changes among those that
-//! are found to be written. *Does not know:* where keys stand.
+//! The requests are random and use option names as key names. Every key that a command misses or modifies must be among
+//! the keys extracted for ACL checks, COMMAND GETKEYS and client-side caching. Every modified key must also be flagged
+//! as written.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use redstart::command::spec::{KeyFlags, extract_keys};
 use redstart::keyspace::Keyspace;
 use redstart::resp::{Argv, Proto, ReplyBuf};
 
-/// K: a key. Options in brackets come in any number and order.
+/// Request templates. `K` stands for a key. Options in brackets may appear any number of times in any order.
 const REQUESTS: &[&str] = &[
     "bitop or K K K",
     "copy K K [REPLACE]",
@@ -38,10 +38,10 @@ const REQUESTS: &[&str] = &[
     "zunionstore K 2 K K [WEIGHTS 1 1|AGGREGATE MIN]",
 ];
 
-/// Each is the word of an option somewhere.
+/// Key names, most of which are also option names of some command.
 const NAMES: &[&str] = &["store", "STOREDIST", "count", "streams", "GROUP", "noack", "limit", "get", "by", "1", "a"];
 
-/// What lies under every name before the request.
+/// Commands that populate every key before the request. `None` leaves the keyspace empty.
 const CONTENTS: &[Option<&str>] =
     &[None, Some("geoadd K 1 1 1"), Some("rpush K 1"), Some("sadd K 1"), Some("xgroup create K g 0 mkstream")];
 
@@ -61,7 +61,7 @@ fn request(template: &str, rng: &mut Rng) -> Vec<String> {
     words.into_iter().map(|word| if word == "K" { NAMES[rng.index(NAMES.len())] } else { word }.to_owned()).collect()
 }
 
-/// Runs a request; tells which keys it missed and which it changed, if it was not refused.
+/// Runs a request. Returns the keys that it missed and the keys that it modified, or `None` if it failed.
 fn run(ks: &mut Keyspace, argv: &Argv) -> Option<[BTreeSet<Vec<u8>>; 2]> {
     let mask = EffectMask { touched: true, events: Class(u16::MAX), ..EffectMask::default() };
     let (mut fx, mut reply) = (Effects { mask, ..Effects::default() }, ReplyBuf::new(Proto::Resp2));
@@ -105,16 +105,16 @@ fn key_extraction_covers_all_keys_that_command_accesses() {
             for name in NAMES {
                 let filling: Vec<&[u8]> =
                     content.split(' ').map(|w| if w == "K" { name } else { w }.as_bytes()).collect();
-                run(&mut ks, &Argv::from_args(&filling)).expect("a fresh key takes it");
+                run(&mut ks, &Argv::from_args(&filling)).expect("populating a new key succeeds");
             }
         }
         let Some([missed, changed]) = run(&mut ks, &argv) else { continue };
         ran.insert(template);
         let request = words.join(" ");
         assert!(missed.is_subset(&all), "{request}: {found:?}, but it reads {missed:?}");
-        // Reading through a group changes it, and is found to be a read, as in the reference.
+        // XREADGROUP modifies the stream, but its keys are flagged as reads, as in Redis 7.0.
         let allowed = if template.starts_with("xreadgroup") { &all } else { &written };
         assert!(changed.is_subset(allowed), "{request}: {found:?}, but it changes {changed:?}");
     }
-    assert_eq!(ran.len(), REQUESTS.len(), "each is taken at least once");
+    assert_eq!(ran.len(), REQUESTS.len(), "every template must succeed at least once");
 }

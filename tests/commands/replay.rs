@@ -1,10 +1,10 @@
-//! What a replica makes of the operations that it is sent: the same data, with another clock and another hash seed.
+//! Tests that a replica with a different clock and hash seed reaches the same data by replaying the propagated
+//! commands.
 //!
-//! *Duty:* random requests of every command that writes, over few keys, elements and short deadlines; after each one the
-//! operations are replayed elsewhere, and both sides must hold the same. So nothing that a command saw may depend on
-//! its time or on the order of a table unless the operations say it.
-//! *Does not know:* what a command should do; the transcripts do. `REPLAY_STEPS` and `REPLAY_SEED` make it longer or
-//! another run.
+//! The test runs random requests for every write command on a few keys and elements, with short TTLs. After each
+//! request, it replays the propagated commands on a second keyspace and compares the two. Any dependence on time or
+//! hash table order must therefore be explicit in the propagated commands. The transcripts cover command semantics.
+//! `REPLAY_STEPS` sets the length of the run and `REPLAY_SEED` its seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +19,9 @@ use redstart::resp::{Argv, Proto, ReplyBuf};
 
 use crate::reply;
 
-/// Capitals stand for something drawn: S string, L list, T set, H hash, Z sorted set, X stream, K any key, F field,
-/// E element, N number, M milliseconds until a deadline, A point in time near now, I id of an entry, C consumer.
+/// Request templates. A single capital letter is a placeholder: S string key, L list, T set, H hash, Z sorted set, X
+/// stream, K any key, F field, E element, N number, M TTL in milliseconds, A absolute time close to now, I stream entry
+/// ID, C consumer.
 const REQUESTS: &[&str] = &[
     "append S E",
     "bitfield S SET u8 N N INCRBY u4 N N",
@@ -178,17 +179,17 @@ const REQUESTS: &[&str] = &[
     "zunionstore Z 2 Z T WEIGHTS N N",
 ];
 
-/// What may be sent although 7.0 does not know it: it does not know deadlines of fields either.
+/// Commands newer than Redis 7.0 that may still be propagated, because 7.0 has no equivalent for hash field expiry.
 const FIELD_EXPIRY_COMMANDS: &[&str] = &["hpersist", "hpexpireat", "hsetex"];
-/// Options that came after 7.0, none of which may be sent.
+/// Options newer than Redis 7.0, which must never be propagated.
 const NEWER_OPTIONS: &[&[u8]] = &[b"KEEPREF", b"DELREF", b"ACKED", b"ONE", b"DIFF", b"FNX", b"IFNE"];
 
-/// Commands that write and are not among the requests, and why.
+/// Write commands that have no template in `REQUESTS`.
 const EXCLUDED_COMMANDS: &[&str] = &[
-    // Their payload comes from a DUMP.
+    // These need a DUMP payload.
     "restore",
     "restore-asking",
-    // Changes the form of a value and not what it says.
+    // Changes only the encoding of a value, not its content.
     "pfdebug",
 ];
 
@@ -216,14 +217,14 @@ impl Instance {
     fn new(seed: u64, origin: Origin) -> Instance {
         let mut ks = Keyspace::new(2, seed);
         ks.settings.hide_expired = origin == Origin::Master;
-        // Small forms keep the order in which things came; large ones have one of their own.
+        // Compact encodings have a deterministic order. Lower the limits so that hash table order is exercised too.
         ks.settings.limits.hash_max_listpack_entries = 2;
         ks.settings.limits.set_max_intset_entries = 2;
         let entries = FAMILIES.iter().copied().flatten();
         Instance { ks, origin, commands: entries.map(|command| (command.spec.name, command)).collect() }
     }
 
-    /// Runs a request; `None`: it was refused.
+    /// Runs a request and returns its reply lines, or `None` if it failed.
     fn run(&mut self, db: DbId, now: Millis, argv: &Argv, fx: &mut Effects) -> Option<Vec<String>> {
         let mut reply = ReplyBuf::new(Proto::Resp2);
         let (args, caller) = (Args::of(argv), Caller { db, origin: self.origin, ..Caller::default() });
@@ -235,12 +236,12 @@ impl Instance {
         } else {
             name
         };
-        let command = self.commands.get(&*name).unwrap_or_else(|| panic!("{name} is no data command"));
+        let command = self.commands.get(&*name).unwrap_or_else(|| panic!("{name} is not a data command"));
         (command.run)(&mut self.ks, &mut call).ok()?;
         Some(if fx.block.take().is_some() { Vec::new() } else { reply::lines(reply.bytes()) })
     }
 
-    /// What a key holds, as text that does not depend on a table's order. Overdue or not, it is there.
+    /// Returns a key's content as lines that do not depend on hash table order. Includes logically expired data.
     fn describe(&mut self, db: DbId, now: Millis, key: &str) -> Vec<String> {
         let origin = std::mem::replace(&mut self.origin, Origin::Master);
         let mut query = |words: &[&str]| {
@@ -268,7 +269,7 @@ impl Instance {
                 all.extend(query(&["xrange", key, "-", "+"]));
                 all.extend(query(&["xpending", key, "g"]));
                 all.extend(query(&["xinfo", "groups", key]));
-                // When each was last seen or reminded of an entry is not told.
+                // Skip the integer replies, which include idle and delivery times that are not replicated exactly.
                 let of_consumers =
                     [query(&["xpending", key, "g", "-", "+", "100"]), query(&["xinfo", "consumers", key, "g"])];
                 all.extend(of_consumers.into_iter().flatten().filter(|line| !line.starts_with("< :")));
@@ -280,7 +281,7 @@ impl Instance {
     }
 }
 
-/// A request made of a line of [`REQUESTS`].
+/// Builds a request from a template in `REQUESTS`.
 fn fill(line: &str, now: Millis, rng: &mut Rng) -> Vec<String> {
     let mut pick = |from: &[&str]| from[rng.index(from.len())].to_owned();
     let all: Vec<&str> = keys().collect();
@@ -341,7 +342,7 @@ fn replaying_propagated_commands_gives_same_data() {
             assert!(is_known_to_7_0(&op.args()), "{}", log[began..].join("\n"));
             replica.run(op.db, later, &Argv::from_args(&op.args()), &mut Effects::default());
         }
-        // What was not named has not changed, but that databases may have changed places.
+        // Only the keys named in this step can have changed, unless SWAPDB ran.
         let step_log = log[began..].join(" ");
         let affected = keys().filter(|key| step_log.contains("swapdb") || step_log.contains(key));
         for (db, key) in affected.flat_map(|key| [(DbId(0), key), (DbId(1), key)]) {
@@ -352,7 +353,7 @@ fn replaying_propagated_commands_gives_same_data() {
     }
 }
 
-/// Whether who goes back to 7.0, or has replicas of it, can have this operation.
+/// Returns true if the command may be propagated to a Redis 7.0 replica or to an AOF that 7.0 loads after a downgrade.
 fn is_known_to_7_0(args: &[&[u8]]) -> bool {
     let name = String::from_utf8_lossy(args[0]).to_ascii_lowercase();
     let is_newer = |since: &str| since.split('.').take(2).map(|part| part.parse::<u32>().unwrap()).gt([7, 0]);
@@ -368,7 +369,7 @@ fn every_write_command_has_a_replay_template() {
         let name = command.spec.name;
         assert!(
             tried.contains(name) != EXCLUDED_COMMANDS.contains(&name),
-            "{name} is replayed, or left out for a reason"
+            "{name} must be in exactly one of REQUESTS and EXCLUDED_COMMANDS"
         );
     }
 }

@@ -1,21 +1,23 @@
-//! Replies as transcript lines: rendering, and comparing with lines that say less than everything.
+//! Renders replies as transcript lines and matches them against expected lines, which may contain wildcards.
 //!
-//! *Duty:* the table of replies in FORMAT.md. *Invariants:* [`lines`] takes exactly one reply; bytes left over, or
-//! missing ones, are a bug of the command and end the test.
+//! Implements the table of replies in FORMAT.md.
+//!
+//! Invariants: `lines` consumes exactly one reply. Extra or missing bytes indicate a bug in the command and fail the
+//! test.
 
 use redstart::base::quote;
 use redstart::resp::reader::{self, Element};
 
-/// The lines of the one reply in `bytes`.
+/// Renders the single reply in `bytes` as transcript lines.
 pub fn lines(bytes: &[u8]) -> Vec<String> {
     let mut lines = Vec::new();
     let rest = render_element(bytes, &mut lines);
-    assert!(rest.is_empty(), "bytes behind the reply: {:?}", rest.escape_ascii().to_string());
+    assert!(rest.is_empty(), "trailing bytes after the reply: {:?}", rest.escape_ascii().to_string());
     lines
 }
 
 fn render_element<'a>(bytes: &'a [u8], lines: &mut Vec<String>) -> &'a [u8] {
-    let (element, rest) = reader::next(bytes).expect("a reply").expect("a whole one");
+    let (element, rest) = reader::next(bytes).expect("a reply").expect("a complete reply");
     let (head, parts) = match element {
         Element::NullBulk => ("_".into(), 0),
         Element::NullArray => ("*_".into(), 0),
@@ -41,12 +43,12 @@ pub fn repr(bytes: &[u8]) -> String {
 struct Node<'a> {
     head: &'a str,
     unordered: bool,
-    /// Elements that belong together: one, or key and value.
+    /// Number of elements per item: 1, or 2 for key-value pairs.
     step: usize,
     elements: Vec<Node<'a>>,
 }
 
-/// Whether `got` is what `expected` describes: `?` is anything, `unordered` leaves the order open.
+/// Returns true if `got` matches `expected`, in which `?` matches any element and `unordered` allows any order.
 pub fn matches(expected: &[String], got: &[String]) -> bool {
     if expected.is_empty() || got.is_empty() {
         return expected.len() == got.len();
@@ -57,7 +59,7 @@ pub fn matches(expected: &[String], got: &[String]) -> bool {
     same(&expected, &got)
 }
 
-/// The tree of the lines; none when they are too few or too many.
+/// Parses `lines` into a tree. Returns `None` if there are too few or too many lines for one reply.
 fn tree(lines: &[String]) -> Option<Node<'_>> {
     let mut rest = lines.iter();
     let node = node(&mut rest)?;

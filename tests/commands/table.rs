@@ -1,4 +1,4 @@
-//! The command table against itself: names, arity and syntax, flags, keys; and that no row is without a transcript.
+//! Consistency checks of the command table: names, arity, syntax, flags, key positions and transcript coverage.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ fn specs() -> impl Iterator<Item = &'static Spec> {
     FAMILIES.iter().copied().flatten().map(|command: &DataCommand| &command.spec)
 }
 
-/// Has subcommands: its own row only says which.
+/// Returns true if the command has subcommands.
 fn is_container(spec: &Spec) -> bool {
     specs().any(|other| other.name.strip_prefix(spec.name).is_some_and(|rest| rest.starts_with('|')))
 }
@@ -24,7 +24,7 @@ pub fn assert_all_commands_covered(requests: &[String]) {
         requested.extend(words.get(1).map(|sub| format!("{}|{sub}", words[0])));
     }
     let missing: Vec<&str> = specs().map(|spec| spec.name).filter(|&name| !requested.contains(name)).collect();
-    assert!(missing.is_empty(), "no transcript has a request of: {}", missing.join(" "));
+    assert!(missing.is_empty(), "these commands appear in no transcript: {}", missing.join(" "));
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn names_are_sorted_within_a_family_and_unique() {
         assert!(family.is_sorted_by_key(|command| command.spec.name), "{:?} …", family[0].spec.name);
     }
     let names: BTreeSet<&str> = specs().map(|spec| spec.name).collect();
-    assert_eq!(names.len(), specs().count(), "a name stands in two rows");
+    assert_eq!(names.len(), specs().count(), "the command table has a duplicate name");
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn a_command_with_keys_either_reads_or_writes() {
 fn command_entries_have_complete_metadata() {
     for spec in specs() {
         let texts = [spec.name, spec.since, spec.summary];
-        assert!(texts.iter().all(|text| !text.is_empty()), "{} lacks a text", spec.name);
+        assert!(texts.iter().all(|text| !text.is_empty()), "{} has an empty name, version or summary", spec.name);
         assert!(!spec.complexity.is_empty() || is_container(spec), "{} lacks its complexity", spec.name);
         assert!(spec.arity != 0, "{} has no arity", spec.name);
         assert!(spec.name.bytes().all(|b| !b.is_ascii_uppercase()), "{} is not lower case", spec.name);
@@ -58,7 +58,7 @@ fn command_entries_have_complete_metadata() {
 
 #[test]
 fn arity_follows_from_the_syntax() {
-    // PFMERGE goes without sources, though the reference's documentation has at least one.
+    // PFMERGE works without source keys, although the Redis 7.0 documentation requires at least one.
     for spec in specs().filter(|spec| !is_container(spec) && spec.name != "pfmerge") {
         let words = spec.name.matches('|').count() + 1;
         let (min_count, variadic) = min_args(spec.syntax);
@@ -73,7 +73,7 @@ fn keys_lie_within_the_shortest_request() {
     for spec in specs() {
         for key in spec.keys {
             if let Begin::Index(at) = key.begin {
-                // A range up to the last argument may be empty, as PFMERGE's sources.
+                // A range that extends to the last argument may be empty, like the source keys of PFMERGE.
                 let may_be_empty = matches!(key.find, Find::Range { last: ..0, .. });
                 let end = spec.arity.abs() + may_be_empty as i16;
                 assert!(at >= 1 && at.abs() < end, "{}: no argument {at}", spec.name);
@@ -82,14 +82,15 @@ fn keys_lie_within_the_shortest_request() {
     }
 }
 
-/// How many words a syntax line takes at least, and whether it may take more.
+/// Returns the minimum number of arguments that a syntax string requires, and whether it accepts more.
 fn min_args(syntax: &str) -> (usize, bool) {
     let (min_count, variadic, rest) = sequence(syntax);
     assert!(rest.is_empty(), "unbalanced: {syntax}");
     (min_count, variadic)
 }
 
-/// Words and groups up to a closing bracket, which is left in the rest.
+/// Parses arguments and groups up to a closing bracket. Returns the minimum count, whether more are accepted, and the
+/// remaining input starting at that bracket.
 fn sequence(mut rest: &str) -> (usize, bool, &str) {
     let (mut min_count, mut variadic) = (0, false);
     let mut shortest = None;
@@ -116,7 +117,7 @@ fn sequence(mut rest: &str) -> (usize, bool, &str) {
             }
             Some(_) => {
                 let end = rest.find([' ', '[', ']', '<', '>', '|']).unwrap_or(rest.len());
-                // What stands directly behind a bracket is a note about it.
+                // A token attached to a closing bracket annotates the group and is not an argument.
                 min_count += usize::from(!rest.starts_with([':', ')', '@', '#', '!']));
                 rest = &rest[end..];
             }

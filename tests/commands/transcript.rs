@@ -1,43 +1,43 @@
-//! Transcript files: lines to blocks and steps, and back with other outcomes.
+//! Parses transcript files into blocks and steps, and rewrites them with new outcomes.
 //!
-//! *Duty:* the line forms of FORMAT.md. *Does not know:* what a request does.
+//! FORMAT.md describes the syntax.
 
 use std::collections::BTreeMap;
 
-/// What a line sets going.
+/// The action of a transcript step.
 #[derive(Debug)]
 pub enum Action {
     Request(String),
-    /// The clock moves on, by so many ms.
+    /// Advances the clock by this many milliseconds.
     Advance(i64),
-    /// Active expiry runs until nothing overdue is left.
+    /// Runs active expiry until no expired data is left.
     Expire,
 }
 
 #[derive(Debug)]
 pub struct Step {
-    /// Number of its line in the file, and that line.
+    /// Line number of the step in the file. `text` holds the line itself.
     pub line: usize,
     pub text: String,
     pub action: Action,
-    /// The lines that begin with `<`, and those that begin with `~`.
+    /// Expected reply lines, which start with `<`. `effects` holds those that start with `~`.
     pub reply: Vec<String>,
     pub effects: Vec<String>,
 }
 
 #[derive(Debug, Default)]
 pub struct Block {
-    /// The effects are compared, each of them.
+    /// True if the effects of every step are compared.
     pub effects: bool,
     pub resp3: bool,
     pub steps: Vec<Step>,
 }
 
-/// The blocks of a file, or `line: what is wrong with it`.
+/// Parses a transcript into blocks. An error has the format `line number: problem`.
 pub fn parse(text: &str) -> Result<Vec<Block>, String> {
     let mut blocks = vec![Block::default()];
     for (i, line) in text.lines().enumerate() {
-        let block = blocks.last_mut().expect("it begins with one");
+        let block = blocks.last_mut().expect("there is always at least one block");
         let is_head = block.steps.is_empty();
         match line {
             "" => blocks.push(Block::default()),
@@ -55,7 +55,7 @@ pub fn parse(text: &str) -> Result<Vec<Block>, String> {
                     effects: Vec::new(),
                 });
             }
-            _ => add_outcome_line(block, line).ok_or_else(|| format!("{}: not a line of the format: {line}", i + 1))?,
+            _ => add_outcome_line(block, line).ok_or_else(|| format!("{}: invalid transcript line: {line}", i + 1))?,
         }
     }
     blocks.retain(|block| !block.steps.is_empty());
@@ -90,7 +90,7 @@ fn add_outcome_line(block: &mut Block, line: &str) -> Option<()> {
     Some(())
 }
 
-/// The file with the outcome lines of each step replaced by those in `outcomes`.
+/// Returns `text` with the outcome lines of each step replaced by those in `outcomes`.
 pub fn with_outcomes(text: &str, outcomes: &BTreeMap<usize, Vec<String>>) -> String {
     let mut out = String::new();
     for (i, line) in text.lines().enumerate() {

@@ -1,7 +1,9 @@
-//! Inputs to begin with: bodies of payloads of every type and form, old ones included, and whole files.
+//! Seed corpus for the RDB fuzzer: payload bodies of every type and encoding, and complete files.
 //!
-//! *Duty:* what the code under test writes itself, and what it does not write any more but must read, put together
-//! here byte by byte. *Invariant:* each is accepted as it is.
+//! Current encodings come from the RDB writer. Encodings that the reader accepts but the writer does not produce are
+//! assembled here byte by byte.
+//!
+//! Invariants: the reader accepts every unmodified seed.
 
 use std::fs;
 use std::path::PathBuf;
@@ -15,10 +17,11 @@ use redstart::value::list::End;
 use redstart::value::stream::{Group, Pending, StreamId};
 use redstart::value::{Hash, Limits, List, Set, Stream, Typed, Value, Zset};
 
-/// Version and checksum behind a payload's body.
+/// Length of the version and checksum that follow a payload's body.
 pub const FOOTER: usize = 10;
 
-/// The limits under which values are made and read: the usual ones, and such that nothing is packed.
+/// Returns the encoding limits used to build and read values: typical ones, and very low ones that force the large
+/// encodings.
 pub fn limits() -> [Limits; 2] {
     let usual = Limits { stream_node_max_entries: 10, ..Limits::new(HashSeed::new(1)) };
     let tight = Limits {
@@ -34,7 +37,7 @@ pub fn limits() -> [Limits; 2] {
     [usual, tight]
 }
 
-/// Payloads without their footer: a byte of type, and the value.
+/// Returns payloads without their footer: a type byte followed by the value.
 pub fn bodies() -> Vec<Vec<u8>> {
     let mut bodies = Vec::new();
     for limits in limits() {
@@ -83,7 +86,7 @@ fn values(limits: &Limits) -> Vec<Value> {
     values
 }
 
-/// The n-th of some different texts: integers of every width, short texts, longer ones.
+/// Returns the nth of a series of varied strings: integers of every width, short strings and longer strings.
 fn element(n: usize) -> Vec<u8> {
     match n % 4 {
         0 => num::format_i64((n as i64 - 50) << (n % 60), &mut [0; 20]).to_vec(),
@@ -104,8 +107,8 @@ fn stream(entries: u64, limits: &Limits) -> Stream {
         stream.log_mut().delete(ids[1]);
     }
     let mut group = Group::new(ids[ids.len() / 2], entries as i64 / 2);
-    let consumer = group.add_consumer(b"alice", 5).expect("there is none");
-    group.add_consumer(b"bob", 6).expect("there is none");
+    let consumer = group.add_consumer(b"alice", 5).expect("the consumer is new");
+    group.add_consumer(b"bob", 6).expect("the consumer is new");
     for id in ids.iter().take(3) {
         group.set_pending(*id, Pending { delivery_time: 1_700_000_000_000, delivery_count: 1, consumer });
     }
@@ -113,7 +116,7 @@ fn stream(entries: u64, limits: &Limits) -> Stream {
     stream
 }
 
-/// Forms that are only read.
+/// Returns bodies in encodings that the reader accepts but the writer does not produce.
 fn old_bodies() -> Vec<Vec<u8>> {
     let elements: Vec<Vec<u8>> = (0..30).map(element).collect();
     let elements: Vec<&[u8]> = elements.iter().map(Vec::as_slice).collect();
@@ -201,7 +204,8 @@ fn zipmap(elements: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// One node of two entries, a group, a consumer with one of them.
+/// Returns a stream body of RDB type `code`: one node with two entries, and one group whose consumer has one pending
+/// entry.
 fn old_stream(code: u8) -> Vec<u8> {
     let mut node = Vec::<&[u8]>::new();
     node.extend([&b"2"[..], b"0", b"1", b"field", b"0"]);
@@ -225,14 +229,16 @@ fn old_stream(code: u8) -> Vec<u8> {
     out
 }
 
-/// Whole files: those of tests/data, and one with an entry for each body.
+/// Returns complete RDB files: those in tests/data/rdb, and a generated one with a key for each body shorter than 2000
+/// bytes.
 pub fn files(bodies: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data/rdb");
     let mut paths: Vec<PathBuf> =
-        fs::read_dir(&dir).expect("the folder is there").flatten().map(|e| e.path()).collect();
+        fs::read_dir(&dir).expect("tests/data/rdb exists").flatten().map(|e| e.path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "rdb"));
     paths.sort();
-    let mut files: Vec<Vec<u8>> = paths.iter().map(|path| fs::read(path).expect("it is listed")).collect();
+    let mut files: Vec<Vec<u8>> =
+        paths.iter().map(|path| fs::read(path).expect("the listed file is readable")).collect();
     let mut file = b"REDIS0011\xfa\x09redis-ver\x067.0.15\xfe\x00\xfb\x10\x02".to_vec();
     for (i, body) in bodies.iter().enumerate().filter(|(_, body)| body.len() < 2000) {
         if i % 3 == 0 {

@@ -1,7 +1,7 @@
-//! Whether an accepted value is what its type promises.
+//! Checks that a value accepted by the RDB reader satisfies the invariants of its type.
 //!
-//! *Duty:* walk it both ways, write it and read it again, change it, and write and read that. *Does not know:* where
-//! the value came from.
+//! The value is iterated in both directions and round-tripped through a DUMP payload, then modified and round-tripped
+//! again.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +11,7 @@ use redstart::value::list::End;
 use redstart::value::stream::{StreamId, TrimThreshold};
 use redstart::value::{Limits, Stream, Value, ValueRef};
 
-/// Panics if the value is not sound.
+/// Panics if the value violates an invariant.
 pub fn check(mut value: ValueOwned, limits: &Limits, rng: &mut Rng) {
     assert_round_trip(&value, limits);
     if let ValueOwned::Object(object) = &mut value {
@@ -24,11 +24,11 @@ pub fn check(mut value: ValueOwned, limits: &Limits, rng: &mut Rng) {
 
 fn assert_round_trip(value: &ValueOwned, limits: &Limits) {
     let dumped = dump_payload(value.as_ref(), true);
-    let back = parse_payload(&dumped, limits, true).expect("what was written can be read");
+    let back = parse_payload(&dumped, limits, true).expect("a dumped payload can be parsed");
     assert_eq!(canonical_content(&back), canonical_content(value));
 }
 
-/// What is in it, in an order of its own.
+/// Returns the value's content in a canonical order.
 fn canonical_content(value: &ValueOwned) -> Vec<Vec<u8>> {
     match value {
         ValueOwned::Int(int) => vec![int.to_string().into_bytes()],
@@ -77,7 +77,7 @@ fn elements(value: ValueRef<'_>) -> Vec<Vec<u8>> {
             let mut last = None;
             for (rank, (member, score)) in zset.iter().enumerate() {
                 let member = member.to_vec();
-                // -0 and 0 are equal, and which of them it is depends on the form.
+                // -0 and 0 compare equal, and which of them is stored depends on the encoding.
                 assert_eq!(zset.rank(&member), Some((rank, score)));
                 let sort_key = (score, member.clone());
                 assert!(last.is_none_or(|last| last < sort_key), "members ascend");
@@ -118,7 +118,7 @@ fn stream_content(stream: &Stream) -> Vec<Vec<u8>> {
     items
 }
 
-/// Some changes of every kind that the type knows.
+/// Applies a few modifications of each kind that the value's type supports.
 fn change(value: &mut Value, limits: &Limits, rng: &mut Rng) {
     let string = [&b"new"[..], b"77", &[b'n'; 80]][rng.index(3)];
     match value {
@@ -132,19 +132,19 @@ fn change(value: &mut Value, limits: &Limits, rng: &mut Rng) {
             drop(list.remove(middle, rng.index(4)));
         }
         Value::Set(set) => {
-            let member = set.as_ref().random(rng).expect("it has some").to_vec();
+            let member = set.as_ref().random(rng).expect("the set is not empty").to_vec();
             assert!(set.remove(&member) && !set.remove(&member));
             set.insert(string, limits);
             set.pop(rng, |_| ());
         }
         Value::Hash(hash) => {
-            let field = hash.as_ref().random(rng).expect("it has some").0.to_vec();
+            let field = hash.as_ref().random(rng).expect("the hash is not empty").0.to_vec();
             hash.set(&field, string, limits);
             hash.set(string, &field, limits);
             assert!(hash.remove(&field) && !hash.remove(&field));
         }
         Value::Zset(zset) => {
-            let member = zset.as_ref().random(rng).expect("it has some").0.to_vec();
+            let member = zset.as_ref().random(rng).expect("the sorted set is not empty").0.to_vec();
             zset.insert(&member, rng.index(100) as f64 - 50.5, limits);
             zset.insert(string, 1.0, limits);
             let first = rng.index(zset.len());

@@ -1,7 +1,7 @@
-//! Users and their rights: ACL, AUTH, files of users, who is closed when rights change.
+//! Users and permissions: ACL, AUTH, ACL files, and which clients are disconnected when permissions change.
 //!
-//! All of it holds for the real 7.0.15 too (`REDSTART_TEST_SERVER`), but for the fields of 7.2 in ACL LOG and INFO, for
-//! waits that are checked again, and for a file with an open parenthesis, which makes the real one crash.
+//! These tests also pass on Redis 7.0.15 (`REDSTART_TEST_SERVER`), except for the Redis 7.2 fields in ACL LOG and INFO,
+//! the recheck of blocked clients, and the ACL file with an unmatched parenthesis, which crashes Redis.
 
 use crate::harness::{Client, Reply, Server, TempDir, bulk, error, run, status, wait_until};
 
@@ -22,14 +22,14 @@ fn noperm_command(name: &str) -> Reply {
     error(&format!("NOPERM this user has no permissions to run the '{name}' command"))
 }
 
-/// A connection of this user.
+/// Returns a connection that is authenticated as `user`.
 fn login(server: &Server, user: &str, password: &str) -> Client {
     let mut client = server.client();
     ok(&mut client, &format!("AUTH {user} {password}"));
     client
 }
 
-/// ACL LIST without its order.
+/// Returns the lines of ACL LIST.
 fn users(client: &mut Client) -> Vec<String> {
     call(client, "ACL LIST").list().iter().map(Reply::text).collect()
 }
@@ -56,7 +56,7 @@ fn rules_restrict_commands_keys_and_channels() {
     ok(&mut bob, "SELECT 1");
     assert_eq!(call(&mut bob, "SELECT 2"), noperm_command("select"));
     assert_eq!(call(&mut bob, "NOSUCH"), error("ERR unknown command 'NOSUCH', with args beginning with: "));
-    // What a stranger may do, everybody may.
+    // Commands that need no authentication are allowed for every user.
     assert_eq!(call(&mut bob, "RESET"), status("RESET"));
     assert_eq!(call(&mut bob, "ACL WHOAMI"), bulk("default"));
     ok(&mut admin, "ACL SETUSER bob +publish +subscribe +psubscribe");
@@ -465,7 +465,7 @@ fn blocked_client_permissions_are_rechecked_when_its_key_is_ready() {
     ok(&mut admin, "ACL SETUSER u on nopass ~l +blpop +ping");
     let mut u = login(&server, "u", "x");
     u.send(&["BLPOP", "l", "0"]);
-    wait_until("the client to wait", || admin.info("blocked_clients") == "1");
+    wait_until("the client to block", || admin.info("blocked_clients") == "1");
     ok(&mut admin, "ACL SETUSER u -blpop");
     assert_eq!(call(&mut admin, "RPUSH l x"), Reply::Int(1));
     assert_eq!(u.reply(), noperm_command("blpop"));
@@ -484,7 +484,7 @@ fn replica_authenticates_as_masteruser() {
     ok(&mut a, "SET k v");
     let mut reader = replica.client();
     wait_until("the key to arrive", || call(&mut reader, "GET k") == bulk("v"));
-    // Whatever its own users may do, what the master says is done.
+    // The replica's own ACL rules do not apply to commands from the master.
     ok(&mut reader, "ACL SETUSER default resetkeys -set");
     ok(&mut a, "SET k w");
     ok(&mut reader, "ACL SETUSER default +get ~k");

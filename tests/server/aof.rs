@@ -1,6 +1,6 @@
-//! The append only file, as an admin meets it: restarts, kills, torn tails, flipped bits, switching it on.
+//! The AOF from an administrator's view: restarts, kills, truncated files, bit flips, and enabling it at run time.
 //!
-//! *Duty:* what only whole processes can show. *Does not know:* the formats (tests of `aof`).
+//! Covers only what needs a real process. The unit tests of `aof` cover the file formats.
 
 use crate::harness::{
     Client, READY, Reply, Server, TempDir, build_preload_library, bulk, encode_request, run, status, wait_until,
@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use std::fs;
 use std::path::PathBuf;
 
-/// No snapshot, no rewrite by itself.
+/// Configuration with the AOF enabled, no save points and no automatic rewrites.
 pub const ON: &str = "save \"\"\nappendonly yes\nauto-aof-rewrite-percentage 0\nenable-debug-command local\n";
 
 #[track_caller]
@@ -20,7 +20,7 @@ pub fn start(dir: TempDir, config: &str) -> Server {
     server
 }
 
-/// Ends the server as a crash does, and gives its folder back.
+/// Kills the server to simulate a crash, and returns its directory.
 pub fn kill(mut server: Server) -> TempDir {
     server.signal(Signal::SIGKILL);
     server.wait();
@@ -34,7 +34,7 @@ fn incr_file(dir: &TempDir) -> PathBuf {
     incr_files.remove(0)
 }
 
-/// Redis removes the files that it has rewritten, and not what lies beside them.
+/// After a rewrite, Redis removes the old AOF files but not their checksum files.
 #[test]
 fn startup_removes_orphaned_checksum_files() {
     let dir = kill(start(TempDir::new(), ON));
@@ -46,7 +46,7 @@ fn startup_removes_orphaned_checksum_files() {
     assert!(server.dir.join(&checksum_path(1)).exists() && server.dir.join("appendonlydir/mine.sum").exists());
 }
 
-/// Redis 8.6 names the producer of an entry, and repeats the request for one that it had already.
+/// Redis 8.6 records the producer of a stream entry (IDMP), and also logs an XADD that it has deduplicated.
 #[test]
 fn idempotent_xadd_in_an_aof_is_loaded_once() {
     let dir = TempDir::new();
@@ -66,10 +66,13 @@ fn idempotent_xadd_in_an_aof_is_loaded_once() {
     let Reply::Array(entries) = server.client().call(&["XRANGE", "s", "-", "+"]) else { panic!("no entries") };
     assert_eq!(entries.len(), 2, "{entries:?}");
     let refused = server.client().call(&["XADD", "s", "IDMP", "producer", "2", "*", "a", "b"]);
-    assert!(matches!(refused, Reply::Error(_)), "a client is not promised what is not kept: {refused:?}");
+    assert!(
+        matches!(refused, Reply::Error(_)),
+        "clients must not be offered IDMP, which is not implemented: {refused:?}"
+    );
 }
 
-/// `dir` changes and the AOF is rewritten: the files follow, and at no moment is there nothing whole to start with.
+/// A rewrite after CONFIG SET dir moves the AOF. A complete AOF must exist at every moment of the move.
 #[test]
 fn bgrewriteaof_moves_the_aof_to_a_new_dir() {
     let config = format!("{ON}enable-protected-configs yes\n");
@@ -78,15 +81,15 @@ fn bgrewriteaof_moves_the_aof_to_a_new_dir() {
     let new = server.dir().join("new");
     fs::create_dir(&new).unwrap();
     client.call(&["SET", "before", "1"]);
-    // Long enough to look into the folders.
+    // Slow the rewrite down so that the test can inspect the directories.
     client.call(&["CONFIG", "SET", "rdb-key-save-delay", "1000000"]);
     assert_eq!(client.call(&["CONFIG", "SET", "dir", new.to_str().unwrap()]), status("OK"));
     client.call(&["BGREWRITEAOF"]);
     wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "1");
     client.call(&["SET", "meanwhile", "1"]);
     let manifest = new.join("appendonlydir/appendonly.aof.manifest");
-    assert!(!manifest.exists(), "nothing names files that are not there yet");
-    wait_until("the files to follow", || manifest.exists() && client.info("aof_rewrite_in_progress") == "0");
+    assert!(!manifest.exists(), "the manifest must not exist before the files that it lists");
+    wait_until("the AOF to move", || manifest.exists() && client.info("aof_rewrite_in_progress") == "0");
     client.call(&["SET", "after", "1"]);
     let mut server = server;
     server.signal(Signal::SIGKILL);
@@ -96,15 +99,15 @@ fn bgrewriteaof_moves_the_aof_to_a_new_dir() {
     let get_keys = |mut client: Client| keys.map(|key| client.call(&["GET", key]));
     let there = TempDir::new();
     let moved = Server::in_dir(there, &format!("{ON}dir {}\n", new.display()));
-    wait_until("the new folder to be loaded", || moved.log().contains(READY));
+    wait_until("the AOF in the new directory to be loaded", || moved.log().contains(READY));
     assert_eq!(get_keys(moved.client()), [bulk("1"), bulk("1"), bulk("1")]);
     drop(moved);
-    // What stayed behind is whole as well: the increment is the same file.
+    // The old directory is complete too, because both directories share the same INCR file.
     let old = start(dir, ON);
     assert_eq!(get_keys(old.client()), [bulk("1"), bulk("1"), bulk("1")]);
 }
 
-/// One change of each type, and a transaction over two databases.
+/// Writes a key of each type, and runs a transaction in a second database.
 fn write_all_types(client: &mut Client) {
     let changes: [&[&str]; 13] = [
         &["SET", "string", "a b\r\nc"],
@@ -168,7 +171,7 @@ fn aof_load_truncated_cuts_a_partial_command_and_saves_the_removed_bytes() {
     let refused = run(&dir, &["--appendonly", "yes", "--port", "0", "--unixsocket", "s", "--aof-load-truncated", "no"]);
     assert_eq!(refused.code, Some(1));
     assert!(refused.output.contains("Unexpected end of file reading the append only file"), "{}", refused.output);
-    assert_eq!(fs::read(&path).unwrap(), &whole[..whole.len() - 3], "it was not touched");
+    assert_eq!(fs::read(&path).unwrap(), &whole[..whole.len() - 3], "the file must be unchanged");
 
     let server = start(dir, ON);
     let mut client = server.client();
@@ -209,7 +212,7 @@ fn checksums_detect_bit_flips() {
     for i in 0..20 {
         client.call(&["SET", &format!("key:{i}"), &format!("value {i}")]);
     }
-    // The sums are written out by cron, or at the end.
+    // Checksums are written by cron or at shutdown.
     let mut server = server;
     server.stop();
     let dir = server.into_dir();
@@ -223,7 +226,7 @@ fn checksums_detect_bit_flips() {
         let exited = run(&dir, &["--appendonly", "yes", "--port", "0", "--unixsocket", "s", "--save", ""]);
         assert_eq!(exited.code, Some(1), "byte {at}");
         assert!(exited.output.contains("is damaged: bytes"), "byte {at}: {}", exited.output);
-        assert_eq!(fs::read(&path).unwrap(), flipped, "it was not touched");
+        assert_eq!(fs::read(&path).unwrap(), flipped, "the file must be unchanged");
     }
     fs::write(&path, &whole).unwrap();
     let server = start(dir, ON);
@@ -267,7 +270,7 @@ fn kill_while_writing_the_first_base_preserves_the_rdb_data() {
     assert!(fs::read_dir(&dir).unwrap().all(|file| !file.unwrap().file_name().to_str().unwrap().contains("temp-")));
 }
 
-/// Ends the process instead of the call number KILL_AT that syncs a file or gives it another name.
+/// `LD_PRELOAD` shim that kills the process at the `KILL_AT`-th call of fsync, fdatasync or rename.
 const KILL_SHIM: &str = r#"
 #include <signal.h>
 #include <stdio.h>
@@ -284,7 +287,7 @@ int fdatasync(int fd) { count(); return syscall(SYS_fdatasync, fd); }
 int rename(const char *from, const char *to) { count(); return syscall(SYS_rename, from, to); }
 "#;
 
-/// Until there is a whole append only file the snapshot is the history, also if it grows before the next attempt.
+/// Until a complete AOF exists, the RDB is authoritative, even if it gains keys before the next attempt.
 #[test]
 fn rdb_stays_authoritative_wherever_aof_bootstrap_is_killed() {
     let server = start(TempDir::new(), "save \"\"\n");
@@ -296,9 +299,11 @@ fn rdb_stays_authoritative_wherever_aof_bootstrap_is_killed() {
         let dir = TempDir::new();
         fs::copy(before.join("dump.rdb"), dir.join("dump.rdb")).unwrap();
         let env = [("LD_PRELOAD", library.as_str()), ("KILL_AT", &at.to_string())];
-        let Err((dir, _)) = Server::try_start(dir, ON, &env) else { panic!("{at} calls were not enough") };
+        let Err((dir, _)) = Server::try_start(dir, ON, &env) else {
+            panic!("the server started without reaching call {at}")
+        };
         if dir.read("appendonlydir/appendonly.aof.manifest").contains("type b") {
-            assert!(at > 5, "it was whole before call {at}");
+            assert!(at > 5, "the AOF was already complete before call {at}");
             break;
         }
         let server = start(dir, "save \"\"\n");
@@ -329,7 +334,7 @@ fn config_set_appendonly_enables_and_disables_the_aof() {
     assert_eq!(server.client().call(&["EXISTS", "before", "after", "unheard"]), Reply::Int(2));
 }
 
-/// Restarts switch it off and on, and not CONFIG SET.
+/// The AOF is disabled and enabled by restarts rather than by CONFIG SET.
 #[test]
 fn rdb_saved_after_a_restart_without_aof_supersedes_the_aof() {
     let (on, off) = ("save 3600 1\nappendonly yes\n", "save 3600 1\n");
@@ -337,7 +342,7 @@ fn rdb_saved_after_a_restart_without_aof_supersedes_the_aof() {
     server.client().call(&["SET", "a", "1"]);
     server.stop();
     let mut server = start(server.into_dir(), on);
-    assert!(server.log().contains("DB loaded from append only file"), "the snapshot has no more than that");
+    assert!(server.log().contains("DB loaded from append only file"), "the RDB is not newer than the AOF");
     server.client().call(&["SET", "b", "2"]);
     server.stop();
     let mut server = start(server.into_dir(), off);
@@ -371,13 +376,14 @@ fn two_servers_cannot_share_an_aof() {
     assert_eq!(refused.code, Some(1));
     assert!(refused.output.contains("Another running instance writes"), "{}", refused.output);
     assert!(refused.output.contains("appendfilename"), "{}", refused.output);
-    // Another name, and the same snapshot, which neither of them would load.
+    // With another AOF name the servers may share the RDB file, because neither would load it.
     let config = format!("dir {dir_path}\nsave 3600 1\nappendonly yes\nappendfilename other.aof\n");
     assert_eq!(start(other, &config).client().call(&["PING"]), status("PONG"));
     assert_eq!(server.client().call(&["CONFIG", "SET", "save", "3600 1"]), status("OK"));
 }
 
-/// The data set that the master has sent is a base, however it was loaded, so nothing waits for a child.
+/// The dataset from the master becomes the AOF base in every load mode, so durability does not wait for a rewrite
+/// child.
 #[test]
 fn promoted_replica_persists_new_writes_in_its_aof() {
     let master = start(TempDir::new(), "save \"\"\nrepl-diskless-sync-delay 0\n");
@@ -392,11 +398,11 @@ fn promoted_replica_persists_new_writes_in_its_aof() {
             client.call(&["SET", "old", "1"]);
         }
         client.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
-        wait_until("the data set", || client.info("master_link_status") == "up");
+        wait_until("the full sync", || client.info("master_link_status") == "up");
         client.call(&["REPLICAOF", "NO", "ONE"]);
         client.call(&["SET", "new", "1"]);
         let kind = if preamble == "yes" { "base.rdb" } else { "base.aof" };
-        wait_until("a base of this kind", || {
+        wait_until("a base file of the configured format", || {
             let manifest = server.dir().read("appendonlydir/appendonly.aof.manifest");
             let has = |what: &str| manifest.lines().any(|line| line.contains(what));
             has(kind) && !has("type h")
@@ -407,7 +413,7 @@ fn promoted_replica_persists_new_writes_in_its_aof() {
     }
 }
 
-/// What is left of deadlines whose keys are gone does not gather until the file is loaded.
+/// Expiry entries of deleted keys must not accumulate while the AOF is loading.
 #[test]
 fn aof_loading_retains_no_memory_for_deleted_keys() {
     let dir = TempDir::new();
@@ -419,7 +425,7 @@ fn aof_loading_retains_no_memory_for_deleted_keys() {
     let server = start(dir, &format!("{ON}loading-process-events-interval-bytes 65536\n"));
     let mut client = server.client();
     let peak: u64 = client.info("used_memory_peak").parse().unwrap();
-    // All of them take 650,000 bytes, and reading takes a million.
+    // Retaining all entries would take 650,000 bytes, on top of about 1 MB for reading the file.
     assert!(peak < 1_700_000, "{peak}");
 }
 

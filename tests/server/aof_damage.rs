@@ -1,8 +1,8 @@
-//! Cut and flipped files: what is lost is told, and nothing damaged is read as truth.
+//! Truncated and corrupted AOF files: data loss is reported, and corrupt data is never loaded silently.
 //!
-//! *Duty:* the last increment cut at every byte of its last records, and single bits flipped in the base (a snapshot,
-//! and commands) and in increments; a start on each, held against what was written. *Does not know:* the formats.
-//! A few places by default; all of them with REDSTART_DAMAGE=all.
+//! The tests truncate the last INCR file at each byte of its last records, and flip single bits in the base file (RDB
+//! or commands) and in INCR files. They then start a server and compare its data with what was written. By default only
+//! a sample of offsets is tried; `REDSTART_DAMAGE=all` runs the full set.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,7 +18,7 @@ fn is_exhaustive() -> bool {
     std::env::var_os("REDSTART_DAMAGE").is_some_and(|text| text == "all")
 }
 
-/// The files of the append only file, by name.
+/// Returns the path and contents of each file in the AOF directory, sorted by path.
 fn files(dir: &TempDir) -> Vec<(PathBuf, Vec<u8>)> {
     let entries = fs::read_dir(dir.join("appendonlydir")).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<_> = entries.map(|path| (path.clone(), fs::read(&path).unwrap())).collect();
@@ -26,14 +26,14 @@ fn files(dir: &TempDir) -> Vec<(PathBuf, Vec<u8>)> {
     files
 }
 
-/// Makes the folder what it was, long ago.
+/// Restores the AOF directory to `files`, with old modification times.
 fn restore(dir: &TempDir, files: &[(PathBuf, Vec<u8>)]) {
     fs::remove_dir_all(dir.join("appendonlydir")).unwrap();
     fs::create_dir(dir.join("appendonlydir")).unwrap();
     files.iter().for_each(|(path, bytes)| write_backdated(path, bytes));
 }
 
-/// Gives a file other bytes as a disk does that loses some: it was last written long ago.
+/// Overwrites a file and backdates its modification time, to simulate silent disk corruption.
 fn write_backdated(path: &Path, bytes: &[u8]) {
     fs::write(path, bytes).unwrap();
     let then = SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_000);
@@ -52,20 +52,21 @@ fn keys(client: &mut Client) -> BTreeSet<String> {
     client.call(&["KEYS", "*"]).list().iter().map(Reply::text).collect()
 }
 
-/// What the last increment holds: where a unit of it ends, and the keys that are there from then on.
+/// A prepared AOF. `ends` has the end offset of each execution unit in the last INCR file, and the keys that exist at
+/// that point.
 struct PreparedAof {
     dir: TempDir,
     ends: Vec<(usize, BTreeSet<String>)>,
 }
 
-/// A base, and an increment whose last units are short commands and a transaction.
+/// Writes a base file, and an INCR file that ends with short commands and transactions.
 fn write_units() -> PreparedAof {
     let mut server = Server::with_config(ON);
     let mut client = server.client();
     client.call(&["SET", "base", "1"]);
     client.call(&["BGREWRITEAOF"]);
     wait_until("the rewrite", || server.log().contains("AOF rewrite finished successfully"));
-    // With this comes the SELECT that an increment begins with.
+    // This write also emits the SELECT that starts an INCR file.
     client.call(&["SET", "begun", "1"]);
     let units: [&[&[&str]]; 7] = [
         &[&["SET", "first", "a\r\nb"]],
@@ -106,30 +107,34 @@ fn truncation_at_any_byte_keeps_exactly_the_complete_commands() {
             if *end != cut {
                 let before = files(&dir);
                 let refused = Server::try_start(dir, &format!("{ON}aof-load-truncated no\n"), &[]);
-                let Err((back, exited)) = refused else { panic!("cut at {cut}, sums {has_checksums}: not refused") };
+                let Err((back, exited)) = refused else {
+                    panic!("cut at {cut}, checksums {has_checksums}: the server started")
+                };
                 assert_eq!(exited.code, Some(1));
                 assert!(exited.output.contains("Unexpected end of file"), "cut at {cut}: {}", exited.output);
                 dir = back;
-                assert_eq!(files(&dir), before, "cut at {cut}: it was not touched");
+                assert_eq!(files(&dir), before, "cut at {cut}: the files must be unchanged");
                 refusals += 1;
             }
-            let Ok(server) = Server::try_start(dir, ON, &[]) else { panic!("cut at {cut}, sums {has_checksums}") };
+            let Ok(server) = Server::try_start(dir, ON, &[]) else {
+                panic!("cut at {cut}, checksums {has_checksums}: the server did not start")
+            };
             let mut client = server.client();
-            assert_eq!(keys(&mut client), *expected, "cut at {cut}, sums {has_checksums}");
+            assert_eq!(keys(&mut client), *expected, "cut at {cut}, checksums {has_checksums}");
             assert_eq!(client.call(&["SET", "after", "1"]), status("OK"));
             dir = server.into_dir();
             assert_eq!(find(&files(&dir), ".incr.aof").1[..*end], bytes[..*end]);
             let kept = files(&dir).into_iter().find(|(path, _)| path.to_str().unwrap().contains(".cut-"));
-            assert_eq!(kept.map_or(0, |(_, tail)| tail.len()), cut - end, "what was cut off is kept");
-            // And what was appended behind the cut is as good as the rest.
+            assert_eq!(kept.map_or(0, |(_, tail)| tail.len()), cut - end, "the removed tail must be saved");
+            // Commands appended after the truncation must load too.
             let again = Server::try_start(dir, &format!("{ON}aof-load-truncated no\n"), &[]);
-            let Ok(server) = again else { panic!("the second start after a cut at {cut}") };
+            let Ok(server) = again else { panic!("the second start after a cut at {cut} failed") };
             assert_eq!(keys(&mut server.client()).len(), expected.len() + 1);
             dir = server.into_dir();
             starts += 2;
         }
     }
-    println!("{starts} starts on cut files, {refusals} refusals: all as they should be");
+    println!("{starts} starts and {refusals} refusals on truncated files, all as expected");
 }
 
 #[test]
@@ -142,7 +147,8 @@ fn aof_modified_by_another_server_is_not_treated_as_corrupt() {
     let others: String = (0..40).map(|n| command(&format!("other:{n}"))).collect();
     let config = format!("{ON}aof-load-truncated no\n");
     let mut expected_warnings = 0;
-    // Cut and continued, as 7.0.15 does behind a torn end; begun anew under the same name; cut behind a whole command.
+    // The cases: truncated and appended to, as Redis 7.0.15 does after a partial write; recreated under the same name;
+    // truncated after a complete command.
     for (kept, added) in [(*cut, others.as_bytes()), (0, others.as_bytes()), (*cut, b"")] {
         restore(&dir, &before);
         write_backdated(path, &[&aof[..kept], added].concat());
@@ -150,7 +156,7 @@ fn aof_modified_by_another_server_is_not_treated_as_corrupt() {
         assert!(checked.status.success(), "{checked:?}");
         expected_warnings += usize::from(!added.is_empty());
         let mut known = 0;
-        // At the second start the checksums are about this file.
+        // At the second start, the checksums match the modified file.
         for round in ["one", "two"] {
             let Ok(mut server) = Server::try_start(dir, &config, &[]) else { panic!("{kept} kept: {round}") };
             assert_eq!(
@@ -190,18 +196,20 @@ fn truncated_checksum_file_is_rebuilt_without_data_loss() {
             assert_eq!(client.call(&["SET", "after", "1"]), status("OK"));
             dir = server.into_dir();
         }
-        // The records made anew are good ones: a flipped bit is told.
+        // The rebuilt checksums must be valid and detect a flipped bit.
         let incr_file = find(&files(&dir), ".incr.aof").clone();
         let mut flipped = incr_file.1.clone();
         flipped[ends[0].0 + 3] ^= 1;
         fs::write(&incr_file.0, flipped).unwrap();
-        let Err((back, exited)) = Server::try_start(dir, ON, &[]) else { panic!("cut at {cut}: not told") };
+        let Err((back, exited)) = Server::try_start(dir, ON, &[]) else {
+            panic!("cut at {cut}: the flipped bit was not detected")
+        };
         assert!(exited.output.contains("is damaged: bytes"), "cut at {cut}: {}", exited.output);
         dir = back;
     }
 }
 
-/// A base and an increment with values of every type, and the digest of it all.
+/// Writes a base file and an INCR file with values of every type. Returns the directory and the dataset's digest.
 fn write_all_types(preamble: &str) -> (TempDir, String) {
     let mut server = Server::with_config(&format!("{ON}aof-use-rdb-preamble {preamble}\n"));
     let mut client = server.client();
@@ -241,7 +249,7 @@ fn bit_flips_in_base_and_incr_files_never_corrupt_data_silently() {
             let (path, bytes) = find(&whole, end).clone();
             let (mut detected, mut harmless, mut silent) = (0, 0, 0);
             for n in 0..flips / 4 {
-                // Spread over the file, and over the bits of a byte.
+                // Spread the flips over the file and over the bit positions.
                 let (at, bit) = (n * bytes.len() / (flips / 4), n * 5 % 8);
                 let mut flipped = bytes.clone();
                 flipped[at] ^= 1 << bit;
@@ -251,7 +259,7 @@ fn bit_flips_in_base_and_incr_files_never_corrupt_data_silently() {
                     Err((back, exited)) => {
                         assert_eq!(exited.code, Some(1), "bit {bit} of byte {at} of {end}: {}", exited.output);
                         dir = back;
-                        assert_eq!(fs::read(&path).unwrap(), flipped, "it was not touched");
+                        assert_eq!(fs::read(&path).unwrap(), flipped, "the file must be unchanged");
                         detected += 1;
                     }
                     Ok(server) => {
@@ -263,7 +271,9 @@ fn bit_flips_in_base_and_incr_files_never_corrupt_data_silently() {
                     }
                 }
             }
-            lines.push(format!("{end}, preamble {preamble}: {detected} told, {harmless} harmless, {silent} silent"));
+            lines.push(format!(
+                "{end}, preamble {preamble}: {detected} detected, {harmless} harmless, {silent} undetected"
+            ));
             assert_eq!(silent, 0, "{lines:#?}");
         }
     }

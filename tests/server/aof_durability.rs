@@ -1,8 +1,7 @@
-//! What was acknowledged is in the append only file, whatever happens to that meanwhile; and a reply, WAIT or WAITAOF
-//! says no more than is true.
+//! Durability of acknowledged writes in the AOF, and accuracy of replies, WAIT and WAITAOF.
 //!
-//! *Duty:* switching, moving, rewriting and ending at the worst moment, seen from outside. All orders of these events
-//! are tried by the tests of `aof::journal`.
+//! These tests enable, disable, move and rewrite the AOF, or stop the server, at the worst moment. The unit tests of
+//! `aof::journal` cover all orderings of these events.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +16,7 @@ use crate::harness::{Client, Reply, Server, TempDir, bulk, error, run, status, w
 const OFF: &str = "save \"\"\nenable-debug-command local\nenable-protected-configs yes\n";
 const MANIFEST: &str = "appendonlydir/appendonly.aof.manifest";
 
-/// Requests that reach the server at once, and their replies.
+/// Sends the requests as one pipeline and returns their replies.
 #[track_caller]
 fn pipeline(client: &mut Client, requests: &[&[&str]]) -> Vec<Reply> {
     let bytes: Vec<u8> = requests.iter().flat_map(|args| format!("{}\r\n", args.join(" ")).into_bytes()).collect();
@@ -25,8 +24,10 @@ fn pipeline(client: &mut Client, requests: &[&[&str]]) -> Vec<Reply> {
     requests.iter().map(|_| client.reply()).collect()
 }
 
-/// A server whose syncs fail while the file `refuse` is in its folder (those of folders alone if something is in it),
-/// and whose wall clock is late while the file `back` is.
+/// Starts a server with fault injection, controlled by files in its directory.
+///
+/// While `refuse` exists, fsync fails (only for directories if the file is not empty). While `back` exists, the wall
+/// clock is set back.
 fn start_with_faults(config: &str) -> Option<Server> {
     let dir = TempDir::new();
     let library = shim(&dir)?;
@@ -37,7 +38,7 @@ fn start_with_faults(config: &str) -> Option<Server> {
         ("FOLDER_LOG", log.to_str().unwrap()),
         ("SET_BACK", set_back.to_str().unwrap()),
     ];
-    let Ok(server) = Server::try_start(dir, config, &env) else { panic!("it did not start") };
+    let Ok(server) = Server::try_start(dir, config, &env) else { panic!("the server did not start") };
     Some(server)
 }
 
@@ -64,7 +65,7 @@ fn initial_aof_rewrite_follows_config_set_dir() {
     assert_eq!(client.call(&["CONFIG", "SET", "appendonly", "yes"]), status("OK"));
     assert_eq!(client.call(&["CONFIG", "SET", "dir", new.to_str().unwrap()]), status("OK"));
     client.call(&["SET", "after", "2"]);
-    wait_until("the files to be there", || {
+    wait_until("the AOF to exist in the new directory", || {
         new.join(MANIFEST).exists() && client.info("aof_rewrite_in_progress") == "0"
     });
     client.call(&["SET", "later", "3"]);
@@ -91,15 +92,13 @@ fn aof_moves_to_another_filesystem_only_after_the_rewrite_completes() {
         client.call(&["SET", "meanwhile", "2"]);
         (server, client)
     };
-    // Killed on the way: the old folder has everything.
+    // Kill the server during the move: the old directory must still have all data.
     drop(start_move("30000000"));
     let server = disk.start_with(&log, &options);
     assert_eq!(Client::connect(server.port).call(&["EXISTS", "before", "meanwhile"]), Reply::Int(2));
     drop(server);
     let (server, mut client) = start_move("300000");
-    wait_until("the files to follow", || {
-        other.join(MANIFEST).exists() && client.info("aof_rewrite_in_progress") == "0"
-    });
+    wait_until("the AOF to move", || other.join(MANIFEST).exists() && client.info("aof_rewrite_in_progress") == "0");
     client.call(&["SET", "after", "3"]);
     drop(server);
     let moved = Server::in_dir(TempDir::new(), &format!("{ON}dir {}\n", other.display()));
@@ -128,7 +127,7 @@ fn fsync_failure_fails_the_writer_but_not_a_client_that_only_published() {
     reader.call(&["SET", "key", "value"]);
     assert_eq!(reader.call(&["PUBLISH", "channel", "message"]), Reply::Int(0));
     fs::write(server.dir().join("refuse"), "").unwrap();
-    // Both are served in the same turn: the server stands still meanwhile.
+    // Stop the server so that it handles both commands in the same event loop iteration.
     server.signal(Signal::SIGSTOP);
     reader.send(&["GET", "key"]);
     writer.send(&["SET", "other", "1"]);
@@ -137,7 +136,10 @@ fn fsync_failure_fails_the_writer_but_not_a_client_that_only_published() {
     let refused = writer.reply().text();
     assert!(refused.starts_with("MISCONF Errors writing to the AOF file") && refused.contains("do not repeat"));
     let refused = writer.call(&["SET", "other", "2"]).text();
-    assert!(refused.starts_with("MISCONF") && !refused.contains("do not repeat"), "this one was not made: {refused}");
+    assert!(
+        refused.starts_with("MISCONF") && !refused.contains("do not repeat"),
+        "the second write must be rejected before it runs: {refused}"
+    );
     assert_eq!(writer.call(&["GET", "other"]), bulk("1"));
 }
 
@@ -177,11 +179,11 @@ fn waitaof_succeeds_across_a_rewrite_but_not_before_the_aof_exists() {
     client.call(&["BGSAVE"]);
     client.call(&["CONFIG", "SET", "appendonly", "yes"]);
     client.call(&["SET", "b", "2"]);
-    // A start would not find it yet.
+    // A restart would not load this write yet.
     assert_eq!(client.call(&["WAITAOF", "1", "0", "300"]), Reply::Array(vec![Reply::Int(0), Reply::Int(0)]));
     client.send(&["WAITAOF", "1", "0", "0"]);
     let mut other = server.client();
-    wait_until("it to wait", || other.info("blocked_clients") == "1");
+    wait_until("the client to block", || other.info("blocked_clients") == "1");
     other.call(&["CONFIG", "SET", "appendonly", "no"]);
     let gone = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
     assert_eq!(client.reply(), error(gone));
@@ -199,7 +201,7 @@ fn wait_covers_writes_of_other_clients() {
     assert_eq!(other.call(&["WAIT", "1", "200"]), Reply::Int(0));
     replica.signal(Signal::SIGCONT);
     assert_eq!(other.call(&["WAIT", "1", "0"]), Reply::Int(1));
-    // Nothing has been written since, so there is nothing to wait for, whatever else is in the stream.
+    // There has been no write since, so WAIT succeeds at once, even with an unacknowledged PING in the stream.
     replica.signal(Signal::SIGSTOP);
     master.client().call(&["CONFIG", "SET", "repl-ping-replica-period", "1"]);
     let offset = other.info("master_repl_offset");
@@ -214,7 +216,7 @@ fn wait_is_unblocked_by_a_role_change() {
     let (mut client, mut other) = (server.client(), server.client());
     client.call(&["SET", "a", "1"]);
     client.send(&["WAIT", "1", "0"]);
-    wait_until("it to wait", || other.info("blocked_clients") == "1");
+    wait_until("the client to block", || other.info("blocked_clients") == "1");
     other.send_raw(b"REPLICAOF 127.0.0.1 1\r\nREPLICAOF NO ONE\r\n");
     assert!(client.reply().text().starts_with("UNBLOCKED force unblock from blocking operation"));
     assert_eq!(client.read_until_closed(), b"");
@@ -245,12 +247,12 @@ fn write_that_hit_a_full_disk_is_stored_only_in_the_rewritten_base() {
     let mut client = Client::connect(server.port);
     client.call(&["SELECT", "3"]);
     client.call(&["RPUSH", "list", "first"]);
-    // Room for the files of a rewrite, and not for the change.
+    // Leave enough disk space for a rewrite, but not for the large write.
     disk.run("head -c 40000 /dev/zero > room; cat /dev/zero > full 2> /dev/null; rm room");
     let refused = client.call(&["RPUSH", "list", &"x".repeat(100_000)]).text();
     assert!(refused.starts_with("MISCONF"), "{refused}");
-    // The server tries to write the change again now and then, and for that moment it takes the room.
-    wait_until("a rewrite that has room", || {
+    // The server periodically retries the write, which briefly uses up the free space.
+    wait_until("a rewrite to find enough disk space", || {
         assert_eq!(client.call(&["BGREWRITEAOF"]), status("Background append only file rewriting started"));
         wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "0");
         client.info("aof_last_bgrewrite_status") == "ok"
@@ -281,7 +283,7 @@ fn full_disk_does_not_prevent_shutdown() {
             _ => client.send_raw(format!("{method}\r\n").as_bytes()),
         }
         let mut code = None;
-        wait_until("the end", || {
+        wait_until("the server to exit", || {
             code = server.child.try_wait().unwrap();
             code.is_some()
         });
@@ -315,18 +317,21 @@ fn aof_fsync_continues_after_the_clock_is_set_back() {
     fs::write(server.dir().join("back"), "").unwrap();
     let time = |client: &mut Client| client.call(&["TIME"]).list()[0].text().parse::<u64>().unwrap();
     let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    wait_until("the clock to be late", || time(&mut client) < now - 3000);
+    wait_until("the clock to be set back", || time(&mut client) < now - 3000);
     client.call(&["SET", "b", "2"]);
     assert_eq!(client.call(&["WAITAOF", "1", "0", "10000"]), Reply::Array(vec![Reply::Int(1), Reply::Int(0)]));
 }
 
-/// The manifest was replaced, and then the folder could not be synced: what it names must stay.
+/// If the directory fsync fails after the manifest was replaced, the files that the manifest lists must be kept.
 #[test]
 fn directory_fsync_failure_keeps_the_files_listed_in_the_manifest() {
     let Some(server) = start_with_faults(&format!("{ON}enable-protected-configs yes\n")) else { return };
     let synced = fs::read_to_string(server.dir().join("folders")).unwrap();
     let parent = fs::canonicalize(server.dir().path()).unwrap();
-    assert!(synced.lines().any(|line| Path::new(line) == parent), "the folder above the new one: {synced}");
+    assert!(
+        synced.lines().any(|line| Path::new(line) == parent),
+        "the parent of the AOF directory was not fsynced: {synced}"
+    );
     let mut client = server.client();
     client.call(&["SET", "a", "1"]);
     client.call(&["CONFIG", "SET", "appendonly", "no"]);
@@ -337,7 +342,7 @@ fn directory_fsync_failure_keeps_the_files_listed_in_the_manifest() {
     assert_eq!(server.client().call(&["GET", "a"]), bulk("1"));
 }
 
-/// As a disk leaves it that refused the rest of an increment when the next had begun.
+/// This state arises if writing the end of an INCR file fails after the next one has been created.
 #[test]
 fn truncated_incr_file_loads_if_later_incr_files_are_empty() {
     let server = start(TempDir::new(), ON);
@@ -393,7 +398,7 @@ fn aof_files_without_a_manifest_are_loaded_or_left_untouched() {
     assert_eq!(refused.code, Some(1));
     assert!(refused.output.contains("may belong together in more than one way"), "{}", refused.output);
     assert_eq!(all(), before);
-    // Nor does a server that begins a file of its own there write over them.
+    // Enabling the AOF in the same directory must not overwrite these files either.
     let server = start(dir, OFF);
     let mut client = server.client();
     client.call(&["CONFIG", "SET", "appendonly", "yes"]);
@@ -417,7 +422,7 @@ fn rdb_saved_after_appendonly_no_supersedes_the_aof() {
     wait_until("the snapshot", || {
         server.dir().join("dump.rdb").exists() && client.info("rdb_bgsave_in_progress") == "0"
     });
-    // Also by way of a start without the file.
+    // The same holds after an intermediate restart with the AOF disabled.
     let server = start(kill(server), OFF);
     let mut client = server.client();
     assert_eq!(client.call(&["EXISTS", "a", "b"]), Reply::Int(2));
@@ -426,9 +431,9 @@ fn rdb_saved_after_appendonly_no_supersedes_the_aof() {
     let server = start(kill(server), ON);
     assert_eq!(server.client().call(&["EXISTS", "a", "b", "c"]), Reply::Int(3));
     let server = start(kill(server), ON);
-    assert_eq!(server.client().call(&["EXISTS", "a", "b", "c"]), Reply::Int(3), "they are in the file now");
+    assert_eq!(server.client().call(&["EXISTS", "a", "b", "c"]), Reply::Int(3), "the keys must be in the AOF by now");
 
-    // A snapshot that knows nothing of the file is no newer one.
+    // An RDB that does not derive from the AOF must not supersede it.
     let dir = kill(server);
     fs::remove_file(dir.join("dump.rdb")).unwrap();
     let server = start(dir, OFF);
@@ -470,7 +475,7 @@ fn rdb_supersedes_a_reenabled_aof_until_the_aof_has_a_base() {
     assert_eq!(server.client().call(&["MGET", "a", "b"]), Reply::Array(vec![bulk("2"), bulk("1")]));
 }
 
-/// After a failure the files are where they were, and may go there later.
+/// After a failed move, the AOF stays in the old directory and the move can be retried.
 #[test]
 fn aof_move_can_be_retried_after_the_target_ran_out_of_space() {
     let dir = TempDir::new();
@@ -487,7 +492,7 @@ fn aof_move_can_be_retried_after_the_target_ran_out_of_space() {
     client.call(&["BGREWRITEAOF"]);
     wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "1");
     client.call(&["SET", "large", &"x".repeat(3_000_000)]);
-    wait_until("it does not fit", || client.info("aof_last_bgrewrite_status") == "err");
+    wait_until("the rewrite to run out of space", || client.info("aof_last_bgrewrite_status") == "err");
     drop(server);
     let server = disk.start_with(&log, &options);
     let mut client = Client::connect(server.port);
@@ -495,7 +500,7 @@ fn aof_move_can_be_retried_after_the_target_ran_out_of_space() {
     assert_eq!(client.call(&move_there), status("OK"));
 }
 
-/// The snapshot from before is there still, and was written in the same second.
+/// The previous RDB still exists and was written within the same second.
 #[test]
 fn cancelled_bgsave_does_not_supersede_the_aof() {
     let server = start(TempDir::new(), &format!("{ON}enable-protected-configs yes\nrdb-key-save-delay 10000\n"));
@@ -506,12 +511,12 @@ fn cancelled_bgsave_does_not_supersede_the_aof() {
     client.call(&["CONFIG", "SET", "appendonly", "no", "rdb-key-save-delay", "10000000"]);
     client.call(&["BGSAVE"]);
     assert_eq!(client.call(&["BGSAVE", "CANCEL"]), status("Background saving cancelled"));
-    wait_until("the end of the child", || client.info("rdb_bgsave_in_progress") == "0");
+    wait_until("the child to exit", || client.info("rdb_bgsave_in_progress") == "0");
     let server = start(kill(server), ON);
     assert_eq!(server.client().call(&["EXISTS", "a", "b"]), Reply::Int(2));
 }
 
-/// Another server has gone on with the file, as 7.0.15 does, which does not know the mark.
+/// Simulates another server appending to the AOF, as Redis 7.0.15 does because it ignores the `#newer-snapshot` marker.
 #[test]
 fn aof_appended_to_after_the_rdb_was_saved_takes_precedence() {
     let server = start(TempDir::new(), ON);
@@ -543,7 +548,7 @@ fn shutdown_completes_an_aof_move_to_a_new_dir() {
     assert_eq!(moved.client().call(&["EXISTS", "a"]), Reply::Int(1));
 }
 
-/// Who waits has no reply yet, so there is none that the disk could refuse.
+/// A blocked client has no reply yet that a failed fsync could invalidate.
 #[test]
 fn blocked_client_gets_no_error_from_an_fsync_failure() {
     let Some(server) = start_with_faults(&format!("{ON}appendfsync always\n")) else { return };
@@ -555,7 +560,7 @@ fn blocked_client_gets_no_error_from_an_fsync_failure() {
     assert_eq!(client.call(&["ECHO", "a"]), bulk("a"));
 }
 
-/// A file that has moved is in both folders until the next rewrite. Whoever starts in one does not write into the other.
+/// A moved AOF is in both directories until the next rewrite. A server started in one must not write to the other.
 #[test]
 fn old_and_new_aof_directories_are_independent_after_a_move() {
     let server = start(TempDir::new(), &format!("{ON}enable-protected-configs yes\n"));
@@ -565,7 +570,7 @@ fn old_and_new_aof_directories_are_independent_after_a_move() {
     client.call(&["SET", "common", "1"]);
     assert_eq!(client.call(&["CONFIG", "SET", "dir", new.to_str().unwrap()]), status("OK"));
     client.call(&["BGREWRITEAOF"]);
-    wait_until("the files follow", || new.join(MANIFEST).exists() && client.info("aof_rewrite_in_progress") == "0");
+    wait_until("the AOF to move", || new.join(MANIFEST).exists() && client.info("aof_rewrite_in_progress") == "0");
     let mut old = kill(server);
     let there = format!("{ON}dir {}\n", new.display());
     for _ in 0..2 {

@@ -1,5 +1,6 @@
-//! A replica of a Redis 8.8 or Valkey 9 master that migrates slots atomically. The test plays the master, with the
-//! commands that those servers send.
+//! Replication from a Redis 8.8 or Valkey 9 master that migrates slots atomically.
+//!
+//! The tests mock the master and send the commands that those servers send.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -20,11 +21,11 @@ const PAYLOADS: [(&str, &[u8]); 3] = [
     ("{a}hash", b"\x18\x00\x00\x00\x00\x00\x10\x00\x00\x01\x01\x01f\x01v"),
 ];
 
-/// The master's end of a replication link. It owns slots 0-8191, with `{b}` (3300); `{a}` (15495) is another node's.
+/// A mock master. It owns slots 0-8191, including `{b}` (3300). Another node owns `{a}` (15495).
 struct Master {
     stream: TcpStream,
     offset: usize,
-    /// Stands for the bus ports of both masters, and never answers.
+    /// The cluster bus port of both masters. It never replies.
     _bus: TcpListener,
 }
 

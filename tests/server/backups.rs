@@ -1,4 +1,4 @@
-//! Backups and restores that work with Redis lose no data.
+//! Backup and restore procedures that work with Redis must not lose data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -64,7 +64,7 @@ fn config_set_dir_and_bgsave_leave_the_aof_in_place() {
 #[test]
 fn config_set_dir_does_not_redirect_a_rewrite_in_progress() {
     let (server, mut client, backup) = server_and_directory();
-    // One write, so that the server handles both before it collects the child.
+    // Send both commands in one write, so that the server handles them before it reaps the child.
     client.send_raw(format!("BGREWRITEAOF\r\nCONFIG SET dir {}\r\n", backup.display()).as_bytes());
     assert_eq!([client.reply(), client.reply()][1], status("OK"));
     wait_for_children(&mut client);
@@ -214,7 +214,7 @@ fn a_base_that_is_a_hard_link_to_the_snapshot_is_rewritten_at_startup() {
 
 #[test]
 fn startup_removes_only_unfinished_files_with_a_temporary_name() {
-    // The numbers are above the largest process id.
+    // The numbers in the file names are above the largest possible process id.
     let config = format!("{ON}dbfilename temp-20240130.rdb\n");
     let server = start(TempDir::new(), &config);
     server.client().call(&["SET", "key", "value"]);

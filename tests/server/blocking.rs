@@ -1,8 +1,8 @@
-//! Clients that wait for lists: who is served, in which order, and what ends a wait.
+//! Blocking commands: which clients are served, in which order, and what unblocks them.
 
 use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 
-/// Sends a command that blocks, and returns when the server has parked it.
+/// Sends a blocking command and waits until the server has blocked the client.
 fn block_client(watcher: &mut Client, client: &mut Client, command: &[&str]) {
     let before: u64 = watcher.info("blocked_clients").parse().expect("a number");
     client.send(command);
@@ -157,12 +157,12 @@ fn blocked_xreadgroup_claim_is_served_by_an_idle_pending_entry() {
     client.call(&["XREADGROUP", "GROUP", "g", "other", "STREAMS", "s", ">"]);
     let claim = ["XREADGROUP", "GROUP", "g", "me", "BLOCK", "0", "CLAIM", "200", "STREAMS", "s", ">"];
     block_client(&mut client, &mut worker, &claim);
-    // Nobody writes meanwhile.
+    // No write occurs here: the entry's idle time alone unblocks the client.
     assert!(matches!(worker.reply(), Reply::Array(streams) if streams.len() == 1));
     let owned = client.call(&["XPENDING", "s", "g", "-", "+", "10", "me"]);
     assert!(matches!(owned, Reply::Array(entries) if entries.len() == 1));
 
-    // A pause holds it up, and a wait with an end ends.
+    // CLIENT PAUSE delays the claim, and the BLOCK timeout still applies.
     block_client(&mut client, &mut worker, &claim);
     client.call(&["CLIENT", "PAUSE", "100000", "WRITE"]);
     client.call(&["DEBUG", "SLEEP", "0.25"]);

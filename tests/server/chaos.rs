@@ -1,12 +1,13 @@
-//! Replication under faults: a master, two replicas, and a replica of the first one, with writers on.
+//! Replication under random faults and write load, with a master, two replicas and a sub-replica.
 //!
-//! *Duty:* nodes are stopped, killed, ended and started again, links between them cut, silenced and slowed down, at
-//! random from a seed; meanwhile writers write and others hold WAIT to its word. At the end all data sets are equal and
-//! hold what was acknowledged, and no replica had a full resync for which there was no reason. *Does not know:* the
-//! world of `repl`'s own tests, which tries every byte; here are real sockets, files and signals. *Invariants:* a
-//! master that is killed has an append only file with `appendfsync always`, one that is ended has a snapshot, so that
-//! what it acknowledged is there again. Every link goes through a [`Proxy`]. REDSTART_CHAOS_SECONDS sets the length,
-//! REDSTART_CHAOS_SEED the faults.
+//! Nodes are suspended, killed, shut down and restarted, and links are cut, blackholed and slowed down. Meanwhile some
+//! clients write and others verify the results of WAIT. At the end, all datasets must be equal and contain every
+//! acknowledged write, and every full sync must have had a cause. The unit tests of `repl` try faults at every byte;
+//! these tests use real sockets, files and signals. `REDSTART_CHAOS_SECONDS` sets the duration and
+//! `REDSTART_CHAOS_SEED` the random seed.
+//!
+//! Invariants: a master that is killed has an AOF with `appendfsync always`, and a master that is shut down saves an
+//! RDB, so acknowledged writes survive. Every link goes through a `Proxy`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -19,42 +20,43 @@ use crate::crash::{Model, Rng, env_number, start};
 use crate::harness::{Client, Reply, Server, TEST_TIMEOUT, TempDir, poll_until, wait_until};
 use crate::proxy::{Mode, Proxy};
 
-/// The master, its two replicas, and the replica of `FIRST`.
+/// Node indexes: the master, its two replicas, and the replica of `FIRST`.
 const MASTER: usize = 0;
 const FIRST: usize = 1;
 const SECOND: usize = 2;
 const CHAINED: usize = 3;
 const NAMES: [&str; 4] = ["master", "first", "second", "chained"];
-/// Whom each of the replicas follows.
+/// The node that each replica replicates from.
 const UPSTREAM: [usize; 4] = [MASTER, MASTER, MASTER, FIRST];
 
 const WRITERS: usize = 3;
 const WAITERS: usize = 2;
 const REPL_TIMEOUT_MS: u64 = 6_000;
-/// How long a stopped server is waited for by those who only look.
+/// Timeout for queries to a node that may be suspended.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the threads must know of the nodes.
+/// Node state that is shared with the client threads.
 #[derive(Default)]
 struct SharedState {
     ports: [AtomicU16; 4],
-    /// Counts each time that a node is ended, before it is, and each time that it is back.
+    /// Incremented before a node is terminated, and again when it has restarted.
     generations: [AtomicU64; 4],
     stop: AtomicBool,
 }
 
-/// What those who wait have seen.
+/// Results of the clients that verify WAIT.
 #[derive(Clone, Copy, Default)]
 struct WaitStats {
     answered: u64,
-    /// Replicas that WAIT said have it, and replicas that were asked afterwards and had it.
+    /// Sum of the replica counts that WAIT returned. `confirmed` counts the replicas that were then seen to have the
+    /// write.
     reported: u64,
     confirmed: u64,
     violations: u64,
 }
 
-/// A writer of one key who asks WAIT, and then the replicas themselves.
+/// Repeatedly writes `key`, calls WAIT, and verifies the result by reading from the replicas.
 fn verify_wait(shared: &SharedState, key: &str, counter: &mut u64, mut rng: Rng) -> WaitStats {
     let mut waits = WaitStats::default();
     let Some(mut master) = Client::try_connect(shared.ports[MASTER].load(Ordering::SeqCst), CONVERGENCE_TIMEOUT) else {
@@ -75,7 +77,7 @@ fn verify_wait(shared: &SharedState, key: &str, counter: &mut u64, mut rng: Rng)
                 continue;
             }
             match found {
-                // One that loads, or does not answer now, says nothing.
+                // A replica that is loading or does not reply is inconclusive.
                 None | Some(Reply::Error(_)) => {}
                 Some(Reply::Bulk(bytes)) if String::from_utf8_lossy(&bytes).parse::<u64>().unwrap() >= *counter => {
                     has += 1
@@ -88,13 +90,16 @@ fn verify_wait(shared: &SharedState, key: &str, counter: &mut u64, mut rng: Rng)
         waits.confirmed += has.min(reported as u64);
         if missing > 2 - reported {
             waits.violations += 1;
-            eprintln!("WAIT {wanted} {limit} said {reported} for {key} = {value}, but {missing} of 2 lack it");
+            eprintln!(
+                "WAIT {wanted} {limit} returned {reported} for {key} = {value}, but {missing} of 2 replicas lack \
+                 the write"
+            );
         }
     }
     waits
 }
 
-/// Asks a node that may be stopped, or gone.
+/// Queries a node that may be suspended or down, with a short timeout.
 fn probe(shared: &SharedState, node: usize, request: &[&[&str]]) -> Option<Reply> {
     call(shared, node, PROBE_TIMEOUT, request)
 }
@@ -103,7 +108,7 @@ fn call(shared: &SharedState, node: usize, limit: Duration, request: &[&[&str]])
     Client::try_connect(shared.ports[node].load(Ordering::SeqCst), limit)?.try_call(request)
 }
 
-/// How the master's life ends.
+/// How a node is terminated.
 #[derive(Clone, Copy, PartialEq)]
 enum Termination {
     Killed,
@@ -118,7 +123,7 @@ enum Undo {
 struct Topology {
     nodes: Vec<Option<Server>>,
     configs: Vec<String>,
-    /// The link of each replica; the master's own is not used.
+    /// The proxy for each replica's link. The master's entry is unused.
     links: Vec<Proxy>,
     shared: &'static SharedState,
     rng: Rng,
@@ -126,7 +131,7 @@ struct Topology {
     undo: Vec<(Instant, Undo)>,
     stopped: [bool; 4],
     faults: BTreeMap<String, u64>,
-    /// Full resyncs for which there was a reason.
+    /// Number of full syncs per node that the injected faults justify.
     allowed_full_syncs: [u64; 4],
 }
 
@@ -170,10 +175,11 @@ impl Topology {
     }
 
     fn node(&self, node: usize) -> &Server {
-        self.nodes[node].as_ref().expect("a node is only away while it is started again")
+        self.nodes[node].as_ref().expect("a node is absent only during its restart")
     }
 
-    /// 0: nobody is to look for it, or find somebody else, on the port that it had.
+    /// Publishes a node's port to the clients and proxies. Port 0 marks the node as down, so that they do not connect
+    /// to its old port, which another process may reuse.
     fn publish_port(&self, node: usize, port: u16) {
         self.shared.ports[node].store(port, Ordering::SeqCst);
         (1..4)
@@ -185,7 +191,8 @@ impl Topology {
         *self.faults.entry(what.to_owned()).or_default() += 1;
     }
 
-    /// A replica whose link is not up may be in the middle of a data set, which is begun anew then.
+    /// Allows one more full sync if the replica's link is down, because a fault may interrupt a transfer and restart
+    /// it.
     fn allow_full_sync_if_link_down(&mut self, node: usize) {
         let info = probe(self.shared, node, &[&["INFO", "replication"]]);
         if !info.is_some_and(|info| info.text().contains("master_link_status:up")) {
@@ -209,7 +216,7 @@ impl Topology {
         }
     }
 
-    /// Ends a node; its files stay.
+    /// Terminates a node and keeps its files.
     fn terminate(&mut self, node: usize, terminate: Termination) {
         self.shared.generations[node].fetch_add(1, Ordering::SeqCst);
         if terminate == Termination::Graceful {
@@ -223,21 +230,21 @@ impl Topology {
                 server.signal(Signal::SIGKILL);
                 server.wait();
             }
-            Termination::Graceful => assert_eq!(server.stop(), Some(0), "{} ends in order", NAMES[node]),
+            Termination::Graceful => assert_eq!(server.stop(), Some(0), "{} must shut down cleanly", NAMES[node]),
         }
     }
 
-    /// Starts it again on its files.
+    /// Starts a terminated node again in its directory.
     fn start_again(&mut self, node: usize) {
         let dir = self.nodes[node].take().unwrap().into_dir();
         let server = start(dir, &self.configs[node]);
         let port = server.port;
         self.nodes[node] = Some(server);
-        // In this order: whoever finds the port knows that this is another life, which may lack what the last one said
-        // it had.
+        // Increment the generation first: a client that sees the new port must know that the node has restarted and may
+        // have lost writes that it acknowledged.
         self.shared.generations[node].fetch_add(1, Ordering::SeqCst);
         self.publish_port(node, port);
-        // What it kept may be of a time before the stream that its master still has; and its own stream begins anew.
+        // The node's data may predate its master's backlog, and its own replication stream starts afresh.
         (1..4).filter(|n| *n == node || UPSTREAM[*n] == node).for_each(|n| self.allowed_full_syncs[n] += 1);
     }
 
@@ -282,7 +289,7 @@ impl Topology {
         self.undo.push((Instant::now() + Duration::from_millis(ms), Undo::Open(replica)));
     }
 
-    /// Takes back the faults whose time is over, or all of them.
+    /// Undoes the faults whose duration has elapsed, or all faults if `all` is set.
     fn repair(&mut self, all: bool) {
         let now = Instant::now();
         let (due, later) = std::mem::take(&mut self.undo).into_iter().partition(|(at, _)| all || *at <= now);
@@ -308,7 +315,7 @@ impl Topology {
         }
     }
 
-    /// Until every replica is linked and every data set is the same.
+    /// Undoes all faults, and waits until every link is up and all datasets are equal.
     fn wait_for_convergence(&mut self) {
         self.repair(true);
         let mut digests: Vec<Option<Reply>> = Vec::new();
@@ -321,7 +328,7 @@ impl Topology {
             let same = matches!(digests[0], Some(Reply::Status(_))) && digests.iter().all(|d| *d == digests[0]);
             up && same
         });
-        assert!(has_converged, "the data sets do not become the same: {digests:?}");
+        assert!(has_converged, "the datasets did not converge: {digests:?}");
     }
 
     fn count_in_logs(&self, nodes: &[usize], what: &str) -> u64 {
@@ -350,7 +357,7 @@ impl Workload {
         Workload { models, counters: vec![0; WAITERS], written: 0, waits: WaitStats::default() }
     }
 
-    /// All of them at work while `meanwhile` runs.
+    /// Runs the writers and the WAIT clients while `meanwhile` runs.
     fn run_during(&mut self, topology: &mut Topology, meanwhile: impl FnOnce(&mut Topology)) {
         let shared = topology.shared;
         shared.stop.store(false, Ordering::SeqCst);
@@ -376,21 +383,25 @@ impl Workload {
         });
     }
 
-    /// The node has what was acknowledged, or the request more that was under way.
+    /// Asserts that the node has all acknowledged writes, plus at most one in-flight write per writer.
     fn check(&mut self, topology: &Topology, node: usize) {
         let mut client = topology.node(node).client();
         for model in &mut self.models {
             let found = model.read(&mut client);
             match model.reaches(&found, 1) {
                 Some((_, state)) => *model = state,
-                None => panic!("{} lacks {} parts of what was acknowledged", NAMES[node], model.differences(&found)),
+                None => panic!(
+                    "{} differs from the acknowledged writes in {} places",
+                    NAMES[node],
+                    model.differences(&found)
+                ),
             }
         }
     }
 }
 
-/// With nothing else in the way a link that is cut goes on where it was, and so does the stream of a master that was
-/// asked to end. A machine that is busy beyond `repl-timeout` may cut some more.
+/// Returns true if, without other faults, replicas use a partial resync after a cut link and after a graceful master
+/// restart. On a busy machine, `repl-timeout` may cause additional partial resyncs.
 fn resumes_with_partial_resync(topology: &mut Topology, workload: &mut Workload, termination: Termination) -> bool {
     let before: Vec<(u64, u64)> =
         (1..4).map(|node| (topology.full_syncs(node), topology.partial_syncs(node))).collect();
@@ -398,7 +409,7 @@ fn resumes_with_partial_resync(topology: &mut Topology, workload: &mut Workload,
         for node in [FIRST, SECOND, CHAINED] {
             let partials = topology.partial_syncs(node);
             topology.links[node].cut();
-            wait_until("the link to go on", || topology.partial_syncs(node) > partials);
+            wait_until("a partial resync", || topology.partial_syncs(node) > partials);
         }
     });
     topology.wait_for_convergence();
@@ -409,7 +420,7 @@ fn resumes_with_partial_resync(topology: &mut Topology, workload: &mut Workload,
     let more = if termination == Termination::Graceful { [2, 2, 2] } else { [1, 1, 1] };
     let mut all_partial = true;
     for (node, (fulls, partials)) in (1..4).zip(before) {
-        // What is told of here has a reason for the last check of all.
+        // The return value reports these full syncs, so exclude them from the final check.
         topology.allowed_full_syncs[node] += topology.full_syncs(node) - fulls;
         all_partial &= topology.full_syncs(node) == fulls && topology.partial_syncs(node) >= partials + more[node - 1];
     }
@@ -437,21 +448,25 @@ fn chaos(termination: Termination, seconds: u64) {
     topology.wait_for_convergence();
     assert!(
         resumes_with_partial_resync(&mut topology, &mut workload, termination),
-        "a link that was cut in peace did not go on where it was"
+        "a replica did not use a partial resync although there was no other fault"
     );
     [MASTER, FIRST, SECOND, CHAINED].into_iter().for_each(|node| workload.check(&topology, node));
     report(&topology, &workload, termination, seed, master_restarts);
     let waits = workload.waits;
-    assert_eq!(waits.violations, 0, "WAIT lied");
-    assert!(waits.reported > 0 && waits.confirmed > 0, "WAIT was never put to the test");
+    assert_eq!(waits.violations, 0, "WAIT counted replicas that lacked the write");
+    assert!(waits.reported > 0 && waits.confirmed > 0, "no result of WAIT was verified");
     if termination == Termination::Killed {
-        assert_eq!(topology.count_in_logs(&[MASTER], "for lack of backlog"), 0, "the backlog holds all of this life");
+        assert_eq!(
+            topology.count_in_logs(&[MASTER], "for lack of backlog"),
+            0,
+            "the backlog must hold all writes since the master started"
+        );
     }
-    // A data set from elsewhere ends the stream of the replica that it came to, and so that of its own replica.
+    // A full sync of a replica resets its replication stream, which forces a full sync of its sub-replica.
     topology.allowed_full_syncs[CHAINED] += topology.full_syncs(FIRST);
     for node in [FIRST, SECOND, CHAINED] {
         let (fulls, allowed) = (topology.full_syncs(node), topology.allowed_full_syncs[node]);
-        assert!(fulls <= allowed, "{} had {fulls} full resyncs, {allowed} at most had a reason", NAMES[node]);
+        assert!(fulls <= allowed, "{} had {fulls} full resyncs, but the faults justify at most {allowed}", NAMES[node]);
     }
 }
 
@@ -462,7 +477,7 @@ fn report(topology: &Topology, workload: &Workload, termination: Termination, se
         "SIGTERM of master (snapshot)"
     };
     println!(
-        "seed {seed}, {master_restarts} times {how}, {} writes acknowledged, all data sets equal",
+        "seed {seed}, {master_restarts} times {how}, {} writes acknowledged, all datasets equal",
         workload.written
     );
     for (what, times) in &topology.faults {
@@ -478,7 +493,7 @@ fn report(topology: &Topology, workload: &Workload, termination: Termination, se
     }
     let waits = workload.waits;
     println!(
-        "  {} WAITs said that {} replicas have it; {} of those were seen to have it, {} lies",
+        "  {} WAITs reported {} replica acknowledgements; {} were confirmed, {} violations",
         waits.answered, waits.reported, waits.confirmed, waits.violations
     );
 }

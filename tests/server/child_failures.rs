@@ -1,18 +1,21 @@
-//! Children that save and come to a bad end: what that leaves of the server.
+//! How the server handles a BGSAVE child that crashes or is killed.
 //!
-//! *Does not know:* what becomes of the files, which `persistence.rs` and `aof.rs` test.
+//! `persistence.rs` and `aof.rs` test the effect on the files.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::harness::{Client, Server, status, wait_until};
 
-/// Starts a child that has much to do; its id.
+/// Starts a slow BGSAVE and returns the child's pid.
 fn save_slowly(server: &Server, client: &mut Client) -> Pid {
     let before = server.log().len();
     assert_eq!(client.call(&["BGSAVE"]), status("Background saving started"));
     let log = server.log().split_off(before);
-    let line = log.lines().find_map(|line| line.split_once("Background saving started by pid ")).expect("it is logged");
+    let line = log
+        .lines()
+        .find_map(|line| line.split_once("Background saving started by pid "))
+        .expect("the log has the child's pid");
     Pid::from_raw(line.1.trim().parse().unwrap())
 }
 
@@ -28,19 +31,21 @@ fn start_with_slow_save(save_points: &str) -> (Server, Client) {
 fn child_crash_keeps_the_pid_file_of_the_server() {
     let (server, mut client) = start_with_slow_save("\"\"");
     let child = save_slowly(&server, &mut client);
-    // By then it has handlers of its own.
+    // Once the temporary file exists, the child has installed its own signal handlers.
     wait_until("the child writes", || {
         std::fs::read_dir(server.dir().path())
             .unwrap()
             .any(|file| file.unwrap().file_name().to_string_lossy().starts_with("temp-"))
     });
     kill(child, Signal::SIGSEGV).unwrap();
-    wait_until("the end is noted", || server.log().contains("Background saving terminated by signal 11"));
+    wait_until("the server to log the child's exit", || {
+        server.log().contains("Background saving terminated by signal 11")
+    });
     assert!(server.log().contains("REDIS BUG REPORT END"));
     assert_eq!(server.dir().read("server.pid").trim(), server.pid().to_string());
 }
 
-/// Else the kernel ends whoever has more memory, which is the server.
+/// Otherwise the OOM killer would choose the process with more memory, which is the server.
 #[test]
 fn child_raises_its_oom_score() {
     let (server, mut client) = start_with_slow_save("\"\"");
@@ -58,12 +63,12 @@ fn child_raises_its_oom_score() {
     });
 }
 
-/// Changes are refused meanwhile, so it may not take until the next save point.
+/// Writes are rejected after a failed save, so the retry must not wait for the next save point.
 #[test]
 fn failed_bgsave_is_retried() {
     let (server, mut client) = start_with_slow_save("3600 1");
     kill(save_slowly(&server, &mut client), Signal::SIGKILL).unwrap();
-    wait_until("changes are refused", || client.call(&["SET", "k", "v"]).text().starts_with("MISCONF"));
+    wait_until("writes to be rejected", || client.call(&["SET", "k", "v"]).text().starts_with("MISCONF"));
     assert_eq!(client.call(&["CONFIG", "SET", "rdb-key-save-delay", "0"]), status("OK"));
-    wait_until("changes are taken again", || client.call(&["SET", "k", "v"]) == status("OK"));
+    wait_until("writes to be accepted again", || client.call(&["SET", "k", "v"]) == status("OK"));
 }

@@ -1,4 +1,4 @@
-//! What connections may do to each other, and what the server does to them: pauses, tracked keys, memory, limits.
+//! Client management: CLIENT PAUSE, KILL and LIST, client-side caching, client memory and buffer limits.
 
 use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 
@@ -16,7 +16,7 @@ fn invalidate(key: &str) -> Reply {
 }
 
 fn wait_for_blocked_clients(client: &mut Client, count: &str) {
-    wait_until("clients to wait", || client.info("blocked_clients") == count);
+    wait_until("clients to block", || client.info("blocked_clients") == count);
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn tracking_empty_prefix_overlaps_every_other_prefix() {
     let mut client = server.client();
     client.call(&["HELLO", "3"]);
     let mut track = |prefix: &[&str]| client.call(&[&["CLIENT", "TRACKING", "ON", "BCAST"][..], prefix].concat());
-    // BCAST alone is taken beside prefixes, as in 7.0.15.
+    // BCAST without a prefix is accepted in addition to existing prefixes, as in Redis 7.0.15.
     assert_eq!([track(&["PREFIX", "a"]), track(&[])], [status("OK"), status("OK")]);
     let refusal = "ERR Prefix 'b' overlaps with an existing prefix ''. Prefixes for a single client must not overlap.";
     assert_eq!(track(&["PREFIX", "b"]), error(refusal));
@@ -94,7 +94,7 @@ fn tracking_invalidation_for_own_write_follows_the_reply() {
     client.send_raw(b"GET a\r\nSET a 1\r\nMULTI\r\nSET b 1\r\nGET b\r\nEXEC\r\n");
     assert_eq!((client.reply(), client.reply(), client.reply()), (Reply::Nil, status("OK"), invalidate("a")));
     assert_eq!((client.reply(), client.reply(), client.reply()), (status("OK"), status("QUEUED"), status("QUEUED")));
-    // The transaction read `b` after it had changed it, so what it has read is good.
+    // The transaction read `b` after writing it, so the cached value is current and no invalidation is sent.
     assert_eq!(client.reply(), Reply::Array(vec![status("OK"), bulk("1")]));
     assert_eq!(client.call(&["PING"]), status("PONG"));
     other.call(&["DEL", "b"]);
@@ -124,7 +124,8 @@ fn tracking_covers_keys_that_a_script_reads_or_declares() {
         ["FCALL", "get"],
         ["FCALL_RO", "get_ro"],
     ];
-    // The mode, what is said before the script, and whether the client keeps what it reads then.
+    // Each case: the tracking mode, the CLIENT CACHING argument sent before the script, and whether the keys are
+    // tracked.
     for (mode, caching, is_tracked) in [
         (None, None, true),
         (Some("OPTIN"), None, false),
@@ -163,7 +164,7 @@ fn tracking_redirect_sends_invalidations_to_a_resp2_subscriber() {
     let keys = Reply::Array(vec![bulk("u:1"), bulk("u:2")]);
     let message = listener.reply();
     let expected = Reply::Array(vec![bulk("message"), bulk("__redis__:invalidate"), keys]);
-    // Both keys in one message, unless the three commands came in two reads.
+    // Both keys are in one message, unless the server received the three commands in two reads.
     assert!(message == expected || message.list()[2].list().len() == 1, "{message:?}");
     assert_eq!(reader.call(&["CLIENT", "GETREDIR"]), Reply::Int(listener_id.parse().unwrap()));
 }
@@ -191,7 +192,9 @@ fn client_eviction_closes_the_largest_client_and_spares_no_evict() {
     for (client, size) in clients.iter_mut().zip([300_000, 700_000, 900_000]) {
         client.send_raw(format!("*1\r\n${}\r\n{}", size + 1, "x".repeat(size)).as_bytes());
     }
-    wait_until("all input has come", || admin.info("total_net_input_bytes").parse::<u64>().unwrap() > 1_900_000);
+    wait_until("the server to read all input", || {
+        admin.info("total_net_input_bytes").parse::<u64>().unwrap() > 1_900_000
+    });
     let mut stays = server.client();
     stays.call(&["CLIENT", "NO-EVICT", "ON"]);
     assert_eq!(admin.call(&["CONFIG", "SET", "maxmemory-clients", "1200000"]), status("OK"));
@@ -211,7 +214,8 @@ fn pipeline_stops_at_the_output_buffer_limit() {
     assert_eq!(admin.call(&["EXISTS", "reached"]), Reply::Int(0));
     assert_eq!(admin.info("client_output_buffer_limit_disconnections"), "1");
     let log = server.log();
-    let line = log.lines().find(|line| line.contains("scheduled to be closed ASAP")).expect("a line about it");
+    let line =
+        log.lines().find(|line| line.contains("scheduled to be closed ASAP")).expect("the disconnection is logged");
     assert!(line.contains(" omem=102520 ") && line.contains(" cmd=get "), "{line}");
 }
 
@@ -239,7 +243,7 @@ fn shard_channels_are_separate_from_regular_channels() {
     assert_eq!(sender.call(&["EXEC"]), Reply::Array(vec![refused]));
 }
 
-/// The number behind ` name=` in a client's line.
+/// Returns the numeric field `name` of the CLIENT LIST entry for client `id`.
 fn client_field(client: &mut Client, id: &str, name: &str) -> usize {
     let line = client.call(&["CLIENT", "LIST", "ID", id]).text();
     let mut fields = line.trim().split(' ').filter_map(|field| field.split_once('='));
@@ -298,7 +302,7 @@ fn client_list_and_kill_apply_filters() {
     assert_eq!(admin.call(&["CLIENT", "KILL", "NAME", "other", "NOT-DB", "2"]), Reply::Int(1));
 }
 
-/// The master need not be there: its address is all that is told of it.
+/// The master does not have to exist, because REDIRECT only reports its address.
 #[test]
 fn replica_redirects_only_clients_with_capa_redirect() {
     let server = Server::start();

@@ -1,13 +1,14 @@
-//! Waits and a wall clock that somebody sets meanwhile: they last as long as they were to last.
+//! Timeouts keep their duration when the wall clock is set back.
 //!
-//! *Does not know:* what `evict.rs` and `acknowledged.rs` test of the same clock: access times and syncs.
+//! `evict.rs` and `aof_durability.rs` test the effect of a clock change on access times and fsync.
 
 use std::path::PathBuf;
 
 use crate::evict::SET_BACK;
 use crate::harness::{Reply, Server, TempDir, build_preload_library, status, wait_until};
 
-/// A server, and the file that sets its clock back. None: there is no `cc`.
+/// Starts a server and returns it with the path of the file that sets its clock back. Returns `None` if `cc` is
+/// missing.
 fn start(options: &[&str]) -> Option<(Server, PathBuf)> {
     let dir = TempDir::new();
     let library = build_preload_library(&dir, SET_BACK)?;
@@ -27,7 +28,7 @@ fn blpop_wait_and_pause_time_out_after_the_clock_is_set_back() {
     let (mut pops, mut waits, mut client) = (server.client(), server.client(), server.client());
     pops.send(&["BLPOP", "list", "1.5"]);
     waits.send(&["WAIT", "1", "1500"]);
-    wait_until("two wait", || client.info("blocked_clients") == "2");
+    wait_until("both clients to block", || client.info("blocked_clients") == "2");
     assert_eq!(client.call(&["CLIENT", "PAUSE", "1500", "WRITE"]), status("OK"));
     std::fs::write(&set_back, "").unwrap();
     assert_eq!(pops.reply(), Reply::Nil);

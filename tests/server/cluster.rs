@@ -1,7 +1,7 @@
-//! Clusters of real processes: they form, lose masters, move slots and are restarted, while somebody writes.
+//! Clusters of real processes under write load: formation, failover, slot migration and restarts.
 //!
-//! *Duty:* what only processes can show; decisions are tested beside the core. *Does not know:* the bus.
-//! `failover_works_in_a_mixed_cluster_with_redis` does the same with 7.0.15 among the nodes.
+//! Covers only what needs real processes; the unit tests of the cluster core cover its decisions. Some tests mix in
+//! Redis 7.0.15 nodes.
 
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{
@@ -19,14 +19,14 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 impl Cluster {
-    /// A client who may ask any node.
+    /// Returns a cluster-aware client.
     fn cluster_client(&self) -> ClusterClient {
         let ports: Vec<u16> = self.0.iter().map(|node| node.port).collect();
         ClusterClient { current_port: ports[0], ports, links: BTreeMap::new() }
     }
 }
 
-/// A client as libraries have them: it goes where it is sent, and to the next node when one is gone.
+/// A cluster-aware client that follows redirections and tries the next node when one is unreachable.
 struct ClusterClient {
     ports: Vec<u16>,
     current_port: u16,
@@ -34,7 +34,7 @@ struct ClusterClient {
 }
 
 impl ClusterClient {
-    /// What the node says to which a command belongs. None: there was no reply.
+    /// Sends a command, follows MOVED and ASK, and returns the final reply. Returns `None` if there was no reply.
     fn call(&mut self, args: &[&str]) -> Option<Reply> {
         let mut ask_target = None;
         loop {
@@ -65,19 +65,19 @@ impl ClusterClient {
     }
 }
 
-/// What has become of the writes.
+/// The outcome of the writes of a `Load`.
 #[derive(Default)]
 struct WriteResults {
-    /// Answered with OK.
+    /// Writes that were acknowledged with OK.
     acknowledged: Vec<u32>,
-    /// Those of them that a replica had too.
+    /// Acknowledged writes that WAIT also confirmed on a replica.
     replicated: Vec<u32>,
-    /// When the last of them was sent.
+    /// Send time of the last acknowledged write.
     last: Option<Instant>,
     errors: Vec<String>,
 }
 
-/// Somebody who writes the keys `{tag}0`, `{tag}1`, ... until he is stopped.
+/// A background client that writes the keys `{tag}0`, `{tag}1`, ... until it is stopped.
 struct Load {
     written: Arc<Mutex<WriteResults>>,
     should_stop: Arc<AtomicBool>,
@@ -105,7 +105,7 @@ impl Load {
                         written.replicated.push(number);
                     }
                 } else {
-                    // Also so that a cluster that is down is not asked without a pause.
+                    // The sleep avoids a busy loop while the cluster is down.
                     shared.lock().unwrap().errors.extend(reply.map(|reply| format!("{number}: {reply:?}")));
                     std::thread::sleep(Duration::from_millis(5));
                 }
@@ -114,11 +114,11 @@ impl Load {
         Load { written, should_stop, thread }
     }
 
-    /// Waits for writes from now on.
+    /// Waits until more than 20 further writes have been acknowledged.
     #[track_caller]
     fn wait_for_progress(&self) {
         let before = self.written.lock().unwrap().acknowledged.len();
-        wait_until("somebody to write", || self.written.lock().unwrap().acknowledged.len() > before + 20);
+        wait_until("more writes to be acknowledged", || self.written.lock().unwrap().acknowledged.len() > before + 20);
     }
 
     fn stop(self) -> WriteResults {
@@ -136,11 +136,11 @@ fn assert_keys_exist(cluster: &Cluster, tag: &str, numbers: &[u32]) {
         client.call(&["GET", &format!("{{{tag}}}{text}")]) != Some(Reply::Bulk(text.into_bytes()))
     };
     let lost: Vec<&u32> = numbers.iter().filter(|number| is_lost(number)).collect();
-    assert!(lost.is_empty() && !numbers.is_empty(), "of {} writes these are lost: {lost:?}", numbers.len());
+    assert!(lost.is_empty() && !numbers.is_empty(), "out of {} writes, these were lost: {lost:?}", numbers.len());
 }
 
-/// A master is killed under load; `heir` takes over, and the old master comes back as its replica. How long nobody could
-/// write.
+/// Kills `master` under load, and asserts that `replica` is promoted and the old master rejoins as its replica. Returns
+/// how long writes were unavailable.
 #[track_caller]
 fn kill_master_and_fail_over(cluster: &mut Cluster, master: usize, replica: usize) -> Duration {
     let tag = cluster.tag_of(master);
@@ -152,19 +152,19 @@ fn kill_master_and_fail_over(cluster: &mut Cluster, master: usize, replica: usiz
     let took = killed.elapsed();
     assert!(cluster.0[replica].is_master());
     cluster.0[master].start();
-    wait_until("the old master to follow", || cluster.0[master].is_replica_of(&cluster.0[replica]));
+    wait_until("the old master to become a replica", || cluster.0[master].is_replica_of(&cluster.0[replica]));
     assert_keys_exist(cluster, &tag, &load.stop().replicated);
     took
 }
 
-/// Votes are on disk before they leave, and a busy disk may hold one up for seconds. So one of three failovers has to be
-/// as quick as promised.
+/// Asserts that at least one of three failovers completes within the node timeout plus one second. Retries are allowed
+/// because votes are fsynced before they are sent, and a busy disk can delay a vote for seconds.
 #[track_caller]
 fn assert_fails_over_in_time(cluster: &mut Cluster, mut master: usize, mut replica: usize) {
     let limit = NODE_TIMEOUT + Duration::from_secs(1);
     let mut times = Vec::new();
     while times.last().is_none_or(|took| *took > limit) {
-        assert!(times.len() < 3, "it took {times:?}");
+        assert!(times.len() < 3, "the failovers took {times:?}");
         times.push(kill_master_and_fail_over(cluster, master, replica));
         std::mem::swap(&mut master, &mut replica);
     }
@@ -184,7 +184,7 @@ fn failover_works_in_a_mixed_cluster_with_redis() {
     assert_fails_over_in_time(&mut cluster, 1, 4);
 }
 
-/// Bus, replication and MIGRATE, each in both directions.
+/// Covers the cluster bus, replication and MIGRATE, each in both directions.
 #[test]
 fn mixed_cluster_with_redis_works_over_tls() {
     let Some(redis) = redis7_binary("redis-server") else { return };
@@ -201,7 +201,7 @@ fn mixed_cluster_with_redis_works_over_tls() {
     }
 }
 
-/// One of them is a 7.0.15, which has to be told by hand.
+/// One node is Redis 7.0.15, which needs its own CLUSTER FORGET.
 #[test]
 fn cluster_forget_propagates_to_all_nodes() {
     let older = redis7_binary("redis-server");
@@ -212,12 +212,12 @@ fn cluster_forget_propagates_to_all_nodes() {
     if older.is_some() {
         cluster.0[2].call_ok(&["CLUSTER", "FORGET", &gone]);
     }
-    // The node itself runs on, and a master that is none of its own has not been told.
+    // The forgotten node keeps running, and its own master receives no CLUSTER FORGET.
     cluster.0[1].call_ok(&["CLUSTER", "FORGET", &gone]);
-    wait_until("the others to forget it", || !cluster.0[..3].iter().any(knows));
+    wait_until("the other nodes to forget the node", || !cluster.0[..3].iter().any(knows));
     std::thread::sleep(2 * NODE_TIMEOUT);
     assert!(!cluster.0[..3].iter().any(knows));
-    // Tools ask each node in turn.
+    // Tools send CLUSTER FORGET to each node in turn, so it must still succeed here.
     cluster.0[0].call_ok(&["CLUSTER", "FORGET", &gone]);
     assert_eq!(
         cluster.0[0].call(&["CLUSTER", "FORGET", &"0".repeat(40)]),
@@ -242,14 +242,14 @@ fn cluster_failover_swaps_roles_in_all_three_modes() {
         wait_until("the roles to change", || replica.is_master() && old.is_replica_of(replica));
         load.wait_for_progress();
         let written = load.stop();
-        // Only the first asks the master to hand over what he has.
+        // Only a plain CLUSTER FAILOVER waits for the replica to catch up with the master.
         let kept = if command.len() == 2 { &written.acknowledged } else { &written.replicated };
         assert_keys_exist(&cluster, &tag, kept);
         cluster.wait_until_healthy();
     }
 }
 
-/// Until the copy is through it has the data of another shard, and more of them.
+/// Until the full sync completes, the replica still holds the data of its previous shard, and more of it.
 #[test]
 fn cluster_failover_never_promotes_the_data_of_a_previous_shard() {
     let cluster = Cluster::form(vec![binary(); 3], 2);
@@ -258,19 +258,19 @@ fn cluster_failover_never_promotes_the_data_of_a_previous_shard() {
     second.call_ok(&["SET", &key, "there"]);
     second.call_ok(&["CONFIG", "SET", "repl-diskless-sync-delay", "2"]);
     replica.call_ok(&["CLUSTER", "REPLICATE", &second.id()]);
-    wait_until("the order to be taken", || replica.call(&["CLUSTER", "FAILOVER"]) == status("OK"));
-    // It may take longer than the order holds.
-    wait_until("the copy", || replica.is_master() || replica.client().info("master_link_status") == "up");
+    wait_until("CLUSTER FAILOVER to be accepted", || replica.call(&["CLUSTER", "FAILOVER"]) == status("OK"));
+    // The full sync may outlast the manual failover timeout.
+    wait_until("the full sync", || replica.is_master() || replica.client().info("master_link_status") == "up");
     let mut client = cluster.cluster_client();
     wait_until("the key to be there", || client.call(&["GET", &key]) == Some(bulk("there")));
 }
 
-/// Three of the four nodes decide, whoever is a master.
+/// Three of the four nodes are voters, regardless of which nodes are masters.
 #[test]
 fn failover_replaces_both_masters_of_a_two_master_cluster_in_sequence() {
     let mut cluster = Cluster::form(vec![binary(); 4], 2);
     let can_fail_over = |node: &Node| node.call(&["CLUSTER", "INFO"]).text().contains("cluster_failover_possible:1");
-    wait_until("a list of voters", || cluster.0.iter().all(can_fail_over));
+    wait_until("a voter configuration", || cluster.0.iter().all(can_fail_over));
     for (master, replica) in [(0, 2), (1, 3)] {
         let key = format!("{{{}}}", cluster.tag_of(master));
         cluster.0[master].call_ok(&["SET", &key, "kept"]);
@@ -282,12 +282,12 @@ fn failover_replaces_both_masters_of_a_two_master_cluster_in_sequence() {
         assert_eq!(cluster.0[replica].call(&["GET", &key]), bulk("kept"));
         cluster.0[replica].call_ok(&["SET", &key, "new"]);
         cluster.0[master].start();
-        wait_until("the old master to follow", || cluster.0[master].is_replica_of(&cluster.0[replica]));
-        wait_until("three voters that answer", || cluster.0.iter().all(can_fail_over));
+        wait_until("the old master to become a replica", || cluster.0[master].is_replica_of(&cluster.0[replica]));
+        wait_until("three reachable voters", || cluster.0.iter().all(can_fail_over));
     }
 }
 
-/// Node by node from Redis to Redstart and back. While one of them is Redis, the masters decide.
+/// Rolling switch from Redis to Redstart and back. While any node runs Redis, only the masters vote.
 #[test]
 fn two_master_cluster_switches_from_redis_and_back_node_by_node() {
     let Some(redis) = redis7_binary("redis-server") else { return };
@@ -302,12 +302,12 @@ fn two_master_cluster_switches_from_redis_and_back_node_by_node() {
         assert!(node == 1 || rule(&cluster.0[2]) == "masters");
     }
     for node in 0..4 {
-        wait_until("a list of voters", || cluster.0.iter().all(|node| rule(node) == "list"));
+        wait_until("a voter configuration", || cluster.0.iter().all(|node| rule(node) == "list"));
         assert_eq!(cluster.0[0].call(&["GET", &key]), bulk("kept"));
         cluster.0[node].program = redis.clone();
         cluster.0[node].restart();
         let ours = || cluster.0.iter().enumerate().filter(|(at, _)| *at != node).map(|(_, ours)| ours);
-        wait_until("the masters to decide again", || ours().all(|node| rule(node) == "masters"));
+        wait_until("the masters to be the voters again", || ours().all(|node| rule(node) == "masters"));
         cluster.wait_until_healthy();
         cluster.0[node].program = binary();
         cluster.0[node].restart();
@@ -319,20 +319,20 @@ fn two_master_cluster_with_only_masters_voting_needs_failover_takeover() {
     let mut cluster = Cluster::form(vec![binary(); 4], 2);
     cluster.0.iter().for_each(|node| node.call_ok(&["CONFIG", "SET", "cluster-voters", "masters"]));
     let masters_vote = |node: &Node| node.call(&["CLUSTER", "VOTERS"]).list()[1] == bulk("masters");
-    wait_until("the masters to decide", || cluster.0.iter().all(masters_vote));
-    wait_until("the replica's copy", || cluster.0[2].client().info("master_link_status") == "up");
+    wait_until("the masters to be the voters", || cluster.0.iter().all(masters_vote));
+    wait_until("the replica's full sync", || cluster.0[2].client().info("master_link_status") == "up");
     cluster.0[0].kill();
     let replica = &cluster.0[2];
     let refusal = error("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE");
-    wait_until("the replica to miss its master", || replica.call(&["CLUSTER", "FAILOVER"]) == refusal);
-    // One of two votes is no majority.
+    wait_until("the replica to detect the master's failure", || replica.call(&["CLUSTER", "FAILOVER"]) == refusal);
+    // One vote out of two is not a majority.
     let refusal = error("ERR Too few voters are reachable to win an election. Use CLUSTER FAILOVER TAKEOVER");
     assert_eq!(replica.call(&["CLUSTER", "FAILOVER", "FORCE"]), refusal);
     assert!(!replica.is_master());
     replica.call_ok(&["CLUSTER", "FAILOVER", "TAKEOVER"]);
     assert!(replica.is_master());
     cluster.0[0].start();
-    wait_until("the old master to follow", || cluster.0[0].is_replica_of(&cluster.0[2]));
+    wait_until("the old master to become a replica", || cluster.0[0].is_replica_of(&cluster.0[2]));
 }
 
 #[test]
@@ -351,11 +351,11 @@ fn master_suspended_during_a_failover_rejects_writes() {
     let is_refused =
         matches!(&reply, Reply::Error(text) if text.starts_with("CLUSTERDOWN") || text.starts_with("MOVED"));
     assert!(is_refused, "{reply:?}");
-    wait_until("the sleeper to follow", || sleeper.is_replica_of(replica));
+    wait_until("the old master to become a replica", || sleeper.is_replica_of(replica));
     assert_eq!(cluster.cluster_client().call(&["GET", &key]), Some(Reply::Bulk(b"early".to_vec())));
 }
 
-/// The script has written, and then it takes so long that the replica, which never heard of it, has taken over.
+/// The script writes and then runs so long that the replica, which never received the write, is promoted.
 #[test]
 fn master_replaced_during_a_script_does_not_acknowledge_it() {
     let cluster = Cluster::form(vec![binary(); 4], 3);
@@ -367,8 +367,8 @@ fn master_replaced_during_a_script_does_not_acknowledge_it() {
                   local ends = now() + 5 while now() < ends do end return 'done'";
     client.send(&["EVAL", script, "1", &key]);
     wait_until("the replica to take over", || replica.is_master());
-    assert!(client.try_reply().is_err(), "it was told that it was done");
-    wait_until("the worker to follow", || worker.is_replica_of(replica));
+    assert!(client.try_reply().is_err(), "the client received a reply for a lost write");
+    wait_until("the old master to become a replica", || worker.is_replica_of(replica));
 }
 
 #[test]
@@ -376,15 +376,15 @@ fn failover_force_promotes_a_restarted_replica_with_the_data_of_its_files() {
     let mut cluster = Cluster::form(vec![binary(); 4], 3);
     let key = format!("{{{}}}", cluster.tag_of(0));
     cluster.0[0].call_ok(&["SET", &key, "kept"]);
-    wait_until("the replica to have it", || cluster.0[3].call(&["DBSIZE"]) == Reply::Int(1));
+    wait_until("the key to be replicated", || cluster.0[3].call(&["DBSIZE"]) == Reply::Int(1));
     [0, 3].into_iter().for_each(|node| cluster.0[node].kill());
     cluster.0[3].start();
     cluster.0[3].call_ok(&["CLUSTER", "FAILOVER", "FORCE"]);
-    wait_until("it to take over", || cluster.0[3].is_master() && cluster.0[3].is_healthy());
+    wait_until("the replica to take over", || cluster.0[3].is_master() && cluster.0[3].is_healthy());
     assert_eq!(cluster.0[3].call(&["GET", &key]).text(), "kept");
 }
 
-/// Something keeps a master busy for less than the timeout, and nobody has replaced it.
+/// The master is unresponsive for less than the node timeout, so no failover happens.
 #[test]
 fn busy_master_keeps_its_role_and_its_clients() {
     let cluster = Cluster::form(vec![binary(); 4], 3);
@@ -394,15 +394,16 @@ fn busy_master_keeps_its_role_and_its_clients() {
     master.call_ok(&["CONFIG", "SET", "busy-reply-threshold", "50"]);
     let (mut waits, mut busy, mut client) = (Client::connect(port), Client::connect(port), Client::connect(port));
     waits.send(&["BLPOP", &format!("{key}list"), "0"]);
-    wait_until("it waits", || client.info("blocked_clients") == "1");
-    // A script that is told from one that hangs: the node answers others beside it, for three timeouts.
+    wait_until("the client to block", || client.info("blocked_clients") == "1");
+    // The script runs for three node timeouts. It exceeds `busy-reply-threshold`, so the node keeps responding
+    // meanwhile.
     let script = "local function now() return tonumber(redis.call('TIME')[1]) end \
                   local ends = now() + 4 redis.call('SET', KEYS[1], 1) while now() < ends do end \
                   return redis.call('INCR', KEYS[1])";
     assert_eq!(busy.call(&["EVAL", script, "1", &key]), Reply::Int(2));
     assert_eq!(client.call(&["SET", &key, "3"]), status("OK"));
     assert!(master.is_master());
-    // Nothing is served meanwhile, and the majority has been asked too long ago.
+    // DEBUG SLEEP blocks everything, so the master's last confirmation by a majority becomes stale.
     let sleep_seconds = (NODE_TIMEOUT * 7 / 10).as_secs_f64().to_string();
     busy.send(&["DEBUG", "SLEEP", &sleep_seconds]);
     client.send(&["SET", &key, "4"]);
@@ -411,7 +412,7 @@ fn busy_master_keeps_its_role_and_its_clients() {
     assert_eq!(waits.reply().list().len(), 2);
 }
 
-/// Each of these takes longer than a node may be silent.
+/// Each of these commands runs longer than the node timeout.
 #[test]
 fn slow_migrate_and_restore_cause_no_failover() {
     let cluster = Cluster::form(vec![binary(); 4], 3);
@@ -423,7 +424,7 @@ fn slow_migrate_and_restore_cause_no_failover() {
     let timeout_ms = (3 * NODE_TIMEOUT).as_millis().to_string();
     let mut waits = Client::connect(master.port);
     waits.send(&["MIGRATE", "127.0.0.1", &port, &key, "0", &timeout_ms]);
-    // Only the bus is served meanwhile.
+    // While MIGRATE blocks, the node serves only the cluster bus.
     std::thread::sleep(NODE_TIMEOUT / 10);
     let asked = Instant::now();
     assert_eq!(master.call(&["GET", &key]).text(), "1");
@@ -446,7 +447,7 @@ fn slow_migrate_and_restore_cause_no_failover() {
     assert!(master.is_master() && !replica.is_master());
 }
 
-/// The slot of this tag, to which somebody writes, gets another owner.
+/// Migrates the slot of `tag` while `load` writes to it, and returns the slot number.
 #[track_caller]
 fn move_slot(tag: &str, from: &Node, to: &Node, load: &Load) -> String {
     let Reply::Int(slot) = from.call(&["CLUSTER", "KEYSLOT", tag]) else { panic!("no slot") };
@@ -477,7 +478,7 @@ fn move_slot(tag: &str, from: &Node, to: &Node, load: &Load) -> String {
 fn slot_migration_under_load_loses_no_writes() {
     let cluster = Cluster::form(vec![binary(); 2], 2);
     let (from, to) = (&cluster.0[0], &cluster.0[1]);
-    // Nobody fails here, however long a busy disk holds one of them up.
+    // Use a long node timeout, so that a busy disk cannot get a node flagged as failed.
     cluster.0.iter().for_each(|node| node.call_ok(&["CONFIG", "SET", "cluster-node-timeout", "15000"]));
     let tag = cluster.tag_of(0);
     let load = Load::start(&cluster, &tag);
@@ -507,7 +508,7 @@ fn cluster_survives_rolling_and_full_restarts() {
     let written = load.stop();
     assert_keys_exist(&cluster, &tag, &written.acknowledged);
 
-    // Who they are and what they own; not the times of pings.
+    // Compare the identity, role and slots of each node, but not the ping times.
     let known = |cluster: &Cluster| -> Vec<Vec<String>> {
         let parts = |node: &Node| node.myself_line().split(' ').map(str::to_owned).collect::<Vec<_>>();
         let stable_columns = |parts: Vec<String>| [&parts[..4], &parts[6..]].concat();
@@ -521,7 +522,7 @@ fn cluster_survives_rolling_and_full_restarts() {
     assert_keys_exist(&cluster, &tag, &written.acknowledged);
 }
 
-/// Neither its files nor a replica that knows the same history bring back what a reset node has dropped.
+/// Neither the node's files nor a replica with the same replication id may restore the data that CLUSTER RESET dropped.
 #[test]
 fn cluster_reset_of_a_replica_discards_its_data_permanently() {
     let mut cluster = Cluster::form(vec![binary(); 3], 1);
@@ -536,23 +537,25 @@ fn cluster_reset_of_a_replica_discards_its_data_permanently() {
     assert!(former.is_master() && count(former, 0));
     former.call_ok(&["CLUSTER", "MEET", "127.0.0.1", &other.port.to_string()]);
     let id = former.id();
-    wait_until("it follows", || other.call(&["CLUSTER", "REPLICATE", &id]) == status("OK"));
-    wait_until("it has what its master has", || other.client().info("master_link_status") == "up" && count(other, 0));
+    wait_until("CLUSTER REPLICATE to succeed", || other.call(&["CLUSTER", "REPLICATE", &id]) == status("OK"));
+    wait_until("the replica to sync the empty dataset", || {
+        other.client().info("master_link_status") == "up" && count(other, 0)
+    });
     cluster.0[1].restart();
     assert!(count(&cluster.0[1], 0));
 }
 
-/// The bus stays where it is, and so do the other nodes' links to it.
+/// The bus port stays the same, so the other nodes' links remain valid.
 #[test]
 fn config_set_port_keeps_the_bus_port() {
     let (port, next) = (cluster_ports(1), free_port());
     let mut command = Command::new(binary());
     let started = Server::on_port(TempDir::new(), command.args(["--cluster-enabled", "yes", "--save", ""]), port);
-    let Ok(server) = started else { panic!("the node does not start") };
+    let Ok(server) = started else { panic!("the node did not start") };
     let mut client = server.client();
     assert_eq!(client.call(&["CONFIG", "SET", "port", &next.to_string()]), status("OK"));
     let known = format!(":{next}@{}", port + 10_000);
-    wait_until("it tells its ports", || client.call(&["CLUSTER", "NODES"]).text().contains(&known));
+    wait_until("CLUSTER NODES to show the new port", || client.call(&["CLUSTER", "NODES"]).text().contains(&known));
 }
 
 #[test]
@@ -562,16 +565,16 @@ fn node_keeps_its_identity_unless_nodes_conf_is_removed() {
         let mut command = Command::new(binary());
         command.args(["--cluster-enabled", "yes", "--save", ""]);
         let started = Server::on_port(dir, &mut command, port);
-        started.unwrap_or_else(|(_, exited)| panic!("the node does not start: {}", exited.output))
+        started.unwrap_or_else(|(_, exited)| panic!("the node did not start: {}", exited.output))
     };
     let id = |server: &Server| server.client().call(&["CLUSTER", "MYID"]).text();
-    // With another token it would lose the seat that it may have been given in the meantime.
+    // With a new incarnation, the node would no longer count as a voter if it had become one in the meantime.
     let incarnation = |server: &Server| server.dir().read("nodes.conf.voters").lines().next().map(str::to_owned);
     let mut server = start(TempDir::new());
     let (own, first) = (id(&server), incarnation(&server));
     assert!(first.is_some());
     assert_eq!(server.client().call(&["CLUSTER", "ADDSLOTS", "1"]), status("OK"));
-    // Cut off anywhere, by a full disk or a power failure.
+    // Simulate a file that was truncated by a full disk or a power failure.
     for kept in [40, 0] {
         server.stop();
         let dir = server.into_dir();
@@ -580,14 +583,14 @@ fn node_keeps_its_identity_unless_nodes_conf_is_removed() {
         server = start(dir);
         assert_eq!((id(&server), incarnation(&server)), (own.clone(), first.clone()), "{kept} bytes kept");
     }
-    // A slip of an administrator is told with its line, and ends the start.
+    // A typo in the file fails the startup and is reported with its line number.
     server.stop();
     let dir = server.into_dir();
     let text = dir.read("nodes.conf");
     dir.write("nodes.conf", &text.replace("myself,master", "myself,mister"));
     let mut command = Command::new(binary());
     let refused = Server::on_port(dir, command.args(["--cluster-enabled", "yes", "--save", ""]), port);
-    let Err((dir, exited)) = refused else { panic!("it starts") };
+    let Err((dir, exited)) = refused else { panic!("the node started despite the typo") };
     assert!(exited.output.contains("line 1: 'mister' is no flag of a node"), "{}", exited.output);
     std::fs::remove_file(dir.join("nodes.conf")).unwrap();
     assert_ne!(id(&start(dir)), own);

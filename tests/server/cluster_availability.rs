@@ -1,6 +1,7 @@
-//! What each loss costs a cluster of two masters, with real processes and wires that are cut.
+//! Availability of a two-master cluster after node failures and network partitions, with real processes.
 //!
-//! *Duty:* one row for each situation; `tests/sim/cases.rs` has the same ones with their times. *Does not know:* data.
+//! `SCENARIOS` has one entry for each failure. `tests/sim/cases.rs` simulates the same scenarios and measures their
+//! timing. These tests do not check the data.
 
 use nix::sys::signal::Signal;
 
@@ -10,29 +11,29 @@ use crate::nodes::{Cluster, NODE_TIMEOUT, Node};
 
 const MACHINES: [&str; 4] = ["10.9.0.1", "10.9.0.2", "10.9.0.3", "10.9.0.4"];
 
-/// Two masters and their replicas. The voters are both masters and the first replica.
+/// Roles: two masters and their replicas. The voters are both masters and the first replica.
 const M1: usize = 0;
 const M2: usize = 1;
 const S1: usize = 2;
 const S2: usize = 3;
 
-/// What becomes of the slots of a master.
+/// The expected outcome for a master's slots.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Outcome {
-    /// He has them still, and takes writes.
+    /// The master keeps its slots and accepts writes.
     MasterKept,
-    /// His replica takes writes, and he does not.
+    /// The replica accepts writes and the old master does not.
     FailedOver,
-    /// Nobody takes writes until somebody comes back.
+    /// No node accepts writes until a lost node returns.
     Unavailable,
 }
 use Outcome::{FailedOver, MasterKept, Unavailable};
 
 enum Fault {
     Kill(&'static [usize]),
-    /// The second one after the first one has been replaced in every respect.
+    /// Kills the second node after the first has been replaced, also as a voter.
     KillInSequence(usize, usize),
-    /// These are cut off from the others.
+    /// Partitions these nodes from the others.
     Split(&'static [usize]),
     Cut(usize, usize),
     Suspend(usize),
@@ -59,7 +60,7 @@ const SCENARIOS: &[(Fault, [Outcome; 2])] = &[
     (Suspend(M1), [FailedOver, MasterKept]),
 ];
 
-/// Who decides, as a node knows it. Nobody while that changes.
+/// Returns the sorted voters in the view of `node`, or an empty list while the voter configuration is changing.
 fn voters_at(node: &Node) -> Vec<String> {
     let reply = node.call(&["CLUSTER", "VOTERS"]);
     let mut voters: Vec<String> = reply.list()[5].list().iter().map(Reply::text).collect();
@@ -67,11 +68,11 @@ fn voters_at(node: &Node) -> Vec<String> {
     if reply.list()[7].list().is_empty() { voters } else { Vec::new() }
 }
 
-/// The cluster, and which of its nodes has which part now.
+/// The cluster and the current role of each node.
 struct Fixture {
     cluster: Cluster,
     roles: [usize; 4],
-    /// A key of each master's slots.
+    /// One key in the slots of each master.
     keys: [String; 2],
     cuts: Vec<(usize, usize)>,
 }
@@ -93,13 +94,13 @@ impl Fixture {
         node.is_up() && node.call(&["SET", &self.keys[shard], "x"]) == status("OK")
     }
 
-    /// Waits until all is well, and finds out who is what now.
+    /// Waits until the cluster is healthy, determines the current roles, and restores the standard voter configuration.
     #[track_caller]
     fn prepare(&mut self) {
         self.cluster.wait_until_healthy();
         self.cluster.0.iter().for_each(|node| node.call_ok(&["CONFIG", "SET", "cluster-require-full-coverage", "no"]));
         let can_lose_one = |node: &Node| node.call(&["CLUSTER", "INFO"]).text().contains("cluster_voters_reachable:3");
-        wait_until("three voters that answer", || self.cluster.0.iter().all(can_lose_one));
+        wait_until("three reachable voters", || self.cluster.0.iter().all(can_lose_one));
         let nodes = &self.cluster.0;
         let is_replica = |node: &&Node| nodes.iter().any(|master| node.is_replica_of(master));
         wait_until("two replicas in sync", || nodes.iter().filter(is_replica).count() == 2);
@@ -112,14 +113,14 @@ impl Fixture {
         let ids = [M1, M2, S1].map(|role| self.node(role).id());
         let mut wanted = ids.to_vec();
         wanted.sort_unstable();
-        // A failure flag from the previous row makes the masters replace that voter. A partition during the change leaves
-        // neither side with a quorum, so the set has to be stable first.
+        // A failure flag from the previous scenario makes the masters replace that voter. A partition during the change
+        // leaves neither side with a quorum, so the voter set has to be stable first.
         let sees_failure = |node: &Node| node.call(&["CLUSTER", "NODES"]).text().contains("fail");
         let is_unstable = || nodes.iter().any(|node| sees_failure(node) || voters_at(node) != wanted);
         wait_until("both masters and the first replica to be the voters", || {
             let is_right = !poll_until(NODE_TIMEOUT / 2, is_unstable);
             if !is_right {
-                // Refused by who is no voter, and while another change is under way.
+                // This fails if the node is not a voter, or while another change is in progress.
                 _ = self.node(M1).call(&["CLUSTER", "VOTERS", &ids[0], &ids[1], &ids[2]]);
             }
             is_right
@@ -144,7 +145,7 @@ impl Fixture {
                     let voters = voters_at(node);
                     has_three && !voters.is_empty() && !voters.contains(&id)
                 };
-                wait_until("another voter", || is_replaced(self.node(*second)));
+                wait_until("the voter to be replaced", || is_replaced(self.node(*second)));
                 self.cluster.0[self.roles[*second]].kill();
             }
             Split(side) => {
@@ -166,7 +167,7 @@ impl Fixture {
         }
     }
 
-    /// The fate of a master's slots, if it shows.
+    /// Returns true if the shard currently shows the given outcome.
     fn has_outcome(&self, shard: usize, outcome: Outcome) -> bool {
         let (master, replica) = ([M1, M2][shard], [S1, S2][shard]);
         let writes = [master, replica].map(|role| self.accepts_writes(role, shard));
@@ -181,16 +182,16 @@ fn two_master_cluster_has_the_expected_availability_after_each_fault() {
         for (number, (fault, outcomes)) in SCENARIOS.iter().enumerate() {
             fixture.prepare();
             fixture.inject(fault);
-            // Long enough for a failover that should not be.
+            // Wait long enough for an unwanted failover to happen.
             poll_until(2 * NODE_TIMEOUT, || false);
             if let Suspend(role) = fault {
                 fixture.node(*role).signal(Signal::SIGCONT);
             }
             for (shard, outcome) in outcomes.iter().enumerate() {
-                let what = format!("row {number}, master {}: {outcome:?}", shard + 1);
+                let what = format!("scenario {number}, master {}: {outcome:?}", shard + 1);
                 wait_until(&what, || fixture.has_outcome(shard, *outcome));
             }
-            println!("row {number}: {outcomes:?}");
+            println!("scenario {number}: {outcomes:?}");
             fixture.heal();
         }
     });

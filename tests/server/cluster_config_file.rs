@@ -1,4 +1,4 @@
-//! A nodes.conf that was changed by hand is never overwritten without a warning and a copy.
+//! A manually edited `nodes.conf` is never overwritten without a warning and a backup copy.
 
 use std::process::Command;
 

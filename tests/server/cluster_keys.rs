@@ -1,8 +1,8 @@
-//! The keys of slots on nodes of a cluster: told, dropped when their slot goes, waited for.
+//! Keys by slot on cluster nodes: listing, statistics, deletion when a slot is lost, and blocked clients.
 
 use crate::harness::{Client, Reply, Server, bulk, error, free_port, status, wait_until};
 
-/// A slot, and the start of keys in it.
+/// The slot under test, and a hash tag that maps to it.
 const SLOT: &str = "3300";
 const TAG: &str = "{b}";
 
@@ -21,7 +21,7 @@ impl Node {
         Node { server: Server::with_config(&text), bus_port }
     }
 
-    /// A node that has all slots and can be used.
+    /// Starts a node that owns all slots, and waits until the cluster is up.
     fn with_all_slots(more: &str) -> Node {
         let node = Node::start(more);
         let mut client = node.server.client();
@@ -34,7 +34,7 @@ impl Node {
         self.server.client().call(&["CLUSTER", "MYID"]).text()
     }
 
-    /// Makes this node and another one, which has no slots, know each other.
+    /// Introduces this node to `other`, which has no slots, and waits for the handshake.
     fn meet(&self, other: &Node) {
         let (port, bus_port) = (other.server.port.to_string(), other.bus_port.to_string());
         let (mut here, mut there) = (self.server.client(), other.server.client());
@@ -109,7 +109,7 @@ fn keys_of_a_lost_slot_are_deleted_even_if_the_slot_returns() {
         assert_eq!((count_keys_in_slot(&mut here), keys_in_slot(&mut here, "10").len()), (Reply::Int(0), 0));
         if comes_back {
             assign_slot(&mut here, &loser.id());
-            assert_eq!(here.call(&["DBSIZE"]), Reply::Int(1), "old keys are gone first");
+            assert_eq!(here.call(&["DBSIZE"]), Reply::Int(1), "the old keys must be deleted before the slot returns");
             assert_eq!(here.call(&["SET", "{b}:1", "new"]), status("OK"));
             wait_until("the other node knows", || redirects(&mut there));
             assert_eq!(here.call(&["GET", "{b}:1"]).text(), "new");
@@ -117,12 +117,12 @@ fn keys_of_a_lost_slot_are_deleted_even_if_the_slot_returns() {
     }
     wait_until("the keys are gone", || here.call(&["DBSIZE"]) == Reply::Int(1));
     assert_eq!(loser.server.log().matches("Deleting 50000 keys of slots that another node now owns: 3300").count(), 2);
-    // The append only file has heard of it.
+    // The deletions were propagated to the AOF.
     here.call(&["DEBUG", "LOADAOF"]);
     assert_eq!((here.call(&["DBSIZE"]), here.call(&["GET", "a"]).text()), (Reply::Int(1), "stays".to_owned()));
 }
 
-/// As Valkey 8 tells it.
+/// The reply format is that of Valkey 8.
 #[test]
 fn slot_stats_reports_and_orders_key_counts() {
     let node = Node::with_all_slots("");
@@ -150,7 +150,7 @@ fn slot_stats_reports_and_orders_key_counts() {
     }
 }
 
-/// The bytes are those that Valkey 8 counts.
+/// The expected byte counts are those of Valkey 8.
 #[test]
 fn slot_stats_reports_cpu_and_network_usage() {
     let node = Node::with_all_slots("cluster-slot-stats-enabled yes\n");
@@ -164,7 +164,7 @@ fn slot_stats_reports_cpu_and_network_usage() {
         assert_eq!(names, ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"][..names.len()]);
         entry.list().iter().skip(1).step_by(2).map(number).collect()
     };
-    // Count, bytes in and out; the time is only there.
+    // Returns the key count and the bytes in and out. The CPU time varies, so it is not compared.
     let costs = |client: &mut Client, key: &str| {
         let slot = slot_of(client, key);
         let found = slot_stats(client, &slot);
@@ -178,7 +178,7 @@ fn slot_stats_reports_cpu_and_network_usage() {
     client.call(&["SET", "key", "value"]);
     client.call(&["EXEC"]);
     assert_eq!(costs(&mut client, "key"), (1, 33, 5));
-    // What a script calls is not counted beside it.
+    // Commands that a script calls are not counted in addition to the script.
     let script = ["EVAL", "for i = 1, 100000 do redis.call('GET', KEYS[1]) end return 1", "1", "key"];
     client.call(&script);
     let slot = slot_of(&mut client, "key");
@@ -186,10 +186,10 @@ fn slot_stats_reports_cpu_and_network_usage() {
     let all: i64 = all.split(&['=', ','][..]).nth(3).unwrap().parse().unwrap();
     assert!(spent > 1000 && (spent - all).abs() <= 1 + all / 1000, "{spent} of {all}");
     client.call(&["CONFIG", "RESETSTAT"]);
-    // Who waits is counted when he comes, and his reply when he has it.
+    // A blocking command is counted when it arrives, and its reply when the client is served.
     let mut blocked = node.server.client();
     blocked.send(&["BLPOP", "FOO", "0"]);
-    wait_until("it waits", || client.info("blocked_clients") == "1");
+    wait_until("the client to block", || client.info("blocked_clients") == "1");
     client.call(&["LPUSH", "FOO", "value"]);
     blocked.reply();
     assert_eq!(costs(&mut client, "FOO"), (0, 31 + 35, 4 + 24));
@@ -197,7 +197,7 @@ fn slot_stats_reports_cpu_and_network_usage() {
     subscriber.call(&["SSUBSCRIBE", "channel"]);
     client.call(&["SPUBLISH", "channel", "hello"]);
     assert_eq!(costs(&mut client, "channel"), (0, 34 + 42, 38 + 4 + 42));
-    // The busiest slot.
+    // ORDERBY lists the busiest slot first.
     client.call(&["INFO"]);
     client.call(&["GET", "key"]);
     client.call(&["GET", "FOO"]);
@@ -207,7 +207,7 @@ fn slot_stats_reports_cpu_and_network_usage() {
         let slots: Vec<String> = entries.list().iter().map(|entry| number(&entry.list()[0]).to_string()).collect();
         assert_eq!(slots, [slot_of(&mut client, "FOO"), slot.clone()]);
     }
-    // A slot that goes takes its figures along, and so does the end of the counting.
+    // Removing a slot resets its stats, and disabling the stats leaves only the key count.
     client.call(&["CLUSTER", "DELSLOTS", &slot]);
     client.call(&["CLUSTER", "ADDSLOTS", &slot]);
     assert_eq!(slot_stats(&mut client, &slot), [1, 0, 0, 0]);
@@ -224,14 +224,16 @@ fn enabling_cluster_mode_claims_the_slots_of_existing_keys() {
     let mut server = Server::in_dir(server.into_dir(), &text);
     let nodes = server.client().call(&["CLUSTER", "NODES"]).text();
     assert!(nodes.trim().ends_with("connected 3300 15495"), "{nodes}");
-    // A node has one database.
+    // Cluster mode supports only database 0.
     assert_eq!(server.stop(), Some(0));
     let mut standalone = Server::in_dir(server.into_dir(), "");
     let mut client = standalone.client();
     client.call(&["SELECT", "1"]);
     client.call(&["SET", "a", "1"]);
     assert_eq!(standalone.stop(), Some(0));
-    let Err((_, exited)) = Server::try_start(standalone.into_dir(), &text, &[]) else { panic!("it starts") };
+    let Err((_, exited)) = Server::try_start(standalone.into_dir(), &text, &[]) else {
+        panic!("the node started despite keys in database 1")
+    };
     assert!(exited.output.contains("You can't have keys in a DB different than DB 0"), "{}", exited.output);
 }
 
@@ -239,14 +241,14 @@ fn enabling_cluster_mode_claims_the_slots_of_existing_keys() {
 fn bumpepoch_fails_if_nodes_conf_cannot_be_written() {
     let node = Node::with_all_slots("");
     let mut client = node.server.client();
-    // Nothing can be written where a folder lies.
+    // A directory at the path of the temporary file makes the write fail.
     let temp_path = node.server.dir().join(&format!("nodes.conf.tmp-{}", node.server.pid()));
     std::fs::create_dir(&temp_path).unwrap();
     let refusal = client.call(&["CLUSTER", "BUMPEPOCH"]).text();
     assert!(refusal.starts_with("ERR nodes.conf can't be written."), "{refusal}");
     assert_eq!(client.call(&["GET", "a"]).text(), "CLUSTERDOWN The cluster is down");
     std::fs::remove_dir(&temp_path).unwrap();
-    wait_until("it is written", || client.call(&["GET", "a"]) == Reply::Nil);
+    wait_until("nodes.conf to be written", || client.call(&["GET", "a"]) == Reply::Nil);
 }
 
 #[test]
@@ -260,12 +262,12 @@ fn admin_commands_fail_while_nodes_conf_cannot_be_written() {
         std::fs::create_dir(&temp_path).unwrap();
         let refusal = client.call(&[&["CLUSTER"], *command].concat()).text();
         assert!(refusal.starts_with("ERR nodes.conf can't be written."), "{command:?}: {refusal}");
-        assert!(!is_up(&mut client), "it says what clients find");
-        // Some ticks, each of which tries.
+        assert!(!is_up(&mut client), "CLUSTER INFO must report the cluster as down");
+        // Let several cron ticks retry the write. The failure must be logged only once.
         client.wait_server_ms(350);
         assert_eq!(times("Writing nodes.conf failed"), at + 1, "{}", node.server.log());
         std::fs::remove_dir(&temp_path).unwrap();
-        wait_until("it is written", || times("nodes.conf is written again") == at + 1);
+        wait_until("nodes.conf to be written", || times("nodes.conf is written again") == at + 1);
     }
     wait_until("the cluster is up", || is_up(&mut client));
 }
@@ -286,7 +288,7 @@ fn blocked_clients_are_redirected_when_their_slot_moves() {
         wait(&["BZPOPMIN", "{b}z", "0"]),
     ];
     let mut stays = wait(&["BLPOP", "a", "0"]);
-    wait_until("all wait", || here.info("blocked_clients") == "4");
+    wait_until("all clients to block", || here.info("blocked_clients") == "4");
     let id = winner.id();
     winner.server.client().call(&["CLUSTER", "SETSLOT", SLOT, "NODE", &id]);
     here.call(&["CLUSTER", "SETSLOT", SLOT, "NODE", &id]);
@@ -294,7 +296,7 @@ fn blocked_clients_are_redirected_when_their_slot_moves() {
         assert_eq!(client.reply().text(), format!("MOVED {SLOT} 127.0.0.1:{}", winner.server.port));
     }
     assert_eq!(here.info("blocked_clients"), "1");
-    // A slot that nobody has takes the whole cluster down.
+    // An unassigned slot takes the whole cluster down.
     here.call(&["CLUSTER", "DELSLOTS", "0"]);
     assert_eq!(stays.reply().text(), "CLUSTERDOWN The cluster is down");
     assert_eq!(stays.call(&["PING"]), status("PONG"));

@@ -1,4 +1,5 @@
-//! The replication link of a cluster node: it follows a node id, and it falls back to the node's own `requirepass`.
+//! The replication link of a cluster node: it verifies the master's node id, and falls back to the node's own
+//! `requirepass`.
 
 use std::process::Command;
 
@@ -7,7 +8,7 @@ use crate::harness::{Client, Reply, Server, TempDir, binary, cluster_ports, stat
 const PASSWORD: &str = "shared-secret";
 const FALLBACK: &str = "trying this node's requirepass";
 
-/// Starts a cluster node with an empty directory. Failover is off, so that the replica stays one.
+/// Starts a cluster node with an empty directory. Failover is disabled, so that a replica is never promoted.
 #[track_caller]
 fn start(port: u16, options: &[&str]) -> Server {
     let mut command = Command::new(binary());

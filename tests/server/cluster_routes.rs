@@ -1,16 +1,15 @@
-//! What clients of a cluster's node are answered: where their keys are, what a node refuses, and what it tells of the
-//! others.
+//! Request routing on cluster nodes: redirections, rejected commands, and topology queries.
 
 use crate::harness::{Client, Reply, Server, bulk, error, free_port, status, wait_until};
 use crate::tls;
 use nix::sys::signal::Signal;
 
-/// A master with the lower half of the slots, one with the upper half, and a replica of the first.
+/// A test cluster: one master for each half of the slots, and optionally a replica of the first master.
 struct Nodes {
     servers: Vec<Server>,
 }
 
-/// `{b}` and `{c}` are in slots of the first node (3300 and 7365), `{a}` in one of the second (15495).
+/// `{b}` and `{c}` map to slots of the first node (3300 and 7365), and `{a}` to a slot of the second (15495).
 const SLOTS: [[&str; 2]; 2] = [["0", "8191"], ["8192", "16383"]];
 
 fn start(more: &str) -> (Server, u16) {
@@ -26,7 +25,7 @@ fn is_up(client: &mut Client) -> bool {
     client.call(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok")
 }
 
-/// One node that has all slots.
+/// Starts a single node that owns all slots.
 fn single_node() -> Server {
     let (server, _) = start("");
     let mut client = server.client();
@@ -36,7 +35,7 @@ fn single_node() -> Server {
 }
 
 impl Nodes {
-    /// With `replica` there are three.
+    /// Starts the two masters, and the replica if `replica` is set.
     fn start(replica: bool) -> Nodes {
         let nodes: Vec<(Server, u16)> = (0..2 + usize::from(replica)).map(|_| start("")).collect();
         for (at, (server, bus)) in nodes.iter().enumerate() {
@@ -56,9 +55,11 @@ impl Nodes {
         wait_until("the cluster is up", || all().all(|mut client| is_up(&mut client)));
         if replica {
             let id = nodes.id(0);
-            wait_until("it follows", || nodes.client(2).call(&["CLUSTER", "REPLICATE", &id]) == status("OK"));
+            wait_until("CLUSTER REPLICATE to succeed", || {
+                nodes.client(2).call(&["CLUSTER", "REPLICATE", &id]) == status("OK")
+            });
             wait_until("the link is up", || nodes.client(2).info("master_link_status") == "up");
-            wait_until("all know it", || {
+            wait_until("all nodes to know the replica", || {
                 all().all(|mut client| client.call(&["CLUSTER", "NODES"]).text().contains("slave "))
             });
         }
@@ -78,12 +79,12 @@ impl Nodes {
     }
 }
 
-/// The arguments of a command without blanks in them.
+/// Splits a command line into arguments at spaces.
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-/// The text of a reply, none for nothing.
+/// Returns the text of a reply, or an empty string for nil.
 fn text_or_empty(reply: &Reply) -> String {
     if *reply == Reply::Nil { String::new() } else { reply.text() }
 }
@@ -127,7 +128,7 @@ fn routing_considers_every_key_of_a_request() {
     }
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(1));
 
-    // Each queued command is looked at, and at EXEC all together.
+    // Each command is checked when it is queued, and all are checked together at EXEC.
     client.call(&["MULTI"]);
     assert_eq!(client.call(&["GET", "{a}"]), moved);
     assert_eq!(client.call(&["EXEC"]), error(ABORTED));
@@ -160,7 +161,7 @@ fn migrating_slot_is_served_by_the_node_that_has_the_keys() {
         assert_eq!(&from.call(&words(line)), reply, "{line}");
     }
 
-    // ASKING is about one command, or one transaction.
+    // ASKING applies to one command or one transaction.
     assert_eq!(to.call(&["GET", "{b}1"]), moved);
     for between in [&["GET", "{b}1"][..], &["PING"], &["NOSUCH"], &["GET"], &["DBSIZE"]] {
         assert_eq!(to.call(&["ASKING"]), status("OK"));
@@ -223,7 +224,7 @@ fn replica_serves_readonly_reads_and_pubsub() {
     let moved = nodes.redirect("MOVED", 3300, 0);
     assert_eq!(replica.call(&["GET", "{b}"]), moved);
     assert_eq!(replica.call(&["READONLY"]), status("OK"));
-    wait_until("it has the key", || replica.call(&["GET", "{b}"]) == bulk("1"));
+    wait_until("the key to be replicated", || replica.call(&["GET", "{b}"]) == bulk("1"));
     let get = "return redis.call('get', KEYS[1])";
     assert_eq!(replica.call(&["EVAL", get, "1", "{b}"]), bulk("1"));
     assert_eq!(replica.call(&["EVAL", &format!("#!lua\n{get}"), "1", "{b}"]), moved);
@@ -232,7 +233,7 @@ fn replica_serves_readonly_reads_and_pubsub() {
     assert_eq!(replica.call(&["READWRITE"]), status("OK"));
     assert_eq!(replica.call(&["GET", "{b}"]), moved);
 
-    // PUBLISH reaches every node, SPUBLISH those of the shard.
+    // PUBLISH reaches every node, and SPUBLISH only the nodes of the shard.
     let mut listeners = [nodes.client(0), nodes.client(1), nodes.client(2)];
     for (at, listener) in listeners.iter_mut().enumerate() {
         listener.call(&["SUBSCRIBE", "news"]);
@@ -249,7 +250,7 @@ fn replica_serves_readonly_reads_and_pubsub() {
         assert_eq!(listener.reply(), Reply::Array(vec![bulk("message"), bulk("news"), bulk("far")]));
     }
 
-    // The channel goes with its slot, on both nodes that had it.
+    // When the slot moves, its shard channel is unsubscribed on both the master and the replica.
     master.call(&["DEL", "{b}"]);
     let to = nodes.id(1);
     for at in [1, 0] {
@@ -308,7 +309,7 @@ fn cluster_subcommand_errors_match_redis_7_0() {
     }
     assert_eq!(client.call(&["CLUSTER", "MYSHARDID"]).text().len(), id.len());
 
-    // Nobody has told the node where it is, so it tells the address that the client has reached.
+    // The node has not learned its own IP address yet, so it reports the address that the client connected to.
     client.call(&["HELLO", "3"]);
     let port = Reply::Int(server.port.into());
     let node = Reply::Array(vec![bulk("127.0.0.1"), port, bulk(&id), Reply::Map(vec![])]);
@@ -322,18 +323,20 @@ fn topology_commands_work_while_loading() {
     let (mut master, mut replica) = (nodes.client(0), nodes.client(2));
     master.call(&["EVAL", "for i = 1, 3000 do redis.call('set', '{b}' .. i, i) end", "1", "{b}"]);
     replica.call(&["CONFIG", "SET", "key-load-delay", "1000", "loading-process-events-interval-bytes", "1024"]);
-    // Nothing of the old stream is left, so the replica takes the data set anew.
+    // Changing the replication id forces a full sync.
     master.call(&["DEBUG", "CHANGE-REPL-ID"]);
     master.call(&["CLIENT", "KILL", "TYPE", "REPLICA"]);
-    wait_until("it loads", || replica.call(&["DBSIZE"]) == error("LOADING Redis is loading the dataset in memory"));
+    wait_until("the replica to start loading", || {
+        replica.call(&["DBSIZE"]) == error("LOADING Redis is loading the dataset in memory")
+    });
     for what in ["SLOTS", "SHARDS", "NODES", "INFO"] {
         let reply = replica.call(&["CLUSTER", what]);
         assert!(!matches!(reply, Reply::Error(_)), "{what}: {reply:?}");
     }
-    assert!(matches!(replica.call(&["DBSIZE"]), Reply::Error(_)), "it was loaded too soon");
+    assert!(matches!(replica.call(&["DBSIZE"]), Reply::Error(_)), "loading finished too early for the test");
 }
 
-/// What arrives would be there when the node has forgotten whose it is.
+/// Otherwise the incoming dataset would be installed after the node has forgotten its master.
 #[test]
 fn cluster_reset_is_rejected_during_async_loading() {
     let nodes = Nodes::start(true);
@@ -342,19 +345,19 @@ fn cluster_reset_is_rejected_during_async_loading() {
     master.call(&["EVAL", "for i = 1, 3000 do redis.call('set', '{b}' .. i, i) end", "1", "{b}"]);
     replica.call(&["CONFIG", "SET", "key-load-delay", "1000", "loading-process-events-interval-bytes", "1024"]);
     replica.call(&["CONFIG", "SET", "repl-diskless-load", "swapdb"]);
-    // It misses more than the backlog holds.
+    // Make the replica miss more data than the backlog holds.
     nodes.servers[2].signal(Signal::SIGSTOP);
     master.call(&["CLIENT", "KILL", "TYPE", "REPLICA"]);
     master.call(&["SET", "{b}", &"x".repeat(40_000)]);
     nodes.servers[2].signal(Signal::SIGCONT);
-    wait_until("it loads", || replica.info("async_loading") == "1");
+    wait_until("async loading to start", || replica.info("async_loading") == "1");
     assert_eq!(replica.call(&["CLUSTER", "RESET"]), error("LOADING Redis is loading the dataset in memory"));
     replica.call(&["CONFIG", "SET", "key-load-delay", "0"]);
-    wait_until("it is reset", || replica.call(&["CLUSTER", "RESET"]) == status("OK"));
+    wait_until("CLUSTER RESET to succeed", || replica.call(&["CLUSTER", "RESET"]) == status("OK"));
     assert_eq!((replica.info("role"), replica.call(&["DBSIZE"])), ("master".into(), Reply::Int(0)));
 }
 
-/// The bus speaks TLS, and the ports that nodes tell each other are those for TLS.
+/// The bus uses TLS, so the ports that nodes announce to each other are TLS ports.
 #[test]
 fn replication_uses_the_plain_port_when_only_the_bus_uses_tls() {
     let mut nodes: Vec<(Server, u16, u16)> = Vec::new();
@@ -368,10 +371,10 @@ fn replication_uses_the_plain_port_when_only_the_bus_uses_tls() {
     let (port, bus) = (nodes[1].1.to_string(), nodes[1].2.to_string());
     assert_eq!(master.call(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus]), status("OK"));
     let id = master.call(&["CLUSTER", "MYID"]).text();
-    wait_until("it follows", || replica.call(&["CLUSTER", "REPLICATE", &id]) == status("OK"));
+    wait_until("CLUSTER REPLICATE to succeed", || replica.call(&["CLUSTER", "REPLICATE", &id]) == status("OK"));
     wait_until("the link is up", || replica.info("master_link_status") == "up");
     assert_eq!(replica.info("master_port"), nodes[0].0.port.to_string());
-    // nodes.conf has one port of each node.
+    // The link must also come up after a restart, although `nodes.conf` stores only one port per node.
     let (mut server, tls_port, bus) = nodes.pop().unwrap();
     assert_eq!(server.stop(), Some(0));
     let text = format!("{}tls-cluster yes\ncluster-enabled yes\ncluster-port {bus}\n", tls::tls_config(tls_port));
@@ -412,7 +415,7 @@ fn replica_redirects_reads_of_migrated_keys_as_its_master_does() {
     assert!(replica.call(&words("mget {b}gone {b}here")).text().starts_with("TRYAGAIN"));
     assert_eq!(replica.call(&words("set {b}gone 3")), nodes.redirect("MOVED", 3300, 0));
 
-    // A channel is no missing key, and a replica accepts SPUBLISH without READONLY.
+    // A shard channel does not count as a missing key, and a replica accepts SPUBLISH without READONLY.
     let transaction = |client: &mut Client, lines: &[&str]| {
         client.call(&["MULTI"]);
         lines.iter().for_each(|line| assert_eq!(client.call(&words(line)), status("QUEUED")));
@@ -458,7 +461,8 @@ fn manual_failover_holds_writes_redirects_blocked_writers_and_keeps_readers() {
     ];
     wait_until("all are blocked", || master.info("blocked_clients") == "5");
 
-    // The paused replica cannot reach the master's offset, so the master stays paused until the test goes on.
+    // The paused replica cannot reach the master's offset, so the master stays paused until the test unpauses the
+    // replica.
     replica.call(&words("client pause 60000 write"));
     master.call(&words("set {b} 1"));
     assert_eq!(replica.call(&["CLUSTER", "FAILOVER"]), status("OK"));

@@ -1,4 +1,4 @@
-//! CONFIG GET and SET: values, refusals, and that a change takes effect.
+//! CONFIG GET, SET and REWRITE: values, errors, and that changes take effect.
 
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
@@ -42,7 +42,7 @@ fn config_set_keeps_the_old_values_if_one_cannot_be_applied() {
     let text = config_set_error("port", "Unable to listen on this port. Check server logs.");
     assert_eq!(set(&mut client, &["maxmemory", "1gb", "port", &port]), text);
     assert_eq!((client.config("port"), client.config("maxmemory")), (server.port.to_string(), "0".into()));
-    // An address for documentation, which no machine has.
+    // This address is reserved for documentation, so no machine has it.
     let text = config_set_error("bind", "Failed to bind to specified addresses.");
     assert_eq!(set(&mut client, &["bind", "192.0.2.1"]), text);
     assert_eq!(server.client().call(&["ECHO", "still here"]), bulk("still here"));
@@ -200,7 +200,7 @@ fn config_rewrite_preserves_the_file_and_persists_the_values() {
     assert_eq!(client.call(&["wipe"]), status("OK"));
 }
 
-/// Ends a server and starts another one with the same file, on the port that stands in it.
+/// Restarts a server with the same configuration file and port.
 fn restart(mut server: Server) -> Server {
     assert_eq!(server.stop(), Some(0));
     let port = server.port;
@@ -273,7 +273,7 @@ fn failed_config_rewrite_leaves_the_file_unchanged() {
     let mut client = server.client();
     let before = server.dir.read("redis.conf");
     client.call(&["CONFIG", "SET", "timeout", "6"]);
-    // A folder of the temporary file's name stands in the way.
+    // A directory at the path of the temporary file makes the write fail.
     let temp_path = server.dir.join(&format!("redis.conf.{}.tmp", server.pid()));
     std::fs::create_dir(&temp_path).unwrap();
     assert_eq!(client.call(&["CONFIG", "REWRITE"]), error("ERR Rewriting config file: File exists"));
@@ -289,17 +289,19 @@ fn config_set_acquires_the_new_file_lock_before_releasing_the_old() {
     let second = Server::with_config("save 900 1\nenable-protected-configs yes\n");
     let (mut client, dir) = (second.client(), second.dir.path().display().to_string());
     let theirs = first.dir.path().display().to_string();
-    let Reply::Error(text) = client.call(&["CONFIG", "SET", "dir", &theirs]) else { panic!("two writers of one file") };
+    let Reply::Error(text) = client.call(&["CONFIG", "SET", "dir", &theirs]) else {
+        panic!("CONFIG SET let two servers write the same file")
+    };
     assert!(text.contains("Another running instance writes"), "{text}");
     assert_eq!(client.config("dir"), dir);
-    assert!(second.dir.join(".dump.rdb.lock").exists(), "the refused change has taken nothing away");
+    assert!(second.dir.join(".dump.rdb.lock").exists(), "the rejected change must keep the old lock");
     assert_eq!(client.call(&["CONFIG", "SET", "dbfilename", "other.rdb"]), status("OK"));
     assert!(second.dir.join(".other.rdb.lock").exists() && !second.dir.join(".dump.rdb.lock").exists());
     assert_eq!(client.call(&["CONFIG", "SET", "save", ""]), status("OK"));
     assert!(!second.dir.join(".other.rdb.lock").exists());
 }
 
-/// A locale in which c comes before b, and b before a.
+/// Source of a locale that collates c before b, and b before a.
 const BACKWARDS: &str = "LC_COLLATE\norder_start forward\n<U0063>\n<U0062>\n<U0061>\norder_end\nEND LC_COLLATE\n";
 
 #[test]
@@ -307,7 +309,7 @@ fn sort_alpha_and_lua_use_the_collation_of_the_locale() {
     let dir = TempDir::new();
     let source = dir.write("backwards.src", BACKWARDS);
     let made = dir.join("backwards");
-    // It complains of all that the locale lacks, and makes it.
+    // With `-c`, localedef warns about the missing categories but still creates the locale.
     let run = Command::new("localedef").args(["-c", "-i", &source]).arg(&made).output();
     if run.is_err() || !made.join("LC_COLLATE").exists() {
         return eprintln!("skipped: no localedef here");
@@ -326,7 +328,7 @@ fn sort_alpha_and_lua_use_the_collation_of_the_locale() {
     assert_eq!(sorted("SORT l ALPHA DESC LIMIT 0 2"), "a2 a");
     assert_eq!(sorted("SORT l BY w_* ALPHA LIMIT 2 3"), "b a c");
     assert_eq!(sorted("EVAL return{tostring('b'<'a')} 0"), "true");
-    // What is stored is the same on every replica.
+    // SORT STORE ignores the locale, so that every replica stores the same result.
     client.call(&["SORT", "l", "ALPHA", "STORE", "stored"]);
     assert_eq!(client.call(&["LINDEX", "stored", "0"]), bulk("a"));
     let refusal = "ERR CONFIG SET failed (possibly related to argument 'locale-collate') - Invalid locale name";

@@ -1,14 +1,14 @@
-//! CONFIG SET is all or nothing: beside a value that is refused no other takes effect, not even for a moment.
+//! CONFIG SET is atomic: if one value is rejected, no other value takes effect, not even briefly.
 //!
-//! *Duty:* each parameter that can be set, with a new value, beside each kind of refusal and in both orders; then the
-//! server is as it was: parameters, users, slow log, backlog, files, sockets, what the kernel knows of the process.
-//! *Does not know:* which parameters there are, nor what follows from them.
+//! Pairs a new value for each settable parameter with each kind of rejected value, in both orders. The parameters,
+//! users, slow log, backlog, files, sockets and process attributes must then be unchanged. The list of parameters comes
+//! from `CONFIG GET *`.
 
 use std::net::TcpStream;
 
 use crate::harness::{Client, Reply, Server, bulk, status, wait_until};
 
-/// Values, one of which is good and new for whatever parameter has no list of names.
+/// Candidate values. For every parameter that is not an enum, at least one is valid and differs from the current value.
 const VALUES: &[&str] = &[
     "yes",
     "no",
@@ -31,18 +31,18 @@ fn set_expecting_error(client: &mut Client, pairs: [(&str, &str); 2]) -> String 
     let [(a, x), (b, y)] = pairs;
     match client.call(&["CONFIG", "SET", a, x, b, y]) {
         Reply::Error(text) => text,
-        other => panic!("{a} {x} beside {b} {y}: {other:?}"),
+        other => panic!("CONFIG SET {a} {x} {b} {y} did not fail: {other:?}"),
     }
 }
 
-/// The names out of which a parameter's value is chosen, if it is of that kind.
+/// Returns the allowed values of an enum parameter, or nothing for other parameters.
 fn choices(client: &mut Client, name: &str) -> Vec<String> {
     let text = client.call(&["CONFIG", "SET", name, "?"]).text();
     let names = text.split_once("must be one of the following: ").map(|(_, names)| names.split(", "));
     names.into_iter().flatten().map(str::to_owned).collect()
 }
 
-/// Everything that a parameter could have changed.
+/// Returns all server state that a parameter could change.
 fn state(server: &Server, client: &mut Client) -> Vec<(String, String)> {
     let parameters = client.call(&["CONFIG", "GET", "*"]);
     let mut found: Vec<(String, String)> =
@@ -73,7 +73,7 @@ fn state(server: &Server, client: &mut Client) -> Vec<(String, String)> {
     found
 }
 
-/// A server with something to lose: a user's second password, a slow log, a backlog.
+/// Starts a server with state that a briefly applied value could destroy: a second password, a slow log and a backlog.
 fn server_with_state(text: &str) -> (Server, Client) {
     let server = Server::with_config(&format!(
         "save \"\"\nenable-protected-configs yes\nlogfile log\nslowlog-log-slower-than 0\nrepl-diskless-sync-delay 0\n{text}"
@@ -107,7 +107,7 @@ fn assert_rejections_change_nothing(server: &Server, client: &mut Client, refuse
         let mut values = choices(client, &name);
         values.extend(VALUES.iter().map(|value| (*value).to_owned()));
         values.retain(|value| *value != now);
-        // "?" may be a good value: then it was set.
+        // "?" may be valid for this parameter and may have been applied, so restore the value.
         client.call(&["CONFIG", "SET", &name, &now]);
         if name == "requirepass" {
             client.call(&["ACL", "SETUSER", "default", "resetpass", ">first", ">second"]);
@@ -125,7 +125,7 @@ fn assert_rejections_change_nothing(server: &Server, client: &mut Client, refuse
         let changed: Vec<_> = before.iter().zip(&after).filter(|(a, b)| a != b).collect();
         assert!(changed.is_empty() && before.len() == after.len(), "{name}: {changed:?}");
     }
-    assert!(tried > 100 * refused.len(), "only {tried} pairs were refused for the other one's sake");
+    assert!(tried > 100 * refused.len(), "only {tried} pairs were rejected because of the other parameter");
     TcpStream::connect(("127.0.0.1", server.port)).unwrap();
 }
 
@@ -151,7 +151,7 @@ fn config_set_with_a_rejected_value_changes_nothing() {
 fn failed_config_set_appendonly_changes_nothing() {
     for lock in ["file-lock yes\n", "file-lock no\n"] {
         let (server, mut client) = server_with_state(lock);
-        // A file stands where the folder should be.
+        // A regular file at the path of the AOF directory makes enabling the AOF fail.
         server.dir.write("appendonlydir", "");
         assert_rejections_change_nothing(&server, &mut client, &[("appendonly", "yes")]);
         std::fs::remove_file(server.dir.join("appendonlydir")).unwrap();
@@ -168,7 +168,7 @@ fn config_set_bind_rebinds_the_same_port_and_rolls_back_on_conflict() {
         assert_eq!(client.call(&["CONFIG", "SET", "bind", bind]), status("OK"));
         assert_eq!((connects("127.0.0.1"), connects("127.0.0.2")), (true, second), "{bind}");
     }
-    // Somebody else has the port on another address, so all addresses are not to be had.
+    // Another socket holds the port on a different address, so binding the wildcard address fails.
     let other = std::net::TcpListener::bind(("127.0.0.3", server.port)).unwrap();
     assert!(matches!(client.call(&["CONFIG", "SET", "bind", "*"]), Reply::Error(_)));
     assert_eq!(client.config("bind"), "127.0.0.1");

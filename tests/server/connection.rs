@@ -1,4 +1,4 @@
-//! Connections and what they may say of themselves and of each other: HELLO, AUTH, RESET, CLIENT, DEBUG, FLUSHALL.
+//! Connection and server commands: HELLO, AUTH, RESET, CLIENT, DEBUG, FLUSHALL and MODULE.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -11,7 +11,7 @@ use crate::harness::{Client, Reply, Server, bulk, encode_request, error, status,
 
 const DEBUG: &str = "enable-debug-command local\nsave \"\"\n";
 
-/// A field of the line that CLIENT INFO shows.
+/// Returns one field of this connection's CLIENT INFO.
 fn client_info_field(client: &mut Client, field: &str) -> String {
     field_of(&client.call(&["CLIENT", "INFO"]).text(), field)
 }
@@ -203,7 +203,7 @@ fn killed_blocked_client_does_not_consume_an_element() {
     let (mut client, mut waiter) = (server.client(), server.client());
     let Reply::Int(id) = waiter.call(&["CLIENT", "ID"]) else { panic!("an id") };
     waiter.send(&["BLPOP", "queue", "0"]);
-    wait_until("the waiter to wait", || {
+    wait_until("the client to block", || {
         field_of(&client.call(&["CLIENT", "LIST", "ID", &id.to_string(), "0"]).text(), "flags") == "b"
     });
     client.send_raw(format!("CLIENT KILL ID {id}\r\nRPUSH queue kept\r\nLRANGE queue 0 -1\r\n").as_bytes());
@@ -237,7 +237,7 @@ fn client_list_reports_traffic_and_command_counters() {
     let id = id.to_string();
     let [_, received, sent, commands] = listed(&id);
     assert_eq!((received, commands), (encode_request(&["CLIENT", "ID"]).len(), 1));
-    // Larger than what is read at once.
+    // The value is larger than a single read.
     let value = "x".repeat(300_000);
     other.call(&["SET", "k", &value]);
     other.call(&["WATCH", "k", "l", "k"]);
@@ -249,9 +249,9 @@ fn client_list_reports_traffic_and_command_counters() {
     ];
     let replies = "+OK\r\n+OK\r\n$300000\r\n\r\n".len() + value.len();
     assert_eq!(listed(&id), [2, received + requests.concat().len(), sent + replies, commands + 3]);
-    // A command that waits has not been run yet.
+    // A blocked command is not counted until it completes.
     other.send(&["BLPOP", "q", "0"]);
-    wait_until("the client to wait", || listed(&id)[1] > received + requests.concat().len());
+    wait_until("the client to block", || listed(&id)[1] > received + requests.concat().len());
     assert_eq!(listed(&id)[3], commands + 3);
     server.client().call(&["RPUSH", "q", "v"]);
     other.reply();
@@ -281,7 +281,7 @@ fn client_unblock_supports_timeout_and_error() {
     assert_eq!(client.call(&["CLIENT", "UNBLOCK", &id]), Reply::Int(0));
     for (why, answer) in [("TIMEOUT", Reply::Nil), ("ERROR", error("UNBLOCKED client unblocked via CLIENT UNBLOCK"))] {
         waiter.send(&["BLPOP", "nothing", "0"]);
-        wait_until("the wait to end", || client.call(&["CLIENT", "UNBLOCK", &id, why]) == Reply::Int(1));
+        wait_until("CLIENT UNBLOCK to succeed", || client.call(&["CLIENT", "UNBLOCK", &id, why]) == Reply::Int(1));
         assert_eq!(waiter.reply(), answer);
     }
 }
@@ -303,7 +303,7 @@ fn flush_aborts_watch_only_if_the_key_existed() {
     assert!(!commits(&["SET", "a", "1"], "FLUSHALL"));
     assert!(!commits(&["SET", "a", "1"], "FLUSHDB"));
     assert!(commits(&["SET", "b", "1"], "FLUSHALL"));
-    // Gone for its deadline already when the watch began.
+    // The key had already expired when WATCH ran.
     assert!(commits(&["SET", "a", "1", "PX", "1"], "FLUSHALL"));
 }
 
@@ -312,7 +312,7 @@ fn debug_requires_enable_debug_command() {
     let server = Server::start();
     let refused = server.client().call(&["DEBUG", "SLEEP", "0"]).text();
     assert!(refused.starts_with("ERR DEBUG command not allowed. If the enable-debug-command"));
-    // In a transaction the client hears of it at once, and nothing of it is run.
+    // In a transaction, the command is rejected when it is queued, and the transaction is aborted.
     for forbidden in [&["DEBUG", "SLEEP", "0"][..], &["MODULE", "LOAD", "x.so"]] {
         let mut client = server.client();
         client.call(&["MULTI"]);
@@ -399,7 +399,7 @@ fn debug_segfault_and_panic_crash_with_a_report() {
         let mut client = server.client();
         client.send(&["DEBUG", subcommand]);
         assert_eq!(client.read_until_closed(), b"");
-        assert_eq!(server.wait(), None, "ended by a signal");
+        assert_eq!(server.wait(), None, "the server must be killed by a signal");
         assert!(server.log().contains(word), "{subcommand}");
         assert!(server.log().contains("\nFast memory test PASSED"), "{}", server.log());
     }
@@ -428,7 +428,8 @@ fn input_after_tcp_urgent_data_is_read_immediately() {
     let server = Server::with_config(DEBUG);
     let mut client = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    // All of it is there when the server looks, so nothing that comes later tells of the rest.
+    // Keep the server asleep until all bytes have arrived, so that no later readiness event announces the bytes after
+    // the urgent mark.
     let mut sleeper = server.client();
     sleeper.send(&["DEBUG", "SLEEP", "0.3"]);
     sleeper.wait_until_read();

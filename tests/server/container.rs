@@ -1,7 +1,7 @@
-//! `packaging/docker-entrypoint.sh`, which is the first process of a container, without a container.
+//! Tests `packaging/docker-entrypoint.sh`, the first process of the container, without a container.
 //!
-//! *Duty:* what becomes of arguments, as whom the server runs, a read-only root. The latter need root and `unshare`.
-//! *Does not know:* the Dockerfile.
+//! Covers argument handling, the user that the server runs as, and a read-only root file system. The last two need root
+//! and `unshare`. The Dockerfile itself is not tested.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ fn entrypoint() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("packaging/docker-entrypoint.sh")
 }
 
-/// Puts a program into the folder `bin`, first on the path that this returns.
+/// Writes an executable script to the `bin` subdirectory, and returns a `PATH` that starts with that directory.
 fn on_path(dir: &TempDir, name: &str, script: &str) -> String {
     std::fs::create_dir_all(dir.join("bin")).unwrap();
     dir.write(&format!("bin/{name}"), script);
@@ -49,8 +49,8 @@ fn entrypoint_passes_arguments_to_the_server_or_runs_a_command() {
     }
 }
 
-/// Starts the server by the entry point in a mount namespace, after `prepare` and by way of `through`; its folder `data`
-/// is /data.
+/// Starts the server through the entry point in a mount namespace. `prepare` is a shell command that runs first, and
+/// `wrapper` is a command prefix. The `data` subdirectory stands in for `/data`.
 fn start_in_namespace(prepare: &str, wrapper: &str) -> Option<Server> {
     let dir = TempDir::new();
     let path = on_path(&dir, "redis-server", &format!("#!/bin/sh\nexec '{}' \"$@\"\n", binary().display()));
@@ -63,7 +63,7 @@ fn start_in_namespace(prepare: &str, wrapper: &str) -> Option<Server> {
     );
     let possible = Command::new("unshare").args(["-m", "mount", "--bind", "/tmp", "/tmp"]).status();
     if !possible.is_ok_and(|status| status.success()) {
-        skip_missing("root, `unshare` or the right to mount");
+        skip_missing("root, `unshare` or permission to mount");
         return None;
     }
     let mut command = Command::new("unshare");
@@ -71,7 +71,7 @@ fn start_in_namespace(prepare: &str, wrapper: &str) -> Option<Server> {
     Some(Server::from_command(dir, &mut command).unwrap_or_else(|(_, exited)| panic!("{}", exited.output)))
 }
 
-/// The user id of the server, as the kernel tells it.
+/// Returns the server's user id according to `/proc`.
 fn user(server: &Server) -> u32 {
     server.proc_status("Uid").parse().unwrap()
 }
@@ -91,7 +91,7 @@ fn entrypoint_works_as_any_user_with_a_read_only_root() {
 
 #[test]
 fn entrypoint_as_root_chowns_the_data_and_switches_to_user_redis() {
-    // The users of this machine are not touched.
+    // Use a copy of `/etc`, so that the users of this machine are not modified.
     let prepare = "cp -a /etc \"$(dirname \"$(command -v redis-server)\")/etc\" && \
         mount --bind \"$(dirname \"$(command -v redis-server)\")/etc\" /etc && { id redis >/dev/null || useradd -r redis; }";
     let Some(mut server) = start_in_namespace(prepare, "") else { return };

@@ -1,12 +1,13 @@
-//! Kills under load: what was acknowledged is there after a restart.
+//! Acknowledged writes survive SIGKILL under load.
 //!
-//! *Duty:* rounds of writers on several connections, SIGKILL at some moment (while nothing else goes on, during a
-//! rewrite, during BGSAVE), a restart on the same files, and every key held against what its writer knows.
-//! *Does not know:* power failures: the page cache outlives the process, so an fsync left out does not show here.
-//! *Invariants:* a writer has one request under way at a time. So what is read is the state behind all that was
-//! acknowledged, or behind that one more; a transaction counts as one. Under `everysec` a write waits up to two seconds
-//! for an fsync that takes long, as in 7.0.15: what was acknowledged since may be missing, from one point on and whole.
-//! REDSTART_CRASH_ROUNDS sets the number of rounds, REDSTART_CRASH_SEED the moments of the kills.
+//! In each round, several clients write, the server is killed at a random moment (also during an AOF rewrite or BGSAVE)
+//! and restarted on the same files, and every key is compared with its writer's model. Power failures are not covered:
+//! the page cache outlives the process, so a missing fsync goes undetected. `REDSTART_CRASH_ROUNDS` sets the number of
+//! rounds and `REDSTART_CRASH_SEED` the random seed.
+//!
+//! Invariants: each writer has one operation in flight, and a transaction counts as one operation. The recovered state
+//! therefore includes all acknowledged operations and at most one more. With `everysec`, an AOF write may wait up to
+//! two seconds for a slow fsync, as in Redis 7.0.15, so a suffix of whole acknowledged operations may be missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,13 +20,14 @@ use crate::harness::{Client, READY, Reply, Server, TEST_TIMEOUT, TempDir, wait_u
 
 const WRITERS: usize = 6;
 const KINDS: u64 = 12;
-/// The deadlines of keys that live on: the year 2096.
+/// Base expire time for keys that must not expire during the test: the year 2096.
 const FAR_FUTURE_MS: u64 = 4_000_000_000_000;
 
-/// A second between two fsyncs, two of waiting for one, and the time it takes to end the writers.
+/// Maximum age of a write that `everysec` may lose: one second between fsyncs, two seconds of waiting for a slow fsync,
+/// and the time to stop the writers.
 const EVERYSEC_MAX_LOSS: Duration = Duration::from_millis(3500);
 
-/// What one writer's keys hold: the outcome of its first so many operations.
+/// The expected contents of one writer's keys after its first `next` operations.
 #[derive(Clone, Default, PartialEq)]
 pub struct Model {
     name: String,
@@ -38,7 +40,7 @@ pub struct Model {
     stream: Vec<(String, String)>,
     expire_times: BTreeMap<String, i64>,
     transaction: Vec<String>,
-    /// When each operation of this round was acknowledged.
+    /// Acknowledgement time of each operation in this round.
     times: Vec<Instant>,
 }
 
@@ -51,7 +53,7 @@ impl Model {
         format!("{}:{kind}", self.name)
     }
 
-    /// The requests of the next operation; the reply to the last one acknowledges it.
+    /// Returns the requests of the next operation. The reply to the last request acknowledges the operation.
     fn requests(&self) -> Vec<Vec<String>> {
         let (i, n) = (self.next, self.next / KINDS);
         let one = |words: &[&str]| vec![words.iter().map(|word| (*word).to_owned()).collect::<Vec<String>>()];
@@ -83,7 +85,7 @@ impl Model {
         }
     }
 
-    /// What the next operation does.
+    /// Applies the next operation to the model.
     fn apply(&mut self) {
         let (i, n) = (self.next, self.next / KINDS);
         let text = i.to_string();
@@ -113,7 +115,8 @@ impl Model {
         self.next += 1;
     }
 
-    /// Writes until the server is gone; what was acknowledged is in the model then.
+    /// Writes until `stop` is set or the connection fails, applying each acknowledged operation to the model. Returns
+    /// the number of these operations.
     pub fn write(&mut self, port: u16, stop: &AtomicBool) -> u64 {
         let Some(mut client) = Client::try_connect(port, TEST_TIMEOUT) else { return 0 };
         let began = self.next;
@@ -134,12 +137,12 @@ impl Model {
         self.next - began
     }
 
-    /// What the server has of this writer.
+    /// Reads this writer's keys from the server into a new model.
     pub fn read(&self, client: &mut Client) -> Model {
         let mut found = Model { next: self.next, ..Model::new(self.name.clone()) };
         let texts = |reply: Reply| reply.list().iter().map(Reply::text).collect::<Vec<_>>();
         let pairs = |texts: Vec<String>| texts.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
-        assert_eq!(client.call(&["EXISTS", &self.key("gone")]), Reply::Int(0), "its time is over");
+        assert_eq!(client.call(&["EXISTS", &self.key("gone")]), Reply::Int(0), "the key must have expired");
         for key in texts(client.call(&["KEYS", &format!("{}:*", self.name)])) {
             if client.call(&["TYPE", &key]).text() == "string" {
                 found.strings.insert(key.clone(), client.call(&["GET", &key]).text());
@@ -158,11 +161,12 @@ impl Model {
         found
     }
 
-    /// Whether what was found is what this model is after some more operations, and after how many.
+    /// If `found` equals this model after at most `operations` more operations, returns their number and the resulting
+    /// model.
     pub fn reaches(&self, found: &Model, operations: usize) -> Option<(usize, Model)> {
         let mut model = Model { times: Vec::new(), ..self.clone() };
         let mut found = found.clone();
-        // From the end: an operation that changes nothing counts as done.
+        // Take the last match, so that an operation that changes nothing counts as applied.
         let mut reached = None;
         for done in 0..=operations {
             found.next = model.next;
@@ -174,7 +178,7 @@ impl Model {
         reached
     }
 
-    /// How many parts of it are not as they should be; what they are is printed.
+    /// Prints the parts of `found` that differ from this model, and returns their number.
     pub fn differences(&self, found: &Model) -> usize {
         let parts = [
             ("strings", self.strings == found.strings),
@@ -183,11 +187,11 @@ impl Model {
             ("set", self.set == found.set),
             ("zset", self.zset == found.zset),
             ("stream", self.stream == found.stream),
-            ("deadlines", self.expire_times == found.expire_times),
+            ("expire times", self.expire_times == found.expire_times),
             ("transaction", self.transaction == found.transaction),
         ];
         let bad = parts.iter().filter(|(_, same)| !same);
-        bad.inspect(|(what, _)| eprintln!("lost of {} at {}: {what}", self.name, self.next)).count()
+        bad.inspect(|(what, _)| eprintln!("writer {} differs at operation {}: {what}", self.name, self.next)).count()
     }
 }
 
@@ -201,7 +205,7 @@ impl Rng {
         self.0 % n
     }
 
-    /// Whoever acts at random takes his time, less than so long.
+    /// Sleeps for a random time below `max`.
     pub fn sleep_up_to(&mut self, max: Duration) {
         thread::sleep(Duration::from_micros(self.below(max.as_micros() as u64)));
     }
@@ -211,7 +215,7 @@ pub fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// Keeps the child of `command` at work until the server is gone.
+/// Repeats `command`, so that a child is nearly always running, until `stop` is set or the connection fails.
 fn keep_saving(port: u16, command: &str, stop: &AtomicBool) {
     let mut client = Client::connect(port);
     while !stop.load(Ordering::Relaxed) && client.try_call(&[&[command]]).is_some() {
@@ -219,7 +223,7 @@ fn keep_saving(port: u16, command: &str, stop: &AtomicBool) {
     }
 }
 
-/// Writers at work, and a kill. Returns how many operations were acknowledged.
+/// Runs the writers and kills the server at a random moment. Returns the number of acknowledged operations.
 fn kill_under_load(server: &mut Server, models: &mut [Model], meanwhile: &str, rng: &mut Rng) -> u64 {
     let (port, stop) = (server.port, AtomicBool::new(false));
     thread::scope(|scope| {
@@ -231,13 +235,13 @@ fn kill_under_load(server: &mut Server, models: &mut [Model], meanwhile: &str, r
         rng.sleep_up_to(Duration::from_millis(550));
         server.signal(Signal::SIGKILL);
         server.wait();
-        // A connection that was made and not accepted yet may wait for ever.
+        // A connection that was established but not yet accepted could wait forever.
         stop.store(true, Ordering::Relaxed);
         writers.into_iter().map(|writer| writer.join().unwrap()).sum()
     })
 }
 
-/// How many children have begun and not ended, as the log has it.
+/// Returns the number of children that started but did not finish, according to the log.
 fn unfinished_children(log: &str) -> usize {
     log.matches(" started by pid ").count() - log.matches(" terminated with ").count()
 }
@@ -261,7 +265,7 @@ fn acknowledged_writes_survive_kills_under_load() {
         let fsync = ["always", "everysec"][(round % 2) as usize];
         let meanwhile = ["", "BGREWRITEAOF", "BGSAVE"][(round / 2 % 3) as usize];
         let preamble = ["yes", "no"][(round / 6 % 2) as usize];
-        // A delay for each key keeps the child at work long enough to be met by the kill, in most rounds.
+        // A delay per key keeps the child running long enough for the kill to hit it in most rounds.
         let delay = [0, 100, 1000][rng.below(3) as usize];
         let config = format!(
             "save \"\"\nappendonly yes\nappendfsync {fsync}\naof-use-rdb-preamble {preamble}\n\
@@ -296,8 +300,9 @@ fn acknowledged_writes_survive_kills_under_load() {
         dir = server.into_dir();
     }
     println!(
-        "{rounds} kills ({during_child} while a child was at work), {acknowledged} writes acknowledged, {lost} lost; \
-         {one_more} that were under way had been done; {waiting} of everysec waited for an fsync of less than two seconds"
+        "{rounds} kills ({during_child} while a child was running), {acknowledged} writes acknowledged, \
+         {lost} lost; {one_more} in-flight writes were applied; {waiting} everysec writes were dropped while \
+         waiting less than two seconds for an fsync"
     );
     for ((fsync, meanwhile), written) in writes_by_case {
         println!("  {fsync:8} {:12} {written} acknowledged", if meanwhile.is_empty() { "-" } else { meanwhile });

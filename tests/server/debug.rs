@@ -1,5 +1,5 @@
-//! What DEBUG does to the process itself, and how the process is watched and bound: restarts, the watchdog, lists of
-//! processors, the ways in which it ends.
+//! DEBUG subcommands that affect the process, and related settings: restarts, the watchdog, CPU affinity and crash
+//! reports.
 
 use crate::harness::*;
 
@@ -37,7 +37,7 @@ fn watchdog_logs_a_stack_trace_when_the_event_loop_stalls() {
     let log = server.log();
     let report = log.split("--- WATCHDOG TIMER EXPIRED ---").nth(1).expect("a report");
     assert!(report.contains("------ STACK TRACE ------"), "{report}");
-    wait_until("the names of the functions", || server.log().contains("::debugCommand"));
+    wait_until("the symbolized stack trace", || server.log().contains("::debugCommand"));
     let log = server.log();
     assert_eq!(client.call(&["CONFIG", "SET", "watchdog-period", "0"]), status("OK"));
     client.call(&["DEBUG", "SLEEP", "0.3"]);
@@ -61,14 +61,14 @@ fn cpulist_directives_set_thread_affinity() {
                 let read = |name: &str| std::fs::read_to_string(task.as_ref().unwrap().path().join(name)).unwrap();
                 (read("comm").trim().to_owned(), allowed(&read("status")))
             })
-            // jemalloc's own thread goes where it likes.
+            // jemalloc's background thread is not pinned.
             .filter(|(name, _)| !name.starts_with("jemalloc"))
             .collect();
         found.sort();
         found
     };
-    // A new thread gets its name after a moment.
-    wait_until("two threads in their places", || {
+    // A new thread sets its name shortly after it starts, so poll.
+    wait_until("both threads to have their CPU affinity", || {
         let found = threads();
         found.len() == 2 && found[0] == ("bio".to_owned(), last.to_owned()) && found[1].1 == first
     });

@@ -1,4 +1,4 @@
-//! The debugger of scripts, as redis-cli --ldb speaks to it.
+//! The Lua debugger, through the protocol that `redis-cli --ldb` uses.
 
 use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 
@@ -60,7 +60,7 @@ fn sync_session_steps_through_a_script() {
     assert_eq!(call("c"), "<endsession>");
     assert_eq!(client.reply(), Reply::Array(vec![Reply::Int(1), Reply::Int(2)]));
     assert_eq!(client.read_until_closed(), b"");
-    // With SYNC what the script did stays.
+    // In SYNC mode, the script's writes are kept.
     assert_eq!(server.client().call(&["GET", "k"]), bulk("2"));
 }
 
@@ -77,12 +77,12 @@ fn forked_session_discards_its_writes_and_does_not_block_other_clients() {
     assert!(aborted.ends_with(", on @user_script:1."), "{aborted}");
     assert_eq!(client.read_until_closed(), b"");
     assert_eq!(other.call(&["GET", "k"]), Reply::Nil);
-    // The child is no zombie.
+    // The child must not remain as a zombie.
     let children = format!("/proc/{0}/task/{0}/children", server.pid());
-    wait_until("the child to be let go", || std::fs::read_to_string(&children).unwrap().trim().is_empty());
+    wait_until("the child to be reaped", || std::fs::read_to_string(&children).unwrap().trim().is_empty());
 }
 
-/// 7.0.15 moves the key.
+/// Redis 7.0.15 differs: its MIGRATE really moves the key in a forked session.
 #[test]
 fn forked_session_has_no_external_side_effects() {
     let (server, target) = (Server::with_config("save \"\"\nenable-debug-command yes\n"), Server::start());

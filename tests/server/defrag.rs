@@ -1,10 +1,10 @@
-//! Memory goes back after most keys went, whatever was written meanwhile, and nobody notices.
+//! Active defragmentation releases memory after mass deletion, without changing the data, also under concurrent writes.
 
 use crate::harness::{Client, Reply, Server, encode_request, status, wait_until};
 
 const KEYS: usize = 60_000;
 
-/// Sends one request for each number and sees that none is refused.
+/// Sends one request for each number, and asserts that none fails.
 fn send_for_each(client: &mut Client, numbers: impl Iterator<Item = usize>, request: impl Fn(usize) -> Vec<String>) {
     let numbers: Vec<usize> = numbers.collect();
     for some in numbers.chunks(1000) {
@@ -43,7 +43,8 @@ fn active_defrag_empties_sparse_pages_while_clients_write() {
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(KEYS as i64 / 12));
 }
 
-/// A pass may begin while members still go: what is idle after it is worth another one.
+/// Aggressive settings. A pass may start while members are still being removed, so the fragmentation left after it must
+/// trigger another pass.
 const EAGER: &str = "activedefrag yes\nactive-defrag-ignore-bytes 100kb\nactive-defrag-cycle-min 60\n";
 
 /// The commands that add and remove a member of each large collection.
@@ -67,7 +68,7 @@ fn memory_of_removed_members_is_immediately_usable_under_maxmemory() {
         let limit = (info_number(&mut client, "used_memory") - 200_000).to_string();
         assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", &limit]), status("OK"));
         assert!(client.call(&["SET", "other", "v"]).text().starts_with("OOM"));
-        // Too few for a page to fall empty, or for anything to move.
+        // Remove too few members for any page to become empty or for anything to be moved.
         send_for_each(&mut client, (0..KEYS).step_by(6), |n| with_member(&[remove, "k", ""], n));
         send_for_each(&mut client, KEYS..KEYS + KEYS / 20, |n| with_member(add, n));
     }
@@ -81,16 +82,18 @@ fn shrunken_large_collection_releases_its_pages() {
         let empty = info_number(&mut client, "used_memory");
         send_for_each(&mut client, 0..KEYS, |n| with_member(add, n));
         send_for_each(&mut client, (0..KEYS).filter(|n| n % 10 != 0), |n| with_member(&[remove, "k", ""], n));
-        // What is spare goes along with the value.
+        // The value's unused space must move to the other database with it.
         assert_eq!(client.call(&["MOVE", "k", "1"]), Reply::Int(1));
         client.call(&["SELECT", "1"]);
         let digest = client.call(&["DEBUG", "DIGEST"]);
-        wait_until("the pages have gone back", || {
+        wait_until("the pages to be released", || {
             matches!(client.call(&["MEMORY", "USAGE", "k"]), Reply::Int(..2_000_000))
         });
         assert_eq!(client.call(&["DEBUG", "DIGEST"]), digest);
         client.call(&["DEL", "k"]);
-        wait_until("nothing of it is counted", || info_number(&mut client, "used_memory").abs_diff(empty) < 300_000);
+        wait_until("used_memory to return to its baseline", || {
+            info_number(&mut client, "used_memory").abs_diff(empty) < 300_000
+        });
     }
 }
 
@@ -101,7 +104,7 @@ fn memory_of_expired_hash_fields_is_released() {
     send_for_each(&mut client, 0..KEYS, |n| {
         with_member(&["HSETEX", "k", "PX", if n % 10 == 0 { "1000000" } else { "2000" }, "FIELDS", "1", "", "v"], n)
     });
-    wait_until("the pages have gone back", || {
+    wait_until("the pages to be released", || {
         client.call(&["HLEN", "k"]) == Reply::Int(KEYS as i64 / 10)
             && matches!(client.call(&["MEMORY", "USAGE", "k"]), Reply::Int(..4_000_000))
     });

@@ -1,4 +1,4 @@
-//! What an operator sees: slow log, latency, MONITOR, memory, and that none of it goes on after it was switched off.
+//! Tests of the diagnostic commands: SLOWLOG, COMMANDLOG, LATENCY, MONITOR and MEMORY, including turning them off.
 
 use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 
@@ -123,7 +123,7 @@ fn latency_histogram_counts_per_command_until_resetstat() {
     assert_eq!(client.call(&["LATENCY", "HISTOGRAM"]).list(), []);
 }
 
-/// The commands of MONITOR's lines, without time and address.
+/// Reads `lines` lines of MONITOR output and returns the commands, without the timestamp and client address.
 fn read_monitor_commands(monitor: &mut Client, lines: usize) -> Vec<String> {
     let command = |line: String| line.split_once("] ").map(|(_, command)| command.to_owned()).expect("a line");
     (0..lines).map(|_| command(monitor.reply().text())).collect()
@@ -146,7 +146,7 @@ fn monitor_streams_executed_commands() {
     assert_eq!(read_monitor_commands(&mut monitor, 5), expected);
     let line = monitor.reply().text();
     assert!(line.contains(" [3 127.0.0.1:") && line.ends_with(r#""SELECT" "3""#), "{line}");
-    // It may speak, but not of keys; a second MONITOR has no answer.
+    // A monitoring client may send commands but not access keys. A second MONITOR gets no reply.
     monitor.send(&["MONITOR"]);
     assert_eq!(monitor.call(&["GET", "a"]), error("ERR Replica can't interact with the keyspace"));
     assert_eq!(monitor.call(&["RESET"]), status("RESET"));
@@ -174,7 +174,7 @@ fn memory_command_reports_per_key_and_total_usage() {
 #[test]
 fn hash_field_ttls_add_at_most_50_percent_memory_to_small_hashes() {
     const HASHES: u64 = 5_000;
-    // Bytes that a hash takes after it was given deadlines by these commands, the wheel's records included.
+    // Returns the bytes used per hash, including timing wheel entries, after HEXPIRE has run with each of `expiries`.
     let bytes = |expiries: &[&str]| {
         let server = Server::start();
         let mut client = server.client();
@@ -215,7 +215,7 @@ fn debug_skip_checksum_validation_lets_restore_accept_bad_checksum() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\n");
     let mut client = server.client();
     client.call(&["SET", "k", "v"]);
-    // A string of one byte, format 9, and no checksum worth the name.
+    // A one-byte string in RDB version 9 with an invalid checksum.
     let payload = "\0\u{1}v\t\0--------";
     let refused = error("ERR DUMP payload version or checksum are wrong");
     assert_eq!(client.call(&["RESTORE", "a", "0", payload]), refused);

@@ -1,8 +1,7 @@
-//! A disk that is full, and one that fails to sync: clients are told, nothing acknowledged is lost, service resumes.
+//! Full disks and failing fsyncs: clients get errors, no acknowledged write is lost, and service resumes.
 //!
-//! *Duty:* a tmpfs of 1 MB in a mount namespace of its own (needs root and `unshare`), and fsync calls that answer EIO
-//! while a file exists (a library made with `cc`, loaded before libc). *Does not know:* how the server finds its way
-//! back. Where the means are missing a test says so and passes.
+//! The full disk is a 1 MB tmpfs in a private mount namespace, which needs root and `unshare`. An `LD_PRELOAD` library,
+//! built with `cc`, makes fsync fail with EIO. If a prerequisite is missing, the test reports the skip and passes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,14 +18,14 @@ use crate::harness::{
 
 const VALUE_BYTES: usize = 10_000;
 
-/// A mount namespace with a tmpfs, as long as its first process lives.
+/// A small tmpfs in a mount namespace that exists as long as the `holder` process runs.
 pub struct SmallDisk {
     holder: Child,
     path: PathBuf,
 }
 
 impl SmallDisk {
-    /// None: this user may not, or the tools are not there.
+    /// Mounts the tmpfs at `path`. Returns `None` if mounting is not permitted or the tools are missing.
     pub fn new(path: PathBuf) -> Option<SmallDisk> {
         fs::create_dir(&path).unwrap();
         let script = format!("mount -t tmpfs -o size=1m none '{}' && echo mounted && exec sleep 600", path.display());
@@ -36,24 +35,24 @@ impl SmallDisk {
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn();
-        let mut holder = command.expect("a shell");
+        let mut holder = command.expect("`unshare` can be started");
         let mut line = String::new();
         BufReader::new(holder.stdout.take().unwrap()).read_line(&mut line).unwrap();
         let disk = SmallDisk { holder, path };
         if line != "mounted\n" {
-            skip_missing("root, `unshare` or the right to mount");
+            skip_missing("root, `unshare` or permission to mount");
             return None;
         }
         Some(disk)
     }
 
-    /// A shell's command within the namespace, in the folder of the disk.
+    /// Runs a shell command inside the namespace, with the tmpfs as its working directory.
     pub fn run(&self, script: &str) {
         let script = format!("cd '{}' && {script}", self.path.display());
         assert!(self.command(Path::new("sh")).args(["-c", &script]).status().unwrap().success(), "{script}");
     }
 
-    /// Something that is run within the namespace.
+    /// Returns a command that runs `program` inside the namespace.
     fn command(&self, program: &Path) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["-m", "-t", &self.holder.id().to_string()]).arg(program);
@@ -86,7 +85,7 @@ impl SmallDisk {
         let mut server = SmallDiskServer { child, port };
         wait_until("the server on the small disk", || {
             let exited = server.child.try_wait().unwrap();
-            assert!(exited.is_none(), "it ended: {}", fs::read_to_string(log).unwrap());
+            assert!(exited.is_none(), "the server exited: {}", fs::read_to_string(log).unwrap());
             std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
                 && Client::connect(port).call(&["PING"]) == status("PONG")
         });
@@ -113,7 +112,7 @@ impl Drop for SmallDiskServer {
     }
 }
 
-/// What was acknowledged, and what was refused.
+/// A record of the acknowledged writes and the number of rejected ones.
 #[derive(Default)]
 struct Ledger {
     kept: BTreeMap<String, String>,
@@ -166,16 +165,16 @@ fn full_disk_loses_no_acknowledged_write_and_service_resumes() {
         let server = disk.start(&log, fsync);
         let mut client = Client::connect(server.port);
         while ledger.set(&mut client, VALUE_BYTES) {
-            assert!(ledger.next < 200, "1 MB takes no 200 values of 10 kB");
+            assert!(ledger.next < 200, "200 values of 10 kB cannot fit in 1 MB");
         }
         let full_at = ledger.kept.len();
         for _ in 0..20 {
             ledger.set(&mut client, VALUE_BYTES);
         }
         assert_eq!(client.info("aof_last_write_status"), "err");
-        assert_eq!(ledger.lost(&mut client), 0, "it can be read meanwhile");
+        assert_eq!(ledger.lost(&mut client), 0, "reads must work while the disk is full");
         let server = if fsync == "always" {
-            // Even a crash in this state takes nothing away, and the server starts on the full disk.
+            // Even a crash in this state loses nothing, and the server restarts on the full disk.
             kill(Pid::from_raw(server.child.id() as i32), Signal::SIGKILL).unwrap();
             drop(server);
             let server = disk.start(&log, fsync);
@@ -208,7 +207,7 @@ fn full_disk_loses_no_acknowledged_write_and_service_resumes() {
     }
 }
 
-/// A master's data set takes the place of what the file told, and there is no room for a file about that.
+/// A full sync makes the old AOF obsolete, and the disk has no space for a new one.
 #[test]
 fn replica_retries_aof_creation_and_rejects_writes_once_promoted() {
     let dir = TempDir::new();
@@ -221,10 +220,10 @@ fn replica_retries_aof_creation_and_rejects_writes_once_promoted() {
     client.call(&["SET", "old", "1"]);
     disk.run("cat /dev/zero > full 2> /dev/null; true");
     client.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
-    wait_until("the data set", || client.info("master_link_status") == "up");
-    assert_eq!(client.call(&["PING"]), status("PONG"), "its master has the data");
+    wait_until("the full sync", || client.info("master_link_status") == "up");
+    assert_eq!(client.call(&["PING"]), status("PONG"), "a replica keeps serving, because its master has the data");
     let again = ["CONFIG", "SET", "appendonly", "yes"];
-    assert!(matches!(client.call(&again), Reply::Error(_)), "that tries at once");
+    assert!(matches!(client.call(&again), Reply::Error(_)), "CONFIG SET must retry immediately and fail");
     drop(master);
     client.call(&["REPLICAOF", "NO", "ONE"]);
     let refused = client.call(&["SET", "new", "1"]).text();
@@ -293,9 +292,15 @@ int fsync(int fd) { return sync_by(SYS_fsync, fd); }
 int fdatasync(int fd) { return sync_by(SYS_fdatasync, fd); }
 "#;
 
-/// A library that makes syncing fail while the file REFUSE_SYNC exists (that of folders alone, if something is in it),
-/// lets it take SLOW_SYNC_MS, and adds to the file SYNC_LOG with what size each sync that succeeded had begun, to
-/// FOLDER_LOG which folders were synced. While the file SET_BACK exists the wall clock is an hour late. None: there is no `cc`.
+/// Builds the fault injection library for `LD_PRELOAD`. Returns `None` if `cc` is missing.
+///
+/// These environment variables control it:
+///
+/// - `REFUSE_SYNC`: while this file exists, fsync fails (only for directories if the file is not empty).
+/// - `SLOW_SYNC_MS`: delay of each fsync.
+/// - `SYNC_LOG`: log of the file size at the start of each successful fsync.
+/// - `FOLDER_LOG`: log of the directories that were fsynced.
+/// - `SET_BACK`: while this file exists, the wall clock is set back by one hour.
 pub fn shim(dir: &TempDir) -> Option<String> {
     build_preload_library(dir, SHIM)
 }
@@ -308,7 +313,7 @@ fn fsync_failure_rejects_writes_until_an_aof_rewrite_succeeds() {
         let refuse = dir.join("refuse");
         let config = format!("save \"\"\nappendonly yes\nappendfsync {fsync}\nauto-aof-rewrite-percentage 0\n");
         let env = [("LD_PRELOAD", library.as_str()), ("REFUSE_SYNC", refuse.to_str().unwrap())];
-        let Ok(server) = Server::try_start(dir, &config, &env) else { panic!("it did not start") };
+        let Ok(server) = Server::try_start(dir, &config, &env) else { panic!("the server did not start") };
         let mut client = server.client();
         let mut ledger = Ledger::default();
         for _ in 0..50 {
@@ -316,31 +321,31 @@ fn fsync_failure_rejects_writes_until_an_aof_rewrite_succeeds() {
         }
         fs::write(&refuse, "").unwrap();
         if fsync == "always" {
-            assert!(!ledger.set(&mut client, 100), "what is not synced is not acknowledged");
+            assert!(!ledger.set(&mut client, 100), "a write whose fsync failed must not be acknowledged");
         } else {
-            wait_until("everysec to tell", || !ledger.set(&mut client, 100));
+            wait_until("the fsync failure to be reported", || !ledger.set(&mut client, 100));
         }
         let unsure = ledger.kept.len();
         for _ in 0..20 {
             assert!(!ledger.set(&mut client, 100), "nothing is accepted while syncing fails");
         }
-        // A few attempts to write everything anew, which fail as well.
+        // The server retries the AOF rewrite, which also fails.
         wait_until("a few attempts", || server.log().matches("Writing the append only file anew").count() > 1);
         assert!(!ledger.set(&mut client, 100));
         assert_eq!(client.info("aof_last_write_status"), "err");
         fs::remove_file(&refuse).unwrap();
         wait_until("service to resume", || ledger.set(&mut client, 100));
-        assert!(server.log().contains("AOF rewrite finished successfully"), "everything was written anew");
+        assert!(server.log().contains("AOF rewrite finished successfully"), "the AOF must have been rewritten");
         for _ in 0..20 {
             assert!(ledger.set(&mut client, 100));
         }
         assert_eq!(client.info("aof_last_write_status"), "ok");
         let dir = server.into_dir();
         check_aof(Command::new(CHECKER), dir.path());
-        let Ok(server) = Server::try_start(dir, &config, &[]) else { panic!("it did not start again") };
+        let Ok(server) = Server::try_start(dir, &config, &[]) else { panic!("the server did not restart") };
         let lost = ledger.lost(&mut server.client());
         println!(
-            "{fsync}: {} acknowledged ({unsure} before the failure was told), {} refused, {lost} lost",
+            "{fsync}: {} acknowledged ({unsure} before the failure was reported), {} rejected, {lost} lost",
             ledger.kept.len(),
             ledger.refused
         );

@@ -1,4 +1,5 @@
-//! `maxmemory`: the limit holds under churn, by every policy, and what cannot be kept is refused.
+//! `maxmemory`: every policy keeps memory within the limit under churn, and writes are rejected when nothing can be
+//! evicted.
 
 use crate::harness::{
     Client, Reply, Server, TempDir, build_preload_library, bulk, encode_request, error, status, wait_until,
@@ -10,7 +11,7 @@ fn info_number(client: &mut Client, field: &str) -> u64 {
     client.info(field).parse().unwrap_or_else(|_| panic!("INFO has no number {field}"))
 }
 
-/// Sets the limit to what is used now and `room` bytes more.
+/// Sets `maxmemory` to the current usage plus `headroom` bytes, and returns that limit.
 fn limit_to(client: &mut Client, headroom: u64, policy: &str) -> u64 {
     let limit = info_number(client, "used_memory") + headroom;
     let set = ["CONFIG", "SET", "maxmemory", &limit.to_string(), "maxmemory-policy", policy];
@@ -18,7 +19,7 @@ fn limit_to(client: &mut Client, headroom: u64, policy: &str) -> u64 {
     limit
 }
 
-/// The same row of numbers in each run.
+/// A deterministic random number generator.
 struct Rng(u64);
 
 impl Rng {
@@ -28,7 +29,7 @@ impl Rng {
     }
 }
 
-/// Writes `count` values of very different sizes; how many were refused for want of memory.
+/// Writes `count` values of widely varying sizes, and returns how many were rejected with OOM.
 fn churn(client: &mut Client, rng: &mut Rng, count: usize, volatile: bool) -> usize {
     let mut refused = 0;
     for _ in 0..count / 50 {
@@ -60,7 +61,7 @@ fn maxmemory_holds_under_churn_of_mixed_sizes() {
         fullest = fullest.max(used);
     }
     assert!(info_number(&mut client, "evicted_keys") > 1000);
-    assert!(fullest as f64 > limit as f64 * 0.98, "no more goes than must: {fullest} of {limit}");
+    assert!(fullest as f64 > limit as f64 * 0.98, "more was evicted than necessary: {fullest} of {limit} bytes used");
     assert_eq!(info_number(&mut client, "mem_not_counted_for_evict"), 0);
 }
 
@@ -75,7 +76,7 @@ fn every_policy_enforces_maxmemory_and_volatile_ones_spare_persistent_keys() {
         for i in 0..300 {
             client.call(&["SET", &format!("stays:{i}"), "x"]);
         }
-        // What the background thread has yet to free would be counted as used, and raise the limit.
+        // Memory that is pending lazy free would count as used and raise the limit.
         wait_until("all is freed", || client.info("lazyfree_pending_objects") == "0");
         let limit = limit_to(&mut client, 3 << 20, policy);
         client.call(&["CONFIG", "RESETSTAT"]);
@@ -105,7 +106,7 @@ fn writes_fail_with_oom_when_no_key_is_evictable() {
             info_number(&mut client, "current_eviction_exceeded_time")
                 <= info_number(&mut client, "total_eviction_exceeded_time")
         );
-        // What a transaction queues takes memory as well, but it can be ended.
+        // Queuing a command takes memory too and is rejected, but DISCARD still works.
         client.call(&["MULTI"]);
         assert_eq!(client.call(&["GET", "k0"]), error(OOM));
         assert_eq!(client.call(&["DISCARD"]), status("OK"));
@@ -144,7 +145,7 @@ fn eviction_waits_for_pending_lazyfree_before_evicting_keys() {
     client.call(&["SELECT", "1"]);
     (0..100).for_each(|i| assert_eq!(client.call(&["SET", &format!("new:{i}"), "x"]), status("OK")));
     client.call(&["SELECT", "0"]);
-    // The eight megabytes of database 0 go to the background thread; none of database 1 has to go for them.
+    // The 8 MB of database 0 are freed in the background. No key of database 1 may be evicted meanwhile.
     let limit = (info_number(&mut client, "used_memory") - (6 << 20)).to_string();
     client.send(&["MULTI"]);
     client.send(&["FLUSHDB"]);
@@ -184,7 +185,7 @@ fn memory_freed_by_del_is_usable_by_the_next_command() {
         client.call(&["EVAL", fill, "1", "old"]);
         wait_until("all is freed", || client.info("lazyfree_pending_objects") == "0");
         limit_to(&mut client, 100_000, "noeviction");
-        // The background thread frees the set, and has hardly begun when the others are served.
+        // The background thread has barely started to free the set when the next commands run.
         client.send(&["DEL", "old"]);
         client.send(&["SET", "new", &value]);
         client.send(&["APPEND", "new", "x"]);
@@ -195,7 +196,7 @@ fn memory_freed_by_del_is_usable_by_the_next_command() {
     }
 }
 
-/// Bytes of the index of deadlines of database 0.
+/// Returns the size in bytes of the expiry index of database 0.
 fn expiry_index_bytes(client: &mut Client) -> i64 {
     let stats = client.call(&["MEMORY", "STATS"]);
     let at = stats.list().iter().position(|word| *word == bulk("db.0")).expect("database 0 has keys");
@@ -205,25 +206,27 @@ fn expiry_index_bytes(client: &mut Client) -> i64 {
     }
 }
 
-/// For a replica a key that expires is one that is deleted, and it looks for overdue ones only when it is promoted.
+/// A replica sees an expiry only as a DEL and runs no active expiry until it is promoted, but must still shrink its
+/// expiry index.
 #[test]
 fn expiry_index_shrinks_after_deletions_on_master_and_replica() {
     let (master, replica) = (Server::with_config("repl-diskless-sync-delay 0\n"), Server::start());
     let (mut client, mut follower) = (master.client(), replica.client());
     follower.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
-    wait_until("the replica follows", || follower.info("master_link_status") == "up");
+    wait_until("the replication link to be up", || follower.info("master_link_status") == "up");
     client.call(&["SET", "stays", "1", "EX", "1000"]);
     let script = "for i = 1, 30000 do redis.call('SET', i, 1, 'EX', 1000) redis.call('DEL', i) end";
     client.call(&["EVAL", script, "0"]);
     client.call(&["SET", "last", "1", "EX", "1000"]);
-    wait_until("all has arrived", || follower.call(&["DBSIZE"]) == Reply::Int(2));
+    wait_until("the replica to catch up", || follower.call(&["DBSIZE"]) == Reply::Int(2));
     for client in [&mut client, &mut follower] {
-        // Some thousand are not worth a sweep; all of them take 270,000 bytes.
+        // A few thousand stale entries do not trigger a sweep. All 30,000 would take 270,000 bytes.
         wait_until("the index is small again", || expiry_index_bytes(client) < 150_000);
     }
 }
 
-/// While the file SET_BACK exists the wall clock is an hour late.
+/// Source of an `LD_PRELOAD` library that sets the wall clock back by one hour while the file named by `SET_BACK`
+/// exists.
 pub const SET_BACK: &str = r#"
 #include <stdlib.h>
 #include <sys/syscall.h>
@@ -249,7 +252,7 @@ fn object_idletime_is_unaffected_by_setting_the_clock_back() {
     let time = |client: &mut Client| client.call(&["TIME"]).list()[0].text().parse::<i64>().unwrap();
     let before = time(&mut client);
     std::fs::write(&set_back, "").unwrap();
-    wait_until("the clock is late", || time(&mut client) < before - 3000);
+    wait_until("the clock to be set back", || time(&mut client) < before - 3000);
     match client.call(&["OBJECT", "IDLETIME", "key"]) {
         Reply::Int(idle) => assert!((0..100).contains(&idle), "{idle}"),
         other => panic!("{other:?}"),

@@ -1,4 +1,4 @@
-//! Many clients, greedy clients, silent clients: nobody pays for somebody else.
+//! Fairness and resource limits: many, greedy or idle clients must not degrade the service for others.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -21,15 +21,15 @@ fn announced_bulk_length_allocates_nothing_until_the_data_arrives() {
     let clients: Vec<TcpStream> = (0..100)
         .map(|_| {
             let mut stream = TcpStream::connect(("127.0.0.1", server.port)).expect("the server listens");
-            stream.write_all(partial_request).expect("room for a few bytes");
+            stream.write_all(partial_request).expect("the socket buffer has room");
             stream
         })
         .collect();
-    wait_until("all promises have been read", || {
+    wait_until("the server to read all partial requests", || {
         info(&mut client, "total_net_input_bytes") >= 100 * partial_request.len() as u64
     });
     let held = info(&mut client, "used_memory").saturating_sub(before);
-    assert!(held < 1 << 20, "{held} bytes are held for {} promises", clients.len());
+    assert!(held < 1 << 20, "{held} bytes are allocated for {} partial requests", clients.len());
 }
 
 #[test]
@@ -37,13 +37,13 @@ fn endless_pipeline_does_not_starve_other_clients() {
     let server = Server::start();
     let mut greedy = TcpStream::connect(("127.0.0.1", server.port)).expect("the server listens");
     greedy.set_nonblocking(true).expect("a socket can be made non-blocking");
-    // No replies, so that nothing but the reading of its commands slows the greedy client down.
+    // Disable replies, so that only the server's read rate limits the greedy client.
     let mut pipeline = b"CLIENT REPLY OFF\r\n".to_vec();
     pipeline.extend(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n".repeat(5000));
     let mut patient = server.client();
     let mut sent = 0;
     for _ in 0..200 {
-        // As much as the kernel takes, within reason: there is always more to read than the server has read.
+        // Fill the socket buffer, with at most 4 MB, so that the server always has more to read.
         let enough = sent + (4 << 20);
         while sent < enough
             && let Ok(n) = greedy.write(&pipeline[sent % pipeline.len()..])
@@ -66,18 +66,18 @@ fn large_reply_is_spread_over_many_event_loop_iterations() {
     let mut iterations = || client.info("eventloop_cycles").parse::<usize>().expect("a number");
     let before = iterations();
     let mut reader = TcpStream::connect(("127.0.0.1", server.port)).expect("the server listens");
-    reader.write_all(b"GET k\r\n").expect("it reads");
+    reader.write_all(b"GET k\r\n").expect("the request is sent");
     let (mut left, mut buffer) = (SIZE + b"$67108864\r\n\r\n".len(), vec![0; 4 << 20]);
     while left > 0 {
-        left -= reader.read(&mut buffer).expect("bytes");
+        left -= reader.read(&mut buffer).expect("the reply is readable");
     }
-    assert!(iterations() - before >= SIZE >> 20, "{} turns", iterations() - before);
+    assert!(iterations() - before >= SIZE >> 20, "{} event loop iterations", iterations() - before);
 }
 
-/// As many connections as are asked for, or as this process may open beside those of other tests.
+/// Raises the file descriptor limit and returns `wanted`, capped so that 1000 descriptors remain for other tests.
 fn available_connections(wanted: u64) -> u64 {
-    let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE).expect("there is a limit");
-    setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit).expect("it may be used up");
+    let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE).expect("getrlimit succeeds");
+    setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit).expect("the soft limit can be raised to the hard limit");
     wanted.min(hard_limit.saturating_sub(1000))
 }
 
@@ -99,7 +99,7 @@ fn busy_client_is_served_among_ten_thousand_idle_connections() {
     }
     assert_eq!(info(&mut busy, "connected_clients"), count + 1);
     drop(idle);
-    wait_until("the idle ones are gone", || info(&mut busy, "connected_clients") == 1);
+    wait_until("the idle connections to close", || info(&mut busy, "connected_clients") == 1);
 }
 
 #[test]
@@ -127,8 +127,8 @@ fn key_expires_on_time_among_many_keys_with_long_ttls() {
     let event = listener.reply();
     let late = set.elapsed().saturating_sub(Duration::from_millis(500));
     assert_eq!(event.list()[2].text(), "short");
-    // 100 ms is what the design promises on a machine of its own; a test machine is shared.
-    assert!(late < Duration::from_millis(400), "the event came {late:?} after the deadline");
+    // The design target is 100 ms on a dedicated machine. Test machines are shared, so allow more.
+    assert!(late < Duration::from_millis(400), "the event came {late:?} after the expire time");
     assert_eq!(client.call(&["EXISTS", "short", "long:0:0"]), Reply::Int(1));
 }
 

@@ -1,4 +1,4 @@
-//! Snapshots that other releases write are loaded, and ours are readable by them.
+//! RDB compatibility: files from other Redis releases load, and Redis can load the files that Redstart writes.
 
 use std::fs;
 use std::process::Command;

@@ -1,7 +1,7 @@
-//! Function libraries: loaded, called, dumped, and there again after each way a data set comes back.
+//! FUNCTION and FCALL: loading, calling and dumping libraries, and their persistence and replication.
 //!
-//! *Duty:* FUNCTION and FCALL as clients meet them. The first two tests also hold for a real 7.0.15
-//! (`REDSTART_TEST_SERVER`). *Does not know:* the registry and the payload, which have tests of their own.
+//! The first two tests also pass on Redis 7.0.15 (`REDSTART_TEST_SERVER`). The function registry and the dump payload
+//! have their own unit tests.
 
 use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 
@@ -17,7 +17,7 @@ fn load(client: &mut Client, code: &str) -> Reply {
     client.call(&["FUNCTION", "LOAD", code])
 }
 
-/// What a library of this code is refused with.
+/// Returns the error that FUNCTION LOAD gives for a library with this code.
 fn load_error(client: &mut Client, code: &str) -> String {
     match load(client, &format!("#!lua name=bad\n{code}")) {
         Reply::Error(text) => text,
@@ -25,7 +25,7 @@ fn load_error(client: &mut Client, code: &str) -> String {
     }
 }
 
-/// A request whose last argument is bytes.
+/// Sends FUNCTION RESTORE with a binary payload.
 fn restore(client: &mut Client, payload: &[u8], policy: &str) -> Reply {
     let mut request = format!("*4\r\n$8\r\nFUNCTION\r\n$7\r\nRESTORE\r\n${}\r\n", payload.len()).into_bytes();
     request.extend_from_slice(payload);
@@ -84,7 +84,7 @@ fn function_load_and_fcall_match_redis_7_0() {
     let taken = load_error(&mut client, "redis.register_function('Two', function() end)");
     assert_eq!(taken, "ERR Function Two already exists");
     assert_eq!(library_names(&mut client), ["lib"]);
-    assert_eq!(client.call(&["FCALL", "two", "0"]), Reply::Int(2), "what failed left it alone");
+    assert_eq!(client.call(&["FCALL", "two", "0"]), Reply::Int(2), "failed loads must not affect the existing library");
 }
 
 #[test]
@@ -201,15 +201,15 @@ fn libraries_are_replicated() {
     load(&mut master, LIBRARY);
     load(&mut replica, "#!lua name=own\nredis.register_function('own', function() end)");
     replica.call(&["REPLICAOF", "127.0.0.1", &one.port.to_string()]);
-    wait_until("the data set has come", || library_names(&mut replica) == ["lib"]);
+    wait_until("the full sync", || library_names(&mut replica) == ["lib"]);
     load(&mut master, "#!lua name=more\nredis.register_function('three', function() return 3 end)");
-    wait_until("the library has come", || library_names(&mut replica) == ["lib", "more"]);
+    wait_until("the library to be replicated", || library_names(&mut replica) == ["lib", "more"]);
     master.call(&["FCALL", "put", "1", "k", "v"]);
-    wait_until("the effect has come", || replica.call(&["FCALL_RO", "see", "1", "k"]) == bulk("v"));
+    wait_until("the function's write to be replicated", || replica.call(&["FCALL_RO", "see", "1", "k"]) == bulk("v"));
     let refused = replica.call(&["FUNCTION", "DELETE", "lib"]).text();
     assert_eq!(refused, "READONLY You can't write against a read only replica.");
     master.call(&["FUNCTION", "FLUSH"]);
-    wait_until("all are gone", || library_names(&mut replica).is_empty());
+    wait_until("FUNCTION FLUSH to be replicated", || library_names(&mut replica).is_empty());
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn function_stats_and_kill_work_during_a_slow_function() {
     load(&mut client, "#!lua name=lib\nredis.register_function('spin', function() while true do end end)");
     caller.send(&["FCALL", "spin", "0"]);
     let busy = "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
-    wait_until("the others are told", || client.call(&["PING"]) == error(busy));
+    wait_until("other clients to get BUSY", || client.call(&["PING"]) == error(busy));
     let stats = client.call(&["FUNCTION", "STATS"]);
     let running = stats.list()[1].list();
     assert_eq!(running[1], bulk("spin"));
@@ -227,7 +227,7 @@ fn function_stats_and_kill_work_during_a_slow_function() {
     assert!(matches!(client.call(&["SCRIPT", "KILL"]), Reply::Error(text) if text.starts_with("BUSY")));
     assert_eq!(client.call(&["FUNCTION", "KILL"]), status("OK"));
     assert!(caller.reply().text().contains("Script killed by user with SCRIPT KILL"));
-    wait_until("all is well again", || client.call(&["PING"]) == status("PONG"));
+    wait_until("the server to accept commands again", || client.call(&["PING"]) == status("PONG"));
     assert_eq!(client.call(&["FUNCTION", "KILL"]), error("NOTBUSY No scripts in execution right now."));
 }
 

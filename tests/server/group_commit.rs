@@ -1,7 +1,8 @@
-//! Groups of changes that go to disk while the loop goes on: no reply leaves before what it promises is there.
+//! AOF group commit: batches are fsynced while the event loop keeps running, and no reply is sent before its write is
+//! durable.
 //!
-//! *Duty:* syncs that are slow, fail, or say in a file how far they came (the library of `disk`), and several clients
-//! at once, as one alone is served without a second thread. *Does not know:* when a group flies.
+//! The library in `disk_errors.rs` makes fsync slow, makes it fail, or logs its progress. The tests use several
+//! clients, because the server handles a single client without the writer thread.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,7 +22,8 @@ fn config(fsync: &str) -> String {
     format!("save \"\"\nappendonly yes\nappendfsync {fsync}\nauto-aof-rewrite-percentage 0\naof-checksum no\n")
 }
 
-/// A server whose syncs obey the files `refuse` and `log` of its folder and take so long. `None`: no C compiler.
+/// Starts a server whose fsyncs take `slow_ms`, fail while the file `refuse` exists, and are logged in the file
+/// `synced`. Returns `None` if `cc` is missing.
 fn start(fsync: &str, slow_ms: &str) -> Option<Server> {
     let dir = TempDir::new();
     let library = shim(&dir)?;
@@ -32,11 +34,11 @@ fn start(fsync: &str, slow_ms: &str) -> Option<Server> {
         ("SYNC_LOG", log.to_str().unwrap()),
         ("SLOW_SYNC_MS", slow_ms),
     ];
-    let Ok(server) = Server::try_start(dir, &config(fsync), &env) else { panic!("it did not start") };
+    let Ok(server) = Server::try_start(dir, &config(fsync), &env) else { panic!("the server did not start") };
     Some(server)
 }
 
-/// Threads that look at it end also if the test fails.
+/// Sets a stop flag on drop, so that the threads that poll it exit even if the test panics.
 struct SetOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
@@ -45,7 +47,7 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// How many bytes of the increment are certainly on disk: the greatest size with which a sync of it began.
+/// Returns how many bytes of the INCR file are durable: its size at the start of the last successful fsync.
 fn synced(log: &Path) -> usize {
     let text = fs::read(log).unwrap_or_default();
     let whole = text.rsplit(|&byte| byte == b'\n').nth(1).unwrap_or_default();
@@ -57,7 +59,7 @@ fn reads_and_writes_are_answered_only_after_the_fsync() {
     let Some(server) = start("always", "2") else { return };
     let incr_file = server.dir().join("appendonlydir/appendonly.aof.1.incr.aof");
     let log = server.dir().join("synced");
-    // The setting up has been synced as well, with sizes of other files.
+    // Discard the sizes of other files that were fsynced during startup.
     fs::write(&log, "").unwrap();
     let on_disk = |text: &str| {
         let size = synced(&log);
@@ -97,7 +99,7 @@ fn reads_and_writes_are_answered_only_after_the_fsync() {
     });
     let syncs = fs::read_to_string(&log).unwrap().lines().count();
     println!("{} writes by {WRITERS} clients, {} values read, {syncs} syncs", WRITERS * 100, values_read.into_inner());
-    assert!(syncs < WRITERS * 100, "a sync is for more than one");
+    assert!(syncs < WRITERS * 100, "one fsync must cover several writes");
 }
 
 #[test]
@@ -110,7 +112,7 @@ fn aof_writer_thread_start_is_retried_after_a_failure() {
         let limit = format!("--nofile={files}:");
         assert!(Command::new("prlimit").args(["--pid", &pid, &limit]).status().unwrap().success());
     };
-    // No further one.
+    // Lower the limit so that the server cannot open another file descriptor.
     allow((0..).find(|file| !Path::new(&format!("/proc/{pid}/fd/{file}")).exists()).unwrap());
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -123,9 +125,11 @@ fn aof_writer_thread_start_is_retried_after_a_failure() {
                 }
             });
         }
-        wait_until("the refusal", || server.log().contains("The thread that writes the AOF file cannot be used"));
+        wait_until("the thread's start to fail", || {
+            server.log().contains("The thread that writes the AOF file cannot be used")
+        });
         allow(1000);
-        wait_until("the thread", || {
+        wait_until("the AOF writer thread to start", || {
             let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
             tasks.flatten().any(|task| fs::read_to_string(task.path().join("comm")).is_ok_and(|name| name == "aof\n"))
         });
@@ -149,7 +153,8 @@ fn failed_batch_fsync_rejects_only_the_write_commands() {
                         }
                         let text = i.to_string();
                         let keys = ["first", "second"].map(|name| format!("{name}:{writer}:{i}"));
-                        // In one go, so that a reply that is replaced stands before others and behind them.
+                        // Pipeline the commands, so that a reply that is replaced by an error occurs both before and
+                        // after another reply.
                         client.send(&["SET", &keys[0], &text]);
                         client.send(&["ECHO", &text]);
                         client.send(&["SET", &keys[1], &text]);
@@ -176,13 +181,13 @@ fn failed_batch_fsync_rejects_only_the_write_commands() {
         let mut client = server.client();
         let wait_for_accepted_writes = || {
             let before = accepted.load(Ordering::Relaxed);
-            wait_until("changes to be taken", || accepted.load(Ordering::Relaxed) > before + 50);
+            wait_until("writes to be accepted", || accepted.load(Ordering::Relaxed) > before + 50);
         };
         for _ in 0..2 {
             wait_for_accepted_writes();
             let before = refused.load(Ordering::Relaxed);
             fs::write(&refuse, "").unwrap();
-            wait_until("changes to be refused", || refused.load(Ordering::Relaxed) > before + 50);
+            wait_until("writes to be rejected", || refused.load(Ordering::Relaxed) > before + 50);
             fs::remove_file(&refuse).unwrap();
             wait_until("service to resume", || client.call(&["SET", "probe", "1"]) == status("OK"));
         }
@@ -193,7 +198,9 @@ fn failed_batch_fsync_rejects_only_the_write_commands() {
     let mut server = server;
     server.signal(Signal::SIGKILL);
     server.wait();
-    let Ok(server) = Server::try_start(server.into_dir(), &config("always"), &[]) else { panic!("no start") };
+    let Ok(server) = Server::try_start(server.into_dir(), &config("always"), &[]) else {
+        panic!("the server did not restart")
+    };
     let mut client = server.client();
     let (mut acknowledged, mut lost) = (0, 0);
     for (key, value) in kept.iter().flatten() {
@@ -204,7 +211,8 @@ fn failed_batch_fsync_rejects_only_the_write_commands() {
     assert_eq!(lost, 0);
 }
 
-/// With `everysec` a process that is killed while an fsync takes long has lost nothing: the kernel has it all.
+/// With `everysec`, killing the process during a slow fsync loses nothing, because all writes are already in the page
+/// cache.
 #[test]
 fn kill_during_a_slow_everysec_fsync_loses_nothing() {
     let (mut acknowledged, mut lost) = (0, 0);
@@ -234,14 +242,14 @@ fn kill_during_a_slow_everysec_fsync_loses_nothing() {
             let before = syncs();
             wait_until("a slow fsync to end", || syncs() > before);
             let mut client = server.client();
-            wait_until("the next one to begin", || client.info("aof_pending_bio_fsync") == "1");
+            wait_until("the next fsync to start", || client.info("aof_pending_bio_fsync") == "1");
             server.signal(Signal::SIGKILL);
             server.wait();
             stop.store(true, Ordering::Relaxed);
             writers.into_iter().map(|writer| writer.join().unwrap()).collect()
         });
         let started = Server::try_start(server.into_dir(), &config("everysec"), &[]);
-        let Ok(server) = started else { panic!("no start") };
+        let Ok(server) = started else { panic!("the server did not restart") };
         let mut client = server.client();
         for (writer, done) in done.into_iter().enumerate() {
             acknowledged += done;

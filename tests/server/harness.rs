@@ -1,13 +1,14 @@
-//! A server process of one's own, for tests that need real sockets, files, signals and exit codes.
+//! Harness for tests that need a server process with real sockets, files, signals and exit codes.
 //!
-//! *Duty:* start the built binary in a fresh folder on a free port, wait for the line that says it is ready, talk
-//! RESP to it, stop it by its own pid, and clean up; on a failed test the folder and the end of the log are shown.
-//! *Does not know:* any command; a reply is compared as it came over the wire.
-//! *Invariants:* nothing waits for ever (`wait_until`, socket time limits); only processes started here are ended.
-//! `REDSTART_TEST_SERVER=/usr/bin/redis-server cargo test --test server` runs the same tests on another binary, to
-//! see which of them tell the two apart.
+//! Starts the built binary in a temporary directory on a free port, waits until it is ready, talks RESP to it, stops it
+//! by pid and cleans up. If a test fails, the harness keeps the directory and prints the end of the log.
+//! `REDSTART_TEST_SERVER=/usr/bin/redis-server cargo test --test server` runs the same tests against another binary, to
+//! find differences in behaviour.
+//!
+//! Invariants: every wait has a timeout (`wait_until`, socket timeouts). The harness kills only processes that it
+//! started.
 
-#![allow(dead_code, reason = "each module of tests uses a part of it")]
+#![allow(dead_code, reason = "each test module uses only part of the harness")]
 
 #[path = "prerequisites.rs"]
 pub mod prerequisites;
@@ -29,10 +30,10 @@ use std::time::{Duration, Instant};
 
 pub const READY: &str = "Ready to accept connections";
 
-/// How long anything may take before the test fails. Generous, because the machine may be busy.
+/// Maximum time that any step may take before the test fails. It is generous because the machine may be busy.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Polls `condition` until it holds; `false`: it did not within `limit`.
+/// Polls `condition` until it holds. Returns false if it does not hold within `limit`.
 pub fn poll_until(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
     let end = Instant::now() + limit;
     loop {
@@ -46,17 +47,17 @@ pub fn poll_until(limit: Duration, mut condition: impl FnMut() -> bool) -> bool 
     }
 }
 
-/// Waits for `condition`; the test fails with `what` when it does not hold in time.
+/// Waits until `condition` holds. On timeout, fails the test with a message that includes `what`.
 #[track_caller]
 pub fn wait_until(what: &str, condition: impl FnMut() -> bool) {
-    assert!(poll_until(TEST_TIMEOUT, condition), "waited {TEST_TIMEOUT:?} in vain: {what}");
+    assert!(poll_until(TEST_TIMEOUT, condition), "timed out after {TEST_TIMEOUT:?} waiting for: {what}");
 }
 
-/// One end of a local connection as the kernel has it. On a busy machine it may hear of something later than another
-/// connection does.
+/// The kernel's state of one end of a loopback TCP connection. On a busy machine, events may reach one connection later
+/// than another.
 pub struct SocketState {
     pub is_established: bool,
-    /// Bytes that were sent and have not arrived at the other end.
+    /// Bytes that were sent but have not reached the peer.
     pub in_flight: u64,
     pub unread: u64,
 }
@@ -67,11 +68,11 @@ pub fn socket_state(port: u16, peer: u16) -> Option<SocketState> {
     let (_, rest) = connections.lines().find_map(|line| line.split_once(&ends))?;
     let mut fields = rest.split([':', ' ']);
     let is_established = fields.next() == Some("01");
-    let mut bytes = || u64::from_str_radix(fields.next().expect("two queues"), 16).unwrap();
+    let mut bytes = || u64::from_str_radix(fields.next().expect("/proc/net/tcp lists both queue sizes"), 16).unwrap();
     Some(SocketState { is_established, in_flight: bytes(), unread: bytes() })
 }
 
-/// Whether all that one port has sent to another was read there.
+/// Returns true if the socket at port `reader` has read everything that port `sender` sent to it.
 fn has_read_all(sender: u16, reader: u16) -> bool {
     socket_state(sender, reader).is_some_and(|end| end.in_flight == 0)
         && socket_state(reader, sender).is_some_and(|end| end.unread == 0)
@@ -82,8 +83,11 @@ pub fn binary() -> PathBuf {
     other.map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_redis-server")), PathBuf::from)
 }
 
-/// A port that was free a moment ago. `Server::start` tries another one when somebody was quicker.
-/// None twice in one process: the system may give a port again before the server that it is meant for has bound it.
+/// Returns a port that was free a moment ago. `Server::start` retries with another port if this one has been taken
+/// since.
+///
+/// Never returns the same port twice in one process, because the kernel may reassign a port before its server has bound
+/// it.
 pub fn free_port() -> u16 {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let mut given = GIVEN.lock().unwrap();
@@ -96,8 +100,9 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// The first of `count` ports in a row for nodes of a cluster; each port + 10000, for the bus, is free too. All are below
-/// those that the system gives to connections, so a node that was down finds its own port free again.
+/// Returns the first of `count` consecutive free ports for cluster nodes. The bus ports (port + 10000) are free too.
+///
+/// All ports are below the ephemeral range, so a restarted node finds its port still free.
 pub fn cluster_ports(count: u16) -> u16 {
     static TAKEN: Mutex<u16> = Mutex::new(0);
     const PORTS: std::ops::Range<u16> = 12_000..22_000;
@@ -113,11 +118,11 @@ pub fn cluster_ports(count: u16) -> u16 {
     }
 }
 
-/// A folder of this test alone; removed at the end, unless the test fails.
+/// A temporary directory for one test. It is removed on drop unless the test fails.
 pub struct TempDir(PathBuf);
 
 impl TempDir {
-    #[allow(clippy::new_without_default, reason = "each one is another folder")]
+    #[allow(clippy::new_without_default, reason = "each call creates a new directory")]
     pub fn new() -> TempDir {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let name = format!("redstart-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
@@ -134,13 +139,13 @@ impl TempDir {
         self.0.join(name)
     }
 
-    /// Writes a file and returns its full name.
+    /// Writes a file and returns its full path.
     pub fn write(&self, name: &str, text: &str) -> String {
         fs::write(self.join(name), text).unwrap();
         self.join(name).to_str().unwrap().to_string()
     }
 
-    /// The text of a file; empty when there is none.
+    /// Returns the contents of a file, or an empty string if the file does not exist.
     pub fn read(&self, name: &str) -> String {
         String::from_utf8_lossy(&fs::read(self.join(name)).unwrap_or_default()).into_owned()
     }
@@ -149,14 +154,15 @@ impl TempDir {
 impl Drop for TempDir {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("the folder is kept: {}", self.0.display());
+            eprintln!("keeping the test directory: {}", self.0.display());
         } else {
             let _ = fs::remove_dir_all(&self.0);
         }
     }
 }
 
-/// A library for LD_PRELOAD, made of `source` in C. `None`: there is no compiler, which is told.
+/// Compiles the C code in `source` into an `LD_PRELOAD` library and returns its path. If there is no compiler, reports
+/// the skip and returns `None`.
 #[track_caller]
 pub fn build_preload_library(dir: &TempDir, source: &str) -> Option<String> {
     let (source, library) = (dir.write("shim.c", source), dir.join("shim.so"));
@@ -168,25 +174,25 @@ pub fn build_preload_library(dir: &TempDir, source: &str) -> Option<String> {
     library.exists().then(|| library.to_str().unwrap().to_owned())
 }
 
-/// Starts the binary in `folder`, standard output and standard error appended to its file `stdout`.
+/// Starts the binary in `dir`, appending its standard output and standard error to the file `stdout` there.
 fn spawn(dir: &TempDir, args: &[&str], environment: &[(&str, &str)]) -> Child {
     spawn_command(dir, Command::new(binary()).args(args).envs(environment.iter().copied()))
 }
 
-/// The same for a command that somebody has prepared, so that the server finds a world that is not the usual one.
+/// Like `spawn`, but with a prepared command, for tests that need an unusual process environment.
 fn spawn_command(dir: &TempDir, command: &mut Command) -> Child {
     let out = OpenOptions::new().create(true).append(true).open(dir.join("stdout")).unwrap();
     let command = command.current_dir(dir.path()).stdin(Stdio::null()).stderr(out.try_clone().unwrap());
     command.stdout(out).spawn().unwrap()
 }
 
-/// How a process that was meant to end by itself ended.
+/// The exit code and output of a process that exited by itself.
 pub struct ExitInfo {
     pub code: Option<i32>,
     pub output: String,
 }
 
-/// Runs the binary to its end: for starts that are refused, `--version`, `--check-config`, and for daemonizing parents.
+/// Runs the binary until it exits. Used for failing startups, `--version`, `--check-config` and daemonizing parents.
 #[track_caller]
 pub fn run(dir: &TempDir, args: &[&str]) -> ExitInfo {
     let before = dir.read("stdout").len();
@@ -202,10 +208,10 @@ fn wait_for_exit(child: &mut Child) -> ExitStatus {
     }
     child.kill().unwrap();
     child.wait().unwrap();
-    panic!("the process did not end within {TEST_TIMEOUT:?}");
+    panic!("the process did not exit within {TEST_TIMEOUT:?}");
 }
 
-/// A running server in the foreground. Dropping it kills it.
+/// A server process running in the foreground. It is killed on drop.
 pub struct Server {
     child: Child,
     pub port: u16,
@@ -213,13 +219,13 @@ pub struct Server {
 }
 
 impl Server {
-    /// Port and folder are ours, the rest is the server's defaults, less its save points.
+    /// Starts a server on a free port in a temporary directory, with default settings and no save points.
     #[track_caller]
     pub fn start() -> Server {
         Server::with_config("save \"\"\n")
     }
 
-    /// With a configuration file: our port and folder first, then `text`.
+    /// Starts a server with a configuration file that sets `port` and `dir`, followed by `text`.
     #[track_caller]
     pub fn with_config(text: &str) -> Server {
         Server::in_dir(TempDir::new(), text)
@@ -234,7 +240,7 @@ impl Server {
         Server::launch(dir, make, &[])
     }
 
-    /// With arguments made for a port; no configuration file unless they name one.
+    /// Starts a server with the arguments that `args` returns for a free port. No configuration file is added.
     #[track_caller]
     pub fn with_args(dir: TempDir, args: impl Fn(u16) -> Vec<String>) -> Server {
         Server::launch(dir, |_, port| args(port), &[])
@@ -253,19 +259,20 @@ impl Server {
                 return server;
             }
             let output = server.dir.read("stdout").split_off(before);
-            assert!(output.contains("in use"), "the server ended at its start and said:\n{output}");
+            assert!(output.contains("in use"), "the server exited during startup with this output:\n{output}");
             dir = server.into_dir();
         }
         panic!("no free port in five tries");
     }
 
-    /// By a command that ends in the binary and its arguments, less the port. `Err`: how it ended.
+    /// Starts a server with a prepared command, to which `--port` is appended. Returns `Err` if the server exits during
+    /// startup.
     #[track_caller]
     pub fn from_command(dir: TempDir, command: &mut Command) -> Result<Server, (TempDir, ExitInfo)> {
         Server::on_port(dir, command, free_port())
     }
 
-    /// The same on a port that others know already.
+    /// Like `from_command`, but on the given port.
     #[track_caller]
     pub fn on_port(dir: TempDir, command: &mut Command, port: u16) -> Result<Server, (TempDir, ExitInfo)> {
         let before = dir.read("stdout").len();
@@ -288,7 +295,7 @@ impl Server {
         server
     }
 
-    /// So many nodes that do not know each other, on ports in a row.
+    /// Starts `count` cluster nodes on consecutive ports, without introducing them to each other.
     #[track_caller]
     pub fn cluster_nodes(count: u16) -> Vec<Server> {
         let first = cluster_ports(count);
@@ -301,7 +308,7 @@ impl Server {
         (first..first + count).map(node).collect()
     }
 
-    /// For starts that may be refused: the server, or how it ended.
+    /// Starts a server whose startup may fail. Returns the server, or its directory and exit information.
     #[track_caller]
     pub fn try_start(mut dir: TempDir, text: &str, env: &[(&str, &str)]) -> Result<Server, (TempDir, ExitInfo)> {
         loop {
@@ -311,7 +318,7 @@ impl Server {
             let child = spawn(&dir, &[&name], env);
             let mut server = Server { child, port, dir };
             let mut exited = None;
-            wait_until("the server to load its data or to end", || {
+            wait_until("the server to load its data or exit", || {
                 exited = server.child.try_wait().unwrap();
                 exited.is_some() || server.log()[before..].contains(READY)
             });
@@ -324,7 +331,7 @@ impl Server {
         }
     }
 
-    /// As soon as somebody can connect: it may have data to load.
+    /// Starts a server and returns as soon as it accepts connections, which may be while it loads its data.
     #[track_caller]
     pub fn start_loading(dir: TempDir, text: &str) -> Server {
         let port = free_port();
@@ -334,7 +341,7 @@ impl Server {
         server
     }
 
-    /// Waits for the server to be ready (true) or to end (false).
+    /// Waits until the server is ready or exits. Returns true if it is ready.
     #[track_caller]
     fn wait_until_ready(&mut self, before: usize) -> bool {
         let mut exited = false;
@@ -345,22 +352,24 @@ impl Server {
         !exited
     }
 
-    /// With a `logfile` the ready line is elsewhere; then an answer will do. Otherwise it will not: the first address
-    /// is open before the others are, and before the data is there.
+    /// Returns true if the server logs to a `logfile` and replies to PING.
+    ///
+    /// If it logs to stdout, only the ready line counts, because the first listener opens before the other listeners
+    /// and before the data is loaded.
     fn is_ready_by_ping(&self, before: usize) -> bool {
         // Checked first as well, because a PING would show in the statistics that tests compare.
         let logs_to_stdout = || self.dir.read("stdout")[before..].contains("Redis is starting");
         if logs_to_stdout() {
             return false;
         }
-        // An open port alone proves nothing: another test may be finding out that it is free.
+        // An open port alone proves nothing, because another test may be probing whether it is free.
         let client = Client::try_connect(self.port, Duration::from_millis(200));
         let reply = client.and_then(|mut client| client.try_call(&[&["PING"]]));
         let is_answer = matches!(reply, Some(Reply::Status(_) | Reply::Error(_)));
         is_answer && !logs_to_stdout()
     }
 
-    /// Kills the server, as a crash would; its folder stays, for the next one.
+    /// Kills the server to simulate a crash, and returns its directory for a restart.
     pub fn into_dir(mut self) -> TempDir {
         self.kill_if_running();
         std::mem::replace(&mut self.dir, TempDir::new())
@@ -374,14 +383,14 @@ impl Server {
         Pid::from_raw(self.child.id() as i32)
     }
 
-    /// The first word of a line that the kernel has on the process.
+    /// Returns the first word of the field `name` in `/proc/<pid>/status`.
     pub fn proc_status(&self, name: &str) -> String {
         let text = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        line.and_then(|line| line.split_whitespace().next()).expect("the kernel has such a line").to_owned()
+        line.and_then(|line| line.split_whitespace().next()).expect("the field exists in /proc/<pid>/status").to_owned()
     }
 
-    /// What the server wrote to standard output and standard error.
+    /// Returns the server's standard output and standard error.
     pub fn log(&self) -> String {
         self.dir.read("stdout")
     }
@@ -395,14 +404,14 @@ impl Server {
         kill(self.pid(), signal).unwrap();
     }
 
-    /// SIGTERM, and the exit code.
+    /// Sends SIGTERM and returns the exit code.
     #[track_caller]
     pub fn stop(&mut self) -> Option<i32> {
         self.signal(Signal::SIGTERM);
         self.wait()
     }
 
-    /// The exit code of a server that is about to end.
+    /// Waits for the server to exit and returns its exit code.
     #[track_caller]
     pub fn wait(&mut self) -> Option<i32> {
         wait_for_exit(&mut self.child).code()
@@ -427,7 +436,7 @@ impl Drop for Server {
     }
 }
 
-/// A server that went to the background: known by the pid in its pid file. Dropping it kills it.
+/// A daemonized server, identified by the pid in its pid file. It is killed on drop.
 pub struct Daemon(pub Pid);
 
 impl Daemon {
@@ -437,7 +446,7 @@ impl Daemon {
     }
 
     pub fn is_alive(&self) -> bool {
-        // A zombie that init has not collected yet is dead for us.
+        // A zombie that init has not reaped yet counts as dead.
         let status = fs::read_to_string(format!("/proc/{}/status", self.0)).unwrap_or_default();
         !status.is_empty() && !status.contains("State:\tZ")
     }
@@ -445,7 +454,7 @@ impl Daemon {
     #[track_caller]
     pub fn stop(&self) {
         kill(self.0, Signal::SIGTERM).unwrap();
-        wait_until("the daemon to end", || !self.is_alive());
+        wait_until("the daemon to exit", || !self.is_alive());
     }
 }
 
@@ -457,7 +466,7 @@ impl Drop for Daemon {
     }
 }
 
-/// A reply as it came.
+/// A parsed RESP reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
     Status(String),
@@ -466,18 +475,18 @@ pub enum Reply {
     Bulk(Vec<u8>),
     Nil,
     Array(Vec<Reply>),
-    /// RESP3: a map's keys and values in a row.
+    /// A RESP3 map, as alternating keys and values.
     Map(Vec<Reply>),
     Set(Vec<Reply>),
     Push(Vec<Reply>),
-    /// RESP3: double, boolean, big number: the type byte and the text.
+    /// A RESP3 double, boolean or big number, as its type byte and text.
     Other(char, String),
 }
 
 impl Reply {
-    /// Takes a whole reply off its bytes.
+    /// Parses one complete reply and advances `bytes` past it.
     fn parse(bytes: &mut &[u8]) -> Reply {
-        let (element, rest) = reader::next(bytes).ok().flatten().expect("it was whole");
+        let (element, rest) = reader::next(bytes).ok().flatten().expect("the reply is complete");
         *bytes = rest;
         let text = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
         let mut parts = |count: usize| (0..count).map(|_| Reply::parse(bytes)).collect();
@@ -495,7 +504,7 @@ impl Reply {
             Element::Boolean(value) => Reply::Other('#', if value { "t" } else { "f" }.to_string()),
             Element::Double(number) => Reply::Other(',', text(number)),
             Element::BigNumber(number) => Reply::Other('(', text(number)),
-            Element::Attribute(_) => panic!("the server says nothing about its replies"),
+            Element::Attribute(_) => panic!("the server never sends RESP3 attributes"),
         }
     }
 }
@@ -513,13 +522,13 @@ pub fn bulk(text: &str) -> Reply {
 }
 
 impl Reply {
-    /// The text of a status, an error or a bulk.
+    /// Returns the text of a status, error or bulk reply.
     #[track_caller]
     pub fn text(&self) -> String {
         match self {
             Reply::Status(text) | Reply::Error(text) => text.clone(),
             Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-            other => panic!("no text in {other:?}"),
+            other => panic!("expected a string reply, got {other:?}"),
         }
     }
 
@@ -527,12 +536,12 @@ impl Reply {
     pub fn list(&self) -> &[Reply] {
         match self {
             Reply::Array(items) | Reply::Map(items) | Reply::Set(items) | Reply::Push(items) => items,
-            other => panic!("no list: {other:?}"),
+            other => panic!("expected an aggregate reply, got {other:?}"),
         }
     }
 }
 
-/// A request as it goes over the wire.
+/// Encodes a command as a RESP request.
 pub fn encode_request<S: AsRef<str>>(args: &[S]) -> Vec<u8> {
     let mut request = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args.iter().map(AsRef::as_ref) {
@@ -541,7 +550,7 @@ pub fn encode_request<S: AsRef<str>>(args: &[S]) -> Vec<u8> {
     request
 }
 
-/// A blocking connection; each read has a time limit.
+/// A blocking client connection with read and write timeouts.
 pub struct Client {
     stream: BufReader<TcpStream>,
 }
@@ -561,7 +570,7 @@ impl Client {
         Client { stream: BufReader::new(stream) }
     }
 
-    /// None if nobody listens. Each read has the given time limit.
+    /// Connects with `limit` as the read and write timeout. Returns `None` if the connection fails.
     pub fn try_connect(port: u16, limit: Duration) -> Option<Client> {
         let stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
         stream.set_read_timeout(Some(limit)).ok()?;
@@ -570,14 +579,14 @@ impl Client {
         Some(Client { stream: BufReader::new(stream) })
     }
 
-    /// One command and its reply.
+    /// Sends one command and returns its reply.
     #[track_caller]
     pub fn call(&mut self, args: &[&str]) -> Reply {
         self.send(args);
         self.reply()
     }
 
-    /// Requests as they go over the wire, and the last of their replies. None: the server is gone.
+    /// Sends the requests as a pipeline and returns the last reply, or `None` if the connection fails or times out.
     pub fn try_call(&mut self, requests: &[&[&str]]) -> Option<Reply> {
         let bytes: Vec<u8> = requests.iter().flat_map(|args| encode_request(args)).collect();
         self.stream.get_mut().write_all(&bytes).ok()?;
@@ -597,12 +606,12 @@ impl Client {
         self.send_raw(&encode_request(args));
     }
 
-    /// Bytes as they are, to a server that may have closed the connection.
+    /// Sends raw bytes to a server that may have closed the connection.
     pub fn try_send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.get_mut().write_all(bytes)
     }
 
-    /// Bytes as they are: inline commands, pipelines, nonsense.
+    /// Sends raw bytes, such as inline commands, pipelines or malformed input.
     #[track_caller]
     pub fn send_raw(&mut self, bytes: &[u8]) {
         self.stream.get_mut().write_all(bytes).unwrap();
@@ -613,7 +622,7 @@ impl Client {
         self.try_reply().unwrap_or_else(|e| panic!("no reply: {e}"))
     }
 
-    /// One reply, for connections that may end: an error if this one ended before the reply did, or if none came in time.
+    /// Reads one reply. Returns an error on timeout, or if the connection closes before the reply is complete.
     pub fn try_reply(&mut self) -> io::Result<Reply> {
         let bytes = reader::read(&mut self.stream, usize::MAX).map_err(|error| match error.kind() {
             ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "the connection ended before the reply did"),
@@ -623,19 +632,19 @@ impl Client {
         Ok(Reply::parse(&mut bytes.as_slice()))
     }
 
-    /// This end's port, by which the other end knows the connection.
+    /// Returns the local port, which identifies this connection on the server.
     pub fn port(&self) -> u16 {
         self.stream.get_ref().local_addr().unwrap().port()
     }
 
-    /// Waits until the server has taken what was sent, and so is at work on it.
+    /// Waits until the server has read everything that was sent, and so has started to process it.
     #[track_caller]
     pub fn wait_until_read(&self) {
         let server = self.stream.get_ref().peer_addr().unwrap().port();
         wait_until("the request to be read", || has_read_all(self.port(), server));
     }
 
-    /// Waits until so much time has passed by the server's clock.
+    /// Waits until `ms` milliseconds have passed on the server's clock.
     #[track_caller]
     pub fn wait_server_ms(&mut self, ms: u64) {
         let mut now_ms = || {
@@ -646,7 +655,7 @@ impl Client {
         wait_until("time to pass", || now_ms() > end);
     }
 
-    /// Waits until all replicas have taken in what this server has sent them, whether they have run it or not.
+    /// Waits until all replicas have read the replication stream. They may not have applied it yet.
     #[track_caller]
     pub fn wait_until_replicas_have_read(&mut self) {
         let server = self.stream.get_ref().peer_addr().unwrap().port();
@@ -661,13 +670,13 @@ impl Client {
         });
     }
 
-    /// Nothing more will be sent; what was asked for can still be read.
+    /// Shuts down the sending side of the connection. Replies can still be read.
     pub fn half_close(&self) {
-        // The server may have closed it already.
+        // The server may have closed the connection already.
         let _ = self.stream.get_ref().shutdown(Shutdown::Write);
     }
 
-    /// Waits for the server to close the connection; whatever else comes first is returned.
+    /// Waits for the server to close the connection, and returns the bytes received until then.
     #[track_caller]
     pub fn read_until_closed(&mut self) -> Vec<u8> {
         let mut rest = Vec::new();
@@ -678,13 +687,13 @@ impl Client {
         }
     }
 
-    /// The value of one `CONFIG GET` parameter.
+    /// Returns the value of one `CONFIG GET` parameter.
     #[track_caller]
     pub fn config(&mut self, name: &str) -> String {
         self.call(&["CONFIG", "GET", name]).list()[1].text()
     }
 
-    /// One field of INFO, empty when it is missing.
+    /// Returns the value of one INFO field, or an empty string if the field is missing.
     #[track_caller]
     pub fn info(&mut self, field: &str) -> String {
         let text = self.call(&["INFO", "everything"]).text();
@@ -697,7 +706,7 @@ impl Client {
 mod tests {
     use super::*;
 
-    /// A listener that sends `bytes` to the first client and closes.
+    /// Returns a client of a mock server that sends `bytes` and then closes the connection.
     fn client_of_mock(bytes: &'static [u8]) -> Client {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();

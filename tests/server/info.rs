@@ -1,4 +1,4 @@
-//! INFO: sections, fields, counters that count.
+//! INFO sections, fields and counters, and COMMAND introspection.
 
 use crate::harness::{Client, Reply, Server, bulk, status};
 
@@ -102,7 +102,7 @@ fn eventloop_duration_max_is_tracked_until_config_resetstat() {
     let longest = number(&mut client, "eventloop_duration_max");
     assert!((200_000..=number(&mut client, "eventloop_duration_sum")).contains(&longest), "{longest}");
     assert!(number(&mut client, "eventloop_duration_cmd_sum") >= 200_000);
-    // What came before in the same turn is forgotten as well.
+    // The reset also discards time spent earlier in the same event loop iteration.
     client.send(&["DEBUG", "SLEEP", "0.2"]);
     client.send(&["CONFIG", "RESETSTAT"]);
     assert_eq!((client.reply(), client.reply()), (status("OK"), status("OK")));
@@ -211,7 +211,7 @@ fn expired_fields_and_checked_payloads_are_counted() {
     crate::harness::wait_until("the fields to expire", || client.info("expired_subkeys") == "2");
     assert_eq!(client.call(&["HLEN", "h"]), Reply::Int(1));
     assert_eq!(client.info("dump_payload_sanitizations"), "0");
-    // A wrong checksum is found before anything is looked at.
+    // A wrong checksum is detected before the payload is sanitized.
     assert!(matches!(client.call(&["RESTORE", "k", "0", "0123456789abcdef"]), Reply::Error(_)));
     assert_eq!(client.info("dump_payload_sanitizations"), "0");
     let Reply::Bulk(payload) = client.call(&["DUMP", "h"]) else { panic!("a payload") };
@@ -231,7 +231,7 @@ fn pubsub_and_watching_clients_are_reported_as_in_redis_8() {
     server.client().call(&["SSUBSCRIBE", "s"]);
     client.call(&["WATCH", "y"]);
     let counts = ["pubsub_clients", "watching_clients", "total_watched_keys"];
-    crate::harness::wait_until("who left to be forgotten", || client.info("connected_clients") == "3");
+    crate::harness::wait_until("the disconnected client to be removed", || client.info("connected_clients") == "3");
     assert_eq!(counts.map(|name| client.info(name)), ["1", "2", "2"]);
     let text = client.call(&["INFO", "clients"]).text();
     let names: Vec<&str> = text.lines().filter_map(|line| Some(line.split_once(':')?.0)).skip(6).collect();
@@ -254,7 +254,7 @@ fn subexpiry_and_expired_fields_count_hash_field_ttls() {
     client.call(&["HEXPIRE", "h", "100", "FIELDS", "1", "a"]);
     assert_eq!(client.info("db0"), "keys=2,expires=0,avg_ttl=0,subexpiry=1");
     client.call(&["HPEXPIRE", "h", "1", "FIELDS", "2", "b", "c"]);
-    crate::harness::wait_until("the fields to go", || client.info("expired_fields") == "2");
+    crate::harness::wait_until("the fields to expire", || client.info("expired_fields") == "2");
     assert_eq!(client.info("expired_subkeys"), "2");
     client.call(&["DEL", "h"]);
     assert_eq!(client.info("db0"), "keys=1,expires=0,avg_ttl=0");

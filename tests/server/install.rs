@@ -1,10 +1,10 @@
-//! The install script puts everything in place, twice without harm, also where there is no user for the server.
+//! Installation: the install script is complete and idempotent, and works if the service user does not exist yet.
 
 use crate::harness::{Server, TempDir, binary, cluster_ports, skip_missing, status};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Runs the script with the programs of this build; what it printed.
+/// Runs the install script with the binaries of this build, and returns its output.
 fn install(prefix: &str) -> String {
     install_from(binary().parent().unwrap(), prefix)
 }
@@ -12,7 +12,7 @@ fn install(prefix: &str) -> String {
 fn install_from(bin_dir: &Path, prefix: &str) -> String {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/install.sh");
     let mut command = Command::new(script);
-    // One that every system has.
+    // Use a service user that exists on every system.
     command.arg(prefix).env("BIN_DIR", bin_dir).env("SERVICE_USER", "nobody");
     let output = command.output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -20,7 +20,7 @@ fn install_from(bin_dir: &Path, prefix: &str) -> String {
     stdout
 }
 
-/// What is installed, from the list that the scripts read: a name, and the program that stands behind it.
+/// Returns the installed programs that `packaging/programs` lists, as pairs of name and built binary.
 fn programs() -> Vec<(&'static str, PathBuf)> {
     let lines = include_str!("../../packaging/programs").lines().filter(|line| !line.starts_with('#'));
     let parse_line = |line: &'static str| {
@@ -124,7 +124,7 @@ fn reinstall_keeps_a_modified_config_file() {
     assert!(dir.join("prefix/etc/redis.conf.new").is_file());
 }
 
-/// By hand, as before there was a script.
+/// Installs manually, without the script.
 #[test]
 fn programs_and_config_can_be_installed_with_cp() {
     let dir = TempDir::new();
@@ -145,11 +145,16 @@ fn programs_and_config_can_be_installed_with_cp() {
     assert!(server.dir.join("var/dump.rdb").is_file());
 }
 
-/// No Tcl and no other Redis, `unshare` or `ip`, which most of these tests would use.
+/// Runs sample tests without Tcl, Redis, `unshare` or `ip`. Most of them need one of these and must skip cleanly.
 #[test]
 fn tests_pass_without_external_programs() {
     let dir = TempDir::new();
-    let tests = ["smoke::ping", "the_reference_follows", "a_daemon_needs_no_devices", "b4_from_another_machine"];
+    let tests = [
+        "smoke::ping",
+        "redis_replica_syncs_and_reconnects",
+        "daemonize_works_with_empty_dev",
+        "protected_mode_rejects_remote",
+    ];
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(tests).env("PATH", dir.path()).env("REDSTART_REFERENCE", dir.path());
     let run = command.env_remove("REDSTART_ALL_TESTS").output().unwrap();
@@ -163,7 +168,7 @@ fn install_rejects_a_prefix_that_systemd_would_misparse() {
     let dir = TempDir::new();
     std::fs::create_dir(dir.join("a blank")).unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/install.sh");
-    // A path that is good by itself may lie in a folder that is not.
+    // A valid relative prefix may be inside a directory with an invalid name.
     for (base, prefix) in [("a blank", "prefix"), (".", "this&that"), (".", "100%")] {
         let mut command = Command::new(&script);
         command.arg(prefix).current_dir(dir.join(base)).env("BIN_DIR", binary().parent().unwrap());
@@ -189,7 +194,7 @@ fn install_creates_a_service_user_that_can_run_config_rewrite() {
     let dir = TempDir::new();
     let prefix = dir.join("prefix").to_str().unwrap().to_string();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/install.sh");
-    // The users of this machine are not touched: the script finds a copy of /etc.
+    // The script sees a copy of `/etc`, so the users of this machine are not modified.
     let in_copy = "cp -a /etc \"$0\" && mount --bind \"$0\" /etc && cd / && exec \"$@\"";
     let shell = |args: &[&str]| {
         let mut command = Command::new("unshare");
@@ -198,9 +203,9 @@ fn install_creates_a_service_user_that_can_run_config_rewrite() {
         command.output().unwrap()
     };
     if !shell(&["useradd", "--help"]).status.success() {
-        return skip_missing("root, `unshare`, useradd or the right to mount");
+        return skip_missing("root, `unshare`, useradd or permission to mount");
     }
-    // The folders above belong to root.
+    // The parent directories are owned by root.
     let install_and_run = "\"$0\" \"$1\" && setpriv --reuid redstart-test --regid redstart-test --clear-groups \
         \"$1/bin/redis-server\" \"$1/etc/redis.conf\" --port 0 --unixsocket \"$1/var/socket\" --daemonize yes \
             --logfile \"$1/var/log\" && \
@@ -211,7 +216,7 @@ fn install_creates_a_service_user_that_can_run_config_rewrite() {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(stdout.contains("made   user redstart-test"), "{stdout}{errors}");
     assert!(stdout.ends_with("OK\n"), "{stdout}{errors}");
-    assert!(dir.read("prefix/etc/redis.conf").contains("unixsocket"), "it was written");
+    assert!(dir.read("prefix/etc/redis.conf").contains("unixsocket"), "CONFIG REWRITE must have updated the file");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Several instances on one machine, most of them in the same folder.
+//! Multiple instances on one machine, mostly in the same directory.
 
 use std::fs::File;
 use std::net::TcpStream;
@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::harness::{Client, READY, Server, TempDir, binary, bulk, cluster_ports, free_port, run, status, wait_until};
 use crate::netns::with_netns;
 
-/// Starts a second instance in the folder of the first; it is expected to end by itself.
+/// Runs a second instance in the directory of `first`, expects it to exit, and returns its exit code and output.
 fn run_second_instance(first: &Server, port: u16, text: &str) -> (Option<i32>, String) {
     let dir = first.dir.path().display();
     let conf = first.dir.write("redis-test.conf", &format!("port {port}\ndir {dir}\n{text}"));
@@ -15,7 +15,7 @@ fn run_second_instance(first: &Server, port: u16, text: &str) -> (Option<i32>, S
     (exited.code, exited.output)
 }
 
-/// Starts a second instance in the folder of the first, which is expected to run, and stops it again.
+/// Asserts that a second instance can run in the directory of `first`, and then stops it.
 fn assert_second_instance_runs(first: &Server, text: &str) {
     let dir = first.dir.path().display().to_string();
     let conf = first.dir.write("redis-test.conf", &format!("dir {dir}\n{text}"));
@@ -40,7 +40,7 @@ fn second_instance_cannot_use_the_data_files_of_the_first() {
     }
     assert_eq!(first.client().call(&["GET", "mine"]), bulk("1"));
     assert_eq!(first.stop(), Some(0));
-    // The lock ends with the process that held it.
+    // The lock is released when its process exits.
     let dir = std::mem::replace(&mut first.dir, TempDir::new());
     let again = Server::in_dir(dir, "save 900 1\n");
     assert_eq!(again.client().call(&["GET", "mine"]), bulk("1"));
@@ -82,7 +82,7 @@ fn missing_config_file_fails_startup_and_suggests_a_similar_name() {
     assert_eq!(exited.code, Some(1));
     assert!(exited.output.contains("redis\u{2014}test.conf"), "{}", exited.output);
     assert!(exited.output.contains("No such file or directory"), "{}", exited.output);
-    assert!(exited.output.contains("redis-test.conf"), "the file that was meant: {}", exited.output);
+    assert!(exited.output.contains("redis-test.conf"), "the error must suggest the existing file: {}", exited.output);
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn shutdown_releases_locks_and_ports_before_removing_the_pid_file() {
 
 #[test]
 fn startup_waits_for_a_file_lock() {
-    // The wait is short, so a stalled test process can miss it. It then tries again.
+    // The server waits only briefly, so a stalled test process can miss the window. Retry in that case.
     wait_until("a server to start after waiting for the lock", || {
         let directory = TempDir::new();
         let (lock, log) = (File::create(directory.join(".dump.rdb.lock")).unwrap(), directory.join("stdout"));

@@ -8,12 +8,12 @@ fn large_pipelined_replies_arrive_intact_and_in_order() {
     let (mut client, mut other) = (server.client(), server.client());
     let value = |n: usize| format!("{n:07}").repeat(20_000);
     (0..4).for_each(|n| _ = client.call(&["SET", &format!("k{n}"), &value(n)]));
-    // More than the kernel takes at once, and a command behind it that has no answer for now.
+    // The replies exceed the socket buffer, and are followed by a command that blocks.
     let requests: String = (0..120).map(|n| format!("GET k{}\r\nECHO {n}\r\n", n % 4)).collect();
     client.send_raw(format!("{requests}BLPOP list 0\r\nPING\r\n").as_bytes());
-    wait_until("the client to wait", || other.info("blocked_clients") == "1");
+    wait_until("the client to block", || other.info("blocked_clients") == "1");
     for n in 0..120 {
-        assert!(client.reply() == bulk(&value(n % 4)), "answer {n} is another one");
+        assert!(client.reply() == bulk(&value(n % 4)), "reply {n} has the wrong value");
         assert_eq!(client.reply(), bulk(&n.to_string()));
     }
     other.call(&["RPUSH", "list", "x"]);
@@ -21,7 +21,7 @@ fn large_pipelined_replies_arrive_intact_and_in_order() {
     assert_eq!(client.reply(), status("PONG"));
 }
 
-/// Where nothing stands in the way, the reply to GET is written from where the value lies.
+/// GET uses a zero-copy reply whenever possible.
 #[test]
 fn large_string_replies_match_those_for_small_strings() {
     let value = |size: usize| "0123456789".repeat(size / 10);
@@ -86,7 +86,7 @@ fn large_string_replies_match_those_for_small_strings() {
     }
 }
 
-/// The same for what lies in a collection, and with writers between the readers.
+/// Covers zero-copy replies for collection elements, with writes between the reads.
 #[test]
 fn large_element_replies_match_those_for_small_elements() {
     let value = |size: usize| "0123456789".repeat(size / 10);
@@ -139,7 +139,7 @@ fn large_element_replies_match_those_for_small_elements() {
     }
 }
 
-/// Those of GETs in a row leave together. There are more than a batch holds and than the kernel takes at once.
+/// Replies to consecutive GETs are written together. This test exceeds both the batch size and the socket buffer.
 #[test]
 fn consecutive_large_replies_keep_their_order() {
     let server = Server::start();
@@ -162,7 +162,7 @@ fn consecutive_large_replies_keep_their_order() {
     assert!(client.read_until_closed() == (expected + "+OK\r\n").as_bytes());
 }
 
-/// `maxmemory` and a cluster have ways of their own through the server.
+/// `maxmemory` and cluster mode use different code paths, so each is tested.
 #[test]
 fn large_and_small_replies_are_sent_in_one_write() {
     let node = Server::cluster_nodes(1).remove(0);
@@ -172,12 +172,12 @@ fn large_and_small_replies_are_sent_in_one_write() {
         let (mut client, value) = (server.client(), "x".repeat(33_000));
         client.call(&["SET", "k", &value]);
         let writes = |client: &mut Client| client.info("total_writes_processed").parse::<usize>().unwrap();
-        // The kernel gives a new connection little room.
-        wait_until("all to leave in one write", || {
+        // Retry, because a new connection starts with a small socket buffer.
+        wait_until("all replies to be sent in one write", || {
             let before = writes(&mut client);
             client.send_raw(b"GET k\r\nTTL k\r\nGET k\r\nPING\r\n");
             assert!([(); 4].map(|()| client.reply()) == [bulk(&value), Reply::Int(-1), bulk(&value), status("PONG")]);
-            // The other one is that of INFO.
+            // The second write is the reply to INFO.
             writes(&mut client) - before == 2
         });
     }
@@ -219,7 +219,7 @@ fn slowlog_attributes_the_time_for_a_huge_reply_to_its_command() {
     assert!(log.list().iter().any(|entry| entry.list()[3].list()[0] == bulk("GET")), "{log:?}");
 }
 
-/// A master that dies behind the GET would have told of a change that it has sent to nobody.
+/// Otherwise a master that crashes after the GET would have acknowledged a write that no replica has received.
 #[test]
 fn zero_copy_reply_does_not_flush_a_write_ack_before_replication() {
     let master = Server::start();
@@ -234,14 +234,15 @@ fn zero_copy_reply_does_not_flush_a_write_ack_before_replication() {
     assert_eq!(sent(after), sent(before));
 }
 
-/// Only what is lent leaves before a command that is no read, and the statistics that follow have counted it.
+/// Only zero-copy replies are flushed before a command that is not a read, so the second INFO already counts their
+/// bytes.
 #[test]
 fn get_and_mget_send_large_values_without_copying() {
     let server = Server::start();
     let (mut client, value) = (server.client(), "x".repeat(150_000));
     client.call(&["SET", "k", &value]);
     for reader in ["GET k", "MGET k"] {
-        // One value alone would be copied: two are written only if the first reference lasts across the other reads.
+        // A single value would be copied. Two are flushed only if the first reference survives the reads in between.
         client.send_raw(format!("INFO\r\n{reader}\r\nTTL k\r\nGET other\r\n{reader}\r\nINFO\r\n").as_bytes());
         let [before, .., after] = [(); 6].map(|()| client.reply());
         assert!(field(&after, "total_net_output_bytes") > field(&before, "total_net_output_bytes"), "{reader}");
@@ -256,7 +257,7 @@ fn lcs_len_does_not_allocate_the_full_table() {
     client.call(&["SET", "short", "x"]);
     let before = peak_kb(&server);
     assert_eq!(client.call(&["LCS", "long", "short", "LEN"]), Reply::Int(1));
-    assert!(peak_kb(&server) < before + 32_000, "the table has 64 MB");
+    assert!(peak_kb(&server) < before + 32_000, "the full table would take 64 MB");
 }
 
 #[test]
@@ -317,7 +318,7 @@ fn big_arguments_in_a_transaction_arrive_intact() {
     assert_eq!(client.call(&["DEBUG", "DIGEST"]), digest);
 }
 
-/// A copy would be gone before any command could ask for it, but the kernel keeps the highest count of pages.
+/// A temporary copy would be freed before any command could observe it, so this test checks the peak RSS.
 #[test]
 fn mset_of_large_values_peaks_at_twice_their_size() {
     let value = "x".repeat(20 << 20);
@@ -332,7 +333,8 @@ fn mset_of_large_values_peaks_at_twice_their_size() {
     }
 }
 
-/// Commands in which `A` and `B` stand for large arguments, `-` for an empty one; `MANY` adds small ones before them.
+/// Command templates. `A` and `B` stand for big arguments and `-` for an empty one. `MANY` inserts many small arguments
+/// first.
 const WITH_LARGE_ARGUMENTS: [&str; 28] = [
     "MSET a A b B c small",
     "MSET twice A twice B",
@@ -364,7 +366,7 @@ const WITH_LARGE_ARGUMENTS: [&str; 28] = [
     "HMGET h A B",
 ];
 
-/// Each has a buffer of its own, wherever it stands and whoever reads the command.
+/// Each big argument has its own buffer, at any position and whether it comes from a client, the master or the AOF.
 #[test]
 fn multiple_big_arguments_behave_like_small_ones() {
     let master = Server::with_config("appendonly yes\nenable-debug-command yes\nrepl-diskless-sync-delay 0\n");
@@ -401,7 +403,7 @@ fn multiple_big_arguments_behave_like_small_ones() {
     assert_eq!((client.call(&["DEBUG", "LOADAOF"]), client.call(&["DEBUG", "DIGEST"])), (status("OK"), digest));
 }
 
-/// A reply with these texts as `A` and `B`, and without numbers that are lengths of them.
+/// Replaces `a` and `b` in a reply with `A` and `B`, and their combined length with `both`.
 fn normalize_reply(reply: Reply, a: &str, b: &str) -> Reply {
     match reply {
         Reply::Array(list) => Reply::Array(list.into_iter().map(|reply| normalize_reply(reply, a, b)).collect()),
@@ -411,7 +413,7 @@ fn normalize_reply(reply: Reply, a: &str, b: &str) -> Reply {
     }
 }
 
-/// Large commands in a row are read in one turn, but not while replies wait.
+/// Consecutive large commands are read in one event loop iteration, but not while replies are pending.
 #[test]
 fn pipelined_large_set_and_get_stay_within_the_output_buffer_limit() {
     let server = Server::with_config("client-output-buffer-limit normal 256kb 0 0\n");
@@ -448,7 +450,7 @@ fn small_commands_after_large_ones_are_read_in_large_chunks() {
     (0..3).for_each(|_| _ = client.call(&["SET", "k", &"x".repeat(100_000)]));
     let reads = |client: &mut Client| client.info("total_reads_processed").parse::<usize>().unwrap();
     let before = reads(&mut client);
-    // Their length divides that of any read.
+    // The command length divides every read size, so each read ends at a command boundary.
     client.send_raw(&b"EXISTS a b c d\r\n".repeat(20_000));
     (0..20_000).for_each(|_| assert_eq!(client.reply(), Reply::Int(0)));
     assert!(reads(&mut client) - before < 60);
@@ -456,7 +458,7 @@ fn small_commands_after_large_ones_are_read_in_large_chunks() {
 
 fn field(info: &Reply, name: &str) -> usize {
     let info = info.text();
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect("INFO has it")
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect("INFO has the field")
 }
 
 fn used_memory(info: &Reply) -> usize {
@@ -467,7 +469,7 @@ fn used_memory(info: &Reply) -> usize {
 fn options_after_big_arguments_do_not_grow_the_query_buffer() {
     let server = Server::start();
     let (mut client, mut other) = (server.client(), server.client());
-    // The buffer that this leaves has more room than the values need.
+    // This command leaves a query buffer that is larger than the following values need.
     client.call(&["HSET", "h", "f", &"x".repeat(110_000)]);
     client.send_raw(&encode_request(&["SET", "k", &"x".repeat(100_000), "EX", "1000"]).repeat(8));
     (0..8).for_each(|_| assert_eq!(client.reply(), status("OK")));
@@ -519,9 +521,9 @@ fn big_argument_is_not_copied_when_more_commands_follow_in_the_same_read() {
             client.send_raw(&[end, &following].concat());
             assert_eq!(client.reply(), status("OK"));
             let used = used_memory(&client.reply());
-            assert!(used < 18_000_000, "{used} bytes, with the last {late} late");
+            assert!(used < 18_000_000, "{used} bytes used when the last {late} bytes arrive separately");
             assert_eq!((client.reply(), client.call(&["FLUSHALL", "SYNC"])), (Reply::Int(0), status("OK")));
-            wait_until("the value has gone", || used_memory(&client.call(&["INFO"])) < 8_000_000);
+            wait_until("the value to be freed", || used_memory(&client.call(&["INFO"])) < 8_000_000);
         }
     }
 }
@@ -554,8 +556,8 @@ fn big_argument_arrives_intact_when_split_across_reads() {
     }
     client.send_raw(b"\r\nPING\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
     assert_eq!((client.reply(), client.reply()), (status("OK"), status("PONG")));
-    assert!(client.reply() == bulk(&value), "another value came back");
-    // What follows the value comes late, in pieces, and with the next request.
+    assert!(client.reply() == bulk(&value), "GET returned a different value");
+    // The arguments after the value arrive later, in pieces, and together with the next request.
     let head = format!("*5\r\n$3\r\nSET\r\n$1\r\nl\r\n${}\r\n", value.len());
     client.send_raw([head.as_bytes(), value.as_bytes(), b"\r\n$2\r\nE"].concat().as_slice());
     client.wait_until_read();
@@ -564,7 +566,7 @@ fn big_argument_arrives_intact_when_split_across_reads() {
     client.send_raw(b"00\r\nTTL l\r\nGET l\r\n");
     assert_eq!(client.reply(), status("OK"));
     assert!(matches!(client.reply(), Reply::Int(999..=1000)));
-    assert!(client.reply() == bulk(&value), "another value came back");
+    assert!(client.reply() == bulk(&value), "GET returned a different value");
     assert_eq!(client.call(&["NOSUCH"]).text().split(' ').next(), Some("ERR"));
 }
 
@@ -580,7 +582,7 @@ fn assert_large_values_intact(numbers: usize) {
     let value: String = (0..numbers).map(|i| format!("{i:07}")).collect();
     let len = Reply::Int(value.len() as i64);
     let assert_intact = |client: &mut Client, key: &str| {
-        let Reply::Bulk(got) = client.call(&["GET", key]) else { panic!("{key} has no text") };
+        let Reply::Bulk(got) = client.call(&["GET", key]) else { panic!("{key} is not a string") };
         assert!(got == value.as_bytes(), "{key}");
     };
     client.send(&["SET", "plain", &value]);
@@ -611,7 +613,8 @@ fn assert_large_values_intact(numbers: usize) {
     keys.iter().for_each(|key| assert_intact(&mut client, key));
 }
 
-/// The kernel is asked to keep quiet until much of a large value has come, once it has made room for that.
+/// Once the socket's receive buffer has grown, the server asks the kernel to delay wakeups until much of a large value
+/// has arrived.
 #[test]
 fn slowly_sent_big_argument_is_read_and_a_stalled_sender_times_out() {
     let server = Server::start();
@@ -642,7 +645,7 @@ fn client_that_half_closes_in_a_big_argument_and_never_reads_times_out() {
     client.half_close();
     server.client().call(&["CONFIG", "SET", "timeout", "2", "loglevel", "debug"]);
     let address = format!("addr=127.0.0.1:{} ", client.port());
-    wait_until("it to be closed for that", || {
+    wait_until("the client to be closed as idle", || {
         server.log().lines().any(|line| line.contains("idle client") && line.contains(&address))
     });
 }

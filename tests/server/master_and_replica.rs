@@ -1,4 +1,4 @@
-//! A master and a replica, as an administrator joins them by hand, in old spellings too.
+//! Manual setup of a master and a replica, including the legacy command and directive names.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -8,7 +8,7 @@ use crate::harness::{Client, Reply, Server, TempDir, bulk, error, status, wait_u
 
 const NO_SAVE: &str = "save \"\"\n";
 
-/// Seven keys, one of them with a blank.
+/// Sets seven keys, one of which has a space in its name.
 fn set_seven_keys(client: &mut Client) {
     for key in ["age", "qq", "name", "user2", "java framework", "a", "username"] {
         assert_eq!(client.call(&["SET", key, "value"]), status("OK"));
@@ -27,8 +27,8 @@ fn slaveof_directive_works_and_a_mistyped_port_is_diagnosed() {
     wait_for_link(&mut replica.client());
     assert!(replica.log().contains("MASTER <-> REPLICA sync: Finished with success"));
 
-    // Nothing listens there, and the digits are those of the usual port. That is all that is known: on that, somebody
-    // listens, and nobody has asked to be connected with him.
+    // Nothing listens on port 6739, whose digits are a permutation of 6379. The replica must suggest 6379 without
+    // connecting to it, because that port was not configured.
     let host = "127.91.195.67";
     let default_port_listener = TcpListener::bind((host, 6379)).ok();
     let replica = Server::with_config(&format!("{NO_SAVE}replicaof {host} 6739\nmasterauth johnny\n"));
@@ -36,19 +36,19 @@ fn slaveof_directive_works_and_a_mistyped_port_is_diagnosed() {
     assert_eq!(client.info("role"), "slave");
     let expected =
         format!("{host}:6739 refuses connections: nothing listens on port 6739 at that host; did you mean 6379?");
-    wait_until("INFO says why", || client.info("master_link_error").starts_with(&expected));
+    wait_until("INFO to report the reason", || client.info("master_link_error").starts_with(&expected));
     let attempts = |text: String| text.rsplit(' ').nth(1).and_then(|count| count.parse::<u32>().ok());
     wait_until("the third refusal", || attempts(client.info("master_link_error")) > Some(3));
     let link_error = client.info("master_link_error");
     assert!(
         link_error.contains("; for ") && link_error.contains(" s, ") && link_error.ends_with(" attempts"),
-        "since when: {link_error}"
+        "the error must include the duration and the attempts: {link_error}"
     );
     assert_eq!(client.info("master_link_status"), "down");
-    assert_eq!(replica.log().matches(&expected).count(), 1, "one line, not one each second");
+    assert_eq!(replica.log().matches(&expected).count(), 1, "the error must be logged once, not on every attempt");
     if let Some(default_port_listener) = default_port_listener {
         default_port_listener.set_nonblocking(true).unwrap();
-        assert!(default_port_listener.accept().is_err(), "nobody has knocked there");
+        assert!(default_port_listener.accept().is_err(), "the replica must not connect to the suggested port");
     }
 }
 
@@ -59,12 +59,12 @@ fn missing_masterauth_is_diagnosed() {
     let mut client = replica.client();
     assert_eq!(client.call(&["SLAVEOF", "127.0.0.1", &master.port.to_string()]), status("OK"));
     let expected = format!("127.0.0.1:{} asks for a password: set masterauth (and masteruser) here", master.port);
-    wait_until("INFO says why", || client.info("master_link_error").starts_with(&expected));
-    wait_until("the log does too", || replica.log().contains(&expected));
+    wait_until("INFO to report the reason", || client.info("master_link_error").starts_with(&expected));
+    wait_until("the log to report the reason", || replica.log().contains(&expected));
     assert_eq!(client.info("master_link_status"), "down");
     assert_eq!(client.call(&["CONFIG", "SET", "masterauth", "johnny"]), status("OK"));
     wait_for_link(&mut client);
-    assert_eq!(client.info("master_link_error"), "", "there is none any more");
+    assert_eq!(client.info("master_link_error"), "", "the error must be cleared");
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn replica_rejects_writes_until_slave_read_only_is_disabled() {
     assert_eq!(client.call(&["CONFIG", "SET", "slave-read-only", "no"]), status("OK"));
     assert_eq!(client.call(&["set", "a", "a"]), status("OK"));
     assert_eq!(client.call(&["get", "a"]), bulk("a"));
-    assert_eq!(master.client().call(&["get", "a"]), Reply::Nil, "it does not go to the master");
+    assert_eq!(master.client().call(&["get", "a"]), Reply::Nil, "a write on the replica must not reach the master");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Replies, transactions and expired keys must not occupy more memory than they need.
 //!
-//! *Duty:* the cases in which excess memory evicted keys, closed clients or grew without bound. *Does not know:* how a
-//! victim is sampled; `src/keyspace/evict.rs` tests that.
+//! Covers cases in which excess memory would evict keys, close clients or grow without bound. `src/keyspace/evict.rs`
+//! tests how keys are sampled for eviction.
 
 use crate::harness::{Client, Reply, Server, encode_request, status, wait_until};
 

@@ -12,7 +12,7 @@ fn read_length(stream: &mut impl BufRead) -> usize {
     line[1..].trim().parse().unwrap()
 }
 
-/// The words of one request.
+/// Reads one request and returns its arguments.
 fn read_request(stream: &mut impl BufRead) -> Vec<Vec<u8>> {
     let count = read_length(stream);
     let word = |_| {
@@ -24,7 +24,7 @@ fn read_request(stream: &mut impl BufRead) -> Vec<Vec<u8>> {
     (0..count).map(word).collect()
 }
 
-/// The test plays a Valkey, which knows its own version of such a payload and no other.
+/// The test mocks a Valkey server, which accepts hash field TTLs only in its own payload version.
 #[test]
 fn migrate_retries_hash_field_ttls_in_the_valkey_format() {
     let server = Server::start();
@@ -149,5 +149,5 @@ fn migrate_reports_io_errors_and_reconnects_a_closed_connection() {
     );
     assert_eq!(source.call(&["EXISTS", "k3"]), Reply::Int(1));
     assert_eq!(source.info("migrate_cached_sockets"), "0");
-    wait_until("the sleeper wakes", || sleeper.reply() == status("OK"));
+    wait_until("DEBUG SLEEP to finish", || sleeper.reply() == status("OK"));
 }

@@ -1,17 +1,17 @@
-//! Several machines in one: addresses in a network namespace of the test, which nothing leaves.
+//! Simulates several machines as addresses in an isolated network namespace.
 //!
-//! *Duty:* make them, and cut the wires between them. *Does not know:* what runs there.
+//! Also cuts and restores the network links between these addresses.
 
-#![allow(unsafe_code, reason = "a network of one's own")]
+#![allow(unsafe_code, reason = "creating a network namespace requires unshare(2)")]
 
 use std::process::Command;
 
 use crate::harness::skip_missing;
 
-/// Runs a test where these addresses are this machine's, and there are no others.
+/// Runs `test` in a new network namespace whose only addresses are loopback and `addresses`.
 pub fn with_netns(addresses: &[&str], test: impl FnOnce() + Send) {
     let prepared = || {
-        // SAFETY: it takes no memory of ours, and concerns this thread and the processes that it starts.
+        // SAFETY: `unshare` takes no pointers, and affects only this thread and the processes that it starts.
         let is_isolated = unsafe { nix::libc::unshare(nix::libc::CLONE_NEWNET) } == 0;
         let script = "ip link set lo up && for address; do ip address add \"$address\" dev lo || exit 1; done && \
                       ip rule add pref 100 lookup local && ip rule del pref 0 && \
@@ -21,10 +21,10 @@ pub fn with_netns(addresses: &[&str], test: impl FnOnce() + Send) {
         if is_isolated && add().is_ok_and(|status| status.success()) {
             test();
         } else {
-            skip_missing("root, `ip` or the right to make network namespaces");
+            skip_missing("root, `ip` or permission to create network namespaces");
         }
     };
-    // In a thread, since the one that runs this test may run others after it.
+    // Use a new thread, because the current thread may run other tests afterwards.
     let name = std::thread::current().name().unwrap_or_default().to_owned();
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name(name).spawn_scoped(scope, prepared).unwrap();
@@ -32,7 +32,7 @@ pub fn with_netns(addresses: &[&str], test: impl FnOnce() + Send) {
     });
 }
 
-/// Nothing that one sends reaches the other any more, and neither hears of that.
+/// Silently drops all packets between the two addresses.
 #[track_caller]
 pub fn cut_link(one: &str, other: &str) {
     update_blackhole_rules("add", [one, other]);
@@ -43,7 +43,8 @@ pub fn restore_link(one: &str, other: &str) {
     update_blackhole_rules("del", [one, other]);
 }
 
-/// By a rule that comes before what is local, packets between both go where nobody takes them.
+/// Adds or deletes routing rules that blackhole packets between two addresses. The rules take precedence over the local
+/// table.
 #[track_caller]
 fn update_blackhole_rules(action: &str, [one, other]: [&str; 2]) {
     for (from, to) in [(one, other), (other, one)] {

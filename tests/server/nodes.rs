@@ -1,6 +1,7 @@
-//! A cluster of real processes for tests: its nodes, each with a port, a folder and a program that may change.
+//! Test fixture for a cluster of real server processes.
 //!
-//! *Duty:* start, end and ask them. *Does not know:* what is tested.
+//! Starts, stops and queries the nodes. Each node has a port, a directory and a binary, which may change between
+//! restarts.
 
 use crate::harness::{Client, Reply, Server, TempDir, cluster_ports, status, wait_until};
 use crate::tls;
@@ -15,12 +16,12 @@ pub const NODE_TIMEOUT: Duration = Duration::from_millis(1000);
 pub struct Node {
     pub program: PathBuf,
     pub host: &'static str,
-    /// For clients. Other nodes know it by `known`, which is the same unless they speak TLS.
+    /// The client port. Other nodes use `announced_port`, which differs only if the cluster uses TLS.
     pub port: u16,
     pub announced_port: u16,
     /// Command line options that override the defaults.
     options: Vec<String>,
-    /// While it runs; else its folder waits for the next start.
+    /// The running server. While the node is down, `dir` holds its directory for the next start.
     server: Option<Server>,
     dir: Option<TempDir>,
 }
@@ -71,7 +72,7 @@ impl Node {
     #[track_caller]
     pub fn start(&mut self) {
         let started = Server::on_port(self.dir.take().unwrap(), &mut self.command(), self.port);
-        self.server = Some(started.unwrap_or_else(|(_, exited)| panic!("the node does not start: {}", exited.output)));
+        self.server = Some(started.unwrap_or_else(|(_, exited)| panic!("the node did not start: {}", exited.output)));
     }
 
     /// Starts the node without waiting until it has loaded its data.
@@ -95,13 +96,13 @@ impl Node {
     /// Shuts the node down cleanly.
     #[track_caller]
     pub fn stop(&mut self) {
-        // 7.0.15 does not end while it writes its first append only file, and does not come back to that.
-        wait_until("its file to be whole", || self.client().info("aof_rewrite_in_progress") == "0");
+        // Redis 7.0.15 refuses to shut down while it writes its first AOF, and does not retry the shutdown.
+        wait_until("the AOF rewrite to finish", || self.client().info("aof_rewrite_in_progress") == "0");
         self.signal(Signal::SIGTERM);
         self.wait_for_exit();
     }
 
-    /// Waits for the end of a shutdown that has been requested.
+    /// Waits for a requested shutdown to complete.
     #[track_caller]
     pub fn wait_for_exit(&mut self) {
         assert_eq!(self.server.as_mut().unwrap().wait(), Some(0));
@@ -133,7 +134,7 @@ impl Node {
         assert_eq!(self.call(args), status("OK"), "{}: {args:?}", self.port);
     }
 
-    /// Its own line in CLUSTER NODES.
+    /// Returns this node's own line in CLUSTER NODES.
     pub fn myself_line(&self) -> String {
         let nodes = self.call(&["CLUSTER", "NODES"]).text();
         nodes.lines().find(|line| line.contains("myself")).unwrap_or_default().to_owned()
@@ -147,7 +148,7 @@ impl Node {
         self.myself_line().contains("master")
     }
 
-    /// It can be used, and has the data that it should have.
+    /// Returns true if the cluster state is ok and this node is a master or a replica whose link is up.
     pub fn is_healthy(&self) -> bool {
         let mut client = self.client();
         let is_ok = client.call(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok");
@@ -187,14 +188,15 @@ impl IndexMut<usize> for Cluster {
 }
 
 impl Cluster {
-    /// The first of the nodes are masters, with an equal part of the slots; the others are their replicas in turn.
+    /// Forms a cluster in which the first `masters` nodes share the slots equally. The other nodes are assigned to them
+    /// as replicas, round-robin.
     #[track_caller]
     pub fn form(programs: Vec<PathBuf>, masters: usize) -> Cluster {
         let hosts = vec!["127.0.0.1"; programs.len()];
         Cluster::on_hosts(&hosts, programs, masters)
     }
 
-    /// The same with nothing but TLS between the nodes.
+    /// Like `form`, but the nodes communicate only over TLS.
     #[track_caller]
     pub fn over_tls(programs: Vec<PathBuf>, masters: usize) -> Cluster {
         let count = programs.len() as u16;
@@ -202,7 +204,7 @@ impl Cluster {
         Cluster::on_ports(first, first + count, &vec!["127.0.0.1"; programs.len()], programs, masters)
     }
 
-    /// The same with an address for each.
+    /// Like `form`, but with a separate address for each node.
     #[track_caller]
     pub fn on_hosts(hosts: &[&'static str], programs: Vec<PathBuf>, masters: usize) -> Cluster {
         let first = cluster_ports(programs.len() as u16);
@@ -274,10 +276,10 @@ impl Cluster {
 
     #[track_caller]
     pub fn wait_until_healthy(&self) {
-        wait_until("all nodes to be well", || self.0.iter().all(Node::is_healthy));
+        wait_until("all nodes to be healthy", || self.0.iter().all(Node::is_healthy));
     }
 
-    /// A hash tag whose slot this master has.
+    /// Returns a hash tag whose slot is served by the master at index `node`.
     #[track_caller]
     pub fn tag_of(&self, node: usize) -> String {
         let mut client = self.0[node].client();

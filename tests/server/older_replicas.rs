@@ -11,12 +11,12 @@ use redstart::base::crc64;
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Client, Reply, Server, TempDir, binary, bulk, status, wait_until};
 
-/// Creates the keys that the cases work on. Group `g` has 1-0 to 4-0 pending, except for 2-0.
+/// Commands that create the keys used by the test cases. In group `g`, entries 1-0, 3-0 and 4-0 are pending.
 const SETUP: &str = "FLUSHALL; MSET a old b abc n 10; SET t 5 EX 9000; HSET h f 1 g 2; ZADD z 1 x 2 y; ZADD y 5 x; \
     SADD set x w; GEOADD geo 13.36 38.11 p 15.08 37.50 c; XADD s 1-0 f v; XADD s 2-0 f v; XADD s 3-0 f v; \
     XADD s 4-0 f v; XADD s 5-0 f v; XGROUP CREATE s g 0; XREADGROUP GROUP g c COUNT 4 STREAMS s >; XACK s g 2-0";
 
-/// Every case changes the data.
+/// Test cases, each of which modifies the dataset.
 const CASES: &[&str] = &[
     "SET a new IFEQ old",
     "SET a new IFNE other GET EX 9000",
@@ -71,7 +71,7 @@ const CASES: &[&str] = &[
     "XREADGROUP GROUP g other CLAIM 0 STREAMS s >",
 ];
 
-/// Redis 7.0 has no equivalent of these.
+/// Test cases for hash field expiry, which has no equivalent in Redis 7.0.
 const FIELD_EXPIRY_CASES: &[&str] = &[
     "HEXPIRE h 9000 FIELDS 1 f NX",
     "HGETEX h FIELDS 2 f g EX 9000; HPERSIST h FIELDS 1 g",
@@ -112,7 +112,7 @@ impl Pair {
         Pair { master, replica, has_field_expiry, _servers: [first, second] }
     }
 
-    /// Sends commands that are separated by semicolons, each after the words of `prefix`.
+    /// Sends semicolon-separated commands to the master, prepending the arguments in `prefix` to each.
     fn run(&mut self, prefix: &[&str], commands: &str) {
         for command in commands.split("; ") {
             let args: Vec<&str> = prefix.iter().copied().chain(command.split(' ')).collect();
@@ -166,7 +166,7 @@ impl Pair {
     }
 }
 
-/// Returns the value, the expire times and the pending entries of a key, in a form that is the same on all servers.
+/// Returns the value, expire times and pending entries of a key, normalized so that different servers can be compared.
 fn describe_key(client: &mut Client, key: &str, has_field_expiry: bool) -> Vec<Reply> {
     let mut parts = vec![bulk(key), client.call(&["PEXPIRETIME", key])];
     match client.call(&["TYPE", key]).text().as_str() {
@@ -185,8 +185,8 @@ fn describe_key(client: &mut Client, key: &str, has_field_expiry: bool) -> Vec<R
         }
         "stream" => {
             parts.push(client.call(&["XRANGE", key, "-", "+"]));
-            // Name, consumers, pending, last-delivered-id and entries-read, but not the lag, which releases estimate
-            // differently.
+            // Compare name, consumers, pending, last-delivered-id and entries-read. Skip the lag, because Redis
+            // versions estimate it differently.
             parts.extend_from_slice(&client.call(&["XINFO", "GROUPS", key]).list()[0].list()[..10]);
             for entry in client.call(&["XPENDING", key, "g", "-", "+", "100"]).list() {
                 parts.extend([0, 1, 3].map(|i| entry.list()[i].clone()));
@@ -239,7 +239,7 @@ fn restore_of_newer_payloads_reaches_the_replica() {
     }
 }
 
-/// Redis 7.0 lacks field expiry, so the default replica is this server.
+/// Redis 7.0 lacks hash field expiry, so this test uses Redstart as the replica by default.
 #[test]
 fn hash_field_expiry_reaches_a_replica_that_supports_it() {
     let mut pair = Pair::new(&other_replica().unwrap_or_else(binary));

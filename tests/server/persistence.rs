@@ -1,7 +1,7 @@
-//! Snapshots, as an admin meets them: restarts, kills, full folders, damaged files.
+//! RDB persistence tests: restarts, killed processes, failing saves and corrupt files.
 //!
-//! *Duty:* what only whole processes can show: children, signals, files as they are left behind.
-//! *Does not know:* the format (tests of `rdb`).
+//! Covers behaviour that needs real processes: forked children, signals and the files left on disk. The `rdb` tests
+//! cover the file format.
 
 use crate::harness::{Client, READY, Reply, Server, TempDir, bulk, error, free_port, run, status, wait_until};
 use nix::sys::signal::{Signal, kill};
@@ -9,13 +9,13 @@ use nix::unistd::Pid;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
 
-/// No snapshot by itself.
+/// Configuration without automatic snapshots.
 const NO_SAVE_POINTS: &str = "save \"\"\n";
-/// Save points that no test reaches.
+/// Configuration with a save point that no test reaches.
 const WITH_SAVE_POINT: &str = "save 3600 1000000\n";
 const LOADING: &str = "LOADING Redis is loading the dataset in memory";
 
-/// Starts a server and waits until it has loaded.
+/// Starts a server and waits until it has loaded its dataset.
 #[track_caller]
 fn start(dir: TempDir, config: &str) -> Server {
     let before = dir.read("stdout").matches(READY).count();
@@ -37,7 +37,7 @@ fn wait_for_log(server: &Server, message: &str) {
     wait_until(message, || server.log().contains(message));
 }
 
-/// Starts a BGSAVE and waits for its temporary file; the child's pid.
+/// Starts a BGSAVE, waits for its temporary file and returns the child's PID.
 #[track_caller]
 fn begin_bgsave(server: &Server, client: &mut Client) -> Pid {
     assert_eq!(client.call(&["BGSAVE"]), status("Background saving started"));
@@ -149,7 +149,7 @@ fn bgsave_child_dies_with_server_and_restart_removes_temp_file() {
     fill(&mut client, 0..5000, "new");
     let child = begin_bgsave(&server, &mut client);
     let dir = server.into_dir();
-    // A zombie nobody collects is gone all the same.
+    // An unreaped zombie process counts as terminated.
     wait_until("the child to end", || {
         let text = fs::read_to_string(format!("/proc/{child}/status")).unwrap_or_default();
         text.is_empty() || text.contains("State:\tZ")
@@ -164,11 +164,11 @@ fn bgsave_child_dies_with_server_and_restart_removes_temp_file() {
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(100));
 }
 
-/// Starts a server on a dump that it must refuse; what it said.
+/// Starts a server on an RDB file that it must reject and returns the server's output.
 #[track_caller]
 fn assert_rdb_rejected(dir: &TempDir, bytes: &[u8]) -> String {
     fs::write(dir.join("dump.rdb"), bytes).unwrap();
-    // Its former port may be somebody else's by now.
+    // Another process may have taken the previous port.
     let mut ended = run(dir, &["redis.conf", "--port", &free_port().to_string()]);
     while ended.output.contains("in use") {
         ended = run(dir, &["redis.conf", "--port", &free_port().to_string()]);
@@ -195,7 +195,7 @@ fn corrupt_rdb_is_rejected_and_left_unmodified() {
     let cut = good.len() / 2;
     let output = assert_rdb_rejected(&dir, &good[..cut]);
     assert!(output.contains("Short read or OOM loading DB"), "{output}");
-    // The field that is cut off begins at the offset; which key that is differs from run to run.
+    // The reported offset is the start of the truncated field. It varies because the key order differs between runs.
     let (_, rest) = output.split_once("[offset ").unwrap();
     let offset: usize = rest.split(']').next().unwrap().parse().unwrap();
     assert!((cut - 11..=cut).contains(&offset), "cut at {cut}: {output}");
@@ -265,7 +265,7 @@ fn clients_get_replies_during_rdb_load() {
     assert_eq!(client.call(&["GET", "key:1"]), error(LOADING));
     assert_eq!(client.call(&["PING"]), error(LOADING));
     assert!(matches!(client.call(&["LASTSAVE"]), Reply::Int(_)));
-    // Connections that come and go meanwhile do no harm.
+    // Short-lived connections must not disturb the load.
     (0..5).for_each(|_| drop(server.client()));
     wait_until("the end of loading", || client.call(&["GET", "key:1"]) == bulk(&"x".repeat(100)));
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(3000));
@@ -386,7 +386,7 @@ fn flushall_without_save_points_leaves_changes_unsaved() {
     assert_eq!(client.call(&["SET", "a", "1"]), status("OK"));
     assert!(!server.dir.join("dump.rdb").exists());
     client.call(&["BGSAVE"]);
-    wait_until("a whole save", || client.info("rdb_changes_since_last_save") == "0");
+    wait_until("a complete save", || client.info("rdb_changes_since_last_save") == "0");
     assert!(server.dir.join("dump.rdb").exists());
 }
 
@@ -398,10 +398,10 @@ fn info_reports_bgsave_progress_and_load_stats() {
     client.call(&["SET", "gone", "soon", "PX", "1"]);
     begin_bgsave(&server, &mut client);
     assert_eq!(client.info("total_forks"), "1");
-    wait_until("a report of keys", || client.info("current_save_keys_processed").parse::<u64>().unwrap() > 1000);
+    wait_until("a progress report", || client.info("current_save_keys_processed").parse::<u64>().unwrap() > 1000);
     assert!(client.info("current_save_keys_total").parse::<u64>().unwrap() >= 5000);
     assert!(client.info("current_cow_size").parse::<u64>().unwrap() > 0);
-    wait_until("the end", || client.info("rdb_bgsave_in_progress") == "0");
+    wait_until("the end of the BGSAVE", || client.info("rdb_bgsave_in_progress") == "0");
     assert!(client.info("rdb_last_cow_size").parse::<u64>().unwrap() > 0);
     assert_eq!(client.info("current_save_keys_processed"), "0");
     assert!(client.info("rdb_last_bgsave_time_sec").parse::<i64>().unwrap() >= 1);
@@ -444,7 +444,7 @@ fn bgsave_cancel_stops_running_and_scheduled_saves() {
     wait_until("its file to be gone", || temp_files(&server.dir).is_empty());
     assert_eq!(client.call(&["BGSAVE", "CANCEL"]), nothing);
     assert!(!server.dir.join("dump.rdb").exists());
-    // What MULTI put off can be called off too.
+    // A BGSAVE that was deferred inside MULTI can also be cancelled.
     client.call(&["MULTI"]);
     client.call(&["BGSAVE"]);
     client.call(&["BGSAVE", "CANCEL"]);
@@ -460,14 +460,14 @@ fn idle_memory_collapses_into_huge_pages_and_data_survives_fork() {
     let refused = || server.log().contains("Memory stays in small pages: ");
     wait_until("memory is in huge pages", || client.info("mem_huge_pages") != "0" || refused());
     if refused() {
-        println!("this kernel has none");
+        println!("skipped: the kernel does not provide huge pages");
         return;
     }
     assert!(client.info("mem_huge_pages").parse::<u64>().unwrap() > 10 << 20);
-    // Keys are written while a child has them too.
+    // Write keys while their pages are shared with the child.
     assert_eq!(client.call(&["BGSAVE"]), status("Background saving started"));
     fill(&mut client, 0..5000, "other");
-    wait_until("it was saved", || client.info("rdb_bgsave_in_progress") == "0");
+    wait_until("the end of the BGSAVE", || client.info("rdb_bgsave_in_progress") == "0");
     assert_eq!(client.info("rdb_last_bgsave_status"), "ok");
     client.call(&["CONFIG", "SET", "huge-pages", "no"]);
     (0..5000).for_each(|i| assert_eq!(client.call(&["DEL", &format!("key:{i}")]), Reply::Int(1)));

@@ -1,4 +1,4 @@
-//! What belongs to one running server, and what a service manager hears of it.
+//! Process setup: ownership of the Unix socket and pid file, service manager notifications, and `--check-config`.
 
 use std::fs;
 use std::os::unix::net::{UnixDatagram, UnixStream};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::harness::{Server, TempDir, free_port, run, status};
 
-/// The port is open before the rest of a start is done; an answer comes after that.
+/// Waits for a reply to PING, because the port opens before startup is complete.
 #[track_caller]
 fn wait_for_start(server: &Server) {
     assert_eq!(server.client().call(&["PING"]), status("PONG"));
@@ -26,7 +26,7 @@ fn unix_socket_and_pid_file_of_a_running_server_are_not_taken_over() {
     assert_eq!(second.stop(), Some(0));
     assert_eq!(first.dir.read("redis.pid").trim(), first.pid().to_string());
     assert!(UnixStream::connect(first.dir.join("redis.sock")).is_ok());
-    // Where they are does not depend on where the data are by now.
+    // Shutdown must remove both files even after `dir` has changed.
     fs::create_dir(first.dir.join("elsewhere")).unwrap();
     assert_eq!(first.client().call(&["CONFIG", "SET", "dir", "elsewhere"]), status("OK"));
     assert_eq!(first.stop(), Some(0));
@@ -80,7 +80,7 @@ fn unsupervised_server_sends_no_notifications() {
 
 #[test]
 fn supervised_is_ignored_without_a_service_manager() {
-    // Upstart would let the server go on after it has stopped itself; here nobody would.
+    // Under Upstart the server suspends itself until Upstart resumes it. Without Upstart it would hang.
     for manager in ["upstart", "systemd", "auto"] {
         let server = Server::with_config(&format!("save \"\"\nsupervised {manager}\n"));
         assert_eq!(server.client().call(&["PING"]), status("PONG"), "{manager}");
@@ -124,8 +124,11 @@ fn check_config_and_startup_report_the_same_errors() {
     let server = Server::in_dir(dir, "save \"\"\nunixsocket redis.sock\npidfile redis.pid\nlogfile redis.log\n");
     let conf = server.dir.join("redis.conf");
     let checked = run(&server.dir, &["--check-config", conf.to_str().unwrap()]);
-    assert_eq!(checked.code, Some(0), "the file of a running server is good: {}", checked.output);
-    assert!(UnixStream::connect(server.dir.join("redis.sock")).is_ok(), "and nothing was taken from it");
+    assert_eq!(checked.code, Some(0), "the config of a running server must pass the check: {}", checked.output);
+    assert!(
+        UnixStream::connect(server.dir.join("redis.sock")).is_ok(),
+        "the check must not remove the server's socket"
+    );
 }
 
 #[test]

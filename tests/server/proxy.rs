@@ -1,8 +1,10 @@
-//! A link that can be cut, slowed down and silenced: a TCP proxy inside the test.
+//! In-process TCP proxy that can disconnect, throttle or stall a link.
 //!
-//! *Duty:* forward what comes on a port of its own to a port that may change, in the way that is asked for at the time.
-//! *Does not know:* what the bytes mean, who is at either end. *Invariants:* bytes that were forwarded are in order and
-//! whole up to the end of a connection; a connection that was cut is closed on both sides.
+//! The proxy forwards connections from its own port to a target port according to the current `Mode`. The target and
+//! the mode can change at any time. It does not interpret the traffic.
+//!
+//! Invariants: until a connection ends, bytes are forwarded in order and without gaps. A connection that is cut is
+//! closed on both sides.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -11,15 +13,15 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-/// How a link behaves.
+/// How the proxy treats traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Open = 0,
-    /// Nothing passes, nothing is refused.
+    /// Accepts connections but forwards nothing.
     Stalled = 1,
-    /// Some 200 KB a second.
+    /// Forwards about 200 KB per second.
     Slow = 2,
-    /// Whatever connects is closed at once.
+    /// Closes every new connection immediately.
     Closed = 3,
 }
 
@@ -31,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 struct State {
     target: AtomicU16,
     mode: AtomicU8,
-    /// Connections of an earlier epoch are closed.
+    /// Incremented to close all connections that were accepted in an earlier epoch.
     epoch: AtomicU64,
     stopped: AtomicBool,
 }
@@ -42,7 +44,7 @@ impl State {
     }
 }
 
-/// Ends with its last owner: the threads see it and go.
+/// A running proxy. Dropping it stops its threads.
 pub struct Proxy {
     state: Arc<State>,
     pub port: u16,
@@ -71,7 +73,7 @@ impl Proxy {
         }
     }
 
-    /// Closes what is connected; who comes again is served.
+    /// Closes all current connections. New connections are still accepted.
     pub fn cut(&self) {
         self.state.epoch.fetch_add(1, Ordering::SeqCst);
     }
@@ -125,7 +127,7 @@ fn forward(mut from: TcpStream, mut to: TcpStream, state: &State, epoch: u64) {
             Err(_) => break,
         }
     }
-    // One of them may be closed already.
+    // Either socket may already be closed.
     let _ = from.shutdown(Shutdown::Both);
     let _ = to.shutdown(Shutdown::Both);
 }
@@ -147,9 +149,9 @@ fn proxy_forwards_throttles_and_closes_connections() {
     downstream.read_exact(&mut bytes).unwrap();
     assert_eq!(&bytes, b"pong");
     proxy.set(Mode::Closed);
-    assert!(matches!(downstream.read(&mut bytes), Ok(0) | Err(_)), "the near end is closed");
-    assert!(matches!(upstream.read(&mut bytes), Ok(0) | Err(_)), "so is the far end");
+    assert!(matches!(downstream.read(&mut bytes), Ok(0) | Err(_)), "the client side is closed");
+    assert!(matches!(upstream.read(&mut bytes), Ok(0) | Err(_)), "the target side is closed");
     let mut refused = TcpStream::connect(("127.0.0.1", proxy.port)).unwrap();
     refused.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    assert!(matches!(refused.read(&mut bytes), Ok(0) | Err(_)), "who comes is closed at once");
+    assert!(matches!(refused.read(&mut bytes), Ok(0) | Err(_)), "new connections are closed immediately");
 }

@@ -1,7 +1,7 @@
-//! The replica's side of replication: a real 7.0.15 as the master where there is one, our own, and masters that the
-//! test plays, who send what no master should.
+//! Tests of the replica side of replication.
 //!
-//! *Does not know:* the link's decisions, which `repl`'s own tests cover.
+//! The master is Redis 7.0.15 (if installed), Redstart, or a fake master that sends invalid data. The unit tests in
+//! `repl` cover the link's state machine.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -23,10 +23,10 @@ fn wait_for_link(replica: &mut Client) {
     wait_until("the link is up", || replica.info("master_link_status") == "up");
 }
 
-/// Until the replica has all that its master has.
+/// Waits until the replica has reached the master's current replication offset.
 fn wait_for_offset_sync(master: &mut Client, replica: &mut Client) {
     let offset = master.info("master_repl_offset");
-    wait_until("the replica has all", || replica.info("slave_repl_offset") == offset);
+    wait_until("the replica has caught up", || replica.info("slave_repl_offset") == offset);
 }
 
 struct RedisServer {
@@ -36,7 +36,7 @@ struct RedisServer {
 }
 
 impl RedisServer {
-    /// A real 7.0.15, where the machine has one.
+    /// Starts Redis 7.0.15. Returns `None` if it is not installed.
     fn start() -> Option<RedisServer> {
         let program = redis7_binary("redis-server")?;
         let (dir, port) = (TempDir::new(), free_port());
@@ -46,7 +46,7 @@ impl RedisServer {
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        wait_until("the reference listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+        wait_until("Redis is listening", || TcpStream::connect(("127.0.0.1", port)).is_ok());
         Some(RedisServer { child, port, _dir: dir })
     }
 }
@@ -87,7 +87,7 @@ fn replica_of_redis_master_uses_psync_after_disconnects_and_restart() {
     wait_for_link(&mut replica);
     wait_for_offset_sync(&mut master, &mut replica);
 
-    // The snapshot tells where the stream goes on.
+    // The RDB saved at shutdown records the replication offset and the selected database.
     replica.send(&["SHUTDOWN"]);
     replica.read_until_closed();
     master.call(&["SELECT", "3"]);
@@ -119,7 +119,7 @@ fn replica_enforces_read_only_and_stale_data_settings_and_can_be_promoted() {
     replica.call(&["SET", "own", "1", "PX", "100"]);
     let hello = replica.call(&["HELLO", "2"]);
     assert_eq!(hello.list()[10..12], [bulk("role"), bulk("replica")]);
-    wait_until("a key of its own expires", || replica.call(&["DBSIZE"]) == Reply::Int(1));
+    wait_until("the locally written key expires", || replica.call(&["DBSIZE"]) == Reply::Int(1));
 
     let id = replica.info("master_replid");
     assert_eq!(id, master.info("master_replid"));
@@ -127,12 +127,13 @@ fn replica_enforces_read_only_and_stale_data_settings_and_can_be_promoted() {
     assert_eq!(replica.info("role"), "master");
     assert_eq!(replica.info("master_replid2"), id);
     replicaof(&mut replica, 1);
-    wait_until("the reason", || replica.info("master_link_error").starts_with("127.0.0.1:1 refuses connections"));
+    wait_until("the link error", || replica.info("master_link_error").starts_with("127.0.0.1:1 refuses connections"));
     replica.call(&["CONFIG", "SET", "replica-serve-stale-data", "no"]);
     assert!(replica.call(&["GET", "k"]).text().contains("MASTERDOWN"));
 }
 
-/// A master that the test plays: answers each handshake up to PSYNC, and then says `sends`.
+/// Starts a fake master and returns its port. It completes each handshake and replies to PSYNC on the nth connection
+/// with `psync_replies[n]`, repeating the last entry for later connections.
 fn start_fake_master(psync_replies: &'static [&'static [u8]]) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -171,14 +172,14 @@ fn full_sync_with_corrupt_rdb_keeps_old_dataset() {
               aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
         ]);
         replicaof(&mut client, port);
-        wait_until("the reason", || client.info("master_link_error").contains("cannot be loaded"));
+        wait_until("the link error", || client.info("master_link_error").contains("cannot be loaded"));
         assert_eq!(client.call(&["GET", "old"]), bulk("data"), "{load}");
         assert_eq!(client.info("master_link_status"), "down");
         assert!(server.log().contains("The next attempt to reach the master is made in"));
     }
 }
 
-/// What a checksum cannot tell, since the master has summed up what it should not have sent.
+/// Covers errors that a checksum cannot detect, because the master itself generated the unloadable content.
 #[test]
 fn full_sync_with_unloadable_rdb_keeps_old_dataset_without_checksum_error() {
     const BAD: [(&[u8], &str); 3] = [
@@ -198,7 +199,7 @@ fn full_sync_with_unloadable_rdb_keeps_old_dataset_without_checksum_error() {
         let mut client = server.client();
         client.call(&["SET", "old", "data"]);
         replicaof(&mut client, start_fake_master(vec![answer].leak()));
-        wait_until("the reason", || client.info("master_link_error").contains(why));
+        wait_until("the link error", || client.info("master_link_error").contains(why));
         assert_eq!(client.call(&["GET", "old"]), bulk("data"), "{why}");
         wait_until("another attempt", || server.log().matches("Full resync from master").count() > 1);
         assert_eq!(client.call(&["DBSIZE"]), Reply::Int(1), "{why}");
@@ -208,14 +209,14 @@ fn full_sync_with_unloadable_rdb_keeps_old_dataset_without_checksum_error() {
 
 #[test]
 fn protocol_error_in_replication_stream_triggers_full_sync() {
-    // An empty data set of version 10 without a checksum, then commands.
+    // An empty RDB (version 10, no checksum), followed by a valid and a malformed command.
     const EMPTY: &[u8] =
         b"+FULLRESYNC 0123456789012345678901234567890123456789 7\r\n$18\r\nREDIS0010\xff\0\0\0\0\0\0\0\0\
         *3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n*3\r\n$x\r\n";
     let server = Server::with_config(REPLICA);
     let mut client = server.client();
     replicaof(&mut client, start_fake_master(&[EMPTY]));
-    wait_until("the reason", || client.info("master_link_error").contains("makes no sense"));
+    wait_until("the link error", || client.info("master_link_error").contains("makes no sense"));
     assert_eq!(client.call(&["GET", "a"]), bulk("1"));
     wait_until("another attempt", || server.log().matches("Full resync from master").count() > 1);
 }
@@ -229,7 +230,7 @@ fn propagation_error_behavior_panic_on_replicas_stops_replica() {
     let mut client = server.client();
     replicaof(&mut client, start_fake_master(&[DATA]));
     let message = "This replica is sending an error to its master: 'ERR value is not an integer or out of range'";
-    wait_until("it goes on", || server.log().contains(message));
+    wait_until("the error is logged", || server.log().contains(message));
     assert_eq!(client.call(&["GET", "a"]), bulk("x"));
     client.call(&["REPLICAOF", "NO", "ONE"]);
     client.call(&["CONFIG", "SET", "propagation-error-behavior", "panic-on-replicas"]);
@@ -267,13 +268,13 @@ fn exec_during_load_is_rejected_if_a_queued_command_would_be() {
         client.call(&["MULTI"]);
         let words = queued.split(|word| word.is_empty()).next().unwrap();
         assert_eq!(client.call(words), status("QUEUED"));
-        // It misses more than the backlog holds.
+        // Make the replica miss more data than the backlog holds, which forces a full sync.
         second.signal(Signal::SIGSTOP);
         master.call(&["CLIENT", "KILL", "TYPE", "REPLICA"]);
         master.call(&["SET", "more", &"x".repeat(40_000)]);
         second.signal(Signal::SIGCONT);
         let field = if load == "swapdb" { "async_loading" } else { "loading" };
-        wait_until("it loads", || replica.info(field) == "1");
+        wait_until("the replica is loading", || replica.info(field) == "1");
         let why = "EXECABORT Transaction discarded because of: LOADING Redis is loading the dataset in memory";
         assert_eq!(client.call(&["EXEC"]), error(why), "{load}");
     }
@@ -285,7 +286,8 @@ fn info_reports_link_down_in_same_iteration_as_master_disconnect() {
     let (mut sleeper, mut replica) = (second.client(), second.client());
     replicaof(&mut replica, first.port);
     wait_for_link(&mut replica);
-    // The end of the connection and the question are there when the replica wakes: both belong to one turn.
+    // When the replica wakes up, the disconnect and the INFO request are both pending, so one event loop iteration
+    // handles both.
     sleeper.send(&["DEBUG", "SLEEP", "0.3"]);
     drop(first);
     assert_eq!(replica.info("master_link_status"), "down");
@@ -304,7 +306,7 @@ fn restarted_old_master_uses_psync_with_promoted_replica() {
     // The replica can be in sync before the master has reaped the child that sent the data.
     wait_until("the end of the transfer", || client.info("rdb_bgsave_in_progress") == "0");
     assert_eq!(client.call(&["SAVE"]), status("OK"));
-    // The stream does not say once more which database this is for.
+    // The replication stream does not repeat SELECT before this write.
     client.call(&["SET", "later", "1"]);
     wait_for_offset_sync(&mut client, &mut other);
     first.signal(Signal::SIGKILL);
@@ -322,7 +324,7 @@ fn restarted_old_master_uses_psync_with_promoted_replica() {
     client.call(&["SELECT", "3"]);
     assert_eq!(client.call(&["EXISTS", "saved", "later"]), Reply::Int(2));
 
-    // One that has made a change since its start gives that up.
+    // A master that has accepted a write since its restart discards that write when it becomes a replica.
     assert_eq!(first.stop(), Some(0));
     let first = Server::in_dir(first.into_dir(), config);
     let mut client = first.client();

@@ -1,7 +1,7 @@
-//! What a replica tells, and what its link does to the rest of the server: disks that WAITAOF counts, rates, the letter
-//! in the log, a resolver that takes its time, replicas of a replica that do not read.
+//! Tests of how the replication link interacts with the rest of the server: WAITAOF, traffic metrics, the role letter
+//! in the log, slow DNS, busy scripts and sub-replicas that stop reading.
 //!
-//! *Does not know:* the data set and the stream, which `replica.rs` covers.
+//! `replica.rs` covers the full sync and the replication stream.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -15,7 +15,7 @@ use crate::harness::{Client, Reply, Server, TempDir, build_preload_library, bulk
 
 const BASE_CONFIG: &str = "save \"\"\nrepl-diskless-sync-delay 0\nenable-debug-command local\n";
 
-/// A master and a replica of it, with the given lines.
+/// Starts a master and a replica, each with the given extra configuration lines, and waits for the link.
 fn start_pair(master: &str, replica: &str) -> (Server, Server) {
     let first = Server::with_config(&format!("{BASE_CONFIG}{master}"));
     let second = Server::with_config(&format!("{BASE_CONFIG}{replica}replicaof 127.0.0.1 {}\n", first.port));
@@ -38,16 +38,16 @@ fn waitaof_counts_replicas_that_have_fsynced() {
         let config = format!("appendonly yes\nappendfsync {fsync}\n");
         let (first, second) = start_pair(&config, &config);
         let (mut client, mut replica) = (first.client(), second.client());
-        wait_until("the replica's file counts", || replica.info("aof_rewrite_in_progress") == "0");
+        wait_until("the replica's initial AOF rewrite", || replica.info("aof_rewrite_in_progress") == "0");
         for n in ["1", "2", "3"] {
             assert_eq!(client.call(&["SET", "k", n]), status("OK"));
             assert_eq!(numbers(client.call(&["WAITAOF", "1", "1", "10000"])), [1, 1], "{fsync}");
         }
         assert_eq!(replica.call(&["CONFIG", "SET", "appendonly", "no"]), status("OK"));
         client.call(&["SET", "k", "4"]);
-        assert_eq!(numbers(client.call(&["WAITAOF", "0", "1", "300"]))[1], 0, "it has no file any more");
-        assert_eq!(client.call(&["WAIT", "1", "10000"]), Reply::Int(1), "but it has the change");
-        // What was applied meanwhile is in the file that begins now.
+        assert_eq!(numbers(client.call(&["WAITAOF", "0", "1", "300"]))[1], 0, "the replica's AOF is disabled");
+        assert_eq!(client.call(&["WAIT", "1", "10000"]), Reply::Int(1), "the replica still receives the write");
+        // The new AOF includes the writes that were applied while the AOF was disabled.
         assert_eq!(replica.call(&["CONFIG", "SET", "appendonly", "yes"]), status("OK"));
         client.call(&["SET", "k", "5"]);
         assert_eq!(numbers(client.call(&["WAITAOF", "1", "1", "10000"])), [1, 1], "{fsync}, switched on again");
@@ -77,7 +77,7 @@ fn info_reports_replication_traffic() {
     assert_eq!(rate(&mut client, "instantaneous_input_repl_kbps"), 0.0);
     let count = |client: &mut Client, field: &str| client.info(field).parse::<u64>().unwrap();
     let (all, repl) = (count(&mut replica, "total_net_input_bytes"), count(&mut replica, "total_net_repl_input_bytes"));
-    assert!(repl >= 20_000 && all > repl, "{all} in all, {repl} of the master");
+    assert!(repl >= 20_000 && all > repl, "{all} bytes in total, {repl} from the master");
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn log_lines_carry_role_letter() {
         line.split(':').nth(1).and_then(|rest| rest.chars().next()).unwrap()
     };
     let log = second.log();
-    assert_eq!(letter_of(&log, "Redis is starting"), 'C', "before it knows what it is");
+    assert_eq!(letter_of(&log, "Redis is starting"), 'C', "before the role is known");
     assert_eq!(letter_of(&log, "Running mode=standalone"), 'S');
     assert_eq!(letter_of(&log, "MASTER <-> REPLICA sync started"), 'S');
     assert_eq!(letter_of(&log, "DB saved on disk"), 'C', "the child");
@@ -139,18 +139,18 @@ fn stalled_sub_replica_is_disconnected_at_output_buffer_limit() {
     let mut stalled = TcpStream::connect(("127.0.0.1", second.port)).unwrap();
     stalled.set_read_timeout(Some(Duration::from_secs(15))).unwrap();
     stalled.write_all(b"SYNC\r\n").unwrap();
-    // The head of the data set, and no more.
+    // Read the first byte of the full sync, then stop reading.
     assert_eq!(stalled.read(&mut [0; 1]).unwrap(), 1);
-    wait_until("it is online", || middle.info("slave0").contains("state=online"));
+    wait_until("the sub-replica is online", || middle.info("slave0").contains("state=online"));
     // A diskless master begins to stream at the first REPLCONF ACK.
     wait_until("the stream flows", || {
         client.call(&["SET", "k", "v"]);
         middle.call(&["GET", "k"]) == bulk("v")
     });
-    // From now on nobody looks by the clock.
+    // Pause cron, so that the limit must be enforced when data is appended to the stream.
     assert_eq!(middle.call(&["DEBUG", "PAUSE-CRON", "1"]), status("OK"));
     let value = "x".repeat(100_000);
-    wait_until("it is sent away", || {
+    wait_until("the sub-replica is disconnected", || {
         client.call(&["SET", "k", &value]);
         second.log().contains("scheduled to be closed ASAP for overcoming of output buffer limits")
     });
@@ -164,16 +164,16 @@ fn sub_replica_rejects_stream_for_out_of_range_database() {
     client.call(&["SET", "k", "v"]);
     client.call(&["DEL", "k"]);
     assert_eq!(client.call(&["WAIT", "1", "10000"]), Reply::Int(1));
-    // A replica passes the stream on as it is, and says SELECT no more.
+    // A replica forwards the stream unchanged and does not send another SELECT.
     let last = Server::with_config(&format!("{BASE_CONFIG}replicaof 127.0.0.1 {}\n", second.port));
-    wait_until("the last one is there", || middle.info("slave0").contains("state=online"));
+    wait_until("the sub-replica is online", || middle.info("slave0").contains("state=online"));
     client.call(&["SET", "k", "v"]);
     client.call(&["DEL", "k"]);
-    wait_until("it is refused", || last.log().contains("'SET k v' needs a larger number of 'databases'"));
+    wait_until("the command is rejected", || last.log().contains("'SET k v' needs a larger number of 'databases'"));
     client.call(&["SELECT", "0"]);
     client.call(&["SET", "k", "0"]);
     let mut last = last.client();
-    wait_until("the stream has come back to where it can go on", || last.call(&["GET", "k"]) == bulk("0"));
+    wait_until("replication resumes in database 0", || last.call(&["GET", "k"]) == bulk("0"));
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn replica_reads_stream_during_busy_script() {
     let mut slow = second.client();
     slow.send(&["EVAL_RO", "while true do end", "0"]);
     wait_until("the script is slow", || other.call(&["PING"]).text().starts_with("BUSY"));
-    // More than the kernel keeps for a connection, and than the master does.
+    // Write more than the socket buffers and the master's output buffer limit can hold.
     let value = "x".repeat(100_000);
     for _ in 0..200 {
         assert_eq!(client.call(&["SET", "k", &value]), status("OK"));
@@ -192,18 +192,18 @@ fn replica_reads_stream_during_busy_script() {
     assert_eq!(client.call(&["SET", "k", "last"]), status("OK"));
     assert!(client.info("slave0").contains("state=online"));
     assert_eq!(other.call(&["SCRIPT", "KILL"]), status("OK"));
-    wait_until("the stream runs", || other.call(&["GET", "k"]) == bulk("last"));
+    wait_until("the replica applies the stream", || other.call(&["GET", "k"]) == bulk("last"));
     assert_eq!(client.info("sync_full"), "1");
 }
 
-/// The script may last for long, and the master be replaced meanwhile.
+/// The script may run for a long time, and a failover may happen meanwhile.
 #[test]
 fn write_before_busy_script_is_replicated_while_script_runs() {
     let (first, second) = start_pair("busy-reply-threshold 10\n", "");
     let (mut blocked, mut writer, mut other, mut replica) =
         (first.client(), first.client(), first.client(), second.client());
     blocked.send(&["BLMOVE", "from", "to", "LEFT", "LEFT", "0"]);
-    wait_until("it waits", || other.info("blocked_clients") == "1");
+    wait_until("the client is blocked", || other.info("blocked_clients") == "1");
     writer.send_raw(
         &[encode_request(&["RPUSH", "from", "x"]), encode_request(&["EVAL", "while true do end", "0"])].concat(),
     );
@@ -253,14 +253,14 @@ fn wall_clock_jump_does_not_time_out_replica() {
     wait_until("the link is up", || replica.info("master_link_status") == "up");
     let time = |client: &mut Client| client.call(&["TIME"]).list()[0].text().parse::<u64>().unwrap();
     let before = time(&mut client);
-    // What it says would be as of the new time.
+    // Stop the replica, because an ACK after the clock jump would refresh its timestamp on the master.
     second.signal(Signal::SIGSTOP);
     fs::remove_file(&late).unwrap();
-    wait_until("the clock to be set", || time(&mut client) > before + 3000);
-    // It says PING whenever it looks who is silent.
+    wait_until("the clock to jump", || time(&mut client) > before + 3000);
+    // The master sends a PING each time it checks for replica timeouts.
     let offset = |client: &mut Client| client.info("master_repl_offset").parse::<u64>().unwrap();
     let end = offset(&mut client) + 2 * encode_request(&["PING"]).len() as u64;
-    wait_until("two looks", || offset(&mut client) >= end);
+    wait_until("two timeout checks", || offset(&mut client) >= end);
     second.signal(Signal::SIGCONT);
     assert!(!first.log().contains("timedout"), "{}", first.log());
     assert_eq!(client.info("connected_slaves"), "1");

@@ -1,6 +1,7 @@
-//! The master's side of replication: SYNC and PSYNC by hand over a socket, and real replicas where there are any.
+//! Tests of the master side of replication.
 //!
-//! *Does not know:* the decisions themselves, which `repl`'s own tests cover.
+//! A fake replica sends SYNC and PSYNC over a raw socket, and Redis 7.0.15 acts as a replica if it is installed. The
+//! unit tests in `repl` cover the decision logic.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -14,7 +15,7 @@ use crate::harness::{Client, Reply, Server, TempDir, bulk, error, free_port, sta
 const DISK: &str = "save \"\"\nrepl-diskless-sync no\nenable-debug-command local\n";
 const DISKLESS: &str = "save \"\"\nrepl-diskless-sync yes\nrepl-diskless-sync-delay 0\nenable-debug-command local\n";
 
-/// A replica played by the test.
+/// A fake replica controlled by the test.
 struct FakeReplica(BufReader<TcpStream>);
 
 impl FakeReplica {
@@ -28,7 +29,7 @@ impl FakeReplica {
         self.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).unwrap();
     }
 
-    /// The next line; empty ones only say that the master lives.
+    /// Reads the next line, skipping the empty lines that the master sends as keepalives.
     fn line(&mut self) -> String {
         loop {
             let mut line = String::new();
@@ -50,17 +51,18 @@ impl FakeReplica {
         bytes
     }
 
-    /// A data set behind its length.
+    /// Reads a length-prefixed RDB payload.
     fn read_rdb(&mut self) -> Vec<u8> {
         let head = self.line();
         let size = head.strip_prefix('$').and_then(|n| n.parse().ok());
-        self.bytes(size.unwrap_or_else(|| panic!("a length: {head}")))
+        self.bytes(size.unwrap_or_else(|| panic!("expected a length: {head}")))
     }
 
-    /// A data set between marks.
+    /// Reads an RDB payload that is delimited by EOF markers (diskless sync).
     fn read_rdb_with_eof_marker(&mut self) -> Vec<u8> {
         let head = self.line();
-        let mark = head.strip_prefix("$EOF:").unwrap_or_else(|| panic!("a mark: {head}")).as_bytes().to_vec();
+        let mark =
+            head.strip_prefix("$EOF:").unwrap_or_else(|| panic!("expected an EOF marker: {head}")).as_bytes().to_vec();
         let mut bytes = Vec::new();
         while !bytes.ends_with(&mark) {
             bytes.extend(self.bytes(1));
@@ -69,7 +71,8 @@ impl FakeReplica {
         bytes
     }
 
-    /// Commands of the stream, one text each, until `last`; pings and questions are left out.
+    /// Reads the replication stream up to and including `last`. Returns one string per command, omitting PING and
+    /// REPLCONF.
     fn stream_until(&mut self, last: &str) -> Vec<String> {
         let mut seen = Vec::new();
         while seen.last().map(String::as_str) != Some(last) {
@@ -121,12 +124,12 @@ fn full_sync_is_followed_by_stream_of_writes() {
     assert!(line.starts_with("ip=127.0.0.1,port=7001,state=online,"), "{line}");
 }
 
-/// A master that dies in between must not have told of a change that it has sent to nobody.
+/// Otherwise, a master that crashes between the two steps would have acknowledged a write that no replica received.
 #[test]
 fn write_is_sent_to_replicas_before_client_gets_reply() {
     let server = Server::with_config(&format!("{DISK}unixsocket redis.sock\n"));
     let mut client = server.client();
-    // What is written to a Unix socket has arrived when the write is over. TCP may take its time.
+    // On a Unix socket, data is readable as soon as the write returns. TCP may deliver it later.
     let mut replica = UnixStream::connect(server.dir().join("redis.sock")).unwrap();
     replica.write_all(b"SYNC\r\n").unwrap();
     replica.set_nonblocking(true).unwrap();
@@ -149,7 +152,7 @@ fn psync_continues_from_requested_offset() {
     client.call(&["SET", "a", "1"]);
     client.call(&["SET", "b", "2"]);
     let end = offset(&mut client);
-    // From the first byte that is held, and from the end.
+    // Resume from the first byte of the backlog, then from its end.
     let mut peer = FakeReplica::connect(&server);
     peer.call("REPLCONF capa psync2");
     assert_eq!(peer.call(&format!("PSYNC {id} 1")), format!("+CONTINUE {id}"));
@@ -159,7 +162,7 @@ fn psync_continues_from_requested_offset() {
     client.call(&["SET", "c", "3"]);
     assert_eq!(old.stream_until("SET c 3"), ["SET c 3"]);
     assert_eq!((client.info("sync_partial_ok"), client.info("sync_partial_err")), ("2".into(), "0".into()));
-    // Beyond the end, before the beginning, another history.
+    // An offset past the end, an offset before the start and an unknown replication ID each force a full sync.
     let beyond = offset(&mut client) + 1000;
     for request in [format!("{id} {beyond}"), format!("{id} 0"), format!("{} 1", "0123456789".repeat(4))] {
         let answer = FakeReplica::connect(&server).call(&format!("PSYNC {request}"));
@@ -208,7 +211,7 @@ fn concurrent_replicas_share_one_diskless_sync_child() {
     assert!(sets[0].len() > 10_000 && sets[0] == sets[1] && sets[1] == sets[2]);
     client.call(&["SET", "a", "1"]);
     for peer in &mut peers {
-        // The stream begins with the first word of the replica.
+        // The master starts streaming after the replica's first ACK.
         peer.send("REPLCONF ACK 0");
         assert_eq!(peer.stream_until("SET a 1"), ["SELECT 0", "SET a 1"]);
     }
@@ -224,7 +227,7 @@ fn replicas_attach_to_running_disk_based_sync() {
     for peer in &mut peers {
         peer.call("REPLCONF capa eof capa psync2");
         assert!(peer.call("PSYNC ? -1").starts_with("+FULLRESYNC"));
-        // Nobody's data set has this one, and everybody's stream.
+        // This write is missing from the shared RDB, so every replica must receive it in the stream.
         client.call(&["INCR", "n"]);
     }
     let sets: Vec<Vec<u8>> = peers.iter_mut().map(FakeReplica::read_rdb).collect();
@@ -267,7 +270,7 @@ fn wait_counts_replicas_that_acknowledged_offset() {
     client.send(&["WAIT", "1", "10000"]);
     peer.send(&format!("REPLCONF ACK {end}"));
     assert_eq!(client.reply(), Reply::Int(1));
-    // Several may be sent in a row.
+    // Commands can be pipelined after WAIT.
     client.send(&["WAIT", "1", "0"]);
     client.send(&["PING"]);
     assert_eq!((client.reply(), client.reply()), (Reply::Int(1), status("PONG")));
@@ -325,14 +328,14 @@ fn shutdown_waits_for_lagging_replicas() {
     assert_eq!(client.reply(), error("ERR Errors trying to SHUTDOWN. Check logs."));
     assert_eq!(client.call(&["SET", "a", "2"]), status("OK"));
     client.send(&["SHUTDOWN"]);
-    wait_until("it to wait again", || server.log().matches("Waiting for replicas").count() == 2);
+    wait_until("the server to wait again", || server.log().matches("Waiting for replicas").count() == 2);
     let end = offset(&mut other);
     peer.send(&format!("REPLCONF ACK {end}"));
     assert_eq!(server.wait(), Some(0));
     assert!(server.log().contains("1 of 1 replicas are in sync when shutting down."));
 }
 
-/// A replica of the reference, ended with the test.
+/// A Redis 7.0 replica process, killed on drop.
 struct RedisReplica {
     process: Child,
     _dir: TempDir,
@@ -345,7 +348,7 @@ impl Drop for RedisReplica {
     }
 }
 
-/// None where the reference is not installed.
+/// Starts a Redis 7.0 replica of `server` and waits for the link. Returns `None` if Redis is not installed.
 fn start_redis_replica(server: &Server) -> Option<(RedisReplica, Client)> {
     let program = redis7_binary("redis-server")?;
     let (dir, port) = (TempDir::new(), free_port());
@@ -358,9 +361,9 @@ fn start_redis_replica(server: &Server) -> Option<(RedisReplica, Client)> {
         .spawn()
         .unwrap();
     let redis = RedisReplica { process: child, _dir: dir };
-    wait_until("the reference to listen", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+    wait_until("Redis to listen", || TcpStream::connect(("127.0.0.1", port)).is_ok());
     let mut client = Client::connect(port);
-    wait_until("the reference to follow", || client.info("master_link_status") == "up");
+    wait_until("the Redis replica to sync", || client.info("master_link_status") == "up");
     Some((redis, client))
 }
 
@@ -382,7 +385,7 @@ fn redis_replica_syncs_and_reconnects_with_psync() {
         assert_eq!(client.call(&["WAIT", "1", "10000"]), Reply::Int(1));
         assert_eq!(client.call(&["DEBUG", "DIGEST"]), replica.call(&["DEBUG", "DIGEST"]));
         replica.call(&["CLIENT", "KILL", "TYPE", "master"]);
-        wait_until("it to come back", || client.info("sync_partial_ok") == "1");
+        wait_until("the replica to reconnect", || client.info("sync_partial_ok") == "1");
         client.call(&["SET", "again", "1"]);
         assert_eq!(client.call(&["WAIT", "1", "10000"]), Reply::Int(1));
         assert_eq!(client.call(&["DEBUG", "DIGEST"]), replica.call(&["DEBUG", "DIGEST"]));

@@ -1,8 +1,8 @@
-//! A cluster as an administrator makes one by hand: of servers that are in use, with MEET, REPLICATE and an editor.
+//! Runbook test: an administrator builds a cluster from existing standalone servers with CLUSTER MEET, CLUSTER
+//! REPLICATE and manual file edits, without `start-cluster.sh`.
 //!
-//! *Duty:* each of his steps, in his order, with what he must see after it. He has four machines; here they are four
-//! addresses of this one. The steps follow one another on the same nodes, and each is a test that says how it went.
-//! *Does not know:* `start-cluster.sh`, which spares him all of this.
+//! Four loopback addresses stand in for four machines. The steps run in order on the same nodes, and each step is
+//! reported as a separate test.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
@@ -11,14 +11,14 @@ use std::time::Instant;
 
 use crate::harness::{Client, Reply, Server, TempDir, binary, bulk, cluster_ports, error, status, wait_until};
 
-/// Two masters, and the replica of each.
+/// The addresses of two masters, followed by those of their replicas.
 const MACHINES: [&str; 4] = ["127.5.6.195", "127.5.7.161", "127.5.6.116", "127.5.7.162"];
 const PASSWORD: &str = "johnny";
 const NODES_FILE: &str = "nodes-6379.conf";
-/// What he adds to his files to make nodes of his servers.
+/// Directives appended to redis.conf to turn a standalone server into a cluster node.
 const CLUSTER_CONFIG: &str = "appendonly\tyes\ncluster-enabled\tyes\ncluster-config-file\tnodes-6379.conf\n\
                        cluster-node-timeout\t5000\n";
-/// What is there already, by slot.
+/// Keys that exist before the cluster is created, with their hash slots.
 const KEYS: [(&str, u16); 7] = [
     ("age", 741),
     ("user", 5474),
@@ -31,7 +31,7 @@ const KEYS: [(&str, u16); 7] = [
 
 type Nodes = [Machine; 4];
 
-/// Makes a test of each step, all of them in one go.
+/// Defines one test per step. The steps run only once, in the order listed.
 macro_rules! steps {
     ($($step:ident)*) => {
         const STEPS: &[(&str, fn(&mut Nodes))] = &[$((stringify!($step), $step)),*];
@@ -63,7 +63,10 @@ steps! {
     d18_stopped_master_fails_over_automatically
 }
 
-/// Whoever comes first takes all steps, and fails with any of them: the logs of the nodes are in its output.
+/// Panics if `step` or an earlier step failed.
+///
+/// The first caller runs all the steps. It also panics if a later step fails, because its captured output contains the
+/// node logs.
 #[track_caller]
 fn assert_step_passed(step: &str) {
     static FAILED: OnceLock<Option<(usize, String)>> = OnceLock::new();
@@ -78,7 +81,7 @@ fn assert_step_passed(step: &str) {
     }
 }
 
-/// The first step that fails, and what it says.
+/// Runs the steps in order. Returns the index and panic message of the first one that fails.
 fn run_steps() -> Option<(usize, String)> {
     let mut at = 0;
     let run_all = || {
@@ -98,7 +101,7 @@ fn run_steps() -> Option<(usize, String)> {
 struct Machine {
     address: &'static str,
     port: u16,
-    /// While it runs; else its folder waits for the next start.
+    /// The running server. While it is stopped, this is `None` and `dir` holds its directory.
     server: Option<Server>,
     dir: Option<TempDir>,
 }
@@ -111,7 +114,7 @@ impl Machine {
         self.server = Some(started.unwrap_or_else(|(_, ended)| panic!("{self} does not start: {}", ended.output)));
     }
 
-    /// Its files, for an editor.
+    /// Stops the server and returns its directory, so that the caller can edit the files.
     #[track_caller]
     fn stop(&mut self) -> &TempDir {
         let mut server = self.server.take().unwrap();
@@ -139,7 +142,7 @@ impl Machine {
         self.call(&["CLUSTER", "MYID"]).text()
     }
 
-    /// The words that CLUSTER NODES has here for a node.
+    /// Returns the fields of this node's CLUSTER NODES line for node `id`.
     fn cluster_nodes_fields(&self, id: &str) -> Vec<String> {
         let nodes = self.call(&["CLUSTER", "NODES"]).text();
         let line = nodes.lines().find(|line| line.starts_with(id)).unwrap_or_default();
@@ -150,7 +153,7 @@ impl Machine {
         self.cluster_nodes_fields(id).get(8..).unwrap_or_default().join(" ")
     }
 
-    /// A field of CLUSTER INFO.
+    /// Returns a field of CLUSTER INFO.
     fn cluster_info(&self, field: &str) -> String {
         let text = self.call(&["CLUSTER", "INFO"]).text();
         text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap_or("").to_owned()
@@ -174,10 +177,12 @@ fn moved(slot: u16, to: &Machine) -> Reply {
 
 #[track_caller]
 fn wait_for_cluster_ok(nodes: &Nodes) {
-    wait_until("all to be well", || nodes.iter().all(|node| node.cluster_info("cluster_state") == "ok"));
+    wait_until("all nodes to report cluster_state:ok", || {
+        nodes.iter().all(|node| node.cluster_info("cluster_state") == "ok")
+    });
 }
 
-/// For now, and for the next start.
+/// Sets a directive on all nodes and persists it with CONFIG REWRITE.
 #[track_caller]
 fn configure(nodes: &Nodes, name: &str, value: &str) {
     for node in nodes {
@@ -186,7 +191,7 @@ fn configure(nodes: &Nodes, name: &str, value: &str) {
     }
 }
 
-/// Four servers, of which two have been in use for long.
+/// Starts four standalone servers, of which the first two hold data.
 #[track_caller]
 fn start_standalone_servers() -> Nodes {
     let port = cluster_ports(1);
@@ -207,7 +212,7 @@ fn start_standalone_servers() -> Nodes {
     })
 }
 
-/// Until then they have snapshots, and from then on their append only files count.
+/// The servers switch from RDB to AOF persistence in the same restart.
 fn d8_standalone_server_keeps_keys_when_cluster_is_enabled(nodes: &mut Nodes) {
     for node in nodes.iter_mut() {
         let dir = node.stop();
@@ -242,7 +247,7 @@ fn d9_a_node_claims_the_slots_of_its_keys(nodes: &mut Nodes) {
 fn d10_cluster_meet_connects_all_nodes(nodes: &mut Nodes) {
     let ids = nodes.each_ref().map(Machine::id);
     let port = nodes[0].port.to_string();
-    // Else it is chance whose claim of the slot that two of them have is the newer one.
+    // Two nodes claim slot 5474. Without this bump, it would be random which claim has the higher epoch.
     assert!(nodes[1].call(&["CLUSTER", "BUMPEPOCH"]).text().starts_with("BUMPED"));
     let is_master = |node: &Machine, id: &String| {
         node.cluster_nodes_fields(id).get(2).is_some_and(|word| word.trim_start_matches("myself,") == "master")
@@ -253,18 +258,18 @@ fn d10_cluster_meet_connects_all_nodes(nodes: &mut Nodes) {
     }
     wait_until("all to know four masters", || nodes.iter().all(|node| ids.iter().all(|id| is_master(node, id))));
     assert_eq!(nodes[0].cluster_info("cluster_failover_possible"), "0");
-    // OK means that it will try.
+    // OK only means that the handshake was started.
     assert_eq!(nodes[0].call(&["CLUSTER", "MEET", nodes[2].address, "1"]), status("OK"));
 }
 
 fn d11_slot_conflict_is_won_by_higher_epoch(nodes: &mut Nodes) {
     let id = nodes[1].id();
-    wait_until("all to know whose slot it is", || nodes.iter().all(|node| node.slots_of(&id) == "5474"));
+    wait_until("all nodes to agree on the slot's owner", || nodes.iter().all(|node| node.slots_of(&id) == "5474"));
 }
 
 fn d12_empty_nodes_become_replicas(nodes: &mut Nodes) {
     let ids = nodes.each_ref().map(Machine::id);
-    // Who has keys stays what he is, and strangers give no orders.
+    // CLUSTER REPLICATE is rejected on a node that has keys, and from an unauthenticated client.
     let request = ["CLUSTER", "REPLICATE", &ids[0]];
     let refusal = "ERR To set a master the node must be empty and without assigned slots.";
     assert_eq!(nodes[1].call(&request), error(refusal));
@@ -301,12 +306,12 @@ fn d14_incomplete_slot_coverage_gives_clusterdown(nodes: &mut Nodes) {
 }
 
 fn d15_key_in_lost_slot_is_deleted(nodes: &mut Nodes) {
-    wait_until("one key to go", || nodes[0].call(&["KEYS", "*"]).list().len() == 6);
+    wait_until("one key to be deleted", || nodes[0].call(&["KEYS", "*"]).list().len() == 6);
     assert!(!nodes[0].call(&["KEYS", "*"]).list().contains(&bulk("user")));
     assert_eq!(nodes[1].call(&["KEYS", "*"]).list(), [bulk("user")]);
 }
 
-/// Some of the slots stand in his files at the other master too, and stay there.
+/// The edited ranges overlap some slots of the other master, which keeps those slots.
 fn d16_slots_added_to_nodes_conf_are_served(nodes: &mut Nodes) {
     let ids = nodes.each_ref().map(Machine::id);
     for (node, slots) in nodes.iter_mut().zip(["0-10000", "10001-16383", "", ""]) {
@@ -352,7 +357,7 @@ fn d7_missing_key_in_migrating_slot_redirects_with_ask(nodes: &mut Nodes) {
     assert_eq!(first.call(&["CLUSTER", "SETSLOT", "9540", "STABLE"]), status("OK"));
 }
 
-/// A line of nodes.conf as this release has it.
+/// Converts a nodes.conf line to the format of the given Redis release.
 fn as_written_by(release: &str, line: &str) -> String {
     let words: Vec<&str> = line.split(' ').collect();
     let Some((host_port, bus)) = words[1].split_once('@') else { return line.to_owned() };
@@ -391,19 +396,19 @@ fn d3_one_unassigned_slot_takes_cluster_down(nodes: &mut Nodes) {
     assert_eq!(first.call(&["GET", "password"]), error("CLUSTERDOWN The cluster is down"));
     assert!(first.log().contains("Cluster state changed: fail: 1 slot"));
     assert_eq!(first.call(&["CONFIG", "SET", "cluster-require-full-coverage", "no"]), status("OK"));
-    wait_until("the others to be served", || first.call(&["GET", "password"]) == bulk("123"));
+    wait_until("the other slots to be served", || first.call(&["GET", "password"]) == bulk("123"));
     assert_eq!(first.call(&["CONFIG", "SET", "cluster-require-full-coverage", "yes"]), status("OK"));
     assert_eq!(first.call(&["CLUSTER", "ADDSLOTS", "0"]), status("OK"));
     wait_for_cluster_ok(nodes);
 }
 
-/// The rule of Redis, under which none of his masters was ever replaced. From here on his nodes wait two seconds for each
-/// other and not five, and so do these tests.
+/// `cluster-voters masters` is the Redis voting rule, under which a two-master cluster cannot fail over. This step also
+/// lowers the node timeout from five to two seconds, which speeds up the remaining steps.
 fn d19_all_nodes_report_that_two_voting_masters_cannot_fail_over(nodes: &mut Nodes) {
     configure(nodes, "cluster-node-timeout", "2000");
     configure(nodes, "cluster-voters", "masters");
     let message = "2 masters, and both must agree: no failover is possible";
-    wait_until("all to say so", || {
+    wait_until("all nodes to report it in INFO", || {
         nodes.iter().all(|node| node.client().info("cluster_failover").starts_with(message))
     });
     wait_for_cluster_ok(nodes);
@@ -411,32 +416,34 @@ fn d19_all_nodes_report_that_two_voting_masters_cannot_fail_over(nodes: &mut Nod
     nodes[0].stop();
     let message = "With fewer than three masters no replica takes over by itself";
     let mut left = nodes.iter().zip(logged).skip(1);
-    wait_until("their logs to say so", || left.clone().all(|(node, before)| node.log()[before..].contains(message)));
+    wait_until("the remaining nodes to log it", || {
+        left.clone().all(|(node, before)| node.log()[before..].contains(message))
+    });
     assert!(left.all(|(node, _)| node.cluster_info("cluster_failover_possible") == "0"));
 }
 
-/// The master that he has stopped is still away.
+/// The master that the previous step stopped is still down.
 fn d20_cluster_failover_takeover_promotes_replica(nodes: &mut Nodes) {
     let replica = &nodes[2];
     let refusal = error("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE");
-    wait_until("the replica to miss its master", || replica.call(&["CLUSTER", "FAILOVER"]) == refusal);
+    wait_until("the replica to detect that its master is down", || replica.call(&["CLUSTER", "FAILOVER"]) == refusal);
     let refusal = error("ERR Too few voters are reachable to win an election. Use CLUSTER FAILOVER TAKEOVER");
     assert_eq!(replica.call(&["CLUSTER", "FAILOVER", "FORCE"]), refusal);
     assert_eq!(replica.client().info("role"), "slave");
     assert_eq!(replica.call(&["CLUSTER", "FAILOVER", "TAKEOVER"]), status("OK"));
-    wait_until("it to be served", || replica.call(&["GET", "password"]) == bulk("123"));
+    wait_until("the promoted replica to serve the key", || replica.call(&["GET", "password"]) == bulk("123"));
     let id = replica.id();
     nodes[0].start();
     wait_until("the old master to follow", || nodes[0].is_replica_of(&id));
 }
 
-/// What he has waited for since his first cluster: as it is without a word in the file, three of the nodes decide.
+/// With the default, `cluster-voters auto`, three of the four nodes vote, so automatic failover works.
 fn d18_stopped_master_fails_over_automatically(nodes: &mut Nodes) {
     configure(nodes, "cluster-voters", "auto");
     let failover_possible =
         |nodes: &Nodes| nodes.iter().all(|node| node.cluster_info("cluster_failover_possible") == "1");
     let ids = nodes.each_ref().map(Machine::id);
-    // Of the first pair the replica is the master now.
+    // After the previous step, node 2 is the master of the first shard and node 0 is its replica.
     for (master, candidate) in [(2, 0), (1, 3)] {
         wait_until("three voters that answer", || failover_possible(nodes));
         assert_eq!(nodes[master].client().info("cluster_failover"), "possible for masters that have a replica");
@@ -447,7 +454,7 @@ fn d18_stopped_master_fails_over_automatically(nodes: &mut Nodes) {
         let new = format!("{{{key}}}new");
         nodes[master].stop();
         let stopped = Instant::now();
-        wait_until("its replica to take writes", || nodes[candidate].call(&["SET", &new, "1"]) == status("OK"));
+        wait_until("the replica to accept writes", || nodes[candidate].call(&["SET", &new, "1"]) == status("OK"));
         println!("replaced after {:?}", stopped.elapsed());
         assert_eq!(nodes[candidate].call(&["GET", key]), bulk("456"));
         nodes[master].start();

@@ -1,13 +1,13 @@
-//! A program at work beside a test, and how it ended.
+//! Runs a child process during a test and captures its output.
 //!
-//! *Duty:* start it in a folder of its own, hear what it says, end it with the test. *Does not know:* which program.
+//! The process runs in its own temporary directory and is killed on drop.
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
 use crate::harness::{TEST_TIMEOUT, TempDir, poll_until};
 
-/// How it ended, and what it said.
+/// Exit code and captured output of a finished process.
 #[derive(Debug)]
 pub struct ProcessOutput {
     pub code: Option<i32>,
@@ -21,13 +21,13 @@ pub struct RunningProcess {
 }
 
 impl RunningProcess {
-    /// `input` is all that it can read.
+    /// Spawns `command`, writes `input` to its stdin and closes stdin.
     pub fn new(command: &mut Command, input: &[u8]) -> RunningProcess {
         let dir = TempDir::new();
         let file = |name| std::fs::File::create_new(dir.join(name)).unwrap();
         let command = command.current_dir(dir.path()).stdin(Stdio::piped());
         let mut child = command.stdout(file("out")).stderr(file("error")).spawn().unwrap();
-        // One that does not read it may have ended.
+        // The write fails if the process has exited without reading its input.
         let _ = child.stdin.take().unwrap().write_all(input);
         RunningProcess { child, dir }
     }
@@ -44,7 +44,7 @@ impl RunningProcess {
     pub fn wait_for_exit(mut self) -> ProcessOutput {
         let ended = poll_until(4 * TEST_TIMEOUT, || self.child.try_wait().unwrap().is_some());
         let (out, error) = (self.out(), self.error());
-        assert!(ended, "it still runs, and said {out}{error}");
+        assert!(ended, "the process is still running; its output so far: {out}{error}");
         ProcessOutput { code: self.child.wait().unwrap().code(), out, error }
     }
 }

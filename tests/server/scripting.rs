@@ -1,6 +1,6 @@
-//! Scripts in a whole server: what they answer, what others hear of them, what goes to the append only file.
+//! End-to-end tests of EVAL and SCRIPT: replies, effects on other clients and propagation to the AOF.
 //!
-//! *Duty:* EVAL and SCRIPT as clients meet them. *Does not know:* the inside of the engine (tests of `script`).
+//! The unit tests in `script` cover the internals of the engine.
 
 use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, error, status, wait_until};
 
@@ -22,7 +22,7 @@ fn eval_converts_values_between_lua_and_resp() {
         bulk("ERR value is not an integer or out of range")
     });
     assert_eq!(eval(&mut client, "return {err = 'MY text'}"), error("MY text"));
-    // Deeper than a stack of ours would be.
+    // Nest deeply enough to overflow the native stack if the conversion were recursive.
     client.send(&["EVAL", "local t = {1} for i = 1, 2000 do t = {t} end return t", "0"]);
     client.send(&["EVAL", "local t = {} t[1] = t return t", "0"]);
     client.send(&["QUIT"]);
@@ -32,7 +32,7 @@ fn eval_converts_values_between_lua_and_resp() {
     assert!(second.ends_with("-ERR reached lua stack limit\r\n+OK\r\n"));
 }
 
-/// What these expressions give, as one text.
+/// Evaluates the Lua expressions in `code` and returns their values as one space-separated string.
 #[track_caller]
 fn results(client: &mut Client, code: &str) -> Reply {
     let join = "local function join(...) local t = {...} for i = 1, select('#', ...) do t[i] = tostring(t[i]) end \
@@ -145,7 +145,7 @@ fn evalsha_finds_script_until_script_flush() {
     assert_eq!(client.call(&["SCRIPT", "KILL"]), error("NOTBUSY No scripts in execution right now."));
 }
 
-/// As since 7.4.
+/// Matches Redis 7.4 and later.
 #[test]
 fn eval_cache_keeps_500_most_recently_used_scripts() {
     let server = Server::start();
@@ -163,7 +163,7 @@ fn eval_cache_keeps_500_most_recently_used_scripts() {
     let digest = |client: &mut Client, i: usize| {
         client.call(&["EVAL", "return redis.sha1hex(ARGV[1])", "0", &format!("return {i}")]).text()
     };
-    // The script that tells digests takes the place of the first one.
+    // The script that computes the digests evicts the first EVAL script.
     let digests = [1, 2].map(|i| digest(&mut client, i));
     assert_eq!(client.call(&["EVALSHA", &digests[0], "0"]), Reply::Int(1));
     send(&mut client, 1000..1001);
@@ -173,13 +173,13 @@ fn eval_cache_keeps_500_most_recently_used_scripts() {
     assert_eq!(client.call(&["FCALL", "f", "0"]), bulk("function"));
 }
 
-/// Redis before 7 writes EVAL once, and EVALSHA from then on.
+/// Redis before 7.0 writes EVAL to the AOF once, then EVALSHA.
 #[test]
 fn scripts_are_not_evicted_during_aof_load() {
     let dir = TempDir::new();
     let scripts = (0..501).map(|i| format!("return redis.call('INCRBY', KEYS[1], {i})"));
     let mut file: Vec<u8> = scripts.flat_map(|script| encode_request(&["EVAL", &script, "1", "sum"])).collect();
-    // The first one.
+    // The SHA1 of the first script.
     file.extend(encode_request(&["EVALSHA", "d7ab65dff4bcfd0e4dba6d73bc020ecf16e9ec9c", "1", "again"]));
     std::fs::write(dir.join("appendonly.aof"), file).unwrap();
     let server = Server::in_dir(dir, "appendonly yes\n");
@@ -188,7 +188,7 @@ fn scripts_are_not_evicted_during_aof_load() {
     assert_eq!(client.call(&["MGET", "sum", "again"]), Reply::Array(vec![bulk("125250"), bulk("0")]));
 }
 
-/// As since 7.2. In 7.0.15 no key runs out in the middle, but TIME goes on.
+/// Matches Redis 7.2 and later. In 7.0.15, keys do not expire during a transaction or script either, but TIME advances.
 #[test]
 fn clock_is_frozen_during_transaction_and_script() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\n");
@@ -197,7 +197,7 @@ fn clock_is_frozen_during_transaction_and_script() {
                 return a[1] == b[1] and a[2] == b[2]";
     assert_eq!(client.call(&["EVAL", same, "0"]), Reply::Int(1));
     let before = client.call(&["TIME"]);
-    // In one piece, so that nothing but the sleep takes long.
+    // Send everything in one write, so that the sleep is the only significant delay.
     client.send_raw(
         b"SET k v PX 40\r\nMULTI\r\nEXISTS k\r\nTIME\r\nDEBUG SLEEP 0.08\r\nEXISTS k\r\nTIME\r\nEXEC\r\nEXISTS k\r\n",
     );
@@ -206,14 +206,14 @@ fn clock_is_frozen_during_transaction_and_script() {
     let [first, time, _, second, later] = exec_reply.list() else { panic!("{exec_reply:?}") };
     assert_eq!((first, second), (&Reply::Int(1), &Reply::Int(1)));
     assert_eq!(time, later);
-    // Afterwards time has passed, also for who comes in the same turn of the loop.
+    // The clock advances after EXEC, even for a command in the same event loop iteration.
     assert_eq!(client.reply(), Reply::Int(0));
     let us =
         |time: &Reply| time.list().iter().map(Reply::text).fold(0, |us, n| us * 1_000_000 + n.parse::<i64>().unwrap());
     assert!(us(&before) <= us(time) && us(time) <= us(&client.call(&["TIME"])));
 }
 
-/// Some wait in a script by asking for the time.
+/// Some scripts busy-wait by polling TIME.
 #[test]
 fn time_passes_in_a_slow_script() {
     let server = Server::start();
@@ -226,7 +226,7 @@ fn script_flags_and_eval_ro_restrict_writes() {
     let server = Server::start();
     let mut client = server.client();
     let reads = "#!lua flags=no-writes\nreturn redis.call('SET', KEYS[1], 1)";
-    let Reply::Error(text) = eval(&mut client, reads) else { panic!("it wrote") };
+    let Reply::Error(text) = eval(&mut client, reads) else { panic!("the write was not rejected") };
     assert!(text.starts_with("ERR Write commands are not allowed from read-only scripts. script: "), "{text}");
     assert!(text.ends_with("on @user_script:2."), "{text}");
     let refused = error("ERR Can not execute a script with write flag using *_ro command.");
@@ -239,21 +239,21 @@ fn a_busy_script_can_be_killed_until_it_writes() {
     let server = Server::with_config("save \"\"\nbusy-reply-threshold 20\n");
     let (mut slow, mut other) = (server.client(), server.client());
     let busy = error("BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.");
-    // It catches errors, and still ends.
+    // The script is killed even though it catches errors with `pcall`.
     slow.send(&["EVAL", "while true do pcall(function() while true do end end) end", "0"]);
     wait_until("the script to be slow", || other.call(&["PING"]) == busy);
     assert_eq!(other.call(&["SCRIPT", "KILL"]), status("OK"));
-    let Reply::Error(text) = slow.reply() else { panic!("it ended by itself") };
+    let Reply::Error(text) = slow.reply() else { panic!("the script ended without an error") };
     assert!(text.contains("Script killed by user with SCRIPT KILL."), "{text}");
     wait_until("the server to serve again", || other.call(&["PING"]) == status("PONG"));
     slow.send(&["EVAL", "while true do pcall(redis.call, 'GET', 'k') end", "0"]);
     wait_until("the script to be slow", || other.call(&["PING"]) == busy);
     assert_eq!(other.call(&["SCRIPT", "KILL"]), status("OK"));
-    let Reply::Error(text) = slow.reply() else { panic!("it ended by itself") };
+    let Reply::Error(text) = slow.reply() else { panic!("the script ended without an error") };
     assert!(text.contains("Script killed by user with SCRIPT KILL."), "{text}");
     slow.send(&["EVAL", "redis.call('SET', 'k', 1) while true do end", "0"]);
     wait_until("the script to be slow", || other.call(&["PING"]) == busy);
-    let Reply::Error(text) = other.call(&["SCRIPT", "KILL"]) else { panic!("it was killed") };
+    let Reply::Error(text) = other.call(&["SCRIPT", "KILL"]) else { panic!("SCRIPT KILL succeeded after a write") };
     assert!(text.starts_with("UNKILLABLE "), "{text}");
     assert_eq!(other.call(&["SHUTDOWN"]), busy);
     other.send(&["SHUTDOWN", "NOSAVE"]);
@@ -261,7 +261,7 @@ fn a_busy_script_can_be_killed_until_it_writes() {
     assert_eq!(server.wait(), Some(0));
 }
 
-/// In each of these one call, or few instructions, take from seconds to centuries.
+/// In each of these scripts, a single call or a few VM instructions run for seconds or far longer.
 #[test]
 fn script_kill_interrupts_long_running_library_calls() {
     let server = Server::with_config("save \"\"\nbusy-reply-threshold 20\n");
@@ -288,7 +288,7 @@ fn script_kill_interrupts_long_running_library_calls() {
         slow.send(&["EVAL", script, "0"]);
         wait_until("the script to be slow", || other.call(&["PING"]) == busy);
         assert_eq!(other.call(&["SCRIPT", "KILL"]), status("OK"), "{script}");
-        let Reply::Error(text) = slow.reply() else { panic!("it ended by itself: {script}") };
+        let Reply::Error(text) = slow.reply() else { panic!("the script ended without an error: {script}") };
         assert!(text.contains("Script killed by user with SCRIPT KILL."), "{text}");
         wait_until("the server to serve again", || other.call(&["PING"]) == status("PONG"));
     }
@@ -315,7 +315,7 @@ fn script_effects_are_written_to_aof_as_one_transaction() {
     assert_eq!(words.join(" "), expected);
 }
 
-/// A value that Rust holds takes one of some 8,000 places of mlua, which panics when there is none left.
+/// Each Lua value held by Rust occupies one of about 8,000 reference slots in mlua, which panics when they run out.
 #[test]
 fn scripts_with_very_many_values_do_not_crash_server() {
     let server = Server::start();
@@ -361,7 +361,7 @@ fn scripts_with_very_many_values_do_not_crash_server() {
         "return cmsgpack.unpack(('\\161a'):rep(100000))",
         "return cmsgpack.unpack(('\\145'):rep(100000))",
         "return struct.unpack(('s'):rep(9000), ('a\\0'):rep(9000))",
-        // More than 4 GB of arguments, which take 32 MB.
+        // The arguments total more than 4 GB, although they share one 32 MB string in Lua.
         "local s, t = string.rep('x', 2^25), {} for i = 1, 130 do t[i] = s end return redis.call('DEL', unpack(t))",
     ] {
         assert!(matches!(eval(&mut client, code), Reply::Error(_)), "{code}");
@@ -369,7 +369,7 @@ fn scripts_with_very_many_values_do_not_crash_server() {
     }
 }
 
-/// As deep as 7.0.15 writes an answer, to the level.
+/// The nesting limit is exactly that of Redis 7.0.15.
 #[test]
 fn script_reply_depth_is_limited_by_lua_stack_size() {
     let server = Server::start();
@@ -386,7 +386,7 @@ fn script_reply_depth_is_limited_by_lua_stack_size() {
     }
 }
 
-/// What Lua has yet to collect goes by itself; keys do not come back.
+/// Lua garbage is eventually collected, whereas evicted keys are lost for good.
 #[test]
 fn lua_garbage_does_not_trigger_eviction() {
     let server = Server::with_config("save \"\"\nmaxmemory 30mb\nmaxmemory-policy allkeys-lru\n");

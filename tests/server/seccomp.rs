@@ -1,7 +1,8 @@
-//! The server within the limits of its systemd unit.
+//! Runs the server under the system call filter of its systemd unit.
 //!
-//! *Duty:* everything that a service does, under the system calls that `packaging/redis.service` allows; a call beyond
-//! them ends the server. Needs python3, libseccomp and systemd-analyze. *Does not know:* the unit's other limits.
+//! The test exercises a service's normal operations with only the system calls that `packaging/redis.service` allows;
+//! any other call kills the server. The unit's other restrictions are not applied. Needs python3, libseccomp and
+//! systemd-analyze.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
@@ -9,7 +10,7 @@ use std::process::Command;
 
 use crate::harness::{Server, TempDir, binary, skip_missing, status, wait_until};
 
-/// Starts a program under the filter of the unit. `None`: this machine cannot.
+/// Returns a command that runs `program` under the unit's filter, or `None` if a prerequisite is missing.
 fn filtered(program: &Path) -> Option<Command> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let under = |program: &Path| {
@@ -21,7 +22,7 @@ fn filtered(program: &Path) -> Option<Command> {
         skip_missing("python3, libseccomp or systemd-analyze");
         return None;
     }
-    // The filter is one: a call that nobody may make ends the program.
+    // Check that the filter is effective: a forbidden system call must kill the program.
     let nice = under(Path::new("nice")).arg("true").status().unwrap();
     assert_eq!(nice.signal(), Some(31), "{nice}");
     Some(under(program))
@@ -55,15 +56,15 @@ fn server_needs_no_system_call_that_its_systemd_unit_forbids() {
     assert_eq!(client.info("aof_last_bgrewrite_status"), "ok");
     assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
 
-    let mut replica = start(Some(master.port)).expect("it could a moment ago");
+    let mut replica = start(Some(master.port)).expect("the filter worked for the master");
     wait_until("the replica", || replica.client().info("master_link_status") == "up");
     assert_eq!(replica.client().call(&["DBSIZE"]), client.call(&["DBSIZE"]));
     assert_eq!(client.call(&["FLUSHALL", "ASYNC"]), status("OK"));
     assert_eq!(replica.stop(), Some(0));
 
-    // The report of a crash reads the memory of the process and its threads.
+    // The crash report reads the memory of the process and its threads.
     client.send(&["DEBUG", "SEGFAULT"]);
-    assert_eq!(master.wait(), None, "ended by a signal");
+    assert_eq!(master.wait(), None, "the server must be killed by a signal");
     let log = master.log();
     for part in ["STACK TRACE", "REGISTERS", "Fast memory test PASSED"] {
         assert!(log.contains(part), "{part} is missing:\n{log}");

@@ -1,7 +1,8 @@
-//! Sentinels as processes: what they say, what they write down, and masters that are killed or stopped under their eyes.
+//! Sentinel tests with real processes: command replies, the configuration file, and failover of killed or stopped
+//! masters.
 //!
-//! *Duty:* what only processes can show; decisions are tested beside the core. *Does not know:* why a sentinel decides.
-//! `failover_works_in_mixed_redis_and_redstart_groups` does the same with 7.0.15 among them.
+//! The unit tests of the Sentinel core cover the decision logic. `failover_works_in_mixed_redis_and_redstart_groups`
+//! includes Redis 7.0.15 processes.
 
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{
@@ -18,7 +19,8 @@ use std::process::Command;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// A sentinel of this program, or of Redis, with these lines in its file.
+/// Starts `program` (Redstart or Redis) as a sentinel. Creates sentinel.conf with `lines` unless the file already
+/// exists.
 #[track_caller]
 pub fn sentinel(program: &Path, dir: TempDir, lines: &str, port: u16) -> Server {
     let path = dir.join("sentinel.conf");
@@ -30,12 +32,13 @@ pub fn sentinel(program: &Path, dir: TempDir, lines: &str, port: u16) -> Server 
     command.arg(path).arg("--sentinel");
     let started = Server::on_port(dir, &mut command, port);
     let sentinel = started.unwrap_or_else(|(_, ended)| panic!("no sentinel: {}", ended.output));
-    // The port is open before the rest of a start is done; an answer comes after that.
+    // The port opens before startup is complete, but PING is only answered afterwards.
     assert_eq!(sentinel.client().call(&["PING"]), status("PONG"));
     sentinel
 }
 
-/// What a server says of its role. None: its clients are being cut, because the role changes.
+/// Returns whether INFO replication contains `line`, or `None` if the connection fails, as happens when clients are
+/// disconnected during a role change.
 pub fn info_has_line(port: u16, line: &str) -> Option<bool> {
     let reply = Client::try_connect(port, TEST_TIMEOUT)?.try_call(&[&["INFO", "replication"]])?;
     Some(reply.text().lines().any(|actual| actual == line))
@@ -45,7 +48,7 @@ pub fn redstart_sentinel(lines: &str) -> Server {
     sentinel(&binary(), TempDir::new(), lines, free_port())
 }
 
-/// A master or, with the port of one, a replica.
+/// Starts a master, or a replica if `master` gives the port to replicate from.
 #[track_caller]
 fn data_server(program: &Path, dir: TempDir, port: u16, master: Option<u16>) -> Server {
     let mut command = Command::new(program);
@@ -67,14 +70,14 @@ pub fn field(reply: &Reply, name: &str) -> String {
     fields[at + 1].text()
 }
 
-/// A master, two replicas, three sentinels that know all of them.
+/// A master, two replicas and three sentinels that have discovered all of them.
 struct Deployment {
     servers: Vec<Server>,
     sentinels: Vec<Server>,
 }
 
 impl Deployment {
-    /// The programs of the three servers, and of the three sentinels.
+    /// Starts the three servers and three sentinels from the given executables and waits for discovery.
     #[track_caller]
     fn new(servers: [&Path; 3], sentinels: [&Path; 3], more: &str) -> Deployment {
         let master = free_port();
@@ -89,9 +92,9 @@ impl Deployment {
             servers: started,
             sentinels: sentinels.map(|program| sentinel(program, TempDir::new(), &lines, free_port())).into(),
         };
-        // Of replicas sentinels hear with the next INFO.
+        // Sentinels discover replicas through INFO, so poll it more often for now.
         deployment.set_info_period("500");
-        wait_until("all to know each other", || deployment.sentinels.iter().all(Deployment::knows_all));
+        wait_until("discovery", || deployment.sentinels.iter().all(Deployment::knows_all));
         deployment.set_info_period("10000");
         deployment
     }
@@ -121,7 +124,8 @@ impl Deployment {
         wait_until("a lease", || info_has_line(self.servers[0].port, "sentinel_lease:held") == Some(true));
     }
 
-    /// All sentinels tell of a master that is not `old`, and it is one.
+    /// Waits until all sentinels agree on a master other than `old` and that server reports the master role. Returns
+    /// its port.
     #[track_caller]
     fn wait_for_switch(&self, old: u16) -> u16 {
         let mut new = 0;
@@ -130,7 +134,7 @@ impl Deployment {
             new = reported[0];
             reported.iter().all(|port| *port == new && new != old)
         });
-        wait_until("it to be one", || info_has_line(new, "role:master") == Some(true));
+        wait_until("the new master to report its role", || info_has_line(new, "role:master") == Some(true));
         new
     }
 }
@@ -151,7 +155,7 @@ fn d22_sentinel_doctor_reports_monitored_cluster_node() {
     let node = &Server::cluster_nodes(1)[0];
     let sentinel = redstart_sentinel(&format!("sentinel monitor main 127.0.0.1 {} 1\n", node.port));
     let diagnosis = "'main' is a node of a cluster: no sentinel replaces it, the other nodes do.";
-    wait_until("it to know", || sentinel.client().call(&["SENTINEL", "DOCTOR", "main"]) == bulk(diagnosis));
+    wait_until("the diagnosis", || sentinel.client().call(&["SENTINEL", "DOCTOR", "main"]) == bulk(diagnosis));
 }
 
 #[test]
@@ -189,11 +193,11 @@ fn sentinel_monitor_publishes_event_and_resolves_hostnames() {
     assert!(event.list()[3].text().starts_with("master near "), "{event:?}");
     let unknown = client.call(&["SENTINEL", "MONITOR", "far", "no such host", "1", "1"]);
     assert_eq!(unknown, error("ERR Invalid IP address or hostname specified"));
-    // Whoever goes while a name is looked up leaves nothing behind.
+    // A client that disconnects during the DNS lookup must not remain blocked.
     let mut hasty = server.client();
     hasty.send(&["SENTINEL", "MONITOR", "gone", "localhost", "1", "1"]);
     drop(hasty);
-    wait_until("nobody to wait", || client.info("blocked_clients") == "0");
+    wait_until("no client to be blocked", || client.info("blocked_clients") == "0");
 }
 
 #[test]
@@ -245,7 +249,7 @@ fn sentinel_config_rewrite_persists_state_and_keeps_comments() {
 fn unwritable_file_stops_the_votes_of_a_sentinel_that_grants_leases() {
     let server = redstart_sentinel("sentinel monitor main 127.0.0.1 1 1\nsentinel lease main yes\n");
     let path = server.dir.join("sentinel.conf");
-    // No file can take this place, and none can be written in it.
+    // A directory at this path can be neither replaced by a rename nor written in place.
     fs::remove_file(&path).unwrap();
     fs::create_dir(&path).unwrap();
     let mut client = server.client();
@@ -258,8 +262,8 @@ fn unwritable_file_stops_the_votes_of_a_sentinel_that_grants_leases() {
     assert!(server.dir.read("sentinel.conf").contains("sentinel monitor main 127.0.0.1 1 2\n"));
 }
 
-/// A program that notes what it was told, and which descriptors it was left beside the standard three; it ends with
-/// `code`.
+/// Creates a shell script that exits with `code` and returns its path. Each run appends a line to `<name>.told` with
+/// the number of leaked server file descriptors and the script's arguments.
 fn script(dir: &TempDir, name: &str, code: i32) -> String {
     let log_path = dir.join(&format!("{name}.told"));
     let leaked_fds =
@@ -301,7 +305,7 @@ fn killed_master_fails_over_and_rejoins_as_replica() {
     let new = deployment.wait_for_switch(old);
     assert_eq!(Client::connect(new).call(&["GET", "k"]), bulk("v"));
     deployment.servers.push(data_server(&redstart, dir, old, None));
-    // It knows that it needs a lease, and what clients send waits until it is a replica.
+    // The restarted master remembers that it needs a lease, so it holds client commands until it has become a replica.
     let late = Client::connect(old).try_call(&[&["SET", "late", "v"]]);
     assert!(late.is_none() || matches!(&late, Some(Reply::Error(text)) if text.starts_with("READONLY")), "{late:?}");
     wait_for_replica_of(old, new);
@@ -320,7 +324,8 @@ fn stopped_master_becomes_replica_after_sigcont() {
     wait_for_replica_of(old.port, new);
 }
 
-/// Writes to one server as long as it answers. The numbers that it has acknowledged, and when.
+/// Spawns a thread that writes to one server until it gets READONLY or is disconnected. The thread returns the sequence
+/// number and time of each acknowledged write.
 fn spawn_writer(port: u16, name: &'static str) -> JoinHandle<Vec<(usize, Instant)>> {
     let mut client = Client::connect(port);
     std::thread::spawn(move || {
@@ -328,7 +333,7 @@ fn spawn_writer(port: u16, name: &'static str) -> JoinHandle<Vec<(usize, Instant
         for number in 0.. {
             match client.try_call(&[&["SET", &format!("{name}:{number}"), "v"]]) {
                 Some(reply) if reply == status("OK") => acked.push((number, Instant::now())),
-                // It is a replica, or may have been replaced: a client would ask a sentinel now.
+                // The server is a replica or may have been replaced. A real client would now query a sentinel.
                 Some(Reply::Error(text)) if text.starts_with("READONLY") => break,
                 None => break,
                 Some(other) => panic!("{other:?}"),
@@ -338,7 +343,7 @@ fn spawn_writer(port: u16, name: &'static str) -> JoinHandle<Vec<(usize, Instant
     })
 }
 
-/// 7.0.15 goes on taking writes when it wakes, until it hears that it was replaced.
+/// In contrast, Redis 7.0.15 accepts writes after it resumes, until it learns about the failover.
 #[test]
 fn stopped_master_acknowledges_no_lost_writes_after_resuming() {
     const WRITERS: [&str; 4] = ["a", "b", "c", "d"];
@@ -352,15 +357,15 @@ fn stopped_master_acknowledges_no_lost_writes_after_resuming() {
     let stopped = Instant::now();
     let new = deployment.wait_for_switch(old.port);
     let writes = || Client::try_connect(new, TEST_TIMEOUT)?.try_call(&[&["SET", "new", "v"]]);
-    wait_until("the new master to take writes", || writes() == Some(status("OK")));
-    println!("the new master takes writes after {} ms", stopped.elapsed().as_millis());
+    wait_until("the new master to accept writes", || writes() == Some(status("OK")));
+    println!("the new master accepts writes after {} ms", stopped.elapsed().as_millis());
     old.signal(Signal::SIGCONT);
     let acked = writers.map(|(name, writer)| (name, writer.join().unwrap()));
     wait_for_replica_of(old.port, new);
     let mut client = Client::connect(new);
     for (name, acked) in acked {
         let late: Vec<usize> = acked.iter().filter(|(_, at)| *at > stopped).map(|(number, _)| *number).collect();
-        println!("{} writes, {} of them answered after it was stopped", acked.len(), late.len());
+        println!("{} writes, {} of them acknowledged after the master was stopped", acked.len(), late.len());
         for number in late {
             let reply = client.call(&["EXISTS", &format!("{name}:{number}")]);
             assert_eq!(reply, Reply::Int(1), "{name}:{number} is lost");
@@ -368,7 +373,7 @@ fn stopped_master_acknowledges_no_lost_writes_after_resuming() {
     }
 }
 
-/// What a master without any sentinel that renews its lease does, and how an administrator helps himself.
+/// Covers a master whose lease no sentinel renews, and the manual override FAILOVER LEASE OFF.
 #[test]
 fn master_without_sentinels_falls_back_to_replica_acknowledgements() {
     let redstart = binary();
@@ -385,7 +390,11 @@ fn master_without_sentinels_falls_back_to_replica_acknowledgements() {
         assert_eq!(client.call(&["INCR", "count"]), Reply::Int(number + 1));
     }
     let replica = deployment.servers.pop().unwrap();
-    assert_eq!(replica.client().call(&["GET", "count"]), bulk("100"), "it was told before this replica had it");
+    assert_eq!(
+        replica.client().call(&["GET", "count"]),
+        bulk("100"),
+        "the write was acknowledged before this replica had it"
+    );
     drop(replica);
     wait_until("writes to be refused", || info_has_line(port, "sentinel_lease:lost") == Some(true));
     let refused = client.call(&["SET", "k", "v"]);
@@ -399,7 +408,7 @@ fn master_without_sentinels_falls_back_to_replica_acknowledgements() {
     assert_eq!(client.info("sentinel_lease"), "off");
     let dir = deployment.servers.remove(0).into_dir();
     let again = data_server(&redstart, dir, port, None);
-    assert_eq!(again.client().call(&["SET", "k", "v"]), status("OK"), "the order holds after a restart");
+    assert_eq!(again.client().call(&["SET", "k", "v"]), status("OK"), "FAILOVER LEASE OFF persists across a restart");
 }
 
 #[test]
@@ -424,21 +433,21 @@ fn redis_sentinel_in_group_disables_lease_and_reason_is_reported() {
     deployment.sentinels[..2].iter().for_each(enable_lease);
     let id = deployment.sentinels[2].client().call(&["SENTINEL", "MYID"]).text();
     let line = format!("sentinel_lease_reason:the sentinel {id} gives none");
-    wait_until("the master to say why", || info_has_line(master, &line) == Some(true));
+    wait_until("the master to report the reason", || info_has_line(master, &line) == Some(true));
     assert_eq!(info_has_line(master, "sentinel_lease:off"), Some(true));
     let mut client = deployment.sentinels[0].client();
     let lease = format!("off: the sentinel {id} gives none");
     let mut lease_status = || field(&client.call(&["SENTINEL", "MASTER", "main"]), "lease");
-    wait_until("the sentinel to say it too", || lease_status() == lease);
-    wait_until("the log to have it", || {
+    wait_until("the sentinel to report the reason", || lease_status() == lease);
+    wait_until("the sentinel to log the reason", || {
         deployment.sentinels[0].dir.read("sentinel.log").contains("No lease for 'main'")
     });
 }
 
-/// A master whose machine was suspended must not take its lease for a fresh one.
+/// After a system suspend, a master must not treat its expired lease as valid.
 #[test]
 fn lease_clock_includes_time_in_system_suspend() {
-    // In a name space of its own that clock, and no other, is ahead.
+    // In this time namespace, only CLOCK_BOOTTIME is shifted forward.
     const AHEAD_S: i64 = 1_000_000_000;
     let ahead = AHEAD_S.to_string();
     let mut command = Command::new("unshare");
@@ -455,8 +464,11 @@ fn lease_clock_includes_time_in_system_suspend() {
     assert!(matches!(now, Reply::Int(ms) if ms > AHEAD_S * 1_000), "{now:?}");
 }
 
-/// A master whose renewals are late while its lease still holds, and which has one replica or none. One client waits for an
-/// element; another one brings it, and then a script without end.
+/// Starts a master whose lease is still valid but whose renewals are late. `replica` is the address of its replica, or
+/// `-` for none.
+///
+/// Returns the server, a client blocked in BLMOVE, and a client that has pushed the awaited element and then started an
+/// endless script.
 fn master_with_late_lease_and_busy_script(replica: &str) -> (Server, Client, Client) {
     let server = Server::with_config("save \"\"\nbusy-reply-threshold 10\n");
     let mut sentinels = server.client();
@@ -469,14 +481,14 @@ fn master_with_late_lease_and_busy_script(replica: &str) -> (Server, Client, Cli
     ["a", "b"].into_iter().for_each(|sentinel| _ = renew(sentinel, sent_at));
     let (mut blocked, mut writer) = (server.client(), server.client());
     blocked.send(&["BLMOVE", "from", "to", "LEFT", "LEFT", "0"]);
-    wait_until("it waits", || server.client().info("blocked_clients") == "1");
+    wait_until("the client is blocked", || server.client().info("blocked_clients") == "1");
     writer.send_raw(
         &[encode_request(&["RPUSH", "from", "x"]), encode_request(&["EVAL", "while true do end", "0"])].concat(),
     );
     (server, blocked, writer)
 }
 
-/// Its sentinels may have been cut off, and its replica too.
+/// The master may be partitioned from both its sentinels and its replica.
 #[test]
 fn late_lease_during_busy_script_withholds_unreplicated_write_replies() {
     let (server, blocked, writer) = master_with_late_lease_and_busy_script("127.0.0.1:1");
@@ -488,7 +500,7 @@ fn late_lease_during_busy_script_withholds_unreplicated_write_replies() {
     assert_eq!(other.call(&["LLEN", "to"]), Reply::Int(1));
 }
 
-/// Renewals are always late beside a script that takes long: nobody may order anything then.
+/// Renewals are always late during a long script, because the server rejects commands while it is busy.
 #[test]
 fn late_lease_during_busy_script_acknowledges_write_without_replicas() {
     let (server, mut blocked, _writer) = master_with_late_lease_and_busy_script("-");
@@ -498,7 +510,7 @@ fn late_lease_during_busy_script_acknowledges_write_without_replicas() {
     assert_eq!(other.call(&["SCRIPT", "KILL"]), status("OK"));
 }
 
-/// The master stops, and lets the replica catch up, before it gives its place away.
+/// The master pauses writes and lets the replica catch up before it steps down.
 #[test]
 fn manual_sentinel_failover_loses_no_writes() {
     let redstart = binary();
@@ -538,7 +550,9 @@ fn failover_works_in_mixed_redis_and_redstart_groups() {
         if servers[1] == redis {
             enable_lease(&deployment.sentinels[1]);
             let diagnosis = || deployment.sentinels[1].client().call(&["SENTINEL", "DOCTOR", "main"]).text();
-            wait_until("the doctor to know what the next master lacks", || diagnosis().contains("have no lease"));
+            wait_until("SENTINEL DOCTOR to report the replicas without lease support", || {
+                diagnosis().contains("have no lease")
+            });
         }
         let dir = deployment.servers.remove(0).into_dir();
         let new = deployment.wait_for_switch(old);
@@ -548,7 +562,8 @@ fn failover_works_in_mixed_redis_and_redstart_groups() {
     }
 }
 
-/// Nothing but TLS between them. The first server is a Redis, the second is ours, and each replaces the other.
+/// All links between the processes use TLS. The first server is Redis, the second is Redstart, and each fails over to
+/// the other.
 #[test]
 fn failover_between_redis_and_redstart_works_over_tls() {
     let (redstart, Some(redis)) = (binary(), redis7_binary("redis-server")) else { return };
@@ -567,8 +582,8 @@ fn failover_between_redis_and_redstart_works_over_tls() {
     let mut servers = vec![start(redis, TempDir::new(), ports[0], "")];
     servers.push(start(&redstart, TempDir::new(), ports[1], &format!("replicaof 127.0.0.1 {}\n", ports[0])));
     let sentinels = [redis, &redstart, redis].map(|program| {
-        // After a failover a sentinel of 7.0.15 may need more than a second to reach the new master over TLS, and would
-        // replace it at once.
+        // After a failover, a Redis 7.0.15 sentinel may need more than a second to reach the new master over TLS. With
+        // a shorter timeout, it would start another failover immediately.
         let monitor_config = format!(
             "sentinel monitor main 127.0.0.1 {} 2\nsentinel down-after-milliseconds main 3000\n\
              sentinel failover-timeout main 3000\ntls-replication yes\n",
@@ -581,12 +596,12 @@ fn failover_between_redis_and_redstart_works_over_tls() {
         let count = |name| field(&master, name);
         (count("num-slaves").as_str(), count("num-other-sentinels").as_str()) == ("1", "2")
     };
-    wait_until("all to know each other", || sentinels.iter().all(knows_all));
+    wait_until("discovery", || sentinels.iter().all(knows_all));
     for (old, program, new) in [(0, redis, 1), (1, &redstart, 0)] {
         wait_until("a replica", || info_has_line(servers[new].port, "master_link_status:up") == Some(true));
         let dir = servers.remove(old).into_dir();
         wait_until("another master", || sentinels.iter().all(|sentinel| master_port(sentinel) == ports[new]));
-        wait_until("it to be one", || info_has_line(servers[0].port, "role:master") == Some(true));
+        wait_until("the new master to report its role", || info_has_line(servers[0].port, "role:master") == Some(true));
         servers.insert(old, start(program, dir, ports[old], ""));
         wait_for_replica_of(servers[old].port, ports[new]);
     }

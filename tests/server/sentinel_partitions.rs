@@ -1,7 +1,7 @@
-//! Three machines, each with a server and a sentinel, and wires between them that are cut.
+//! Network partition tests for Sentinel, on three simulated machines that each run a server and a sentinel.
 //!
-//! *Duty:* what clients lose who are cut off together with their master. *Does not know:* why a sentinel decides.
-//! `sentinel` has the failures of single processes.
+//! Checks which writes are lost when clients are partitioned together with their master. `sentinel.rs` covers failures
+//! of single processes.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,12 +17,12 @@ const SENTINEL_PORT: u16 = 26379;
 
 struct Machine {
     address: &'static str,
-    /// They end with it.
+    /// The server and the sentinel, which are killed on drop.
     _processes: [Server; 2],
 }
 
 impl Machine {
-    /// The first one has the master.
+    /// Starts a server and a sentinel. The server at `MACHINES[0]` is the master.
     #[track_caller]
     fn start(address: &'static str) -> Machine {
         let mut command = Command::new(binary());
@@ -62,19 +62,20 @@ impl Machine {
         Client::connect_to(self.address, port).call(words)
     }
 
-    /// Whether INFO replication has this line. Clients are cut while the role changes.
+    /// Returns true if INFO replication contains `line`. Returns false if the connection is closed, as happens during a
+    /// role change.
     fn info_has_line(&self, line: &str) -> bool {
         let reply = Client::connect_to(self.address, SERVER_PORT).try_call(&[&["INFO", "replication"]]);
         reply.is_some_and(|reply| reply.text().lines().any(|actual| actual == line))
     }
 
-    /// Where its sentinel sends clients.
+    /// Returns the master address that this machine's sentinel reports.
     fn reported_master(&self) -> String {
         self.call(SENTINEL_PORT, &["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main"]).list()[0].text()
     }
 }
 
-/// All know each other, and the master has its lease.
+/// Starts the three machines and waits until discovery is complete and the master holds its lease.
 fn three_machines() -> [Machine; 3] {
     let all = MACHINES.map(Machine::start);
     let set = |name, ms| {
@@ -92,10 +93,11 @@ fn three_machines() -> [Machine; 3] {
     all
 }
 
-/// A change that a client was told of: its number, and when it was sent and answered.
+/// An acknowledged write: its sequence number, send time and acknowledgement time.
 type AckedWrite = (usize, Instant, Instant);
 
-/// Writes where it is as long as it is answered. `replicas`: so many must have a change before it counts as done.
+/// Spawns a thread that writes to the initial master until `stop` is set and returns the acknowledged writes. If
+/// `replicas` is given, a write only counts once WAIT confirms that many replicas.
 fn writer<'s>(
     scope: &'s Scope<'s, '_>,
     name: &'static str,
@@ -115,7 +117,8 @@ fn writer<'s>(
                     std::thread::sleep(Duration::from_millis(10));
                     continue;
                 }
-                // Its connection is ended when its master becomes a replica, or would tell of what may be lost.
+                // The master closes the connection when it becomes a replica, or instead of acknowledging a write that
+                // may be lost.
                 None => {
                     client = Client::connect_to(MACHINES[0], SERVER_PORT);
                     continue;
@@ -134,7 +137,7 @@ fn writer<'s>(
     })
 }
 
-/// Ends the writers, also when the test fails.
+/// Guard that stops the writer threads on drop, even if the test panics.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -143,11 +146,12 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Writes where the sentinels of these machines send clients, until that succeeds. Who it was.
+/// Retries a write to the master that the sentinels of `machines` report until it succeeds. Returns the machine that
+/// accepted it.
 #[track_caller]
 fn first_write(machines: &[Machine]) -> &Machine {
     let mut found = None;
-    wait_until("another master to take writes", || {
+    wait_until("a new master to accept writes", || {
         let reported = machines[0].reported_master();
         found =
             machines.iter().find(|machine| machine.address == reported && machines[1].reported_master() == reported);
@@ -155,10 +159,10 @@ fn first_write(machines: &[Machine]) -> &Machine {
             |machine: &Machine| Client::connect_to(machine.address, SERVER_PORT).try_call(&[&["SET", "new", "v"]]);
         found.and_then(write) == Some(status("OK"))
     });
-    found.expect("somebody took it")
+    found.expect("a machine accepted the write")
 }
 
-/// How many of these the new master lacks.
+/// Returns how many of the acknowledged writes are missing on the new master.
 fn count_missing<'t>(new: &Machine, name: &str, acked: impl Iterator<Item = &'t AckedWrite>) -> usize {
     let keys: Vec<String> = acked.map(|(number, ..)| format!("{name}:{number}")).collect();
     let has = |keys: &[String]| {
@@ -171,7 +175,8 @@ fn count_missing<'t>(new: &Machine, name: &str, acked: impl Iterator<Item = &'t 
     keys.len() - keys.chunks(1_000).map(has).sum::<usize>()
 }
 
-/// 7.0.15 takes writes on both sides until the wires are mended, and those of the old master are lost.
+/// In contrast, Redis 7.0.15 accepts writes on both sides until the partition heals, and those on the old master are
+/// lost.
 #[test]
 fn partitioned_master_stops_writes_before_new_master_accepts_them() {
     with_netns(&MACHINES, || {
@@ -185,7 +190,11 @@ fn partitioned_master_stops_writes_before_new_master_accepts_them() {
             let partitioned = Instant::now();
             let new = first_write(&all[1..]);
             let first = Instant::now();
-            assert_eq!(all[0].reported_master(), MACHINES[0], "the sentinel on the side of the few decides nothing");
+            assert_eq!(
+                all[0].reported_master(),
+                MACHINES[0],
+                "the sentinel in the minority partition does not fail over"
+            );
             MACHINES[1..].iter().for_each(|other| restore_link(MACHINES[0], other));
             let healed = Instant::now();
             wait_until("the old master to follow", || all[0].info_has_line(&format!("master_host:{}", new.address)));
@@ -193,9 +202,13 @@ fn partitioned_master_stops_writes_before_new_master_accepts_them() {
             drop(stop_guard);
             let (plain, safe) = (plain.join().unwrap(), safe.join().unwrap());
             let last = plain.iter().chain(&safe).map(|(_, sent, _)| *sent).max().unwrap();
-            assert!(last < first, "the old master took a write {:?} after the new one", last - first);
-            // Its lease lasts for less than the silence that makes it count as down.
-            assert!(last < partitioned + Duration::from_secs(1), "it took writes for {:?}", last - partitioned);
+            assert!(last < first, "the old master accepted a write {:?} after the new master did", last - first);
+            // The lease is shorter than `down-after-milliseconds`.
+            assert!(
+                last < partitioned + Duration::from_secs(1),
+                "the old master accepted writes for {:?}",
+                last - partitioned
+            );
             let early = plain.iter().filter(|(.., answered)| *answered < before);
             assert_eq!(
                 (count_missing(new, "plain", early), count_missing(new, "safe", safe.iter())),

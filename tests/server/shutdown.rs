@@ -1,4 +1,4 @@
-//! SHUTDOWN in all its forms, signals, and what the kernel is told of the process.
+//! Tests of SHUTDOWN and its options, termination signals, and kernel settings of the process (OOM score, file limit).
 
 use nix::sys::signal::Signal;
 
@@ -39,7 +39,7 @@ fn shutdown_abort_cancels_sigterm_and_later_signal_works() {
     client.call(&["DEBUG", "PAUSE-CRON", "0"]);
     assert_eq!(client.call(&["PING"]), status("PONG"));
     server.signal(Signal::SIGINT);
-    assert_eq!(server.wait(), Some(0), "the first SIGINT after the abort is no insisting one");
+    assert_eq!(server.wait(), Some(0), "the first SIGINT after the abort must not force an immediate exit");
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn shutdown_fails_on_save_error_unless_force_or_nosave() {
         assert_eq!(client.call(&["SHUTDOWN", "NOW"]), failed);
         server.signal(Signal::SIGTERM);
         let message = "Errors trying to shut down the server";
-        wait_until("the signal has failed too", || server.log().matches(message).count() == 3);
+        wait_until("the shutdown by signal has failed too", || server.log().matches(message).count() == 3);
         assert_eq!(client.call(&["PING"]), status("PONG"));
         client.send(if force { &["SHUTDOWN", "FORCE"] } else { &["SHUTDOWN", "NOSAVE"] });
         assert_eq!(client.read_until_closed(), b"");
@@ -86,7 +86,7 @@ fn oom_score_adj_follows_config_and_is_restored() {
     let score = || std::fs::read_to_string(&file).unwrap().trim().parse::<i32>().unwrap();
     let before = score();
     client.call(&["CONFIG", "SET", "oom-score-adj-values", "10 20 30"]);
-    assert_eq!(score(), before, "it is off");
+    assert_eq!(score(), before, "oom-score-adj is disabled");
     assert_eq!(client.call(&["CONFIG", "SET", "oom-score-adj", "relative"]), status("OK"));
     assert_eq!(score(), before + 10);
     client.call(&["CONFIG", "SET", "oom-score-adj-values", "15 20 30"]);
@@ -97,7 +97,7 @@ fn oom_score_adj_follows_config_and_is_restored() {
     assert_eq!(score(), before);
     std::fs::write(&file, (before + 22).to_string()).unwrap();
     client.call(&["CONFIG", "SET", "oom-score-adj-values", "9 9 9", "oom-score-adj", "yes"]);
-    assert_eq!(score(), before + 31, "what it was when it was switched on counts");
+    assert_eq!(score(), before + 31, "the base is the score at the time oom-score-adj was enabled");
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn nothing_runs_after_the_final_snapshot() {
     let mut server = Server::in_dir(dir, "save 3600 1000000\n");
     let (mut client, mut other) = (server.client(), server.client());
     other.call(&["PING"]);
-    // Both sockets are readable in the same turn: the server stands still meanwhile.
+    // Stop the server while sending, so that both sockets become readable in the same event loop iteration.
     server.signal(Signal::SIGSTOP);
     client.send_raw(b"SET before 1\r\nSHUTDOWN\r\nSET after 2\r\n");
     other.send(&["SET", "other", "3"]);
@@ -127,7 +127,7 @@ fn nothing_runs_after_the_final_snapshot() {
     let server = Server::in_dir(server.into_dir(), "save 3600 1000000\n");
     let mut client = server.client();
     assert_eq!(client.call(&["MGET", "before", "after"]), Reply::Array(vec![bulk("1"), Reply::Nil]));
-    // It came before the end or behind it, and was told so.
+    // The other client's write is in the snapshot if and only if it was acknowledged.
     assert_eq!(client.call(&["EXISTS", "other"]), Reply::Int(answered.into()));
 }
 
@@ -150,7 +150,7 @@ fn shutdown_during_busy_script_does_not_wait_for_replicas() {
     let mut master = Server::with_config("save \"\"\nbusy-reply-threshold 10\nrepl-diskless-sync-delay 0\n");
     let replica = Server::with_config(&format!("save \"\"\nreplicaof 127.0.0.1 {}\n", master.port));
     let (mut client, mut slow) = (master.client(), master.client());
-    wait_until("the replica is there", || client.info("slave0").contains("state=online"));
+    wait_until("the replica is online", || client.info("slave0").contains("state=online"));
     replica.signal(Signal::SIGSTOP);
     client.call(&["SET", "a", "1"]);
     slow.send(&["EVAL", "redis.call('SET', 'k', 1) while true do end", "0"]);

@@ -1,6 +1,7 @@
-//! A replica that cannot execute a command of its master reports that, and is not counted as up to date.
+//! Tests that a replica that cannot execute a command from its master reports this and is not counted as up to date.
 //!
-//! *Duty:* INFO, WAIT, a restart and a Sentinel failover of such a replica. `rename-command` stands in for an older version.
+//! Covers INFO, WAIT, a restart and a Sentinel failover. `rename-command` simulates an older version that lacks the
+//! command.
 
 use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, status, wait_until};
 use crate::sentinel::{master_port, redstart_sentinel};

@@ -1,4 +1,4 @@
-//! The first things anybody does: ping, set, get, telnet, stop.
+//! Smoke tests: PING, SET, GET, inline commands, shutdown and command-line options.
 
 use crate::harness::{Reply, Server, TempDir, bulk, error, run, status};
 
@@ -63,7 +63,7 @@ fn http_request_closes_connection_before_body_is_executed() {
         assert_eq!(client.call(&["AUTH", "secret"]), status("OK"));
         assert_eq!(client.call(&["GET", "planted"]), Reply::Nil, "{head}");
     }
-    // Others can be sent by the thousand.
+    // The warning is rate-limited, because a client could trigger it thousands of times.
     assert_eq!(server.log().matches("Possible SECURITY ATTACK detected. ").count(), 1);
 }
 
@@ -86,7 +86,7 @@ fn sigterm_exits_with_0_and_saves_if_save_points_exist() {
     assert!(server.dir.join("dump.rdb").exists());
 }
 
-/// A lock lasts as long as was asked for, whatever ran before it in the same turn.
+/// A lock must get its full TTL, however long the earlier commands in the same event loop iteration took.
 #[test]
 fn slow_commands_do_not_shorten_ttl_of_later_set() {
     const TTL_MS: i64 = 1_000_000;
@@ -100,10 +100,10 @@ fn slow_commands_do_not_shorten_ttl_of_later_set() {
     assert_eq!(client.reply(), status("OK"));
     let stats = client.info("cmdstat_lcs");
     let spent_us: i64 = stats.split(['=', ',']).nth(3).unwrap().parse().unwrap();
-    let Reply::Int(expire_at) = client.call(&["PEXPIRETIME", "lock"]) else { panic!("it has a deadline") };
+    let Reply::Int(expire_at) = client.call(&["PEXPIRETIME", "lock"]) else { panic!("expected an expire time") };
     assert!(
         expire_at >= sent + spent_us / 1000 + TTL_MS - 2,
-        "{stats}: it ends {} ms after it was sent",
+        "{stats}: the key expires {} ms after the request was sent",
         expire_at - sent
     );
 }

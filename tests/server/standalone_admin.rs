@@ -1,6 +1,6 @@
-//! One server, as an administrator sets it up and runs it day by day.
+//! Setup and daily administration of a standalone server.
 //!
-//! What people really write into their files belongs here, lost blanks and ended directives included.
+//! Covers configuration files as they are found in practice, including missing spaces and obsolete directives.
 
 use crate::harness::{Daemon, READY, Reply, Server, TempDir, binary, bulk, error, free_port, run, status, wait_until};
 use std::fs;
@@ -9,7 +9,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::Duration;
 
-/// Lines of `text` that name `word` as a whole word.
+/// Returns the lines of `text` that contain `word` as a whole word.
 fn lines_with(text: &str, word: &str) -> Vec<String> {
     let is_word = |line: &&str| line.split(|c: char| !(c.is_alphanumeric() || c == '-')).any(|w| w == word);
     text.lines().filter(is_word).map(str::to_string).collect()
@@ -47,7 +47,7 @@ fn include_glob_skips_directories_but_fails_on_a_dangling_symlink() {
     let text = format!("include {}/*\n", dir.join("conf.d").display());
     let server = Server::in_dir(dir, &text);
     assert_eq!(server.client().config("databases"), "7");
-    // What it leads to may hold the password.
+    // A dangling symlink is an error, because its target might have set the password.
     let dir = server.into_dir();
     std::os::unix::fs::symlink("nowhere", dir.join("conf.d/b.conf")).unwrap();
     let exited = run(&dir, &["redis.conf"]);
@@ -71,7 +71,7 @@ fn children_inherited_from_a_wrapper_script_are_reaped() {
     command.args(["-c", "sleep 0.1 & echo $! > left; exec \"$0\" \"$@\""]).arg(binary());
     let server = Server::from_command(dir, &mut command).unwrap_or_else(|(_, exited)| panic!("{}", exited.output));
     let left = format!("/proc/{}", server.dir.read("left").trim());
-    wait_until("the end of the child", || !fs::exists(&left).unwrap());
+    wait_until("the child to be reaped", || !fs::exists(&left).unwrap());
 }
 
 #[test]
@@ -82,14 +82,14 @@ fn daemonize_returns_0_only_when_the_server_is_ready() {
     let conf = dir.write("redis.conf", &text);
     let parent = run(&dir, &[&conf]);
     assert_eq!(parent.code, Some(0), "{}", parent.output);
-    // Ready means: at once, without waiting here.
+    // The server must already be ready, so the test does not wait.
     let daemon = Daemon::from_pid_file(&dir, "server.pid");
     let mut client = crate::harness::Client::connect(port);
     assert_eq!(client.call(&["PING"]), status("PONG"));
     assert_eq!(client.info("process_id"), daemon.0.to_string());
     assert!(dir.read("server.log").contains(READY));
     daemon.stop();
-    wait_until("the pid file to go", || !dir.join("server.pid").exists());
+    wait_until("the pid file to be removed", || !dir.join("server.pid").exists());
 }
 
 #[test]
@@ -103,13 +103,17 @@ fn daemonize_parent_reports_a_startup_failure() {
     );
     let parent = run(&dir, &[&dir.write("redis.conf", &text)]);
     assert_eq!(parent.code, Some(1));
-    assert!(parent.output.contains(&port.to_string()), "the reason on the terminal: {:?}", parent.output);
+    assert!(
+        parent.output.contains(&port.to_string()),
+        "the reason must be printed to the terminal: {:?}",
+        parent.output
+    );
 }
 
-/// A server that systemd has started, and the socket on which it reports.
+/// Starts a server with `supervised systemd`, and returns it with its notification socket.
 fn supervised(dir: TempDir, save: &str) -> (Server, UnixDatagram) {
     let path = dir.join("notify");
-    // That of an earlier start.
+    // Remove the socket of a previous start.
     let _ = std::fs::remove_file(&path);
     let socket = UnixDatagram::bind(&path).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(15))).unwrap();
@@ -122,7 +126,7 @@ fn supervised(dir: TempDir, save: &str) -> (Server, UnixDatagram) {
     (Server::launch(dir, args, &[("NOTIFY_SOCKET", path.to_str().unwrap())]), socket)
 }
 
-/// Reads until `what` is said; everything until then.
+/// Receives notifications until one contains `what`, and returns all of them.
 #[track_caller]
 fn receive_until(socket: &UnixDatagram, what: &str) -> String {
     let mut received = String::new();
@@ -148,7 +152,7 @@ fn systemd_timeout_is_extended_while_loading_or_saving() {
     const MORE_TIME: &str = "EXTEND_TIMEOUT_USEC=";
     let (mut server, socket) = supervised(TempDir::new(), "3600 1");
     assert!(!receive_until(&socket, "READY=1").contains(MORE_TIME), "there was nothing to load");
-    // More than 2 MB in the file, after which a load first looks up.
+    // The file must exceed 2 MB, because loading first reports progress at that point.
     assert_eq!(server.client().call(&["DEBUG", "POPULATE", "5000", "k", "1000"]), status("OK"));
     assert_eq!(server.stop(), Some(0));
     assert!(receive_until(&socket, "STOPPING=1").contains(MORE_TIME), "saving");
@@ -173,8 +177,8 @@ fn timeout_closes_idle_clients_but_not_subscribers_or_replicas() {
     let (mut subscriber, mut replica, mut idle) = (server.client(), server.client(), server.client());
     subscriber.call(&["SUBSCRIBE", "news"]);
     replica.send(&["PSYNC", "?", "-1"]);
-    // The others have been silent for longer.
-    wait_until("the replica to be one", || idle.info("connected_slaves") == "1");
+    // Polling with `idle` ensures that the other two clients have been idle for longer.
+    wait_until("the replica to be registered", || idle.info("connected_slaves") == "1");
     assert_eq!(idle.read_until_closed(), b"");
     assert_eq!(server.client().info("connected_slaves"), "1");
     assert_eq!(subscriber.call(&["PING"]).list()[0].text(), "pong");
@@ -209,7 +213,7 @@ fn missing_dir_error_names_the_path_and_the_user() {
     assert_eq!(exited.code, Some(1));
     assert!(exited.output.contains("/nonexistent/var"), "{}", exited.output);
     let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).unwrap().unwrap().name;
-    assert!(!lines_with(&exited.output, &user).is_empty(), "who tried it: {}", exited.output);
+    assert!(!lines_with(&exited.output, &user).is_empty(), "the error must name the user: {}", exited.output);
 }
 
 #[test]
@@ -296,11 +300,11 @@ fn obsolete_directives_are_accepted_with_one_warning_each() {
     for (name, last) in [("glueoutputbuf", "2.4"), ("shareobjects", "1.3"), ("shareobjectspoolsize", "1.3")] {
         let lines = lines_with(&server.log(), name);
         assert_eq!(lines.len(), 1, "{name}: {lines:?}");
-        assert!(lines[0].contains(last), "the release it ended in: {}", lines[0]);
+        assert!(lines[0].contains(last), "the warning must name the last release with the directive: {}", lines[0]);
     }
 }
 
-/// A file as it was found in use, with port and folder of this test.
+/// Returns a real-world legacy configuration file, with the port and directory of this test.
 fn legacy_config(dir: &TempDir, port: u16) -> String {
     let dir_path = dir.path().display();
     format!(

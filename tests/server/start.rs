@@ -1,8 +1,8 @@
-//! Starting where the reference starts: in folders, file systems and sandboxes that are not made for a server.
+//! Tests that Redstart starts wherever Redis 7.0 does, including restricted directories, file systems and sandboxes.
 //!
-//! What needs root or a namespace of its own is skipped where there is none, and says so.
+//! Tests that need root or a private namespace are skipped with a notice if these are unavailable.
 
-#![allow(unsafe_code, reason = "what happens between fork and exec")]
+#![allow(unsafe_code, reason = "pre_exec hooks run between fork and exec")]
 
 use std::ffi::OsStr;
 use std::fs;
@@ -19,11 +19,12 @@ use crate::harness::{Client, Daemon, Server, TempDir, binary, bulk, free_port, r
 
 const NOBODY: u32 = 65_534;
 
-/// A server that begins in mounts of its own: `script` makes them. `None`: this cannot be had here.
+/// Returns a command that runs `script` in a private mount namespace and then starts the server there. Returns `None`
+/// if mount namespaces are unavailable.
 fn in_mount_namespace(script: &str) -> Option<Command> {
     let possible = Command::new("unshare").args(["-m", "true"]).status().is_ok_and(|status| status.success());
     if !possible {
-        skip_missing("root, `unshare` or the right to mount");
+        skip_missing("root, `unshare` or permission to mount");
         return None;
     }
     let mut command = Command::new("unshare");
@@ -43,7 +44,7 @@ fn lock_warning_count(server: &Server) -> usize {
 #[test]
 fn unwritable_dir_allows_startup_unless_aof_is_enabled() {
     if !geteuid().is_root() {
-        skip_missing("root, who can become somebody else");
+        skip_missing("root, to switch to another user");
         return;
     }
     let dir = TempDir::new();
@@ -59,13 +60,14 @@ fn unwritable_dir_allows_startup_unless_aof_is_enabled() {
     let dir = server.into_dir();
     let mut command = Command::new(binary());
     command.args(["--dir", "data", "--appendonly", "yes"]).uid(NOBODY).gid(NOBODY);
-    let (_, ended) = Server::from_command(dir, &mut command).err().expect("there is no place for the file");
+    let (_, ended) =
+        Server::from_command(dir, &mut command).err().expect("startup fails because the AOF cannot be created");
     assert_eq!(ended.code, Some(1));
     let message = "Can't open or create append-only dir appendonlydir: Permission denied";
     assert!(ended.output.contains(message), "{}", ended.output);
 }
 
-/// Names are bytes, in whatever encoding somebody once had.
+/// File names are arbitrary bytes and may use any encoding.
 #[test]
 fn non_utf8_paths_are_supported() {
     let dir = TempDir::new();
@@ -127,7 +129,8 @@ fn file_system_can_be_remounted_read_only_while_running() {
     assert_eq!(server.client().call(&["SET", "a", "1"]), status("OK"));
 }
 
-/// As `docker run -v ./redis.conf:/etc/redis.conf` mounts them: no other file can take their names.
+/// A file that is bind-mounted on its own, as with `docker run -v ./redis.conf:/etc/redis.conf`, cannot be replaced by
+/// a rename.
 #[test]
 fn config_rewrite_and_acl_save_work_on_bind_mounted_files() {
     let dir = TempDir::new();
@@ -146,7 +149,7 @@ fn config_rewrite_and_acl_save_work_on_bind_mounted_files() {
     assert!(server.dir.read("users.acl").contains("user ann on"));
 }
 
-/// Between fork and exec: system calls of this list end in `action`.
+/// Installs a seccomp filter between fork and exec that applies `action` to the system calls in `calls`.
 fn add_seccomp_filter(command: &mut Command, calls: &[i64], action: u32) {
     let statement = |code: u16, k: u32| libc::sock_filter { code, jt: 0, jf: 0, k };
     let mut program = vec![statement(0x20, 0)];
@@ -157,18 +160,18 @@ fn add_seccomp_filter(command: &mut Command, calls: &[i64], action: u32) {
     program.push(statement(0x06, libc::SECCOMP_RET_ALLOW));
     let install = move || {
         let filter = libc::sock_fprog { len: program.len() as u16, filter: program.as_ptr().cast_mut() };
-        // SAFETY: the kernel reads the program, which lives in this closure.
+        // SAFETY: the kernel only reads the filter program, which this closure owns.
         let refused = unsafe {
             libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0
                 || libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const filter) != 0
         };
         if refused { Err(std::io::Error::last_os_error()) } else { Ok(()) }
     };
-    // SAFETY: two system calls, no memory.
+    // SAFETY: the hook makes two system calls and does not allocate.
     unsafe { command.pre_exec(install) };
 }
 
-/// Everything that a server does with files and children.
+/// Exercises the server features that use files and child processes, then stops the server.
 fn exercise_files_and_children(server: &mut Server) {
     let mut client = server.client();
     assert_eq!(client.call(&["SET", "a", "1"]), status("OK"));
@@ -187,7 +190,7 @@ fn exercise_files_and_children(server: &mut Server) {
 
 #[test]
 fn server_makes_no_syscall_forbidden_by_systemd_filter() {
-    // What `SystemCallFilter=~ @privileged @resources` refuses, and what `@system-service` does not have.
+    // System calls that `SystemCallFilter=~ @privileged @resources` denies or that `@system-service` does not include.
     let forbidden = [
         libc::SYS_setpriority,
         libc::SYS_sched_setaffinity,
@@ -210,7 +213,8 @@ fn server_makes_no_syscall_forbidden_by_systemd_filter() {
     let lists = "server_cpulist 0\nbio_cpulist 0\nbgsave_cpulist 0\naof_rewrite_cpulist 0\n";
     let conf = dir.write("redis.conf", &format!("appendonly yes\n{lists}"));
     if geteuid().is_root() {
-        // To be kept when the file is written anew; that is a forbidden call, and can be done without.
+        // A rewrite would normally preserve the owner, but that needs a forbidden system call, so the server must skip
+        // it.
         std::os::unix::fs::chown(&conf, Some(NOBODY), Some(NOBODY)).unwrap();
     }
     let mut command = Command::new(binary());
@@ -242,7 +246,7 @@ fn server_tolerates_failure_of_optional_syscalls() {
 #[test]
 fn sigterm_works_when_blocked_in_inherited_signal_mask() {
     let mut command = Command::new(binary());
-    // SAFETY: one system call, no memory.
+    // SAFETY: the hook makes one system call and does not allocate.
     unsafe { command.pre_exec(|| Ok(SigSet::all().thread_set_mask()?)) };
     assert_eq!(start_server(TempDir::new(), command.args(["--save", ""])).stop(), Some(0));
 }
@@ -250,7 +254,7 @@ fn sigterm_works_when_blocked_in_inherited_signal_mask() {
 #[test]
 fn file_size_limit_does_not_kill_server() {
     let mut command = Command::new(binary());
-    // SAFETY: one system call, no memory.
+    // SAFETY: the hook makes one system call and does not allocate.
     unsafe { command.pre_exec(|| Ok(setrlimit(Resource::RLIMIT_FSIZE, 200_000, 200_000)?)) };
     let server = start_server(TempDir::new(), command.args(["--save", "", "--appendonly", "yes"]));
     let mut client = server.client();
@@ -287,7 +291,7 @@ fn bind_and_replicaof_use_all_addresses_of_a_hostname() {
         assert!(std::net::TcpStream::connect((host, server.port)).is_ok(), "{host}");
     }
     server.client().call(&["SET", "a", "1"]);
-    // The master is at the second address only.
+    // Make the master listen on only the second address of the host name.
     server.client().call(&["CONFIG", "SET", "bind", "127.0.0.1 127.77.0.3"]);
     let dir = TempDir::new();
     fs::copy(server.dir.join("hosts"), dir.join("hosts")).unwrap();
@@ -324,7 +328,7 @@ fn containers_sharing_a_dir_use_distinct_temp_files() {
     let in_container = ["--pid", "--fork", "--kill-child", "--mount-proc"];
     let possible = Command::new("unshare").args(in_container).arg("true").status().is_ok_and(|status| status.success());
     if !possible {
-        skip_missing("root, `unshare` or the right to make namespaces");
+        skip_missing("root, `unshare` or permission to create namespaces");
         return;
     }
     let shared = TempDir::new();
@@ -357,7 +361,7 @@ fn daemonize_parent_exits_before_slow_load_finishes() {
     assert_eq!(client.call(&["SAVE"]), status("OK"));
     let dir = server.into_dir();
     let port = crate::harness::free_port();
-    // Ten seconds for all of it.
+    // `key-load-delay` makes the whole load take ten seconds.
     let text = format!(
         "port {port}\ndir {}\nsave \"\"\ndaemonize yes\npidfile redis.pid\nlogfile redis.log\nkey-load-delay 10000\n\
          loading-process-events-interval-bytes 1024\nrdbcompression no\n",
@@ -369,7 +373,7 @@ fn daemonize_parent_exits_before_slow_load_finishes() {
     assert!(parent.output.contains(&format!("process {}, and is still loading", daemon.0)), "{}", parent.output);
     assert!(Client::connect(port).call(&["GET", "a"]).text().starts_with("LOADING "));
     daemon.stop();
-    assert!(!dir.read("redis.log").contains("Ready to accept"), "it ended before it was");
+    assert!(!dir.read("redis.log").contains("Ready to accept"), "the server must stop before it is ready");
 }
 
 #[test]
@@ -378,7 +382,7 @@ fn daemonize_works_with_empty_dev() {
     let Some(mut command) = in_mount_namespace("mount -t tmpfs tmpfs /dev") else { return };
     let port = free_port().to_string();
     command.current_dir(dir.path()).args(["--daemonize", "yes", "--save", "", "--pidfile", "pid", "--port", &port]);
-    assert!(command.status().unwrap().success(), "it returns, and the server runs");
+    assert!(command.status().unwrap().success(), "the parent exits successfully once the daemon runs");
     let daemon = Daemon::from_pid_file(&dir, "pid");
     assert!(daemon.is_alive());
     daemon.stop();
@@ -404,8 +408,8 @@ fn startup_failure_is_reported_on_terminal_and_in_log() {
         let ended = run(&dir, &args);
         assert_eq!(ended.code, Some(1));
         assert!(ended.output.contains("[offset "), "{daemonize}: {}", ended.output);
-        assert!(!dir.join("redis.pid").exists(), "nothing is left of it");
+        assert!(!dir.join("redis.pid").exists(), "no pid file is left behind");
     }
     run(&dir, &["--logfile", "redis.log", "--port", "0", "--unixsocket", "missing/redis.sock"]);
-    assert!(dir.read("redis.log").contains("Failed opening Unix socket"), "the log has it too");
+    assert!(dir.read("redis.log").contains("Failed opening Unix socket"), "the error is also in the log file");
 }

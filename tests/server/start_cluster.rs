@@ -1,4 +1,4 @@
-//! The script that starts a cluster on one machine, and looks after it.
+//! Tests of `scripts/start-cluster.sh`, which starts and manages a cluster on one machine.
 
 use crate::harness::{Client, Daemon, TempDir, binary, cluster_ports, poll_until, skip_missing, status, wait_until};
 use nix::sys::signal::{Signal, kill};
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// A cluster made by the script. What of it still runs at the end of the test is ended.
+/// A cluster created by the script. Nodes that are still running are stopped on drop.
 struct ScriptedCluster {
     dir: TempDir,
     first: u16,
@@ -23,7 +23,7 @@ impl ScriptedCluster {
         ScriptedCluster { dir: TempDir::new(), first: cluster_ports(count), count }
     }
 
-    /// Runs the script with `input`: whether it was content, and what it said.
+    /// Runs the script with `input` on stdin. Returns whether it succeeded, and its stdout followed by its stderr.
     fn run(&self, args: &[&str], input: &str) -> (bool, String) {
         self.run_with(&mut Command::new(SCRIPT), args, input)
     }
@@ -31,7 +31,7 @@ impl ScriptedCluster {
     fn run_with(&self, command: &mut Command, args: &[&str], input: &str) -> (bool, String) {
         command.args(args).arg("--dir").arg(self.dir.join("a cluster")).arg("--bin").arg(binary().parent().unwrap());
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        // Only some calls read it.
+        // Ignore write errors, because only some invocations read stdin.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
         let combined = [output.stdout, output.stderr].concat();
@@ -67,7 +67,7 @@ impl ScriptedCluster {
 
 impl Drop for ScriptedCluster {
     fn drop(&mut self) {
-        // The folder of a failed test stays, its servers do not.
+        // A failed test keeps its directory, but its servers must still be stopped.
         self.pids().into_iter().map(Daemon).for_each(drop);
     }
 }
@@ -92,7 +92,7 @@ fn start_cluster_script_supports_start_status_stop_and_clean() {
     let mut client = Client::connect(cluster.first);
     assert_eq!(client.call(&["AUTH", PASSWORD]), status("OK"));
 
-    // Everything is right already.
+    // Starting a cluster that is already running changes nothing.
     let before = cluster.pids();
     assert_eq!(cluster.assert_succeeds(&start, ""), text);
     assert_eq!(cluster.pids(), before);
@@ -101,7 +101,7 @@ fn start_cluster_script_supports_start_status_stop_and_clean() {
     cluster.assert_fails(&["--password"], "another\n", "another password");
     cluster.assert_fails(&["clean"], "", "stop the cluster first");
 
-    // One is missing, and comes back as who it was.
+    // A killed node is restarted with the same identity.
     let last = cluster.first + 3;
     kill(before[3], Signal::SIGKILL).unwrap();
     wait_until("the node to end", || !cluster.run(&["status"], "").0);
@@ -109,7 +109,7 @@ fn start_cluster_script_supports_start_status_stop_and_clean() {
     assert_eq!(cluster.assert_succeeds(&[], ""), text);
     assert_eq!(cluster.pids()[..3], before[..3]);
 
-    // The pid file names somebody else: he is left alone.
+    // The script must not signal an unrelated process that the pid file names.
     let (name, own) = (cluster.file(last, "redis.pid"), cluster.pids()[3]);
     let mut unrelated = Command::new("sleep").arg("60").spawn().unwrap();
     cluster.dir.write(&name, &format!("{}\n", unrelated.id()));
@@ -141,11 +141,11 @@ fn start_cluster_script_reports_why_startup_failed() {
     assert!(!cluster.dir.join("a cluster").exists());
 }
 
-/// Nodes that somebody else has started look as if they did not run, and `clean` removes the data of such.
+/// Nodes started by another user could be mistaken for stopped nodes, whose data `clean` deletes.
 #[test]
 fn nodes_of_another_user_are_not_treated_as_stopped() {
     if !geteuid().is_root() {
-        skip_missing("root, who can become somebody else");
+        skip_missing("root, to switch to another user");
         return;
     }
     let cluster = ScriptedCluster::new(1);
@@ -158,7 +158,7 @@ fn nodes_of_another_user_are_not_treated_as_stopped() {
         assert!(!succeeded && text.contains("was started by another user"), "{verb}: {text}");
     }
     assert_eq!(Client::connect(cluster.first).call(&["PING"]), status("PONG"));
-    // A node that root starts has files that its user cannot use any more.
+    // A node started by root would create files that the cluster's owner cannot use.
     cluster.assert_fails(&start, "", "belongs to user nobody");
     cluster.assert_succeeds(&["stop"], "");
     let taken = std::net::TcpListener::bind(("127.0.0.1", cluster.first)).unwrap();
@@ -183,7 +183,7 @@ fn symlinked_script_finds_binaries_relative_to_its_real_path() {
     assert!(stderr_text.contains("there is no cluster of this script"), "{stderr_text}");
 }
 
-/// Nanoseconds that these processes have had a processor, all threads together.
+/// Returns the total CPU time of all threads of these processes, in nanoseconds.
 fn cpu_time_ns(pids: &[Pid]) -> u64 {
     let threads = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).unwrap());
     let used = |thread: fs::DirEntry| {
@@ -194,7 +194,7 @@ fn cpu_time_ns(pids: &[Pid]) -> u64 {
     threads.map(|thread| used(thread.unwrap())).sum()
 }
 
-/// `REDSTART_CLUSTER_MASTERS` says how many masters there are, each with a replica.
+/// `REDSTART_CLUSTER_MASTERS` sets the number of masters, each of which has one replica.
 #[test]
 fn idle_cluster_nodes_use_little_cpu() {
     let masters = std::env::var("REDSTART_CLUSTER_MASTERS").map_or(3, |text| text.parse().expect("a number"));
@@ -206,14 +206,14 @@ fn idle_cluster_nodes_use_little_cpu() {
         let nodes = client.call(&["CLUSTER", "NODES"]).text();
         nodes.matches("slave ").count() == usize::from(masters) && client.info("aof_rewrite_in_progress") == "0"
     };
-    // Who follows whom is told in pings alone, and each node sends few.
+    // Replica assignments spread only through PING messages, which each node sends infrequently.
     assert!(poll_until(Duration::from_secs(60), || cluster.ports().all(knows_all)));
     let (pids, started) = (cluster.pids(), Instant::now());
     let before = cpu_time_ns(&pids);
     std::thread::sleep(Duration::from_secs(5));
     let used = (cpu_time_ns(&pids) - before) as f64 / 1e9;
     let percent = 100.0 * used / started.elapsed().as_secs_f64() / pids.len() as f64;
-    println!("each of {} nodes takes {percent:.3} % of a processor", pids.len());
-    // An unoptimised build takes ten times what a release does.
+    println!("each of {} nodes uses {percent:.3} % of a CPU", pids.len());
+    // The limit allows for a debug build, which uses ten times the CPU of a release build.
     assert!(percent < 3.0);
 }

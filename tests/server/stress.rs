@@ -1,9 +1,10 @@
-//! What happens in the middle: of a script, a transaction, a reply, a wait, a full sync.
+//! Stress tests for events that occur in the middle of a script, transaction, reply, blocking command or full sync.
 //!
-//! *Duty:* small scenarios, each of one thing that must not come between two others (`units`), reach somebody else
-//! (`served`) or mean something else on a replica or after a restart (`copies`); and a random run of everything at once
-//! (`storm`). *Does not know:* how the server keeps them apart. *Invariants:* a 7.0.15 passes them all, less what is
-//! said beside [`is_redis`].
+//! Small scenarios check that execution units are atomic (`atomicity`), that replies reach the right client
+//! (`delivery`), and that commands have the same effect on replicas and after a restart (`consistency`).
+//! `random_workload` runs everything concurrently.
+//!
+//! Invariants: Redis 7.0.15 passes all of these tests, except for the cases guarded by `is_redis`.
 
 #[path = "stress/actors.rs"]
 mod actors;
@@ -28,20 +29,21 @@ use std::io::{self, ErrorKind};
 
 use crate::harness::{Client, Server, wait_until};
 
-/// A function for scripts: keeps the server busy for so many milliseconds of its processor, as TIME stands still.
+/// Lua function `spin(ms)`, which busy-waits for `ms` milliseconds. It measures CPU time, because TIME is frozen in
+/// scripts.
 const SPIN: &str = "local function spin(ms) local from = os.clock() repeat until (os.clock() - from) * 1000 >= ms end ";
 
-/// Whether this is a 7.0.15. It has faults of its own, and no commands of ours.
+/// Returns true if the server is Redis 7.0.15, which has known bugs and lacks the newer commands.
 fn is_redis(client: &mut Client) -> bool {
     client.info("redstart_version").is_empty()
 }
 
-/// Nothing came in time, and the connection is still there.
+/// Returns true if the error is a read timeout on a connection that is still open.
 fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
 }
 
-/// A replica of `master` that has its data set.
+/// Starts a replica of `master` and waits for the full sync.
 #[track_caller]
 fn start_replica(master: &Server, config: &str) -> Server {
     let replica = Server::with_config(&format!("save \"\"\nreplicaof 127.0.0.1 {}\n{config}", master.port));
@@ -49,7 +51,7 @@ fn start_replica(master: &Server, config: &str) -> Server {
     replica
 }
 
-/// `maxmemory`: what is used now, and so much more.
+/// Sets `maxmemory` to the current memory usage plus `more` bytes.
 fn limit_memory(client: &mut Client, more: u64) {
     let limit = client.info("used_memory").parse::<u64>().unwrap() + more;
     client.call(&["CONFIG", "SET", "maxmemory", &limit.to_string()]);
@@ -60,9 +62,9 @@ fn wait_for_link(replica: &mut Client) {
     wait_until("the link to be up", || replica.info("master_link_status") == "up");
 }
 
-/// Until the replica has all that the master sent; nobody may write meanwhile.
+/// Waits until the replica has reached the master's replication offset. No client may write meanwhile.
 #[track_caller]
 fn wait_for_offset_sync(master: &mut Client, replica: &mut Client) {
     wait_for_link(replica);
-    wait_until("the replica to have all", || master.info("master_repl_offset") == replica.info("slave_repl_offset"));
+    wait_until("the replica to catch up", || master.info("master_repl_offset") == replica.info("slave_repl_offset"));
 }

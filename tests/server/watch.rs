@@ -1,4 +1,4 @@
-//! What a transaction watches, and what others hear of it.
+//! Tests of WATCH, keyspace events in transactions, and memory accounting of the replication backlog.
 
 use crate::harness::{Client, Reply, Server, bulk, status};
 
@@ -13,7 +13,7 @@ fn watch_of_many_keys_takes_linear_time() {
         client.call(&["SET", "done", "1"]);
         client.call(&["EXEC"])
     };
-    // Where each key is compared with all before it, this takes minutes, and the client gives up.
+    // A quadratic duplicate check would take minutes, and the client would time out.
     assert_eq!(client.call(&request), status("OK"));
     assert_eq!(other.call(&["SET", "key:199999", "1"]), status("OK"));
     assert_eq!(transact(&mut client), Reply::Nil);

@@ -188,7 +188,8 @@ fn failover_takeover_serves_without_a_majority() {
     cluster.assert_key_kept("{b}");
 }
 
-/// Returns whether a failover is possible according to each running node and to both doctors.
+/// Returns whether a failover is possible according to each running node, `redis-cli --cluster doctor` and
+/// `redis-stat doctor`.
 fn failover_claims(cluster: &Cluster) -> Vec<bool> {
     let entry = cluster[0].address();
     let reports = |name: &str, args: &str, claim: &str| {
@@ -210,10 +211,12 @@ fn failover_possible_and_both_doctors_require_a_synced_replica_for_each_master()
     cluster[unsynced].ok(&format!("CLUSTER REPLICATE {master}"));
     cluster.wait("all know the replica", || cluster.running().all(|node| node.column_of(&replica, 3) == master));
     cluster.wait_for_voters(&[]);
-    cluster.wait_at_most(PROMPTLY, "no failover is promised", || !failover_claims(&cluster).contains(&true));
+    cluster.wait_at_most(PROMPTLY, "no node or doctor reports a failover as possible", || {
+        !failover_claims(&cluster).contains(&true)
+    });
 
     cluster[1].ok("ACL SETUSER unknown on >wrong +@all");
-    cluster.wait("all promise a failover", || !failover_claims(&cluster).contains(&false));
+    cluster.wait("all nodes and doctors report a failover as possible", || !failover_claims(&cluster).contains(&false));
 }
 
 #[test]
@@ -222,5 +225,7 @@ fn failover_possible_and_both_doctors_require_enough_reachable_voters() {
     cluster.wait("a failover is possible", || cluster[0].cluster_info("cluster_failover_possible") == "1");
     // Node 0 has a replica, but only one other master is left to vote for it.
     cluster[2].kill();
-    cluster.wait_at_most(PROMPTLY, "no failover is promised", || !failover_claims(&cluster).contains(&true));
+    cluster.wait_at_most(PROMPTLY, "no node or doctor reports a failover as possible", || {
+        !failover_claims(&cluster).contains(&true)
+    });
 }

@@ -1,4 +1,4 @@
-//! Cluster shapes, queries and waits that the administration tests share.
+//! Cluster layouts, queries and wait helpers that the administration tests share.
 
 use crate::harness::{Reply, binary, bulk, poll_until, status};
 use crate::nodes::{Cluster, NODE_TIMEOUT, Node};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 pub const SHORT_TIMEOUT: Duration = NODE_TIMEOUT;
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The limit for anything that must not wait for `LONG_TIMEOUT`.
+/// The time limit for operations that must complete without waiting for `LONG_TIMEOUT`.
 pub const PROMPTLY: Duration = Duration::from_secs(14);
 
 /// Returns a node without persistence that is not started yet.
@@ -147,7 +147,8 @@ impl Node {
         field(&self.run("CLUSTER VOTERS"), "rule").text()
     }
 
-    /// Returns the ids on the voter list. Empty under the masters' rule and while the list is being changed.
+    /// Returns the ids in the voter configuration. The result is empty if only masters vote, or while the configuration
+    /// is changing.
     pub fn voter_list(&self) -> Vec<String> {
         let reply = self.run("CLUSTER VOTERS");
         if *field(&reply, "rule") != bulk("list") || !field(&reply, "next").list().is_empty() {

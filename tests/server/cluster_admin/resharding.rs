@@ -7,7 +7,8 @@ use crate::harness::{Reply, encode_request, error, status};
 use crate::nodes::{Cluster, Node};
 use std::time::Duration;
 
-/// Short enough to let expire after a node has joined, and long enough for a migration on a loaded machine.
+/// A node timeout that is short enough to wait out after a node has joined, and long enough for a migration on a loaded
+/// machine.
 const MEDIUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Lets one node timeout pass, so that the new node at index `added` holds no lease from the time it joined.
@@ -67,13 +68,13 @@ fn move_slot_to_new_master(masters: usize) {
     open_slot(slot, source, target);
     migrate("{a}1", source, target);
     migrate("{a}2", source, target);
-    // The claim of the target must win even before the source is told.
+    // The target's claim must win even before the source receives CLUSTER SETSLOT NODE.
     let assign = format!("CLUSTER SETSLOT {slot} NODE {}", target.id());
     target.ok(&assign);
     wait_for_owner(&cluster, slot, added);
     source.ok(&assign);
 
-    // The additional master changes who votes. The slot has to outlast that change.
+    // The additional master changes the voter configuration. The slot assignment must survive that change.
     match masters {
         1 => cluster.wait_for_voters(&[0, added]),
         _ => cluster.wait("the masters vote", || cluster.running().all(|node| node.voting_rule() == "masters")),

@@ -6,7 +6,7 @@ use crate::harness::{Reply, bulk, status};
 use crate::nodes::{Cluster, Node};
 use std::time::Duration;
 
-/// Makes a node need three seconds for the keys of `slow_keys`, and answer clients meanwhile.
+/// Options that make a node take three seconds to load `slow_keys`, and reply to clients meanwhile.
 const SLOW_LOAD: &str = "--key-load-delay 3000 --loading-process-events-interval-bytes 1024";
 
 fn slow_keys() -> Vec<String> {

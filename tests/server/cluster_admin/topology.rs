@@ -34,7 +34,7 @@ fn cluster_reset_gives_a_former_replica_a_new_shard_id() {
     }
 }
 
-/// The tests of redis-py rely on this order.
+/// The test suite of redis-py relies on this order.
 #[test]
 fn cluster_links_lists_both_links_of_a_peer_together() {
     let cluster = form(4, 0, LONG_TIMEOUT);

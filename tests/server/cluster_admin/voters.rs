@@ -1,4 +1,4 @@
-//! Who votes in clusters of one or two masters, and that losing replicas does not stop a healthy master.
+//! Voter selection in clusters of one or two masters, and the availability of a healthy master that loses its replicas.
 
 use super::fixture::{LONG_TIMEOUT, PROMPTLY, SHORT_TIMEOUT, form, form_from, is_error, node};
 use crate::nodes::{Cluster, Node};
@@ -18,7 +18,8 @@ fn voters_are_both_masters_and_a_tie_breaker_after_each_failover() {
 fn two_masters_serve_without_their_replicas_after_a_failover() {
     let mut cluster = form(2, 2, SHORT_TIMEOUT);
     cluster.wait_for_voters(&[0, 1]);
-    // Promotes the replica that has no vote. With an unchanged list, two of the voters would be replicas.
+    // Promote the replica that is not a voter. If the voter configuration stayed unchanged, two of the voters would be
+    // replicas.
     let (master, replica) = if cluster[0].voter_list().contains(&cluster[2].id()) { (1, 3) } else { (0, 2) };
     cluster.fail_over(master, replica);
     cluster.0.iter_mut().filter(|node| !node.is_master()).for_each(Node::stop);
@@ -39,7 +40,7 @@ fn node_without_slots_that_joins_later_becomes_the_tie_breaker() {
     let witness = cluster.join(at("127.0.0.4"));
     cluster.wait_for_voters(&[0, 1, witness]);
 
-    // Loses the machine that had two of the first three voters.
+    // Simulate the loss of the machine that had two of the first three voters.
     let lost = if first_voters.contains(&cluster[2].id()) { [1, 2] } else { [0, 3] };
     lost.into_iter().for_each(|index| cluster[index].kill());
     cluster.wait_writable_after_lease_expiry();
@@ -53,12 +54,11 @@ fn one_master_with_two_replicas() -> Cluster {
 
 #[track_caller]
 fn wait_until_only_masters_vote(cluster: &Cluster) {
-    cluster.wait_at_most(PROMPTLY, "the masters' rule applies", || {
-        cluster.running().all(|node| node.voting_rule() == "masters")
-    });
+    cluster
+        .wait_at_most(PROMPTLY, "only masters vote", || cluster.running().all(|node| node.voting_rule() == "masters"));
 }
 
-/// Kills both replicas before either can notice, and waits until the master refuses writes.
+/// Kills both replicas before either can notice, and waits until the master rejects writes.
 #[track_caller]
 fn kill_both_replicas_at_once(cluster: &mut Cluster) {
     cluster.0[1..].iter().for_each(|replica| replica.signal(Signal::SIGKILL));
@@ -92,9 +92,8 @@ fn single_master_serves_during_the_final_save_of_its_replicas() {
         cluster[replica].ok("CONFIG SET shutdown-on-sigterm save rdb-key-save-delay 60000000");
     }
     cluster.0[1..].iter().for_each(|replica| replica.signal(Signal::SIGTERM));
-    cluster.wait_at_most(PROMPTLY, "the masters' rule applies", || {
-        cluster[0].run("CLUSTER VOTERS").list()[1].text() == "masters"
-    });
+    cluster
+        .wait_at_most(PROMPTLY, "only masters vote", || cluster[0].run("CLUSTER VOTERS").list()[1].text() == "masters");
     cluster[0].ok("SET key w");
 }
 

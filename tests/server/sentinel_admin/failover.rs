@@ -73,7 +73,7 @@ fn manual_failover_without_a_majority_gives_a_writable_master() {
     }
 }
 
-/// This is what the stop hook of a pod does.
+/// This is the sequence that a Kubernetes pod's preStop hook produces.
 #[test]
 fn manual_failover_followed_by_sigterm_does_not_wait_for_the_old_master() {
     for has_lease in [false, true] {

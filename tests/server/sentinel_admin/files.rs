@@ -1,4 +1,5 @@
-//! A sentinel starts from the files that it, Redis and Valkey write, and Redis starts from its files.
+//! Tests of sentinel.conf compatibility: Redstart starts from files written by itself, Redis and Valkey, and Redis
+//! starts from Redstart's files.
 
 use std::fs;
 
@@ -6,7 +7,7 @@ use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Reply, TempDir, binary, bulk, error, free_port, status};
 use crate::sentinel::{field, redstart_sentinel, sentinel};
 
-/// 127.2 and the like are host names to a strict parser, and resolve without DNS.
+/// A strict parser treats addresses such as 127.2 as host names, and they resolve without DNS.
 #[test]
 fn file_with_host_names_and_duplicates_starts_redstart_and_then_redis() {
     let lines = "sentinel resolve-hostnames yes\nsentinel announce-hostnames yes\nsentinel monitor main 127.2 1 1\n\

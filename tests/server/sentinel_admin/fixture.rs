@@ -42,7 +42,7 @@ pub fn start_sentinel(program: &Path, directory: TempDir, lines: &str, port: u16
     server
 }
 
-/// Returns the port of the master once `sentinel` names another one than `old`.
+/// Waits until `sentinel` reports a master other than `old` and returns its port.
 #[track_caller]
 pub fn wait_for_new_master(sentinel: &Server, old: u16) -> u16 {
     wait_until("a new master", || master_port(sentinel) != old);
@@ -57,10 +57,10 @@ pub fn manual_failover(sentinel: &Server) {
 }
 
 pub struct Group {
-    /// The first one starts as the master.
+    /// The data servers. The first is the initial master.
     pub servers: Vec<Server>,
     pub sentinels: Vec<Server>,
-    /// The port of the first master.
+    /// The port of the initial master.
     pub first: u16,
     has_lease: bool,
 }

@@ -1,8 +1,8 @@
-//! Routine administration of Sentinel groups, on real processes.
+//! Regression tests for routine administration of Sentinel groups, with real processes.
 //!
-//! *Duty:* one test for each operation that once went worse than on Redis. *Does not know:* how long an outage lasts;
-//! `tests/sim/` and `scripts/operations` measure that. Where a test must show that a write does not wait for a timeout, the
-//! timeout is far longer than the test's own time limit.
+//! Each test checks that an operation works at least as well as on Redis. `tests/sim/` and `scripts/operations` measure
+//! the length of outages. To show that a write does not wait for a timeout, a test sets that timeout far above its own
+//! time limit.
 
 mod failover;
 mod files;

@@ -1,7 +1,9 @@
-//! Those who write, read, listen, cache, administer and follow while the run lasts.
+//! Actors of the random workload: writers, a slow reader, a publisher, a caching client, an administrator and replica
+//! controllers.
 //!
-//! *Duty:* each has a connection or two, does what its dice say, and holds the answers against what it asked: numbers
-//! that nobody else has come back where they belong. *Does not know:* jobs; whether the data are right in the end.
+//! Each actor uses one or two connections, picks actions at random and checks the replies against its requests. Unique
+//! numbers in the requests reveal replies that are misrouted or out of order. `jobs.rs` has the job queue actors, and
+//! `comparison.rs` checks the final data.
 
 use std::time::Duration;
 
@@ -12,13 +14,13 @@ use super::jobs::Ledger;
 use crate::crash::Rng;
 use crate::harness::{Reply, Server};
 
-/// What an answer must be.
+/// The expected reply to a request.
 enum Expected {
-    /// Any that this test did not cause by a mistake of its own.
+    /// Any reply except an error that indicates a malformed request.
     Any,
     /// This number, or an error.
     Number(String),
-    /// An array with this number at the end, or none at all.
+    /// An array that ends with this number, or a null reply.
     Last(String),
 }
 
@@ -39,11 +41,11 @@ impl Expected {
                 other => *other == Reply::Nil,
             },
         };
-        ctx.check(is_correct, "an answer is somebody else's", || format!("{request:?} got {reply:?}"))
+        ctx.check(is_correct, "a reply does not match its request", || format!("{request:?} got {reply:?}"))
     }
 }
 
-/// Pipelines of random commands, with questions between them that only one answer fits.
+/// Sends pipelines of random commands, interleaved with requests that have a unique expected reply.
 pub fn write(ctx: &StressContext, database: u64, mut rng: Rng) {
     let select = format!("SELECT {database}");
     let mut conn = Connection::new(ctx, &[&select]);
@@ -92,17 +94,18 @@ fn transaction(ctx: &StressContext, batch: &mut Vec<(Request, Expected)>, rng: &
     batch.push((words("EXEC"), last));
 }
 
-/// What scripts and the function `work` do: write, spin, write, and return the first argument.
+/// Body of the test scripts and of the function `work`: alternates writes with busy-waiting and returns the first
+/// argument.
 const WORK: &str = "redis.pcall('INCR', KEYS[1]) spin(ARGV[2]) redis.pcall('RPUSH', KEYS[2], ARGV[1]) \
                     redis.pcall('SET', KEYS[3], string.rep('s', 3000), 'EX', 100000) spin(ARGV[2]) \
                     redis.pcall('HINCRBY', KEYS[4], 'weight', 1) return ARGV[1]";
 
-/// The library with that function; it is there from the beginning.
+/// Returns the library that defines the function `work`. It is loaded before the workload starts.
 pub fn library() -> String {
     format!("#!lua name=work\n{SPIN}redis.register_function('work', function(KEYS, ARGV) {WORK} end)")
 }
 
-/// A script or function that writes, sometimes slowly, and returns a number.
+/// Returns an EVAL or FCALL request that writes, sometimes slowly, and replies with a unique number.
 fn script(ctx: &StressContext, rng: &mut Rng) -> (Request, Expected) {
     let number = ctx.unique_number().to_string();
     let spin = match rng.below(30) {
@@ -119,12 +122,12 @@ fn script(ctx: &StressContext, rng: &mut Rng) -> (Request, Expected) {
     (request, Expected::Number(number))
 }
 
-/// Big replies, read slowly, and a slow script behind them while they are still under way.
+/// Requests large replies and reads them slowly, starting a slow script while they are still being sent.
 pub fn read_slowly(ctx: &StressContext, mut rng: Rng) {
     let mut conn = Connection::new(ctx, &[]);
     while !ctx.is_stopped() {
         let number = ctx.unique_number().to_string();
-        // Seldom more than the kernel takes at once.
+        // Only occasionally exceed what the socket buffer accepts in one write.
         let max_len = [4 << 20, 100_000, 100_000, 100_000][rng.below(4) as usize];
         let count = (rng.below(max_len) / number.len() as u64).to_string();
         let big = ["EVAL", "return string.rep(ARGV[1], ARGV[2])", "0", &number, &count].map(str::to_owned).to_vec();
@@ -143,7 +146,7 @@ pub fn read_slowly(ctx: &StressContext, mut rng: Rng) {
             let Some(reply) = conn.reply(&big) else { break };
             let is_intact = reply == Reply::Bulk(number.repeat(count.parse().unwrap()).into());
             let example = || shorten(&format!("{reply:?}"), 300);
-            if !ctx.check(is_intact || is_error(&reply), "a big reply is not what was asked for", example) {
+            if !ctx.check(is_intact || is_error(&reply), "a large reply has the wrong content", example) {
                 conn.disconnect();
             }
         }
@@ -154,7 +157,7 @@ pub fn read_slowly(ctx: &StressContext, mut rng: Rng) {
     }
 }
 
-/// One who publishes numbers, one who hears them all and in order.
+/// Publishes numbers and checks that a subscriber receives all of them in order.
 pub fn publish(ctx: &StressContext, mut rng: Rng) {
     let mut conn = Connection::new(ctx, &["CLIENT NO-EVICT ON"]);
     let mut listener = Connection::new(ctx, &["CLIENT NO-EVICT ON", "SUBSCRIBE numbers"]);
@@ -177,7 +180,9 @@ pub fn publish(ctx: &StressContext, mut rng: Rng) {
         for request in sent {
             let Some(message) = listener.expect_reply(&request) else { break };
             let right = message.list()[2].text() == request[2];
-            if !ctx.check(right, "a message was lost", || format!("{message:?} where {request:?} was due")) {
+            if !ctx.check(right, "a message was lost", || {
+                format!("got {message:?} instead of the message for {request:?}")
+            }) {
                 listener.disconnect();
             }
         }
@@ -185,7 +190,7 @@ pub fn publish(ctx: &StressContext, mut rng: Rng) {
     }
 }
 
-/// One who caches what it has read, and is told of each change.
+/// Reads keys with CLIENT TRACKING on and checks that each modification sends an invalidation.
 pub fn cache(ctx: &StressContext, mut rng: Rng) {
     let mut conn = Connection::new(ctx, &["SELECT 3"]);
     let mut cacher = Connection::new(ctx, &["HELLO 3", "CLIENT NO-EVICT ON", "SELECT 3", "CLIENT TRACKING ON"]);
@@ -197,18 +202,18 @@ pub fn cache(ctx: &StressContext, mut rng: Rng) {
             continue;
         }
         let Some((pushes, _)) = call_with_pushes(&mut cacher, &words("PING")) else { continue };
-        // A flush tells of all keys at once, by a null.
+        // A flush invalidates all keys with a null.
         let invalidates = |push: &Reply| match &push.list()[1] {
             Reply::Array(keys) => keys.contains(&Reply::Bulk(name.clone().into())),
             other => *other == Reply::Nil,
         };
         let invalidated = pushes.iter().any(invalidates);
-        ctx.check(invalidated, "a change of a cached key was not told", || format!("{name}, only {pushes:?}"));
+        ctx.check(invalidated, "a cached key changed without an invalidation", || format!("{name}, only {pushes:?}"));
         rng.sleep_up_to(Duration::from_millis(5));
     }
 }
 
-/// An answer, and what was pushed before it.
+/// Sends a request. Returns the push messages that preceded its reply, and the reply.
 fn call_with_pushes(conn: &mut Connection, request: &Request) -> Option<(Vec<Reply>, Reply)> {
     if !conn.send(std::slice::from_ref(request)) {
         return None;
@@ -222,7 +227,7 @@ fn call_with_pushes(conn: &mut Connection, request: &Request) -> Option<(Vec<Rep
     }
 }
 
-/// What those who run a server do to it.
+/// Runs random administrative commands.
 pub fn administer(ctx: &StressContext, ledger: &Ledger, mut rng: Rng) {
     let mut conn = Connection::new(ctx, &["CLIENT NO-EVICT ON", "SELECT 1"]);
     let mut flusher = Connection::new(ctx, &["CLIENT NO-EVICT ON"]);
@@ -246,7 +251,8 @@ pub fn administer(ctx: &StressContext, ledger: &Ledger, mut rng: Rng) {
     }
 }
 
-/// Room for little more than there is, or less than that. Keys without a deadline stay, and so do jobs.
+/// Returns a request that sets `maxmemory` to at most 4 MB above the current usage. Only volatile policies are used, so
+/// keys without a TTL, including the job queues, are never evicted.
 fn limit_memory(conn: &mut Connection, rng: &mut Rng) -> Vec<Request> {
     let Some(Reply::Bulk(info)) = conn.call(&words("INFO memory")) else { return Vec::new() };
     let info = String::from_utf8_lossy(&info).into_owned();
@@ -270,7 +276,7 @@ fn admin_commands(against_redis: bool, rng: &mut Rng) -> Vec<Request> {
         1 | 2 => vec![words("BGREWRITEAOF")],
         3 => ["CONFIG SET appendonly no", "CONFIG SET appendonly yes"].map(words).to_vec(),
         4 => ["MULTI", "INCR n:1", "CONFIG SET appendonly no", "RPUSH l:1 exec", "EXEC"].map(words).to_vec(),
-        // To switch it on in EXEC while a rewrite is under way can end 7.0.15.
+        // Enabling the AOF inside EXEC while a rewrite is in progress can crash Redis 7.0.15.
         5 if !against_redis => {
             ["MULTI", "INCR n:1", "CONFIG SET appendonly yes", "RPUSH l:1 exec", "EXEC"].map(words).to_vec()
         }
@@ -278,16 +284,16 @@ fn admin_commands(against_redis: bool, rng: &mut Rng) -> Vec<Request> {
         7 => one_of(rng, ["CONFIG SET maxmemory-clients 0", "CONFIG SET maxmemory-clients 300000"]),
         8 => ["SWAPDB 1 2", "CLIENT KILL TYPE replica"].map(words).to_vec(),
         9 => one_of(rng, ["CONFIG SET repl-diskless-sync yes", "CONFIG SET repl-diskless-sync no"]),
-        // CLIENT UNBLOCK of a client that waits for the end of a pause ends 7.0.15.
+        // CLIENT UNBLOCK of a paused client crashes Redis 7.0.15.
         10 if !against_redis => vec![words("CLIENT PAUSE 20 WRITE")],
-        // 7.0.15 does not tell replicas of keys that are over when it loads.
+        // Redis 7.0.15 does not propagate the deletion of keys that it finds expired while loading.
         11 if !against_redis => ["MULTI", "INCR n:1", "DEBUG RELOAD", "INCR n:1", "EXEC"].map(words).to_vec(),
         12 if !against_redis => ["INCR n:2", "WAITAOF 1 0 20"].map(words).to_vec(),
         _ => ["DEBUG SLEEP 0.01", "WAIT 1 10"].map(words).to_vec(),
     }
 }
 
-/// A replica that leaves and joins, and whose scripts see one state each.
+/// Repeatedly detaches and reconnects a replica, and checks that data does not change while a script runs on it.
 pub fn exercise_replica(ctx: &StressContext, replica: &Server, mut rng: Rng) {
     let mut conn = Connection::with_port(ctx, replica.port, &[]);
     let join = words(&format!("REPLICAOF 127.0.0.1 {}", ctx.port));

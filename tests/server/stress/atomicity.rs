@@ -1,7 +1,7 @@
-//! A unit (script, function, EXEC) is one: nothing gets into the middle of it, and its reply goes to who asked.
+//! Tests that an execution unit (script, function or EXEC) is atomic and that its reply goes to its caller.
 //!
-//! *Duty:* full syncs, eviction, a master's stream, a data set and DEBUG RELOAD that come while a unit is open, and a
-//! unit that is begun while earlier replies are still under way.
+//! Covers full syncs, eviction, the replication stream, RDB loading and DEBUG RELOAD during an execution unit, and an
+//! execution unit that starts while earlier replies are still being sent.
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +10,11 @@ use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 
 const BUSY: &str = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
 
-/// A function for scripts: keeps the server busy until a client has connected since the script began.
+/// Lua function `hold()`, which busy-waits until a new client has connected since the script started.
 const HOLD: &str = "local function clients() return string.match(redis.call('INFO', 'clients'), 'connected_clients:%d+') end \
                     local before = clients() local function hold() repeat until clients() ~= before end ";
 
-/// Sends a script that calls `hold`, and waits until others are told to wait.
+/// Sends a script that calls `hold()` and waits until `other` gets BUSY errors.
 #[track_caller]
 fn start_busy_script(caller: &mut Client, other: &mut Client, script: &str) {
     caller.send(&["EVAL", &format!("{HOLD}{script}"), "0"]);
@@ -40,8 +40,8 @@ fn full_sync_waits_for_end_of_exec() {
     let replica = Server::with_config("save \"\"\nenable-debug-command yes\n");
     let mut other = replica.client();
     other.call(&["REPLICAOF", "127.0.0.1", &server.port.to_string()]);
-    // The rewrite's child is in the way of the sync; the transaction ends the child.
-    wait_until("the replica to wait for a data set", || client.info("slave0").contains("wait_bgsave"));
+    // The AOF rewrite child delays the full sync, and the transaction kills that child.
+    wait_until("the replica to wait for a full sync", || client.info("slave0").contains("wait_bgsave"));
     client.call(&["CONFIG", "SET", "rdb-key-save-delay", "0"]);
     client.call(&["MULTI"]);
     client.call(&["INCRBY", "counter", "100"]);
@@ -65,7 +65,7 @@ fn nothing_is_evicted_in_the_middle_of_a_script() {
     let replica = start_replica(&server, "enable-debug-command yes\n");
     let (mut client, mut other, mut replica_client) = (server.client(), server.client(), replica.client());
     limit_memory(&mut client, 1 << 20);
-    // Beyond the limit when others come, who are refused.
+    // The script exceeds `maxmemory` before other clients send commands, which are rejected with BUSY.
     start_busy_script(
         &mut client,
         &mut other,
@@ -74,7 +74,7 @@ fn nothing_is_evicted_in_the_middle_of_a_script() {
     (0..20).for_each(|_| assert_eq!(other.call(&["GET", "k1"]), error(BUSY)));
     let _releases_hold = server.client();
     assert_eq!(client.reply(), bulk("done"));
-    // Nothing more goes while the two are compared.
+    // Stop eviction while the two servers are compared.
     client.call(&["CONFIG", "SET", "maxmemory", "0"]);
     assert_same_data(&mut client, &mut replica_client);
 }
@@ -86,13 +86,13 @@ fn busy_script_preserves_partially_sent_earlier_reply() {
     let big = "0123456789abcdef".repeat(2 << 20);
     client.call(&["SET", "big", &big]);
     client.send(&["GET", "big"]);
-    wait_until("a part of the reply to be on its way", || {
+    wait_until("the reply to be partially sent", || {
         let list = other.call(&["CLIENT", "LIST"]).text();
         list.lines().any(|line| line.contains("cmd=get") && !line.contains(" omem=0 "))
     });
     start_busy_script(&mut client, &mut other, "hold() return 'done'");
     let _releases_hold = server.client();
-    assert!(client.reply() == bulk(&big), "the earlier reply has other bytes");
+    assert!(client.reply() == bulk(&big), "the earlier reply is corrupted");
     assert_eq!(client.reply(), bulk("done"));
     assert_eq!(client.call(&["ECHO", "next"]), bulk("next"));
 }
@@ -113,7 +113,11 @@ fn a_replica_does_not_apply_its_stream_inside_a_script() {
     assert_eq!(replica_client.reply(), Reply::Array(vec![bulk("old"), bulk("old")]), "one script sees one state");
     wait_for_offset_sync(&mut client, &mut replica_client);
     assert_eq!(replica_client.call(&["GET", "k"]), bulk("new"));
-    assert_eq!(replica_client.call(&["FUNCTION", "LIST"]).list().len(), 1, "a library that came meanwhile is there");
+    assert_eq!(
+        replica_client.call(&["FUNCTION", "LIST"]).list().len(),
+        1,
+        "the library that arrived during the script is loaded"
+    );
 }
 
 #[test]
@@ -129,7 +133,7 @@ fn full_sync_is_not_loaded_during_a_script() {
         &format!("{SPIN}local a = redis.call('GET', 'k') spin(700) return {{a, redis.call('GET', 'k')}}"),
         "0",
     ]);
-    // Who comes meanwhile is refused or waits; nobody gets what is the caller's.
+    // New clients are either rejected or served later. None may receive the script's reply.
     let end = Instant::now() + Duration::from_millis(600);
     while Instant::now() < end {
         let reply = replica.client().call(&["ECHO", "mine"]);
@@ -159,7 +163,8 @@ fn debug_reload_in_transaction_works_with_tracking_client() {
     assert_eq!(client.call(&["GET", "k"]), bulk("3"));
 }
 
-/// The child has written its file, and nobody has noticed yet; then the server writes a newer one under the same name.
+/// The child has written the RDB for a full sync but has not been reaped yet when the server saves a newer RDB under
+/// the same name.
 #[test]
 fn replica_applies_no_write_twice_when_sync_rdb_is_overwritten() {
     let config = "save \"\"\nenable-debug-command yes\nrepl-diskless-sync no\nrdb-key-save-delay 20000\n";

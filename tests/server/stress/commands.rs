@@ -1,23 +1,23 @@
-//! Random requests: which commands, with which keys and values.
+//! Generates random requests from command templates for all data types.
 //!
-//! *Duty:* commands of all types as templates, and the words that are drawn for them. *Does not know:* who sends them,
-//! what they answer. *Invariants:* few keys, so that many commands meet at each; a key's first letter names its type,
-//! though RENAME, COPY and the like put others there. A deadline is over within [`SOON_MS`], or in years.
+//! Invariants: there are few keys, so that many commands hit each one. A key's first letter indicates its type,
+//! although commands such as RENAME and COPY can store other types under it. A TTL either expires within `SOON_MS` or
+//! far outlasts the test.
 
 use crate::crash::Rng;
 
-/// The longest of the near deadlines.
+/// Upper bound of the short TTLs, in milliseconds.
 pub const SOON_MS: u64 = 300;
 const KEYS: u64 = 12;
 
 pub type Request = Vec<String>;
 
-/// A request without spaces in its words.
+/// Splits `text` at spaces into a request.
 pub fn words(text: &str) -> Request {
     text.split(' ').map(str::to_owned).collect()
 }
 
-/// A word that begins with `%` is drawn; see [`draw`].
+/// Command templates. A word that starts with `%` is a placeholder; see `expand_placeholder`.
 const COMMANDS: &[&str] = &[
     "SET %s %v",
     "SET %s %v PX %soon",
@@ -128,7 +128,7 @@ const COMMANDS: &[&str] = &[
     "RESET",
 ];
 
-/// What 7.0.15 does not know.
+/// Templates that are not run against Redis 7.0.15, which lacks these commands or handles them differently.
 const REDSTART_ONLY_COMMANDS: &[&str] = &[
     "HPEXPIRE %h %soon FIELDS 2 %m weight",
     "HPEXPIRE %h %soon FIELDS 1 weight",
@@ -140,7 +140,7 @@ const REDSTART_ONLY_COMMANDS: &[&str] = &[
     "XREADGROUP GROUP group %m STREAMS %x 0",
 ];
 
-/// Keys' first letters, by type.
+/// Key prefixes, one per data type.
 const TYPES: &[&str] = &["s", "n", "p", "l", "e", "h", "z", "g", "x"];
 
 pub fn key(rng: &mut Rng, letter: &str) -> String {
@@ -149,7 +149,7 @@ pub fn key(rng: &mut Rng, letter: &str) -> String {
 
 fn expand_placeholder(rng: &mut Rng, word: &str) -> String {
     match word {
-        // A member, an element, a field, a consumer: numbers, so that SORT finds weights.
+        // Members, elements, fields and consumers are numbers, so that SORT BY finds weight keys for them.
         "%m" | "%i" => rng.below(KEYS).to_string(),
         "%soon" => (1 + rng.below(SOON_MS)).to_string(),
         "%later" => "100000".to_owned(),
@@ -162,7 +162,7 @@ fn expand_placeholder(rng: &mut Rng, word: &str) -> String {
     }
 }
 
-/// Texts of the sizes at which values change their form.
+/// Returns a random string. The lengths span the thresholds at which encodings change.
 fn value(rng: &mut Rng) -> String {
     let length = match rng.below(20) {
         0 => 5_000,

@@ -1,8 +1,9 @@
-//! Whether two servers hold the same, and if not, which keys differ and how.
+//! Compares the data of two servers and describes the differences.
 //!
-//! *Duty:* data sets by digest, then key by key; groups of streams and functions, which no digest covers.
-//! *Does not know:* how they came to differ; the journal tells the last commands about a key. *Invariants:* nobody
-//! writes meanwhile, and near deadlines are over.
+//! Datasets are compared by digest, then key by key. Consumer groups and function libraries are compared separately,
+//! because the digest does not cover them. Each difference lists the key's most recent commands from the journal.
+//!
+//! Invariants: no client writes during the comparison, and all short TTLs have expired.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use crate::harness::{Client, Reply};
 const DATABASES: usize = 4;
 const SHOWN_LENGTH: usize = 600;
 
-/// Looks at every key, so that those that are over go.
+/// Runs KEYS in every database, so that expired keys are deleted.
 pub fn delete_expired_keys(client: &mut Client) {
     for database in 0..DATABASES {
         client.call(&["SELECT", &database.to_string()]);
@@ -26,7 +27,7 @@ pub fn have_same_data(one: &mut Client, other: &mut Client) -> bool {
     matches!(digests[0], Reply::Status(_)) && digests[0] == digests[1]
 }
 
-/// The keys that differ, with both values and what was last done to them.
+/// Returns a description of each key that differs, with both values and its most recent commands.
 pub fn differences(ctx: &StressContext, names: [&str; 2], one: &mut Client, other: &mut Client) -> Vec<String> {
     let mut found = Vec::new();
     for database in 0..DATABASES {
@@ -45,11 +46,14 @@ pub fn differences(ctx: &StressContext, names: [&str; 2], one: &mut Client, othe
     found
 }
 
-/// What differs begins with the key.
+/// Formats one difference. The first word of `what` must be the key.
 fn difference(ctx: &StressContext, what: &str, names: [&str; 2], values: [String; 2]) -> String {
     let commands = ctx.last_commands(what.split(' ').next().unwrap_or_default());
     let ([name, other_name], [value, other]) = (names, values);
-    format!("{what} differs\n    {name}: {value}\n    {other_name}: {other}\n    the last commands about it:{commands}")
+    format!(
+        "{what} differs\n    {name}: {value}\n    {other_name}: {other}\n    most recent commands on the \
+         key:{commands}"
+    )
 }
 
 fn keys(client: &mut Client, database: usize) -> Vec<String> {
@@ -57,7 +61,7 @@ fn keys(client: &mut Client, database: usize) -> Vec<String> {
     client.call(&["KEYS", "*"]).list().iter().map(Reply::text).collect()
 }
 
-/// A key's value as text.
+/// Formats a key's type, TTL and value for a report.
 fn show(client: &mut Client, key: &str) -> String {
     let kind = client.call(&["TYPE", key]).text();
     let value = match kind.as_str() {
@@ -82,7 +86,7 @@ fn plain(value: &Reply) -> String {
     }
 }
 
-/// Differences in what no digest covers: function libraries, and the groups of each stream.
+/// Returns the differences in state that the digest does not cover: function libraries and consumer groups.
 pub fn metadata_differences(
     ctx: &StressContext,
     names: [&str; 2],
@@ -113,7 +117,7 @@ fn read_metadata(client: &mut Client, against_redis: bool) -> BTreeMap<String, S
             }
             for group in client.call(&["XINFO", "GROUPS", &key]).list() {
                 let [_, name, _, consumers, _, pending, _, last, ..] = group.list() else { panic!("{group:?}") };
-                // 7.0.15 does not tell replicas of each consumer.
+                // Redis 7.0.15 does not propagate every consumer to replicas.
                 let consumers = if against_redis { String::new() } else { format!("{} consumers, ", plain(consumers)) };
                 let value = format!("{consumers}{} pending, last {}", plain(pending), plain(last));
                 found.insert(format!("{key} in database {database}, group {}", plain(name)), value);

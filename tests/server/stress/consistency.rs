@@ -1,13 +1,13 @@
-//! A command means the same everywhere: on the master, on its replicas, and when the append only file is read again.
+//! Tests that a command has the same effect on the master, on its replicas and during AOF replay.
 //!
-//! *Duty:* commands that meet an overdue key or field, that choose an order, or that stand in an append only file of
-//! an older server. Active expiry is off where a deadline must be over and the key still there.
+//! Covers commands that access expired keys or fields, commands that choose an order, and commands in the AOF of an
+//! older server. Active expiry is disabled where a key must be expired but not yet deleted.
 
 use super::{is_redis, limit_memory, start_replica, wait_for_offset_sync};
 use crate::crash::start;
 use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, status};
 
-/// A server that starts from this append only file, as one before 7.0 left it.
+/// Starts a server from a pre-7.0 single-file AOF that contains `requests`.
 fn start_with_legacy_aof(requests: &[&[&str]]) -> Server {
     let dir = TempDir::new();
     let bytes: Vec<u8> = requests.iter().flat_map(|args| encode_request(args)).collect();
@@ -41,7 +41,7 @@ fn script_in_legacy_aof_sees_keys_that_have_since_expired() {
     assert_eq!(server.client().call(&["GET", "counter"]), bulk("6"));
 }
 
-/// A master that leaves overdue keys where they are, and its replica.
+/// Starts a master with active expiry disabled and a replica. Returns both servers and a client of each.
 fn pair_without_active_expiry() -> (Server, Server, Client, Client) {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\nrepl-diskless-sync-delay 0\n");
     let replica = start_replica(&server, "enable-debug-command yes\n");
@@ -54,7 +54,7 @@ fn pair_without_active_expiry() -> (Server, Server, Client, Client) {
 fn sort_store_by_expired_field_matches_on_replica() {
     let (_server, _replica, mut client, mut replica_client) = pair_without_active_expiry();
     if is_redis(&mut client) {
-        return; // It has no deadlines of fields.
+        return; // Redis 7.0 has no hash field expiry.
     }
     for n in 1..=9 {
         client.call(&["RPUSH", "list", &n.to_string()]);
@@ -73,10 +73,10 @@ fn sort_store_with_equal_weights_matches_on_replica() {
     let server = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\n");
     let mut client = server.client();
     if is_redis(&mut client) {
-        return; // It leaves the order of texts with equal weights to its table.
+        return; // Redis 7.0 leaves strings with equal weights in hash table order.
     }
     client.call(&["EVAL", "for i = 1, 500 do redis.call('SADD', 'set', 'member:' .. i * 7919 % 1000) end", "0"]);
-    // This replica's set was made in another order.
+    // The replica builds its set from the RDB, so its insertion order differs.
     let replica = start_replica(&server, "");
     let mut replica_client = replica.client();
     let option_sets = [&["BY", "weight:*"][..], &["BY", "weight:*", "ALPHA"], &["BY", "nosort"]];
@@ -107,7 +107,7 @@ fn replica_output_buffer_does_not_cause_eviction() {
     let replica = start_replica(&server, "");
     let (mut client, mut replica_client) = (server.client(), replica.client());
     limit_memory(&mut client, 2 << 20);
-    // Eight times as much as may stay, and all of it is on its way to the replica.
+    // Write eight times the memory headroom, all of which is also buffered for the replica.
     client.call(&["EVAL", "for i = 1, 16000 do redis.call('SET', 'k' .. i, string.rep('x', 1000)) end", "0"]);
     wait_for_offset_sync(&mut client, &mut replica_client);
     client.call(&["SET", "k", "1"]);
@@ -121,7 +121,7 @@ fn xreadgroup_history_read_propagates_new_consumer() {
     let replica = start_replica(&server, "");
     let (mut client, mut replica_client) = (server.client(), replica.client());
     if is_redis(&mut client) {
-        return; // There replicas hear of a consumer with the first entry that it is given.
+        return; // Redis 7.0 propagates a consumer only with its first delivered entry.
     }
     client.call(&["XADD", "s", "1-1", "a", "b"]);
     client.call(&["XGROUP", "CREATE", "s", "g", "0"]);
@@ -132,12 +132,13 @@ fn xreadgroup_history_read_propagates_new_consumer() {
     assert_eq!(count(&mut client), count(&mut replica_client));
 }
 
-/// With its last field a hash ends, for whoever repeats that; so its deadline does not pass on to the next one.
+/// Replaying the deletion of the last field deletes the hash, so the master must not carry the key's TTL over to the
+/// new hash either.
 #[test]
 fn hash_recreated_after_last_field_expires_has_no_ttl_on_master_or_replica() {
     let (_master, _replica, mut client, mut replica_client) = pair_without_active_expiry();
     if is_redis(&mut client) {
-        return; // It has no deadlines of fields.
+        return; // Redis 7.0 has no hash field expiry.
     }
     client.call(&["HSETEX", "h", "PX", "10", "FIELDS", "1", "f", "5"]);
     client.call(&["EXPIRE", "h", "1000"]);

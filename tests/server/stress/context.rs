@@ -1,9 +1,10 @@
-//! What the actors of the random run share: where the server is, when to stop, connections that may end.
+//! State shared by the actors of the random workload, and a connection type that reconnects automatically.
 //!
-//! *Duty:* numbers that nobody else has; connections that are made anew when the server ended them; what was found, by
-//! kind, with an example of each; and the journal: the last commands about each key, as MONITOR tells them.
-//! *Does not know:* what the actors do. *Invariants:* a finding ends a connection and not the run, so that one kind does
-//! not hide the others; a server that is gone ends it. Nobody waits longer than `PATIENCE` for an answer.
+//! The context provides unique numbers, the stop flag, the detected failures (a count and one example per kind), and a
+//! journal of the most recent commands on each key, taken from MONITOR.
+//!
+//! Invariants: a failure closes the affected connection but does not stop the run, so that one kind of failure does not
+//! hide others. An unreachable server stops the run. No actor waits longer than `PATIENCE` for a reply.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -14,20 +15,20 @@ use super::commands::{Request, words};
 use super::is_timeout;
 use crate::harness::{Client, Reply, TEST_TIMEOUT, encode_request};
 
-/// Lines kept for each key.
+/// Number of journal lines kept per key.
 const KEPT_LINES: usize = 12;
-/// Characters of a line that are kept.
+/// Maximum length of a journal line or failure example, in characters.
 const KEPT_LENGTH: usize = 300;
 
 pub struct StressContext {
     pub port: u16,
-    /// A 7.0.15, which lacks some commands and has known faults.
+    /// True if the server is Redis 7.0.15, which lacks some commands and has known bugs.
     pub against_redis: bool,
     stop: AtomicBool,
     numbers: AtomicU64,
     replies: AtomicU64,
     journal: Mutex<BTreeMap<String, VecDeque<String>>>,
-    /// How often each kind was found, and how it looked first.
+    /// The count and first example of each kind of failure.
     findings: Mutex<BTreeMap<&'static str, (u64, String)>>,
 }
 
@@ -61,12 +62,12 @@ impl StressContext {
         findings.entry(kind).or_insert((0, shorten(&example, KEPT_LENGTH))).0 += 1;
     }
 
-    /// How many requests were served and not refused.
+    /// Returns the number of replies received, excluding BUSY errors.
     pub fn reply_count(&self) -> u64 {
         self.replies.load(Ordering::Relaxed)
     }
 
-    /// Notes what is not right, and says whether it is.
+    /// Records a failure of the given kind unless `ok` is true. Returns `ok`.
     pub fn check(&self, ok: bool, kind: &'static str, example: impl FnOnce() -> String) -> bool {
         if !ok {
             self.record_failure(kind, example());
@@ -79,7 +80,7 @@ impl StressContext {
         findings.iter().map(|(kind, (count, example))| format!("{kind} ({count} times), first {example}")).collect()
     }
 
-    /// Follows MONITOR, until the end.
+    /// Records MONITOR output in the journal until the run stops.
     pub fn record_journal(&self) {
         while !self.is_stopped() {
             let Some(mut client) = Client::try_connect(self.port, Duration::from_millis(200)) else { continue };
@@ -95,7 +96,7 @@ impl StressContext {
     }
 
     fn add_to_journal(&self, line: &str) {
-        // The words of a line are quoted; a key is a letter, a colon and a number.
+        // MONITOR quotes each argument. A key consists of a letter, a colon and a number.
         let is_key = |word: &&str| word.len() > 2 && word.as_bytes()[1] == b':' && word.as_bytes()[2].is_ascii_digit();
         let keys: Vec<String> = line.split('"').filter(is_key).map(str::to_owned).collect();
         let line = shorten(line, KEPT_LENGTH);
@@ -109,14 +110,14 @@ impl StressContext {
         }
     }
 
-    /// The last commands that named the key, one a line.
+    /// Returns the most recent commands that named `key`, one per line.
     pub fn last_commands(&self, key: &str) -> String {
         let journal = self.journal.lock().unwrap();
         journal.get(key).map_or(String::new(), |lines| lines.iter().map(|line| format!("\n      {line}")).collect())
     }
 }
 
-/// Ends the run for all when one of them fails.
+/// Guard that stops all actors if the current thread panics.
 pub struct StopIfPanicking<'a>(pub &'a StressContext);
 
 impl Drop for StopIfPanicking<'_> {
@@ -127,12 +128,12 @@ impl Drop for StopIfPanicking<'_> {
     }
 }
 
-/// A connection that the server may end, and that is made anew then.
+/// A client connection that reconnects after the server closes it.
 pub struct Connection<'a> {
     ctx: &'a StressContext,
     port: u16,
     client: Option<Client>,
-    /// What is said first on each connection.
+    /// Commands sent at the start of each connection.
     setup: Vec<Request>,
 }
 
@@ -145,7 +146,7 @@ impl<'a> Connection<'a> {
         Connection { ctx, port, client: None, setup: setup.iter().map(|text| words(text)).collect() }
     }
 
-    /// The connection, made if need be. None: the run is over.
+    /// Returns the client, reconnecting if necessary. Returns `None` if the run stops before a connection is made.
     pub fn client(&mut self) -> Option<&mut Client> {
         while self.client.is_none() && !self.ctx.is_stopped() {
             self.client = self.connect();
@@ -155,7 +156,7 @@ impl<'a> Connection<'a> {
 
     fn connect(&self) -> Option<Client> {
         let Some(mut client) = Client::try_connect(self.port, TEST_TIMEOUT) else {
-            self.ctx.record_failure("a server is gone", format!("the one on port {}", self.port));
+            self.ctx.record_failure("a server is unreachable", format!("port {}", self.port));
             self.ctx.request_stop();
             return None;
         };
@@ -168,7 +169,7 @@ impl<'a> Connection<'a> {
         if self.setup.iter().all(accepted) {
             return Some(client);
         }
-        // While a script runs nothing is accepted; the next one may be luckier.
+        // The setup commands are rejected while a script is busy, so back off before the next attempt.
         std::thread::sleep(Duration::from_millis(2));
         None
     }
@@ -177,7 +178,7 @@ impl<'a> Connection<'a> {
         self.client = None;
     }
 
-    /// False: nobody is there to answer.
+    /// Sends `requests`. Returns false if there is no connection or the write fails.
     pub fn send(&mut self, requests: &[Request]) -> bool {
         let bytes: Vec<u8> = requests.iter().flat_map(|request| encode_request(request)).collect();
         let sent = self.client().is_some_and(|client| client.try_send(&bytes).is_ok());
@@ -187,11 +188,11 @@ impl<'a> Connection<'a> {
         sent
     }
 
-    /// The next reply. None: the server ended the connection, or left it without an answer.
+    /// Reads the next reply. Returns `None` if the server closed the connection or the read timed out.
     pub fn reply(&mut self, to: &Request) -> Option<Reply> {
         let reply = self.client.as_mut()?.try_reply();
         if reply.as_ref().is_err_and(is_timeout) {
-            self.ctx.record_failure("an answer never came", format!("to {to:?}"));
+            self.ctx.record_failure("a reply timed out", format!("to {to:?}"));
         }
         if reply.is_err() {
             self.disconnect();
@@ -202,11 +203,12 @@ impl<'a> Connection<'a> {
         reply.ok()
     }
 
-    /// The next reply on a connection that the server has no reason to end.
+    /// Like `reply`, but records a failure if no reply arrives, because the server has no reason to close this
+    /// connection.
     pub fn expect_reply(&mut self, to: &Request) -> Option<Reply> {
         let reply = self.reply(to);
         if reply.is_none() {
-            self.ctx.record_failure("a connection was ended without a reason", format!("behind {to:?}"));
+            self.ctx.record_failure("a connection was closed unexpectedly", format!("after {to:?}"));
         }
         reply
     }
@@ -223,7 +225,7 @@ pub fn is_error(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(_))
 }
 
-/// Somebody else's script runs.
+/// Returns true if the reply is a BUSY error, caused by another client's script.
 pub fn is_busy(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(text) if text.starts_with("BUSY"))
 }

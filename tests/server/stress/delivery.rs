@@ -1,7 +1,7 @@
-//! Who gets what: jobs, answers and messages reach those who wait for them, whole, in order, and nobody else.
+//! Tests that jobs, replies and messages reach the right client, complete and in order.
 //!
-//! *Duty:* connections that leave while they wait, close one half, are slow, idle or over a limit, want no answer, or
-//! ask for somebody else's promise.
+//! Covers clients that disconnect while blocked, half-close, read slowly, stay idle, exceed a limit, suppress replies,
+//! or WAIT for another client's write.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -15,7 +15,7 @@ use crate::harness::{Client, Reply, Server, TEST_TIMEOUT, bulk, encode_request, 
 
 #[track_caller]
 fn wait_for_blocked(client: &mut Client, count: usize) {
-    wait_until("the consumers to wait", || client.info("blocked_clients") == count.to_string());
+    wait_until("the consumers to block", || client.info("blocked_clients") == count.to_string());
 }
 
 #[test]
@@ -23,7 +23,7 @@ fn blpop_skips_disconnected_client_and_serves_next_one() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\n");
     let (mut client, mut other) = (server.client(), server.client());
     if is_redis(&mut client) {
-        return; // 7.0.15 gives it to who has left, if it sees his end and the push in the same turn.
+        return; // Redis 7.0.15 serves the disconnected client if it sees the EOF and the push in the same event loop iteration.
     }
     for round in 0..20 {
         let mut leaves = server.client();
@@ -32,7 +32,7 @@ fn blpop_skips_disconnected_client_and_serves_next_one() {
         let mut stays = Client::try_connect(server.port, Duration::from_secs(2)).unwrap();
         stays.send(&["BLPOP", "jobs", "0"]);
         wait_for_blocked(&mut client, 2);
-        // Every second time the server has something else to do, and sees both at once.
+        // In every other round, keep the server busy so that it sees the disconnect and the push together.
         let busy = round % 2 == 1;
         if busy {
             other.send(&["DEBUG", "SLEEP", "0.05"]);
@@ -40,12 +40,12 @@ fn blpop_skips_disconnected_client_and_serves_next_one() {
         }
         let port = leaves.port();
         drop(leaves);
-        wait_until("the end to arrive", || socket_state(server.port, port).is_none_or(|end| !end.is_established));
+        wait_until("the FIN to arrive", || socket_state(server.port, port).is_none_or(|end| !end.is_established));
         let job = round.to_string();
         assert_eq!(client.call(&["RPUSH", "jobs", &job]), Reply::Int(1));
         let got = stays.try_reply().unwrap_or_else(|e| {
             let (left, waiting) = (client.call(&["LLEN", "jobs"]), client.info("blocked_clients"));
-            panic!("job {job} did not come ({e}): {left:?} in the list, {waiting} still wait")
+            panic!("job {job} was not delivered ({e}): {left:?} in the list, {waiting} clients still blocked")
         });
         assert_eq!(got, Reply::Array(vec![bulk("jobs"), bulk(&job)]));
         if busy {
@@ -69,7 +69,7 @@ fn half_closed_client_still_gets_its_reply() {
 fn idle_timeout_spares_blocked_monitoring_and_slow_reading_clients() {
     let server = Server::with_config("save \"\"\ntimeout 2\n");
     if is_redis(&mut server.client()) {
-        return; // Its cron may look at a worker before the job has left for it.
+        return; // The Redis 7.0 cron may time out a worker before its reply has been sent.
     }
     let value = "0123456789abcdef".repeat(2 << 20);
     server.client().call(&["SET", "big", &value]);
@@ -77,27 +77,27 @@ fn idle_timeout_spares_blocked_monitoring_and_slow_reading_clients() {
     workers.iter_mut().for_each(|worker| worker.send(&["BLPOP", "jobs", "0"]));
     let mut monitor = server.client();
     assert_eq!(monitor.call(&["MONITOR"]), status("OK"));
-    // Reading takes longer than `timeout`, and so the others wait longer.
+    // The read outlasts `timeout`, so the workers and the monitor also wait longer than `timeout`.
     read_slowly(server.port, value.len(), Duration::from_millis(3_200));
     let mut client = server.client();
     for (n, worker) in workers.iter_mut().enumerate() {
         client.call(&["RPUSH", "jobs", &n.to_string()]);
         worker.reply();
     }
-    // They work for a while; cron looks at everybody meanwhile.
+    // Simulate work on the jobs, long enough for cron to check every client.
     client.wait_server_ms(400);
     for worker in &mut workers {
         worker.send(&["INCR", "results"]);
         assert!(
             matches!(worker.try_reply(), Ok(Reply::Int(_))),
-            "a worker was cut off before it could store its result"
+            "a worker was disconnected before it could store its result"
         );
     }
     while !monitor.reply().text().contains("results") {}
 }
 
-/// Takes the value of `big` over so much time. Who was held up makes up for it: a server that can send nothing for as
-/// long as `timeout` may take him for idle.
+/// Reads the value of `big`, spreading the reads over `time`. After a delay, the reader catches up, because the server
+/// may consider a client idle if nothing can be sent to it for `timeout`.
 #[track_caller]
 fn read_slowly(port: u16, length: usize, time: Duration) {
     let mut slow = TcpStream::connect(("127.0.0.1", port)).unwrap();
@@ -118,7 +118,7 @@ fn read_slowly(port: u16, length: usize, time: Duration) {
 fn idle_timeout_spares_clients_that_sent_requests_during_slow_command() {
     let server = Server::with_config("save \"\"\ntimeout 1\nenable-debug-command yes\n");
     if is_redis(&mut server.client()) {
-        return; // Its cron looks at some clients before their requests are read.
+        return; // The Redis 7.0 cron checks some clients before their requests are read.
     }
     let mut clients: Vec<Client> = (0..30).map(|_| server.client()).collect();
     clients.iter_mut().for_each(|client| drop(client.call(&["PING"])));
@@ -130,7 +130,8 @@ fn idle_timeout_spares_clients_that_sent_requests_during_slow_command() {
     assert_eq!(ran, 30, "requests that were run");
 }
 
-/// The reply, or None if the connection ended. One that is cut short and looks whole fails at what follows it.
+/// Returns the reply to `request`, or `None` if the connection was closed. A trailing ECHO detects a truncated reply
+/// that still parses.
 fn complete_reply_or_closed(client: &mut Client, request: &[&str]) -> Option<Reply> {
     client.send(request);
     client.send(&["ECHO", "behind it"]);
@@ -175,7 +176,7 @@ fn pipeline_switches_to_normal_output_limit_after_unsubscribe() {
         let pipeline =
             [encode_request(&[leave]), encode_request(&["GET", "big"]).repeat(20), encode_request(&["ECHO", "end"])];
         client.send_raw(&pipeline.concat());
-        let mut reply = || client.try_reply().unwrap_or_else(|e| panic!("behind {leave} nothing is answered: {e}"));
+        let mut reply = || client.try_reply().unwrap_or_else(|e| panic!("no reply after {leave}: {e}"));
         while reply() != bulk("end") {}
     }
 }
@@ -217,7 +218,7 @@ fn wait_covers_writes_of_other_clients() {
     assert_eq!(client.call(&["GET", "k"]), bulk("2"));
     let counted = client.call(&["WAIT", "1", "50"]);
     replica.signal(Signal::SIGCONT);
-    assert_eq!(counted, Reply::Int(0), "what this client has read is on no replica");
+    assert_eq!(counted, Reply::Int(0), "the value that this client has read is not replicated yet");
     assert_eq!(client.call(&["WAIT", "1", "0"]), Reply::Int(1));
 }
 
@@ -233,7 +234,7 @@ fn blocked_xread_on_replica_is_unblocked_when_master_changes() {
     assert!(matches!(&reply, Reply::Error(text) if text.starts_with("UNBLOCKED")), "{reply:?}");
 }
 
-/// A client of RESP3 whose pushes are of interest.
+/// Returns a RESP3 client with CLIENT TRACKING enabled.
 fn tracking_client(server: &Server, options: &[&str]) -> Client {
     let mut client = Client::try_connect(server.port, Duration::from_secs(3)).unwrap();
     client.call(&["HELLO", "3"]);
@@ -241,7 +242,7 @@ fn tracking_client(server: &Server, options: &[&str]) -> Client {
     client
 }
 
-/// What was pushed before the answer to a question.
+/// Returns the types of the pending push messages, using an ECHO to mark their end.
 fn drain_pushes(client: &mut Client) -> Vec<String> {
     client.send(&["ECHO", "end of pushes"]);
     let mut pushes = Vec::new();
@@ -276,7 +277,7 @@ fn tracking_noloop_reports_writes_of_unblocked_client() {
     tracker.call(&["GET", "done"]);
     blocked.send(&["BLMOVE", "jobs", "done", "LEFT", "LEFT", "0"]);
     wait_for_blocked(&mut client, 1);
-    // The change of `done` is the other one's.
+    // The push unblocks the other client, so the write to `done` belongs to that client.
     tracker.call(&["RPUSH", "jobs", "job"]);
     assert_eq!(blocked.reply(), bulk("job"));
     assert_eq!(drain_pushes(&mut tracker), ["invalidate"]);

@@ -1,9 +1,12 @@
-//! Producers who push numbered jobs, consumers who wait for them and leave at any moment, and the account of it.
+//! Job queue actors: producers push numbered jobs, blocking consumers disconnect at arbitrary times, and a ledger
+//! accounts for every job.
 //!
-//! *Duty:* each job that was acknowledged is received once or is still there. *Does not know:* the other actors; what
-//! FLUSHALL took away is told by who called it. *Invariants:* who waits for `jobs:list` leaves only in ways that cost
-//! nothing: he reads to the end. From `jobs:sorted` consumers are cut off, and one job may be lost with each of them.
-//! `jobs:moved` and `jobs:stream` keep what was taken, so nothing may be missing there at all.
+//! Each acknowledged job must either be received once or still be in its queue. The caller of FLUSHALL records the jobs
+//! that it deletes.
+//!
+//! Invariants: consumers of `jobs:list` always read until EOF, so they lose no jobs. Consumers of `jobs:sorted` may be
+//! disconnected abruptly, which can lose one job each time. `jobs:moved` and `jobs:stream` retain consumed jobs, so
+//! none may be missing there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -17,7 +20,7 @@ use crate::harness::{Client, Reply};
 
 const QUEUES: [&str; 4] = ["jobs:list", "jobs:moved", "jobs:sorted", "jobs:stream"];
 
-/// All that is in the queues.
+/// Commands that read the full contents of all queues.
 const READ_QUEUES: [&str; 5] = [
     "LRANGE jobs:list 0 -1",
     "LRANGE jobs:moved 0 -1",
@@ -26,18 +29,18 @@ const READ_QUEUES: [&str; 5] = [
     "XRANGE jobs:stream - +",
 ];
 
-/// The group of those who read `jobs:stream`.
+/// Command that creates the consumer group of `jobs:stream`.
 pub const MAKE_GROUP: &str = "XGROUP CREATE jobs:stream workers 0 MKSTREAM";
 
 #[derive(Default)]
 struct LedgerState {
     /// Number and queue of each job whose push was acknowledged.
     pushed: BTreeMap<u64, &'static str>,
-    /// Who received it.
+    /// The consumers that received each job.
     received: BTreeMap<u64, Vec<String>>,
-    /// Seen in a queue, or where it keeps what was taken, when it was emptied or at the end.
+    /// Jobs found in a queue or in `jobs:done`, just before a FLUSHALL or at the end of the run.
     seen: Vec<u64>,
-    /// Consumers that were cut off while they waited, by queue.
+    /// Number of consumers per queue that were disconnected while blocked.
     disconnects: BTreeMap<&'static str, usize>,
 }
 
@@ -54,7 +57,7 @@ impl Ledger {
         *self.0.lock().unwrap().disconnects.entry(queue).or_default() += 1;
     }
 
-    /// Notes what answers to `LOOKS` tell.
+    /// Records the jobs in the replies to `READ_QUEUES`.
     fn record_contents(&self, contents: &[Reply]) {
         let mut state = self.0.lock().unwrap();
         let (lists, stream) = contents.split_at(READ_QUEUES.len() - 1);
@@ -63,7 +66,7 @@ impl Ledger {
         state.seen.extend(jobs.map(|job| job.text().parse::<u64>().unwrap()));
     }
 
-    /// FLUSHALL, with a look at what it takes away.
+    /// Runs FLUSHALL and, in the same transaction, records the jobs that it deletes.
     pub fn flush_all(&self, conn: &mut Connection) {
         let mut requests = vec![words("MULTI")];
         requests.extend(READ_QUEUES.map(words));
@@ -77,7 +80,7 @@ impl Ledger {
         }
     }
 
-    /// What is wrong at the end. `client` sees the queues as they are now.
+    /// Reads the final queue contents through `client` and returns a description of each lost or duplicated job.
     pub fn verify(&self, client: &mut Client, against_redis: bool) -> Vec<String> {
         self.record_contents(&READ_QUEUES.map(|command| client.call(&command.split(' ').collect::<Vec<_>>())));
         let state = self.0.lock().unwrap();
@@ -100,12 +103,13 @@ impl Ledger {
         }
         for (queue, jobs) in missing {
             let allowed_losses = state.disconnects.get(queue).copied().unwrap_or(0);
-            // 7.0.15 gives jobs to who has closed his half, if it sees that and the push in the same turn.
+            // Redis 7.0.15 delivers a job to a half-closed client if it sees the EOF and the push in the same event
+            // loop iteration.
             let pops = matches!(queue, "jobs:list" | "jobs:sorted");
             let allowed_losses = if against_redis && pops { usize::MAX } else { allowed_losses };
             if jobs.len() > allowed_losses {
                 findings.push(format!(
-                    "{} jobs of {queue} are lost, {allowed_losses} at most may be: {jobs:?}",
+                    "{} jobs of {queue} were lost, but at most {allowed_losses} may be: {jobs:?}",
                     jobs.len()
                 ));
             }
@@ -113,7 +117,7 @@ impl Ledger {
         findings
     }
 
-    /// For the report: jobs pushed and received.
+    /// Returns the numbers of jobs pushed and received.
     pub fn counts(&self) -> (usize, usize) {
         let state = self.0.lock().unwrap();
         (state.pushed.len(), state.received.len())
@@ -129,7 +133,7 @@ pub fn produce(ctx: &StressContext, ledger: &Ledger, mut rng: Rng) {
         if !conn.send(&requests) {
             continue;
         }
-        // If the connection ends before all answers are there, nobody knows, and nobody asks for these jobs.
+        // If the connection closes before all replies arrive, the outcome is unknown and these jobs are not tracked.
         if let Some(replies) = requests.iter().map(|request| conn.reply(request)).collect::<Option<Vec<Reply>>>() {
             let answer = |i: usize| &replies[if together { replies.len() - 1 } else { i }];
             let pushed = jobs.iter().enumerate().filter(|(i, _)| !matches!(answer(*i), Reply::Error(_) | Reply::Nil));
@@ -139,7 +143,8 @@ pub fn produce(ctx: &StressContext, ledger: &Ledger, mut rng: Rng) {
     }
 }
 
-/// One request for each job, or a transaction or a script for all of them: then the last answer speaks for all.
+/// Returns requests that push `jobs`, either one per job or as a single transaction or script. The flag is true in the
+/// latter case, where the last reply applies to all jobs.
 fn pushes(queue: &'static str, jobs: &[u64], rng: &mut Rng) -> (Vec<Request>, bool) {
     let push = |job: &u64| match queue {
         "jobs:sorted" => words(&format!("ZADD {queue} {} {job}", job % 7)),
@@ -163,19 +168,19 @@ fn pushes(queue: &'static str, jobs: &[u64], rng: &mut Rng) -> (Vec<Request>, bo
     }
 }
 
-/// How a consumer goes away.
+/// How a consumer's blocking call ends.
 #[derive(Clone, Copy, PartialEq)]
 enum EndMode {
-    /// With the answer, a job or none.
+    /// The consumer waits for the reply, which is a job or a timeout.
     Answered,
-    /// He says that he will send nothing more, and reads to the end.
+    /// The consumer shuts down its write side and reads until EOF.
     HalfClosed,
-    /// CLIENT UNBLOCK by somebody else.
+    /// Another client runs CLIENT UNBLOCK.
     Unblocked,
-    /// He wants no answer, and asks something else.
+    /// The consumer suppresses the reply with CLIENT REPLY SKIP and sends another command.
     Skipped,
     Closed,
-    /// CLIENT KILL by somebody else.
+    /// Another client runs CLIENT KILL.
     Killed,
 }
 
@@ -197,7 +202,7 @@ pub fn consume(ctx: &StressContext, ledger: &Ledger, name: &str, mut rng: Rng) {
     }
 }
 
-/// One wait for a job.
+/// One blocking call of a consumer.
 struct ConsumeAttempt<'a> {
     ctx: &'a StressContext,
     ledger: &'a Ledger,
@@ -245,7 +250,7 @@ impl ConsumeAttempt<'_> {
         }
     }
 
-    /// The next answer belongs to the next question.
+    /// Sends `request` after CLIENT REPLY SKIP and checks that the next reply belongs to the following command.
     fn skip(&self, conn: &mut Connection, request: Request) {
         let number = self.ctx.unique_number().to_string();
         let requests = [words("CLIENT REPLY SKIP"), request, words(&format!("ECHO {number}"))];
@@ -253,10 +258,10 @@ impl ConsumeAttempt<'_> {
             return;
         }
         let Some(reply) = conn.expect_reply(&requests[2]) else { return };
-        // A script may have refused any of the three.
+        // Any of the three commands may have been rejected with BUSY.
         let is_correct = is_busy(&reply) || reply == Reply::Bulk(number.into());
         let example = || format!("{:?} got {reply:?}", requests[1]);
-        if !self.ctx.check(is_correct, "who wanted no answer got one", example) || is_busy(&reply) {
+        if !self.ctx.check(is_correct, "a reply was sent despite CLIENT REPLY SKIP", example) || is_busy(&reply) {
             conn.disconnect();
         }
     }
@@ -269,7 +274,7 @@ impl ConsumeAttempt<'_> {
                 }
             }
             Reply::Array(items) => self.ledger.record_received(self.name, &items[1]),
-            // What is moved is found in `jobs:done`.
+            // Jobs taken with BLMOVE are accounted for in `jobs:done`.
             _ => {}
         }
     }

@@ -1,10 +1,12 @@
-//! Everything at once: a master, two replicas and some twenty clients at work on few keys, for a seed.
+//! Seeded random workload: about twenty clients work on a few keys of a master with two replicas.
 //!
-//! *Duty:* sets the scene, lets the actors loose for some seconds, and judges: the server never ended, jobs are accounted
-//! for, replicas and a restart from the append only file hold what the master holds. *Does not know:* single faults;
-//! those that are known by name have tests of their own. *Invariants:* a round begins with nothing and has a seed of its
-//! own, so that it can be repeated alone, though never to the microsecond. REDSTART_STRESS_SECONDS sets how long rounds
-//! go on, REDSTART_STRESS_SEED the first one.
+//! Each round runs the actors for a few seconds. It then checks that the server is still up, that all jobs are
+//! accounted for, and that the replicas and a restart from the AOF have the master's data. Known bugs have their own
+//! tests. `REDSTART_STRESS_SECONDS` sets how long to keep starting rounds, and `REDSTART_STRESS_SEED` sets the first
+//! seed.
+//!
+//! Invariants: each round starts with empty servers and its own seed, so it can be rerun alone, although thread timing
+//! varies.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -20,10 +22,10 @@ use crate::harness::{Client, Server, TEST_TIMEOUT, TempDir, bulk, poll_until, st
 
 const COMMON: &str = "save \"\"\nenable-debug-command yes\nbusy-reply-threshold 5\nrepl-diskless-sync-delay 0\n";
 
-/// Findings that are told of in full, of those that one look brings.
+/// Maximum number of failures printed in full for each check.
 const MAX_SHOWN: usize = 6;
 
-/// An actor's name and what it does.
+/// An actor's name and the function that its thread runs.
 type Actor<'a> = (String, Box<dyn FnOnce(Rng) + Send + 'a>);
 
 struct Round {
@@ -56,7 +58,7 @@ impl Round {
 
     fn run_workload(&self, length: Duration) {
         let (ctx, ledger) = (&self.ctx, &self.ledger);
-        // Neighbouring seeds give rows that have nothing in common.
+        // Mix the seed, so that consecutive seeds give unrelated random sequences.
         let mut seeds = Rng(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
         let mut actor_list: Vec<Actor<'_>> = vec![
             ("journal".to_owned(), Box::new(|_| ctx.record_journal())),
@@ -96,7 +98,7 @@ impl Round {
         });
     }
 
-    /// Prints what was found at once: what comes later may fail because of it.
+    /// Prints and counts failures immediately, because they may make a later step panic.
     fn report(&mut self, findings: Vec<String>) {
         findings.iter().take(MAX_SHOWN).for_each(|finding| println!("  FOUND: {finding}"));
         if findings.len() > MAX_SHOWN {
@@ -105,7 +107,7 @@ impl Round {
         self.found += findings.len();
     }
 
-    /// How much is not right.
+    /// Runs the final checks and returns the number of failures.
     fn verify(mut self) -> usize {
         self.report(self.ctx.findings());
         let mut client = Client::try_connect(self.master.port, TEST_TIMEOUT).expect("the master is gone");
@@ -116,20 +118,21 @@ impl Round {
             let port = self.master.port.to_string();
             wait_until("the replica to follow", || !is_error(&replica_client.call(&["REPLICAOF", "127.0.0.1", &port])));
             if self.ctx.against_redis {
-                // A PSYNC that meets a slow script becomes a SYNC there, and after that the stream may stay away.
+                // In Redis 7.0, a PSYNC sent during a busy script falls back to SYNC, after which the stream may never
+                // start.
                 replica_client.call(&["CLIENT", "KILL", "TYPE", "master"]);
             }
-            // Not for its offset: a SYNC knows none.
+            // Wait only for the link, because a replica that used SYNC has no replication offset.
             wait_for_link(replica_client);
             self.report(compare(&self.ctx, ["master", name], &mut client, replica_client));
         }
         if self.found > 0 {
-            // How they came to their data.
+            // The logs show how each server synchronized its data.
             for server in std::iter::once(&self.master).chain(&self.replicas) {
                 println!("  the log of the server at port {}:\n{}", server.port, server.log());
             }
         }
-        // The first replica keeps what the master had.
+        // Promote the first replica, so that it keeps the master's data for comparison after the restart.
         let mut replica_client = replica_clients.swap_remove(0);
         assert_eq!(replica_client.call(&["REPLICAOF", "NO", "ONE"]), status("OK"));
         drop(client);
@@ -137,27 +140,28 @@ impl Round {
             self.master.signal(Signal::SIGKILL);
             self.master.wait();
         } else {
-            assert_eq!(self.master.stop(), Some(0), "the master ends in order");
+            assert_eq!(self.master.stop(), Some(0), "the master shuts down cleanly");
         }
         let dir = std::mem::replace(&mut self.master.dir, TempDir::new());
         self.master = start(dir, &self.config);
         let mut client = self.master.client();
-        self.report(compare(&self.ctx, ["restarted", "what it was"], &mut client, &mut replica_client));
+        self.report(compare(&self.ctx, ["restarted", "before the restart"], &mut client, &mut replica_client));
         let (pushed, received) = self.ledger.counts();
         println!("  {} commands, {pushed} jobs pushed, {received} received", self.ctx.reply_count());
         self.found
     }
 
-    /// Nothing is under way any more, and the append only file has all.
+    /// Lifts the memory limits, enables the AOF, waits for short TTLs and background saves to finish, and deletes
+    /// expired keys.
     fn quiesce(&self, client: &mut Client) {
         for setting in ["maxmemory 0", "maxmemory-clients 0", "appendonly yes"] {
             let request = words(&format!("CONFIG SET {setting}"));
             let request: Vec<&str> = request.iter().map(String::as_str).collect();
             wait_until(setting, || client.call(&request) == status("OK"));
         }
-        // The last of the near deadlines.
+        // Wait for the last short TTL to expire.
         client.wait_server_ms(SOON_MS);
-        wait_until("the append only file to be whole", || {
+        wait_until("background saves and AOF rewrites to finish", || {
             ["aof_rewrite_in_progress", "aof_rewrite_scheduled", "rdb_bgsave_in_progress"]
                 .iter()
                 .all(|field| client.info(field) == "0")
@@ -166,7 +170,7 @@ impl Round {
     }
 }
 
-/// What two servers do not have in common, once they had the time to become the same.
+/// Gives two servers time to converge and returns their remaining differences.
 fn compare(ctx: &StressContext, names: [&str; 2], one: &mut Client, other: &mut Client) -> Vec<String> {
     match poll_until(TEST_TIMEOUT / 3, || comparison::have_same_data(one, other)) {
         true => comparison::metadata_differences(ctx, names, one, other),
@@ -181,7 +185,7 @@ fn random_concurrent_workload_keeps_data_consistent() {
     let end = Instant::now() + Duration::from_secs(seconds);
     let mut bad = Vec::new();
     for seed in first.. {
-        println!("REDSTART_STRESS_SEED={seed} cargo test --test server stress::storm -- --nocapture");
+        println!("REDSTART_STRESS_SEED={seed} cargo test --test server stress::random_workload -- --nocapture");
         let round = Round::new(seed);
         round.run_workload(Duration::from_millis(2_500));
         if round.verify() > 0 {
@@ -192,5 +196,5 @@ fn random_concurrent_workload_keeps_data_consistent() {
             break;
         }
     }
-    assert!(bad.is_empty(), "what was found with these seeds is told above: {bad:?}");
+    assert!(bad.is_empty(), "these seeds failed, see the output above: {bad:?}");
 }
