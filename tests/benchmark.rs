@@ -1,7 +1,7 @@
-//! redis-benchmark as built, against servers that the tests start.
+//! End-to-end tests of the redis-benchmark binary, against servers that the tests start.
 //!
-//! *Duty:* what it sends, what it prints, how it ends. Where the machine has the program of 7.0.15, its output must have
-//! the same shape. *Does not know:* how fast anything is.
+//! They check what it sends, what it prints and how it exits, but not speed. If redis-benchmark 7.0.15 is installed,
+//! the output formats are compared with it.
 
 #[path = "server/harness.rs"]
 mod harness;

@@ -1,7 +1,6 @@
-//! redis-stat as built, against servers that the tests start; and the man pages of all programs.
+//! End-to-end tests of the redis-stat binary, and of the man pages of all programs.
 //!
-//! *Duty:* what it prints in each form, its exit codes, and that servers may come and go. *Does not know:* how fast
-//! anything is.
+//! They check each output format, the exit codes, and servers that stop and restart, but not speed.
 
 #[path = "server/harness.rs"]
 mod harness;

@@ -1,8 +1,7 @@
-//! The mechanical rules of docs/architecture.md, as tests over the tree.
+//! Enforces the mechanical rules of `docs/architecture.md` on the source tree.
 //!
-//! *Duty:* run every rule over src/, tests/ and the manual, and print all findings at once, as `file:line: what`.
-//! *Does not know:* the rules themselves: each is a function in tests/tidy/, beside a test that feeds it bad code,
-//! so that a rule which can no longer fail is noticed.
+//! Runs every rule over `src/`, `tests/` and the manual, and prints all findings as `file:line: message`. Each rule is
+//! a function in `tests/tidy/`, with a test that feeds it bad code so that a rule which can no longer fail is noticed.
 
 #[path = "tidy/boundaries.rs"]
 mod boundaries;
@@ -22,7 +21,7 @@ mod source;
 use source::{Finding, Source, read_all};
 use std::path::Path;
 
-/// Every Rust file of the library and the programs; with `tests`, those of the tests too.
+/// Reads every Rust file in the given directories.
 fn tree(dirs: &[&str]) -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let sources: Vec<Source> = dirs.iter().flat_map(|dir| read_all(root, dir)).collect();

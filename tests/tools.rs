@@ -1,7 +1,7 @@
-//! The programs redis-cli, redis-check-dump (redis-check-rdb) and redis-check-aof, as built.
+//! End-to-end tests of redis-cli, redis-check-dump (redis-check-rdb) and redis-check-aof.
 //!
-//! *Duty:* their lines, exit codes and what they do to files. Where the machine has the programs of 7.0.15 they are run
-//! on copies of the same files, and everything they print must be printed here too.
+//! They check the output, the exit codes and the effect on files. If the tools of Redis 7.0.15 are installed, they are
+//! run on copies of the same files, and everything that they print must be printed by these tools too.
 
 #[path = "server/prerequisites.rs"]
 mod prerequisites;

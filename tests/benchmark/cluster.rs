@@ -1,4 +1,4 @@
-//! Three masters: all are loaded, each with keys of its own, and slots may move meanwhile.
+//! `--cluster`: every master gets load with its own keys, and slots may move during the run.
 
 use crate::harness::{Reply, Server, status, wait_until};
 use crate::program::{calls, run, run_ok, start};
@@ -16,7 +16,7 @@ fn cluster() -> Vec<Server> {
         assert_eq!(client.call(&["CLUSTER", "MEET", "127.0.0.1", &first.to_string()]), status("OK"));
     }
     let is_up = |node: &Server| node.client().call(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok");
-    wait_until("the cluster to be well", || nodes.iter().all(is_up));
+    wait_until("the cluster to be up", || nodes.iter().all(is_up));
     nodes
 }
 
@@ -29,7 +29,7 @@ fn cluster_mode_loads_all_masters() {
     assert!(out.contains("  multi-thread: yes\n  threads: 3\n"), "{out}");
     let calls: Vec<u64> = nodes.iter().map(|node| calls(&mut node.client(), "set")).collect();
     assert!(calls.iter().all(|calls| *calls > 0) && calls.iter().sum::<u64>() == 3000, "{calls:?}");
-    // A command that says nothing of slots goes wrong, and a single server is no cluster.
+    // A command without `{tag}` fails, and so does `--cluster` against a standalone server.
     let result = run(nodes[0].port, "--cluster -q get key");
     assert!(result.code == Some(1) && result.error.contains("Error from server 127.0.0.1:"), "{result:?}");
     let single = Server::start();
@@ -44,8 +44,8 @@ fn rfr_selects_masters_replicas_or_both() {
     nodes.extend(Server::cluster_nodes(1));
     let (master, mut replica) = (nodes[0].client().call(&["CLUSTER", "MYID"]).text(), nodes[3].client());
     assert_eq!(replica.call(&["CLUSTER", "MEET", "127.0.0.1", &nodes[0].port.to_string()]), status("OK"));
-    wait_until("the new node to follow", || replica.call(&["CLUSTER", "REPLICATE", &master]) == status("OK"));
-    // It is not asked before the others know what it is, and it answers only when it has the data.
+    wait_until("the new node to become a replica", || replica.call(&["CLUSTER", "REPLICATE", &master]) == status("OK"));
+    // The replica gets load only once the other nodes know its role, and it answers only once it has synced.
     let knows = |node: &Server| node.client().call(&["CLUSTER", "NODES"]).text().contains(&format!("slave {master}"));
     wait_until("all to know the replica", || nodes.iter().all(knows));
     wait_until("the data", || replica.call(&["INFO", "replication"]).text().contains("master_link_status:up"));
@@ -69,7 +69,7 @@ fn rfr_selects_masters_replicas_or_both() {
 #[test]
 fn cluster_mode_follows_a_moved_slot() {
     let nodes = cluster();
-    // Which slot the keys of the first node are in.
+    // Find the slot that the benchmark uses on the first node.
     run_ok(nodes[0].port, "--cluster -n 100 -q set key{tag} value");
     let (mut old, mut new) = (nodes[0].client(), nodes[1].client());
     let key = old.call(&["RANDOMKEY"]).text();

@@ -1,4 +1,5 @@
-//! What ends the program before its time: wrong arguments, servers that refuse, close or talk nonsense.
+//! Failures that end a run early: invalid arguments, and servers that return errors, disconnect or violate the
+//! protocol.
 
 use crate::harness::{Server, free_port, wait_until};
 use crate::program::{calls, run, start};
@@ -13,14 +14,14 @@ fn invalid_arguments_are_rejected_before_connecting() {
         ("-u http://h", "Invalid URI scheme\n"),
         ("--vs nowhere", "Invalid value of --vs"),
         ("--rfr some --cluster", "Invalid value of --rfr: \"some\" is not one of no, yes and all\n"),
-        ("--rfr yes", "--rfr is for the nodes of a cluster: it needs --cluster\n"),
+        ("--rfr yes", "--rfr requires --cluster\n"),
         ("--mptcp -s socket", "Options --mptcp is only supported by TCP.\n"),
         ("--fuzz-mode none", "Invalid fuzz mode: none\n"),
     ] {
         let result = run(1, line);
         assert!(result.code == Some(1) && result.error.starts_with(words), "{line}: {result:?}");
     }
-    // RDMA is not here, and a Valkey that was built without it says the same.
+    // RDMA is not supported. Valkey built without RDMA prints the same message.
     for option in ["--nothing", "--rdma"] {
         let (result, words) =
             (run(1, option), format!("Invalid option \"{option}\" or option argument missing\n\nUsage: "));
@@ -81,11 +82,12 @@ fn maxclients_ends_the_run_over_tls() {
     }
 }
 
-/// A server that says `+OK` to the first requests, and then `last`.
+/// Starts a mock server that answers the first three requests of a connection with `+OK` and the fourth with `last`.
+/// Returns its port.
 pub fn mock_server(last: &'static [u8]) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    // It ends with the test.
+    // The thread runs until the test process exits.
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
@@ -104,8 +106,8 @@ pub fn mock_server(last: &'static [u8]) -> u16 {
 #[test]
 fn protocol_error_ends_the_run() {
     for (last, words) in [
-        (b"hello\r\n".as_slice(), "Error: Protocol error: the server sends what is no reply\n"),
-        (b"+OK\r\n+OK\r\n", "Error: Protocol error: the server sends what is no reply\n"),
+        (b"hello\r\n".as_slice(), "Error: Protocol error: the server sent an invalid or unexpected reply\n"),
+        (b"+OK\r\n+OK\r\n", "Error: Protocol error: the server sent an invalid or unexpected reply\n"),
         (b"", "Error: Server closed the connection\n"),
     ] {
         let result = run(mock_server(last), "-c 1 -q ping");

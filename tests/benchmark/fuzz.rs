@@ -1,4 +1,4 @@
-//! Random commands: a server takes them, and one that cannot is told of.
+//! `--fuzz`: a healthy server survives random commands, and a failing server is reported.
 
 use crate::failures::mock_server;
 use crate::harness::{Server, wait_until};
@@ -11,10 +11,10 @@ fn fuzz_run_succeeds_against_healthy_server() {
     let out = run_ok(server.port, "--fuzz -n 6000 -c 4 --seed 3 --fuzz-mode malformed-commands,config-commands");
     assert!(out.starts_with("Random commands on 4 connections, --seed 3\n6000 commands in "), "{out}");
     let kinds = client.call(&["INFO", "commandstats"]).text().lines().count();
-    assert!(kinds > 150, "{kinds} commands are not many");
-    // Without malformed ones nearly all are commands as the server knows them.
+    assert!(kinds > 150, "only {kinds} distinct commands were sent");
+    // Without `malformed-commands`, nearly all commands are syntactically valid.
     let out = run_ok(server.port, "--fuzz -n 6000 -c 1 --seed 4");
-    let syntax_errors: u32 = out.split_once(" refused, ").unwrap().1.split(' ').next().unwrap().parse().unwrap();
+    let syntax_errors: u32 = out.split_once(" of which ").unwrap().1.split(' ').next().unwrap().parse().unwrap();
     assert!(syntax_errors < 600, "{out}");
 }
 
@@ -39,5 +39,5 @@ fn fuzz_reports_server_exit_and_protocol_errors() {
         "{result:?}"
     );
     let result = run(mock_server(b"hello\r\n"), "--fuzz -n 100 -c 1");
-    assert!(result.code == Some(1) && result.error.contains(": what it says is no reply. The last"), "{result:?}");
+    assert!(result.code == Some(1) && result.error.contains(": the reply is not valid RESP. The last"), "{result:?}");
 }

@@ -1,4 +1,4 @@
-//! What reaches the server: commands, keys, connections, logins.
+//! The load that reaches the server: commands, keys, connections and authentication.
 
 use crate::harness::{Reply, Server, bulk, skip_missing, wait_until};
 use crate::program::{BENCHMARK, RunningProcess, calls, run, run_ok, start};
@@ -17,7 +17,7 @@ fn each_test_sends_the_requested_number_of_commands() {
     {
         assert_eq!(calls(&mut client, command), times, "{command}");
     }
-    // Fewer than there are connections, and a pipeline that does not come out even.
+    // Fewer requests than connections, and request counts that are not a multiple of the pipeline depth.
     run_ok(server.port, "-n 3 -c 50 -q incr a");
     run_ok(server.port, "-n 10 -c 2 -P 4 -q incr b");
     run_ok(server.port, "-n 1000 -c 3 --threads 5 -P 3 -q incr c");
@@ -30,7 +30,7 @@ fn function_load_and_fcall_run_when_selected() {
     let mut client = server.client();
     let out = run_ok(server.port, "-t function_load,fcall -n 60 -c 3 --num-functions 4 --num-keys-in-fcall 2 -q");
     assert!(out.contains("FUNCTION LOAD: ") && out.contains("FCALL: "), "{out}");
-    // One for the calls, beside those that are measured.
+    // One extra FUNCTION LOAD is the setup of the FCALL test.
     assert_eq!(["function|load", "fcall"].map(|command| calls(&mut client, command)), [61, 60]);
     assert_eq!(client.call(&["FCALL", "foo1", "1", "a"]), bulk("a"));
 }
@@ -42,7 +42,7 @@ fn command_sequence_is_sent_in_order() {
     let out = run_ok(server.port, "-n 700 -P 5 --json -- multi ; 5 incr a ; exec");
     assert!(out.contains("\"test\":\"multi ; 5 incr a ; exec\",\"requests\":700,"), "{out}");
     assert_eq!((client.call(&["GET", "a"]), calls(&mut client, "exec")), (bulk("500"), 100));
-    // Each sequence has numbers of its own.
+    // Each repetition of the sequence gets new numbers.
     run_ok(server.port, "-n 600 -r 1000 --sequential set key:__rand_1st__ x ; rpush list __rand_1st__ ; ping");
     assert_eq!(
         (client.call(&["LLEN", "list"]), client.call(&["EXISTS", "key:000000000199"])),
@@ -81,11 +81,11 @@ fn rand_int_is_replaced_and_seed_is_reproducible() {
     }
     let lists = ["one", "two"].map(|list| client.call(&["LRANGE", list, "0", "-1"]));
     assert!(lists[0] == lists[1] && lists[0].list()[0] != lists[0].list()[1], "{lists:?}");
-    // Counted up, each number comes once, whoever sends it.
+    // With `--sequential`, each number is used exactly once across all threads.
     client.call(&["FLUSHALL"]);
     run_ok(server.port, "-r 5000 --sequential -n 5000 --threads 3 -P 4 -q set key:__rand_int__ __data__");
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(5000));
-    // Without -r the word stays.
+    // Without `-r`, the placeholder is sent literally.
     run_ok(server.port, "-n 1 -q set __rand_int__ x");
     assert_eq!(client.call(&["GET", "__rand_int__"]), bulk("x"));
 }
@@ -173,7 +173,7 @@ fn idle_connections_stay_open() {
     assert!(result.out.starts_with("Creating 150 idle connections and waiting forever (Ctrl+C when done)\n"));
 }
 
-/// A figure of the JSON output.
+/// Returns a numeric field of the JSON output.
 fn number(out: &str, name: &str) -> f64 {
     let (_, rest) = out.split_once(&format!("\"{name}\":")).unwrap();
     rest.split([',', '}']).next().unwrap().parse().unwrap()
@@ -198,14 +198,14 @@ fn rps_duration_and_warmup_are_honored() {
 fn vs_alternates_between_two_servers() {
     let (one, two) = (Server::start(), Server::start());
     let out = run_ok(one.port, &format!("--vs 127.0.0.1:{} -t set,lrange_100 -n 900 -c 4", two.port));
-    let names = format!("A is 127.0.0.1:{}, B is 127.0.0.1:{}; 9 pairs of turns", one.port, two.port);
+    let names = format!("A is 127.0.0.1:{}, B is 127.0.0.1:{}; 9 pairs of runs", one.port, two.port);
     assert!(out.starts_with(&names), "{out}");
     for name in ["SET ", "LPUSH ", "LRANGE_100 "] {
         let row = out.lines().find(|line| line.starts_with(name)).unwrap();
         // Both ratios are there: the servers are local, so their processor time is known.
         assert_eq!(row.matches('[').count(), 2, "{out}");
     }
-    // Nine pairs that count and one that does not, 100 requests each.
+    // Nine measured pairs and one warm-up pair, with 100 requests per run.
     assert_eq!([one, two].map(|server| calls(&mut server.client(), "set")), [1000, 1000]);
 }
 

@@ -1,11 +1,12 @@
-//! What is printed, compared in shape with 7.0.15's.
+//! The output formats, compared with those of redis-benchmark 7.0.15.
 
 use crate::harness::Server;
 use crate::harness::prerequisites::redis7_binary;
 use crate::program::{BENCHMARK, RunningProcess, run_ok};
 use std::path::Path;
 
-/// Every number as `N`, of a line that was rewritten its last text, and of lines in a row that look the same one.
+/// Normalizes output: replaces each number with `N`, keeps only the final text of an overwritten line, and merges
+/// identical consecutive lines.
 fn shape(text: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
     for line in text.lines() {
@@ -14,7 +15,7 @@ fn shape(text: &str) -> String {
             match letter {
                 '0'..='9' if shaped.ends_with('N') => {}
                 '0'..='9' => shaped.push('N'),
-                // The point of a number, and the blanks that fill a column.
+                // Drop decimal points and column padding.
                 '.' if shaped.ends_with('N') => {}
                 ' ' if shaped.ends_with(' ') => {}
                 _ => shaped.push(letter),
@@ -86,7 +87,7 @@ fn a5_help_lists_every_redis_benchmark_flag() {
 #[test]
 fn progress_line_is_shown_except_with_csv() {
     let server = Server::start();
-    // Long enough for the first of them, which comes after a quarter of a second.
+    // Long enough for the first progress line, which appears after 250 ms.
     let out = run_ok(server.port, "--duration 0.6 --rps 500 -q get key");
     let running = out.split('\r').find(|part| part.contains("rps=")).unwrap();
     assert_eq!(shape(running), "get key: rps=N (overall: N) avg_msec=N (overall: N)");

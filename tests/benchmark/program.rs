@@ -1,4 +1,4 @@
-//! The program, run to its end or left running, and what a server says of the load.
+//! Helpers to run redis-benchmark and to read a server's command statistics.
 
 use crate::harness::Client;
 pub use crate::running::{ProcessOutput, RunningProcess};
@@ -19,13 +19,13 @@ pub fn start(port: u16, line: &str) -> RunningProcess {
     RunningProcess::start(Path::new(BENCHMARK), port, line, b"", &[])
 }
 
-/// Runs it with the words of `line`.
+/// Runs redis-benchmark to completion with the arguments in `line`.
 #[track_caller]
 pub fn run(port: u16, line: &str) -> ProcessOutput {
     start(port, line).wait_for_exit()
 }
 
-/// As [`run`]; it must have ended well.
+/// Like `run`, but asserts success and returns the standard output.
 #[track_caller]
 pub fn run_ok(port: u16, line: &str) -> String {
     let result = run(port, line);
@@ -33,7 +33,7 @@ pub fn run_ok(port: u16, line: &str) -> String {
     result.out
 }
 
-/// How often a server has run a command.
+/// Returns how often the server has executed `command`.
 pub fn calls(client: &mut Client, command: &str) -> u64 {
     let text = client.call(&["INFO", "commandstats"]).text();
     let calls =

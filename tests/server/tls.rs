@@ -1,11 +1,13 @@
-//! TLS: who is let in, what passes, and how servers reach each other by it.
+//! TLS: client authentication, data transfer, certificate reloading, and TLS between servers.
 //!
-//! The certificates in tests/data/tls were made with openssl and are valid until 2126: `ca` has signed `server`, `client`
-//! (the common name `ann` and the address `redis:ann`), `plain` (version 1, without extensions) and `expired`; `other` is
-//! another authority of the same name, and has signed `signer` and `signer-for-mail`, which may sign others; `sealed.key`
-//! and `sealed-des3.key` are the server's key under the password `sesame`. `root` has signed `middle`, which has signed
-//! `leaf`.
-//! *Does not know:* the records, of which src/net/tls has tests of its own.
+//! The record layer has its own tests in `src/net/tls`. The certificates in `tests/data/tls` were made with openssl and
+//! are valid until 2126:
+//!
+//! - `ca` signed `server`, `client` (common name `ann`, URI `redis:ann`), `plain` (version 1, no extensions) and
+//!   `expired`.
+//! - `other` is a different CA with the same name. It signed the intermediate CAs `signer` and `signer-for-mail`.
+//! - `sealed.key` and `sealed-des3.key` are the server's key, encrypted with the password `sesame`.
+//! - `root` signed `middle`, which signed `leaf`.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -23,13 +25,13 @@ pub fn file(name: &str) -> String {
     format!("{}/tests/data/tls/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The lines of a server that speaks TLS on `port`, beside its plain one.
+/// Returns the configuration of a server that listens for TLS on `port` in addition to its plain port.
 pub fn tls_config(port: u16) -> String {
     let (certificate, key, ca) = (file("server.crt"), file("server.key"), file("ca.crt"));
     format!("tls-port {port}\ntls-cert-file {certificate}\ntls-key-file {key}\ntls-ca-cert-file {ca}\nsave \"\"\n")
 }
 
-/// A client that shows the certificate of this name; an empty one shows none.
+/// Connects a TLS client that presents the certificate `name`, or no certificate if `name` is empty.
 fn tls_connect(port: u16, name: &str) -> std::io::Result<TlsStream> {
     let settings = Settings { ca_file: file("ca.crt"), ..Settings::default() }.read().unwrap();
     let files = Identity {
@@ -44,7 +46,8 @@ fn tls_connect(port: u16, name: &str) -> std::io::Result<TlsStream> {
     TlsStream::connect(socket, &connector)
 }
 
-/// The first line of the answer. With TLS 1.3 a server refuses a certificate only after the client has spoken.
+/// Sends a command and returns the first line of the reply. With TLS 1.3, a client learns that its certificate was
+/// rejected only after it has sent data.
 fn call(conn: &mut TlsStream, args: &[&str]) -> std::io::Result<String> {
     conn.write_all(&encode_request(args))?;
     let mut line = Vec::new();
@@ -75,7 +78,7 @@ fn tls_accepts_only_trusted_client_certificates() {
     assert!(can_ping(port, "") && !can_ping(port, "other"));
     assert_eq!(client.call(&["CONFIG", "SET", "tls-auth-clients", "no"]), status("OK"));
     assert!(can_ping(port, ""));
-    // Who does not speak TLS gets no answer that he could take for one.
+    // A plaintext client gets no bytes that it could mistake for a reply.
     let mut plain = TcpStream::connect(("127.0.0.1", port)).unwrap();
     plain.write_all(b"PING\r\n").unwrap();
     let mut answer = Vec::new();
@@ -96,7 +99,7 @@ fn tls_client_certificate_authenticates_acl_user() {
         call(&mut conn, &["ACL", "WHOAMI"]).unwrap()
     };
     assert_eq!(whoami("client"), "$3", "ann");
-    assert!(whoami("plain").starts_with("-NOAUTH"), "nobody has that name");
+    assert!(whoami("plain").starts_with("-NOAUTH"), "no user has that name");
     client.call(&["CONFIG", "SET", "tls-auth-clients-user", "URI"]);
     assert_eq!(whoami("client"), "$9", "redis:ann");
     client.call(&["ACL", "SETUSER", "redis:ann", "off"]);
@@ -110,10 +113,12 @@ fn tls_transfers_large_values_in_both_directions() {
     let mut conn = tls_connect(port, "client").unwrap();
     let value: String = (0..3_000_000).map(|at| char::from(b'a' + (at % 23) as u8)).collect();
     assert_eq!(call(&mut conn, &["SET", "k", &value]).unwrap(), "+OK");
-    // More than the kernel holds waits for a reader who is late.
+    // Replies that exceed the socket buffer stay in the output buffer until the client reads.
     conn.write_all(&encode_request(&["GET", "k"]).repeat(8)).unwrap();
     let mut client = server.client();
-    wait_until("it waits", || client.call(&["CLIENT", "LIST"]).text().lines().any(|line| !line.contains(" omem=0 ")));
+    wait_until("buffered output", || {
+        client.call(&["CLIENT", "LIST"]).text().lines().any(|line| !line.contains(" omem=0 "))
+    });
     let mut expected = format!("${}\r\n", value.len()).into_bytes();
     expected.extend_from_slice(value.as_bytes());
     expected.extend_from_slice(b"\r\n");
@@ -129,7 +134,7 @@ fn tls_reload_applies_valid_files_and_rejects_invalid_ones() {
     let (port, dir) = (free_port(), TempDir::new());
     let put = |name: &str| {
         for end in ["crt", "key"] {
-            // In place at once, as those who renew certificates do it.
+            // Replace the file atomically, as certificate renewal tools do.
             fs::copy(file(&format!("{name}.{end}")), dir.join(&format!("new.{end}"))).unwrap();
             fs::rename(dir.join(&format!("new.{end}")), dir.join(&format!("own.{end}"))).unwrap();
         }
@@ -141,22 +146,22 @@ fn tls_reload_applies_valid_files_and_rejects_invalid_ones() {
     assert_eq!(client.info("tls_server_cert_serial"), "01");
     assert!(client.info("tls_server_cert_expires_in_seconds").parse::<i64>().unwrap() > 1_000_000);
     put("expired");
-    wait_until("the log says so", || server.log().contains("the certificate has expired"));
+    wait_until("the expiry to be logged", || server.log().contains("the certificate has expired"));
     assert_eq!(client.info("tls_server_cert_serial"), "01");
     assert!(can_ping(port, "client"));
     put("plain");
-    wait_until("the new one is in force", || client.info("tls_server_cert_serial") == "03");
+    wait_until("the new certificate to be loaded", || client.info("tls_server_cert_serial") == "03");
     assert!(can_ping(port, "client"));
-    // Those who know only an authority would have to guess who stands between it and the certificate.
+    // An incomplete chain is rejected, because a client that trusts only the root CA could not verify it.
     fs::copy(file("leaf.key"), dir.join("own.key")).unwrap();
     let chain = |names: &[&str]| names.iter().map(|name| fs::read_to_string(file(name)).unwrap()).collect::<String>();
     dir.write("own.crt", &chain(&["leaf.crt", "middle.crt"]));
-    wait_until("the log names who is missing", || {
+    wait_until("the missing certificate to be logged", || {
         server.log().contains("lacks the certificate of 'CN=root.localhost'")
     });
     assert_eq!(client.info("tls_server_cert_serial"), "03");
     dir.write("own.crt", &chain(&["leaf.crt", "middle.crt", "root.crt"]));
-    wait_until("a whole chain is in force", || client.info("tls_server_cert_serial") == "22");
+    wait_until("the complete chain to be loaded", || client.info("tls_server_cert_serial") == "22");
 
     let refused = |client: &mut Client, name: &str, value: &str| {
         let answer = client.call(&["CONFIG", "SET", name, value]);
@@ -180,7 +185,7 @@ fn tls_port_can_be_changed_at_runtime() {
     let (port, next) = (free_port(), free_port());
     let server = Server::with_config(&(tls_config(port) + "bind 127.0.0.1\n"));
     let mut client = server.client();
-    // Bound anew, as it was.
+    // Setting `bind` to the same value rebinds the listeners.
     assert_eq!(client.call(&["CONFIG", "SET", "bind", "127.0.0.1"]), status("OK"));
     assert!(can_ping(port, "client"));
     assert_eq!(client.call(&["CONFIG", "SET", "tls-port", &next.to_string(), "port", "0"]), status("OK"));
@@ -205,7 +210,7 @@ fn replication_works_over_tls() {
         (reader.call(&["DBSIZE"]), reader.call(&["STRLEN", "large"])),
         (Reply::Int(1001), Reply::Int(5_000_000))
     );
-    assert!(client.info("slave0").contains(&format!("port={second}")), "the port that others reach it by");
+    assert!(client.info("slave0").contains(&format!("port={second}")), "the replica announces its TLS port");
 }
 
 #[test]
@@ -241,7 +246,7 @@ fn cluster_works_over_tls() {
         let is_ok = |client: &mut Client| client.call(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok");
         is_ok(&mut client) && is_ok(&mut other)
     });
-    // The slot of `foo` is 12182. Each is sent to the port that it can use.
+    // The slot of `foo` is 12182. Each client is redirected to the port of its own kind, plain or TLS.
     let moved = |port: u16| format!("-MOVED 12182 127.0.0.1:{port}");
     assert_eq!(client.call(&["GET", "foo"]), Reply::Error(moved(second.port)[1..].to_owned()));
     let mut conn = tls_connect(first_port, "client").unwrap();

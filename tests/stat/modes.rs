@@ -1,4 +1,4 @@
-//! `latency`, `doctor`, `keys` and `ondisk-size`.
+//! The `latency`, `doctor`, `keys` and `ondisk-size` modes.
 
 use crate::harness::{Server, free_port, wait_until};
 use crate::program::{run, run_ok, start};
@@ -32,17 +32,17 @@ fn latency_intrinsic_shows_local_stalls() {
 fn doctor_reports_problems_with_remedies() {
     let server = Server::with_config("save \"\"\nrequirepass johnny\nloglevel debug\n");
     let result = run(&format!("doctor 127.0.0.1:{}/johnny", server.port));
-    for words in ["it keeps nothing", "its password is short", "> CONFIG SET loglevel notice", "\ngood    answers"] {
+    for words in ["persistence is off", "the password is short", "> CONFIG SET loglevel notice", "\ngood    answers"] {
         assert!(result.out.contains(words), "no {words}: {result:?}");
     }
     assert!(result.code == Some(0) && !result.out.contains("johnny"), "{result:?}");
     let open = Server::with_config("save \"\"\nprotected-mode no\nbind 127.0.0.1 127.0.0.2\n");
     let result = run(&format!("doctor 127.0.0.1:{}", open.port));
     assert!(result.code == Some(1) && result.out.contains("\nWRONG   "), "{result:?}");
-    // What is true of several servers is said once.
+    // A finding that applies to several servers is printed once.
     let result =
         run(&format!("doctor 127.0.0.1:{} 127.0.0.1:{}/johnny 127.0.0.1:{}", open.port, server.port, free_port()));
-    let count = result.out.matches("it keeps nothing").count();
+    let count = result.out.matches("persistence is off").count();
     assert!(result.code == Some(2) && count == 1 && result.out.contains(" no answer\n"), "{result:?}");
 }
 
@@ -65,11 +65,11 @@ fn keys_mode_samples_all_databases() {
         client.call(&["HSET", &format!("hash:{number}"), "field", "value"]);
     }
     let out = run_ok(&format!("keys 127.0.0.1:{} samplesize 500", server.port));
-    // More often than there are keys.
+    // The sample is larger than the number of keys.
     assert!(out.contains("51 keys, sampled 50"), "{out}");
     assert!(out.contains("hash:") && out.contains("\"a \\x1b[2Jlarge one\""), "{out}");
     let out = run_ok(&format!("ondisk-size host 127.0.0.1 port {} samplesize 200 logscale", server.port));
-    assert!(out.contains("values on disk") && out.contains("larger ones the size is that in memory"), "{out}");
+    assert!(out.contains("values on disk") && out.contains("their size in memory is used"), "{out}");
     let empty = Server::start();
     assert_eq!(run_ok(&format!("keys 127.0.0.1:{}", empty.port)), format!("127.0.0.1:{}: no keys\n\n", empty.port));
 }

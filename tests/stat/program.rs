@@ -1,10 +1,10 @@
-//! The program, run to its end or left running.
+//! Helpers to run redis-stat to completion or in the background.
 
 use crate::harness::wait_until;
 pub use crate::running::{ProcessOutput, RunningProcess};
 use std::process::Command;
 
-/// Starts it with the words of `line`, on a screen of 80 columns.
+/// Starts redis-stat with the arguments in `line` and a screen of 80 columns.
 pub fn start(line: &str, environment: &[(&str, &str)]) -> RunningProcess {
     let mut command = Command::new(env!("CARGO_BIN_EXE_redis-stat"));
     command.env_remove("REDISCLI_AUTH").env("COLUMNS", "80").env("LC_ALL", "C").envs(environment.iter().copied());
@@ -18,13 +18,13 @@ impl RunningProcess {
     }
 }
 
-/// Runs it with the words of `line` to its end.
+/// Runs redis-stat to completion with the arguments in `line`.
 #[track_caller]
 pub fn run(line: &str) -> ProcessOutput {
     start(line, &[]).wait_for_exit()
 }
 
-/// As [`run`]; it must have ended well.
+/// Like `run`, but asserts success and returns the standard output.
 #[track_caller]
 pub fn run_ok(line: &str) -> String {
     let result = run(line);

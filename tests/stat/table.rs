@@ -1,11 +1,11 @@
-//! The table and its forms for programs, checks, and servers that come and go.
+//! The table, CSV and JSON output, `--check`, and servers that stop and restart.
 
 use std::process::Command;
 
 use crate::harness::{Server, TempDir, binary, free_port, wait_until};
 use crate::program::{run, run_ok, start};
 
-/// The figure under a title, in the last row.
+/// Returns the last row's value in the column `title`.
 pub fn column_value<'a>(out: &'a str, title: &str) -> &'a str {
     let words = |line: &'a str| line.split_ascii_whitespace().collect::<Vec<_>>();
     let head = words(out.lines().rfind(|line| line.contains("cmd/s")).unwrap());
@@ -20,7 +20,7 @@ fn a_table_fits_a_screen_of_80_columns() {
     let out = run_ok(&format!("127.0.0.1:{} 0.2 3", a.port));
     assert!(out.lines().all(|line| line.chars().count() <= 80), "{out}");
     assert_eq!((column_value(&out, "keys"), column_value(&out, "bcl")), ("1", "0"), "{out}");
-    assert_eq!(out.lines().count(), 8, "who it is, a header, three rows: {out}");
+    assert_eq!(out.lines().count(), 8, "expected a summary, a header and three rows: {out}");
     let out = run_ok(&format!("127.0.0.1:{} 127.0.0.1:{} 0.2 2", a.port, b.port));
     assert!(
         out.lines().all(|line| line.chars().count() <= 80) && out.lines().last().unwrap().starts_with("all "),
@@ -43,18 +43,18 @@ fn sentinel_option_discovers_master_and_replicas() {
     let hosts = format!("-a pw 127.0.0.1:{} 127.0.0.1:{}/guard", free_port(), sentinel.port);
     let running = start(&format!("--sentinel main {hosts} 0.2 --json"), &[]);
     running.wait_for_output(&format!("127.0.0.1:{}", master.port));
-    // One that is asked for itself has no data to worry about.
+    // The doctor skips the data checks when it is run against a sentinel.
     let result = run(&format!("doctor -a guard 127.0.0.1:{} 0.1", sentinel.port));
     assert!(result.code == Some(0) && result.out.ends_with("\n\ngood    answers, clients, masters\n"), "{result:?}");
-    // One that comes later is watched too.
+    // A replica that is added later is discovered too.
     let replica = Server::with_config("save \"\"\nrequirepass pw\nmasterauth pw\n");
     let mut client = replica.client();
     client.call(&["AUTH", "pw"]);
     client.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
     running.wait_for_output(&format!("127.0.0.1:{}", replica.port));
     let result = run(&format!("--sentinel other {hosts} 0.2 1"));
-    assert!(result.code == Some(2) && result.error.starts_with("No sentinel tells of other. "), "{result:?}");
-    assert!(result.error.contains("it knows no such master") && !result.error.contains("guard"), "{result:?}");
+    assert!(result.code == Some(2) && result.error.starts_with("No sentinel reports the master other. "), "{result:?}");
+    assert!(result.error.contains("does not know this master") && !result.error.contains("guard"), "{result:?}");
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn percentiles_come_from_server_histogram() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\n");
     let running = start(&format!("127.0.0.1:{} 0.2 --json", server.port), &[]);
     let mut client = server.client();
-    // While nobody asks anything there is nothing to measure, which is not 0.
+    // Without commands the percentile is null, not 0.
     running.wait_for_output("\"p99_seconds\":null");
     wait_until("a percentile", || {
         client.call(&["SET", "key", "value"]);
@@ -82,7 +82,7 @@ fn monitoring_continues_across_server_restart() {
     running.wait_for_output("! no answer: ");
     let dir = server.into_dir();
     let again = Server::with_args(dir, |_| vec!["--port".into(), port.to_string(), "--save".into(), String::new()]);
-    running.wait_for_output("all is well again");
+    running.wait_for_output("all problems are resolved");
     drop(again);
 }
 
@@ -91,7 +91,7 @@ fn cluster_option_discovers_all_nodes() {
     let nodes = Server::cluster_nodes(3);
     let first = nodes[0].port;
     let running = start(&format!("--cluster 127.0.0.1:{first} 0.2 -v"), &[]);
-    running.wait_for_output("16384 slots belong to nobody");
+    running.wait_for_output("16384 slots are not assigned");
     for node in &nodes[1..] {
         node.client().call(&["CLUSTER", "MEET", "127.0.0.1", &first.to_string()]);
     }
@@ -147,7 +147,7 @@ fn exit_code_is_2_if_no_server_ever_answers() {
 fn the_lag_of_replicas_is_shown() {
     let (master, replica) = (Server::start(), Server::start());
     let single = run_ok(&format!("127.0.0.1:{} 0.1 1", master.port));
-    assert!(!single.contains("   lag"), "without replicas there is none: {single}");
+    assert!(!single.contains("   lag"), "no lag column is expected without replicas: {single}");
     replica.client().call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
     wait_until("the replica", || master.client().info("slave0").contains("state=online"));
     let out = run_ok(&format!("127.0.0.1:{} 127.0.0.1:{} 0.1 1", master.port, replica.port));

@@ -1,4 +1,4 @@
-//! The page, its events and the metrics, as a browser gets them.
+//! The HTTP server of redis-stat: the page, its event stream and the metrics.
 
 use crate::harness::{Server, TempDir, poll_until, wait_until};
 use crate::program::{RunningProcess, start};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tools/stat/page.html");
 
-/// Where it serves: it says so on standard error.
+/// Returns the listening port, which redis-stat prints to standard error.
 fn port(running: &RunningProcess) -> u16 {
     let mut port = None;
     wait_until("the address", || {
@@ -26,7 +26,7 @@ fn open(port: u16, path: &str, extra_headers: &str) -> TcpStream {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     let host = if extra_headers.contains("Host:") { "" } else { "Host: localhost\r\n" };
-    // One that was turned away shows it when it is read.
+    // If the server has rejected the connection, the next read shows it.
     let _ = write!(stream, "GET {path} HTTP/1.1\r\n{host}{extra_headers}\r\n");
     stream
 }
@@ -37,12 +37,12 @@ fn get(port: u16, path: &str, extra_headers: &str) -> String {
     text
 }
 
-/// Reads until these words have come.
+/// Reads until `words` has been received, and returns everything read.
 fn read_until(stream: &mut TcpStream, words: &str) -> String {
     let (mut all, mut piece) = (Vec::new(), [0; 4096]);
     loop {
         let len = stream.read(&mut piece).unwrap();
-        assert!(len > 0, "it ended without {words}: {}", String::from_utf8_lossy(&all));
+        assert!(len > 0, "the stream ended before {words}: {}", String::from_utf8_lossy(&all));
         all.extend_from_slice(&piece[..len]);
         let text = String::from_utf8_lossy(&all);
         if text.contains(words) {
@@ -64,7 +64,7 @@ fn page_events_and_metrics_are_served_only_for_allowed_hosts() {
         assert!(refused.starts_with("HTTP/1.1 421 "), "{path}: {refused}");
     }
     let mut events = open(port, "/events", "");
-    // From the second look on there are rates.
+    // Rates appear from the second sample on.
     let text = read_until(&mut events, "\"commands_per_second\":");
     assert!(
         text.contains("Content-Type: text/event-stream\r\n") && text.contains("\r\n\r\ndata: [{\"time\":"),
@@ -73,7 +73,7 @@ fn page_events_and_metrics_are_served_only_for_allowed_hosts() {
     let metrics = get(port, "/metrics", "");
     assert!(metrics.contains(&format!("\nredis_up{{server=\"127.0.0.1:{}\"}} 1\n", server.port)), "{metrics}");
     assert!(metrics.contains("\nredis_commands_latencies_usec_bucket{server="), "{metrics}");
-    // Nobody reads the table of a service.
+    // The table is not printed when serving HTTP without a terminal.
     assert_eq!(running.out(), "");
 }
 
@@ -101,7 +101,7 @@ fn slow_browsers_do_not_block_others_and_connections_are_limited() {
     let server = Server::start();
     let running = start(&format!("127.0.0.1:{} 0.05 --server=127.0.0.1:0", server.port), &[]);
     let port = port(&running);
-    // More than are taken; none of them reads.
+    // Fill all but one of the 64 connection slots with clients that never read.
     let lazy: Vec<TcpStream> = (0..63).map(|_| open(port, "/events", "")).collect();
     let mut eager = open(port, "/events", "");
     let mut last = String::new();
@@ -113,16 +113,17 @@ fn slow_browsers_do_not_block_others_and_connections_are_limited() {
     let accepted = refused.into_iter().filter_map(|mut stream| stream.read(&mut [0; 10]).ok()).filter(|len| *len > 0);
     assert!(accepted.count() <= 1, "more than 64 connections");
     drop(lazy);
-    // Their places are free again.
+    // The connection slots become free again.
     assert!(poll_until(Duration::from_secs(60), || {
         let mut stream = open(port, "/", "");
         let mut text = String::new();
-        // A connection that is turned away ends, with or without an error.
+        // A rejected connection is closed, with or without an error.
         stream.read_to_string(&mut text).is_ok() && text.ends_with("</html>\n")
     }));
 }
 
-/// Runs the page's script with these answers, one a line; what a reader sees after each. `None`: there is no Node.js.
+/// Runs the page's script against `answers`, one HTTP response per line, and returns what the page shows after each.
+/// Returns `None` if Node.js is not installed.
 fn render_page(answers: &str, hash: &str) -> Option<String> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stat/page.js");
     let node = Command::new("node").args([script, PAGE, hash]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
@@ -138,7 +139,7 @@ fn render_page(answers: &str, hash: &str) -> Option<String> {
 
 #[test]
 fn page_escapes_names_and_lists_problems_first() {
-    // What a real one sends, with a name that would be markup in a page that is careless.
+    // Capture real events that contain names which an unsafe page would interpret as markup.
     let server = Server::with_config("save \"\"\nslowlog-log-slower-than 0\n");
     let mut client = server.client();
     client.call(&["CLIENT", "SETNAME", "<img/src=x/onerror=alert(1)>"]);
@@ -151,7 +152,7 @@ fn page_escapes_names_and_lists_problems_first() {
     let text = text + &read_until(&mut events, "\n\n");
     let body = text.split_once("\r\n\r\n").unwrap().1;
     let body = &body[..body.rfind("\n\n").unwrap() + 2];
-    // Cut in the middle, as a network may do; then the connection is refused.
+    // Split the stream in the middle, as a network may. The next connection attempt then fails.
     let (first, second) = body.split_at(body.len() / 2);
     let quoted = |text: &str| {
         let mut out = Vec::new();
@@ -169,7 +170,7 @@ fn page_escapes_names_and_lists_problems_first() {
     ] {
         assert!(seen.contains(words), "no {words} in {seen}");
     }
-    // The silent server comes first, and no element was made but those of the page.
+    // The unreachable server comes first, and only the page's own element types were created.
     let servers = seen.split("\"servers\": ").nth(1).unwrap();
     assert!(servers.find(&gone.to_string()) < servers.find(&format!(":{}", server.port)), "{servers}");
     let made = seen.split("\"made\": ").nth(1).unwrap().replace(['\n', ' '], "");

@@ -1,16 +1,17 @@
-//! Rules about rooms: what is done in one place, and nowhere else.
+//! Rules for work that must happen in exactly one place.
 //!
-//! *Duty:* connections are opened by `server/links` alone; the actions of each protocol core are carried out by one file
-//! of the server. *Does not know:* which cores there are: a core is whatever on the pure side has a `take_action`.
-//! *Invariant:* test code is free of both rules.
+//! The server opens connections only in `server/links`, and exactly one file of the server executes the actions of each
+//! protocol core. A core is any pure module that has a `take_action` function.
+//!
+//! Invariants: test code is exempt from both rules.
 
 use crate::layers::IO_LAYERS;
 use crate::source::{Finding, Source, Token, follows, paths_at, test_lines};
 
-/// Who may open a connection to another server: of the server its links, of the programs beside it one file.
+/// The files that may open outgoing connections: the network layer, the server's links, and one file for the tools.
 const MAY_CONNECT: &[&str] = &["src/net/", "src/server/links.rs", "src/server/links/", "src/tools/connection.rs"];
 
-/// `net::connect`, and what the standard library and mio have in its place.
+/// Finds uses of `net::connect` and `TcpStream::connect` outside the allowed files.
 pub fn connections(source: &Source) -> Vec<Finding> {
     if !source.path.starts_with("src/") || MAY_CONNECT.iter().any(|prefix| source.path.starts_with(prefix)) {
         return Vec::new();
@@ -19,11 +20,11 @@ pub fn connections(source: &Source) -> Vec<Finding> {
         path.windows(2).any(|pair| matches!(pair, ["net", "connect"] | ["TcpStream", "connect" | "connect_timeout"]))
     };
     let named = named_paths(source).into_iter().filter(|(path, _)| opens(path));
-    let why = "connections are opened by server/links, under which there is TLS";
+    let why = "open connections through server/links, which supports TLS";
     named.map(|(path, line)| source.finding(line, format!("`{}`: {why}", path.join("::")))).collect()
 }
 
-/// Each core's actions are carried out by exactly one file of the server.
+/// Checks that exactly one file of the server executes each core's actions.
 pub fn drivers(sources: &[Source]) -> Vec<Finding> {
     let shell: Vec<_> = sources
         .iter()
@@ -40,18 +41,18 @@ pub fn drivers(sources: &[Source]) -> Vec<Finding> {
                 Some((*source, *line))
             });
             let Some((first, _)) = drivers.next() else {
-                findings.push(core.finding(line, format!("no file of src/server/ carries out `{layer}::{action}`")));
+                findings.push(core.finding(line, format!("no file of src/server/ executes `{layer}::{action}`")));
                 continue;
             };
             findings.extend(drivers.map(|(source, line)| {
-                source.finding(line, format!("`{layer}::{action}` is carried out by {}", first.path))
+                source.finding(line, format!("`{layer}::{action}` is already executed by {}", first.path))
             }));
         }
     }
     findings
 }
 
-/// What the `take_action` of a core answers with, and where.
+/// Returns the action type and line number of each `take_action` in a core.
 fn actions<'a>(core: &Source, tokens: &[Token<'a>]) -> Vec<(&'a str, usize)> {
     let tests = test_lines(tokens);
     let is_test = |line: usize| core.is_test_file() || tests.iter().any(|range| range.contains(&line));
@@ -64,7 +65,7 @@ fn actions<'a>(core: &Source, tokens: &[Token<'a>]) -> Vec<(&'a str, usize)> {
         .collect()
 }
 
-/// Every path outside tests, groups written out.
+/// Returns every path outside test code, with groups expanded.
 fn named_paths(source: &Source) -> Vec<(Vec<&str>, usize)> {
     if source.is_test_file() {
         return Vec::new();
@@ -120,7 +121,7 @@ mod tests {
         assert_eq!(found(&[core(), named("src/server/cluster_bus.rs")]), [""; 0]);
         assert_eq!(found(&[core()]), ["src/cluster/core.rs"]);
         let other = Source::new("src/server/replication/replica.rs", "use crate::repl::Action;");
-        assert_eq!(found(&[core(), other]), ["src/cluster/core.rs"], "another core's");
+        assert_eq!(found(&[core(), other]), ["src/cluster/core.rs"], "the action belongs to another core");
         assert_eq!(
             found(&[core(), named("src/server/cluster_bus.rs"), named("src/server/cron.rs")]),
             ["src/server/cron.rs"]

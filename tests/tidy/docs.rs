@@ -1,8 +1,7 @@
-//! Rules: what the manual names is there, and it lists all gates.
+//! Rules for the manual: no dead links or paths, and a complete list of the pre-execution checks.
 //!
-//! *Duty:* every link to a page, its heading included, and every path in backquotes that begins with a folder of ours must
-//! lead to a file or folder; the names of the gates, in the source and in the manual. *Does not know:* whether what stands
-//! there is true; addresses on the network.
+//! Every link to a page or heading, and every path in backticks that starts with a directory of the repository, must
+//! exist. External URLs are not checked.
 
 use std::io;
 use std::path::Path;
@@ -12,7 +11,7 @@ use crate::source::{Finding, Source};
 const PAGES: &[&str] = &["README.md", "BUILD.md", "CHANGELOG.md", "SECURITY.md", "tests/commands/FORMAT.md"];
 const DIRS: &[&str] = &["src/", "tests/", "docs/", "scripts/", "conf/", "packaging/", "benches/", ".ci/"];
 
-/// All pages of the manual.
+/// Reads all pages of the manual.
 pub fn read_all(root: &Path) -> Vec<Source> {
     let docs =
         std::fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -21,7 +20,8 @@ pub fn read_all(root: &Path) -> Vec<Source> {
     names.map(|name| Source::new(&name, &std::fs::read_to_string(root.join(&name)).unwrap())).collect()
 }
 
-/// Links and paths of a page that lead nowhere. `read` gives the text of a file, and any error but `NotFound` for a folder.
+/// Returns the links and paths of a page that do not exist. `read` returns the text of a file, and for a directory any
+/// error except `NotFound`.
 pub fn dead_links(page: &Source, read: impl Fn(&str) -> io::Result<String>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let exists = |path: &str| !matches!(read(path), Err(error) if error.kind() == io::ErrorKind::NotFound);
@@ -33,27 +33,27 @@ pub fn dead_links(page: &Source, read: impl Fn(&str) -> io::Result<String>) -> V
             let found =
                 heading.is_empty() || read(&path).is_ok_and(|text| text.lines().any(|line| anchor(line) == heading));
             if !exists(&path) || !found {
-                findings.push(page.finding(number + 1, format!("the link {link} leads nowhere")));
+                findings.push(page.finding(number + 1, format!("the link {link} is broken")));
             }
         }
         for code in line.split('`').skip(1).step_by(2) {
-            // What may follow a path: arguments, or a pattern.
+            // A path may be followed by arguments or a glob pattern.
             let path = code.split([' ', '*']).next().unwrap_or("");
             if DIRS.iter().any(|dir| path.starts_with(dir)) && !exists(path) {
-                findings.push(page.finding(number + 1, format!("there is no {path}")));
+                findings.push(page.finding(number + 1, format!("the path {path} does not exist")));
             }
         }
     }
     findings
 }
 
-/// The gates of src/server/checks.rs, in the order in which they are asked.
+/// Returns the names of the server's pre-execution checks, in the order in which they run.
 pub fn checks_in_source(source: &str) -> Vec<&str> {
     let list = source.lines().skip_while(|line| !line.starts_with("const GATES")).skip(1);
     list.take_while(|line| *line != "];").map(|line| line.trim().trim_end_matches(',')).collect()
 }
 
-/// Those that the chapter "Gates" of a page names: what stands in backquotes in the first cell of each row.
+/// Returns the checks that the manual lists: the names in backticks in the first column of the section's table.
 pub fn checks_in_manual(page: &str) -> Vec<&str> {
     let chapter =
         page.lines().skip_while(|line| *line != "## Gates").skip(1).take_while(|line| !line.starts_with("## "));
@@ -61,7 +61,7 @@ pub fn checks_in_manual(page: &str) -> Vec<&str> {
     cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
 }
 
-/// The path of a link that stands in `page`.
+/// Resolves a relative link in `page` to a path from the repository root.
 fn resolve_link(page: &str, link: &str) -> String {
     let mut parts: Vec<&str> = page.split('/').collect();
     parts.pop();
@@ -74,7 +74,7 @@ fn resolve_link(page: &str, link: &str) -> String {
     parts.join("/")
 }
 
-/// The name by which a heading is linked to.
+/// Returns the anchor of a heading line, or an empty string for any other line.
 fn anchor(line: &str) -> String {
     let Some((_, title)) = line.split_once("# ").filter(|(marks, _)| marks.chars().all(|c| c == '#')) else {
         return String::new();

@@ -1,14 +1,15 @@
-//! Rules about words: what the pure side may not touch, where unsafe may stand, what is never left behind.
+//! Rules for forbidden constructs: I/O in pure modules, shared ownership, `unsafe`, `unwrap` and unfinished work.
 //!
-//! *Duty:* sequences of tokens (and paths into other crates) that are forbidden in some part of the tree, each with
-//! the reason that the finding prints; the `//!` header of every file; marks of unfinished work.
-//! *Does not know:* who may use which folder of this crate; `layers.rs` has that.
-//! *Invariants:* strings and comments never trip a rule about code. Test code is free of all but the marks.
+//! Each forbidden token sequence or external path comes with the reason that the finding prints. Every file must also
+//! have a `//!` header. `layers.rs` has the rules for imports within this crate.
+//!
+//! Invariants: strings and comments never trigger a rule about code. Test code is exempt, except from the rules for
+//! `unsafe`, headers and unfinished work.
 
 use crate::layers::IO_LAYERS;
 use crate::source::{Finding, Source, follows, paths_at, test_lines};
 
-/// Files (or folders, with a final `/`) that may contain unsafe code; a file's own `tests.rs` may too.
+/// The files (or directories, with a trailing `/`) that may contain unsafe code. A listed file's `tests.rs` may too.
 pub const UNSAFE: &[&str] = &[
     "src/ds/table.rs",
     "src/ds/arena.rs",
@@ -18,27 +19,27 @@ pub const UNSAFE: &[&str] = &[
     "src/ds/zset_tree/records.rs",
     "src/keyspace/entries.rs",
     "src/keyspace/entry.rs",
-    // Short strings are written in one go.
+    // Fast copies of short strings.
     "src/base/copy.rs",
     "src/resp/reply.rs",
     // Vector instructions.
     "src/base/crc64/folded.rs",
     "src/command/bitmap/words.rs",
     "src/value/hll/dense.rs",
-    // The host of a script's run, where functions that outlive the run find it.
+    // The scoped host pointer, used by functions that outlive a script run.
     "src/script/scoped_host.rs",
-    // Errors of Lua are jumps in C: one C closure stands between Lua and the functions in Rust.
+    // Lua errors use `longjmp`, so one C closure sits between Lua and the Rust functions.
     "src/script/raise.rs",
-    // Local variables are reached through C only.
+    // Lua local variables are accessible only through the C API.
     "src/script/frames.rs",
-    // Lua gets its memory through C.
+    // The Lua allocator is a C callback.
     "src/script/memory.rs",
-    // Functions of libraries are functions in C.
+    // Library functions are implemented as C functions.
     "src/script/raw.rs",
     "src/script/api.rs",
     "src/script/command.rs",
     "src/script/guards.rs",
-    // The way into a script and out of it is one step into Lua.
+    // Entering a script and converting its result take a single call into Lua.
     "src/script/entry.rs",
     "src/script/convert.rs",
     "src/script/standard/",
@@ -51,59 +52,61 @@ pub const UNSAFE: &[&str] = &[
     "src/sys/",
 ];
 
-/// Files that may share between threads. The appender needs none of it: what it works on travels through channels.
+/// The files that may share state between threads. The AOF appender is not listed because it uses channels.
 pub const SHARING: &[&str] = &["src/sys/bio.rs", "src/net/tls/"];
 
-/// Forbidden on the pure side as code, and why.
+/// Token sequences that are forbidden in pure modules, each with the reason.
 const IMPURE: &[(&[&str], &str)] = &[
-    (&["SystemTime"], "time arrives as `now: Millis`"),
-    (&["Instant", "::", "now"], "time arrives as `now: Millis`"),
-    (&["println", "!"], "the shell talks to people"),
-    (&["eprintln", "!"], "the shell talks to people"),
-    (&["print", "!"], "the shell talks to people"),
-    (&["eprint", "!"], "the shell talks to people"),
-    (&["dbg", "!"], "a trace that was left in"),
-    (&["thread", "::", "spawn"], "one thread; the two others are in sys/bio.rs and sys/appender.rs"),
+    (&["SystemTime"], "pass the time in as `now: Millis`"),
+    (&["Instant", "::", "now"], "pass the time in as `now: Millis`"),
+    (&["println", "!"], "pure modules do not print"),
+    (&["eprintln", "!"], "pure modules do not print"),
+    (&["print", "!"], "pure modules do not print"),
+    (&["eprint", "!"], "pure modules do not print"),
+    (&["dbg", "!"], "leftover debug output"),
+    (&["thread", "::", "spawn"], "pure modules start no threads; see sys/bio.rs and sys/appender.rs"),
     (&["thread_local", "!"], "no global state"),
     (&["static", "mut"], "no global state"),
 ];
 
-/// Forbidden on the pure side as the beginning of a path, grouped imports included.
+/// Path prefixes that are forbidden in pure modules, including in grouped imports.
 const IMPURE_PATHS: &[(&[&str], &str)] = &[
-    (&["std", "net"], "no socket on the pure side"),
-    (&["std", "fs"], "no file on the pure side"),
-    (&["std", "thread"], "no thread on the pure side"),
-    (&["std", "process"], "no process on the pure side"),
-    (&["std", "time", "Instant"], "time arrives as `now: Millis`"),
-    (&["std", "time", "SystemTime"], "time arrives as `now: Millis`"),
-    (&["std", "io", "stdin"], "the shell talks to people"),
-    (&["std", "io", "stdout"], "the shell talks to people"),
-    (&["std", "io", "stderr"], "the shell talks to people"),
-    (&["mio"], "no socket on the pure side"),
-    (&["nix"], "no system call on the pure side"),
-    (&["libc"], "no system call on the pure side"),
-    (&["env_logger"], "the shell talks to people"),
+    (&["std", "net"], "no sockets in pure modules"),
+    (&["std", "fs"], "no files in pure modules"),
+    (&["std", "thread"], "no threads in pure modules"),
+    (&["std", "process"], "no processes in pure modules"),
+    (&["std", "time", "Instant"], "pass the time in as `now: Millis`"),
+    (&["std", "time", "SystemTime"], "pass the time in as `now: Millis`"),
+    (&["std", "io", "stdin"], "no terminal I/O in pure modules"),
+    (&["std", "io", "stdout"], "no terminal I/O in pure modules"),
+    (&["std", "io", "stderr"], "no terminal I/O in pure modules"),
+    (&["mio"], "no sockets in pure modules"),
+    (&["nix"], "no system calls in pure modules"),
+    (&["libc"], "no system calls in pure modules"),
+    (&["env_logger"], "no logger setup in pure modules"),
 ];
 
-/// Reading streams is for the codecs; `io::Write` into a `Vec` is formatting and free.
+/// Among the pure modules, only the codecs may read streams. `io::Write` is allowed because writing to a `Vec` is only
+/// formatting.
 const READERS: &[(&[&str], &str)] = &[
     (&["std", "io", "Read"], "only the codecs (rdb/, aof/, resp/) read a stream"),
     (&["std", "io", "BufRead"], "only the codecs (rdb/, aof/, resp/) read a stream"),
 ];
 const CODECS: &[&str] = &["rdb", "aof", "resp"];
 
-/// Sharing and run-time borrows, anywhere outside `SHARING`: state is owned once and lent.
+/// Shared ownership and run-time borrow checking, which are forbidden outside `SHARING`. State has one owner and is
+/// passed by reference.
 const CELLS: &[&str] = &["Rc", "RefCell", "Arc", "Mutex", "RwLock"];
 
-/// The words of unfinished work; put together here so that a search for them finds only real ones.
+/// Markers of unfinished work, split up here so that a text search finds only real ones.
 const MARKERS: &[&str] = &[concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
 const STUBS: &[&str] = &[concat!("to", "do"), concat!("un", "implemented")];
 
-/// The way to make a file that follows links, cuts what is there and lets everybody read the result.
+/// `File::create` follows symlinks, truncates an existing file and makes a new file world-readable.
 const FILE_CREATE: &[(&[&str], &str)] =
-    &[(&["File", "::", "create", "("], "OpenOptions: mode 0600, create_new or append, O_NOFOLLOW")];
+    &[(&["File", "::", "create", "("], "use OpenOptions with mode 0600, create_new or append, and O_NOFOLLOW")];
 
-/// Clocks, sockets, files, threads and printing on the pure side.
+/// Finds clocks, sockets, files, threads and printing in pure modules.
 pub fn io_in_pure_modules(source: &Source) -> Vec<Finding> {
     let Some(layer) = source.layer() else { return Vec::new() };
     if IO_LAYERS.contains(&layer) {
@@ -115,37 +118,41 @@ pub fn io_in_pure_modules(source: &Source) -> Vec<Finding> {
     findings
 }
 
-/// Shared ownership and locks outside the background thread's file.
+/// Finds shared ownership and locks outside the files in `SHARING`.
 pub fn shared_ownership(source: &Source) -> Vec<Finding> {
     if !source.path.starts_with("src/") || listed(source, SHARING) {
         return Vec::new();
     }
     let code = code_outside_tests(source);
     let hits = code.iter().filter(|token| CELLS.contains(&token.0));
-    hits.map(|(text, line)| source.finding(*line, format!("{text}: state has one owner; see `SHARING`"))).collect()
+    hits.map(|(text, line)| source.finding(*line, format!("{text}: state must have one owner; see `SHARING`")))
+        .collect()
 }
 
-/// Files made without care, anywhere in the library and the programs.
+/// Finds uses of `File::create` outside test code.
 pub fn file_create(source: &Source) -> Vec<Finding> {
     sequences(source, FILE_CREATE)
 }
 
-/// The keyword and the permission, outside the listed files. Test code is not excepted.
+/// Finds `unsafe` and `allow(unsafe_code)` outside the files in `UNSAFE`. Test code is not exempt.
 pub fn unsafe_code(source: &Source) -> Vec<Finding> {
     if !source.path.starts_with("src/") || listed(source, UNSAFE) {
         return Vec::new();
     }
     let tokens = source.tokens();
     let hits = tokens.iter().filter(|token| matches!(token.text, "unsafe" | "unsafe_code"));
-    hits.map(|t| source.finding(t.line, format!("`{}`: not a file of the list `UNSAFE`", t.text))).collect()
+    hits.map(|t| source.finding(t.line, format!("`{}`: this file is not listed in `UNSAFE`", t.text))).collect()
 }
 
-/// `.unwrap()` outside tests: `expect("why it cannot happen")` or an error.
+/// Finds `.unwrap()` outside test code.
 pub fn unwraps(source: &Source) -> Vec<Finding> {
-    sequences(source, &[(&[".", "unwrap", "(", ")"], "say why it cannot happen, or return an error")])
+    sequences(
+        source,
+        &[(&[".", "unwrap", "(", ")"], "use expect() with the reason why it cannot fail, or return an error")],
+    )
 }
 
-/// Stubs in code and marks in comments, tests included.
+/// Finds stub macros in code and markers of unfinished work in comments, including in tests.
 pub fn unfinished(source: &Source) -> Vec<Finding> {
     let tokens = source.tokens();
     let stub = |i: &usize| STUBS.contains(&tokens[*i].text) && follows(&tokens, i + 1, &["!"]);
@@ -157,17 +164,20 @@ pub fn unfinished(source: &Source) -> Vec<Finding> {
             }
         }
     }
-    lines.into_iter().map(|line| source.finding(line, "unfinished: build it, or say so in an honest error")).collect()
+    lines
+        .into_iter()
+        .map(|line| source.finding(line, "unfinished work: implement it, or return an explicit error"))
+        .collect()
 }
 
-/// Each file opens with `//!`: its duty, what it does not know, its invariants.
+/// Checks that a file starts with a `//!` header.
 pub fn header(source: &Source) -> Vec<Finding> {
     let first = source.text.lines().find(|line| !line.trim().is_empty()).unwrap_or("");
     let missing = !first.starts_with("//! ");
-    missing.then(|| source.finding(1, "no `//!` header says what this file is for")).into_iter().collect()
+    missing.then(|| source.finding(1, "the file has no `//!` header")).into_iter().collect()
 }
 
-/// Whether the file, the file that it is the tests of, or a folder above it stands in the list.
+/// Returns true if `list` contains the file, the file that it tests, or one of its parent directories.
 fn listed(source: &Source, list: &[&str]) -> bool {
     let tested = source.path.strip_suffix("/tests.rs").map(|stem| format!("{stem}.rs"));
     let path = tested.unwrap_or_else(|| source.path.clone());

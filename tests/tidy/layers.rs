@@ -1,14 +1,15 @@
-//! Rule: who may name whom (docs/architecture.md tells why), and that no file is left out of the build.
+//! Rules: which top-level modules may use which (see `docs/architecture.md`), and that every file is compiled.
 //!
-//! *Duty:* every path that leaves its own folder (`crate::…`, `super::…` that climbs to the root, `redstart::…` in a
-//! program), grouped or not, must end in a folder that the table allows.
-//! *Does not know:* the crates outside; `words.rs` has those.
-//! *Invariants:* a new folder under src/ fails until it has a row here. The rule holds for test modules too, so that
-//! any folder could become a crate of its own.
+//! Every path that leaves its own top-level module (`crate::…`, `super::…` up to the root, or `redstart::…` in a
+//! binary), grouped or not, must lead to a module that the table allows. `forbidden.rs` has the rules for external
+//! crates.
+//!
+//! Invariants: a new directory under `src/` fails until it has an entry here. The rule also applies to test modules, so
+//! that any directory could become its own crate.
 
 use crate::source::{Finding, Source, Token, closing, follows, paths_at};
 
-/// The folder, and what it may name. `a::b` allows that module of `a` only.
+/// Each top-level module and the modules that it may use. `a::b` allows only that submodule of `a`.
 pub const LAYERS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("ds", &["base"]),
@@ -22,7 +23,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
     ("keyspace", &["base", "ds", "value", "call"]),
     ("command", &["base", "ds", "resp", "call", "spec", "value", "keyspace", "rdb"]),
     ("acl", &["base", "spec"]),
-    // These two remember clients, as `call::ClientRef`.
+    // These two store clients as `call::ClientRef`.
     ("pubsub", &["base", "call"]),
     ("tracking", &["base", "ds", "call"]),
     ("script", &["base", "resp", "call"]),
@@ -38,22 +39,24 @@ pub const LAYERS: &[(&str, &[&str])] = &[
             "pubsub", "tracking", "script", "repl", "cluster", "sentinel", "sys", "net",
         ],
     ),
-    // The specifications of all commands lead to no handler, so a program that names them is not linked with the server.
+    // The command specifications do not refer to handlers, so a tool that uses them does not link the server.
     ("tools", &["base", "resp", "call", "spec", "rdb", "aof", "cluster::slots", "net", "sys", "server::specs"]),
     ("bin", &["server", "tools"]),
 ];
 
-/// The folders that may touch clocks, sockets, files and threads. All others are the pure side.
+/// The top-level modules that may use clocks, sockets, files and threads. All others are pure.
 pub const IO_LAYERS: &[&str] = &["sys", "net", "server", "tools", "bin", "lib"];
 
-/// The findings of one file.
+/// Returns the layering violations of one file.
 pub fn check(source: &Source) -> Vec<Finding> {
     let Some(layer) = source.layer() else { return Vec::new() };
     if layer == "lib" {
         return Vec::new();
     }
     let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == layer) else {
-        return vec![source.finding(1, format!("folder {layer} has no row in the layer table (tests/tidy/layers.rs)"))];
+        return vec![
+            source.finding(1, format!("directory {layer} has no entry in the layer table (tests/tidy/layers.rs)")),
+        ];
     };
     let tokens = source.tokens();
     let inline = inline_modules(&tokens);
@@ -62,7 +65,7 @@ pub fn check(source: &Source) -> Vec<Finding> {
     while i < tokens.len() {
         let starts = i == 0 || tokens[i - 1].text != "::";
         if starts && follows(&tokens, i, &["use", "crate", "as"]) {
-            findings.push(source.finding(tokens[i].line, "the crate under another name hides what is used"));
+            findings.push(source.finding(tokens[i].line, "an alias for the crate hides which modules are used"));
         }
         if !starts || !matches!(tokens[i].text, "crate" | "super" | "redstart") || !follows(&tokens, i + 1, &["::"]) {
             i += 1;
@@ -83,17 +86,18 @@ pub fn check(source: &Source) -> Vec<Finding> {
     findings
 }
 
-/// The spans of `mod name { … }` as token indices: each is one more `super` to climb.
+/// Returns the token ranges of inline `mod name { … }` blocks. Each one adds a level for `super`.
 fn inline_modules(tokens: &[Token<'_>]) -> Vec<(usize, usize)> {
     let opens = (0..tokens.len()).filter(|i| tokens[*i].text == "mod" && follows(tokens, i + 2, &["{"]));
     opens.map(|i| (i + 2, closing(tokens, i + 2))).collect()
 }
 
-/// What follows the crate's root in this path; None when the path stays inside its folder or its program.
+/// Returns the part of a path after the crate root, or `None` if the path stays inside its own top-level module or
+/// binary.
 fn from_root<'p, 'a>(segments: &'p [&'a str], depth: usize, layer: &str) -> Option<&'p [&'a str]> {
     match segments[0] {
         "redstart" => Some(&segments[1..]),
-        // In a program `crate` is the program itself.
+        // In a binary, `crate` is the binary itself.
         "crate" => (layer != "bin").then_some(&segments[1..]),
         _ => {
             let climbs = segments.iter().take_while(|s| **s == "super").count();
@@ -112,7 +116,7 @@ fn violation(layer: &str, allowed: &[&str], named: &[&str]) -> Option<String> {
     Some(format!("`{}` in {layer}/, which may use {list}", named.join("::")))
 }
 
-/// Files under src/ that no `mod` names: they would never be compiled, nor their tests run.
+/// Returns the files under `src/` that no `mod` declares. They would never be compiled or tested.
 pub fn orphans(sources: &[Source]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for source in sources.iter().filter(|s| s.path.starts_with("src/") && !s.path.starts_with("src/bin/")) {

@@ -1,17 +1,16 @@
-//! Rule: files of at most 1,000 lines, functions of at most 70.
+//! Rule: a file has at most 1,000 lines, and a function at most 70.
 //!
-//! *Duty:* the limits and the list of exceptions, each of which somebody signed with a reason.
-//! *Does not know:* what the code does; a table of rows is long for another reason than a knot of branches, and that
-//! difference is what the reason is for.
-//! *Invariants:* an exception that is no longer needed is itself a finding. Functions inside test code are free up
-//! to the limit of the file.
+//! Each exception needs a reason, because the rule cannot distinguish a long table from long control flow.
+//!
+//! Invariants: an exception that is no longer needed is itself a finding. Functions in test code are limited only by
+//! the file limit.
 
 use crate::source::{Finding, Source, body_or_end, closing, test_lines};
 
 pub const FILE_LINES: usize = 1000;
 pub const FUNCTION_LINES: usize = 70;
 
-/// One longer file (`function: None`) or function that is better long, and why.
+/// A file (`function: None`) or function that may exceed the limit, with the reason.
 pub struct Exception {
     pub path: &'static str,
     pub function: Option<&'static str>,
@@ -19,10 +18,10 @@ pub struct Exception {
     pub reason: &'static str,
 }
 
-/// Keep it short: each entry is a place where the next reader needs more than one screen.
+/// Keep this list short: each entry is code that does not fit on one screen.
 pub const EXCEPTIONS: &[Exception] = &[];
 
-/// The findings of one file under the given exceptions.
+/// Returns the length violations of one file, given the exceptions.
 pub fn check(source: &Source, exceptions: &[Exception]) -> Vec<Finding> {
     let limit_of = |function: Option<&str>, default: usize| {
         let exception = exceptions.iter().find(|e| e.path == source.path && e.function == function);
@@ -43,7 +42,7 @@ pub fn check(source: &Source, exceptions: &[Exception]) -> Vec<Finding> {
     findings
 }
 
-/// Exceptions that name nothing long: the code was cut, so the permission goes too. Also those without a reason.
+/// Returns the exceptions that are no longer needed or have no reason.
 pub fn stale(sources: &[Source], exceptions: &[Exception]) -> Vec<Finding> {
     let needed = |e: &Exception| {
         let source = sources.iter().find(|s| s.path == e.path);
@@ -57,7 +56,10 @@ pub fn stale(sources: &[Source], exceptions: &[Exception]) -> Vec<Finding> {
         .map(|e| Finding {
             path: e.path.to_string(),
             line: 1,
-            message: format!("the length exception for {} has no use or no reason", e.function.unwrap_or("the file")),
+            message: format!(
+                "the length exception for {} is not needed or has no reason",
+                e.function.unwrap_or("the file")
+            ),
         })
         .collect()
 }

@@ -1,7 +1,7 @@
-//! Rules: every dependency has a row in BUILD.md, and every row a dependency; every program is installed.
+//! Rules: the dependencies match the table in `BUILD.md`, and every binary is installed.
 //!
-//! *Duty:* compare the `[dependencies]` tables of Cargo.toml with the table under "Dependencies" in BUILD.md, and its
-//! programs with `packaging/programs`. *Does not know:* whether the reason given there is a good one.
+//! Compares the `[dependencies]` tables of `Cargo.toml` with the "Dependencies" table in `BUILD.md`, and its binaries
+//! with `packaging/programs`.
 
 use crate::source::Finding;
 
@@ -11,11 +11,11 @@ pub fn unexplained(cargo_toml: &str, build_md: &str) -> Vec<Finding> {
     let missing = declared.iter().filter(|(name, _)| !documented.iter().any(|(row, _)| row == name));
     let stale = documented.iter().filter(|(row, _)| !declared.iter().any(|(name, _)| row == name));
     let missing = missing.map(|(name, line)| finding("Cargo.toml", *line, format!("{name} has no row in BUILD.md")));
-    let stale = stale.map(|(name, line)| finding("BUILD.md", *line, format!("{name} is no dependency any more")));
+    let stale = stale.map(|(name, line)| finding("BUILD.md", *line, format!("{name} is no longer a dependency")));
     missing.chain(stale).collect()
 }
 
-/// Programs that are built and that no script would install.
+/// Returns the binaries that are built but missing from `packaging/programs`.
 pub fn uninstalled(cargo_toml: &str, programs: &str) -> Vec<Finding> {
     let listed: Vec<&str> = programs.lines().filter_map(|line| line.split('|').next()).map(str::trim).collect();
     let mut is_bin = false;
@@ -34,7 +34,7 @@ pub fn uninstalled(cargo_toml: &str, programs: &str) -> Vec<Finding> {
     found
 }
 
-/// Names and lines in every table whose name ends in `dependencies]`.
+/// Returns the names and line numbers of the entries in every table whose header ends in `dependencies]`.
 fn dependencies(cargo_toml: &str) -> Vec<(&str, usize)> {
     let (mut found, mut inside) = (Vec::new(), false);
     for (number, line) in cargo_toml.lines().enumerate() {
@@ -47,7 +47,7 @@ fn dependencies(cargo_toml: &str) -> Vec<(&str, usize)> {
     found
 }
 
-/// First cells and lines of the table in the chapter on dependencies, less its two head lines.
+/// Returns the first cell and line number of each row in the "Dependencies" table, without its two header lines.
 fn rows(build_md: &str) -> Vec<(&str, usize)> {
     let chapter = build_md.lines().enumerate().skip_while(|(_, line)| *line != "## Dependencies");
     let table = chapter.filter(|(_, line)| line.starts_with('|')).skip(2);

@@ -1,30 +1,30 @@
-//! A source file cut into tokens, for rules that must not be fooled by comments and strings.
+//! A Rust lexer for rules that must ignore comments and strings.
 //!
-//! *Duty:* text → tokens (identifiers, literals, punctuation) and comments, each with its line; which lines belong
-//! to tests; where a bracket closes; the paths (`a::b::{c, d}`) that start at a token, written out one by one.
-//! *Does not know:* any rule, nor types and macros: it is a lexer with a little bracket matching, no parser.
-//! *Invariants:* a string, a character or a comment is never seen as code, whatever stands in it.
+//! Splits a file into tokens and comments with line numbers, finds the test code, matches brackets and expands paths
+//! such as `a::b::{c, d}`. It is not a parser and knows nothing about types or macros.
+//!
+//! Invariants: the contents of a string, character literal or comment are never treated as code.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-/// One token. A literal keeps no text, so that nothing in it can match a rule.
+/// One token. A literal's text is replaced by `LITERAL`, so that its contents cannot match a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token<'a> {
     pub text: &'a str,
     pub line: usize,
 }
 
-/// What stands for every string, byte string and character.
+/// The token text of every string, byte string and character literal.
 pub const LITERAL: &str = "\"\"";
 
-/// A Rust file: where it is (relative to the repository, with `/`) and what is in it.
+/// A source file: its path relative to the repository root, and its contents.
 pub struct Source {
     pub path: String,
     pub text: String,
 }
 
-/// A broken rule, told so that an editor can jump to it.
+/// A rule violation with its file and line.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Finding {
     pub path: String,
@@ -41,20 +41,22 @@ impl Source {
         Finding { path: self.path.clone(), line, message: message.into() }
     }
 
-    /// The folder below `src/` that the file belongs to (`lib` for lib.rs itself); None outside `src/`.
+    /// Returns the file's top-level directory under `src/` (`lib` for `lib.rs`), or `None` outside `src/`.
     pub fn layer(&self) -> Option<&str> {
         let inside = self.path.strip_prefix("src/")?;
         let first = inside.split('/').next().expect("split gives at least one part");
         Some(first.strip_suffix(".rs").unwrap_or(first))
     }
 
-    /// The module path of the file, `["ds", "table"]` for src/ds/table.rs; empty for lib.rs and outside `src/`.
+    /// Returns the file's module path, such as `["ds", "table"]` for `src/ds/table.rs`. It is empty for `lib.rs` and
+    /// outside `src/`.
     pub fn module(&self) -> Vec<&str> {
         let inside = self.path.strip_prefix("src/").unwrap_or("lib.rs").trim_end_matches(".rs");
         inside.split('/').filter(|part| !matches!(*part, "mod" | "lib")).collect()
     }
 
-    /// Whether the whole file is test code: `tests.rs`, anything below a `tests` folder, or `#![cfg(test)]`.
+    /// Returns true if the whole file is test code: `tests.rs`, a file in a `tests` directory, or one with
+    /// `#![cfg(test)]`.
     pub fn is_test_file(&self) -> bool {
         self.path.starts_with("tests/")
             || self.path.ends_with("/tests.rs")
@@ -71,7 +73,7 @@ impl Source {
     }
 }
 
-/// All Rust files below `folder`, sorted, with paths relative to `root`.
+/// Reads all Rust files under `subdir`, sorted, with paths relative to `root`.
 pub fn read_all(root: &Path, subdir: &str) -> Vec<Source> {
     let mut found = Vec::new();
     let mut todo: Vec<PathBuf> = vec![root.join(subdir)];
@@ -121,7 +123,7 @@ impl<'a> Lexer<'a> {
         (self.tokens, self.comments)
     }
 
-    /// The byte `ahead` places on, 0 past the end.
+    /// Returns the byte `ahead` positions after the current one, or 0 past the end.
     fn peek(&self, ahead: usize) -> u8 {
         self.text.as_bytes().get(self.at + ahead).copied().unwrap_or(0)
     }
@@ -144,7 +146,7 @@ impl<'a> Lexer<'a> {
         self.skip(end);
     }
 
-    /// Block comments nest.
+    /// Reads a block comment, which may be nested.
     fn block_comment(&mut self) {
         let (start, line) = (self.at, self.line);
         let mut depth = 0;
@@ -161,7 +163,7 @@ impl<'a> Lexer<'a> {
         self.comments.push(Token { text: &self.text[start..self.at], line });
     }
 
-    /// `"…"`, standing at the opening quote; a prefix such as `b` has been read.
+    /// Reads a string literal from its opening quote. A prefix such as `b` has already been consumed.
     fn string(&mut self) {
         let line = self.line;
         self.skip(1);
@@ -172,7 +174,7 @@ impl<'a> Lexer<'a> {
         self.tokens.push(Token { text: LITERAL, line });
     }
 
-    /// `#"…"#` with any number of `#`, standing at the first `#` or the quote.
+    /// Reads a raw string with any number of `#`, starting at the first `#` or the quote.
     fn raw_string(&mut self) {
         let line = self.line;
         let hashes = self.text[self.at..].bytes().take_while(|b| *b == b'#').count();
@@ -183,7 +185,7 @@ impl<'a> Lexer<'a> {
         self.tokens.push(Token { text: LITERAL, line });
     }
 
-    /// A character or a lifetime.
+    /// Reads a character literal or a lifetime.
     fn quote(&mut self, start: usize) {
         let mut rest = self.text[self.at + 1..].chars();
         let (first, second) = (rest.next(), rest.next());
@@ -205,7 +207,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// An identifier or a number; or the prefix of a literal; `r#name` counts as `name`.
+    /// Reads an identifier, a number or a prefixed literal. `r#name` is treated as `name`.
     fn word(&mut self, start: usize) {
         let length = self.text[start..].bytes().take_while(|b| is_word(*b)).count();
         let word = &self.text[start..start + length];
@@ -232,12 +234,12 @@ fn is_word(byte: u8) -> bool {
     byte == b'_' || byte.is_ascii_alphanumeric() || byte >= 0x80
 }
 
-/// Whether `tokens` continue with exactly these texts at `at`.
+/// Returns true if the tokens starting at `at` have exactly these texts.
 pub fn follows(tokens: &[Token<'_>], at: usize, texts: &[&str]) -> bool {
     tokens.len() >= at + texts.len() && texts.iter().zip(&tokens[at..]).all(|(text, token)| *text == token.text)
 }
 
-/// The index of the bracket that closes the one at `open`, or the last token when none does.
+/// Returns the index of the bracket that closes the one at `open`, or of the last token if there is none.
 pub fn closing(tokens: &[Token<'_>], open: usize) -> usize {
     let mut depth = 0usize;
     for (i, token) in tokens.iter().enumerate().skip(open) {
@@ -253,7 +255,7 @@ pub fn closing(tokens: &[Token<'_>], open: usize) -> usize {
     tokens.len() - 1
 }
 
-/// The first `{` or `;` from `at` on that stands outside round and square brackets.
+/// Returns the index of the first `{` or `;` from `at` on that is outside parentheses and square brackets.
 pub fn body_or_end(tokens: &[Token<'_>], at: usize) -> Option<usize> {
     let mut i = at;
     while i < tokens.len() {
@@ -267,7 +269,7 @@ pub fn body_or_end(tokens: &[Token<'_>], at: usize) -> Option<usize> {
     None
 }
 
-/// The lines of items under `#[cfg(test)]` (or `#[cfg(all(test, …))]`), attributes included.
+/// Returns the line ranges of the items under `#[cfg(test)]` or `#[cfg(all(test, …))]`, including the attribute.
 pub fn test_lines(tokens: &[Token<'_>]) -> Vec<RangeInclusive<usize>> {
     let mut ranges = Vec::new();
     for i in 0..tokens.len() {
@@ -284,13 +286,13 @@ pub fn test_lines(tokens: &[Token<'_>]) -> Vec<RangeInclusive<usize>> {
     ranges
 }
 
-/// A path as it would be written in full.
+/// A path with its `use` groups expanded.
 pub struct FullPath<'a> {
     pub segments: Vec<&'a str>,
     pub line: usize,
 }
 
-/// The paths that start at token `at` (`a::b` is one, `a::{b, c::d}` two) and the index just past them.
+/// Returns the paths that start at token `at` (`a::b` is one, `a::{b, c::d}` is two) and the index after them.
 pub fn paths_at<'a>(tokens: &[Token<'a>], at: usize) -> (Vec<FullPath<'a>>, usize) {
     let mut found = Vec::new();
     let end = collect_paths(tokens, at, Vec::new(), &mut found);

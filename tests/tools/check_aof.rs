@@ -1,4 +1,4 @@
-//! redis-check-aof: the same files under 7.0.15's program and ours, then what ours says beyond.
+//! redis-check-aof: comparisons with the tool of Redis 7.0.15 on the same files, and Redstart's additional checks.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -6,18 +6,19 @@ use redstart::base::rng::Rng;
 
 use crate::harness::{CHECK_AOF, ProcessOutput, TempDir, command, commands, redis7_binary, snapshot};
 
-/// Lines that 7.0.15 does not have.
+/// Prefixes of the lines that Redis 7.0.15 does not print.
 const EXTRA_LINES: [&str; 4] =
-    ["Warning: ", "What is cut off is kept in ", "The bytes that go begin with ", "Checksums of AOF "];
+    ["Warning: ", "The removed data was saved to ", "The removed data starts with ", "Checksums of AOF "];
 
 fn without_extra_lines(out: &str) -> String {
-    // The question ends without a line feed, and an answer is not echoed.
+    // The prompt has no trailing newline, and the answer is not echoed.
     let out = out.replace("Continue? [y/N]: ", "Continue? [y/N]: \n");
     let lines = out.lines().filter(|line| !EXTRA_LINES.iter().any(|prefix| line.starts_with(prefix)));
     lines.map(|line| format!("{line}\n")).collect()
 }
 
-/// Runs ours, and where it is there the reference's on copies of the files: they must say and do the same.
+/// Runs redis-check-aof. If Redis's tool is installed, runs it on copies of the files and asserts the same output and
+/// effect.
 fn check(files: &[(&str, &[u8])], args: &[&str], answer: &str) -> (TempDir, ProcessOutput) {
     let dir = TempDir::with(files);
     let result = dir.run(CHECK_AOF, args, answer);
@@ -90,7 +91,7 @@ fn fix_asks_truncates_and_saves_the_tail() {
     let kept = dir.names().into_iter().find(|name| name.starts_with("a.aof.cut-66-")).unwrap();
     let mode = std::fs::metadata(dir.path().join(kept)).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    // The same again does not write over what is kept.
+    // A second fix at the same offset does not overwrite the saved tail.
     dir.write("a.aof", &bytes);
     assert_eq!(dir.run(CHECK_AOF, &["--fix", "a.aof"], "Y").code, Some(0));
     assert_eq!(dir.saved_tails("a.aof"), [&bytes[66..], &bytes[66..]]);
@@ -218,18 +219,18 @@ fn unloadable_commands_are_reported_with_offsets() {
         "at byte 33: unknown command 'seu'\n",
         "at byte 60: wrong number of arguments for 'set': 1\n",
         "unknown subcommand 'unthinkable' of 'object'\n",
-        "'time' is no command that changes data\n",
-        "AOF a.aof is whole, but the server would refuse 4 of its commands\n",
+        "'time' is not a write command\n",
+        "AOF a.aof is well-formed, but the server would refuse 4 of its commands\n",
     ] {
         assert!(result.out.contains(words), "{words}: {}", result.out);
     }
     assert_eq!(result.code, Some(1));
-    // There is nothing that a cut could make better.
+    // Truncating cannot fix these commands, so `--fix` changes nothing.
     assert_eq!(dir.run(CHECK_AOF, &["--fix", "a.aof"], "y").out, result.out);
     assert_eq!(dir.read("a.aof"), bytes);
 }
 
-/// Random damage, each time compared with the reference where it is there, and mended.
+/// Each randomly damaged file is fixed, and the result is compared with Redis's tool if it is installed.
 #[test]
 fn random_damage_is_reported_as_in_redis_and_can_be_fixed() {
     let whole =
@@ -245,8 +246,8 @@ fn random_damage_is_reported_as_in_redis_and_can_be_fixed() {
         }
         let dir = TempDir::with(&[("a.aof", &bytes)]);
         let out = dir.run(CHECK_AOF, &["a.aof"], "").out;
-        // The reference does not look at names, prints what a terminal would obey, and of a line that ends too early
-        // what its memory holds behind it.
+        // Skip known differences: Redis's tool does not check command names, prints control characters unescaped, and
+        // prints leftover memory for a truncated line.
         let known =
             ["the server would refuse", "got: '\\x", "got: 0000", "annotation"].iter().any(|words| out.contains(words));
         if known || bytes.first() != Some(&b'#') {
@@ -258,7 +259,7 @@ fn random_damage_is_reported_as_in_redis_and_can_be_fixed() {
     }
 }
 
-/// The table of commands that it looks at leads to no handler.
+/// The command table that the checker uses does not refer to any handler.
 #[test]
 fn the_program_is_not_linked_with_the_server() {
     let contains =

@@ -1,4 +1,4 @@
-//! redis-check-aof where it is needed most: a server runs with the file, or there is no room for what is cut off.
+//! redis-check-aof under difficult conditions: a server is using the file, or the removed tail cannot be saved.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{BufRead, BufReader, Write};
@@ -20,7 +20,7 @@ fn file_that_grows_during_check_is_valid() {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
-            // As the kernel shows a long write: not all at once.
+            // Write each command in two parts, as a reader may see a large write.
             let (first, rest) = set.split_at(300);
             while !is_over.load(Relaxed) {
                 file.write_all(first).unwrap();
@@ -42,7 +42,7 @@ fn check_restarts_after_concurrent_rewrite() {
     let manifest = |n| format!("file a.{n}.base.aof seq {n} type b\nfile a.{n}.incr.aof seq {n} type i\n");
     let set = command(&["set", "k", "v"]);
     let dir = TempDir::with(&[("a.manifest", manifest(1).as_bytes()), ("a.2.base.aof", &set), ("a.2.incr.aof", &set)]);
-    // Whoever reads it waits until it is written to.
+    // A FIFO blocks the checker until the other thread opens it for writing.
     let base = dir.path().join("a.1.base.aof");
     nix::unistd::mkfifo(&base, nix::sys::stat::Mode::S_IRWXU).unwrap();
     thread::scope(|scope| {
@@ -54,7 +54,9 @@ fn check_restarts_after_concurrent_rewrite() {
         });
         let result = dir.run(CHECK_AOF, &["a.manifest"], "");
         assert!(
-            result.out.contains("\nThe server has rewritten this AOF meanwhile\nStart checking Multi"),
+            result
+                .out
+                .contains("\nThe server rewrote this AOF during the check. Starting again.\nStart checking Multi"),
             "{}",
             result.out
         );
@@ -91,7 +93,7 @@ fn aof_of_running_server_is_not_truncated() {
     assert_eq!(dir.read(incr).len(), bytes.len() - TORN.len());
 }
 
-/// A folder in which no file can be made stands for a full disk, too.
+/// A read-only directory also stands in for a full disk.
 #[test]
 fn fix_works_after_confirmation_if_tail_cannot_be_saved() {
     let whole = commands(&[&["set", "foo", "hello"], &["set", "bar", "world"]]);
@@ -99,12 +101,13 @@ fn fix_works_after_confirmation_if_tail_cannot_be_saved() {
     let dir = TempDir::with(&[("a.aof", &[&whole[..], TORN].concat()), ("b.aof", &with_times)]);
     let path = dir.path().to_owned();
     std::fs::set_permissions(&path, Permissions::from_mode(0o555)).unwrap();
-    // Root is stopped by permissions only without its capabilities.
+    // File permissions apply to root only if its capabilities are dropped.
     let run = |args: &[&str], answer: &str| match nix::unistd::geteuid().is_root() {
         true => dir.run("setpriv", &[&["--bounding-set=-all", CHECK_AOF], args].concat(), answer),
         false => dir.run(CHECK_AOF, args, answer),
     };
-    let lost = "What is cut off will be lost, since it cannot be kept here: Permission denied\nContinue? [y/N]: ";
+    let lost = "The removed data will be lost, because it cannot be saved in this directory: Permission denied\n\
+                Continue? [y/N]: ";
     let refused = run(&["--fix", "a.aof"], "n\n");
     assert!(refused.code == Some(1) && refused.out.contains(lost), "{refused:?}");
     let fixed = run(&["--fix", "a.aof"], "y\n");

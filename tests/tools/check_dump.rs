@@ -1,4 +1,4 @@
-//! redis-check-dump, redis-check-rdb.
+//! Tests of redis-check-dump and redis-check-rdb.
 
 use std::os::unix::fs::symlink;
 
@@ -47,7 +47,7 @@ fn stats_option_uses_valkey_format() {
     let written = dir.run(CHECK_DUMP, &["--output", "report", "--stats", "types.rdb", "--format", "info"], "");
     assert_eq!((written.code, written.out.as_str()), (Some(0), ""));
     assert_eq!(String::from_utf8(dir.read("report")).unwrap(), result.out);
-    // Neither what is there is written over, nor is a wrong argument passed over.
+    // An existing file is not overwritten, and invalid arguments are not ignored.
     for wrong in
         [&["types.rdb", "--output", "types.rdb"][..], &["types.rdb", "--output"], &["a", "b"], &["--format", "x", "a"]]
     {
@@ -69,7 +69,7 @@ fn a6_truncated_rdb_is_reported_as_in_redis() {
         let Some(redis_tool) = &redis_tool else { continue };
         let theirs = dir.run(redis_tool, &["cut.rdb"], "");
         assert_eq!(theirs.code, Some(1));
-        // What stands before the damage, then what was being done, and what was counted.
+        // Compare the lines before the error, the read phase and the key counts.
         let of = |out: &str| {
             let kept = |line: &&str| !line.starts_with("[additional info] ") || line.contains("While doing");
             let after = out.lines().position(|line| line.starts_with("---")).unwrap() + 1;
@@ -88,7 +88,7 @@ fn a6_snapshots_of_every_version_are_checked() {
     for version in 1..=13 {
         let mut bytes = format!("REDIS{version:04}").into_bytes();
         bytes.extend_from_slice(b"\xfe\x00\x00\x03key\x05value\xff");
-        // Checksums came with version 5, and one of zeros is none.
+        // Checksums were added in version 5. A checksum of zero means that there is none.
         bytes.extend_from_slice(if version < 5 { b"" } else { &[0; 8] });
         dir.write("dump.rdb", &bytes);
         let good = dir.run(CHECK_DUMP, &["dump.rdb"], "");
@@ -129,7 +129,7 @@ fn program_name_selects_the_checker() {
         symlink(program, dir.path().join(name)).unwrap();
         let result = dir.run(dir.path().join(name), &["a.rdb"], "");
         assert!(result.code == Some(0) && result.out.contains("RDB looks OK"), "{name}: {result:?}");
-        // The last lines of the program that had this name up to 3.0.
+        // Only under the name redis-check-dump (Redis 3.0 and earlier) is the opcode count printed.
         let old = name == "redis-check-dump";
         assert_eq!(result.out.contains("\n==== Processed 13 valid opcodes (in "), old, "{}", result.out);
         assert_eq!(result.out.ends_with("CRC64 checksum is OK\n"), old);

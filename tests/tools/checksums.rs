@@ -1,10 +1,11 @@
-//! redis-check-aof and the checksums beside a file.
+//! redis-check-aof and the AOF checksum file.
 
 use redstart::aof::checksum::{HEADER, RunningChecksum};
 
 use crate::harness::{CHECK_AOF, TempDir, command};
 
-/// A file of three groups of two commands, sealed.
+/// Creates an AOF with three groups of two commands and one checksum per group. Also returns its bytes and each group's
+/// end offset.
 fn aof_with_checksums() -> (TempDir, Vec<u8>, Vec<usize>) {
     let (mut bytes, mut records, mut chain, mut ends) =
         (Vec::new(), HEADER.to_vec(), RunningChecksum::new(), Vec::new());
@@ -24,15 +25,15 @@ fn aof_with_checksums() -> (TempDir, Vec<u8>, Vec<usize>) {
 fn matching_checksums_are_reported_as_valid() {
     let (dir, bytes, _) = aof_with_checksums();
     let result = dir.run(CHECK_AOF, &["a.aof"], "");
-    assert!(result.code == Some(0) && result.out.contains("Checksums of AOF a.aof are right\n"), "{result:?}");
+    assert!(result.code == Some(0) && result.out.contains("Checksums of AOF a.aof are valid\n"), "{result:?}");
     let more = command(&["set", "behind", "it"]);
     dir.write("a.aof", &[&bytes[..], &more].concat());
     let result = dir.run(CHECK_AOF, &["a.aof"], "");
-    assert!(result.out.contains(&format!("its last {} bytes have none yet\n", more.len())), "{}", result.out);
+    assert!(result.out.contains(&format!("its last {} bytes have no checksum yet\n", more.len())), "{}", result.out);
     assert_eq!(result.code, Some(0));
 }
 
-/// A bit that still makes a command: 7.0.15 finds such a file valid.
+/// The flipped bit leaves a well-formed command, so Redis 7.0.15 would call the file valid.
 #[test]
 fn flipped_bit_is_reported_with_range_and_command_and_fixed() {
     let (dir, mut bytes, ends) = aof_with_checksums();
@@ -49,11 +50,11 @@ fn flipped_bit_is_reported_with_range_and_command_and_fixed() {
     assert_eq!(dir.run(CHECK_AOF, &["--fix", "a.aof"], "n").code, Some(1));
     assert_eq!(dir.read("a.aof"), bytes);
     let result = dir.run(CHECK_AOF, &["--fix", "a.aof"], "y");
-    assert!(result.out.contains("The bytes that go begin with 4 commands that can be read\n"), "{}", result.out);
+    assert!(result.out.contains("The removed data starts with 4 readable commands\n"), "{}", result.out);
     assert_eq!((result.code, dir.read("a.aof")), (Some(0), bytes[..ends[0]].to_vec()));
     assert_eq!(dir.saved_tails("a.aof"), [&bytes[ends[0]..]]);
     let result = dir.run(CHECK_AOF, &["a.aof"], "");
-    assert!(result.code == Some(0) && result.out.contains("Checksums of AOF a.aof are right\n"), "{result:?}");
+    assert!(result.code == Some(0) && result.out.contains("Checksums of AOF a.aof are valid\n"), "{result:?}");
 }
 
 #[test]
@@ -65,7 +66,8 @@ fn every_flipped_bit_is_detected() {
         dir.write("a.aof", &damaged);
         let result = dir.run(CHECK_AOF, &["a.aof"], "");
         assert_eq!(result.code, Some(1), "bit {bit}: {}", result.out);
-        // A broken command may be told at its own offset, but nothing behind the damage is held to be good.
+        // A malformed command may be reported at its own offset, but nothing after the start of the damaged group
+        // counts as valid.
         let group = ends.iter().position(|end| bit / 8 < *end).unwrap();
         let good = if group == 0 { 0 } else { ends[group - 1] };
         let manifest = damaged.starts_with(b"REDIS") || damaged.starts_with(b"file");
@@ -82,7 +84,7 @@ fn fix_truncates_torn_tail_and_its_checksums() {
     let kept = dir.read("a.aof");
     assert!(kept.len() > ends[1] && kept.len() < ends[2]);
     let result = dir.run(CHECK_AOF, &["a.aof"], "");
-    assert!(result.code == Some(0) && result.out.contains("are right\n"), "{result:?}");
+    assert!(result.code == Some(0) && result.out.contains("are valid\n"), "{result:?}");
 }
 
 #[test]
@@ -96,7 +98,7 @@ fn accept_keeps_an_edited_file_and_replaces_its_checksums() {
     assert_eq!(dir.run(CHECK_AOF, &["--accept", "a.aof"], "").code, Some(0));
     assert_eq!(dir.read("a.aof"), bytes);
     let result = dir.run(CHECK_AOF, &["a.aof"], "");
-    assert!(result.code == Some(0) && result.out.contains("are right\n"), "{result:?}");
+    assert!(result.code == Some(0) && result.out.contains("are valid\n"), "{result:?}");
 }
 
 #[test]
@@ -134,6 +136,6 @@ fn an_unusable_checksum_file_is_ignored_and_accept_replaces_it() {
     assert!(result.code == Some(0) && result.out.contains("a.aof.sum is not a checksum file"), "{result:?}");
     assert_eq!(dir.run(CHECK_AOF, &["--accept", "a.aof"], "").code, Some(0));
     let result = dir.run(CHECK_AOF, &["a.aof"], "");
-    assert!(result.code == Some(0) && result.out.contains("are right\n"), "{result:?}");
+    assert!(result.code == Some(0) && result.out.contains("are valid\n"), "{result:?}");
     assert_eq!(dir.read("a.aof"), bytes);
 }

@@ -1,8 +1,8 @@
-//! redis-cli as built, byte for byte: what it prints of every kind of reply, and where it ends.
+//! Byte-exact tests of redis-cli's output and exit code for every kind of reply.
 //!
-//! *Duty:* run the lines of `cli.txt` against a server that gives the replies which stand there, and compare standard
-//! output, standard error and exit code. Where the machine has redis-cli 7.0.15, it must print the same, but for the
-//! blocks that say `ours`. `BLESS=1` writes what was printed: by C Redis' program where there is one.
+//! Runs the command lines in `cli.txt` against a mock server with the replies given there, and compares standard
+//! output, standard error and exit code. If redis-cli 7.0.15 is installed, it must print the same, except for blocks
+//! marked `ours`. `BLESS=1` rewrites the expected output, using Redis's tool if it is installed.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -19,7 +19,7 @@ use crate::harness::redis7_binary;
 pub const CLI: &str = env!("CARGO_BIN_EXE_redis-cli");
 const TRANSCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/tools/cli.txt");
 
-/// Replies by the first word of the request. An empty one closes the connection.
+/// Canned replies by command name. An empty reply closes the connection.
 pub type Replies = HashMap<Vec<u8>, Vec<u8>>;
 
 fn serve(mut stream: TcpStream, replies: &Replies) -> Option<()> {
@@ -39,14 +39,14 @@ fn serve(mut stream: TcpStream, replies: &Replies) -> Option<()> {
         }
         let reply = replies.get(&args[0]).map_or(b"-ERR unknown command\r\n".as_slice(), |reply| reply);
         stream.write_all(reply).ok()?;
-        // A reply that is cut off ends the connection too.
+        // A truncated reply also closes the connection.
         if !reply.ends_with(b"\r\n") {
             return None;
         }
     }
 }
 
-/// A server of canned replies; it ends with the process.
+/// Starts a mock server with canned replies and returns its port. It runs until the process exits.
 pub fn listen(replies: Replies) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -60,7 +60,7 @@ pub fn listen(replies: Replies) -> u16 {
     port
 }
 
-/// One run: the line of arguments, what is typed, and what came of it.
+/// One test case: the command line, the standard input and the expected output.
 struct Block {
     line: String,
     input: String,
@@ -84,14 +84,14 @@ impl Block {
             .spawn()
             .unwrap();
         let typed = split_args(format!("\"{}\"", self.input).as_bytes()).unwrap().remove(0);
-        // A program that has ended without reading does not take it.
+        // The write fails if the program exits without reading its input.
         let _ = child.stdin.take().unwrap().write_all(&typed);
         let output = child.wait_with_output().unwrap();
         let mut printed = String::new();
         for (mark, bytes) in [('|', &output.stdout), ('!', &output.stderr)] {
             for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
                 let text = piece.escape_ascii().to_string().replace(port, "PORT").replace(other, "OTHER");
-                // What ends a line in C ends one here; a line without an end says so.
+                // Each output line becomes one transcript line. A trailing backslash marks a missing newline.
                 match text.strip_suffix("\\n") {
                     Some(text) => writeln!(printed, "{mark}{text}").unwrap(),
                     None => writeln!(printed, "{mark}{text}\\").unwrap(),

@@ -1,7 +1,8 @@
-//! `redis-cli --cluster` makes, changes and mends clusters of real nodes.
+//! `redis-cli --cluster`: creating, changing and repairing clusters of real nodes.
 //!
-//! *Duty:* what it prints where scripts look, its exit codes, and above all that no key is lost. *Does not know:* how nodes
-//! agree; tests/server/ has that. Half of the nodes of `a_mixed_cluster…` are 7.0.15, where the machine has it.
+//! Checks the output that scripts rely on, the exit codes, and above all that no key is lost. The cluster protocol
+//! itself is tested in `tests/server/`. In the mixed-cluster test, half of the nodes are Redis 7.0.15 if it is
+//! installed.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -21,8 +22,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// The port of the bus is given too: the usual one (10000 higher) may be taken, or be none. Another test may take a
-    /// port before the node has it: then there are others.
+    /// Starts a node on free ports. The bus port is explicit because the default (port + 10000) may be taken or out of
+    /// range. Retries with new ports if another test takes one first.
     fn new(program: &Path) -> Node {
         loop {
             let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
@@ -36,12 +37,13 @@ impl Node {
     }
 
     fn start(&mut self) {
-        assert!(self.try_start(), "the node at port {} has ended", self.port);
+        assert!(self.try_start(), "the node at port {} exited", self.port);
     }
 
-    /// `false`: it has ended.
+    /// Starts the process and waits until it answers. Returns false if it exited.
     fn try_start(&mut self) -> bool {
-        // On a busy machine a node may be silent for seconds, and nearly no test is about those that fail.
+        // Use a long node timeout: a node may stall for seconds on a busy machine, and few of these tests are about
+        // failures.
         let settings =
             ["--cluster-enabled", "yes", "--cluster-node-timeout", "10000", "--appendonly", "yes", "--save", ""];
         let secrets = ["--requirepass", "pw", "--masterauth", "pw", "--repl-diskless-sync-delay", "0"];
@@ -100,7 +102,7 @@ pub fn cli(dir: &TempDir, args: &[&str], input: &str) -> ProcessOutput {
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let end = Instant::now() + Duration::from_secs(60);
     while !condition() {
-        assert!(Instant::now() < end, "waited in vain for {what}");
+        assert!(Instant::now() < end, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -112,7 +114,7 @@ impl Nodes {
         Nodes(programs.iter().map(|program| Node::new(program)).collect())
     }
 
-    /// The first `count` of them as a cluster of so many replicas each.
+    /// Starts the nodes and creates a cluster from the first `count`, with `replicas` replicas per master.
     fn create_cluster(programs: &[&Path], count: usize, replicas: &str) -> Nodes {
         let nodes = Nodes::start(programs);
         let addresses: Vec<String> = nodes.0[..count].iter().map(Node::address).collect();
@@ -139,7 +141,7 @@ impl Nodes {
         cli(&self.0[0].dir, &[&["--cluster"], args].concat(), input)
     }
 
-    /// What it says when all is well.
+    /// Runs a `--cluster` subcommand, asserts success and returns the standard output.
     #[track_caller]
     pub fn run_ok(&self, args: &[&str]) -> String {
         let result = self.run(args, "");
@@ -147,7 +149,7 @@ impl Nodes {
         result.out
     }
 
-    /// It fails, and says these words.
+    /// Asserts that a `--cluster` subcommand fails and prints `words`.
     #[track_caller]
     pub fn assert_fails(&self, args: &[&str], words: &str) {
         let result = self.run(args, "");
@@ -157,7 +159,7 @@ impl Nodes {
         );
     }
 
-    /// One command, wherever its key is.
+    /// Runs one command, following redirects.
     pub fn call(&self, args: &[&str]) -> String {
         self.0[0].call(&[&["-c"], args].concat())
     }
@@ -167,12 +169,12 @@ impl Nodes {
     }
 }
 
-/// Some keys of each type, and one that is big.
+/// A script that creates keys of each type and one large key.
 const DATA: &str = "redis.call('set', 'big', string.rep('x', 2000000)) redis.call('set', 'with space\\n', 1) \
     for i = 1, 500 do redis.call('set', 'key:' .. i, i) redis.call('rpush', 'list', i) redis.call('sadd', 'set', 'm' .. i) \
     redis.call('hset', 'hash', i, i) redis.call('zadd', 'zset', i, i) redis.call('xadd', 'stream', i .. '-0', 'f', i) end";
 
-/// What those keys hold, briefly.
+/// Returns one probe value for each key of `DATA`, and the total number of keys.
 fn summary(nodes: &Nodes) -> Vec<String> {
     let commands: [&[&str]; 8] = [
         &["strlen", "big"],
@@ -191,7 +193,7 @@ fn summary(nodes: &Nodes) -> Vec<String> {
 
 const EXPECTED: [&str; 9] = ["2000000", "1", "77", "500", "500", "9", "500", "500", "507"];
 
-/// A server that is no node, with the data; `import` reads it.
+/// Starts a standalone server with `DATA` as the source for `import`.
 fn standalone_source() -> (Node, String) {
     let mut node = Node::new(Path::new(SERVER));
     node.kill();
@@ -219,7 +221,7 @@ fn cluster_create_check_info_and_call() {
     nodes.assert_fails(&["check", &addresses[0]], "[ERR] Not all 16384 slots are covered by nodes.");
     let result = nodes.run(&create, "yes\n");
     assert!(result.code == Some(0) && result.out.contains("[OK] All 16384 slots covered."), "{result:?}");
-    // Host and port may stand apart.
+    // Host and port may be separate arguments.
     let result = nodes.run_ok(&["check", "127.0.0.1", &nodes.0[2].port]);
     assert!(result.contains("[OK] All nodes agree about slots configuration."));
     nodes.assert_fails(&create, "is not empty");
@@ -251,7 +253,7 @@ fn d21_create_reports_failover_ability_of_small_clusters() {
         "--cluster-yes",
     ];
     assert!(nodes.run_ok(&all).contains("[OK] Any one node may fail"));
-    wait_until("a verdict without faults", || nodes.run(&["doctor", &addresses[3]], "").code == Some(0));
+    wait_until("the doctor to find no problems", || nodes.run(&["doctor", &addresses[3]], "").code == Some(0));
     assert!(nodes.run_ok(&["doctor", &addresses[3]]).contains("[OK] cluster: a failover is possible"));
 }
 
@@ -274,7 +276,7 @@ fn moves_slots(nodes: &Nodes) {
     let import = ["import", &first, "--cluster-from", &from, "--cluster-from-pass", "secret"];
     nodes.run_ok(&[&import[..], &["--cluster-copy"]].concat());
     assert_eq!(summary(nodes), EXPECTED);
-    // The keys are there already, and are taken away from the source now.
+    // The keys already exist in the cluster. Without `--cluster-copy`, they are also removed from the source.
     nodes.assert_fails(&import, "BUSYKEY");
     nodes.run_ok(&[&import[..], &["--cluster-replace"]].concat());
     assert_eq!(source.dir.run(CLI, &["-a", "secret", "-p", &source.port, "dbsize"], "").out, "0\n");
@@ -303,7 +305,7 @@ fn moves_slots(nodes: &Nodes) {
     nodes.wait_until_agreed();
     assert!(nodes.run_ok(&["info", &first]).contains(" 54 slots"));
     assert_eq!(summary(nodes), EXPECTED);
-    // Who has lost all slots follows the one that has them now, and may go.
+    // A master that loses all its slots becomes a replica of their new owner and can be removed.
     nodes.run_ok(&[
         "reshard",
         &first,
@@ -327,7 +329,7 @@ fn fix_closes_open_slot_and_resolves_duplicate_keys() {
     let nodes = Nodes::redstart(3, 3);
     let (first, ids) = (nodes.0[0].address(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());
     let (owner, other) = (&nodes.0[2], &nodes.0[0]);
-    // Slot 12182 belongs to the last one.
+    // Slot 12182 belongs to the last node.
     for key in ["foo", "{foo}1", "{foo}2", "{foo}3"] {
         nodes.call(&["set", key, "value"]);
     }
@@ -342,7 +344,7 @@ fn fix_closes_open_slot_and_resolves_duplicate_keys() {
     };
     open();
     assert_eq!(migrate(&[], &["foo", "{foo}1"]), "OK");
-    // As a MIGRATE leaves it that was cut off.
+    // Leave keys on both nodes, as an interrupted MIGRATE does.
     assert_eq!(migrate(&["copy"], &["{foo}2", "{foo}set"]), "OK");
     nodes.assert_fails(&["check", &first], "[WARNING] The following slots are open: 12182.");
     nodes.assert_fails(&["reshard", &first], "Please fix your cluster problems before resharding");
@@ -351,7 +353,7 @@ fn fix_closes_open_slot_and_resolves_duplicate_keys() {
     assert_eq!((other.call(&["dbsize"]), owner.call(&["dbsize"])), ("5".to_owned(), "0".to_owned()));
     nodes.wait_until_agreed();
 
-    // Two values for one key: somebody has to choose.
+    // A key with two different values needs a decision from the user.
     let (owner, other) = (other, owner);
     assert_eq!(other.call(&["cluster", "setslot", "12182", "importing", &ids[0]]), "OK");
     assert_eq!(owner.call(&["cluster", "setslot", "12182", "migrating", &ids[2]]), "OK");
@@ -370,11 +372,11 @@ fn fix_closes_many_open_slots() {
     let (first, ids) = (nodes.0[0].address(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());
     let fill = "for i = 1, 3000 do redis.pcall('set', 'key:' .. i, i) end";
     nodes.0.iter().for_each(|node| drop(node.call(&["eval", fill, "0"])));
-    // A node that was busy for too long may count as failed, and the next one has taken nothing then.
+    // A node that was blocked for too long may be marked as failed, and the next node then rejects the writes.
     nodes.wait_until_agreed();
     let keys = nodes.keys();
     assert!(keys > 500);
-    // As a reshard leaves them that ends early: some are open at both ends, others at one.
+    // Simulate an interrupted reshard: some slots are open on both nodes, others on only one.
     let open = |node: &Node, slots: std::ops::Range<u32>, state: &str| {
         let count = slots.len();
         let commands: String = slots.map(|slot| format!("cluster setslot {slot} {state}\n")).collect();
@@ -401,7 +403,7 @@ fn fix_assigns_uncovered_slots() {
         }
     };
     forget(&["12182", "12183", "12184"]);
-    // It asks in spite of --cluster-yes.
+    // `fix` asks for confirmation even with `--cluster-yes`.
     nodes.assert_fails(&["fix", &first, "--cluster-yes"], "Fix these slots by covering with a random node?");
     let result = nodes.run(&["fix", &first], "yes\nyes\n");
     assert!(result.code == Some(0) && result.out.contains("have keys in just one node:\n[12182]"), "{result:?}");
@@ -412,7 +414,7 @@ fn fix_assigns_uncovered_slots() {
         nodes.run_ok(&["check", &first, "--cluster-search-multiple-owners"]).contains("[OK] No multiple owners found.")
     );
 
-    // The slots of a master that is away are not free.
+    // The slots of an unreachable master do not count as uncovered.
     nodes.0[2].kill();
     nodes.assert_fails(&["fix", &first], "--cluster-fix-with-unreachable-masters");
     nodes.0[2].start();
@@ -429,14 +431,14 @@ fn target_crash_during_reshard_loses_no_key() {
         let fill = "local n = 0 for i = 1, 60000 do local r = redis.pcall('set', 'key:' .. i, i) if not r.err then n = n + 1 end end return n";
         node.call(&["eval", fill, "0"]);
     }
-    // A node that was busy for so long may count as failed.
+    // A node that was blocked for this long may be marked as failed.
     nodes.wait_until_agreed();
     let count = nodes.keys();
     let mut command = Command::new(CLI);
     command.args(["-a", "pw", "--cluster", "reshard", &first, "--cluster-from", &ids[0], "--cluster-to", &ids[2]]);
     command.args(["--cluster-slots", "5000", "--cluster-yes"]).stdout(Stdio::null()).stderr(Stdio::piped());
     let reshard = command.spawn().unwrap();
-    wait_until("some keys to have come", || nodes.0[0].call(&["cluster", "countkeysinslot", "20"]) == "0");
+    wait_until("some keys to be migrated", || nodes.0[0].call(&["cluster", "countkeysinslot", "20"]) == "0");
     nodes.0[2].kill();
     let result = reshard.wait_with_output().unwrap();
     assert_eq!(result.status.code(), Some(1));
@@ -472,12 +474,12 @@ fn deleted_node_can_be_added_again() {
     let add = |more: &[&str]| {
         let begun = Instant::now();
         nodes.run_ok(&[&["add-node", &last, &first], more].concat());
-        // Nodes of 7.0.15 do not listen to talk of one that has gone for a minute.
+        // Redis 7.0.15 ignores gossip about a forgotten node for 60 seconds. `add-node` must not wait for that.
         assert!(begun.elapsed() < Duration::from_secs(50));
     };
     for _ in 0..2 {
         add(&[]);
-        // All have heard of it, and give it slots.
+        // All nodes know the new node and can migrate slots to it.
         nodes.run_ok(&["rebalance", &first, "--cluster-use-empty-masters"]);
         nodes.wait_until_agreed();
         nodes.run_ok(&["rebalance", &first, "--cluster-weight", &format!("{}=0", nodes.0[3].id())]);
@@ -485,7 +487,7 @@ fn deleted_node_can_be_added_again() {
         nodes.run_ok(&["del-node", &first, &nodes.0[3].id()]);
     }
     add(&["--cluster-slave"]);
-    wait_until("it to follow", || nodes.0[3].call(&["role"]).starts_with("slave"));
+    wait_until("the node to become a replica", || nodes.0[3].call(&["role"]).starts_with("slave"));
 }
 
 #[test]
@@ -505,9 +507,11 @@ fn add_node_copies_functions_and_del_node_reassigns_replicas() {
         "No such master ID x",
     );
     nodes.run_ok(&["add-node", &addresses[4], &first, "--cluster-slave", "--cluster-master-id", &id]);
-    wait_until("it to follow", || nodes.0[4].call(&["cluster", "nodes"]).contains(&format!("myself,slave {id}")));
+    wait_until("the node to become a replica", || {
+        nodes.0[4].call(&["cluster", "nodes"]).contains(&format!("myself,slave {id}"))
+    });
     nodes.assert_fails(&["del-node", &first, &nodes.0[1].id()], "is not empty! Reshard data away and try again.");
-    // Its replica gets another master.
+    // The deleted master's replica gets another master.
     assert!(nodes.run_ok(&["del-node", &first, &id]).contains(" as replica of "));
     assert_eq!(nodes.0[3].call(&["cluster", "nodes"]).lines().count(), 1);
     assert!(!nodes.0[4].call(&["cluster", "nodes"]).contains(&format!("slave {id}")));
@@ -550,7 +554,10 @@ fn cluster_doctor_reports_problems() {
     let nodes = Nodes::redstart(3, 3);
     let first = nodes.0[0].address();
     nodes.0[1].call(&["config", "set", "masterauth", ""]);
-    assert!(!nodes.run(&["doctor", &first], "").out.contains("masterauth"), "its own password serves");
+    assert!(
+        !nodes.run(&["doctor", &first], "").out.contains("masterauth"),
+        "an empty masterauth falls back to the node's own password"
+    );
     nodes.0[1].call(&["config", "set", "masterauth", "other"]);
     let result = nodes.run(&["doctor", &first], "");
     assert_eq!(result.code, Some(1));

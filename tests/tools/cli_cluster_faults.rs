@@ -1,7 +1,7 @@
-//! Slots that move while a node refuses, is gone or hangs: no key may be lost, whatever the step, and `fix` goes on.
+//! Slot migration while a node returns errors, disappears or hangs.
 //!
-//! *Duty:* [`NoOpenUnit`], which stands between redis-cli and a node and answers in its place where a test says so. *Does not
-//! know:* how slots move when all is well; `cli_cluster` has that.
+//! No key may be lost at any step, and `fix` must be able to continue. A proxy between redis-cli and a node injects the
+//! faults. `cli_cluster` tests migration without faults.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -14,25 +14,25 @@ use redstart::cluster::slots::Slot;
 
 use crate::cli_cluster::{Nodes, wait_until};
 
-/// What becomes of requests that have come.
+/// What the proxy does with a batch of requests.
 enum ProxyAction {
     Forward,
-    /// The node hears of them when more comes.
+    /// Holds the requests until the next batch is forwarded.
     Hold,
-    /// Each gets this reply, and the node never hears of them.
+    /// Sends this reply for each request without forwarding it.
     Reply(&'static str),
-    /// The node is gone, as far as redis-cli can tell.
+    /// Closes the connection and stops listening, so that the node appears to be gone.
     Disconnect,
 }
 
 type Interceptor = Arc<Mutex<dyn FnMut(&str) -> ProxyAction + Send>>;
 
-/// Where redis-cli finds a node that is judged.
+/// Starts a proxy for `node` and returns its address. `interceptor` decides the action for each batch of requests.
 fn start_proxy(node: &str, interceptor: impl FnMut(&str) -> ProxyAction + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (node, interceptor): (String, Interceptor) = (node.to_owned(), Arc::new(Mutex::new(interceptor)));
-    // It ends with the test, or with the node.
+    // The thread runs until the test process exits or the proxy disconnects.
     thread::spawn(move || {
         for client in listener.incoming() {
             if !proxy_connection(client.unwrap(), &node, &interceptor) {
@@ -43,19 +43,19 @@ fn start_proxy(node: &str, interceptor: impl FnMut(&str) -> ProxyAction + Send +
     address
 }
 
-/// Serves one connection to its end; `false`: there shall be no other.
+/// Proxies one connection until it closes. Returns false if the proxy must stop listening.
 fn proxy_connection(mut client: TcpStream, node: &str, interceptor: &Interceptor) -> bool {
     let mut server = TcpStream::connect(node).unwrap();
     let (mut replies, mut back) = (server.try_clone().unwrap(), client.try_clone().unwrap());
     thread::spawn(move || {
-        // Either side may have gone.
+        // Either side may have closed the connection.
         let _ = std::io::copy(&mut replies, &mut back);
         let _ = back.shutdown(Shutdown::Both);
     });
     let mut buffer = vec![0; 1 << 20];
     let (mut is_alive, mut waiting) = (true, Vec::new());
     while is_alive {
-        // redis-cli asks nothing more before it has the replies, so what comes is whole.
+        // redis-cli waits for the replies before it sends more, so each read holds complete requests.
         let Ok(len @ 1..) = client.read(&mut buffer) else { break };
         let requests = String::from_utf8_lossy(&buffer[..len]);
         let action = (interceptor.lock().unwrap())(&requests);
@@ -85,7 +85,7 @@ fn proxy_connection(mut client: TcpStream, node: &str, interceptor: &Interceptor
     is_alive
 }
 
-/// Puts a key into each of the first slots; returns their names.
+/// Creates one key in each of the first `slots` slots and returns the key names.
 fn fill(nodes: &Nodes, slots: usize) -> Vec<String> {
     let of_slot = |slot| {
         let mut keys = (0..).map(|number| format!("key:{number}"));
@@ -96,7 +96,7 @@ fn fill(nodes: &Nodes, slots: usize) -> Vec<String> {
     keys
 }
 
-/// Moves the first slot of a node.
+/// Returns the arguments of a reshard that moves the first slot of `from`.
 fn reshard<'a>(first: &'a str, from: &'a str, to: &'a str) -> [&'a str; 9] {
     ["reshard", first, "--cluster-from", from, "--cluster-to", to, "--cluster-slots", "1", "--cluster-yes"]
 }
@@ -106,7 +106,7 @@ fn reshard_keeps_slot_if_final_key_check_fails() {
     let nodes = Nodes::redstart(3, 3);
     fill(&nodes, 1);
     let mut key_queries = 0;
-    // The first look finds nothing, so the key is still there at the last one.
+    // The first GETKEYSINSLOT returns no keys, so the key is still there at the final check.
     let address = start_proxy(&nodes.0[0].address(), move |requests| {
         key_queries += usize::from(requests.contains("GETKEYSINSLOT"));
         match key_queries {
@@ -125,7 +125,7 @@ fn reshard_keeps_slot_if_final_key_check_fails() {
 #[test]
 fn reshard_unblocks_node_that_stalls_pipelined_requests() {
     let nodes = Nodes::redstart(3, 3);
-    // As Valkey 9.1 does it while it waits for its replicas.
+    // Valkey 9.1 behaves like this while it waits for its replicas.
     let address = start_proxy(&nodes.0[0].address(), |requests| match requests.matches("SETSLOT").count() {
         0 | 1 => ProxyAction::Forward,
         _ => ProxyAction::Hold,
@@ -135,13 +135,13 @@ fn reshard_unblocks_node_that_stalls_pipelined_requests() {
     nodes.wait_until_agreed();
 }
 
-/// Two nodes that answer as those of Valkey 9, which this machine need not have.
+/// Two proxies emulate Valkey 9 nodes, so Valkey does not need to be installed.
 #[test]
 fn reshard_uses_atomic_slot_migration_if_supported() {
     let nodes = Nodes::redstart(3, 3);
     let (from, to) = (nodes.0[0].id(), nodes.0[1].id());
     let atomic = "--cluster-use-atomic-slot-migration";
-    // Ours do not: the keys go as ever.
+    // Redstart does not support atomic slot migration, so the keys are migrated in the usual way.
     let result = nodes.run_ok(&[&reshard(&nodes.0[0].address(), &from, &to)[..], &[atomic]].concat());
     assert!(result.contains("does not know atomic slot migration"), "{result}");
     nodes.wait_until_agreed();
@@ -194,14 +194,14 @@ fn reshard_failure_at_any_step_loses_no_key_and_is_fixable() {
     fill(&nodes, SLOTS);
     let (ids, plain) = ([0, 1].map(|at| nodes.0[at].id()), nodes.0[2].address());
     let mut rounds = 0;
-    // Who gives is judged, then who takes.
+    // Inject faults at the source first, then at the target.
     for (faulty, fails) in [(0, true), (0, false), (1, true), (1, false)] {
         for step in 0.. {
             let seen = Arc::new(Mutex::new(0));
             let count = seen.clone();
             let address = start_proxy(&nodes.0[faulty].address(), move |requests| {
                 let mut count = count.lock().unwrap();
-                // What comes before is the examination, after which nothing moves.
+                // Earlier requests are the initial cluster check, during which nothing moves.
                 *count += usize::from(["SLOT", "MIGRATE\r\n"].iter().any(|word| requests.contains(word)));
                 match *count == step + 1 {
                     false => ProxyAction::Forward,
@@ -220,7 +220,7 @@ fn reshard_failure_at_any_step_loses_no_key_and_is_fixable() {
             rounds += 1;
         }
     }
-    assert!(rounds >= 14, "{rounds} steps are not all");
+    assert!(rounds >= 14, "only {rounds} steps were tested");
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn reshard_aborts_when_hung_source_is_failed_over() {
     let mut moves = 0;
     let address = start_proxy(&source.address(), move |requests| {
         moves += usize::from(requests.contains("MIGRATE\r\n"));
-        // The keys of the first slot have come by then.
+        // The keys of the first slot have been migrated by then.
         if moves == 2 {
             kill(process, Signal::SIGSTOP).unwrap();
         }
@@ -246,11 +246,11 @@ fn reshard_aborts_when_hung_source_is_failed_over() {
     let result = nodes.run(&two, "");
     kill(process, Signal::SIGCONT).unwrap();
     assert!(result.code == Some(1) && result.out.contains("does not answer, and has been replaced"), "{result:?}");
-    // The replica may have taken new keys of that slot, and would drop them.
+    // The target must not own the slot: the promoted replica may have accepted new keys in it and would drop them.
     let known = nodes.0[1].call(&["cluster", "nodes"]);
     let target = known.lines().find(|line| line.contains("myself")).unwrap();
     assert!(!target.split(' ').skip(8).any(|word| word == "0"), "{known}");
-    wait_until("the source to follow", || source.call(&["role"]).starts_with("slave"));
+    wait_until("the source to become a replica", || source.call(&["role"]).starts_with("slave"));
     nodes.wait_until_ok(4);
     nodes.run_ok(&["fix", &first]);
     nodes.wait_until_agreed();

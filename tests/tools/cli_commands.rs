@@ -1,8 +1,7 @@
-//! What redis-cli prints for the commands of `commands.txt`: all that a server answers, in each of its forms.
+//! redis-cli's output for the commands in `commands.txt`, in every output format.
 //!
-//! *Duty:* ours and that of 7.0.15, where the machine has it, print the same bytes, whichever of the two servers answers.
-//! `commands.replies` keeps one form for machines without it; `BLESS=1` writes it. *Does not know:* replies that no command
-//! gives; `cli.txt` has those.
+//! If Redis 7.0.15 is installed, both clients must print the same bytes against both servers. `commands.replies` stores
+//! one format for machines without it; `BLESS=1` rewrites that file. `cli.txt` covers replies that no command produces.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +13,7 @@ const COMMANDS: &str = include_str!("commands.txt");
 const REPLIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/tools/commands.replies");
 const FORMATS: [&str; 5] = ["--raw", "--no-raw", "--csv", "--json", "--quoted-json"];
 
-/// All that a program prints, but how long something took.
+/// Returns a client's output for all commands, without the lines that show elapsed time.
 fn printed(program: &Path, server: &Server, format: &str, protocol: &str) -> String {
     let input: String =
         COMMANDS.lines().filter(|line| !line.starts_with('#')).map(|line| format!("{line}\n")).collect();
@@ -25,14 +24,14 @@ fn printed(program: &Path, server: &Server, format: &str, protocol: &str) -> Str
     result.out.split_inclusive('\n').filter(|line| !is_time(&line.trim_end())).collect()
 }
 
-/// The first lines that differ.
+/// Describes the first lines that differ.
 fn difference(one: &str, other: &str) -> String {
     let (mut one, mut other) = (one.lines(), other.lines());
     let mut before = "";
     loop {
         match (one.next(), other.next()) {
             (Some(a), Some(b)) if a == b => before = a,
-            (a, b) => return format!("behind {before:?}:\n{a:?}\n{b:?}"),
+            (a, b) => return format!("after {before:?}:\n{a:?}\n{b:?}"),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! `redis-cli --ldb`: a script run line by line, over a pipe and before a person.
+//! `redis-cli --ldb`: stepping through a script, over a pipe and on a terminal.
 //!
-//! *Duty:* what it prints beside what that of 7.0.15 prints, where the machine has it; that a session ends, begins anew, and
-//! leaves lines for the server. *Does not know:* the commands of the debugger; `tests/server/debugger.rs` has them.
+//! Compares the output with that of redis-cli 7.0.15 if it is installed, and checks that a session can end, restart and
+//! fall back to ordinary commands. `tests/server/debugger.rs` tests the debugger's own commands.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::harness::{ProcessOutput, SERVER, redis7_binary};
 
 const SCRIPT: &[u8] = b"local a = KEYS[1]\nredis.call('set', a, ARGV[1])\nredis.debug('seen', a)\nreturn {1, a}\n";
 
-/// A server, and a port of it: on a socket that of 7.0.15 crashes when a session ends.
+/// Starts a server on a TCP port. Over a Unix socket, redis-cli 7.0.15 crashes when a session ends.
 fn listening(program: &Path) -> (Server, String) {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
     (Server::with_program(program, &["--port", &port]), port)

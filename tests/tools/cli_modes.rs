@@ -1,4 +1,4 @@
-//! What redis-cli does beside single commands, with a server of ours on a socket in a folder.
+//! redis-cli's special modes and reconnection, against a Redstart server on a Unix socket.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -18,7 +18,7 @@ impl Server {
         Server::with_program(Path::new(SERVER), &["--repl-diskless-sync-delay", "0"])
     }
 
-    /// One that listens at the socket `s` of its folder.
+    /// Starts `program` listening on the Unix socket `s` in a temporary directory.
     pub fn with_program(program: &Path, extra_args: &[&str]) -> Server {
         let dir = TempDir::new();
         let args = [&["--port", "0", "--unixsocket", "s", "--save", ""], extra_args].concat();
@@ -26,7 +26,7 @@ impl Server {
             Command::new(program).args(args).current_dir(dir.path()).stdout(Stdio::piped()).spawn().unwrap();
         let mut log = BufReader::new(process.stdout.take().unwrap()).lines().map_while(Result::ok);
         assert!(log.any(|line| line.contains("eady to accept connections")));
-        // The log goes on, and a full pipe would stop the server.
+        // Keep draining the log, because a full pipe would block the server.
         std::thread::spawn(move || log.count());
         Server { dir, process }
     }
@@ -117,7 +117,7 @@ fn rdb_download_replaces_file_atomically() {
     assert!(result.code == Some(0) && result.err.contains("Transfer finished with success after "), "{}", result.err);
     assert_eq!(server.dir.run(CHECK_DUMP, &["a.rdb"], "").code, Some(0));
     let before = server.dir.read("a.rdb");
-    // A user who may do nothing is refused.
+    // A user without the permission to sync is refused.
     server.call(&["acl", "setuser", "nobody", "on", ">pw", "+ping"]);
     let result = server.cli(&["--user", "nobody", "--pass", "pw", "--rdb", "a.rdb"], "");
     assert_eq!((result.code, server.dir.read("a.rdb")), (Some(1), before));
@@ -146,7 +146,7 @@ fn rdb_download_works_into_bind_mounted_file() {
     assert_eq!(std::fs::read_dir(server.dir.path().join("box")).unwrap().count(), 1);
 }
 
-/// Starts redis-cli, and shows its lines while it goes on.
+/// Starts redis-cli, calls `act`, and asserts that a later output line contains `until`.
 fn assert_streams(server: &Server, args: &[&str], until: &str, act: impl Fn()) {
     let mut child = Command::new(CLI)
         .args(["-s", "s"])
@@ -171,7 +171,7 @@ fn streaming_modes_keep_printing() {
     assert_streams(&server, &["subscribe", "news"], "hello", || {
         while server.call(&["publish", "news", "hello"]) == "0\n" {}
     });
-    // The stream begins with what is written after the data set was taken.
+    // The replication stream contains only writes made after the snapshot.
     assert_streams(&server, &["--replica"], "\"set\",\"b\",\"2\"", || {
         while !server.call(&["info", "replication"]).contains("state=online") {}
         server.call(&["set", "b", "2"]);
@@ -203,7 +203,7 @@ fn cli_reconnects_after_server_restart() {
     server.process =
         Command::new(SERVER).args(args).current_dir(server.dir.path()).stdout(Stdio::null()).spawn().unwrap();
     while server.cli(&["ping"], "").out != "PONG\n" {}
-    // In the database of before.
+    // The previously selected database is restored.
     assert_eq!(call("set there 1"), "OK");
     assert_eq!(server.call(&["-n", "3", "dbsize"]), "1\n");
     drop(typed);
@@ -246,7 +246,7 @@ fn rest_of_transaction_is_not_run_after_reconnect() {
     assert!(cli.wait().unwrap().success());
 }
 
-/// Runs redis-cli with an output that nobody reads.
+/// Runs redis-cli with its standard output closed by the reader. Returns the exit code and standard error.
 fn run_with_closed_stdout(server: &Server, args: &[&str], input: &str) -> (Option<i32>, String) {
     let mut cli = Command::new(CLI);
     cli.args(["-s", "s"]).args(args).current_dir(server.dir.path());

@@ -1,4 +1,4 @@
-//! redis-cli before a person: a terminal of our own, on which a server is asked.
+//! Interactive redis-cli, driven through a pseudo-terminal.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -16,10 +16,10 @@ use crate::cli::{CLI, Replies, listen};
 use crate::cli_modes::Server;
 use crate::harness::TempDir;
 
-/// The side of a terminal at which a person sits.
+/// The master side of a pseudo-terminal, where the test acts as the user.
 pub struct Terminal {
     pty: File,
-    /// What nobody has looked at.
+    /// Output that has been read but not yet matched.
     unread: Vec<u8>,
 }
 
@@ -32,7 +32,7 @@ impl Terminal {
         self.pty.write_all(text.as_bytes()).unwrap();
     }
 
-    /// What is shown up to `text`. If nothing more comes, the test fails and tells what came.
+    /// Returns the output up to and including `text`. Panics with the output so far if `text` does not appear.
     pub fn read_until(&mut self, text: &str) -> String {
         let mut bytes = [0; 1024];
         loop {
@@ -42,14 +42,14 @@ impl Terminal {
             }
             let ready = poll(&mut [PollFd::new(self.pty.as_fd(), PollFlags::POLLIN)], 30_000u16).unwrap();
             match if ready > 0 { self.pty.read(&mut bytes).unwrap_or(0) } else { 0 } {
-                0 => panic!("nothing more comes before {text:?}: {}", String::from_utf8_lossy(&self.unread)),
+                0 => panic!("the output ended before {text:?}: {}", String::from_utf8_lossy(&self.unread)),
                 len => self.unread.extend_from_slice(&bytes[..len]),
             }
         }
     }
 }
 
-/// redis-cli in a terminal of its own, with a folder as its home.
+/// Starts redis-cli on a new pseudo-terminal, with `dir` as its home directory.
 pub fn start(dir: &TempDir, args: &[&str]) -> (Child, Terminal) {
     let pty = openpty(Some(&Winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 }), None).unwrap();
     let side = || Stdio::from(pty.slave.try_clone().unwrap());
@@ -110,7 +110,7 @@ fn askpass_hides_password_and_restores_terminal_on_signal() {
         assert!(!echoes());
         child
     };
-    // Who was started in the background of a script ignores SIGINT, and so do its children.
+    // A process started in the background of a script ignores SIGINT, and so do its children.
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:\t")).unwrap();
     let ignored = u64::from_str_radix(ignored, 16).unwrap();
@@ -136,7 +136,7 @@ fn typed_ahead_and_pasted_lines_are_all_executed() {
     terminal.type_in("get key\rincr key\r");
     terminal.read_until("\"abc\"");
     terminal.read_until("(integer) 7");
-    // A terminal marks what is pasted, so that it can be looked at before it is sent.
+    // Bracketed paste lets the user review pasted text before it is sent.
     terminal.type_in("\x1b[200~get other\rauth secret\r\rincr other\x1b[201~\rping\rquit\r");
     for text in ["\"abc\"", "> auth secret", "OK", "> incr other", "(integer) 7", "PONG"] {
         terminal.read_until(text);
@@ -168,7 +168,7 @@ fn faketty_shows_prompt_on_a_pipe() {
     assert_eq!(dir.read("h"), b"get key\n:get hints\nget last\n");
 }
 
-/// A server of ours with redis-cli before a person, who types each line and sees what stands behind it.
+/// Runs an interactive session against `server`: types each input and waits for its expected outputs.
 fn run_session(server: &Server, lines: &[(&str, &[&str])]) {
     let (mut child, mut terminal) = start(&server.dir, &["-s", "s"]);
     for (line, shown) in lines {
@@ -190,7 +190,7 @@ fn tab_completes_key_names() {
     };
     run_session(&server, &[("get user:\t\r", &["\"first\""]), ("get \"user b\t\r", &["\"second\""])]);
     assert_eq!(searches(), 2);
-    // Not where it would disturb, and not if somebody does not want it.
+    // There is no completion inside MULTI or after `:set nokeys`.
     run_session(
         &server,
         &[
@@ -201,7 +201,7 @@ fn tab_completes_key_names() {
         ],
     );
     assert_eq!(searches(), 2);
-    // Who may not ask is told nothing; who has logged in meanwhile may.
+    // Completion finds nothing without authentication, and works after AUTH.
     run_session(
         &server,
         &[
@@ -237,7 +237,7 @@ fn peek_shows_key_by_type() {
             ("peek set\r", &["set, 1 members", "1) \"a\""]),
             ("peek list\r", &["list, 20 items", "10) \"item10\"", "...", "> "]),
             ("peek nothing\r", &["(nil)"]),
-            // A server may have a command of this name one day.
+            // A repeat count sends `peek` to the server, which may have such a command in the future.
             ("1 peek list\r", &["ERR unknown command 'peek'"]),
             ("multi\r", &["(TX)> "]),
             ("peek list\r", &["not possible inside MULTI"]),

@@ -1,4 +1,4 @@
-//! A folder of files, and programs that are run in it.
+//! Test helpers: a temporary directory and programs that run in it.
 
 use std::fs;
 use std::io::Write;
@@ -41,7 +41,7 @@ impl TempDir {
         fs::read(self.0.join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
     }
 
-    /// What was cut off `name`, piece by piece.
+    /// Returns the contents of each tail file that was saved when `name` was truncated.
     pub fn saved_tails(&self, name: &str) -> Vec<Vec<u8>> {
         let prefix = format!("{name}.cut-");
         self.names().iter().filter(|name| name.starts_with(&prefix)).map(|name| self.read(name)).collect()
@@ -54,7 +54,7 @@ impl TempDir {
         names
     }
 
-    /// Runs a program here; `answer` is its standard input.
+    /// Runs a program in this directory with `input` as its standard input.
     pub fn run(&self, program: impl AsRef<Path>, args: &[&str], input: &str) -> ProcessOutput {
         let mut child = Command::new(program.as_ref())
             .args(args)
@@ -64,7 +64,7 @@ impl TempDir {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        // A program that has ended without asking does not take it.
+        // The write fails if the program exits without reading its input.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -87,7 +87,7 @@ pub struct ProcessOutput {
     pub err: String,
 }
 
-/// A command as an AOF has it.
+/// Encodes a command as it appears in an AOF.
 pub fn command(args: &[&str]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args {
@@ -100,7 +100,7 @@ pub fn commands(all: &[&[&str]]) -> Vec<u8> {
     all.iter().flat_map(|args| command(args)).collect()
 }
 
-/// A snapshot that 7.0.15 wrote.
+/// Reads a test snapshot that was written by Redis 7.0.15.
 pub fn snapshot(name: &str) -> Vec<u8> {
     fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/rdb").join(name)).unwrap()
 }

@@ -1,4 +1,4 @@
-//! redis-check-aof beside the server: what one calls good, the other loads, and the other way round.
+//! The checkers and the server agree: the server loads exactly the files that the checkers accept.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -21,7 +21,7 @@ fn incr_file() -> Vec<u8> {
     all
 }
 
-/// A data folder with an AOF.
+/// Creates a data directory with a multi-part AOF.
 fn data_dir(base: &[u8], incr: &[u8]) -> TempDir {
     let dir = TempDir::new();
     fs::create_dir(dir.path().join("appendonlydir")).unwrap();
@@ -32,7 +32,7 @@ fn data_dir(base: &[u8], incr: &[u8]) -> TempDir {
     dir
 }
 
-/// Does a server start on it? The server is ended at once.
+/// Returns true if a server starts with this directory. The server is stopped immediately.
 fn loads(dir: &TempDir) -> bool {
     let args = ["--port", "0", "--unixsocket", "s", "--appendonly", "yes", "--aof-load-truncated", "no", "--save", ""];
     let mut server = Command::new(crate::harness::SERVER)
@@ -46,7 +46,7 @@ fn loads(dir: &TempDir) -> bool {
     let ready = log.any(|line| line.contains("Ready to accept connections"));
     let _ = server.kill();
     let code = server.wait().unwrap().code();
-    assert!(ready || code == Some(1), "a start that fails is exit code 1, not {code:?}");
+    assert!(ready || code == Some(1), "a failed start must exit with code 1, not {code:?}");
     ready
 }
 
@@ -73,7 +73,7 @@ fn check_aof_accepts_exactly_what_the_server_loads() {
         assert_eq!(result.code == Some(0), loaded, "round {round}, byte {at}: {}", result.out);
         if loaded { good += 1 } else { bad += 1 }
     }
-    assert!(good > 5 && bad > 5, "{good} good and {bad} bad files prove nothing");
+    assert!(good > 5 && bad > 5, "too few of one kind: {good} valid and {bad} invalid files");
 }
 
 #[test]
