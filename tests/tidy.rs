@@ -99,7 +99,7 @@ fn manual_has_no_dead_links_or_paths() {
 #[test]
 fn manual_lists_pre_execution_checks_in_order() {
     let read = |name: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap();
-    let (source, page) = (read("src/server/checks.rs"), read("docs/requests.md"));
+    let (source, page) = (read("src/server/exec/checks.rs"), read("docs/requests.md"));
     let checks = docs::checks_in_source(&source);
     assert!(checks.contains(&"arity"), "the list is not found");
     assert_eq!(docs::checks_in_manual(&page), checks);

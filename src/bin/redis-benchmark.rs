@@ -1,6 +1,6 @@
 //! redis-benchmark: generates load and measures a server's throughput and latency.
 
-use redstart::server::version::REDIS_VERSION;
+use redstart::server::runtime::version::REDIS_VERSION;
 
 fn main() {
     let argv: Vec<_> = std::env::args_os().collect();

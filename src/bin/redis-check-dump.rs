@@ -1,7 +1,7 @@
 //! redis-check-dump, also installed as redis-check-rdb: validates an RDB file.
 
-use redstart::server::functions::check_libraries;
-use redstart::server::version::REDIS_VERSION;
+use redstart::server::runtime::version::REDIS_VERSION;
+use redstart::server::scripting::functions::check_libraries;
 use redstart::tools::Tool;
 
 fn main() {

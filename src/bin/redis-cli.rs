@@ -1,6 +1,6 @@
 //! redis-cli: sends commands to a server from its arguments, a pipe or an interactive prompt.
 
-use redstart::server::version::REDIS_VERSION;
+use redstart::server::runtime::version::REDIS_VERSION;
 
 fn main() {
     let argv: Vec<_> = std::env::args_os().collect();

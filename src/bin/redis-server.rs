@@ -3,7 +3,9 @@
 //! All the code is in the library, including the global allocator (`sys::alloc`). When invoked under the name of a
 //! tool, the binary runs that tool.
 
-use redstart::server::{functions, startup, version};
+use redstart::server::runtime::version;
+use redstart::server::scripting::functions;
+use redstart::server::startup;
 
 fn main() {
     std::process::exit(match redstart::tools::invoked_tool() {

@@ -1,6 +1,6 @@
 //! redis-stat: reports the activity, latency and problems of servers.
 
-use redstart::server::version::REDIS_VERSION;
+use redstart::server::runtime::version::REDIS_VERSION;
 
 fn main() {
     let argv: Vec<_> = std::env::args_os().collect();

@@ -1,7 +1,7 @@
 //! Eviction: chooses the next key to evict under a `maxmemory-policy`.
 //!
 //! As in Redis 7.0, [`Eviction::victim`] samples a few random keys and keeps the 16 best candidates in a pool between
-//! calls, which approximates the exact order. The caller (`server::evict`) checks the memory limit and deletes the key.
+//! calls, which approximates the exact order. The caller (`server::keys::evict`) checks the memory limit and deletes the key.
 //! If few keys have a TTL, they are sampled through the timing wheel ([`super::db::Db::sample`]), so persistent keys do
 //! not slow down the volatile policies.
 //!

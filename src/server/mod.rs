@@ -9,49 +9,19 @@
 //!
 //! Counterpart in C Redis: `server.c`, `networking.c`.
 
-pub mod acl;
-pub mod apply_config;
-pub mod blocking;
-pub mod checks;
 pub mod client;
-pub mod clients;
 pub mod cluster;
 pub mod commands;
-pub mod cron;
-pub mod db_replaced;
-pub mod defrag;
+pub mod config;
 pub mod diagnostics;
-pub mod dispatch;
-pub mod event_loop;
-pub mod evict;
 pub mod exec;
-pub mod execution_unit;
-pub mod expire;
-pub mod functions;
-pub mod huge_pages;
-pub mod identity;
-pub mod info;
-pub mod ldb;
-pub mod links;
-pub mod memory;
-pub mod notify;
-pub mod pause;
+pub mod keys;
 pub mod persistence;
-pub mod prefetch;
-pub mod propagate;
-pub mod registry;
 pub mod replication;
-pub mod script_host;
+pub mod runtime;
 pub mod scripting;
 pub mod sentinel;
-pub mod shutdown;
-pub mod specs;
 pub mod startup;
-pub mod stats;
-pub mod tls;
-pub mod tracking;
-pub mod version;
-pub mod watch;
 
 use crate::config::Config;
 use crate::keyspace::Keyspace;
@@ -59,26 +29,26 @@ use crate::pubsub::PubSub;
 use crate::sys::bio::Bio;
 use crate::sys::clock::Clock;
 use crate::tracking::Tracking;
-use acl::AclState;
-use blocking::Blocking;
-use clients::Clients;
+use client::acl::AclState;
+use client::clients::Clients;
 use commands::migrate::Migrations;
 use diagnostics::Diagnostics;
-use event_loop::{EventLoop, Reactor};
-use evict::Evict;
+use diagnostics::stats::Stats;
 use exec::Exec;
-use expire::Expiry;
-use functions::Functions;
-use identity::Identity;
-use links::Links;
-use pause::Pause;
+use exec::blocking::Blocking;
+use exec::pause::Pause;
+use exec::registry::Registry;
+use keys::evict::Evict;
+use keys::expire::Expiry;
+use keys::watch::Watch;
 use persistence::Persistence;
-use registry::Registry;
 use replication::Replication;
-use script_host::ScriptRunState;
+use runtime::event_loop::{EventLoop, Reactor};
+use runtime::identity::Identity;
+use runtime::links::Links;
 use scripting::Scripts;
-use stats::Stats;
-use watch::Watch;
+use scripting::functions::Functions;
+use scripting::host::ScriptRunState;
 
 pub struct Server {
     pub ks: Keyspace,
@@ -97,8 +67,8 @@ pub struct Server {
     pub pubsub: PubSub,
     pub tracking: Tracking,
     pub script_run: ScriptRunState,
-    pub ldb: ldb::LdbState,
-    pub defrag: defrag::Defrag,
+    pub ldb: scripting::ldb::LdbState,
+    pub defrag: keys::defrag::Defrag,
     pub scripts: Scripts,
     pub functions: Functions,
     pub pause: Pause,
@@ -108,12 +78,12 @@ pub struct Server {
     pub bio: Bio,
     pub identity: Identity,
     pub persistence: Persistence,
-    pub huge_pages: huge_pages::HugePageState,
+    pub huge_pages: runtime::huge_pages::HugePageState,
     pub diagnostics: Diagnostics,
     pub replication: Replication,
     /// Cluster state. Present only with `cluster-enabled yes`.
     pub cluster: Option<Box<cluster::ClusterNode>>,
     /// Sentinel state. Present only when running as `redis-sentinel`.
     pub sentinel: Option<Box<sentinel::SentinelNode>>,
-    pub tls: tls::Tls,
+    pub tls: runtime::tls::Tls,
 }

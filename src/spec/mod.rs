@@ -3,7 +3,7 @@
 //! COMMAND, ACL categories, key extraction, help and the pre-execution checks are all derived from a [`Spec`]. This
 //! module also provides the argument tree ([`syntax`]), the keys of a request ([`extract_keys`]) and lookup by name
 //! ([`Table`]). It does not depend on handlers, the keyspace or the server, so tools can use it without linking those.
-//! Each command's specification is defined above its handler, and `server::specs` collects them all.
+//! Each command's specification is defined above its handler, and `server::commands::specs` collects them all.
 //!
 //! Counterpart in C Redis: `commands/*.json` and the corresponding fields of `struct redisCommand`.
 

@@ -9,7 +9,8 @@ use crate::layers::IO_LAYERS;
 use crate::source::{Finding, Source, Token, follows, paths_at, test_lines};
 
 /// The files that may open outgoing connections: the network layer, the server's links, and one file for the tools.
-const MAY_CONNECT: &[&str] = &["src/net/", "src/server/links.rs", "src/server/links/", "src/tools/connection.rs"];
+const MAY_CONNECT: &[&str] =
+    &["src/net/", "src/server/runtime/links.rs", "src/server/runtime/links/", "src/tools/connection.rs"];
 
 /// Finds uses of `net::connect` and `TcpStream::connect` outside the allowed files.
 pub fn connections(source: &Source) -> Vec<Finding> {
@@ -94,8 +95,8 @@ mod tests {
             "\nfn f() { std::net::TcpStream::connect_timeout(&a, t) }",
         ] {
             assert_eq!(lines("src/server/replication/replica.rs", code), [2], "{code}");
-            assert_eq!(lines("src/server/links.rs", code), [0; 0]);
-            assert_eq!(lines("src/server/links/blocking.rs", code), [0; 0]);
+            assert_eq!(lines("src/server/runtime/links.rs", code), [0; 0]);
+            assert_eq!(lines("src/server/runtime/links/blocking.rs", code), [0; 0]);
             assert_eq!(lines("src/server/replication/tests.rs", code), [0; 0]);
         }
         assert_eq!(lines("src/server/a.rs", "// net::connect\nfn f(links: &mut Links) { links.connect() }"), [0; 0]);
@@ -123,8 +124,8 @@ mod tests {
         let other = Source::new("src/server/replication/replica.rs", "use crate::repl::Action;");
         assert_eq!(found(&[core(), other]), ["src/cluster/core.rs"], "the action belongs to another core");
         assert_eq!(
-            found(&[core(), named("src/server/cluster_bus.rs"), named("src/server/cron.rs")]),
-            ["src/server/cron.rs"]
+            found(&[core(), named("src/server/cluster_bus.rs"), named("src/server/runtime/cron.rs")]),
+            ["src/server/runtime/cron.rs"]
         );
         let sources = [core(), named("src/server/cluster_bus.rs"), named("src/server/cluster_bus/tests.rs")];
         assert_eq!(found(&sources), [""; 0]);

@@ -40,7 +40,10 @@ pub const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     // The command specifications do not refer to handlers, so a tool that uses them does not link the server.
-    ("tools", &["base", "resp", "call", "spec", "rdb", "aof", "cluster::slots", "net", "sys", "server::specs"]),
+    (
+        "tools",
+        &["base", "resp", "call", "spec", "rdb", "aof", "cluster::slots", "net", "sys", "server::commands::specs"],
+    ),
     ("bin", &["server", "tools"]),
 ];
 
@@ -160,7 +163,7 @@ mod tests {
         assert_eq!(lines("src/ds/table.rs", "// crate::server\nfn f() { g(\"crate::server\") }"), [0; 0]);
         assert_eq!(lines("src/ds/table.rs", "use super::intset; use crate::ds::rax; pub(crate) fn f() {}"), [0; 0]);
         assert_eq!(lines("src/ds/table.rs", "mod tests { use super::super::rax; use super::*; }"), [0; 0]);
-        assert_eq!(lines("src/server/exec.rs", "use crate::{base::x, net::{y, z}, cluster::core};"), [0; 0]);
+        assert_eq!(lines("src/server/exec/mod.rs", "use crate::{base::x, net::{y, z}, cluster::core};"), [0; 0]);
         assert_eq!(lines("src/bin/redis-server.rs", "fn main() { redstart::server::main() }"), [0; 0]);
     }
 

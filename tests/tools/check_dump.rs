@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::symlink;
 
-use redstart::server::version::{REDIS_VERSION, REDSTART_VERSION};
+use redstart::server::runtime::version::{REDIS_VERSION, REDSTART_VERSION};
 
 use crate::harness::{CHECK_AOF, CHECK_DUMP, SERVER, TempDir, redis7_binary, snapshot};
 

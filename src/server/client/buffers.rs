@@ -6,7 +6,7 @@
 
 use crate::call::Effects;
 use crate::resp::{Batch, ReplyBuf};
-use crate::server::prefetch::Prefetcher;
+use crate::server::exec::prefetch::Prefetcher;
 
 /// Maximum bytes read from one connection before other clients are served.
 pub(super) const READ_SIZE: usize = 64 * 1024;

@@ -2,7 +2,7 @@
 //!
 //! Shrinks oversized input buffers, reads data that the kernel has accumulated from slow senders, updates memory
 //! accounting, records buffer peaks for INFO, and enforces the soft output limit on clients that get no new output.
-//! Idle clients are closed by `server/cron.rs`.
+//! Idle clients are closed by `server/runtime/cron.rs`.
 //!
 //! Invariants: each call visits a share of the clients that depends on `hz`, and at least five.
 //!

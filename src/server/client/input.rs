@@ -16,9 +16,9 @@ use crate::repl::replica::CloseReason;
 use crate::resp::request::{self, End, TRAILING_CAPACITY};
 use crate::resp::{Argv, Batch, BigArgs, ProtocolError, ReplyBuf};
 use crate::server::Server;
-use crate::server::dispatch;
-use crate::server::event_loop::Ready;
-use crate::server::prefetch::{Prefetched, Prefetcher};
+use crate::server::exec::dispatch;
+use crate::server::exec::prefetch::{Prefetched, Prefetcher};
+use crate::server::runtime::event_loop::Ready;
 
 /// Size of the first read for a client that has a buffer for big commands. Kept small because these bytes must be
 /// copied into that buffer.

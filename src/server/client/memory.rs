@@ -14,7 +14,7 @@ use std::mem::{size_of, size_of_val};
 
 use super::{Client, Flags};
 use crate::server::Server;
-use crate::server::checks::SlowPathFlags;
+use crate::server::exec::checks::SlowPathFlags;
 
 /// Breakdown of a client's memory usage, in bytes.
 #[derive(Clone, Copy, Debug, Default)]

@@ -16,7 +16,7 @@ use crate::keyspace::{Entries, EntryRef, View};
 use crate::net::stream::IoStatus;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
-use crate::server::prefetch::Prefetched;
+use crate::server::exec::prefetch::Prefetched;
 
 /// If more replies follow, references smaller than this in total are copied, which is cheaper than an extra write.
 const EARLY_WRITE_MIN: usize = 256 * 1024;

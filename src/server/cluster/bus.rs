@@ -19,10 +19,10 @@ use crate::net::Listener;
 use crate::server::Server;
 use crate::server::cluster::keys::filled_slots;
 use crate::server::cluster::{ClusterNode, Incoming};
-use crate::server::event_loop::{Reactor, Route};
-use crate::server::execution_unit::Deferred;
-use crate::server::links::{Event, LinkId, Owner, Target};
-use crate::server::pause::{PausePurpose, PauseScope};
+use crate::server::exec::execution_unit::Deferred;
+use crate::server::exec::pause::{PausePurpose, PauseScope};
+use crate::server::runtime::event_loop::{Reactor, Route};
+use crate::server::runtime::links::{Event, LinkId, Owner, Target};
 
 /// Identifies a bus link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

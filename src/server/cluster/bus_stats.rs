@@ -3,7 +3,7 @@
 //! Counterpart in C Redis: `getClusterConnectionsCount`, `stat_cluster_links_memory`.
 
 use crate::server::Server;
-use crate::server::links::LinkId;
+use crate::server::runtime::links::LinkId;
 
 impl Server {
     fn bus_links(&self) -> impl Iterator<Item = LinkId> {

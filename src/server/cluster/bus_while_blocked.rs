@@ -14,7 +14,7 @@ use crate::call::{Call, CmdResult, Origin};
 use crate::command::generic::dump;
 use crate::rdb::{self, PayloadError, ValueOwned};
 use crate::server::Server;
-use crate::server::registry::Handler;
+use crate::server::exec::registry::Handler;
 use crate::sys::lookup::BackgroundTask;
 
 /// How long each poll of the bus may wait.

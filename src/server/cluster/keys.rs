@@ -12,7 +12,7 @@ use crate::command::spec::WRITE;
 use crate::keyspace::{Keyspace, discard};
 use crate::server::Server;
 use crate::server::client::Flags;
-use crate::server::pause::PausePurpose;
+use crate::server::exec::pause::PausePurpose;
 use crate::sys::clock::{ns_since, ticks};
 
 /// The only database in cluster mode.

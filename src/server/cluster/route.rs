@@ -15,11 +15,11 @@ use crate::command::spec::{MOVABLEKEYS, WRITE};
 use crate::config::ClusterEndpointType;
 use crate::resp::Argv;
 use crate::server::Server;
-use crate::server::checks::SlowPathFlags;
 use crate::server::client::Flags;
 use crate::server::cluster::ClusterNode;
-use crate::server::pause::PausePurpose;
-use crate::server::registry::CommandId;
+use crate::server::exec::checks::SlowPathFlags;
+use crate::server::exec::pause::PausePurpose;
+use crate::server::exec::registry::CommandId;
 use crate::spec::extract_keys;
 use crate::sys::clock::monotonic_ns;
 

@@ -18,7 +18,7 @@ use crate::command::spec::MOVABLEKEYS;
 use crate::resp::encode;
 use crate::server::Server;
 use crate::server::diagnostics::CompletedCall;
-use crate::server::registry::CommandId;
+use crate::server::exec::registry::CommandId;
 use crate::sys::clock::ticks_to_ns;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The ACL command: inspecting, changing, loading and saving users.
 //!
-//! ACL LOG is in the `log` submodule. Rules are parsed in `crate::acl` and enforced in `server::acl`.
+//! ACL LOG is in the `log` submodule. Rules are parsed in `crate::acl` and enforced in `server::client::acl`.
 //!
 //! Counterpart in C Redis: `aclCommand`.
 

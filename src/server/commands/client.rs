@@ -19,8 +19,8 @@ use crate::call::{Args, Call, ClientId, CmdError, CmdResult};
 use crate::command::help::unknown_or_misused;
 use crate::command::spec::*;
 use crate::server::Server;
-use crate::server::blocking::UnblockReason;
 use crate::server::client::{Client, Flags as ClientFlags, Names};
+use crate::server::exec::blocking::UnblockReason;
 
 pub const COMMANDS: &[ServerCommand] = &[
     CLIENT,

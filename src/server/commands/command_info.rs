@@ -11,7 +11,7 @@ use crate::base::glob::{self, Case};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::server::Server;
-use crate::server::registry::{CommandEntry, Registry};
+use crate::server::exec::registry::{CommandEntry, Registry};
 
 pub const COMMANDS: &[ServerCommand] = &[
     COMMAND,

@@ -15,9 +15,9 @@ use crate::command::spec::*;
 use crate::config::{Change, ErrorReplyText, SetContext, command, get_many, lookup, newer, rewrite, set_many, set_one};
 use crate::net::stream::is_loopback;
 use crate::server::Server;
-use crate::server::apply_config::can_fail_to_apply;
-use crate::server::checks::SlowPathFlags;
 use crate::server::client::Flags as ClientFlags;
+use crate::server::config::can_fail_to_apply;
+use crate::server::exec::checks::SlowPathFlags;
 use crate::sys::files::rewrite_file;
 
 pub const COMMANDS: &[ServerCommand] = &[CONFIG, CONFIG_GET, CONFIG_HELP, CONFIG_RESETSTAT, CONFIG_REWRITE, CONFIG_SET];

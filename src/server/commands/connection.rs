@@ -16,7 +16,7 @@ use crate::command::spec::*;
 use crate::resp::Proto;
 use crate::server::Server;
 use crate::server::client::{Flags as ClientFlags, Names};
-use crate::server::version::REDIS_VERSION;
+use crate::server::runtime::version::REDIS_VERSION;
 
 pub const COMMANDS: &[ServerCommand] = &[AUTH, ECHO, HELLO, PING, QUIT, RESET, SELECT];
 

@@ -1,6 +1,6 @@
 //! EVAL, EVALSHA, EVAL_RO and EVALSHA_RO.
 //!
-//! The handlers parse `numkeys`, look up or compile the script, and run it through `server/scripting.rs`.
+//! The handlers parse `numkeys`, look up or compile the script, and run it through `server/scripting/mod.rs`.
 //!
 //! Counterpart in C Redis: `evalGenericCommand` in `eval.c`.
 

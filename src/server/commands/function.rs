@@ -1,6 +1,6 @@
 //! FUNCTION, FCALL and FCALL_RO.
 //!
-//! The handlers call into `server/functions.rs` and format the replies of FUNCTION LIST and STATS.
+//! The handlers call into `server/scripting/functions.rs` and format the replies of FUNCTION LIST and STATS.
 //!
 //! Invariants: commands that change the libraries are propagated to the AOF and to replicas in a format that Redis 7.0
 //! can execute.
@@ -14,9 +14,9 @@ use crate::rdb::{FunctionsError, downgrade_functions, dump_functions, parse_func
 use crate::resp::ReplyBuf;
 use crate::script::library::{Library, Policy, RegisteredFunction};
 use crate::server::Server;
-use crate::server::functions::Source;
-use crate::server::script_host::ScriptKind;
 use crate::server::scripting::ScriptMode;
+use crate::server::scripting::functions::Source;
+use crate::server::scripting::host::ScriptKind;
 
 pub const COMMANDS: &[ServerCommand] =
     &[FCALL, FCALL_RO, FUNCTION, DELETE, DUMP, FLUSH, HELP, KILL, LIST, LOAD, RESTORE, STATS];

@@ -1,13 +1,14 @@
 //! The INFO command.
 //!
-//! The sections are generated in `server/info/`.
+//! The sections are generated in `server/diagnostics/info/`.
 //!
 //! Counterpart in C Redis: `infoCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
-use crate::server::{Server, info};
+use crate::server::Server;
+use crate::server::diagnostics::info;
 
 pub const COMMANDS: &[ServerCommand] = &[INFO];
 

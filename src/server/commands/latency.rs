@@ -10,7 +10,7 @@ use crate::command::help;
 use crate::command::spec::*;
 use crate::server::Server;
 use crate::server::diagnostics::{doctor, graph};
-use crate::server::registry::{CommandEntry, Registry};
+use crate::server::exec::registry::{CommandEntry, Registry};
 use crate::sys::clock::wall_us;
 use crate::sys::process;
 

@@ -11,7 +11,7 @@ use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::server::Server;
-use crate::server::version::REDIS_VERSION;
+use crate::server::runtime::version::REDIS_VERSION;
 
 pub const COMMANDS: &[ServerCommand] = &[LOLWUT];
 

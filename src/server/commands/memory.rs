@@ -1,6 +1,6 @@
 //! MEMORY USAGE, STATS, DOCTOR, PURGE, MALLOC-STATS and HELP.
 //!
-//! The handlers format the statistics that `server::memory` computes.
+//! The handlers format the statistics that `server::keys::memory` computes.
 //!
 //! Counterpart in C Redis: `memoryCommand`.
 
@@ -10,7 +10,7 @@ use crate::command::help;
 use crate::command::spec::*;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
-use crate::server::memory::{MemoryReport, doctor, entry_bytes};
+use crate::server::keys::memory::{MemoryReport, doctor, entry_bytes};
 use crate::sys::alloc;
 
 pub const COMMANDS: &[ServerCommand] =

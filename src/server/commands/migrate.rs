@@ -22,7 +22,7 @@ use crate::rdb::{View, dump_for_valkey, dump_payload};
 use crate::resp::reader::{self, Element};
 use crate::resp::{Argv, encode};
 use crate::server::Server;
-use crate::server::links::blocking::{BlockingConnection, BlockingIo, IdleCallback};
+use crate::server::runtime::links::blocking::{BlockingConnection, BlockingIo, IdleCallback};
 
 pub const COMMANDS: &[ServerCommand] = &[MIGRATE];
 

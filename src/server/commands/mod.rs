@@ -30,6 +30,7 @@ pub mod sentinel;
 pub mod server;
 pub mod shutdown;
 pub mod slowlog;
+pub mod specs;
 pub mod transaction;
 
 use crate::call::{Call, CmdResult};

@@ -9,7 +9,7 @@ use crate::config::MasterAddr;
 use crate::config::number::parse_lenient;
 use crate::server::Server;
 use crate::server::client::Flags as ClientFlags;
-use crate::server::execution_unit::Deferred;
+use crate::server::exec::execution_unit::Deferred;
 
 pub const COMMANDS: &[ServerCommand] = &[REPLICAOF, SLAVEOF];
 

@@ -1,6 +1,6 @@
 //! The SCRIPT command: manages the script cache and the running script.
 //!
-//! The handlers delegate to `server/scripting.rs`.
+//! The handlers delegate to `server/scripting/mod.rs`.
 //!
 //! Counterpart in C Redis: `scriptCommand` in `eval.c`.
 
@@ -9,8 +9,8 @@ use crate::call::{Call, CmdError, CmdResult, Origin};
 use crate::command::spec::*;
 use crate::script::cache::{Retention, digest, format_digest, parse_digest};
 use crate::server::Server;
-use crate::server::ldb::DebugMode;
-use crate::server::script_host::ScriptKind;
+use crate::server::scripting::host::ScriptKind;
+use crate::server::scripting::ldb::DebugMode;
 
 pub const COMMANDS: &[ServerCommand] = &[SCRIPT, DEBUG, EXISTS, FLUSH, HELP, KILL, LOAD];
 

@@ -1,6 +1,6 @@
 //! The SHUTDOWN command.
 //!
-//! This file parses the options, and `server::shutdown` does the work. On success there is no reply: the connection
+//! This file parses the options, and `server::runtime::shutdown` does the work. On success there is no reply: the connection
 //! closes.
 //!
 //! Counterpart in C Redis: `shutdownCommand`.
@@ -9,7 +9,7 @@ use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::server::Server;
-use crate::server::shutdown::{ShutdownOptions, ShutdownSave};
+use crate::server::runtime::shutdown::{ShutdownOptions, ShutdownSave};
 
 pub const COMMANDS: &[ServerCommand] = &[SHUTDOWN];
 

@@ -5,7 +5,8 @@
 //!
 //! Counterpart in C Redis: `logServerInfo`, `logCurrentClient`.
 
-use crate::server::{Server, info};
+use crate::server::Server;
+use crate::server::diagnostics::info;
 use crate::sys::crash;
 
 /// Registers the crash report sections for `srv`, which must not move afterwards.

@@ -11,18 +11,20 @@
 //! Counterpart in C Redis: the end of `call`, `slowlog.c`, `latency.c`, `replicationFeedMonitors`.
 
 mod crash_info;
+pub mod info;
 pub mod latency;
 mod monitor;
 mod redact;
 mod report;
 pub mod slowlog;
+pub mod stats;
 
 pub use crash_info::register_crash_sections;
 pub use report::{doctor, graph};
 
 use super::Server;
 use super::commands::client;
-use super::registry::CommandId;
+use super::exec::registry::CommandId;
 use crate::call::{Args, Caller, ClientRef};
 use crate::command::spec::{FAST, SKIP_SLOWLOG};
 use crate::config::Config;

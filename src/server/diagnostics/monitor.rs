@@ -12,8 +12,8 @@ use crate::base::quote::repr;
 use crate::call::{Args, Call, Caller, ClientRef, Origin};
 use crate::command::spec::{ADMIN, SKIP_MONITOR};
 use crate::server::Server;
-use crate::server::checks::SlowPathFlags;
 use crate::server::client::Flags;
+use crate::server::exec::checks::SlowPathFlags;
 use crate::sys::clock::wall_us;
 
 impl Server {

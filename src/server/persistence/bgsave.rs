@@ -23,7 +23,7 @@ use crate::base::ids::RunId;
 use crate::repl::master::{Filter, Target};
 use crate::server::Server;
 use crate::server::diagnostics::latency;
-use crate::server::execution_unit::NoOpenUnit;
+use crate::server::exec::execution_unit::NoOpenUnit;
 use crate::sys::clock;
 use crate::sys::fork::ExitStatus;
 use crate::sys::log::{Level, log_raw};

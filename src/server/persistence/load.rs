@@ -23,10 +23,10 @@ use crate::keyspace::{Db, Expire, NewValue, Replaced};
 use crate::rdb::{Checksum, Entry, Item, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
 use crate::repl::RdbReplInfo;
 use crate::server::Server;
-use crate::server::checks::SlowPathFlags;
 use crate::server::cluster::atomic_migration::AtomicMigrations;
-use crate::server::functions::Functions;
-use crate::server::propagate::Wrap;
+use crate::server::exec::checks::SlowPathFlags;
+use crate::server::exec::propagate::Wrap;
+use crate::server::scripting::functions::Functions;
 use crate::sys::{clock, notify, temp_files};
 
 /// Progress of a load. The fields hold the values of the INFO fields of the same name.

@@ -20,10 +20,10 @@ pub use child::{ChildPurpose, SavingChild};
 pub use load::Loading;
 
 use super::Server;
-use super::checks::SlowPathFlags;
+use super::exec::checks::SlowPathFlags;
 use crate::base::millis::Millis;
 use crate::call::{CmdError, Effects};
-use crate::server::execution_unit::Deferred;
+use crate::server::exec::execution_unit::Deferred;
 use crate::sys::clock;
 use crate::sys::fork::Pid;
 

@@ -25,7 +25,7 @@ use crate::repl::RdbReplInfo;
 use crate::repl::master::Filter;
 use crate::script::library::Libraries;
 use crate::server::Server;
-use crate::server::version::REDIS_VERSION;
+use crate::server::runtime::version::REDIS_VERSION;
 use crate::sys::{clock, files, notify, signals, temp_files};
 
 /// Number of bytes between fsyncs with `rdb-save-incremental-fsync`, which keeps the final fsync short.

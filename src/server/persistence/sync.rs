@@ -19,8 +19,8 @@ use crate::keyspace::Db;
 use crate::rdb::{Item, RdbErrorKind, ReadOptions, Reader};
 use crate::repl::replica::LoadFailure;
 use crate::server::Server;
-use crate::server::checks::SlowPathFlags;
-use crate::server::functions::Functions;
+use crate::server::exec::checks::SlowPathFlags;
+use crate::server::scripting::functions::Functions;
 
 /// The destination of a full sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

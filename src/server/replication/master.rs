@@ -29,7 +29,7 @@ use crate::repl::replica::link_failure::quote;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::{Client, Flags};
-use crate::server::registry::CommandId;
+use crate::server::exec::registry::CommandId;
 use acks::Waiter;
 pub(in crate::server) use sync::log_line;
 use transfer::SyncPipe;

@@ -14,7 +14,7 @@ use crate::call::effects::{PropagationBuffer, Targets};
 use crate::repl::{Backlog, Failover, Ids, Replicas, Resume, command};
 use crate::server::Server;
 use crate::server::cluster::atomic_migration::AtomicMigrations;
-use crate::server::propagate::{Feed, Wrap};
+use crate::server::exec::propagate::{Feed, Wrap};
 use crate::server::sentinel::lease::LeaseState;
 
 pub mod master;

@@ -10,7 +10,7 @@ use crate::resp::encode;
 use crate::resp::reader::ReplyScanner;
 use crate::sentinel::{Action, Address, Event, Facts, Level, LinkEvent, LinkId, Refusal, Sentinel};
 use crate::server::Server;
-use crate::server::links::{self, Owner, Target};
+use crate::server::runtime::links::{self, Owner, Target};
 use crate::sys::fork::exit_now;
 
 /// A connection opened for the core.

@@ -22,9 +22,9 @@ use crate::repl::master::{Peer, PeerState};
 use crate::sentinel::lease_command::LeaseCommand;
 use crate::sentinel::{Lease, hello_sender};
 use crate::server::Server;
-use crate::server::checks::SlowPathFlags;
 use crate::server::client::Flags;
-use crate::server::pause::{PausePurpose, PauseScope};
+use crate::server::exec::checks::SlowPathFlags;
+use crate::server::exec::pause::{PausePurpose, PauseScope};
 use crate::server::sentinel::lease_file::LeaseFile;
 use crate::sys::clock::monotonic_ns;
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use crate::base::num;
 use crate::config::Mode;
 use crate::config::arguments::{CommandLine, command_line};
-use crate::server::version;
+use crate::server::runtime::version;
 
 pub enum StartupMode {
     Serve(CommandLine, Mode),

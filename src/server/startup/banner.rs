@@ -9,7 +9,7 @@ use super::{StartupConfig, files};
 use crate::config::parse::LoadedConfig;
 use crate::config::{AppendFsync, Config, Finding, Mode, Severity};
 use crate::server::Server;
-use crate::server::version::{REDIS_VERSION, REDSTART_VERSION};
+use crate::server::runtime::version::{REDIS_VERSION, REDSTART_VERSION};
 use crate::sys::clock::Clock;
 use crate::sys::{kernel, log as server_log, memory_test};
 

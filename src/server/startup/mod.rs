@@ -162,7 +162,7 @@ fn daemonize(config: &Config) -> Result<Daemon, StartupError> {
 /// Sets up the process: signal handlers, the crash reporter and resource limits.
 fn init_process(config: &mut Config, source: &StartupConfig) -> Result<Clock, StartupError> {
     signals::install().map_err(|error| format!("Can't install signal handlers: {}", reason(&error)))?;
-    crash::install(crate::server::version::REDIS_VERSION, config.crash_log_enabled);
+    crash::install(crate::server::runtime::version::REDIS_VERSION, config.crash_log_enabled);
     crash::set_exit_on_panic(config.use_exit_on_panic);
     let clock = Clock::new();
     // Like Redis 7.0, log with the child role until the role is known. A sentinel knows its role from the start.

@@ -18,11 +18,11 @@ use crate::keyspace::Keyspace;
 use crate::net::Listener;
 use crate::net::listener::{addresses, remove_socket};
 use crate::server::Server;
-use crate::server::event_loop::{Reactor, Route};
-use crate::server::registry::Registry;
+use crate::server::exec::registry::Registry;
 use crate::server::replication::Replication;
+use crate::server::runtime::event_loop::{Reactor, Route};
+use crate::server::runtime::tls::Tls;
 use crate::server::sentinel::SentinelNode;
-use crate::server::tls::Tls;
 use crate::sys::bio::Bio;
 use crate::sys::clock::Clock;
 use crate::sys::process::PidFile;
@@ -51,7 +51,7 @@ pub fn build(
     for line in &config.rename_command {
         rename(line, &mut registry)?;
     }
-    let identity = crate::server::identity::Identity::new(argv, file, &clock, &mut rng);
+    let identity = crate::server::runtime::identity::Identity::new(argv, file, &clock, &mut rng);
     let replication = Replication::new(RunId::random(&mut rng), config.repl_backlog_size, clock.steady());
     let persistence = crate::server::persistence::Persistence::new(clock.now());
     let ks = keyspace(&config, &clock, rng.next_u64());
@@ -67,7 +67,7 @@ pub fn build(
         ks,
         clients: Default::default(),
         net,
-        acl: crate::server::acl::AclState::new(&registry),
+        acl: crate::server::client::acl::AclState::new(&registry),
         registry,
         expiry: Default::default(),
         exec: Default::default(),

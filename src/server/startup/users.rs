@@ -9,7 +9,7 @@ use crate::acl::user::merge_selectors;
 use crate::acl::{Commands, RuleContext, RuleError, User};
 use crate::config::parse::LoadedConfig;
 use crate::config::{AclPubsubDefault, Finding, Mode, RawDirective, Severity};
-use crate::server::registry::Registry;
+use crate::server::exec::registry::Registry;
 
 pub fn validate(loaded: &mut LoadedConfig, mode: Mode) {
     let config = &loaded.config;

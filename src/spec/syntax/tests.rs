@@ -1,6 +1,6 @@
 //! Tests of the syntax parser.
 //!
-//! Expected trees are written as `TOKEN name:type#key@since{flags}(parts)`. `server::specs` checks the syntax strings
+//! Expected trees are written as `TOKEN name:type#key@since{flags}(parts)`. `server::commands::specs` checks the syntax strings
 //! of all commands.
 
 use super::*;

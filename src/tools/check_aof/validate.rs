@@ -8,7 +8,7 @@
 
 use super::scan::Command;
 use crate::base::num;
-use crate::server::specs;
+use crate::server::commands::specs;
 use crate::spec::Table;
 use crate::spec::table::{LookupError, is_ignorable};
 use crate::tools::printable;

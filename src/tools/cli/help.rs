@@ -7,7 +7,7 @@
 
 use std::io::{self, Write};
 
-use crate::server::specs;
+use crate::server::commands::specs;
 use crate::spec::Spec;
 use crate::spec::syntax::{self, Argument, ArgumentType};
 

@@ -14,7 +14,7 @@ use super::reply::Reply;
 use crate::base::quote::{repr, split_args};
 use crate::call::Args;
 use crate::resp::{Argv, encode, reader};
-use crate::server::specs;
+use crate::server::commands::specs;
 use crate::spec::extract_keys;
 use crate::tools::connection::{Endpoint, Login, Session};
 

@@ -26,7 +26,7 @@ use super::server_commands::{self, ServerCommand};
 use super::{CliError, help};
 use crate::base::errors::reason;
 use crate::base::quote::split_args;
-use crate::server::specs;
+use crate::server::commands::specs;
 use crate::spec::Spec;
 use crate::tools::connection::Endpoint;
 

@@ -8,7 +8,7 @@
 use super::client::Client;
 use super::help;
 use super::reply::Reply;
-use crate::server::specs;
+use crate::server::commands::specs;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerCommand {

@@ -1,6 +1,6 @@
 //! ACL LOG.
 //!
-//! Formats the log of denied requests, with the fields of Redis 7.2. Entries are added in `server::acl`.
+//! Formats the log of denied requests, with the fields of Redis 7.2. Entries are added in `server::client::acl`.
 //!
 //! Counterpart in C Redis: the LOG branch of `aclCommand`.
 

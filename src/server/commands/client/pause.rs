@@ -1,6 +1,6 @@
 //! CLIENT PAUSE and CLIENT UNPAUSE.
 //!
-//! This file parses the arguments. The pause itself is implemented in `server/pause.rs`.
+//! This file parses the arguments. The pause itself is implemented in `server/exec/pause.rs`.
 //!
 //! Counterpart in C Redis: the PAUSE branch of `clientCommand`.
 
@@ -12,7 +12,7 @@ use crate::command::help::unknown_or_misused;
 use crate::command::spec::*;
 use crate::server::Server;
 use crate::server::commands::ServerCommand;
-use crate::server::pause::{PausePurpose, PauseScope};
+use crate::server::exec::pause::{PausePurpose, PauseScope};
 
 pub const PAUSE: ServerCommand = command(
     pause,

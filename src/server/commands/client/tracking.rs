@@ -1,6 +1,6 @@
 //! CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO.
 //!
-//! This file parses and validates the options. Key tracking and invalidation are in `server/tracking.rs`.
+//! This file parses and validates the options. Key tracking and invalidation are in `server/client/tracking.rs`.
 //!
 //! Counterpart in C Redis: the branches of `clientCommand` with these names, `checkPrefixCollisionsOrReply`.
 

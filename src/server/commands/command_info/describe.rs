@@ -5,7 +5,7 @@
 use crate::command::spec::syntax::{self, Argument, ArgumentType};
 use crate::command::spec::*;
 use crate::resp::ReplyBuf;
-use crate::server::registry::{CommandEntry, CommandId, Description, Registry};
+use crate::server::exec::registry::{CommandEntry, CommandId, Description, Registry};
 
 pub fn info(registry: &Registry, id: CommandId, out: &mut ReplyBuf) {
     out.raw(registry.cached_description(id, Description::Info, out.proto, |reply| write_info(registry, id, reply)));

@@ -18,7 +18,7 @@ use crate::ds::table::TableStats;
 use crate::keyspace::{EntryRef, View};
 use crate::rdb::dump_payload;
 use crate::server::Server;
-use crate::server::memory::entry_bytes;
+use crate::server::keys::memory::entry_bytes;
 use crate::value::zset::write_listpack;
 use crate::value::{InlineEncoding, Limits, ListRef, SetRef, ValueRef, ZsetRef};
 

@@ -25,7 +25,7 @@ use crate::call::ClientRef;
 use crate::config::AppendFsync;
 use crate::server::Server;
 use crate::server::client::{Client, Flags};
-use crate::server::event_loop::Route;
+use crate::server::runtime::event_loop::Route;
 use crate::sys::appender::{AppendRequest, AppendResult, Appender};
 use crate::sys::bio::JobKind;
 use crate::sys::clock;

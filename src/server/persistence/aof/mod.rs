@@ -40,7 +40,7 @@ pub use pending_acks::PendingAck;
 use crate::aof::journal::Journal;
 use crate::base::millis::Millis;
 use crate::call::effects::{PropagationBuffer, Targets};
-use crate::server::propagate::{Feed, Wrap};
+use crate::server::exec::propagate::{Feed, Wrap};
 use incr_file::IncrFile;
 use pending_acks::PendingAcks;
 

@@ -15,8 +15,8 @@ use crate::base::num;
 use crate::call::{Args, Caller, DbId, Effects, Origin};
 use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::server::Server;
-use crate::server::prefetch::Prefetcher;
-use crate::server::registry::CommandId;
+use crate::server::exec::prefetch::Prefetcher;
+use crate::server::exec::registry::CommandId;
 use crate::spec::table::is_ignorable;
 
 pub(super) struct Replay {

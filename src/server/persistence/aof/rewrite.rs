@@ -20,7 +20,7 @@ use super::{PendingRestart, Rewrites, State};
 use crate::base::errors::reason;
 use crate::server::Server;
 use crate::server::diagnostics::latency;
-use crate::server::execution_unit::NoOpenUnit;
+use crate::server::exec::execution_unit::NoOpenUnit;
 use crate::sys::clock;
 use crate::sys::fork::ExitStatus;
 use crate::sys::log::{Level, log_raw};

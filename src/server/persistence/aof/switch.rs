@@ -17,7 +17,7 @@ use crate::aof::Manifest;
 use crate::base::errors::reason;
 use crate::rdb;
 use crate::server::Server;
-use crate::server::checks::SlowPathFlags;
+use crate::server::exec::checks::SlowPathFlags;
 
 impl Server {
     /// Opens the INCR file at startup, after loading. `loaded` is the checksum state of that file.

@@ -13,9 +13,9 @@ use crate::call::options::timeout_millis;
 use crate::call::{Call, ClientRef, CmdError, CmdResult, Origin};
 use crate::repl::master::{Ack, Acked};
 use crate::server::Server;
-use crate::server::blocking::{ROLE_CHANGED, UNBLOCKED, UnblockReason};
-use crate::server::checks::SlowPathFlags;
 use crate::server::client::Flags;
+use crate::server::exec::blocking::{ROLE_CHANGED, UNBLOCKED, UnblockReason};
+use crate::server::exec::checks::SlowPathFlags;
 use crate::server::persistence::aof::AofOffset;
 
 const NOT_AN_INTEGER: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");

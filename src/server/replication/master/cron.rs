@@ -10,7 +10,7 @@ use super::sync::log_line;
 use crate::base::ids::RunId;
 use crate::repl::master::PeerId;
 use crate::server::Server;
-use crate::server::pause::PausePurpose;
+use crate::server::exec::pause::PausePurpose;
 
 const PERIOD_US: u64 = 1_000_000;
 const FAILOVER_PERIOD_US: u64 = 100_000;

@@ -12,7 +12,7 @@ use crate::repl::failover::{Candidate, Command, FailoverAction, FailoverFacts};
 use crate::repl::master::PeerState;
 use crate::repl::replica::Address;
 use crate::server::Server;
-use crate::server::pause::{PausePurpose, PauseScope};
+use crate::server::exec::pause::{PausePurpose, PauseScope};
 
 impl Server {
     /// Handles FAILOVER.

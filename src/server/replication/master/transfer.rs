@@ -22,8 +22,8 @@ use crate::net::stream::IoStatus;
 use crate::repl::master::{Job, PeerId};
 use crate::server::Server;
 use crate::server::client::Flags;
-use crate::server::event_loop::Route;
-use crate::server::execution_unit::NoOpenUnit;
+use crate::server::exec::execution_unit::NoOpenUnit;
+use crate::server::runtime::event_loop::Route;
 use crate::sys::pipe;
 
 const CHUNK_SIZE: usize = 64 << 10;

@@ -15,8 +15,8 @@ use crate::base::errors::reason;
 use crate::repl::Consumed;
 use crate::repl::replica::{Address, CloseReason, ConnectError, LoadError, LoadFailure};
 use crate::server::Server;
-use crate::server::links::{Event, LinkId, Owner, Target};
 use crate::server::persistence::sync::SyncLoadError;
+use crate::server::runtime::links::{Event, LinkId, Owner, Target};
 
 impl Server {
     pub(super) fn connect_to_master(&mut self, address: &Address) {

@@ -4,7 +4,7 @@
 
 use crate::call::Call;
 use crate::server::Server;
-use crate::server::info::InfoWriter;
+use crate::server::diagnostics::info::InfoWriter;
 use crate::server::replication::replica::ReplicaState;
 
 impl Server {

@@ -25,9 +25,9 @@ use crate::rdb::ReadOptions;
 use crate::repl::replica::transfer::Kind;
 use crate::repl::replica::{LoadError, LoadFailure};
 use crate::server::Server;
-use crate::server::functions::Functions;
-use crate::server::links::Released;
 use crate::server::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, ValidatedRdb};
+use crate::server::runtime::links::Released;
+use crate::server::scripting::functions::Functions;
 use crate::sys::{files, temp_files};
 
 /// The file mode that Redis 7.0.15 uses. The umask restricts it further.

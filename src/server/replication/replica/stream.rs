@@ -20,12 +20,12 @@ use crate::repl::replica::link_failure::quote;
 use crate::resp::request::{self, End};
 use crate::resp::{Batch, Limits, Proto, ReplyBuf};
 use crate::server::Server;
-use crate::server::checks::{self, SlowPathFlags};
 use crate::server::client::{BatchScratch, Flags};
-use crate::server::dispatch;
-use crate::server::links::Released;
-use crate::server::prefetch::Prefetcher;
-use crate::server::registry::{CommandId, Unknown};
+use crate::server::exec::checks::{self, SlowPathFlags};
+use crate::server::exec::dispatch;
+use crate::server::exec::prefetch::Prefetcher;
+use crate::server::exec::registry::{CommandId, Unknown};
+use crate::server::runtime::links::Released;
 use crate::spec::table::is_ignorable;
 
 /// The parser limits for the master, which may send anything that its own limits allowed.

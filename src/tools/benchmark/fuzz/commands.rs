@@ -7,7 +7,7 @@
 //! Counterpart in C Redis: none; `fuzzer_command_generator.c` in Valkey.
 
 use crate::base::rng::Rng;
-use crate::server::specs;
+use crate::server::commands::specs;
 use crate::spec::syntax::{self, Argument, ArgumentType};
 use crate::spec::{ADMIN, BLOCKING, Group, Spec};
 

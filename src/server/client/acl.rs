@@ -1,0 +1,287 @@
+//! ACL enforcement: tracks each client's user, checks permissions and handles changes to users.
+//!
+//! `Server::acl_check` extracts the keys and channels of a request and checks them against the user's permissions.
+//! Denials go to the ACL log. The rule language is in `crate::acl` and the ACL command is in `commands/acl.rs`.
+//!
+//! Invariants: a client whose user is unrestricted does not have the `RESTRICTED` flag, so the fast path in `dispatch`
+//! skips ACL checks. Any command that changes whether a user is unrestricted calls `Server::refresh_restricted_flags`.
+//! A client without a user is internal and unrestricted. Clients of a deleted user are deauthenticated and closed.
+//!
+//! Counterpart in C Redis: the callers of `ACLCheckAllPerm` and `addACLLogEntry`, `ACLFreeUserAndKillClients`.
+
+mod files;
+
+use crate::acl::log::{Context, Denial, Reason};
+use crate::acl::user::allows_subscriptions;
+use crate::acl::{AccessLog, ChannelArg, CmdId, Commands, Denied, KeyArg, Request, RuleContext, User, UserId, Users};
+use crate::call::{Args, CmdError, MissingPermission};
+use crate::command::spec::extract_keys;
+use crate::config::{AclPubsubDefault, Config};
+use crate::server::Server;
+use crate::server::client::{Client, Flags};
+use crate::server::commands::client::denied_client_info;
+use crate::server::exec::registry::{CommandId, Registry};
+
+pub struct AclState {
+    pub commands: Commands,
+    pub users: Users,
+    pub log: AccessLog,
+}
+
+impl AclState {
+    pub fn new(registry: &Registry) -> AclState {
+        let commands = Commands::new(registry.entries().map(|(_, command)| command.spec));
+        let users = Users::new(RuleContext { commands: &commands, all_channels: false });
+        AclState { commands, users, log: AccessLog::default() }
+    }
+
+    /// Returns the context for parsing ACL rules under `config`.
+    pub fn grammar(&self, config: &Config) -> RuleContext<'_> {
+        let all_channels = config.acl_pubsub_default == AclPubsubDefault::Allchannels;
+        RuleContext { commands: &self.commands, all_channels }
+    }
+
+    /// Returns true if new connections are authenticated as the default user without AUTH.
+    pub fn allows_anonymous(&self) -> bool {
+        let user = self.users.default_user();
+        user.nopass && user.enabled
+    }
+
+    pub fn name_of(&self, user: Option<UserId>) -> Option<&[u8]> {
+        Some(&self.users.get(user?)?.name)
+    }
+}
+
+pub fn context_of(flags: Flags) -> Context {
+    if flags.has(Flags::MULTI) { Context::Multi } else { Context::TopLevel }
+}
+
+/// Returns the NOPERM error for a denied request. `name` is the command's full name.
+pub fn no_permission(denied: Denied, name: &'static str) -> CmdError {
+    CmdError::NoPermission(match denied {
+        Denied::Command => MissingPermission::Command(name),
+        Denied::Key(_) => MissingPermission::Key,
+        Denied::Channel(_) => MissingPermission::Channel,
+    })
+}
+
+/// Returns the arguments of `command` that are channel names or patterns.
+fn channels<'a>(command: &str, args: Args<'a>) -> Vec<ChannelArg<'a>> {
+    let (end, is_pattern) = match command {
+        "publish" | "spublish" => (2, false),
+        "subscribe" | "ssubscribe" => (args.len(), false),
+        "psubscribe" => (args.len(), true),
+        _ => return Vec::new(),
+    };
+    (1..end.min(args.len())).map(|at| ChannelArg { at, name: args.get(at), is_pattern }).collect()
+}
+
+impl Server {
+    /// Checks whether `user` may run the request. This is the only permission check: the pre-execution checks, EXEC,
+    /// scripts, unblocked commands and ACL DRYRUN all call it.
+    pub fn acl_check(&self, user: Option<UserId>, command_id: CommandId, args: Args<'_>) -> Result<(), Denied> {
+        let Some(user) = user else { return Ok(()) };
+        let user = self.acl.users.get(user).ok_or(Denied::Command)?;
+        user.check(&self.acl.commands, &self.acl_request(user, command_id, args))
+    }
+
+    /// Builds the input of the permission check. Keys and channels are extracted only if the user has restrictions on
+    /// them.
+    fn acl_request<'a>(&self, user: &User, command_id: CommandId, args: Args<'a>) -> Request<'a> {
+        let command = self.registry.entry(command_id);
+        let spec = command.spec;
+        let first_arg = args.opt(if command.container.is_some() { 2 } else { 1 });
+        let mut request = Request { command: CmdId(command_id.0), first_arg, keys: Vec::new(), channels: Vec::new() };
+        if user.selectors.iter().any(|selector| !selector.all_keys) {
+            let found = extract_keys(spec, args).into_iter();
+            request.keys = found.map(|(at, flags)| KeyArg { at, name: args.get(at), flags }).collect();
+        }
+        if user.selectors.iter().any(|selector| !selector.all_channels) {
+            request.channels = channels(spec.name, args);
+        }
+        request
+    }
+
+    /// Rechecks permissions just before a command runs. Fails if the ACLs changed after the command was queued by
+    /// MULTI, or if the command is a SORT that would read keys the user cannot access.
+    pub fn recheck_permissions(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
+        let client = &self.clients[slot];
+        if !client.flags.has(Flags::RESTRICTED) {
+            return Ok(());
+        }
+        let Err(denied) = self.acl_check(client.user, command_id, args) else {
+            return self.sort_acl_error(slot, command_id, args).map_or(Ok(()), Err);
+        };
+        self.log_denied(slot, command_id, args, Context::Multi);
+        let reason = match denied {
+            Denied::Command => "no permission to execute the command or subcommand",
+            Denied::Key(_) => "no permission to touch the specified keys",
+            Denied::Channel(_) => "no permission to access one of the channels used as arguments",
+        };
+        Err(CmdError::text(format!(
+            "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
+             command is no longer allowed for the following reason: {reason}"
+        )))
+    }
+
+    /// Returns an error if SORT uses BY or GET and the user cannot read all keys, because these options read keys that
+    /// are not among the arguments. A syntax error earlier in the request is left for SORT to report.
+    pub fn sort_acl_error(&self, slot: usize, command_id: CommandId, args: Args<'_>) -> Option<CmdError> {
+        let client = &self.clients[slot];
+        let is_sort = || matches!(self.registry.entry(command_id).spec.name, "sort" | "sort_ro");
+        if !client.flags.has(Flags::RESTRICTED) || !is_sort() {
+            return None;
+        }
+        let user = self.acl.users.get(client.user?)?;
+        if user.reads_all_keys(&self.acl.commands, &self.acl_request(user, command_id, args)) {
+            return None;
+        }
+        let mut at = 2;
+        while at < args.len() {
+            let remaining = args.len() - at - 1;
+            if args.is(at, "asc") || args.is(at, "desc") || args.is(at, "alpha") {
+                at += 1;
+            } else if args.is(at, "limit") && remaining >= 2 {
+                args.int(at + 1).and(args.int(at + 2)).ok()?;
+                at += 3;
+            } else if args.is(at, "store") && remaining >= 1 {
+                at += 2;
+            } else if args.is(at, "by") && remaining >= 1 {
+                // A constant pattern, as in `BY nosort`, reads no keys.
+                if args.get(at + 1).contains(&b'*') {
+                    return Some(CmdError::Fixed("ERR BY option of SORT denied due to insufficient ACL permissions."));
+                }
+                at += 2;
+            } else if args.is(at, "get") && remaining >= 1 {
+                return Some(CmdError::Fixed("ERR GET option of SORT denied due to insufficient ACL permissions."));
+            } else {
+                return None;
+            }
+        }
+        None
+    }
+
+    /// Records a denied request in the ACL log and in the stats.
+    #[cold]
+    pub fn log_denied(&mut self, slot: usize, command_id: CommandId, args: Args<'_>, context: Context) {
+        let user = self.clients[slot].user;
+        let Err(denied) = self.acl_check(user, command_id, args) else { return };
+        let (reason, object, count) = match denied {
+            Denied::Command => {
+                let name = self.registry.entry(command_id).spec.name.as_bytes();
+                (Reason::Command, name, &mut self.stats.denied_commands)
+            }
+            Denied::Key(at) => (Reason::Key, args.get(at), &mut self.stats.denied_keys),
+            Denied::Channel(at) => (Reason::Channel, args.get(at), &mut self.stats.denied_channels),
+        };
+        *count += 1;
+        let username = self.acl.name_of(user).unwrap_or_default().to_vec();
+        self.add_acl_log_entry(slot, reason, context, (object.to_vec(), username), args);
+    }
+
+    pub fn log_failed_login(&mut self, slot: usize, args: Args<'_>, username: &[u8]) {
+        self.stats.auth_failures += 1;
+        let context = context_of(self.clients[slot].flags);
+        self.add_acl_log_entry(slot, Reason::Auth, context, (args.get(0).to_vec(), username.to_vec()), args);
+    }
+
+    fn add_acl_log_entry(
+        &mut self,
+        slot: usize,
+        reason: Reason,
+        context: Context,
+        (object, username): (Vec<u8>, Vec<u8>),
+        args: Args<'_>,
+    ) {
+        let client = denied_client_info(self, slot, args.total_len()).into_bytes();
+        let denial = Denial { reason, context, object, username, client };
+        self.acl.log.add(denial, self.clock.now(), self.config.acllog_max_len);
+    }
+
+    /// Authenticates the client as user `id`.
+    pub fn set_client_user(&mut self, slot: usize, id: UserId) {
+        let restricted = !self.acl.users.get(id).is_some_and(User::is_unrestricted);
+        let client = &mut self.clients[slot];
+        client.user = Some(id);
+        client.flags.set(Flags::AUTHENTICATED);
+        set_restricted(client, restricted);
+    }
+
+    /// Resets the client to the default user and the authentication state of a new connection.
+    pub fn set_default_user(&mut self, slot: usize) {
+        self.set_client_user(slot, UserId::DEFAULT);
+        if !self.acl.allows_anonymous() {
+            self.clients[slot].flags.clear(Flags::AUTHENTICATED);
+        }
+    }
+
+    /// Recomputes every client's `RESTRICTED` flag after users have changed.
+    pub fn refresh_restricted_flags(&mut self) {
+        for client in self.clients.iter_mut() {
+            let Some(id) = client.user else { continue };
+            set_restricted(client, !self.acl.users.get(id).is_some_and(User::is_unrestricted));
+        }
+    }
+
+    /// Adds or replaces a user, and closes its clients that are subscribed to a channel it can no longer access.
+    pub fn put_user(&mut self, user: User, current_slot: usize) {
+        let before = self.acl.users.by_name(&user.name).cloned();
+        let id = self.acl.users.put(user);
+        // A new user has no clients yet.
+        let Some(before) = before else { return };
+        self.close_denied_subscribers(id, &before, current_slot);
+        if self.acl.users.get(id).is_none_or(|now| now.is_unrestricted() != before.is_unrestricted()) {
+            self.refresh_restricted_flags();
+        }
+    }
+
+    /// Closes the clients of user `id` that are subscribed to a channel the user has lost access to. `before` is the
+    /// user's previous definition.
+    fn close_denied_subscribers(&mut self, id: UserId, before: &User, current_slot: usize) {
+        let now = self.acl.users.get(id);
+        let Some(allowed) = now.and_then(|now| User::channels_after_revocation(before, now)) else { return };
+        let stays = |client: &Client| {
+            let Some(subscriptions) = &client.subscriptions else { return true };
+            let names = subscriptions.channels.iter().chain(&subscriptions.shard_channels).map(|name| (&**name, false));
+            allows_subscriptions(&allowed, names.chain(subscriptions.patterns().map(|name| (name, true))))
+        };
+        let gone = self.clients_where(|client| client.user == Some(id) && !stays(client));
+        gone.into_iter().for_each(|slot| self.close_for_acl_change(slot, current_slot));
+    }
+
+    /// Deletes users and closes their clients. Returns the number of users deleted.
+    pub fn remove_users<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, current_slot: usize) -> usize {
+        let removed: Vec<UserId> = names.filter_map(|name| self.acl.users.remove(name)).collect();
+        self.close_clients_of(|id| removed.contains(&id), current_slot);
+        removed.len()
+    }
+
+    /// Closes the clients of deleted users. The clients are unauthenticated until they are freed.
+    fn close_clients_of(&mut self, is_gone: impl Fn(UserId) -> bool, current_slot: usize) {
+        for slot in self.clients_where(|client| client.user.is_some_and(&is_gone)) {
+            self.set_default_user(slot);
+            self.clients[slot].flags.clear(Flags::AUTHENTICATED);
+            self.close_for_acl_change(slot, current_slot);
+        }
+    }
+
+    fn clients_where(&self, predicate: impl Fn(&Client) -> bool) -> Vec<usize> {
+        self.clients.open().filter(|(_, client)| predicate(client)).map(|(slot, _)| slot).collect()
+    }
+
+    /// Closes a client. The client that is running the current command receives its reply first.
+    fn close_for_acl_change(&mut self, slot: usize, current_slot: usize) {
+        if slot == current_slot {
+            self.clients[slot].flags.set(Flags::CLOSE_AFTER_REPLY);
+        } else {
+            self.kill_client(slot);
+        }
+    }
+}
+
+fn set_restricted(client: &mut Client, restricted: bool) {
+    client.flags.clear(Flags::RESTRICTED);
+    if restricted {
+        client.flags.set(Flags::RESTRICTED);
+    }
+}

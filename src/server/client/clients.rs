@@ -1,0 +1,297 @@
+//! The client table and its work queues.
+//!
+//! `Clients` allocates slots and ids, looks up clients, and queues the clients that have pending writes or reads or
+//! must be closed.
+//!
+//! Invariants: ids are never reused. A queued slot may have been freed in the meantime, so code that drains a queue
+//! must check it. Clients are freed only in `before_sleep`.
+//!
+//! Counterpart in C Redis: `server.clients`, `clients_pending_write`, `clients_to_close`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::{Index, IndexMut};
+
+use slab::Slab;
+
+use super::{Client, ClientsCron, Flags};
+use crate::call::{ClientId, ClientRef};
+use crate::net::Stream;
+
+#[derive(Default)]
+pub struct Clients {
+    slots: Slab<Box<Client>>,
+    /// Maps ids to slots. Fake clients are not included.
+    slot_of: BTreeMap<ClientId, u32>,
+    last_id: u64,
+    to_write: Vec<u32>,
+    to_read: VecDeque<u32>,
+    to_close: Vec<u32>,
+    /// Number of clients blocked on keys, replicas, the disk, a pause or a shutdown.
+    blocked: usize,
+    /// Sum of `Client::accounted_memory` over all clients, in bytes.
+    memory: usize,
+    /// Limit on the total memory of all clients in bytes, or 0 for no limit.
+    pub memory_limit: usize,
+    pub cron: ClientsCron,
+}
+
+impl Clients {
+    pub fn next_id(&mut self) -> ClientId {
+        self.last_id += 1;
+        ClientId(self.last_id)
+    }
+
+    pub fn insert(&mut self, client: Client) -> usize {
+        self.memory += client.accounted_memory;
+        if client.id != ClientId(0) {
+            self.slot_of.insert(client.id, self.vacant_slot() as u32);
+        }
+        self.slots.insert(Box::new(client))
+    }
+
+    /// Inserts a temporary fake client for commands that come from no connection. It has id 0, which denotes the server
+    /// itself.
+    pub fn insert_fake_client(&mut self) -> ClientRef {
+        let mut client = Client::new(ClientId(0), Stream::null(), mio::Token(usize::MAX), 0);
+        client.flags.set(Flags::AUTHENTICATED);
+        client.executing = true;
+        let slot = self.insert(client);
+        self[slot].reference(slot)
+    }
+
+    /// Returns the slot that the next insert will use.
+    pub fn vacant_slot(&self) -> usize {
+        self.slots.vacant_key()
+    }
+
+    pub fn remove(&mut self, slot: usize) -> Box<Client> {
+        self.set_accounted_memory(slot, 0);
+        self.slot_of.remove(&self.slots[slot].id);
+        self.slots.remove(slot)
+    }
+
+    /// Returns the number of slots, including vacant ones.
+    pub fn slot_count(&self) -> usize {
+        self.slots.capacity()
+    }
+
+    pub fn memory(&self) -> usize {
+        self.memory
+    }
+
+    /// Records a client's memory usage. A closing client counts as 0.
+    pub fn set_accounted_memory(&mut self, slot: usize, bytes: usize) {
+        let client = &mut self.slots[slot];
+        let bytes = if client.flags.has(Flags::CLOSE_ASAP) { 0 } else { bytes };
+        self.memory = self.memory - client.accounted_memory + bytes;
+        client.accounted_memory = bytes;
+    }
+
+    #[inline]
+    pub fn over_memory_limit(&self) -> bool {
+        self.memory_limit != 0 && self.memory >= self.memory_limit
+    }
+
+    pub fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    pub fn get(&self, slot: usize) -> Option<&Client> {
+        self.slots.get(slot).map(|c| &**c)
+    }
+
+    pub fn get_mut(&mut self, slot: usize) -> Option<&mut Client> {
+        self.slots.get_mut(slot).map(|c| &mut **c)
+    }
+
+    /// Returns the referenced client if it still exists and is not closing. Callers skip a closing client as if it were
+    /// already gone.
+    pub fn find(&mut self, reference: ClientRef) -> Option<&mut Client> {
+        self.find_any(reference).filter(|c| !c.flags.has(Flags::CLOSE_ASAP))
+    }
+
+    /// Like `find`, but also returns a closing client. Used to clean up per-client state.
+    pub fn find_any(&mut self, reference: ClientRef) -> Option<&mut Client> {
+        self.get_mut(reference.slot as usize).filter(|c| c.id == reference.id)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (usize, &Client)> {
+        self.slots.iter().map(|(slot, client)| (slot, &**client))
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Client> {
+        self.slots.iter_mut().map(|(_, client)| &mut **client)
+    }
+
+    /// Iterates over the clients that are neither closing nor fake.
+    pub fn open(&self) -> impl Iterator<Item = (usize, &Client)> {
+        self.iter().filter(|(_, client)| !client.flags.has(Flags::CLOSE_ASAP) && client.id != ClientId(0))
+    }
+
+    pub fn open_count(&self) -> usize {
+        self.slots.len() - self.to_close.len()
+    }
+
+    pub fn by_id(&self, id: ClientId) -> Option<usize> {
+        self.slot_of.get(&id).map(|slot| *slot as usize).filter(|slot| !self.slots[*slot].flags.has(Flags::CLOSE_ASAP))
+    }
+
+    /// Marks a client as blocked. Its input is not processed until `Clients::unpark`.
+    pub fn park(&mut self, slot: usize) {
+        self.slots[slot].flags.set(Flags::BLOCKED);
+        self.blocked += 1;
+    }
+
+    /// Returns the number of blocked clients.
+    pub fn parked(&self) -> usize {
+        self.blocked
+    }
+
+    pub fn unpark(&mut self, slot: usize) {
+        self.slots[slot].flags.clear(Flags::BLOCKED);
+        self.blocked -= 1;
+    }
+
+    /// Queues a client so that its replies are written before the event loop sleeps.
+    #[inline]
+    pub fn schedule_write(&mut self, slot: usize) {
+        let client = &mut self.slots[slot];
+        if !client.flags.has(Flags(Flags::WRITE_PENDING.0 | Flags::WRITE_BLOCKED.0 | Flags::CLOSE_ASAP.0)) {
+            client.flags.set(Flags::WRITE_PENDING);
+            self.to_write.push(slot as u32);
+        }
+    }
+
+    /// Queues a client for another read, because its socket may have more data.
+    pub fn schedule_read(&mut self, slot: usize) {
+        let client = &mut self.slots[slot];
+        if !client.flags.has(Flags(Flags::READ_PENDING.0 | Flags::CLOSE_ASAP.0)) {
+            client.flags.set(Flags::READ_PENDING);
+            self.to_read.push_back(slot as u32);
+        }
+    }
+
+    /// Schedules a client to be freed before the event loop sleeps.
+    pub fn close_asap(&mut self, slot: usize) {
+        let client = &mut self.slots[slot];
+        if !client.flags.has(Flags::CLOSE_ASAP) {
+            client.flags.set(Flags::CLOSE_ASAP);
+            self.to_close.push(slot as u32);
+            self.set_accounted_memory(slot, 0);
+        }
+    }
+
+    /// Like `Clients::schedule_write`, for a client that has `WRITE_PENDING` set but is not in the queue.
+    pub fn requeue_write(&mut self, slot: usize) {
+        self.to_write.push(slot as u32);
+    }
+
+    /// Returns the length of the write queue.
+    pub fn writers(&self) -> usize {
+        self.to_write.len()
+    }
+
+    pub fn take_writers(&mut self) -> Vec<u32> {
+        std::mem::take(&mut self.to_write)
+    }
+
+    /// Takes the write queue without duplicates and with replicas first.
+    ///
+    /// A client that was written to early and has more output is queued twice, and would otherwise gain an extra share
+    /// in every iteration. Replicas come first so that a master that dies midway has already tried to send them every
+    /// write it acknowledged.
+    pub fn take_writers_in_order(&mut self) -> Vec<u32> {
+        let (mut writers, mut has_replica) = (self.take_writers(), false);
+        writers.retain(|slot| {
+            let Some(client) = self.slots.get_mut(*slot as usize).filter(|client| client.is_write_pending()) else {
+                return false;
+            };
+            client.flags.clear(Flags::WRITE_PENDING);
+            has_replica |= client.flags.has(Flags::REPLICA);
+            true
+        });
+        if has_replica {
+            writers.sort_by_key(|slot| !self.slots[*slot as usize].flags.has(Flags::REPLICA));
+        }
+        writers
+    }
+
+    /// Returns the drained queue so that its allocation is reused.
+    pub fn return_writers(&mut self, mut list: Vec<u32>) {
+        list.clear();
+        if self.to_write.is_empty() {
+            self.to_write = list;
+        }
+    }
+
+    pub fn take_closing(&mut self) -> Vec<u32> {
+        std::mem::take(&mut self.to_close)
+    }
+
+    pub fn closing(&self) -> &[u32] {
+        &self.to_close
+    }
+
+    /// Requeues a client that cannot be freed yet.
+    pub fn close_later(&mut self, slot: u32) {
+        self.to_close.push(slot);
+    }
+
+    /// Pops the next client from the read queue.
+    pub fn next_reader(&mut self) -> Option<usize> {
+        let slot = self.to_read.pop_front()? as usize;
+        if let Some(client) = self.get_mut(slot) {
+            client.flags.clear(Flags::READ_PENDING);
+        }
+        Some(slot)
+    }
+
+    pub fn readers(&self) -> usize {
+        self.to_read.len()
+    }
+
+    /// Returns true if there is queued work, so the event loop must not sleep.
+    pub fn busy(&self) -> bool {
+        !self.to_read.is_empty() || !self.to_write.is_empty() || !self.to_close.is_empty()
+    }
+}
+
+impl Index<usize> for Clients {
+    type Output = Client;
+    #[inline]
+    fn index(&self, slot: usize) -> &Client {
+        &self.slots[slot]
+    }
+}
+
+impl IndexMut<usize> for Clients {
+    #[inline]
+    fn index_mut(&mut self, slot: usize) -> &mut Client {
+        &mut self.slots[slot]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::Stream;
+
+    #[test]
+    fn write_queue_is_deduplicated_and_puts_replicas_first() {
+        let mut clients = Clients::default();
+        for slot in 0..4 {
+            let id = clients.next_id();
+            assert_eq!(clients.insert(Client::new(id, Stream::null(), mio::Token(slot), 0)), slot);
+            clients.schedule_write(slot);
+        }
+        clients[2].flags.set(Flags::REPLICA);
+        // Two clients were written to early, and the replica has more output.
+        [1, 2].into_iter().for_each(|slot| clients[slot].flags.clear(Flags::WRITE_PENDING));
+        clients.schedule_write(2);
+        assert_eq!(clients.take_writers_in_order(), [2, 0, 3]);
+    }
+}

@@ -1,0 +1,351 @@
+//! Per-connection state, and the buffering and writing of replies.
+//!
+//! The `input` submodule reads from the connection and dispatches its commands. Replies accumulate in a pooled buffer
+//! that is returned once it has been written. An input buffer is allocated only while a command is incomplete, so an
+//! idle connection owns no buffers.
+//!
+//! Counterpart in C Redis: `client`, `writeToClient`.
+
+pub mod acl;
+mod buffers;
+pub mod clients;
+mod close;
+mod cron;
+mod flags;
+mod input;
+mod limits;
+mod memory;
+pub mod tracking;
+mod zero_copy;
+
+use std::io::IoSlice;
+use std::net::SocketAddr;
+
+pub use buffers::{BatchScratch, Buffers};
+pub use cron::ClientsCron;
+pub use flags::Flags;
+pub use limits::FIXED_OUTPUT;
+pub use memory::Memory;
+
+use crate::acl::UserId;
+use crate::base::errors::reason;
+use crate::call::{Caller, ClientId, ClientRef, CmdError, CmdResult, DbId, Origin};
+use crate::net::Stream;
+use crate::net::stream::IoStatus;
+use crate::pubsub::Subscriptions;
+use crate::resp::{Argv, Partial, Proto, ReplyBuf};
+use crate::server::Server;
+use crate::server::client::tracking::ClientTracking;
+use crate::server::exec::blocking::Blocked;
+use crate::server::exec::registry::CommandId;
+use crate::server::replication::master::Link;
+
+/// The commands that MULTI has queued.
+#[derive(Debug, Default)]
+pub struct Transaction {
+    pub queue: Vec<(CommandId, Argv)>,
+    /// Memory used by the queued arguments in bytes, for CLIENT LIST.
+    pub memory: usize,
+    /// Total length of the queued arguments without overhead, for `client-query-buffer-limit`.
+    pub argument_bytes: usize,
+}
+
+/// Metadata set by the client, mainly through CLIENT SETNAME and CLIENT SETINFO.
+#[derive(Debug, Default)]
+pub struct Names {
+    pub name: Vec<u8>,
+    pub lib_name: Vec<u8>,
+    pub lib_ver: Vec<u8>,
+    /// Set by READONLY on a client with `Flags::CAPA_REDIRECT`: a replica serves its reads instead of redirecting them.
+    pub readonly: bool,
+}
+
+impl Names {
+    /// Returns true if `name` can appear in CLIENT LIST output, where fields are separated by spaces.
+    pub fn is_valid(name: &[u8]) -> bool {
+        name.iter().all(|byte| byte.is_ascii_graphic())
+    }
+}
+
+/// The remote and local addresses of a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct SocketAddrs {
+    pub peer: Option<SocketAddr>,
+    pub local: Option<SocketAddr>,
+}
+
+pub struct Client {
+    pub id: ClientId,
+    pub stream: Stream,
+    /// Cached socket addresses. Filled in when a command first lists or filters all clients, since such commands tend
+    /// to repeat.
+    pub cached_addrs: Option<Box<SocketAddrs>>,
+    pub token: mio::Token,
+    pub flags: Flags,
+    pub db: DbId,
+    /// The ACL user. `None` for internal clients such as the master link, which are unrestricted.
+    pub user: Option<UserId>,
+    /// Query buffer that holds an incomplete command.
+    pub input: Vec<u8>,
+    pub partial: Option<Box<Partial>>,
+    pub reply: ReplyBuf,
+    /// True while one of this client's requests is running and its reply buffer is checked out. The client must not be
+    /// read from, written to or freed during that time.
+    pub executing: bool,
+    pub transaction: Option<Box<Transaction>>,
+    pub subscriptions: Option<Box<Subscriptions>>,
+    pub blocked: Option<Box<Blocked>>,
+    pub names: Option<Box<Names>>,
+    pub tracking: Option<Box<ClientTracking>>,
+    /// Replica state: what the client announced with REPLCONF and what it is being sent.
+    pub link: Option<Box<Link>>,
+    /// The command that is postponed until a client pause ends.
+    pub postponed: Option<Box<Argv>>,
+    /// This client's memory usage in bytes at the last accounting.
+    pub accounted_memory: usize,
+    /// Peak length of `input` since the last `clients_cron` visit.
+    pub input_peak: u32,
+    pub last_command: Option<CommandId>,
+    /// Totals of bytes received, bytes sent and requests processed (including a currently blocked one).
+    pub received: u64,
+    pub sent: u64,
+    pub requests: u64,
+    /// Times of creation and of the last read or write, in monotonic milliseconds.
+    pub created_ms: u64,
+    pub last_seen_ms: u64,
+    /// When the soft output limit was first exceeded, in monotonic milliseconds, or 0 if it is not exceeded.
+    pub soft_limit_since_ms: u64,
+}
+
+impl Client {
+    pub fn new(id: ClientId, stream: Stream, token: mio::Token, now_ms: u64) -> Client {
+        Client {
+            id,
+            stream,
+            token,
+            flags: Flags::default(),
+            db: DbId(0),
+            user: None,
+            input: Vec::new(),
+            partial: None,
+            reply: ReplyBuf::in_blocks(Proto::Resp2),
+            executing: false,
+            cached_addrs: None,
+            transaction: None,
+            subscriptions: None,
+            blocked: None,
+            names: None,
+            tracking: None,
+            link: None,
+            postponed: None,
+            accounted_memory: size_of::<Client>(),
+            input_peak: 0,
+            last_command: None,
+            received: 0,
+            sent: 0,
+            requests: 0,
+            created_ms: now_ms,
+            last_seen_ms: now_ms,
+            soft_limit_since_ms: 0,
+        }
+    }
+
+    pub fn caller(&self, slot: usize) -> Caller {
+        Caller {
+            client: self.reference(slot),
+            db: self.db,
+            origin: if self.flags.has(Flags::MASTER) { Origin::Master } else { Origin::Client },
+            no_touch: self.flags.has(Flags::NO_TOUCH),
+            replayed: false,
+        }
+    }
+
+    pub fn reference(&self, slot: usize) -> ClientRef {
+        ClientRef { slot: slot as u32, id: self.id }
+    }
+
+    pub fn proto(&self) -> Proto {
+        self.reply.proto
+    }
+
+    /// Returns the number of bytes waiting to be written.
+    pub fn output_len(&self) -> usize {
+        self.reply.len() - self.reply.sent
+    }
+
+    /// Returns true if the client's output is to be written at the end of this event loop iteration.
+    pub fn is_write_pending(&self) -> bool {
+        self.flags.has(Flags::WRITE_PENDING) && !self.flags.has(Flags::CLOSE_ASAP)
+    }
+
+    /// Returns the buffer for push messages, or `None` if the client is closing and must get no more output.
+    pub fn push_buffer(&mut self) -> Option<&mut ReplyBuf> {
+        let closing = Flags(Flags::CLOSE_ASAP.0 | Flags::CLOSE_AFTER_REPLY.0);
+        (!self.flags.has(closing)).then_some(&mut self.reply)
+    }
+
+    pub fn name(&self) -> &[u8] {
+        self.names.as_ref().map_or(b"", |n| &n.name)
+    }
+
+    /// Returns the connection's addresses, from the cache if available.
+    pub fn addrs(&self) -> SocketAddrs {
+        match &self.cached_addrs {
+            Some(addrs) => **addrs,
+            None => SocketAddrs { peer: self.stream.peer(), local: self.stream.local() },
+        }
+    }
+
+    /// Caches the connection's addresses to avoid repeated system calls.
+    pub fn cache_addrs(&mut self) {
+        if self.cached_addrs.is_none() {
+            self.cached_addrs = Some(Box::new(self.addrs()));
+        }
+    }
+
+    /// Writes up to `len` unsent bytes with a single write call.
+    #[inline]
+    fn write_replies(&mut self, len: usize) -> std::io::Result<IoStatus> {
+        if let Some(unsent) = self.reply.contiguous_unsent() {
+            return self.stream.write(&unsent[..len]);
+        }
+        let slices = self.reply.slices(self.reply.sent..self.reply.sent + len);
+        self.stream.write_vectored(&slices.take(WRITE_BLOCKS_MAX).map(IoSlice::new).collect::<Vec<_>>())
+    }
+
+    /// Implements CLIENT SETNAME. An empty name clears the current one.
+    pub fn set_name(&mut self, name: &[u8]) -> CmdResult {
+        if !Names::is_valid(name) {
+            return Err(CmdError::Fixed("ERR Client names cannot contain spaces, newlines or special characters."));
+        }
+        if !name.is_empty() {
+            self.names.get_or_insert_default().name = name.to_vec();
+        } else if let Some(names) = &mut self.names {
+            names.name.clear();
+        }
+        Ok(())
+    }
+}
+
+/// Maximum bytes written to one connection per event loop iteration.
+const WRITE_MAX: usize = 1 << 20;
+/// Maximum reply blocks per write, enough to cover `WRITE_MAX`.
+const WRITE_BLOCKS_MAX: usize = 64;
+
+impl Server {
+    /// Appends to the checked-out `reply` any messages that were pushed to the client since `take_reply`.
+    #[inline]
+    pub fn append_pending_pushes(&mut self, slot: usize, reply: &mut ReplyBuf) {
+        let pushed = &mut self.clients[slot].reply;
+        if !pushed.is_empty() {
+            reply.raw(&pushed.since(0));
+            pushed.truncate(0);
+        }
+    }
+
+    /// Checks out a client's reply buffer so that commands can write to it, leaving an empty placeholder.
+    /// `Server::restore_reply` puts it back.
+    pub fn take_reply(&mut self, slot: usize) -> ReplyBuf {
+        let limit = self.reply_limit(slot);
+        let client = &mut self.clients[slot];
+        debug_assert!(!client.executing, "the reply buffer is already checked out");
+        client.executing = true;
+        let placeholder = ReplyBuf::new(client.reply.proto);
+        let mut reply = std::mem::replace(&mut client.reply, placeholder);
+        reply.limit = limit.saturating_add(reply.sent);
+        if reply.capacity() == 0 {
+            reply.swap_buffer(self.exec.buffers.replies.pop().unwrap_or_default());
+        }
+        reply
+    }
+
+    pub fn restore_reply(&mut self, slot: usize, mut reply: ReplyBuf) {
+        let client = &mut self.clients[slot];
+        if !client.reply.is_empty() {
+            reply.raw(client.reply.bytes());
+        }
+        let full = reply.is_full();
+        client.reply = reply;
+        client.executing = false;
+        if full {
+            // A command may have stopped partway through its reply.
+            self.close_for_output_limit(slot);
+        }
+        self.after_output(slot);
+    }
+
+    /// Call after appending to a client's output. Schedules a write for the end of the event loop iteration and
+    /// enforces the output buffer limits.
+    pub fn after_output(&mut self, slot: usize) {
+        let client = &self.clients[slot];
+        if client.output_len() == 0 {
+            // With CLIENT REPLY OFF there may be no reply to wait for.
+            if client.flags.has(Flags::CLOSE_AFTER_REPLY) {
+                self.clients.close_asap(slot);
+            }
+            return self.memory_changed(slot);
+        }
+        self.clients.schedule_write(slot);
+        self.check_output_limit(slot);
+        self.memory_changed(slot);
+    }
+
+    /// Writes a client's pending output, up to `WRITE_MAX` bytes. Without that cap, a fast reader of a large reply
+    /// would starve other clients.
+    pub fn write_client(&mut self, slot: usize) {
+        self.write_some(slot, usize::MAX, WRITE_MAX);
+        let client = &self.clients[slot];
+        if client.output_len() > 0 && !client.executing {
+            self.clients.schedule_write(slot);
+        }
+    }
+
+    /// Writes a client's pending output only up to offset `end`. Later replies are held back and keep their offsets.
+    pub fn write_client_upto(&mut self, slot: usize, end: usize) {
+        self.write_some(slot, end, usize::MAX);
+    }
+
+    fn write_some(&mut self, slot: usize, end: usize, at_most: usize) {
+        let client = &mut self.clients[slot];
+        client.flags.clear(Flags::WRITE_PENDING);
+        if client.executing {
+            // The placeholder's contents must follow the checked-out replies. `restore_reply` schedules the write
+            // again.
+            return;
+        }
+        self.stats.writes_processed += 1;
+        let now_ms = self.clock.mono_us() / 1000;
+        let upto = end.min(client.reply.len());
+        let mut left = upto.saturating_sub(client.reply.sent).min(at_most);
+        while left > 0 && !client.flags.has(Flags::WRITE_BLOCKED) {
+            match client.write_replies(left) {
+                Ok(IoStatus::Bytes(n)) => {
+                    client.reply.advance(n);
+                    left -= n;
+                    client.last_seen_ms = now_ms;
+                    client.sent += n as u64;
+                    self.stats.net_output_bytes += n as u64;
+                }
+                Ok(_) => client.flags.set(Flags::WRITE_BLOCKED),
+                Err(error) => {
+                    log::debug!("Error writing to client: {} {}", reason(&error), self.describe(slot));
+                    self.clients.close_asap(slot);
+                    return;
+                }
+            }
+        }
+        if client.output_len() == 0 {
+            client.soft_limit_since_ms = 0;
+            self.exec.buffers.recycle(&mut client.reply);
+            if client.flags.has(Flags::CLOSE_AFTER_REPLY) {
+                self.clients.close_asap(slot);
+            }
+        } else if client.reply.sent == upto {
+            client.flags.set(Flags::WRITE_PENDING);
+        }
+        if self.clients[slot].flags.has(Flags::REPLICA) {
+            self.write_replica(slot);
+        }
+        self.memory_changed(slot);
+    }
+}

@@ -1,0 +1,341 @@
+//! Client-side caching: per-client tracking options and invalidation messages.
+//!
+//! Records the keys that tracking clients read and notifies them of changes, with a push in RESP3 or a
+//! `__redis__:invalidate` message to the redirect target in RESP2. The tables are in `crate::tracking`.
+//!
+//! Invariants: a tracking client has `Flags::TRACKING`, which is part of `Flags::SLOW_PATH`, so reads are recorded only
+//! on the slow path of `dispatch` and other clients pay nothing. Invalidations that a command causes for its own client
+//! follow its reply; those caused before it runs (by eviction or table trimming) precede the reply. BCAST messages are
+//! batched and sent at the end of the event loop iteration.
+//!
+//! Counterpart in C Redis: `trackingRememberKeys`, `trackingInvalidateKey`, `sendTrackingMessage`.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use super::Flags;
+use crate::call::{Args, ClientId, ClientRef, Effects, Touched};
+use crate::cluster::Slot;
+use crate::command::spec::{READONLY, extract_keys};
+use crate::resp::{Proto, ReplyBuf};
+use crate::server::Server;
+use crate::server::exec::checks::SlowPathFlags;
+use crate::server::exec::registry::CommandId;
+use crate::sys::bio::Job;
+use crate::tracking::{Broadcast, TrackerId};
+
+/// The tracking state of a client that has or had tracking enabled, in addition to its flags.
+#[derive(Debug, Default)]
+pub struct ClientTracking {
+    /// The client that receives the invalidation messages instead of this one.
+    pub redirect: Option<ClientRef>,
+    pub prefixes: BTreeSet<Box<[u8]>>,
+    /// The client's id in the tracking table, assigned when it first reads a key.
+    tracker: Option<TrackerId>,
+}
+
+impl ClientTracking {
+    /// Returns one of the client's prefixes that starts with `prefix` or that `prefix` starts with. Only the sorted
+    /// neighbors need checking, because a client's prefixes do not overlap, except for the empty one that plain BCAST
+    /// uses.
+    pub fn overlapping(&self, prefix: &[u8]) -> Option<&[u8]> {
+        if self.prefixes.contains(b"".as_slice()) {
+            return Some(b"");
+        }
+        let before = self.prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(prefix))).next_back();
+        let after = self.prefixes.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded)).next();
+        let shorter = before.filter(|other| prefix.starts_with(other));
+        shorter.or(after.filter(|other| other.starts_with(prefix))).map(|other| &**other)
+    }
+
+    /// Returns the approximate memory used by this state and its prefixes, including their table entries.
+    pub fn memory(&self) -> usize {
+        size_of::<ClientTracking>() + self.prefixes.len() * PREFIX_BYTES
+    }
+
+    /// Returns the id that CLIENT GETREDIR reports.
+    pub fn redirect_id(&self) -> u64 {
+        self.redirect.map_or(0, |to| to.id.0)
+    }
+}
+
+/// The tracking option flags.
+const OPTIONS: Flags = Flags(
+    Flags::TRACKING_BROKEN.0
+        | Flags::TRACKING_BCAST.0
+        | Flags::TRACKING_OPTIN.0
+        | Flags::TRACKING_OPTOUT.0
+        | Flags::TRACKING_NOLOOP.0,
+);
+/// Estimated bytes per prefix. A constant keeps the accounting O(1).
+const PREFIX_BYTES: usize = 64;
+/// Estimated bytes per tracked key.
+const KEY_BYTES: usize = 96;
+/// Keys evicted per pass while the tracking table is too large. Multiplied after each pass that was not enough.
+const TRIM_STEPS: u32 = 100;
+/// Tracked keys from which disconnected clients are removed per event loop iteration.
+const CLEANUP_STEPS: usize = 500;
+
+impl Server {
+    /// Implements CLIENT TRACKING ON. The caller has validated the options.
+    pub fn enable_tracking(&mut self, slot: usize, options: Flags, redirect: Option<ClientRef>, prefixes: &[&[u8]]) {
+        let client = &mut self.clients[slot];
+        if !client.flags.has(Flags::TRACKING) {
+            self.tracking.clients += 1;
+        }
+        let client_ref = client.reference(slot);
+        client.flags.clear(OPTIONS);
+        client.flags.set(Flags(options.0 | Flags::TRACKING.0));
+        let caching = client.tracking.get_or_insert_default();
+        caching.redirect = redirect;
+        if options.has(Flags::TRACKING_BCAST) {
+            let all: &[&[u8]] = &[b""];
+            for prefix in if prefixes.is_empty() { all } else { prefixes } {
+                self.tracking.prefixes.add(prefix, client_ref);
+                caching.prefixes.insert((*prefix).into());
+            }
+        }
+        self.refresh_effect_mask();
+    }
+
+    /// Implements CLIENT TRACKING OFF. The keys that the client has read stay in the table and apply again if tracking
+    /// is re-enabled.
+    pub fn disable_tracking(&mut self, slot: usize) {
+        let client = &mut self.clients[slot];
+        let client_ref = client.reference(slot);
+        if let Some(caching) = &mut client.tracking {
+            for prefix in std::mem::take(&mut caching.prefixes) {
+                self.tracking.prefixes.remove(&prefix, client_ref);
+            }
+        }
+        if client.flags.has(Flags::TRACKING) {
+            self.tracking.clients -= 1;
+            client.flags.clear(Flags(OPTIONS.0 | Flags::TRACKING.0 | Flags::TRACKING_CACHING.0));
+            self.refresh_effect_mask();
+        }
+    }
+
+    /// Removes a closing client from the tracking tables.
+    pub fn drop_tracking(&mut self, slot: usize) {
+        if self.clients[slot].tracking.is_none() {
+            return;
+        }
+        self.disable_tracking(slot);
+        let tracker = self.clients[slot].tracking.take().and_then(|caching| caching.tracker);
+        if let Some(tracker) = tracker {
+            self.tracking.keys.unregister(tracker);
+            self.purge_closed_trackers();
+        }
+    }
+
+    /// Does one step of removing disconnected clients from the tracking table. Returns true if more work remains.
+    pub fn purge_closed_trackers(&mut self) -> bool {
+        let more = self.tracking.keys.purge_unregistered(CLEANUP_STEPS);
+        if !more {
+            self.refresh_effect_mask();
+        }
+        more
+    }
+
+    /// Records the keys of a read-only command for a tracking client. For scripts, the commands that they call are
+    /// recorded instead.
+    pub fn remember_keys(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) {
+        let spec = self.registry.entry(command_id).spec;
+        let script = matches!(spec.name, "eval_ro" | "evalsha_ro" | "fcall_ro");
+        if spec.flags.has(READONLY) && !script && self.clients[slot].flags.has(Flags::TRACKING) {
+            self.track_keys(slot, extract_keys(spec, args).into_iter().map(|(at, _)| args.get(at)));
+        }
+    }
+
+    /// Records the keys of a read-only command called by a script. Both the command's keys (as in Redis 7.2) and the
+    /// script's declared keys (as in Redis 7.0) are tracked, because a client may cache the result under either.
+    pub fn remember_keys_of_script(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) {
+        let reads = self.registry.entry(command_id).spec.flags.has(READONLY);
+        if reads && self.clients[slot].flags.has(Flags::TRACKING) {
+            let keys = std::mem::take(&mut self.script_run.declared_keys);
+            self.track_keys(slot, keys.iter().map(Vec::as_slice));
+            self.script_run.declared_keys = keys;
+            self.remember_keys(slot, command_id, args);
+        }
+    }
+
+    fn track_keys<'a>(&mut self, slot: usize, keys: impl Iterator<Item = &'a [u8]>) {
+        let client = &mut self.clients[slot];
+        let flags = client.flags;
+        let caching_called = flags.has(Flags::TRACKING_CACHING);
+        let opted_out =
+            flags.has(Flags::TRACKING_OPTIN) && !caching_called || flags.has(Flags::TRACKING_OPTOUT) && caching_called;
+        if opted_out || flags.has(Flags::TRACKING_BCAST) {
+            return;
+        }
+        let client_ref = client.reference(slot);
+        let caching = client.tracking.get_or_insert_default();
+        for key in keys {
+            let tracker = *caching.tracker.get_or_insert_with(|| self.tracking.keys.register(client_ref));
+            self.tracking.keys.remember(tracker, key);
+        }
+        self.refresh_tracking_flag();
+    }
+
+    /// Records the hash slot of a script's declared keys, and the keys themselves if the client has tracking enabled.
+    pub fn declare_keys<'a>(&mut self, client_ref: ClientRef, keys: impl Iterator<Item = &'a [u8]> + Clone) {
+        self.script_run.slot =
+            self.cluster.as_ref().and_then(|_| keys.clone().next().map(Slot::of)).or(self.script_run.outer_slot);
+        let tracks = self.clients.find(client_ref).is_some_and(|client| client.flags.has(Flags::TRACKING));
+        self.script_run.declared_keys = if tracks { keys.map(<[u8]>::to_vec).collect() } else { Vec::new() };
+    }
+
+    /// Invalidates modified keys. `by` is the client that modified them, or `None` for the server itself.
+    pub fn invalidate(&mut self, touched: &[Touched], by: Option<ClientRef>) {
+        if !self.tracking.is_active() {
+            return;
+        }
+        for key in touched {
+            if !self.tracking.prefixes.is_empty() {
+                let by = by.filter(|_| !key.expired);
+                self.tracking.prefixes.record_change(&key.key, by.map(|by| by.id));
+            }
+            self.invalidate_key(&key.key, by);
+        }
+    }
+
+    /// Sends an invalidation to the clients that have read `key`, except to the modifying client if it uses NOLOOP.
+    fn invalidate_key(&mut self, key: &[u8], by: Option<ClientRef>) {
+        let readers = self.tracking.keys.invalidate(key);
+        if readers.is_empty() {
+            return;
+        }
+        let mut payload = ReplyBuf::default();
+        payload.array(1);
+        payload.bulk(key);
+        for client_ref in readers {
+            let Some(client) = self.clients.find(client_ref) else { continue };
+            let wants = client.flags.has(Flags::TRACKING) && !client.flags.has(Flags::TRACKING_BCAST);
+            let own = by == Some(client_ref) && client.flags.has(Flags::TRACKING_NOLOOP);
+            if wants && !own {
+                self.send_invalidation(client_ref, payload.bytes());
+            }
+        }
+    }
+
+    /// Invalidates the keys modified so far in an execution unit, before its next command reads any.
+    pub fn flush_invalidations(&mut self, fx: &mut Effects, by: ClientRef) {
+        if self.tracking.is_active() {
+            self.invalidate(&fx.touched[fx.invalidated..], Some(by));
+            fx.invalidated = fx.touched.len();
+        }
+    }
+
+    /// Invalidates all keys for all tracking clients, for example after a flush.
+    pub fn invalidate_everything(&mut self) {
+        if self.tracking.clients > 0 {
+            let all = self.clients.iter().filter(|(_, c)| c.flags.has(Flags::TRACKING));
+            let all: Vec<(ClientRef, Proto)> = all.map(|(slot, c)| (c.reference(slot), c.proto())).collect();
+            for (client_ref, proto) in all {
+                // The null is encoded in the tracking client's protocol, even if the message is redirected.
+                let mut payload = ReplyBuf::new(proto);
+                payload.null();
+                self.send_invalidation(client_ref, payload.bytes());
+            }
+        }
+        if !self.tracking.keys.is_empty() {
+            let objects = self.tracking.keys.len();
+            let value = Box::new(self.tracking.keys.clear());
+            self.bio.submit(Job::Drop { value, objects, bytes: objects * KEY_BYTES });
+            self.refresh_effect_mask();
+        }
+        self.refresh_tracking_flag();
+    }
+
+    /// Sends the batched invalidations to BCAST clients.
+    pub fn broadcast_invalidations(&mut self) {
+        for Broadcast { clients, keys } in self.tracking.prefixes.take_pending() {
+            let everything = keys_message(keys.keys());
+            for client_ref in clients {
+                let Some(client) = self.clients.find(client_ref) else { continue };
+                if !client.flags.has(Flags::TRACKING_NOLOOP) {
+                    self.send_invalidation(client_ref, everything.bytes());
+                    continue;
+                }
+                let own: Option<ClientId> = Some(client_ref.id);
+                let others = keys.iter().filter(|(_, by)| **by != own).map(|(key, _)| key);
+                if others.clone().next().is_some() {
+                    self.send_invalidation(client_ref, keys_message(others).bytes());
+                }
+            }
+        }
+    }
+
+    /// Writes an invalidation message to a tracking client or to its redirect target.
+    fn send_invalidation(&mut self, client_ref: ClientRef, payload: &[u8]) {
+        let Some(client) = self.clients.find(client_ref) else { return };
+        let redirect = client.tracking.as_ref().and_then(|caching| caching.redirect);
+        let to = redirect.unwrap_or(client_ref);
+        let Some(target) = self.clients.find(to) else {
+            return self.notify_broken_redirect(client_ref, to.id);
+        };
+        let listens = redirect.is_some() && target.flags.has(Flags::SUBSCRIBED);
+        let Some(out) = target.push_buffer() else {
+            return if redirect.is_some() {
+                self.notify_broken_redirect(client_ref, to.id)
+            };
+        };
+        match out.proto {
+            Proto::Resp3 => {
+                out.push(2);
+                out.bulk(b"invalidate");
+            }
+            Proto::Resp2 if listens => {
+                out.push(3);
+                out.bulk(b"message");
+                out.bulk(b"__redis__:invalidate");
+            }
+            // RESP2 cannot carry the message without a subscription.
+            Proto::Resp2 => return,
+        }
+        out.raw(payload);
+        self.after_output(to.slot as usize);
+    }
+
+    fn notify_broken_redirect(&mut self, client_ref: ClientRef, gone: ClientId) {
+        let Some(client) = self.clients.find(client_ref) else { return };
+        client.flags.set(Flags::TRACKING_BROKEN);
+        let Some(out) = client.push_buffer().filter(|out| out.proto == Proto::Resp3) else { return };
+        out.push(2);
+        out.bulk(b"tracking-redir-broken");
+        out.int(gone.0 as i64);
+        self.after_output(client_ref.slot as usize);
+    }
+
+    /// Sets `SlowPathFlags::TRACKING` while the table exceeds `tracking-table-max-keys`, so that it is trimmed before
+    /// each command.
+    pub fn refresh_tracking_flag(&mut self) {
+        let limit = self.config.tracking_table_max_keys;
+        let too_large = limit > 0 && self.tracking.keys.len() as u64 > limit;
+        self.exec.set_flag(SlowPathFlags::TRACKING, too_large && self.tracking.clients > 0);
+        if !too_large {
+            self.tracking.too_large = 0;
+        }
+    }
+
+    /// Evicts keys from the tracking table, invalidating them as if they had changed, until it fits or the step budget
+    /// is spent.
+    pub fn trim_tracking(&mut self) {
+        for _ in 0..TRIM_STEPS * (self.tracking.too_large + 1) {
+            let Some(key) = self.tracking.keys.eviction_candidate() else { break };
+            self.invalidate_key(&key, None);
+            if self.tracking.keys.len() as u64 <= self.config.tracking_table_max_keys {
+                break;
+            }
+        }
+        self.tracking.too_large += 1;
+        self.refresh_tracking_flag();
+    }
+}
+
+fn keys_message<'a>(keys: impl Iterator<Item = &'a Box<[u8]>> + Clone) -> ReplyBuf {
+    let mut message = ReplyBuf::default();
+    message.array(keys.clone().count());
+    keys.for_each(|key| message.bulk(key));
+    message
+}

@@ -1,0 +1,481 @@
+//! The driver of the cluster core, which connects the state machine in `cluster` to the server.
+//!
+//! This module holds the state (`ClusterNode`) and handles startup, ticks and write leases. `bus` carries messages and
+//! executes the core's actions, and `file` maintains nodes.conf.
+//!
+//! Invariant: a server has a `ClusterNode` if and only if `cluster-enabled` is set.
+//!
+//! Counterpart in C Redis: `clusterInit`.
+
+pub mod atomic_migration;
+mod bus;
+mod bus_stats;
+mod bus_while_blocked;
+pub mod commands;
+mod file;
+mod info;
+mod keys;
+mod pubsub;
+mod route;
+mod slot_stats;
+mod voters;
+
+use std::collections::BTreeMap;
+
+pub use bus::BusLink;
+use bus::SaveMode;
+pub use route::{Redirect, is_redirect_error};
+
+use super::Server;
+use super::exec::checks::SlowPathFlags;
+use super::exec::pause::{PausePurpose, PauseScope};
+use super::runtime::event_loop::Reactor;
+use super::runtime::links::LinkId;
+use super::startup;
+use crate::base::errors::reason;
+use crate::base::millis::Millis;
+use crate::call::ClientRef;
+use crate::cluster::nodes::Link;
+use crate::cluster::voters::Policy;
+use crate::cluster::wire::Kind;
+use crate::cluster::{Address, ClientAddress, Cluster, Facts, Host, Message, NodeId, Peer, Settings, To};
+use crate::config::{ClusterVoters, Config};
+use crate::net::Listener;
+use crate::sys::clock::monotonic_ns;
+
+pub struct ClusterNode {
+    pub core: Cluster,
+    /// The outgoing bus links by peer, and (`incoming`) the incoming links by id.
+    outgoing: BTreeMap<Peer, LinkId>,
+    incoming: BTreeMap<u64, Incoming>,
+    accepted: u64,
+    listeners: Vec<(Listener, mio::Token)>,
+    /// The port that the listeners are bound to. It is unaffected by later changes of `port`.
+    bus_port: u16,
+    file: file::ConfigFile,
+    /// Message counts by type.
+    pub sent: [u64; Kind::COUNT],
+    pub received: [u64; Kind::COUNT],
+    /// The number of links closed for exceeding `cluster-link-sendbuf-limit`.
+    pub over_limit: u64,
+    next_tick_us: u64,
+    /// A required write of nodes.conf has failed. The core receives no messages or ticks until a write succeeds.
+    waits_for_disk: bool,
+    /// nodes.conf has pending changes. Outgoing messages wait in `held_back` until it is written.
+    is_config_dirty: bool,
+    held_back: Vec<(To, Box<Message>)>,
+    /// The error of the last write of nodes.conf, if it failed.
+    save_error: Option<String>,
+    /// Clients whose admin commands were executed in this event loop iteration, and whose replies depend on the pending
+    /// write of nodes.conf.
+    admin_clients: Vec<ClientRef>,
+    dropping: Option<keys::Dropping>,
+    /// Per-slot statistics, if `cluster-slot-stats-enabled` is set.
+    costs: Option<slot_stats::Costs>,
+    /// For tests: incoming messages of this type are dropped.
+    dropped_kind: Option<usize>,
+    /// The dataset is loaded from an existing AOF, so it is complete even if it is empty.
+    loads_aof: bool,
+    /// Clients with unsent replies to writes. `writes_leased_until` is the end of the lease under which those writes
+    /// ran.
+    writers: Vec<ClientRef>,
+    writes_leased_until: Option<Millis>,
+}
+
+/// A connection that another node has opened.
+struct Incoming {
+    link: LinkId,
+    since: Millis,
+    /// The id of the remote node, known from its first message.
+    node: Option<NodeId>,
+    remote: Host,
+    local: Host,
+}
+
+/// A link as CLUSTER LINKS reports it.
+struct DescribedLink {
+    direction: &'static str,
+    node: NodeId,
+    since: Millis,
+    unsent: usize,
+}
+
+/// The interval between ticks of the core.
+const TICK_US: u64 = 100_000;
+/// The tick interval while replies wait for the lease to be renewed.
+const REVALIDATION_TICK_US: u64 = 10_000;
+
+/// Builds the core's settings from the server configuration.
+pub fn settings(config: &Config) -> Settings {
+    let announced = |own: u16, usual: u16| if own == 0 { usual } else { own };
+    let base = base_port(config);
+    let bus_port = announced(config.cluster_port, base.saturating_add(crate::cluster::BUS_PORT_OFFSET));
+    let plain_port = announced(config.cluster_announce_port, config.port);
+    let tls_port = announced(config.cluster_announce_tls_port, config.tls_port);
+    let (port, secondary_port) = if config.tls_cluster { (tls_port, plain_port) } else { (plain_port, tls_port) };
+    let host = |text: &str| Host::parse(text.as_bytes()).unwrap_or_default();
+    Settings {
+        node_timeout: i64::try_from(config.cluster_node_timeout).unwrap_or(i64::MAX / 8).min(i64::MAX / 8),
+        validity_factor: i64::from(config.cluster_replica_validity_factor),
+        replica_ping_ms: i64::from(config.repl_ping_replica_period) * 1000,
+        no_failover: config.cluster_replica_no_failover,
+        migration_barrier: config.cluster_migration_barrier as usize,
+        allow_migration: config.cluster_allow_replica_migration,
+        require_full_coverage: config.cluster_require_full_coverage,
+        voters: match &config.cluster_voters {
+            ClusterVoters::Auto => Policy::Auto,
+            ClusterVoters::Masters => Policy::Masters,
+            ClusterVoters::Nodes(nodes) => Policy::Explicit(nodes.clone()),
+        },
+        is_tls: config.tls_cluster,
+        address: Address {
+            host: host(&config.cluster_announce_ip),
+            port,
+            secondary_port,
+            bus_port: announced(config.cluster_announce_bus_port, bus_port),
+        },
+        client_address: ClientAddress {
+            ipv4: host(&config.cluster_announce_client_ipv4),
+            ipv6: host(&config.cluster_announce_client_ipv6),
+            port: config.cluster_announce_client_port,
+            tls_port: config.cluster_announce_client_tls_port,
+        },
+        hostname: config.cluster_announce_hostname.clone().into_bytes(),
+        human_name: Vec::new(),
+    }
+}
+
+/// Returns the client port that identifies this node to its peers: the TLS port if `tls-cluster` is set, otherwise the
+/// plain port.
+fn base_port(config: &Config) -> u16 {
+    if config.tls_cluster { config.tls_port } else { config.port }
+}
+
+/// Returns the port on which this node listens for other nodes.
+pub(super) fn bus_port(config: &Config) -> Result<u16, String> {
+    let port = match config.cluster_port {
+        0 => base_port(config).checked_add(crate::cluster::BUS_PORT_OFFSET),
+        port => Some(port),
+    };
+    port.ok_or_else(|| {
+        "Redis port number too high for cluster mode. Cluster bus port number equals port + 10000, which should be lower \
+         than 65535. Set 'cluster-port', or a lower 'port'."
+            .to_owned()
+    })
+}
+
+impl Server {
+    /// Returns the server mode, as reported by INFO and HELLO.
+    pub fn mode(&self) -> &'static str {
+        match () {
+            () if self.sentinel.is_some() => "sentinel",
+            () if self.config.cluster_enabled => "cluster",
+            () => "standalone",
+        }
+    }
+
+    /// Checks the bus port and nodes.conf for errors that would prevent startup, without changing anything.
+    pub fn check_cluster_config(&self) -> Result<(), String> {
+        if !self.config.cluster_enabled {
+            return Ok(());
+        }
+        bus_port(&self.config)?;
+        file::ConfigFile::check(&self.data_dir(), &self.config)
+    }
+
+    /// Loads or creates nodes.conf and starts listening on the bus port. Called at startup.
+    pub fn join_cluster(&mut self) -> Result<(), String> {
+        if !self.config.cluster_enabled {
+            return Ok(());
+        }
+        let bus_port = bus_port(&self.config)?;
+        let (now, seed) = (self.mono_ms(), self.ks.rng.next_u64());
+        let (file, core) = file::ConfigFile::open(&self.data_dir(), &self.config, seed, now)?;
+        let mut listeners = Vec::new();
+        for mut listener in startup::open_tcp(&Config { port: bus_port, tls_port: 0, ..self.config.clone() })? {
+            let token = bus::register_listener(&mut self.net, &mut listener, listeners.len());
+            let token = token.map_err(|error| {
+                format!("Can't register the cluster bus listener with the event loop: {}", reason(&error))
+            })?;
+            listeners.push((listener, token));
+        }
+        self.cluster = Some(Box::new(ClusterNode {
+            core,
+            outgoing: BTreeMap::new(),
+            incoming: BTreeMap::new(),
+            accepted: 0,
+            listeners,
+            bus_port,
+            file,
+            sent: [0; Kind::COUNT],
+            received: [0; Kind::COUNT],
+            over_limit: 0,
+            next_tick_us: 0,
+            waits_for_disk: false,
+            is_config_dirty: false,
+            held_back: Vec::new(),
+            save_error: None,
+            admin_clients: Vec::new(),
+            dropping: None,
+            costs: None,
+            dropped_kind: None,
+            loads_aof: self.has_aof_to_load(),
+            writers: Vec::new(),
+            writes_leased_until: None,
+        }));
+        self.reset_slot_costs();
+        self.install_cluster_restore();
+        self.exec.set_flag(SlowPathFlags::CLUSTER, true);
+        self.ks.settings.cluster = true;
+        self.run_cluster_actions();
+        // In cluster mode the master's address comes from nodes.conf.
+        if let Some(node) = &self.cluster
+            && let Some(master) = node.core.nodes().me().master.map(|master| node.core.nodes()[master].address)
+            && !master.host.is_empty()
+        {
+            self.config.replicaof = Some(self.master_address(&node.core, &master));
+        }
+        Ok(())
+    }
+
+    /// Notifies the core that the initial load has finished. Also called if there was nothing to load.
+    pub fn cluster_loaded(&mut self) -> Result<(), String> {
+        let mut facts = self.cluster_facts();
+        let Some(node) = &mut self.cluster else { return Ok(()) };
+        if node.core.nodes().me().is_master() && self.ks.dbs.iter().skip(1).any(|db| !db.is_empty()) {
+            return Err("You can't have keys in a DB different than DB 0 when in Cluster mode. Exiting.".to_owned());
+        }
+        // Keys that have expired or that the AOF deletes were not lost.
+        facts.has_keys |= node.loads_aof || self.persistence.rdb_last_load_keys_expired > 0;
+        let filled = keys::filled_slots(&self.ks);
+        node.core.loaded(&facts, &filled);
+        self.run_cluster_actions();
+        Ok(())
+    }
+
+    /// Records in nodes.conf that this node has keys, before the first write is acknowledged or replicated.
+    #[inline]
+    pub(super) fn record_first_cluster_key(&mut self) {
+        if self.cluster.as_ref().is_some_and(|node| !node.core.had_keys()) && !self.ks.dbs[0].is_empty() {
+            self.update_cluster_data_state();
+        }
+    }
+
+    /// Reports the state of the dataset to the core at once. A recent write or sync may decide which replica can take
+    /// over, and the master may fail before the next tick.
+    pub(super) fn update_cluster_data_state(&mut self) {
+        let facts = self.cluster_facts();
+        if let Some(node) = &mut self.cluster {
+            node.core.update_data_state(&facts);
+            self.run_cluster_actions();
+        }
+    }
+
+    /// Returns true if replicas must not sync from this node, because it has restarted without its data.
+    pub fn cluster_refuses_sync(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|node| node.core.has_restarted_empty())
+    }
+
+    /// Notifies the core of a clean shutdown, and writes nodes.conf if needed.
+    pub(super) fn shut_down_cluster(&mut self) {
+        let facts = self.cluster_facts();
+        if let Some(node) = &mut self.cluster {
+            node.core.shut_down(&facts);
+            self.run_cluster_actions();
+            self.flush_cluster_config();
+        }
+    }
+
+    /// Returns the monotonic time in milliseconds.
+    pub(super) fn mono_ms(&self) -> Millis {
+        Millis((self.clock.mono_us() / 1000) as i64)
+    }
+
+    pub fn cluster_facts(&self) -> Facts {
+        let follow = self.replication.replica_state.as_ref();
+        Facts {
+            now: self.mono_ms(),
+            wall: self.clock.now(),
+            offset: self.complete_offset(),
+            data_age: follow.and_then(|follow| follow.data_age(self.clock.steady())),
+            is_loading: self.persistence.loading.is_some(),
+            is_in_sync: follow.is_some_and(|follow| follow.is_up()),
+            has_keys: !self.ks.dbs[0].is_empty(),
+        }
+    }
+
+    /// Ticks the core at once, so that changed announce directives reach the peers without waiting for the next tick.
+    pub(super) fn announce_to_cluster(&mut self) {
+        if let Some(node) = &mut self.cluster {
+            node.next_tick_us = 0;
+            self.tick_cluster();
+        }
+    }
+
+    /// Deletes keys of lost slots, and ticks the core when a tick is due. Called in every event loop iteration.
+    pub(super) fn tick_cluster(&mut self) {
+        let Some(node) = &self.cluster else { return };
+        let (now_us, due_us) = (self.clock.mono_us(), node.next_tick_us);
+        let (waits, is_unsaved) = (node.waits_for_disk, node.save_error.is_some());
+        if node.dropping.is_some() {
+            self.continue_dropping_keys();
+        }
+        if now_us < due_us {
+            return;
+        }
+        let facts = self.cluster_facts();
+        let mut settings = settings(&self.config);
+        let mode = if waits { SaveMode::Durable } else { SaveMode::BestEffort };
+        let is_stuck = is_unsaved && self.save_cluster_config(mode).is_err() && waits;
+        if let Some(node) = &mut self.cluster {
+            node.next_tick_us = now_us + TICK_US;
+            if is_stuck {
+                return;
+            }
+            if self.config.cluster_announce_bus_port == 0 {
+                settings.address.bus_port = node.bus_port;
+            }
+            node.core.settings = settings;
+            node.core.tick(&facts);
+        }
+        self.run_cluster_actions();
+        self.finish_revalidation();
+    }
+
+    /// Pauses writes until a majority renews the lease, if the lease has expired. After a stall, the other nodes may
+    /// have replaced this master.
+    pub(super) fn revalidate_leadership(&mut self) {
+        let now = self.mono_ms();
+        let Some(node) = &mut self.cluster else { return };
+        if let Some(until) = node.core.revalidating_until(now).filter(|_| !self.pause.is_on_for(PausePurpose::Majority))
+        {
+            node.next_tick_us = 0;
+            self.pause_clients(PausePurpose::Majority, PauseScope::Writes, self.clock.steady().plus(until.since(now)));
+        }
+    }
+
+    /// Records the end of the lease under which this event loop iteration runs its writes.
+    #[inline]
+    pub(super) fn capture_lease_deadline(&mut self) {
+        if self.replication.lease.is_on() {
+            self.check_sentinel_lease();
+        }
+        let now = self.mono_ms();
+        if let Some(node) = &mut self.cluster
+            && node.core.nodes().me().owns_slots()
+            && node.core.may_write(now)
+        {
+            node.writes_leased_until = node.core.state().writable_until;
+        }
+    }
+
+    /// Returns true if pending replies may be sent.
+    ///
+    /// If the lease expired while writes were running, the replies wait until a majority renews it. If it is not
+    /// renewed, or this master was replaced, the writers' connections are closed without a reply.
+    #[inline]
+    pub(super) fn check_lease_before_replies(&mut self) -> bool {
+        let Some(node) = &mut self.cluster else {
+            self.hold_writers();
+            return true;
+        };
+        let Some(until) = node.writes_leased_until else { return true };
+        if !node.writers.is_empty() {
+            // Write to the replicas before reading the clock, because the process may be stopped at any point. A stop
+            // before the clock read shows up as an expired lease. After it, the replicas already have the writes that
+            // will be acknowledged.
+            self.write_to_replicas();
+        }
+        let Some(node) = &mut self.cluster else { return true };
+        let now = Millis((monotonic_ns() / 1_000_000) as i64);
+        let is_master = || node.core.nodes().me().owns_slots() && node.core.may_write(now);
+        if node.writers.is_empty() || now < until || is_master() {
+            node.writes_leased_until = None;
+            node.writers.clear();
+            return true;
+        }
+        self.hold_or_drop_write_replies(now)
+    }
+
+    #[cold]
+    fn hold_or_drop_write_replies(&mut self, now: Millis) -> bool {
+        let Some(node) = &mut self.cluster else { return true };
+        if node.core.revalidating_until(now).is_some() {
+            node.next_tick_us = node.next_tick_us.min(self.clock.mono_us() + REVALIDATION_TICK_US);
+            return false;
+        }
+        node.writes_leased_until = None;
+        let writers = std::mem::take(&mut node.writers);
+        for writer in &writers {
+            if self.clients.find(*writer).is_some() {
+                self.clients.close_asap(writer.slot as usize);
+            }
+        }
+        log::warn!(
+            "This master was blocked long enough for a failover to have happened. Closed {} client \
+             connections with unacknowledged writes; those writes may be lost.",
+            writers.len()
+        );
+        true
+    }
+
+    /// Records that this client has a pending reply to a write.
+    pub(super) fn record_writer(&mut self, client: ClientRef) {
+        if self.replication.lease.is_on() {
+            self.record_leased_writer(client);
+        }
+        if let Some(node) = &mut self.cluster
+            && node.writers.last() != Some(&client)
+        {
+            node.writers.push(client);
+        }
+    }
+
+    pub(super) fn finish_revalidation(&mut self) {
+        let now = self.mono_ms();
+        let Some(node) = &self.cluster else { return };
+        if self.pause.is_on_for(PausePurpose::Majority) && node.core.revalidating_until(now).is_none() {
+            self.unpause_clients(PausePurpose::Majority);
+        }
+    }
+}
+
+impl ClusterNode {
+    /// Returns the time of the next tick, or 0 if key deletion can continue at once.
+    pub fn due_us(&self) -> u64 {
+        if self.dropping.as_ref().is_some_and(|dropping| dropping.can_continue) { 0 } else { self.next_tick_us }
+    }
+
+    /// Returns true if replies may be sent in the middle of an event loop iteration, because none depends on the lease
+    /// or on a write of nodes.conf.
+    pub(super) fn holds_no_reply(&self) -> bool {
+        self.writers.is_empty() && self.admin_clients.is_empty() && !self.is_config_dirty
+    }
+
+    /// Returns the listening sockets, which a forked child must close.
+    pub(super) fn descriptors(&self) -> impl Iterator<Item = std::os::fd::RawFd> {
+        self.listeners.iter().map(|(listener, _)| listener.fd())
+    }
+
+    /// Returns the outgoing and incoming links of nodes whose ids are known.
+    fn described_links(&self, links: &super::runtime::links::Links) -> Vec<DescribedLink> {
+        let to = self.core.nodes().iter().filter_map(|(peer, node)| {
+            let (link, Link::Up { since }) = (self.outgoing.get(&peer)?, node.link) else { return None };
+            Some(DescribedLink { direction: "to", node: node.id, since, unsent: links.unsent(*link) })
+        });
+        let from = self.incoming.values().filter_map(|from| {
+            let unsent = links.unsent(from.link);
+            Some(DescribedLink { direction: "from", node: from.node?, since: from.since, unsent })
+        });
+        // Clients expect the two links of a node next to each other, the outgoing one first.
+        let mut described: Vec<DescribedLink> = to.chain(from).collect();
+        described.sort_by_key(|link| link.node);
+        described
+    }
+
+    fn close_outgoing(&mut self, net: &mut Reactor, links: &mut super::runtime::links::Links, peer: Peer) {
+        if let Some(link) = self.outgoing.remove(&peer) {
+            links.close(net, link);
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The specifications of all commands, without their handlers.
+//!
+//! The registry joins them with the handlers at startup, and the command-line tools use them on their own. The tables
+//! are extracted from the command definitions at compile time, so a tool that reads them does not link the server, and
+//! specs and handlers cannot get out of sync.
+//!
+//! Counterpart in C Redis: `commands.c`, which is generated from `commands/*.json`.
+
+use crate::command::FAMILIES;
+use crate::command::spec::{DataCommand, Spec, Table};
+use crate::server::commands::{SERVER_FAMILIES, ServerCommand};
+
+/// The numbers of data commands and of server commands.
+pub const DATA_COUNT: usize = DataCommand::count(FAMILIES);
+pub const SERVER_COUNT: usize = ServerCommand::count(SERVER_FAMILIES);
+
+pub static DATA: [Spec; DATA_COUNT] = DataCommand::specs(FAMILIES);
+pub static SERVER: [Spec; SERVER_COUNT] = ServerCommand::specs(SERVER_FAMILIES);
+
+/// Returns a table of all specifications, indexed by name.
+pub fn table() -> Table {
+    Table::new(&DATA, &SERVER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::spec::syntax::{self, Argument, ArgumentType};
+    use crate::command::spec::table::LookupError;
+    use crate::command::spec::{Begin, KeyFlags};
+    use crate::config::Mode;
+    use crate::server::exec::registry::{Handler, Registry};
+
+    #[test]
+    fn tools_and_server_know_the_same_commands() {
+        let (table, registry) = (table(), Registry::new(Mode::Server));
+        let of_sentinel = Registry::new(Mode::Sentinel);
+        let own =
+            of_sentinel.entries().filter(|(_, command)| registry.by_full_name(command.spec.name.as_bytes()).is_none());
+        assert_eq!(table.entries().len(), registry.entries().count() + own.count());
+        for (id, command) in registry.entries() {
+            let mut words = command.spec.name.split('|').map(str::to_ascii_uppercase);
+            let (name, first) = (words.next().expect("a name"), words.next());
+            let entry = table
+                .lookup(name.as_bytes(), first.as_ref().map(String::as_bytes))
+                .expect("the command is in the table");
+            assert!(std::ptr::eq(entry.spec, command.spec), "{}", command.spec.name);
+            assert_eq!(entry.is_data, matches!(command.run, Handler::Data(_)), "{}", command.spec.name);
+            assert_eq!(
+                registry.by_full_name(command.spec.name.as_bytes()),
+                Some(id),
+                "two commands have the same name"
+            );
+        }
+    }
+
+    #[test]
+    fn spec_lookup_rejects_unknown_commands_and_subcommands() {
+        let table = table();
+        let lookup_error = |name: &str, first: Option<&str>| {
+            table.lookup(name.as_bytes(), first.map(str::as_bytes)).map(|entry| entry.spec.name).err()
+        };
+        assert_eq!(lookup_error("nothing", None), Some(LookupError::UnknownCommand));
+        assert_eq!(lookup_error("set", Some("get")), None);
+        assert_eq!(lookup_error("config|set", None), Some(LookupError::UnknownCommand));
+        assert_eq!(lookup_error("config", Some("nothing")), Some(LookupError::UnknownSubcommand));
+        assert_eq!(lookup_error("config", None), None);
+    }
+
+    /// Returns the minimum number of words that these arguments require.
+    fn min_words(arguments: &[Argument]) -> usize {
+        let one = |a: &Argument| {
+            let token = (a.token.is_some() && a.kind != ArgumentType::PureToken) as usize;
+            match a.kind {
+                _ if a.optional => 0,
+                ArgumentType::Block => token + min_words(&a.arguments),
+                ArgumentType::OneOf => {
+                    token + a.arguments.iter().map(|c| min_words(std::slice::from_ref(c))).min().unwrap_or(0)
+                }
+                _ => token + 1,
+            }
+        };
+        arguments.iter().map(one).sum()
+    }
+
+    fn varies(arguments: &[Argument]) -> bool {
+        arguments.iter().any(|a| a.optional || a.multiple || varies(&a.arguments))
+    }
+
+    /// Returns true if one of the arguments, or a nested one, refers to this key spec.
+    fn uses_key_spec(arguments: &[Argument], key_spec: usize) -> bool {
+        arguments.iter().any(|a| a.key_spec == Some(key_spec) || uses_key_spec(&a.arguments, key_spec))
+    }
+
+    /// Commands whose documented syntax does not match their arity, in Redis and therefore here too.
+    const AS_DOCUMENTED: [&str; 10] = [
+        "pfmerge",
+        "client|kill",
+        "cluster|setslot",
+        "command|getkeys",
+        "command|getkeysandflags",
+        "quit",
+        "debug",
+        "psync",
+        "replconf",
+        "sentinel|config",
+    ];
+
+    #[test]
+    fn command_syntax_matches_arity_and_key_specs() {
+        for spec in DATA.iter().chain(&SERVER) {
+            let arguments = syntax::parse(spec);
+            assert!(spec.syntax.is_empty() || !arguments.is_empty(), "{}: {:?} cannot be read", spec.name, spec.syntax);
+            let is_container = |other: &Spec| other.name.split_once('|').is_some_and(|(name, _)| name == spec.name);
+            if DATA.iter().chain(&SERVER).any(is_container) {
+                continue;
+            }
+            let arity = (1 + spec.name.matches('|').count() + min_words(&arguments)) as i16;
+            let arity = if varies(&arguments) { -arity } else { arity };
+            if !AS_DOCUMENTED.contains(&spec.name) {
+                assert_eq!(spec.arity, arity, "{} {}", spec.name, spec.syntax);
+            }
+            for (index, key) in spec.keys.iter().enumerate().filter(|(_, key)| !key.flags.has(KeyFlags::NOT_KEY)) {
+                let found = uses_key_spec(&arguments, index) || key.begin == Begin::Unknown;
+                assert!(found, "{}: no argument for key specification {index}", spec.name);
+            }
+        }
+    }
+}

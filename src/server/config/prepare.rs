@@ -1,0 +1,236 @@
+//! The prepare phase of a configuration change: the steps that can fail.
+//!
+//! Each function acquires what a new setting needs, or reports why the kernel, another process or this build prevents
+//! it. `PREPARE_RULES` maps directives to these functions.
+//!
+//! Invariants: a prepare function can read the server but not modify it. Whatever it acquires (sockets, an open
+//! directory, a new OOM score) is held by the returned `PreparedChange` and is released if that is dropped uncommitted,
+//! so a failure needs no rollback.
+//!
+//! Counterpart in C Redis: the `apply` functions of `config.c` that can return 0.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::RawFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use crate::base::errors::reason;
+use crate::config::{Config, OomScoreAdj};
+use crate::net::{Listener, SuspendedListeners};
+use crate::server::runtime::tls::Tls;
+use crate::server::{Server, startup};
+use crate::sys::{alloc, collate, fork, process};
+
+/// A change that has been prepared and is ready to commit.
+pub struct PreparedChange {
+    /// Commits the change. Cannot fail.
+    pub commit: Box<dyn FnOnce(&mut Server)>,
+    /// Sockets held until the commit. A forked child must close them.
+    pub sockets: Vec<RawFd>,
+}
+
+impl PreparedChange {
+    fn new(commit: impl FnOnce(&mut Server) + 'static) -> PreparedChange {
+        PreparedChange { commit: Box::new(commit), sockets: Vec::new() }
+    }
+}
+
+/// A function that prepares one change. `new_config` takes effect if every step succeeds; the function may normalize
+/// its own directive there.
+pub type PrepareFn = fn(&Server, wished: &mut Config) -> Result<PreparedChange, String>;
+
+/// Returns an empty change, for checks that acquire nothing.
+fn nothing_to_do() -> PreparedChange {
+    PreparedChange::new(|_| ())
+}
+
+/// A guard that undoes a change to the process on drop, unless `keep` is called.
+struct UndoGuard<F: FnMut()>(Option<F>);
+
+impl<F: FnMut()> UndoGuard<F> {
+    fn keep(mut self) {
+        self.0 = None;
+    }
+}
+
+impl<F: FnMut()> Drop for UndoGuard<F> {
+    fn drop(&mut self) {
+        if let Some(undo) = &mut self.0 {
+            undo();
+        }
+    }
+}
+
+/// Raises the open file limit to fit `maxclients`. The limit is never lowered, not even if a later step fails, because
+/// a higher limit is harmless.
+pub fn file_limit(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
+    let files = new_config.maxclients as u64 + startup::RESERVED_FDS;
+    let limit = process::adjust_nofile_limit(files).map_err(|e| e.to_string())?;
+    if limit.got >= files {
+        return Ok(nothing_to_do());
+    }
+    Err(format!(
+        "The operating system is not able to handle the specified number of clients, try with {}",
+        limit.got.saturating_sub(startup::RESERVED_FDS)
+    ))
+}
+
+/// Opens the new working directory, so that the commit only has to call `fchdir`.
+pub fn working_dir(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
+    if new_config.dir.is_empty() {
+        // Fail as `chdir` does. Joined with ".", an empty path would resolve to the current directory.
+        return Err(reason(&io::Error::from_raw_os_error(libc::ENOENT)));
+    }
+    // Resolving "." in a directory requires the same permission as entering it.
+    let path = Path::new(&new_config.dir).join(".");
+    let open = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(&path);
+    let dir: File = open.map_err(|error| reason(&error))?;
+    let absolute = std::fs::canonicalize(&path).map_err(|error| reason(&error))?;
+    new_config.dir = absolute.to_string_lossy().into_owned();
+    Ok(PreparedChange::new(move |srv| {
+        if let Err(error) = nix::unistd::fchdir(&dir) {
+            log::error!("Failed to change the working directory to {}: {}", srv.config.dir, reason(&error.into()));
+        }
+        srv.aof_dir_changed();
+    }))
+}
+
+/// Validates `locale-collate`. An empty value selects the environment's locale and is accepted even if that locale is
+/// not installed.
+pub fn locale(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
+    let name = new_config.locale_collate.clone();
+    if !name.is_empty() && !collate::is_known(&name) {
+        return Err("Invalid locale name".to_owned());
+    }
+    Ok(PreparedChange::new(move |srv| {
+        srv.ks.settings.sort_key = collate::set_locale(&name).then_some(collate::sort_key)
+    }))
+}
+
+/// Checks that the log file can be opened. This has no side effect, because the logger reopens the file for every line.
+pub fn log_file(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
+    if !new_config.logfile.is_empty() {
+        let open = OpenOptions::new().append(true).create(true).mode(0o644).open(&new_config.logfile);
+        open.map_err(|error| format!("Can't open the log file: {}", reason(&error)))?;
+    }
+    Ok(PreparedChange::new(|srv| {
+        if let Err(reason) = startup::open_log(&srv.config) {
+            log::warn!("{reason}");
+        }
+    }))
+}
+
+/// Loads the TLS certificates, keys and settings. Existing connections keep their old settings.
+pub fn certificates(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
+    let tls = Tls::read(new_config).map_err(|reason| {
+        log::warn!("Failed to configure TLS: {reason}");
+        "Unable to update TLS configuration. Check server logs.".to_owned()
+    })?;
+    let tls = tls.log_warnings();
+    Ok(PreparedChange::new(move |srv| srv.tls = tls))
+}
+
+/// Opens new sockets for `bind`, `port` and `tls-port` while keeping the existing ones. Existing listeners on the same
+/// port are suspended until the change is committed or dropped.
+pub fn sockets(srv: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
+    let old = || srv.event_loop.listeners.iter().map(|(listener, _)| listener);
+    let conflicting = old().filter(|listener| {
+        listener.local_port().is_some_and(|port| port == new_config.port || port == new_config.tls_port)
+    });
+    let opened = SuspendedListeners::suspend(conflicting, new_config.tcp_backlog)
+        .map_err(|error| error.to_string())
+        .and_then(|suspended| startup::open_tcp(new_config).map(|fresh| (suspended, fresh)));
+    let (suspended, fresh) = opened.map_err(|error| {
+        if (new_config.port, new_config.tls_port) == (srv.config.port, srv.config.tls_port) {
+            log::warn!("Listening on {} failed: {error}", new_config.bind.join(" "));
+            return "Failed to bind to specified addresses.".to_owned();
+        }
+        log::warn!("Listening on port {} failed: {error}", new_config.main_port());
+        "Unable to listen on this port. Check server logs.".to_owned()
+    })?;
+    let sockets = suspended.descriptors().chain(fresh.iter().map(Listener::fd)).collect();
+    // Drop order matters: if another step fails, the new sockets must close before the old ones resume listening.
+    let held = (fresh, suspended);
+    let commit = move |srv: &mut Server| {
+        let (fresh, suspended) = held;
+        suspended.retire();
+        install_tcp(srv, fresh);
+    };
+    Ok(PreparedChange { commit: Box::new(commit), sockets })
+}
+
+/// Replaces all TCP listeners with `fresh`. Every listener is re-registered because its index may change.
+/// Re-registering also reports again any event that was pending under the old index.
+fn install_tcp(srv: &mut Server, fresh: Vec<Listener>) {
+    let mut kept = fresh;
+    for (mut listener, token) in std::mem::take(&mut srv.event_loop.listeners) {
+        srv.net.remove(&mut listener, token);
+        if listener.is_unix() {
+            kept.push(listener);
+        }
+    }
+    for listener in kept {
+        if let Err(reason) = srv.add_listener(listener) {
+            log::error!("{reason}");
+        }
+    }
+}
+
+/// Indexes into `oom-score-adj-values`.
+const OOM_MASTER: usize = 0;
+const OOM_REPLICA: usize = 1;
+pub const OOM_CHILD: usize = 2;
+
+/// Sets the process's `oom_score_adj` according to the configuration and the replication role.
+pub fn oom_score(srv: &Server, new_config: &Config) -> Result<PreparedChange, String> {
+    let is_on = new_config.oom_score_adj != OomScoreAdj::No;
+    let was = srv.identity.oom_score_before;
+    if !is_on && was.is_none() {
+        return Ok(nothing_to_do());
+    }
+    let now = fork::oom_score_adj();
+    let before = was.unwrap_or(now);
+    let class = if srv.replication.is_replica() { OOM_REPLICA } else { OOM_MASTER };
+    let score = if is_on { score_of(new_config, before, class) } else { before };
+    fork::set_oom_score_adj(score).map_err(|error| {
+        log::warn!("Unable to write oom_score_adj: {}", reason(&error));
+        "Failed to set current oom_score_adj. Check server logs.".to_owned()
+    })?;
+    let undo = UndoGuard(Some(move || {
+        if let Err(error) = fork::set_oom_score_adj(now) {
+            log::warn!("Unable to write oom_score_adj: {}", reason(&error));
+        }
+    }));
+    Ok(PreparedChange::new(move |srv| {
+        undo.keep();
+        srv.identity.oom_score_before = is_on.then_some(before);
+    }))
+}
+
+fn score_of(config: &Config, before: i32, class: usize) -> i32 {
+    let base = match config.oom_score_adj {
+        OomScoreAdj::Relative => before,
+        OomScoreAdj::Absolute | OomScoreAdj::No => 0,
+    };
+    (base + config.oom_score_adj_values[class]).clamp(-1000, 1000)
+}
+
+impl Server {
+    /// Returns the `oom_score_adj` value for a process of the given class, for use while `oom-score-adj` is enabled.
+    pub fn oom_score(&self, class: usize) -> i32 {
+        score_of(&self.config, self.identity.oom_score_before.unwrap_or(0), class)
+    }
+}
+
+/// Starts or stops the allocator's background thread, which returns unused pages to the kernel.
+pub fn allocator_thread(srv: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
+    let before = srv.config.jemalloc_bg_thread;
+    if !alloc::set_background_purge(new_config.jemalloc_bg_thread) {
+        return Err("The allocator rejected the background thread setting".to_owned());
+    }
+    let undo = UndoGuard(Some(move || {
+        alloc::set_background_purge(before);
+    }));
+    Ok(PreparedChange::new(move |_| undo.keep()))
+}

@@ -1,0 +1,86 @@
+//! Generates the INFO report, section by section.
+//!
+//! `SECTIONS` defines the sections and their order. The long ones have their own files. Counters are kept by their
+//! subsystems and are only named and formatted here.
+//!
+//! Invariants: an empty section still has its header. Lines end in `\r\n`, and a blank line separates sections. A field
+//! is zero only if that is accurate, as it is for features that this release lacks.
+//!
+//! Counterpart in C Redis: `genRedisInfoString`.
+
+mod commandstats;
+mod memory;
+mod persistence;
+mod process;
+mod replication;
+mod sentinel;
+mod stats;
+mod tls;
+mod writer;
+
+pub use persistence::{PersistenceStatus, persistence_status};
+pub use writer::InfoWriter;
+
+use crate::server::Server;
+
+struct Section {
+    /// The name that clients pass to INFO.
+    name: &'static str,
+    /// An alternative name.
+    alias: &'static str,
+    title: &'static str,
+    /// True if INFO without arguments includes this section.
+    default: bool,
+    write: fn(&Server, &mut InfoWriter),
+}
+
+const fn section(name: &'static str, title: &'static str, write: fn(&Server, &mut InfoWriter)) -> Section {
+    Section { name, alias: name, title, default: true, write }
+}
+
+const SECTIONS: [Section; 13] = [
+    section("server", "Server", process::server),
+    section("clients", "Clients", process::clients),
+    section("memory", "Memory", memory::write),
+    section("persistence", "Persistence", persistence::write),
+    section("stats", "Stats", stats::write),
+    section("replication", "Replication", replication::write),
+    section("cpu", "CPU", process::cpu),
+    Section { alias: "module_list", ..section("modules", "Modules", |_, _| ()) },
+    Section { default: false, ..section("commandstats", "Commandstats", commandstats::commands) },
+    section("errorstats", "Errorstats", commandstats::errors),
+    Section { default: false, ..section("latencystats", "Latencystats", commandstats::latencies) },
+    section("cluster", "Cluster", replication::cluster),
+    section("keyspace", "Keyspace", stats::keyspace),
+];
+
+/// The sections of a sentinel. All are included by default.
+const SENTINEL_SECTIONS: [Section; 5] = [
+    section("server", "Server", process::server),
+    section("clients", "Clients", process::clients),
+    section("stats", "Stats", stats::write),
+    section("cpu", "CPU", process::cpu),
+    section("sentinel", "Sentinel", sentinel::write),
+];
+
+/// Returns the requested sections in table order, or the default sections if none is requested. Unknown names are
+/// ignored.
+pub fn generate<'a>(srv: &Server, requested: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
+    let names = |word: &str| requested.clone().any(|a| a.eq_ignore_ascii_case(word.as_bytes()));
+    let all = names("all") || names("everything");
+    let default = names("default") || requested.clone().next().is_none();
+    let mut out = InfoWriter::default();
+    let sections = if srv.sentinel.is_some() { SENTINEL_SECTIONS.as_slice() } else { &SECTIONS };
+    for section in sections {
+        if all || (default && section.default) || names(section.name) || names(section.alias) {
+            out.section(section.title);
+            (section.write)(srv, &mut out);
+        }
+    }
+    // Omit the section if no certificate is configured.
+    if !srv.tls.certificates.is_empty() && (all || default || names("tls")) {
+        out.section("TLS");
+        tls::write(srv, &mut out);
+    }
+    out.finish()
+}

@@ -1,0 +1,417 @@
+//! Clients blocked on keys (BLPOP, XREAD and similar commands).
+//!
+//! A command that finds no data is parked until one of its keys is modified and holds the right type, or until its
+//! timeout. Clients are served in FIFO order by running the command again with the ready key, so this module needs no
+//! knowledge of individual commands.
+//!
+//! Invariants: a blocked client appears exactly once in the queue of each of its keys. Queues are never empty. Keys
+//! become ready only at the end of an execution unit, so intermediate states of a transaction are not visible.
+//!
+//! Counterpart in C Redis: `blocked.c`.
+
+mod queue;
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+
+use queue::{Queue, Ticket};
+
+use super::dispatch::apply_reply_mode;
+use super::propagate::Wrap;
+use super::registry::CommandId;
+use crate::acl::log::Context;
+use crate::base::millis::Millis;
+use crate::call::{Args, BlockOn, Caller, ClientRef, CmdError, DbId, Effects, WaitFor};
+use crate::resp::{Argv, ReplyBuf};
+use crate::server::Server;
+use crate::server::client::Flags;
+use crate::server::client::acl::no_permission;
+use crate::server::persistence::aof::PendingAck;
+
+/// The state of a client that is blocked on keys.
+#[derive(Debug)]
+pub struct Blocked {
+    ticket: Ticket,
+    command_id: CommandId,
+    /// The command to run when a key becomes ready.
+    argv: Argv,
+    db: DbId,
+    wait_for: WaitFor,
+    keys: Vec<Box<[u8]>>,
+    /// The timeout. Like all times in this file, it uses the monotonic clock.
+    deadline: Option<Millis>,
+    /// When to retry the command even if no key was modified.
+    retry_at: Option<Millis>,
+}
+
+impl Blocked {
+    /// Returns the earlier of the timeout and the retry time.
+    fn due(&self) -> Option<Millis> {
+        [self.deadline, self.retry_at].into_iter().flatten().min()
+    }
+
+    /// Returns the memory used by the blocked command's arguments, in bytes.
+    pub fn argument_memory(&self) -> usize {
+        self.argv.memory()
+    }
+
+    /// Returns the blocked command.
+    pub fn command_id(&self) -> CommandId {
+        self.command_id
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.keys.iter().map(|key| &**key)
+    }
+}
+
+/// The database and name of a key that clients are blocked on.
+pub type Key = (DbId, Box<[u8]>);
+
+#[derive(Default)]
+pub struct Blocking {
+    waiting: HashMap<Key, Queue>,
+    next_ticket: Ticket,
+    /// Timeouts and retry times of blocked clients, earliest first.
+    deadlines: BTreeSet<(Millis, ClientRef)>,
+    /// Modified keys that have blocked clients, in order of modification.
+    ready: VecDeque<Key>,
+    serving: bool,
+    /// Unblocked clients whose pending input must be processed before the event loop sleeps.
+    resumed: VecDeque<ClientRef>,
+}
+
+impl Blocking {
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Returns the number of keys that have blocked clients.
+    pub fn key_count(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Returns all clients that are blocked on a key.
+    pub fn clients(&self) -> BTreeSet<ClientRef> {
+        self.waiting.values().flat_map(Queue::clients).collect()
+    }
+
+    /// Returns the number of blocked clients that have a timeout or a retry time.
+    pub fn timer_count(&self) -> usize {
+        self.deadlines.len()
+    }
+
+    pub fn signal_key_ready(&mut self, db: DbId, key: &[u8]) {
+        if self.waiting.is_empty() {
+            return;
+        }
+        let key = (db, Box::from(key));
+        if self.waiting.get_mut(&key).is_some_and(|queue| !std::mem::replace(&mut queue.is_ready, true)) {
+            self.ready.push_back(key);
+        }
+    }
+
+    /// Pops the next ready key that still has blocked clients.
+    fn next_ready(&mut self) -> Option<Key> {
+        loop {
+            let key = self.ready.pop_front()?;
+            if let Some(queue) = self.waiting.get_mut(&key) {
+                queue.is_ready = false;
+                return Some(key);
+            }
+        }
+    }
+
+    /// Returns the keys in `dbs` that have blocked clients.
+    pub fn blocked_keys_in(&self, dbs: &[DbId]) -> Vec<Key> {
+        self.waiting.keys().filter(|(db, _)| dbs.contains(db)).cloned().collect()
+    }
+
+    pub fn next_deadline(&self) -> Option<Millis> {
+        self.deadlines.first().map(|(at, _)| *at)
+    }
+
+    pub fn has_resumed(&self) -> bool {
+        !self.resumed.is_empty()
+    }
+
+    /// Queues an unblocked client, whatever it was blocked on, so that its pending input is processed.
+    pub fn resume(&mut self, client_ref: ClientRef) {
+        self.resumed.push_back(client_ref);
+    }
+
+    pub fn next_resumed(&mut self) -> Option<ClientRef> {
+        self.resumed.pop_front()
+    }
+
+    fn forget(&mut self, client_ref: ClientRef, blocked: &Blocked) {
+        for key in &blocked.keys {
+            let key = (blocked.db, key.clone());
+            if let Some(queue) = self.waiting.get_mut(&key) {
+                queue.leave(blocked.ticket, blocked.wait_for);
+                if queue.is_empty() {
+                    self.waiting.remove(&key);
+                }
+            }
+        }
+        if let Some(at) = blocked.due() {
+            self.deadlines.remove(&(at, client_ref));
+        }
+    }
+}
+
+impl Blocking {
+    /// Sets or clears the retry time of a blocked client.
+    fn set_retry_time(&mut self, client_ref: ClientRef, blocked: &mut Blocked, retry_at: Option<Millis>) {
+        if blocked.retry_at == retry_at {
+            return;
+        }
+        if let Some(at) = blocked.due() {
+            self.deadlines.remove(&(at, client_ref));
+        }
+        blocked.retry_at = retry_at;
+        self.deadlines.extend(blocked.due().map(|at| (at, client_ref)));
+    }
+}
+
+/// The reason a client was unblocked without receiving data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnblockReason {
+    /// The timeout elapsed, or CLIENT UNBLOCK requested a timeout reply.
+    Timeout,
+    /// CLIENT UNBLOCK was called with the ERROR option.
+    Error,
+    /// This server has become a replica.
+    RoleChanged,
+}
+
+pub const UNBLOCKED: &[u8] = b"UNBLOCKED client unblocked via CLIENT UNBLOCK";
+
+pub const ROLE_CHANGED: &[u8] =
+    b"UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
+
+impl Server {
+    pub fn block_client(&mut self, command_id: CommandId, args: Args<'_>, caller: Caller, on: BlockOn) {
+        let client_ref = caller.client;
+        let mut keys: Vec<Box<[u8]>> = Vec::new();
+        let ticket = self.blocking.next_ticket;
+        self.blocking.next_ticket += 1;
+        for key in on.keys {
+            if self.blocking.waiting.entry((caller.db, key.clone())).or_default().join(ticket, client_ref, on.wait_for)
+            {
+                keys.push(key);
+            }
+        }
+        self.clients.park(client_ref.slot as usize);
+        let client = &mut self.clients[client_ref.slot as usize];
+        let argv = on.rerun.unwrap_or_else(|| args.to_argv());
+        let to_monotonic = |at| self.clock.to_steady(at);
+        let (wait_for, deadline, retry_at) =
+            (on.wait_for, on.deadline.map(to_monotonic), on.retry_at.map(to_monotonic));
+        let blocked = Blocked { ticket, command_id, argv, db: caller.db, wait_for, keys, deadline, retry_at };
+        self.blocking.deadlines.extend(blocked.due().map(|at| (at, client_ref)));
+        client.blocked = Some(Box::new(blocked));
+        self.refresh_effect_mask();
+    }
+
+    /// Unblocks a client without replying. Its pending input is processed later in this event loop iteration.
+    fn release_blocked(&mut self, client_ref: ClientRef) -> Option<Box<Blocked>> {
+        let client = self.clients.find_any(client_ref)?;
+        let blocked = client.blocked.take()?;
+        self.clients.unpark(client_ref.slot as usize);
+        self.blocking.forget(client_ref, &blocked);
+        self.blocking.resumed.push_back(client_ref);
+        self.refresh_effect_mask();
+        Some(blocked)
+    }
+
+    /// Removes the blocking state of a client that is being closed.
+    pub fn drop_blocked(&mut self, slot: usize) {
+        let client_ref = self.clients[slot].reference(slot);
+        self.release_blocked(client_ref);
+    }
+
+    /// Runs the commands of clients blocked on ready keys. Keys that those commands make ready are served in the same
+    /// pass.
+    pub fn serve_blocked(&mut self) {
+        if self.blocking.serving || self.blocking.ready.is_empty() {
+            return;
+        }
+        self.blocking.serving = true;
+        while let Some(key) = self.blocking.next_ready() {
+            self.expire_ready_key_if_needed(&key);
+            let mut from = 0;
+            // Stop once the key is gone: thousands of clients may still be queued after the last element is popped.
+            while let Some(queue) = self.blocking.waiting.get(&key)
+                && (queue.unblocks_on_nokey() || self.type_at(&key).is_some())
+                && let Some((ticket, client_ref)) = queue.first_from(from)
+            {
+                from = ticket + 1;
+                self.serve_blocked_client(client_ref, &key);
+            }
+        }
+        self.blocking.serving = false;
+    }
+
+    /// Lazily expires a ready key whose TTL has elapsed in the meantime, with the usual notification and propagation.
+    fn expire_ready_key_if_needed(&mut self, (db, key): &Key) {
+        let now = self.clock.now();
+        let entries = &self.ks.db(*db).entries;
+        let expired = entries.get(entries.hash(key), key).is_some_and(|entry| entry.is_expired(now));
+        if expired && !self.replication.is_replica() && !self.pause.is_on() {
+            let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
+            self.ks.expire_one(*db, key, now, &mut fx);
+            self.flush_counts(&mut fx);
+            self.drain_as(Wrap::Never, &mut fx);
+        }
+    }
+
+    /// Returns the key's type as TYPE reports it, or `None` if the key is missing or expired.
+    fn type_at(&self, (db, key): &Key) -> Option<&'static str> {
+        let entries = &self.ks.db(*db).entries;
+        let entry = entries.get(entries.hash(key), key)?;
+        (!entry.is_expired(self.clock.now())).then(|| entry.type_name())
+    }
+
+    /// Serves a client blocked on `key` if the key has the expected type or the client is blocked on a consumer group.
+    fn serve_blocked_client(&mut self, client_ref: ClientRef, key: &Key) {
+        let key_type = self.type_at(key);
+        let Some(wait_for) =
+            self.clients.find(client_ref).and_then(|client| client.blocked.as_ref()).map(|b| b.wait_for)
+        else {
+            return;
+        };
+        // XREADGROUP must fail if its stream is gone. Rerunning the command detects that.
+        if key_type == Some(wait_for.type_name()) || wait_for == WaitFor::Group {
+            self.rerun_blocked(client_ref, &key.1);
+        }
+    }
+
+    /// Reruns a blocked command. If it still finds no data, the client keeps its position in the queues.
+    fn rerun_blocked(&mut self, client_ref: ClientRef, key: &[u8]) {
+        let slot = client_ref.slot as usize;
+        if self.unblock_if_denied(client_ref) {
+            return;
+        }
+        let Some(client) = self.clients.find(client_ref) else { return };
+        let caller = client.caller(slot);
+        let Some(mut blocked) = client.blocked.take() else { return };
+        let mut reply = self.take_reply(slot);
+        let mut fx = Effects::default();
+        self.exec.start_timing();
+        let start = reply.len();
+        self.call_or_rerun(blocked.command_id, Args::of(&blocked.argv), &caller, Some(key), &mut reply, &mut fx);
+        let wait = fx.block.take();
+        let still_waits = wait.is_some();
+        let retry_at = wait.and_then(|wait| wait.retry_at).map(|at| self.clock.to_steady(at));
+        self.blocking.set_retry_time(client_ref, &mut blocked, retry_at);
+        self.clients[slot].blocked = Some(blocked);
+        if !still_waits {
+            self.release_blocked(client_ref);
+        }
+        apply_reply_mode(self, slot, start, &mut reply);
+        if self.exec.tracks_write_acks && !fx.ops.is_empty() {
+            self.pending_ack(PendingAck { client: client_ref, start, end: reply.len() });
+        }
+        self.restore_reply(slot, reply);
+        self.flush_counts(&mut fx);
+        // Attribute the changes to the unblocked client, not to the client whose write woke it.
+        let outer = self.exec.current.replace(client_ref);
+        self.drain_as(Wrap::IfMultiple, &mut fx);
+        self.exec.current = outer;
+    }
+
+    /// Unblocks the client with a NOPERM error if its user may no longer run the blocked command. Returns true in that
+    /// case.
+    fn unblock_if_denied(&mut self, client_ref: ClientRef) -> bool {
+        let slot = client_ref.slot as usize;
+        let Some(client) = self.clients.get(slot).filter(|client| client.flags.has(Flags::RESTRICTED)) else {
+            return false;
+        };
+        let Some(blocked) = &client.blocked else { return false };
+        let Err(denied) = self.acl_check(client.user, blocked.command_id, Args::of(&blocked.argv)) else {
+            return false;
+        };
+        let error = no_permission(denied, self.registry.entry(blocked.command_id).spec.name);
+        let Some(blocked) = self.reject_blocked(client_ref, &error) else { return false };
+        self.log_denied(slot, blocked.command_id, Args::of(&blocked.argv), Context::TopLevel);
+        true
+    }
+
+    /// Unblocks a client with `error` and counts its command as rejected.
+    pub fn reject_blocked(&mut self, client_ref: ClientRef, error: &CmdError) -> Option<Box<Blocked>> {
+        let blocked = self.release_blocked(client_ref)?;
+        let message = error.message();
+        self.reply_to_blocked(client_ref.slot as usize, |_, reply| reply.error(&message));
+        self.stats.count_error(&message);
+        self.registry.entry_mut(blocked.command_id).stats.rejected += 1;
+        Some(blocked)
+    }
+
+    /// Times out blocked clients whose deadline has passed, and retries those whose retry time has come.
+    pub fn handle_blocked_timeouts(&mut self, now: Millis) {
+        while let Some((at, client_ref)) = self.blocking.deadlines.first().copied() {
+            if at > now {
+                break;
+            }
+            let blocked = self.clients.find_any(client_ref).and_then(|client| client.blocked.as_ref());
+            if blocked.is_some_and(|blocked| blocked.deadline.is_none_or(|deadline| deadline > now)) {
+                self.retry_blocked(client_ref, now);
+            } else {
+                self.blocking.deadlines.remove(&(at, client_ref));
+                self.unblock(client_ref, UnblockReason::Timeout);
+            }
+        }
+    }
+
+    /// Retries a blocked client's command for each of its keys.
+    fn retry_blocked(&mut self, client_ref: ClientRef, now: Millis) {
+        /// Retry interval while writes are paused.
+        const PAUSED_RETRY_MS: i64 = 100;
+        let later = self.pause.is_on().then(|| now.plus(PAUSED_RETRY_MS));
+        let Some(blocked) = self.clients.find_any(client_ref).and_then(|client| client.blocked.as_mut()) else {
+            return;
+        };
+        self.blocking.set_retry_time(client_ref, blocked, later);
+        if later.is_none() {
+            let keys: Vec<Key> = blocked.keys.iter().map(|key| (blocked.db, key.clone())).collect();
+            keys.iter().for_each(|key| self.serve_blocked_client(client_ref, key));
+            self.serve_blocked();
+        }
+    }
+
+    /// Unblocks a client with the reply that matches `why`. Returns false if the client was not blocked.
+    pub fn unblock(&mut self, client_ref: ClientRef, why: UnblockReason) -> bool {
+        let Some(blocked) = self.release_blocked(client_ref) else { return self.end_ack_wait(client_ref, why) };
+        self.reply_to_blocked(client_ref.slot as usize, |_, reply| match why {
+            UnblockReason::Timeout => reply.null_array(),
+            UnblockReason::Error => reply.error(UNBLOCKED),
+            UnblockReason::RoleChanged => reply.error(ROLE_CHANGED),
+        });
+        if why != UnblockReason::Timeout {
+            self.stats.count_error(UNBLOCKED);
+            self.registry.entry_mut(blocked.command_id).stats.failed += 1;
+        }
+        true
+    }
+
+    /// Unblocks a `CLIENT CAPA redirect` client with a REDIRECT error, unless it may read from a replica.
+    pub fn redirect_blocked_to_master(&mut self, client_ref: ClientRef) {
+        let slot = client_ref.slot as usize;
+        let Some(command_id) = self.clients[slot].blocked.as_ref().map(|blocked| blocked.command_id) else { return };
+        let flags = self.registry.entry(command_id).spec.flags;
+        let Some(redirect) = self.redirect_to_master(slot, |wanted| flags.has(wanted)) else { return };
+        self.release_blocked(client_ref);
+        self.reply_to_blocked(slot, |_, reply| reply.error(&redirect.message()));
+        self.stats.count_error(&redirect.message());
+        self.registry.entry_mut(command_id).stats.failed += 1;
+    }
+
+    /// Writes the final reply of a blocked command that is not rerun, honoring CLIENT REPLY.
+    pub fn reply_to_blocked(&mut self, slot: usize, write: impl FnOnce(&mut Server, &mut ReplyBuf)) {
+        let mut reply = self.take_reply(slot);
+        let before = reply.len();
+        write(self, &mut reply);
+        apply_reply_mode(self, slot, before, &mut reply);
+        self.restore_reply(slot, reply);
+    }
+}

@@ -1,0 +1,324 @@
+//! Pre-execution checks: the conditions under which a known command is rejected.
+//!
+//! `CHECKS` defines the order in which they run.
+//!
+//! Invariants: the fast path in `dispatch` skips the checks only when none of them could fail, which requires that no
+//! relevant slow-path flag is set and that the client is in no special state.
+//!
+//! Counterpart in C Redis: the body of `processCommand`.
+
+use crate::base::errors::reason;
+use crate::call::{Args, CmdError};
+use crate::command::spec::{
+    ALLOW_BUSY, DENYOOM, Flags as CommandFlags, LOADING, MAY_REPLICATE, NO_ASYNC_LOADING, NO_AUTH, NO_MULTI, READONLY,
+    STALE, Spec, WRITE,
+};
+use crate::config::CompatVersion;
+use crate::resp::Proto;
+use crate::server::Server;
+use crate::server::client::Flags;
+use crate::server::client::acl::no_permission;
+use crate::server::commands::{debug, module};
+use crate::server::exec::registry::CommandId;
+use crate::server::sentinel::lease::NO_LEASE;
+
+/// The input of a pre-execution check.
+struct CheckContext<'a> {
+    srv: &'a Server,
+    slot: usize,
+    command_id: CommandId,
+    spec: &'static Spec,
+    /// The command's flags, or those of the script that it runs.
+    flags: CommandFlags,
+    args: Args<'a>,
+}
+
+impl CheckContext<'_> {
+    /// Returns true if the command has any of `flags`. For EXEC, the queued commands count too.
+    fn has_any(&self, flags: CommandFlags) -> bool {
+        self.flags.has(flags) || self.spec.name == "exec" && self.srv.queued_flags(self.slot).has(flags)
+    }
+
+    /// Returns true if the command has `flag`. For EXEC, every queued command must have it too.
+    fn all_have(&self, flag: CommandFlags) -> bool {
+        self.flags.has(flag) && (self.spec.name != "exec" || self.srv.all_queued_have(self.slot, flag))
+    }
+}
+
+type Check = fn(&CheckContext<'_>) -> Result<(), CmdError>;
+
+const CHECKS: &[Check] = &[
+    arity,
+    protected_command,
+    authenticated,
+    allowed_in_multi,
+    permitted,
+    master_redirect,
+    cluster_redirect,
+    memory,
+    disk_error,
+    min_replicas,
+    read_only,
+    leased,
+    pubsub_context,
+    stale,
+    loading,
+    async_loading,
+    busy,
+    replica_or_monitor,
+];
+
+/// A server state that disables the fast path. Each is one bit of `Exec::slow_path_flags`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlowPathFlags(pub u32);
+
+impl SlowPathFlags {
+    pub const LOADING: SlowPathFlags = SlowPathFlags(1 << 0);
+    /// `maxmemory` is set.
+    pub const MEMORY: SlowPathFlags = SlowPathFlags(1 << 1);
+    /// The last snapshot failed, or the AOF cannot be written.
+    pub const DISK_ERROR: SlowPathFlags = SlowPathFlags(1 << 2);
+    /// `min-replicas-to-write` is in effect.
+    pub const MIN_REPLICAS: SlowPathFlags = SlowPathFlags(1 << 3);
+    /// This server is a read-only replica.
+    pub const READ_ONLY: SlowPathFlags = SlowPathFlags(1 << 4);
+    /// This replica has lost its master and must not serve stale data.
+    pub const STALE: SlowPathFlags = SlowPathFlags(1 << 5);
+    /// A new dataset is loading into temporary databases while the old one is served.
+    pub const ASYNC_LOADING: SlowPathFlags = SlowPathFlags(1 << 6);
+    /// Deferred actions are waiting to run.
+    pub const DEFERRED: SlowPathFlags = SlowPathFlags(1 << 7);
+    /// Clients are paused.
+    pub const PAUSED: SlowPathFlags = SlowPathFlags(1 << 8);
+    /// Total client memory exceeds `maxmemory-clients`.
+    pub const CLIENT_MEMORY: SlowPathFlags = SlowPathFlags(1 << 10);
+    /// The tracking table exceeds `tracking-table-max-keys`.
+    pub const TRACKING: SlowPathFlags = SlowPathFlags(1 << 9);
+    /// A script has exceeded the busy threshold, and other clients are served while it runs.
+    pub const BUSY: SlowPathFlags = SlowPathFlags(1 << 11);
+    /// The final snapshot has been written, so the effects of any further command would be lost.
+    pub const EXITING: SlowPathFlags = SlowPathFlags(1 << 12);
+    /// Cluster mode is enabled.
+    pub const CLUSTER: SlowPathFlags = SlowPathFlags(1 << 13);
+    /// This master's lease has expired, so Sentinel may have failed it over.
+    pub const LEASE: SlowPathFlags = SlowPathFlags(1 << 14);
+}
+
+/// Runs all pre-execution checks and returns the first error.
+pub fn run_checks(srv: &Server, slot: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
+    let context = CheckContext {
+        srv,
+        slot,
+        command_id,
+        spec: srv.registry.entry(command_id).spec,
+        flags: srv.effective_flags(command_id, args),
+        args,
+    };
+    CHECKS.iter().try_for_each(|check| check(&context)).map_err(|error| match srv.config.compat_version {
+        CompatVersion::Redis7 => error,
+        CompatVersion::Redis3 => to_legacy_wording(error),
+    })
+}
+
+/// Rewords an error as Redis 4.0 and earlier did, with "slave" instead of "replica".
+fn to_legacy_wording(error: CmdError) -> CmdError {
+    let is_about_replicas =
+        |text: &str| ["READONLY ", "NOREPLICAS ", "MASTERDOWN "].iter().any(|s| text.starts_with(s));
+    let text = String::from_utf8_lossy(&error.message()).into_owned();
+    if is_about_replicas(&text) { CmdError::Text(text.replace("replica", "slave").into()) } else { error }
+}
+
+fn arity(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    if v.spec.arity_fits(v.args.len()) { Ok(()) } else { Err(CmdError::Arity(v.spec.name.into())) }
+}
+
+/// Enforces `enable-debug-command` and `enable-module-command`. The handlers check too, because the fast path skips
+/// this. In a transaction only this check can reject the command when it is queued, so that EXEC runs nothing.
+fn protected_command(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    match v.spec.name {
+        "debug" => debug::allowed(v.srv, v.slot),
+        "module|load" | "module|loadex" | "module|unload" => module::allowed(v.srv, v.slot),
+        _ => Ok(()),
+    }
+}
+
+fn authenticated(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    if v.flags.has(NO_AUTH) || v.srv.is_authenticated(v.slot) { Ok(()) } else { Err(CmdError::NoAuth) }
+}
+
+fn allowed_in_multi(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    let inside = v.srv.clients[v.slot].flags.has(Flags::MULTI);
+    if inside && v.flags.has(NO_MULTI) {
+        return Err(CmdError::Fixed("ERR Command not allowed inside a transaction"));
+    }
+    Ok(())
+}
+
+/// Checks ACL permissions. The caller logs a denial with `Server::log_denied`.
+fn permitted(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    let client = &v.srv.clients[v.slot];
+    if !client.flags.has(Flags::RESTRICTED) {
+        return Ok(());
+    }
+    let checked = v.srv.acl_check(client.user, v.command_id, v.args);
+    checked.map_err(|denied| no_permission(denied, v.spec.name))
+}
+
+/// On a replica, redirects clients with `CLIENT CAPA redirect` to the master, as Valkey does. Other clients get
+/// READONLY from a later check, or MOVED in a cluster.
+fn master_redirect(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    v.srv.redirect_to_master(v.slot, |flags| v.has_any(flags)).map_or(Ok(()), Err)
+}
+
+/// Redirects the command if this cluster node does not serve its slot.
+fn cluster_redirect(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    v.srv.check_cluster_redirect(v.slot, v.command_id, v.args)
+}
+
+fn memory(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    if !v.srv.exec.has_flag(SlowPathFlags::MEMORY) || !v.srv.evict.out_of_memory {
+        return Ok(());
+    }
+    // Queuing any command in a transaction uses memory.
+    let takes_memory = match (v.srv.clients[v.slot].flags.has(Flags::MULTI), v.spec.name) {
+        (true, "exec") => v.srv.queued_flags(v.slot).has(DENYOOM),
+        (true, "discard" | "quit" | "reset") => false,
+        (inside, _) => inside || v.flags.has(DENYOOM),
+    };
+    if takes_memory { Err(CmdError::Oom) } else { Ok(()) }
+}
+
+fn disk_error(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    if v.has_any(WRITE) || v.spec.name == "ping" { check_disk_error(v.srv) } else { Ok(()) }
+}
+
+/// Returns a MISCONF error if persistence is failing, so that a write would be lost.
+pub fn check_disk_error(srv: &Server) -> Result<(), CmdError> {
+    if !srv.exec.has_flag(SlowPathFlags::DISK_ERROR) {
+        return Ok(());
+    }
+    match srv.persistence.aof.error() {
+        _ if srv.snapshot_error_blocks_writes() => Err(CmdError::MisconfRdb),
+        Some(errno) => Err(CmdError::MisconfAof(reason(&errno.into()))),
+        None => Ok(()),
+    }
+}
+
+fn pubsub_context(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    let client = &v.srv.clients[v.slot];
+    if !client.flags.has(Flags::SUBSCRIBED) || client.proto() == Proto::Resp3 {
+        return Ok(());
+    }
+    let allowed = [
+        "ping",
+        "subscribe",
+        "ssubscribe",
+        "unsubscribe",
+        "sunsubscribe",
+        "psubscribe",
+        "punsubscribe",
+        "quit",
+        "reset",
+    ];
+    if allowed.contains(&v.spec.name) {
+        return Ok(());
+    }
+    Err(CmdError::text(format!(
+        "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+        v.spec.name
+    )))
+}
+
+/// Rejects other clients' commands while a slow script runs, except those flagged `ALLOW_BUSY`.
+fn busy(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    match v.srv.busy_with_script() {
+        Some(error) if !v.flags.has(ALLOW_BUSY) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Rejects commands while loading. Unlike Redis 7.0, allows the cluster topology commands, because clients may ask any
+/// node for the topology and give up on an error.
+fn loading(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    let is_topology_query =
+        || ["cluster|slots", "cluster|shards", "cluster|nodes", "cluster|info"].contains(&v.spec.name);
+    let refused = v.srv.exec.has_flag(SlowPathFlags::LOADING) && !v.all_have(LOADING) && !is_topology_query();
+    if refused { Err(CmdError::Loading) } else { Ok(()) }
+}
+
+/// Rejects writes if fewer good replicas are connected than `min-replicas-to-write` requires.
+fn min_replicas(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    if !v.srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS) || v.srv.has_enough_replicas() {
+        return Ok(());
+    }
+    if v.has_any(WRITE) { Err(CmdError::Fixed("NOREPLICAS Not enough good replicas to write.")) } else { Ok(()) }
+}
+
+fn async_loading(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    let refused = v.srv.exec.has_flag(SlowPathFlags::ASYNC_LOADING) && v.has_any(NO_ASYNC_LOADING);
+    if refused { Err(CmdError::Loading) } else { Ok(()) }
+}
+
+fn read_only(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    if !v.srv.exec.has_flag(SlowPathFlags::READ_ONLY) {
+        return Ok(());
+    }
+    if v.has_any(WRITE) { Err(CmdError::ReadOnly) } else { Ok(()) }
+}
+
+fn leased(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    if !v.srv.exec.has_flag(SlowPathFlags::LEASE) {
+        return Ok(());
+    }
+    if v.has_any(WRITE) { Err(NO_LEASE) } else { Ok(()) }
+}
+
+/// Enforces `replica-serve-stale-data no`.
+fn stale(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    if !v.srv.exec.has_flag(SlowPathFlags::STALE) {
+        return Ok(());
+    }
+    if v.all_have(STALE) {
+        return Ok(());
+    }
+    Err(CmdError::Fixed("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."))
+}
+
+/// Rejects keyspace commands from replicas and monitors, which only receive a stream. Redis 7.0 uses the same error for
+/// both.
+fn replica_or_monitor(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    let about_keys = WRITE.or(READONLY).or(MAY_REPLICATE);
+    if v.srv.clients[v.slot].flags.has(Flags(Flags::MONITOR.0 | Flags::REPLICA.0)) && v.has_any(about_keys) {
+        return Err(CmdError::Fixed("ERR Replica can't interact with the keyspace"));
+    }
+    Ok(())
+}
+
+impl Server {
+    /// Returns the REDIRECT error if this is a standalone replica, the client has `CLIENT CAPA redirect`, and its command
+    /// belongs on the master. `has_any` returns true if the command has one of the given flags.
+    pub fn redirect_to_master(&self, slot: usize, has_any: impl Fn(CommandFlags) -> bool) -> Option<CmdError> {
+        let client = &self.clients[slot];
+        if !client.flags.has(Flags::CAPA_REDIRECT) || self.cluster.is_some() {
+            return None;
+        }
+        let master = self.config.replicaof.as_ref()?;
+        let reads_here = client.names.as_ref().is_some_and(|names| names.readonly);
+        let redirected = if reads_here { WRITE } else { WRITE.or(READONLY) };
+        has_any(redirected).then(|| CmdError::text(format!("REDIRECT {}:{}", master.host, master.port)))
+    }
+
+    /// Returns the union of the flags of a client's queued commands.
+    pub fn queued_flags(&self, slot: usize) -> CommandFlags {
+        let queue = self.clients[slot].transaction.iter().flat_map(|t| &t.queue);
+        queue.fold(CommandFlags::NONE, |all, (command_id, argv)| {
+            all.or(self.effective_flags(*command_id, Args::of(argv)))
+        })
+    }
+
+    /// Returns true if every command that a client has queued has `flag`.
+    fn all_queued_have(&self, slot: usize, flag: CommandFlags) -> bool {
+        let mut queue = self.clients[slot].transaction.iter().flat_map(|t| &t.queue);
+        queue.all(|(command_id, argv)| self.effective_flags(*command_id, Args::of(argv)).has(flag))
+    }
+}

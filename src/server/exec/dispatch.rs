@@ -1,0 +1,355 @@
+//! Command dispatch: runs, queues or rejects a request.
+//!
+//! Looks up the command and applies the pre-execution checks. The command is then queued if the client is in MULTI, and
+//! otherwise run as one execution unit.
+//!
+//! Counterpart in C Redis: `processCommand`.
+
+use crate::call::{Args, CmdError, Effects};
+use crate::command::spec::{Flags as CommandFlags, MAY_REPLICATE, NO_MANDATORY_KEYS, WRITE};
+use crate::config::AppendFsync;
+use crate::resp::ReplyBuf;
+use crate::server::Server;
+use crate::server::client::acl::context_of;
+use crate::server::client::{Flags, Transaction};
+use crate::server::cluster::is_redirect_error;
+use crate::server::exec::checks::{self, SlowPathFlags};
+use crate::server::exec::prefetch::Prefetched;
+use crate::server::exec::registry::{CommandId, Unknown};
+use crate::server::persistence::aof::PendingAck;
+
+/// Runs, queues or rejects one request of the client in `slot`.
+// The whole path from the batch to the handler is inlined, so that arguments stay in registers.
+#[inline(always)]
+pub fn dispatch(
+    srv: &mut Server,
+    slot: usize,
+    prefetched: Prefetched,
+    args: Args<'_>,
+    reply: &mut ReplyBuf,
+    fx: &mut Effects,
+) {
+    let (command_id, args) = match prefetched.command_id(&srv.registry, args) {
+        Ok(found) => found,
+        Err(unknown) => return reject_unknown(srv, slot, unknown, args, reply),
+    };
+    let server_allows_fast_path = srv.exec.slow_path_flags == 0
+        || srv.memory_fast_path_ok()
+        || srv.replica_fast_path_ok(command_id)
+        || srv.is_cluster_fast_path(command_id, args);
+    let client = &mut srv.clients[slot];
+    client.last_command = Some(command_id);
+    let use_fast_path = server_allows_fast_path
+        && client.flags.has(Flags::AUTHENTICATED)
+        && !client.flags.has(Flags::SLOW_PATH)
+        && srv.registry.entry(command_id).spec.arity_fits(args.len());
+    if use_fast_path {
+        let caller = client.caller(slot);
+        return srv.run_unit(command_id, args, &caller, reply, fx);
+    }
+    dispatch_slow_path(srv, slot, command_id, args, reply, fx);
+}
+
+#[cold]
+fn reject_unknown(srv: &mut Server, slot: usize, unknown: Unknown, args: Args<'_>, reply: &mut ReplyBuf) {
+    if unknown == Unknown::Command && is_http(args.get(0)) {
+        return srv.close_http_client(slot);
+    }
+    let error = unknown_command(srv, unknown, args);
+    let before = reply.len();
+    begin_reply_mode(srv, slot);
+    let is_replica = srv.clients[slot].flags.has(Flags::REPLICA);
+    reject(srv, slot, None, &error, reply);
+    if is_replica {
+        srv.refuse_reply_to_replica(slot, None, before, reply);
+    }
+    clear_asking_flag(srv, slot, None);
+    let flags = &mut srv.clients[slot].flags;
+    if !flags.has(Flags::MULTI) {
+        flags.clear(Flags::TRACKING_CACHING);
+    }
+    apply_reply_mode(srv, slot, before, reply);
+}
+
+/// Returns true if the command name is the start of an HTTP POST request line or of a Host header.
+fn is_http(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
+}
+
+#[cold]
+fn dispatch_slow_path(
+    srv: &mut Server,
+    slot: usize,
+    command_id: CommandId,
+    args: Args<'_>,
+    reply: &mut ReplyBuf,
+    fx: &mut Effects,
+) {
+    if fx.bulk_refs.bytes() > 0 && srv.exec.slow_path_flags & !SlowPathFlags::READ_ONLY.0 != 0 {
+        // The slow path may evict keys that pending zero-copy replies refer to.
+        srv.resolve_refs_early(slot, reply, &mut fx.bulk_refs);
+    }
+    if srv.exec.has_flag(SlowPathFlags::EXITING) {
+        // No reply: the connection closes when the process exits.
+        return;
+    }
+    begin_reply_mode(srv, slot);
+    if !srv.exec.units.is_open() {
+        srv.prepare_for_command();
+        if srv.clients[slot].flags.has(Flags::CLOSE_ASAP) {
+            return;
+        }
+    }
+    if srv.exec.has_flag(SlowPathFlags::CLUSTER) {
+        srv.revalidate_leadership();
+    }
+    let is_replica = srv.clients[slot].flags.has(Flags::REPLICA);
+    let passed = checks::run_checks(srv, slot, command_id, args);
+    // Push messages generated before the command runs must precede its reply.
+    srv.append_pending_pushes(slot, reply);
+    let before = reply.len();
+    if let Err(error) = passed {
+        if matches!(error, CmdError::NoPermission(_)) {
+            srv.log_denied(slot, command_id, args, context_of(srv.clients[slot].flags));
+        }
+        // A rejected EXEC replies EXECABORT even without a preceding MULTI, because clients look for that error.
+        let is_exec = srv.registry.entry(command_id).spec.name == "exec";
+        let error = match is_exec {
+            true if is_redirect_error(&error) || error.message().starts_with(b"REDIRECT ") => {
+                srv.discard_transaction(slot);
+                error
+            }
+            true => srv.abort_transaction(slot, &error),
+            false => error,
+        };
+        reject(srv, slot, Some(command_id), &error, reply);
+    } else if srv.must_postpone(slot, command_id, args) {
+        return postpone(srv, slot, args);
+    } else if srv.clients[slot].flags.has(Flags::MULTI) && !runs_inside_multi(srv.registry.entry(command_id).spec.name)
+    {
+        queue(srv, slot, command_id, args);
+        reply.raw(b"+QUEUED\r\n");
+    } else if let Some(error) = srv.sort_acl_error(slot, command_id, args) {
+        reject(srv, slot, Some(command_id), &error, reply);
+    } else {
+        let caller = srv.clients[slot].caller(slot);
+        // These replies are discarded, so they must not hold zero-copy references.
+        let reply_discarded = Flags(Flags::REPLY_OFF.0 | Flags::REPLY_SKIP.0 | Flags::REPLICA.0);
+        fx.bulk_refs.enabled &= !srv.clients[slot].flags.has(reply_discarded);
+        // Do not charge the pre-execution checks to the command.
+        srv.exec.start_timing();
+        srv.run_unit(command_id, args, &caller, reply, fx);
+        srv.remember_keys(slot, command_id, args);
+    }
+    if is_replica {
+        srv.refuse_reply_to_replica(slot, Some(command_id), before, reply);
+    }
+    clear_caching_flag(srv, slot, command_id);
+    clear_asking_flag(srv, slot, Some(command_id));
+    apply_reply_mode(srv, slot, before, reply);
+}
+
+/// Postpones the command until the pause ends. A pending CLIENT REPLY SKIP is kept so that it applies when the command
+/// runs.
+fn postpone(srv: &mut Server, slot: usize, args: Args<'_>) {
+    let flags = &mut srv.clients[slot].flags;
+    if flags.has(Flags::REPLY_SKIP) {
+        flags.clear(Flags::REPLY_SKIP);
+        flags.set(Flags::REPLY_SKIP_NEXT);
+    }
+    srv.postpone(slot, args);
+}
+
+/// Clears the CLIENT CACHING flag, which lasts for one command or one whole transaction.
+fn clear_caching_flag(srv: &mut Server, slot: usize, command_id: CommandId) {
+    let flags = &mut srv.clients[slot].flags;
+    if flags.has(Flags::TRACKING_CACHING) && !flags.has(Flags::MULTI) {
+        let command = srv.registry.entry(command_id);
+        let is_client = command.container.is_some_and(|container| srv.registry.entry(container).spec.name == "client");
+        if !is_client {
+            flags.clear(Flags::TRACKING_CACHING);
+        }
+    }
+}
+
+/// Clears the ASKING flag, which lasts for one command or one whole transaction.
+fn clear_asking_flag(srv: &mut Server, slot: usize, command_id: Option<CommandId>) {
+    let flags = &mut srv.clients[slot].flags;
+    if flags.has(Flags::ASKING) && !flags.has(Flags::MULTI) {
+        let is_asking = command_id.is_some_and(|command_id| srv.registry.entry(command_id).spec.name == "asking");
+        if !is_asking {
+            flags.clear(Flags::ASKING);
+        }
+    }
+}
+
+/// Applies a preceding CLIENT REPLY SKIP to the command that is starting.
+fn begin_reply_mode(srv: &mut Server, slot: usize) {
+    let flags = &mut srv.clients[slot].flags;
+    if flags.has(Flags::REPLY_SKIP_NEXT) {
+        flags.clear(Flags::REPLY_SKIP_NEXT);
+        flags.set(Flags::REPLY_SKIP);
+    }
+}
+
+/// Discards the reply that was just written if CLIENT REPLY is OFF or SKIP.
+pub fn apply_reply_mode(srv: &mut Server, slot: usize, before: usize, reply: &mut ReplyBuf) {
+    let flags = &mut srv.clients[slot].flags;
+    if flags.has(Flags(Flags::REPLY_OFF.0 | Flags::REPLY_SKIP.0)) {
+        reply.truncate(before);
+        let client_ref = srv.clients[slot].reference(slot);
+        srv.persistence.aof.discard_pending_acks(client_ref, before);
+    }
+    // A blocked command has not replied yet, so SKIP must stay set for its eventual reply.
+    let flags = &mut srv.clients[slot].flags;
+    if !flags.has(Flags::BLOCKED) {
+        flags.clear(Flags::REPLY_SKIP);
+    }
+}
+
+fn reject(srv: &mut Server, slot: usize, command_id: Option<CommandId>, error: &CmdError, reply: &mut ReplyBuf) {
+    let message = error.message();
+    reply.error(&message);
+    srv.stats.count_error(&message);
+    if let Some(command_id) = command_id {
+        srv.registry.entry_mut(command_id).stats.rejected += 1;
+    }
+    let flags = &mut srv.clients[slot].flags;
+    if flags.has(Flags::MULTI) {
+        flags.set(Flags::DIRTY_EXEC);
+    }
+}
+
+/// Returns true if the command runs immediately inside MULTI instead of being queued.
+pub fn runs_inside_multi(name: &str) -> bool {
+    matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
+}
+
+pub fn queue(srv: &mut Server, slot: usize, command_id: CommandId, args: Args<'_>) {
+    let client = &mut srv.clients[slot];
+    // Do not store commands of a transaction that is certain to fail.
+    if client.flags.has(Flags(Flags::DIRTY_EXEC.0 | Flags::DIRTY_CAS.0)) {
+        return;
+    }
+    let argv = args.to_argv();
+    let transaction = client.transaction.get_or_insert_with(|| Box::new(Transaction::default()));
+    transaction.memory += argv.memory();
+    transaction.argument_bytes += argv.bytes().len();
+    transaction.queue.push((command_id, argv));
+}
+
+/// Builds the unknown-command error of Redis 7.0: the name and up to 128 bytes of arguments.
+pub fn unknown_command(srv: &Server, unknown: Unknown, args: Args<'_>) -> CmdError {
+    if let Unknown::Subcommand(container) = unknown {
+        let mut text = b"ERR unknown subcommand '".to_vec();
+        text.extend_from_slice(clip(args.get(1), 128));
+        let container = String::from_utf8_lossy(&srv.registry.entry(container).name).to_ascii_uppercase();
+        text.extend_from_slice(format!("'. Try {container} HELP.").as_bytes());
+        return CmdError::text(text);
+    }
+    let mut shown = Vec::new();
+    for arg in args.from(1) {
+        if shown.len() >= 128 {
+            break;
+        }
+        let room = 128 - shown.len();
+        shown.push(b'\'');
+        shown.extend_from_slice(clip(arg, room));
+        shown.extend_from_slice(b"' ");
+    }
+    let mut text = b"ERR unknown command '".to_vec();
+    text.extend_from_slice(clip(args.get(0), 128));
+    text.extend_from_slice(b"', with args beginning with: ");
+    text.extend_from_slice(&shown);
+    CmdError::text(text)
+}
+
+fn clip(bytes: &[u8], max: usize) -> &[u8] {
+    &bytes[..bytes.len().min(max)]
+}
+
+impl Server {
+    /// Returns true if the only slow-path flag is `READ_ONLY` and the command cannot write. Scripts and functions
+    /// (`NO_MANDATORY_KEYS`) still need the pre-execution checks.
+    #[inline]
+    fn replica_fast_path_ok(&self, command_id: CommandId) -> bool {
+        const MAY_CHANGE: CommandFlags = WRITE.or(MAY_REPLICATE).or(NO_MANDATORY_KEYS);
+        self.exec.slow_path_flags == SlowPathFlags::READ_ONLY.0
+            && !self.registry.entry(command_id).spec.flags.has(MAY_CHANGE)
+    }
+}
+
+/// Minimum interval between two warnings about HTTP requests, in microseconds.
+const HTTP_WARNING_US: u64 = 60_000_000;
+
+impl Server {
+    /// Closes a client that speaks HTTP, before the request body is processed. This blocks cross-protocol attacks, in
+    /// which a web page makes a browser send commands to the server. The warning starts with the same text as in Redis,
+    /// which log filters match.
+    fn close_http_client(&mut self, slot: usize) {
+        self.clients.close_asap(slot);
+        let now_us = self.clock.mono_us();
+        if now_us >= self.stats.next_http_warning_us {
+            self.stats.next_http_warning_us = now_us + HTTP_WARNING_US;
+            log::warn!(
+                "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands to Redis: a \
+                 browser or a scraper speaks HTTP to this port. Connection aborted ({}).",
+                self.describe(slot)
+            );
+        }
+    }
+}
+
+impl Server {
+    /// Does the work required before a command may run: deferred actions, eviction and trimming of the tracking table.
+    fn prepare_for_command(&mut self) {
+        if self.exec.has_flag(SlowPathFlags::DEFERRED) {
+            self.run_deferred();
+        }
+        if self.exec.has_flag(SlowPathFlags::CLIENT_MEMORY) {
+            self.evict_clients();
+        }
+        // Evict keys after clients, so that no key is evicted for memory that client eviction frees.
+        self.perform_evictions();
+        if self.exec.has_flag(SlowPathFlags::TRACKING) {
+            self.trim_tracking();
+        }
+    }
+
+    /// Returns true if a write must be fsynced before its reply is sent (`appendfsync always`).
+    pub fn replies_need_fsync(&self) -> bool {
+        self.persistence.aof.is_on() && self.config.appendfsync == AppendFsync::Always
+    }
+
+    /// Records a reply that acknowledges a write, so that it can be held until the write is durable and this server is
+    /// known to still be the master.
+    pub fn pending_ack(&mut self, pending_ack: PendingAck) {
+        if self.replies_need_fsync() {
+            self.persistence.aof.track_ack(pending_ack);
+        }
+        self.record_writer(pending_ack.client);
+    }
+
+    /// Runs one client request as an execution unit: calls the handler and applies its effects.
+    #[inline(always)]
+    pub fn run_unit(
+        &mut self,
+        command_id: CommandId,
+        args: Args<'_>,
+        caller: &crate::call::Caller,
+        reply: &mut ReplyBuf,
+        fx: &mut Effects,
+    ) {
+        let start = reply.len();
+        self.call(command_id, args, caller, reply, fx);
+        if self.exec.tracks_write_acks && !fx.ops.is_empty() {
+            self.pending_ack(PendingAck { client: caller.client, start, end: reply.len() });
+        }
+        if !fx.touched.is_empty() && fx.bulk_refs.bytes() > 0 {
+            // Clients blocked on these keys run next and may delete expired keys, so copy the zero-copy references
+            // first.
+            self.copy_refs(caller.db, reply, &mut fx.bulk_refs);
+        }
+        self.finish_unit(command_id, args, caller, fx);
+    }
+}

@@ -1,0 +1,160 @@
+//! Execution units, and the work that must wait until the current one ends.
+//!
+//! A script, a function call or a transaction is one execution unit, whose writes reach the AOF and replicas together
+//! at its end. While one is open the dataset is in an intermediate state, yet other clients are served during a slow
+//! script, and a transaction may contain administrative commands. This module tracks whether an execution unit is open,
+//! provides `NoOpenUnit` as proof that none is, and holds deferred work. The clock is frozen during an execution unit
+//! so that no key expires midway.
+//!
+//! Invariants: forking requires a `NoOpenUnit`. Eviction, applying the master's stream and handling a child's exit
+//! check the same condition. While an execution unit is open, only the events allowed by `may_run_inside` are handled.
+//!
+//! Counterpart in C Redis: `isInsideYieldingLongCommand`, `server.in_exec`, `processEventsWhileBlocked`.
+
+use super::checks::SlowPathFlags;
+use crate::config::MasterAddr;
+use crate::server::Server;
+use crate::server::runtime::event_loop::{Ready, Route};
+use crate::server::runtime::links::Owner;
+
+/// Proof that no execution unit is open and nothing is loading, so the dataset matches the AOF and the replication
+/// stream.
+#[derive(Debug)]
+pub struct NoOpenUnit(());
+
+/// An action deferred until the current execution unit ends.
+#[derive(Debug, PartialEq)]
+pub enum Deferred {
+    /// Replicate from this master, after REPLICAOF or a cluster reconfiguration.
+    ReplicateFrom(MasterAddr),
+    /// Promote this cluster node to master.
+    Promote,
+    /// Handle a change of slot ownership in the cluster.
+    OwnersChanged,
+    /// Save the snapshot that FLUSHALL takes when save points are configured.
+    SaveAfterFlush,
+}
+
+#[derive(Default)]
+pub struct ExecutionUnits {
+    /// Nesting depth. A transaction may run a script.
+    depth: u32,
+    deferred: Vec<Deferred>,
+    /// Events deferred during an execution unit. They must be kept because the kernel reports each only once.
+    events: Vec<Ready>,
+}
+
+impl ExecutionUnits {
+    #[inline]
+    pub fn is_open(&self) -> bool {
+        self.depth > 0
+    }
+
+    /// Returns true if deferred events are waiting to be handled.
+    pub fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+}
+
+/// Returns true if events from `route` are safe to handle during an execution unit.
+///
+/// Clients are accepted and read: commands that do not touch data (SCRIPT KILL, SHUTDOWN NOSAVE) pass the pre-execution
+/// checks, and the rest get BUSY. A child's reports only update INFO. Signals are only recorded, and an exited child is
+/// left to cron. Links are only marked ready, and `may_deliver` decides on delivery. Everything else transfers data and
+/// must wait.
+fn may_run_inside(route: Route) -> bool {
+    match route {
+        Route::Client(_) | Route::Listener(_) | Route::BusListener(_) | Route::Link(_) => true,
+        Route::ChildPipe | Route::Wake | Route::Appended => true,
+        Route::SyncPipe => false,
+    }
+}
+
+/// Returns true if link events may be delivered to `owner` now. Events that change data are delivered only between
+/// execution units.
+pub fn may_deliver(owner: Owner, between: bool) -> bool {
+    match owner {
+        Owner::Master => between,
+        // A node that stops responding is marked as failing. Messages that would change data are deferred; see
+        // `cluster::bus`.
+        Owner::Bus(_) => true,
+        // A sentinel has no data.
+        Owner::Watched(_) => true,
+    }
+}
+
+impl Server {
+    /// Opens an execution unit, which must always be closed with `Server::close_unit`. The outermost one refreshes the
+    /// clock, and nested ones share that time.
+    pub fn open_unit(&mut self) {
+        if !self.exec.units.is_open() {
+            self.clock.refresh();
+        }
+        self.exec.units.depth += 1;
+    }
+
+    /// Closes an execution unit. The outermost one refreshes the clock for the next command, because it may have run
+    /// for a long time.
+    pub fn close_unit(&mut self) {
+        self.exec.units.depth -= 1;
+        if !self.exec.units.is_open() {
+            self.clock.refresh();
+        }
+    }
+
+    /// Returns a `NoOpenUnit` if no execution unit is open and nothing is loading.
+    #[inline]
+    pub fn between_units(&self) -> Option<NoOpenUnit> {
+        (!self.exec.units.is_open() && self.persistence.loading.is_none()).then_some(NoOpenUnit(()))
+    }
+
+    /// Defers an action until the execution unit ends. It runs before any further command.
+    pub fn defer(&mut self, action: Deferred) {
+        match action {
+            // The last requested role change wins.
+            Deferred::ReplicateFrom(_) | Deferred::Promote => self.cancel_deferred_role_change(),
+            Deferred::SaveAfterFlush | Deferred::OwnersChanged => {
+                self.exec.units.deferred.retain(|other| *other != action)
+            }
+        }
+        self.exec.units.deferred.push(action);
+        self.exec.set_flag(SlowPathFlags::DEFERRED, true);
+    }
+
+    /// Cancels any deferred role change.
+    pub fn cancel_deferred_role_change(&mut self) {
+        self.exec.units.deferred.retain(|action| !matches!(action, Deferred::ReplicateFrom(_) | Deferred::Promote));
+    }
+
+    pub fn run_deferred(&mut self) {
+        if self.between_units().is_none() {
+            return;
+        }
+        self.exec.set_flag(SlowPathFlags::DEFERRED, false);
+        for action in std::mem::take(&mut self.exec.units.deferred) {
+            match action {
+                Deferred::ReplicateFrom(master) => _ = self.follow_master(master),
+                Deferred::Promote => _ = self.stop_following(),
+                Deferred::OwnersChanged => self.owners_changed(),
+                Deferred::SaveAfterFlush => self.save_after_flushall(),
+            }
+        }
+    }
+
+    /// Handles an event now, or defers it until the execution unit ends.
+    pub fn handle_or_defer_event(&mut self, event: Ready) {
+        if self.exec.units.is_open() && !may_run_inside(event.route) {
+            self.exec.units.events.push(event);
+        } else {
+            self.on_ready(event);
+        }
+    }
+
+    /// Moves the deferred events to the front of the event queue.
+    pub fn requeue_deferred_events(&mut self) {
+        if !self.exec.units.is_open() {
+            let events = std::mem::take(&mut self.exec.units.events);
+            self.event_loop.put_back(events);
+        }
+    }
+}

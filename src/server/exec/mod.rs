@@ -1,0 +1,354 @@
+//! Command execution: calls handlers and applies the effects of an execution unit.
+//!
+//! `call` runs a handler, times and counts it, and turns its error into a reply. `finish_unit` applies the effects:
+//! propagation, watchers, notifications, blocked clients and lazy freeing.
+//!
+//! Invariants: no other module runs a handler.
+//!
+//! Counterpart in C Redis: `call`, `afterCommand`, `postExecutionUnitOperations`.
+
+pub mod blocking;
+pub mod checks;
+pub mod dispatch;
+pub mod execution_unit;
+pub mod pause;
+pub mod prefetch;
+pub mod propagate;
+pub mod registry;
+
+use crate::call::effects::{Counts, Replicate, Targets, Touched};
+use crate::call::{Args, Call, Caller, ClientRef, CmdError, CmdResult, EffectMask, Effects, Garbage, Origin};
+use crate::command::spec::TOUCHES_ARBITRARY_KEYS;
+use crate::resp::ReplyBuf;
+use crate::server::Server;
+use crate::server::client::Buffers;
+use crate::server::diagnostics::{CompletedCall, latency};
+use crate::server::exec::checks::SlowPathFlags;
+use crate::server::exec::execution_unit::ExecutionUnits;
+use crate::server::exec::propagate::Wrap;
+use crate::server::exec::registry::{CommandId, Handler};
+use crate::sys::bio::Job;
+use crate::sys::clock::{ns_since, ticks};
+
+/// Execution state that persists across calls.
+#[derive(Default)]
+pub struct Exec {
+    pub buffers: Buffers,
+    /// The execution unit nesting, and the work deferred until the current unit ends.
+    pub units: ExecutionUnits,
+    /// Which effects have a consumer. See `Server::refresh_effect_mask`.
+    pub effect_mask: EffectMask,
+    /// Bit set of `SlowPathFlags`. When it is 0, `dispatch` can take the fast path.
+    pub slow_path_flags: u32,
+    /// Changes since the last successful save.
+    pub dirty: u64,
+    /// Size of the input being processed in bytes, including the current request.
+    pub input_len: usize,
+    /// Calls that take at least this many ticks are reported to the diagnostics. See `Server::refresh_diagnostics`.
+    pub slow_ticks: u64,
+    /// Calls whose input or reply has at least this many bytes are also reported to the diagnostics.
+    pub large_bytes: usize,
+    /// True if a reply to a write carries a guarantee: that the write is on disk (`appendfsync always`) or that this
+    /// server is still the master.
+    pub tracks_write_acks: bool,
+    /// Cached value of `latency-tracking`.
+    pub tracks_latency: bool,
+    /// The client whose effects are being applied, or `None` for changes made by the server itself.
+    pub(super) current: Option<ClientRef>,
+    /// When the previous call ended, in ticks. Also used as the start time of the next call.
+    last_ticks: u64,
+}
+
+/// The state of a suspended execution unit, saved while other clients are served.
+#[must_use]
+pub struct SavedExecState {
+    buffers: Buffers,
+    input_len: usize,
+    current: Option<ClientRef>,
+    last_ticks: u64,
+}
+
+impl Exec {
+    /// Saves the state of the running execution unit so that other clients can be served. `Exec::restore_state`
+    /// restores it.
+    pub fn save_state(&mut self) -> SavedExecState {
+        SavedExecState {
+            buffers: std::mem::take(&mut self.buffers),
+            input_len: std::mem::take(&mut self.input_len),
+            current: self.current.take(),
+            last_ticks: self.last_ticks,
+        }
+    }
+
+    pub fn restore_state(&mut self, saved: SavedExecState) {
+        let SavedExecState { buffers, input_len, current, last_ticks } = saved;
+        (self.buffers, self.input_len, self.current) = (buffers, input_len, current);
+        self.last_ticks = last_ticks;
+    }
+
+    pub fn start_timing(&mut self) {
+        self.last_ticks = ticks();
+    }
+
+    /// Returns the start time of the current or next call, in ticks.
+    pub fn last_ticks(&self) -> u64 {
+        self.last_ticks
+    }
+
+    pub fn has_flag(&self, flag: SlowPathFlags) -> bool {
+        self.slow_path_flags & flag.0 != 0
+    }
+
+    pub fn set_flag(&mut self, flag: SlowPathFlags, on: bool) {
+        if on { self.slow_path_flags |= flag.0 } else { self.slow_path_flags &= !flag.0 }
+    }
+}
+
+impl Server {
+    /// Runs one handler. If it fails, the error replaces anything it had written to the reply.
+    #[inline(always)]
+    pub fn call(
+        &mut self,
+        command_id: CommandId,
+        args: Args<'_>,
+        caller: &Caller,
+        reply: &mut ReplyBuf,
+        fx: &mut Effects,
+    ) {
+        self.call_or_rerun(command_id, args, caller, None, reply, fx);
+    }
+
+    /// Like `Server::call`, but if `woken_by` is set, reruns a command that was blocked on that key. A rerun is not
+    /// counted as a new call.
+    #[inline(always)]
+    pub fn call_or_rerun(
+        &mut self,
+        command_id: CommandId,
+        args: Args<'_>,
+        caller: &Caller,
+        woken_by: Option<&[u8]>,
+        reply: &mut ReplyBuf,
+        fx: &mut Effects,
+    ) {
+        let (start, dirty, began) = (reply.len(), fx.dirty, self.exec.last_ticks);
+        let ref_bytes = fx.bulk_refs.bytes();
+        let first_run = woken_by.is_none();
+        fx.mask = self.exec.effect_mask;
+        fx.replicate = Replicate::Verbatim;
+        let mut call = Call { args, caller, now: self.clock.now(), woken_by, reply, fx };
+        let result: CmdResult = match self.registry.entry(command_id).run {
+            Handler::Data(run) => run(&mut self.ks, &mut call),
+            Handler::Server(run) => {
+                let result = run(self, &mut call);
+                self.limit_reply(caller, reply);
+                result
+            }
+        };
+        let failed = result.is_err();
+        if let Err(error) = result {
+            if caller.origin == Origin::Master {
+                self.on_master_command_error(command_id, &error);
+            }
+            self.reply_error(&error, start, reply);
+        }
+        let now = ticks();
+        let spent = now.saturating_sub(began);
+        self.exec.last_ticks = now;
+        // Commands never block inside EXEC or a script.
+        let parked = fx.block.is_some() && caller.origin == Origin::Client;
+        let entry = self.registry.entry_mut(command_id);
+        entry.stats.ticks += spent;
+        entry.stats.failed += failed as u64;
+        if first_run {
+            entry.stats.calls += 1;
+            self.stats.commands_processed += 1;
+        }
+        if self.exec.tracks_latency && !parked {
+            entry.durations.get_or_insert_default().record(spent);
+        }
+        if fx.mask.ops && fx.dirty > dirty && fx.replicate == Replicate::Verbatim {
+            fx.ops.push(caller.db, Targets::ALL, args.iter());
+        }
+        if !parked && let Some(wait) = fx.block.take() {
+            // The command cannot block here, so it replies with null.
+            if wait.null_if_cannot_block { reply.null() } else { reply.null_array() }
+        }
+        self.refresh_clock_if_stale();
+        // `input_len` may include other requests of the batch, so `observe` checks the actual request size.
+        let reply_bytes = (reply.len() + fx.bulk_refs.bytes()).saturating_sub(start + ref_bytes);
+        if spent >= self.exec.slow_ticks || self.exec.input_len.max(reply_bytes) >= self.exec.large_bytes {
+            self.observe(&CompletedCall {
+                command_id,
+                args,
+                caller: *caller,
+                ticks: spent,
+                reply_bytes,
+                first_run,
+                parked,
+            });
+        }
+    }
+
+    /// Refreshes the cached clock if it is stale, so that the next command in this event loop iteration sees the
+    /// current time. A cluster master needs this to notice that its lease has expired.
+    #[inline(always)]
+    pub(super) fn refresh_clock_if_stale(&mut self) {
+        if self.clock.is_stale(self.exec.last_ticks) && !self.exec.units.is_open() {
+            self.clock.refresh();
+        }
+    }
+
+    /// Recomputes the reply limit, which a server command may have changed through the client's state or the
+    /// configuration.
+    #[inline]
+    fn limit_reply(&self, caller: &Caller, reply: &mut ReplyBuf) {
+        // A full buffer must stay full, because a command has already truncated its reply.
+        if matches!(caller.origin, Origin::Client | Origin::Exec) && !reply.is_full() {
+            reply.limit = self.reply_limit(caller.client.slot as usize).saturating_add(reply.sent);
+        }
+    }
+
+    /// Replaces the handler's output with its error.
+    #[cold]
+    fn reply_error(&mut self, error: &CmdError, start: usize, reply: &mut ReplyBuf) {
+        let message = error.message();
+        reply.truncate(start);
+        reply.error(&message);
+        if !matches!(error, CmdError::Counted(_)) {
+            self.stats.count_error(&message);
+        }
+    }
+
+    /// Runs a command from the AOF, without updating statistics or diagnostics.
+    #[inline]
+    pub(super) fn replay(
+        &mut self,
+        command_id: CommandId,
+        args: Args<'_>,
+        caller: &Caller,
+        reply: &mut ReplyBuf,
+        fx: &mut Effects,
+    ) {
+        let start = reply.len();
+        let mut call = Call { args, caller, now: self.clock.now(), woken_by: None, reply, fx };
+        let result: CmdResult = match self.registry.entry(command_id).run {
+            Handler::Data(run) => run(&mut self.ks, &mut call),
+            Handler::Server(run) => run(self, &mut call),
+        };
+        if let Err(error) = result {
+            reply.truncate(start);
+            reply.error(&error.message());
+        }
+        fx.block = None;
+        if !fx.is_quiet() {
+            self.drain_server_side(fx);
+        }
+        fx.counts = Counts::default();
+    }
+
+    /// Applies the effects of an execution unit to the rest of the server and leaves `fx` drained.
+    #[inline]
+    pub fn finish_unit(&mut self, command_id: CommandId, args: Args<'_>, caller: &Caller, fx: &mut Effects) {
+        if fx.dirty != 0 {
+            self.exec.dirty += fx.dirty;
+            fx.dirty = 0;
+        }
+        if !fx.is_quiet() {
+            self.drain(command_id, args, caller, fx);
+        }
+    }
+
+    #[cold]
+    fn drain(&mut self, command_id: CommandId, args: Args<'_>, caller: &Caller, fx: &mut Effects) {
+        if let Some(block) = fx.block.take() {
+            self.block_client(command_id, args, *caller, *block);
+        }
+        if caller.origin != Origin::Master && self.is_writable_replica() {
+            self.record_local_expires(&fx.touched);
+        }
+        self.exec.current = Some(caller.client);
+        let scattered = self.registry.entry(command_id).spec.flags.has(TOUCHES_ARBITRARY_KEYS);
+        self.drain_as(if scattered { Wrap::Never } else { Wrap::IfMultiple }, fx);
+        self.exec.current = None;
+    }
+
+    /// Applies the effects of changes made by the server itself, such as expiry and eviction. They are not wrapped in
+    /// MULTI/EXEC.
+    pub fn drain_server_side(&mut self, fx: &mut Effects) {
+        self.drain_as(Wrap::Never, fx);
+    }
+
+    /// Applies the effects in `fx`. `wrap` selects whether the propagated commands are wrapped in MULTI/EXEC.
+    pub(super) fn drain_as(&mut self, wrap: Wrap, fx: &mut Effects) {
+        let Effects {
+            mask: _,
+            dirty,
+            ops,
+            replicate: _,
+            touched,
+            invalidated,
+            events,
+            block,
+            garbage,
+            bulk_refs: _,
+            counts: _,
+            swapped,
+        } = fx;
+        self.exec.dirty += std::mem::take(dirty);
+        debug_assert!(block.is_none(), "only a client's command can block");
+        self.propagate(ops, wrap);
+        let (touched, events, swapped) = (std::mem::take(touched), std::mem::take(events), std::mem::take(swapped));
+        for garbage in garbage.drain(..) {
+            self.free(garbage);
+        }
+        for Touched { db, key, .. } in &touched {
+            self.touch_watchers(*db, key);
+            self.blocking.signal_key_ready(*db, key);
+        }
+        self.invalidate(&touched[std::mem::take(invalidated)..], self.exec.current);
+        for (first, second) in swapped {
+            self.databases_swapped(first, second);
+        }
+        for event in &events {
+            self.publish_keyspace_event(event);
+        }
+        self.serve_blocked();
+    }
+
+    fn free(&mut self, garbage: Garbage) {
+        let Garbage { what: value, objects, bytes, timed } = garbage;
+        if !timed {
+            return self.bio.submit(Job::Drop { value, objects, bytes });
+        }
+        let began = ticks();
+        drop(value);
+        self.record_latency(latency::EXPIRE_DEL, ns_since(began) / 1000);
+    }
+
+    /// Moves the counters accumulated in `fx` into the server's statistics.
+    pub fn flush_counts(&mut self, fx: &mut Effects) {
+        let counts = std::mem::take(&mut fx.counts);
+        self.stats.keyspace_hits += counts.hits;
+        self.stats.keyspace_misses += counts.misses;
+        self.stats.expired_keys += counts.expired;
+        self.stats.expired_fields += counts.expired_fields;
+        self.stats.payloads_checked += counts.payloads_checked;
+    }
+
+    /// Recomputes which effects have a consumer. Must be called whenever watchers, blocked clients, subscribers or the
+    /// configured event classes change.
+    pub fn refresh_effect_mask(&mut self) {
+        self.exec.tracks_write_acks =
+            self.replies_need_fsync() || self.config.cluster_enabled || self.replication.lease.is_on();
+        self.exec.effect_mask = EffectMask {
+            ops: self.propagates(),
+            touched: !self.watch.is_empty()
+                || !self.blocking.is_empty()
+                || self.tracking.is_active()
+                || self.is_writable_replica(),
+            events: self.wanted_events(),
+            time_frees: self.config.latency_monitor_threshold > 0,
+            copy_replies: self.replies_need_fsync(),
+        };
+    }
+}

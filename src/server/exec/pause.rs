@@ -1,0 +1,211 @@
+//! Client pauses, used by CLIENT PAUSE, FAILOVER and SHUTDOWN.
+//!
+//! During a pause, affected commands are postponed and run when it ends. The dataset does not change: expired keys are
+//! hidden instead of deleted, and nothing is evicted.
+//!
+//! Invariants: a paused client is `BLOCKED` and `POSTPONED` until its command is dispatched again, so its later input
+//! waits too. `SlowPathFlags::PAUSED` is set exactly while a pause is active, so the check costs nothing otherwise.
+//!
+//! Counterpart in C Redis: `pauseClients`, `BLOCKED_POSTPONE`, `checkClientPauseTimeoutAndReturnIfPaused`.
+
+use std::collections::VecDeque;
+
+use super::checks::SlowPathFlags;
+use super::registry::CommandId;
+use crate::base::millis::Millis;
+use crate::call::{Args, ClientRef};
+use crate::command::spec::{MAY_REPLICATE, WRITE};
+use crate::server::Server;
+use crate::server::client::Flags;
+
+/// Which commands a pause postpones. Each variant includes the previous one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PauseScope {
+    /// Commands that change data or are propagated to replicas.
+    Writes,
+    Everything,
+}
+
+/// The reason for a pause. Each purpose is started and ended independently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PausePurpose {
+    /// CLIENT PAUSE.
+    Command,
+    Shutdown,
+    Failover,
+    /// This node is confirming with a majority of its cluster that it is still a master.
+    Majority,
+    /// This master is waiting for confirmation from its sentinels, or from replicas instead.
+    Lease,
+}
+
+impl PausePurpose {
+    const ALL: [PausePurpose; 5] = [
+        PausePurpose::Command,
+        PausePurpose::Shutdown,
+        PausePurpose::Failover,
+        PausePurpose::Majority,
+        PausePurpose::Lease,
+    ];
+}
+
+#[derive(Default)]
+pub struct Pause {
+    /// The scope and end time of each active pause, indexed by `PausePurpose`.
+    current: [Option<(PauseScope, Millis)>; PausePurpose::ALL.len()],
+    /// Clients with a postponed command, in arrival order.
+    parked: VecDeque<ClientRef>,
+    /// Clients whose pause has ended. Their commands are dispatched again before the event loop sleeps.
+    released: VecDeque<ClientRef>,
+}
+
+impl Pause {
+    pub fn is_on(&self) -> bool {
+        self.scope().is_some()
+    }
+
+    pub fn is_on_for(&self, purpose: PausePurpose) -> bool {
+        self.current[purpose as usize].is_some()
+    }
+
+    /// Returns the widest scope of the active pauses.
+    fn scope(&self) -> Option<PauseScope> {
+        self.current.iter().flatten().map(|(scope, _)| *scope).max()
+    }
+
+    /// Returns the earliest time at which an active pause ends.
+    pub fn end(&self) -> Option<Millis> {
+        self.current.iter().flatten().map(|(_, until)| *until).min()
+    }
+
+    pub fn has_released(&self) -> bool {
+        !self.released.is_empty()
+    }
+}
+
+impl Server {
+    /// Starts a pause. An existing pause for the same purpose is never shortened or narrowed.
+    pub fn pause_clients(&mut self, purpose: PausePurpose, scope: PauseScope, until: Millis) {
+        let current = &mut self.pause.current[purpose as usize];
+        *current = match *current {
+            Some((old, end)) => Some((old.max(scope), end.max(until))),
+            None => Some((scope, until)),
+        };
+        self.pause_changed();
+    }
+
+    pub fn unpause_clients(&mut self, purpose: PausePurpose) {
+        let before = self.pause.scope();
+        self.pause.current[purpose as usize] = None;
+        // Release all clients. Commands that a remaining pause covers are postponed again.
+        if self.pause.scope() != before {
+            let parked = std::mem::take(&mut self.pause.parked);
+            self.pause.released.extend(parked);
+            self.pause_changed();
+        }
+    }
+
+    fn pause_changed(&mut self) {
+        let on = self.pause.is_on();
+        self.exec.set_flag(SlowPathFlags::PAUSED, on);
+        self.refresh_hide_expired();
+    }
+
+    /// Updates whether expired keys are hidden instead of deleted. That is the case while writes are paused or
+    /// rejected, and on a replica, which waits for its master's DEL.
+    pub fn refresh_hide_expired(&mut self) {
+        self.ks.settings.hide_expired =
+            self.pause.is_on() || self.replication.is_replica() || self.replication.lease.rejects_writes();
+    }
+
+    pub fn end_elapsed_pauses(&mut self) {
+        let now = self.clock.steady();
+        for purpose in PausePurpose::ALL {
+            if self.pause.current[purpose as usize].is_some_and(|(_, until)| until <= now) {
+                self.unpause_clients(purpose);
+            }
+        }
+    }
+
+    /// Returns true if the command must be postponed until the pause ends.
+    pub fn must_postpone(&self, slot: usize, command_id: CommandId, args: Args<'_>) -> bool {
+        let Some(scope) = self.pause.scope() else { return false };
+        // Replicas and monitors are exempt. A monitor cannot change data and may end the pause, as in Redis 7.0.
+        if self.clients[slot].flags.has(Flags(Flags::REPLICA.0 | Flags::MONITOR.0)) {
+            return false;
+        }
+        let spec = self.registry.entry(command_id).spec;
+        let changes = WRITE.or(MAY_REPLICATE);
+        // Sentinels exchange hello messages with PUBLISH, and their next command may end the pause.
+        let is_for_lease =
+            self.pause.current.iter().flatten().count() == 1 && self.pause.is_on_for(PausePurpose::Lease);
+        if is_for_lease && spec.name == "publish" {
+            return false;
+        }
+        match scope {
+            PauseScope::Everything => true,
+            PauseScope::Writes if spec.name == "exec" => self.queued_flags(slot).has(changes),
+            PauseScope::Writes => self.effective_flags(command_id, args).has(changes),
+        }
+    }
+
+    /// Postpones a request until the pause ends.
+    pub fn postpone(&mut self, slot: usize, args: Args<'_>) {
+        let client = &mut self.clients[slot];
+        client.postponed = Some(Box::new(args.to_argv()));
+        client.flags.set(Flags::POSTPONED);
+        let client_ref = client.reference(slot);
+        self.clients.park(slot);
+        self.pause.parked.push_back(client_ref);
+    }
+
+    /// Dispatches the commands released by the end of a pause. Another pause may postpone them again.
+    pub fn run_released(&mut self) {
+        while let Some(client_ref) = self.pause.released.pop_front() {
+            let slot = client_ref.slot as usize;
+            let Some(client) = self.clients.find(client_ref).filter(|c| c.flags.has(Flags::POSTPONED)) else {
+                continue;
+            };
+            if client.flags.has(Flags::MASTER) {
+                self.unpark(slot);
+                self.process_input(slot);
+                continue;
+            }
+            if let Some(argv) = self.take_postponed(slot) {
+                self.run_parked(slot, &argv);
+            }
+        }
+    }
+
+    /// Stops processing the master's replication stream until the pause ends. Received data stays in the input buffer.
+    pub fn park_stream(&mut self, slot: usize) {
+        let client = &mut self.clients[slot];
+        client.flags.set(Flags::POSTPONED);
+        let client_ref = client.reference(slot);
+        self.clients.park(slot);
+        self.pause.parked.push_back(client_ref);
+    }
+
+    fn unpark(&mut self, slot: usize) {
+        self.clients[slot].flags.clear(Flags::POSTPONED);
+        self.clients.unpark(slot);
+    }
+
+    fn take_postponed(&mut self, slot: usize) -> Option<Box<crate::resp::Argv>> {
+        let argv = self.clients[slot].postponed.take()?;
+        self.unpark(slot);
+        Some(argv)
+    }
+
+    /// Discards the postponed command of a client that is being closed.
+    pub fn drop_postponed(&mut self, slot: usize) {
+        let stream = self.clients[slot].flags.has(Flags::POSTPONED) && self.clients[slot].postponed.is_none();
+        if stream {
+            self.unpark(slot);
+        }
+        if self.take_postponed(slot).is_some() || stream {
+            let client_ref = self.clients[slot].reference(slot);
+            self.pause.parked.retain(|parked| *parked != client_ref);
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Propagation of an execution unit's commands to the AOF and to replicas.
+//!
+//! This is the only place that feeds them. Each has its own stream, in which SELECT is emitted whenever the database
+//! changes and the commands of one execution unit are wrapped in MULTI/EXEC.
+//!
+//! Invariants: an execution unit's commands are propagated before any of its other effects, so both streams have them
+//! in execution order.
+//!
+//! Counterpart in C Redis: `propagatePendingCommands`, `propagateNow`, the start of `feedAppendOnlyFile` and of
+//! `replicationFeedSlaves`.
+
+use crate::call::DbId;
+use crate::call::effects::{PropagationBuffer, Targets};
+use crate::resp::encode;
+use crate::server::Server;
+
+/// Whether to wrap multiple propagated commands in MULTI/EXEC so that they are replayed atomically.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wrap {
+    /// The commands are independent of each other.
+    Never,
+    IfMultiple,
+}
+
+const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
+const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+
+/// The state of one propagation stream.
+#[derive(Debug, Default)]
+pub struct Feed {
+    /// The database that the stream's reader has selected, or `None` if it is unknown.
+    selected: Option<DbId>,
+}
+
+impl Feed {
+    /// Forces a SELECT before the next command, for a new reader.
+    pub fn restart(&mut self) {
+        self.selected = None;
+    }
+
+    pub fn selected(&self) -> Option<DbId> {
+        self.selected
+    }
+
+    /// Continues a stream written by another source, whose reader has `db` selected.
+    pub fn resume(&mut self, db: DbId) {
+        self.selected = Some(db);
+    }
+
+    /// Appends to `out` the commands in `ops` whose targets include `to`.
+    pub fn write(&mut self, ops: &PropagationBuffer, wrap: Wrap, to: Targets, out: &mut Vec<u8>) {
+        let mut mine = ops.iter().filter(|op| op.to.has(to)).peekable();
+        let Some(first) = mine.peek() else { return };
+        let as_one = wrap == Wrap::IfMultiple && ops.len() > 1;
+        // Emit SELECT before MULTI so that it is not part of the transaction.
+        self.select(first.db, out);
+        if as_one {
+            out.extend_from_slice(MULTI);
+        }
+        for op in mine {
+            self.select(op.db, out);
+            out.extend_from_slice(op.bytes);
+        }
+        if as_one {
+            out.extend_from_slice(EXEC);
+        }
+    }
+
+    #[inline]
+    fn select(&mut self, db: DbId, out: &mut Vec<u8>) {
+        if self.selected != Some(db) {
+            self.selected = Some(db);
+            encode::request(out, [b"SELECT".as_slice(), db.0.to_string().as_bytes()].into_iter());
+        }
+    }
+}
+
+impl Server {
+    /// Returns true if commands must be recorded for propagation. With a lease they are recorded even without replicas,
+    /// to identify the replies that acknowledge writes.
+    pub fn propagates(&self) -> bool {
+        self.persistence.aof.is_open() || self.replication.is_propagating() || self.replication.lease.is_on()
+    }
+
+    /// Propagates an execution unit's commands and clears them. They are dropped if the server is exiting, because a
+    /// script ended by SHUTDOWN NOSAVE has made only part of its writes.
+    pub fn propagate(&mut self, ops: &mut PropagationBuffer, wrap: Wrap) {
+        if ops.is_empty() {
+            return;
+        }
+        if self.event_loop.exit.is_some() {
+            ops.clear();
+            return;
+        }
+        if self.persistence.aof.is_open() {
+            self.persistence.aof.feed(ops, wrap, self.clock.now(), self.config.aof_timestamp_enabled);
+        }
+        if self.replication.is_propagating() {
+            self.feed_replicas(ops, wrap);
+        }
+        ops.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ops(list: &[(u32, Targets, &str)]) -> PropagationBuffer {
+        let mut ops = PropagationBuffer::default();
+        for (db, to, line) in list {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            ops.push(DbId(*db), *to, words.into_iter());
+        }
+        ops
+    }
+
+    /// Returns the commands written to the stream, one string each.
+    fn fed(feed: &mut Feed, ops: &PropagationBuffer, wrap: Wrap) -> Vec<String> {
+        let mut out = Vec::new();
+        feed.write(ops, wrap, Targets::AOF, &mut out);
+        let text = String::from_utf8(out).unwrap();
+        let words = |command: &str| command.split("\r\n").skip(2).step_by(2).collect::<Vec<_>>().join(" ");
+        text.split('*').skip(1).map(|command| words(command).trim_end().to_owned()).collect()
+    }
+
+    #[test]
+    fn select_is_emitted_once_and_before_multi() {
+        let mut feed = Feed::default();
+        let one = ops(&[(0, Targets::ALL, "SET a 1")]);
+        assert_eq!(fed(&mut feed, &one, Wrap::IfMultiple), ["SELECT 0", "SET a 1"]);
+        assert_eq!(fed(&mut feed, &one, Wrap::IfMultiple), ["SET a 1"]);
+        let two = ops(&[(1, Targets::ALL, "SET a 1"), (2, Targets::ALL, "DEL b")]);
+        assert_eq!(
+            fed(&mut feed, &two, Wrap::IfMultiple),
+            ["SELECT 1", "MULTI", "SET a 1", "SELECT 2", "DEL b", "EXEC"]
+        );
+        assert_eq!(fed(&mut feed, &two, Wrap::Never), ["SELECT 1", "SET a 1", "SELECT 2", "DEL b"]);
+        feed.restart();
+        assert_eq!(fed(&mut feed, &one, Wrap::Never), ["SELECT 0", "SET a 1"]);
+    }
+
+    #[test]
+    fn replica_only_commands_are_not_written_to_the_aof() {
+        let mut feed = Feed::default();
+        let replica_only = ops(&[(0, Targets::REPLICAS, "PUBLISH c m")]);
+        assert_eq!(fed(&mut feed, &replica_only, Wrap::IfMultiple), [""; 0]);
+        assert_eq!(feed.selected(), None);
+    }
+}

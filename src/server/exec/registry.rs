@@ -1,0 +1,360 @@
+//! The command table: all data and server commands, looked up by name.
+//!
+//! `Registry` handles lookup, renaming, subcommands and per-command statistics. It joins each specification with its
+//! handler; `specs` explains why they are stored separately.
+//!
+//! Counterpart in C Redis: `server.commands`, `lookupCommand`, `redisCommand.calls`.
+
+use std::cell::OnceCell;
+
+use crate::base::histogram::Histogram;
+use crate::call::Args;
+use crate::call::args::word_of;
+use crate::command::FAMILIES;
+use crate::command::spec::names::{NameIndex, lower_case, lowercase_word, tails_match};
+use crate::command::spec::{DataCommand, DataHandler, MAY_REPLICATE, Spec, WRITE};
+use crate::config::Mode;
+use crate::resp::{Proto, ReplyBuf};
+use crate::server::commands::specs;
+use crate::server::commands::{SERVER_FAMILIES, ServerCommand, ServerHandler};
+use crate::sys::clock::ticks_to_ns;
+
+/// Index of an entry in the command table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct CommandId(pub u16);
+
+#[derive(Clone, Copy)]
+pub enum Handler {
+    Data(DataHandler),
+    Server(ServerHandler),
+}
+
+/// A registered command or subcommand.
+pub struct CommandEntry {
+    pub spec: &'static Spec,
+    pub run: Handler,
+    /// True if the command was registered with a `DataHandler`.
+    is_data: bool,
+    /// The name that clients use, in lower case and without the container. Only `set_name` may change it.
+    pub name: Vec<u8>,
+    /// The first eight bytes of `name`. See `word_of`.
+    word: u64,
+    pub container: Option<CommandId>,
+    pub subcommands: Vec<CommandId>,
+    pub stats: CommandStats,
+    /// Histogram of call durations in ticks. `None` until a call is tracked.
+    pub durations: Option<Box<Histogram>>,
+    /// The indexes of the first and last key arguments and the step between keys. All zero if no key has a fixed
+    /// position.
+    pub key_range: (i64, i64, i64),
+}
+
+impl CommandEntry {
+    /// Returns true if the command changes neither the connection's state nor any string, apart from lazy expiry.
+    pub fn is_read_only(&self) -> bool {
+        match self.run {
+            Handler::Data(_) => !self.spec.flags.has(WRITE.or(MAY_REPLICATE)),
+            Handler::Server(_) => matches!(self.spec.name, "ping" | "echo"),
+        }
+    }
+
+    /// Returns true if the command may appear in an AOF.
+    pub fn belongs_in_aof(&self) -> bool {
+        self.spec.belongs_in_aof(self.is_data)
+    }
+
+    fn set_name(&mut self, name: &[u8]) {
+        self.name = name.to_ascii_lowercase();
+        self.word = word_of(&self.name);
+    }
+
+    /// Returns the given percentiles of the call duration, in nanoseconds.
+    pub fn percentiles(&self, percents: &[f64]) -> Option<Vec<u64>> {
+        Some(self.durations.as_ref()?.percentiles_in_ns(percents, ticks_to_ns))
+    }
+
+    /// Returns the histogram of call durations, converted to nanoseconds.
+    pub fn latencies(&self) -> Option<Histogram> {
+        Some(self.durations.as_ref()?.in_ns(ticks_to_ns))
+    }
+}
+
+/// The INFO commandstats counters of one command. Time is in ticks of the timestamp counter.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CommandStats {
+    pub calls: u64,
+    pub ticks: u64,
+    pub rejected: u64,
+    pub failed: u64,
+}
+
+pub struct Registry {
+    entries: Vec<CommandEntry>,
+    /// Name index of the callable top-level commands.
+    names: NameIndex,
+    /// Number of callable top-level commands.
+    callable: usize,
+    /// Cached COMMAND INFO and COMMAND DOCS replies of each entry. See `Registry::cached_description`.
+    descriptions: Vec<[InBothProtocols; 2]>,
+}
+
+type InBothProtocols = [OnceCell<Box<[u8]>>; 2];
+
+/// Selects the COMMAND INFO or the COMMAND DOCS description of a command.
+#[derive(Clone, Copy)]
+pub enum Description {
+    Info,
+    Docs,
+}
+
+static DATA_HANDLERS: [DataHandler; specs::DATA_COUNT] = DataCommand::handlers(FAMILIES);
+static SERVER_HANDLERS: [ServerHandler; specs::SERVER_COUNT] = ServerCommand::handlers(SERVER_FAMILIES);
+
+/// The reason a command lookup failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unknown {
+    Command,
+    Subcommand(CommandId),
+}
+
+/// The commands available in sentinel mode, with their subcommands. `sentinel` exists only in that mode.
+const SENTINEL_COMMANDS: [&str; 15] = [
+    "acl",
+    "auth",
+    "client",
+    "command",
+    "hello",
+    "info",
+    "ping",
+    "psubscribe",
+    "publish",
+    "punsubscribe",
+    "role",
+    "sentinel",
+    "shutdown",
+    "subscribe",
+    "unsubscribe",
+];
+
+fn is_available_in(mode: Mode, spec: &Spec) -> bool {
+    let container = spec.name.split('|').next().unwrap_or_default();
+    match mode {
+        Mode::Server => container != "sentinel",
+        Mode::Sentinel => SENTINEL_COMMANDS.contains(&container),
+    }
+}
+
+impl Registry {
+    pub fn new(mode: Mode) -> Registry {
+        let mut registry = Registry {
+            entries: Vec::new(),
+            names: NameIndex::new(std::iter::empty()),
+            callable: 0,
+            descriptions: Vec::new(),
+        };
+        for (spec, run) in specs::DATA.iter().zip(DATA_HANDLERS).filter(|(spec, _)| is_available_in(mode, spec)) {
+            registry.register(spec, Handler::Data(run));
+        }
+        for (spec, run) in specs::SERVER.iter().zip(SERVER_HANDLERS).filter(|(spec, _)| is_available_in(mode, spec)) {
+            registry.register(spec, Handler::Server(run));
+        }
+        registry.link_subcommands();
+        registry.index_names();
+        registry
+    }
+
+    fn register(&mut self, spec: &'static Spec, run: Handler) {
+        self.entries.push(CommandEntry {
+            spec,
+            run,
+            is_data: matches!(run, Handler::Data(_)),
+            name: spec.short_name().as_bytes().to_vec(),
+            word: word_of(spec.short_name().as_bytes()),
+            container: None,
+            subcommands: Vec::new(),
+            stats: CommandStats::default(),
+            durations: None,
+            key_range: spec.key_range(false),
+        });
+        self.descriptions.push(Default::default());
+    }
+
+    fn link_subcommands(&mut self) {
+        for i in 0..self.entries.len() {
+            let Some((container, _)) = self.entries[i].spec.name.split_once('|') else {
+                continue;
+            };
+            let parent = self.entries.iter().position(|r| r.spec.name == container);
+            let parent = parent.expect("every subcommand's container is registered");
+            self.entries[parent].subcommands.push(CommandId(i as u16));
+            self.entries[i].container = Some(CommandId(parent as u16));
+        }
+    }
+
+    fn index_names(&mut self) {
+        let callable = |(_, entry): &(usize, &CommandEntry)| entry.container.is_none() && !entry.name.is_empty();
+        let entries = self.entries.iter().enumerate().filter(callable);
+        self.names = NameIndex::new(entries.map(|(index, entry)| (index, entry.name.as_slice())));
+        self.callable = self.commands().count();
+    }
+
+    /// Renames a top-level command, or hides it if `new` is empty. Returns false if the command does not exist or the
+    /// new name is taken.
+    pub fn rename(&mut self, old: &[u8], new: &[u8]) -> bool {
+        let Some(id) = self.command(old) else { return false };
+        if self.command(new).is_some_and(|taken| taken != id) {
+            return false;
+        }
+        self.entry_mut(id).set_name(new);
+        self.index_names();
+        true
+    }
+
+    /// Looks up a top-level command by name.
+    pub fn command(&self, name: &[u8]) -> Option<CommandId> {
+        self.find_by_word(lowercase_word(name), name)
+    }
+
+    /// Looks up a top-level command by name. `word` holds the name's first eight bytes in lower case.
+    #[inline(always)]
+    fn find_by_word(&self, word: u64, name: &[u8]) -> Option<CommandId> {
+        let is_match = |index: usize| {
+            let entry = &self.entries[index];
+            entry.word == word && entry.name.len() == name.len() && tails_match(&entry.name, name)
+        };
+        self.names.find(word, name.len(), is_match).map(|index| CommandId(index as u16))
+    }
+
+    /// Returns the command or subcommand that a request names.
+    #[inline(always)]
+    pub fn lookup(&self, args: Args<'_>) -> Result<CommandId, Unknown> {
+        match self.find_by_word(lower_case(args.name_word()), args.get(0)) {
+            Some(id) if self.entry(id).subcommands.is_empty() => Ok(id),
+            Some(id) => self.lookup_within(id, args.opt(1)),
+            None => Err(Unknown::Command),
+        }
+    }
+
+    /// Returns true if the name alone identifies the command, which is neither a container nor a subcommand.
+    pub fn is_plain(&self, id: CommandId) -> bool {
+        self.entry(id).container.is_none() && self.entry(id).subcommands.is_empty()
+    }
+
+    #[inline(never)]
+    fn lookup_within(&self, container: CommandId, first: Option<&[u8]>) -> Result<CommandId, Unknown> {
+        match first {
+            Some(name) => self.subcommand(container, name).ok_or(Unknown::Subcommand(container)),
+            None => Ok(container),
+        }
+    }
+
+    pub fn subcommand(&self, container: CommandId, name: &[u8]) -> Option<CommandId> {
+        let ids = &self.entry(container).subcommands;
+        ids.iter().copied().find(|id| self.entry(*id).name.eq_ignore_ascii_case(name))
+    }
+
+    /// Looks up a command by its full name as used by ACL and COMMAND INFO, such as `get` or `config|set`.
+    pub fn by_full_name(&self, name: &[u8]) -> Option<CommandId> {
+        match name.iter().position(|&b| b == b'|') {
+            None => self.command(name),
+            Some(bar) => self.subcommand(self.command(&name[..bar])?, &name[bar + 1..]),
+        }
+    }
+
+    #[inline]
+    pub fn entry(&self, id: CommandId) -> &CommandEntry {
+        &self.entries[id.0 as usize]
+    }
+
+    #[inline]
+    pub fn entry_mut(&mut self, id: CommandId) -> &mut CommandEntry {
+        &mut self.entries[id.0 as usize]
+    }
+
+    pub fn entries(&self) -> impl Iterator<Item = (CommandId, &CommandEntry)> {
+        self.entries.iter().enumerate().map(|(i, entry)| (CommandId(i as u16), entry))
+    }
+
+    /// Iterates over the callable top-level commands.
+    pub fn commands(&self) -> impl Iterator<Item = (CommandId, &CommandEntry)> {
+        self.entries().filter(|(_, entry)| entry.container.is_none() && !entry.name.is_empty())
+    }
+
+    /// Returns the number of callable top-level commands.
+    pub fn count(&self) -> usize {
+        self.callable
+    }
+
+    /// Returns a command's encoded description, calling `write` on first use for each protocol. It is cached because it
+    /// never changes and some clients request all commands on every connection.
+    pub fn cached_description(
+        &self,
+        id: CommandId,
+        which: Description,
+        proto: Proto,
+        write: impl FnOnce(&mut ReplyBuf),
+    ) -> &[u8] {
+        self.descriptions[id.0 as usize][which as usize][(proto == Proto::Resp3) as usize].get_or_init(|| {
+            let mut reply = ReplyBuf::new(proto);
+            write(&mut reply);
+            reply.bytes().into()
+        })
+    }
+
+    pub fn reset_stats(&mut self) {
+        for entry in &mut self.entries {
+            (entry.stats, entry.durations) = (CommandStats::default(), None);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookup_ignores_case_and_finds_renamed_commands_by_new_name_only() {
+        let mut registry = Registry::new(Mode::Server);
+        let get = registry.command(b"GeT").expect("GET is registered");
+        assert_eq!(registry.entry(get).spec.name, "get");
+        assert!(registry.rename(b"get", b"fetch"));
+        assert_eq!((registry.command(b"get"), registry.command(b"FETCH")), (None, Some(get)));
+        assert!(!registry.rename(b"set", b"fetch"));
+        assert!(registry.rename(b"fetch", b""));
+        assert_eq!(registry.command(b""), None);
+    }
+
+    #[test]
+    fn lookup_rejects_names_that_differ_by_one_bit() {
+        let registry = Registry::new(Mode::Server);
+        for (id, entry) in registry.commands() {
+            let upper = entry.name.to_ascii_uppercase();
+            assert_eq!(registry.command(&upper), Some(id));
+            for i in 0..entry.name.len() {
+                for bit in 0..8 {
+                    let mut other = upper.clone();
+                    other[i] ^= 1 << bit;
+                    let found = registry.commands().find(|(_, entry)| entry.name.eq_ignore_ascii_case(&other));
+                    assert_eq!(registry.command(&other), found.map(|(id, _)| id), "{}", other.escape_ascii());
+                }
+            }
+            assert_eq!(registry.command(&[&upper, b"\0".as_slice()].concat()), None);
+        }
+    }
+
+    #[test]
+    fn every_command_is_found_by_its_full_name() {
+        for registry in [Registry::new(Mode::Server), Registry::new(Mode::Sentinel)] {
+            for (id, entry) in registry.entries() {
+                assert_eq!(registry.by_full_name(entry.spec.name.as_bytes()), Some(id), "{}", entry.spec.name);
+            }
+        }
+    }
+
+    #[test]
+    fn sentinel_and_server_modes_have_their_own_command_sets() {
+        let (server, sentinel) = (Registry::new(Mode::Server), Registry::new(Mode::Sentinel));
+        assert_eq!(sentinel.commands().count(), SENTINEL_COMMANDS.len());
+        assert_eq!((server.command(b"sentinel"), sentinel.command(b"get")), (None, None));
+    }
+}

@@ -1,0 +1,37 @@
+//! Notifies watching, blocked and tracking clients when a database's contents are replaced by SWAPDB or a full sync.
+//!
+//! Counterpart in C Redis: `scanDatabaseForReadyKeys`, `touchAllWatchedKeysInDb`.
+
+use crate::call::DbId;
+use crate::server::Server;
+
+impl Server {
+    /// Handles the replacement of the whole dataset. Watched keys that exist count as modified, and every key with
+    /// blocked clients may be ready.
+    pub fn signal_dataset_replaced(&mut self) {
+        let dbs: Vec<DbId> = (0..self.ks.dbs.len()).map(|i| DbId(i as u32)).collect();
+        for db in &dbs {
+            let keys: Vec<Box<[u8]>> = self.watch.keys_in(*db).map(Box::from).collect();
+            for key in keys {
+                if self.key_exists(*db, &key) {
+                    self.touch_watchers(*db, &key);
+                }
+            }
+        }
+        for (db, key) in self.blocking.blocked_keys_in(&dbs) {
+            self.blocking.signal_key_ready(db, &key);
+        }
+        self.serve_blocked();
+    }
+
+    /// Handles SWAPDB. Watched keys in both databases may have changed, keys with blocked clients may have appeared or
+    /// vanished, and client-side caches are invalid.
+    pub fn databases_swapped(&mut self, first: DbId, second: DbId) {
+        self.invalidate_everything();
+        self.watched_keys_replaced(first, second);
+        self.watched_keys_replaced(second, first);
+        for (db, key) in self.blocking.blocked_keys_in(&[first, second]) {
+            self.blocking.signal_key_ready(db, &key);
+        }
+    }
+}

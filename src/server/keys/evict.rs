@@ -1,0 +1,302 @@
+//! Key eviction: keeps used memory below `maxmemory`.
+//!
+//! Keys are evicted before a command runs, and in later event loop iterations if that ran out of time. If nothing can
+//! be evicted, a pre-execution check rejects commands that need memory. Victims are chosen by `crate::keyspace::evict`.
+//!
+//! Invariants: one call takes at most the time allowed by `maxmemory-eviction-tenacity`, plus 16 keys. The effects of
+//! an eviction (DEL or UNLINK, the `evicted` event, watchers) are applied here.
+//!
+//! Counterpart in C Redis: `performEvictions`, `getMaxmemoryState`.
+//!
+//! # What counts as used memory
+//!
+//! Used memory is the sum of all live allocations (`alloc::used_memory`, two counters that are always exact), minus
+//! three things:
+//!
+//! * **Free space in the databases' arenas** (`Keyspace::spare_bytes`). An arena allocates 16 KiB pages and releases
+//!   them only when they are empty. If pages were counted, most evictions would free nothing and too many keys would be
+//!   evicted. Counting entries makes each eviction free exactly its entry's size, and each write into a hole add
+//!   exactly its size. Redis counts the same way, since `used_memory` excludes the holes in its allocator's pages. The
+//!   cost is also the same: a hole cannot be reused for another size, so resident memory may exceed the limit, which
+//!   shows as fragmentation. The same applies to the space that removed members leave in the arena of a large
+//!   collection.
+//! * **Memory of the Lua states.** It is mostly garbage, which eviction cannot free. INFO reports it as
+//!   `used_memory_vm_total`.
+//! * **Replication and AOF buffers.** They grow with the DELs that eviction itself generates
+//!   (`Server::mem_not_counted_for_evict`).
+//!
+//! Hash tables count in full. A table grows in 64 KiB segments, so memory can exceed the limit by that much until the
+//! next command.
+//!
+//! # Lazy freeing
+//!
+//! Memory that the background thread has yet to free (`Bio::pending_bytes`) is taken into account: if it covers the
+//! excess, no key is evicted. The command waits for the thread within its time budget and then runs even if memory is
+//! still above the limit. This lets a client that makes room with a DEL, which frees in the background, use that room
+//! right away.
+
+use std::time::Duration;
+
+use crate::call::{Class, Effects, Event};
+use crate::config::MaxmemoryPolicy;
+use crate::keyspace::db::KeyScope;
+use crate::keyspace::discard;
+use crate::keyspace::evict::{Eviction, Policy, Rank};
+use crate::server::Server;
+use crate::server::diagnostics::latency;
+use crate::server::exec::checks::SlowPathFlags;
+use crate::sys::alloc;
+use crate::sys::clock::{ns_since, ticks};
+
+const EVICTED: Event = Event::new(Class::EVICTED, "evicted");
+/// Keys evicted between two checks of the time budget.
+const KEYS_PER_TIME_CHECK: usize = 16;
+/// Polling interval while waiting for the background thread to free memory.
+const LAZYFREE_POLL_INTERVAL: Duration = Duration::from_micros(50);
+
+#[derive(Default)]
+pub struct Evict {
+    eviction: Eviction,
+    /// True if eviction ran out of time while above the limit. It continues in the following iterations.
+    pub running: bool,
+    /// True if memory was above the limit with nothing left to evict when the current command began.
+    pub out_of_memory: bool,
+    /// When memory went above the limit, in monotonic microseconds.
+    exceeded_since_us: Option<u64>,
+    /// Total duration of the earlier periods above the limit.
+    exceeded_us: u64,
+}
+
+impl Evict {
+    /// Returns the milliseconds spent above the limit: in total, and in the current period.
+    pub fn exceeded_ms(&self, now_us: u64) -> (u64, u64) {
+        let current = self.exceeded_since_us.map_or(0, |since| now_us.saturating_sub(since));
+        ((self.exceeded_us + current) / 1000, current / 1000)
+    }
+
+    /// Resets the eviction timers for CONFIG RESETSTAT.
+    pub fn reset_stats(&mut self) {
+        (self.exceeded_since_us, self.exceeded_us) = (None, 0);
+    }
+}
+
+/// The result of an eviction cycle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EvictResult {
+    Fits,
+    /// Above the limit, but more can be freed.
+    Shrinking,
+    /// Above the limit, and nothing can be evicted.
+    OutOfMemory,
+}
+
+/// Returns the time limit of one eviction cycle, in nanoseconds.
+fn time_limit_ns(tenacity: u32) -> u64 {
+    match tenacity {
+        0..=10 => 50_000 * u64::from(tenacity),
+        11..=99 => (500_000.0 * 1.15f64.powi(tenacity as i32 - 10)) as u64,
+        _ => u64::MAX,
+    }
+}
+
+fn policy(configured: MaxmemoryPolicy) -> Option<Policy> {
+    let (scope, rank) = match configured {
+        MaxmemoryPolicy::AllkeysLru => (KeyScope::All, Rank::Lru),
+        MaxmemoryPolicy::AllkeysLfu => (KeyScope::All, Rank::Lfu),
+        MaxmemoryPolicy::AllkeysRandom => (KeyScope::All, Rank::Random),
+        MaxmemoryPolicy::VolatileLru => (KeyScope::Volatile, Rank::Lru),
+        MaxmemoryPolicy::VolatileLfu => (KeyScope::Volatile, Rank::Lfu),
+        MaxmemoryPolicy::VolatileTtl => (KeyScope::Volatile, Rank::Ttl),
+        MaxmemoryPolicy::VolatileRandom => (KeyScope::Volatile, Rank::Random),
+        MaxmemoryPolicy::Noeviction => return None,
+    };
+    Some(Policy { scope, rank })
+}
+
+fn us_since(began: u64) -> u64 {
+    ns_since(began) / 1000
+}
+
+/// The time budget of one eviction cycle.
+struct Budget {
+    start: u64,
+    limit_ns: u64,
+}
+
+impl Budget {
+    fn is_spent(&self) -> bool {
+        ns_since(self.start) > self.limit_ns
+    }
+}
+
+impl Server {
+    /// Returns the number of bytes above the limit, or `None` if memory fits.
+    fn excess_memory(&self) -> Option<usize> {
+        let limit = usize::try_from(self.config.maxmemory).unwrap_or(usize::MAX);
+        // Fast path for the common case: it needs only two loads.
+        if limit == 0 || alloc::used_memory() <= limit {
+            return None;
+        }
+        let used = self.used_memory().saturating_sub(self.mem_not_counted_for_evict());
+        used.checked_sub(limit).filter(|excess| *excess > 0)
+    }
+
+    /// Returns true if the only slow-path flag is `MEMORY` and usage is clearly below the limit, so a command may take
+    /// the fast path.
+    #[inline]
+    pub fn memory_fast_path_ok(&self) -> bool {
+        self.exec.slow_path_flags == SlowPathFlags::MEMORY.0
+            && self.evict.exceeded_since_us.is_none()
+            && alloc::used_memory() as u64 <= self.config.maxmemory
+    }
+
+    /// Evicts keys before a command if needed, and records whether the server is still out of memory.
+    pub fn perform_evictions(&mut self) {
+        // Never evict inside an execution unit: the DELs would be propagated ahead of the unit's own writes.
+        if self.config.maxmemory > 0 && !self.exec.units.is_open() {
+            self.evict.out_of_memory = self.evict_within_time() == EvictResult::OutOfMemory;
+        }
+    }
+
+    /// Continues an eviction cycle that ran out of time. Called in every event loop iteration.
+    pub fn continue_eviction(&mut self) {
+        if self.evict.running {
+            self.evict.running = self.evict_within_time() == EvictResult::Shrinking;
+        }
+    }
+
+    fn evict_within_time(&mut self) -> EvictResult {
+        // Do not evict while loading, when the best victims may not be loaded yet, or during a pause, when the dataset
+        // must not change.
+        let left_to_master = self.replication.is_replica() && self.config.replica_ignore_maxmemory;
+        let writes_paused = self.pause.is_on() || self.exec.has_flag(SlowPathFlags::LEASE);
+        if self.exec.has_flag(SlowPathFlags::LOADING) || writes_paused || left_to_master {
+            return EvictResult::Fits;
+        }
+        let memory = match self.excess_memory() {
+            None => EvictResult::Fits,
+            Some(excess) => {
+                let began = ticks();
+                let memory = self.evict_keys(excess);
+                self.record_latency(latency::EVICTION_CYCLE, us_since(began));
+                memory
+            }
+        };
+        let now_us = self.clock.mono_us();
+        match memory {
+            EvictResult::Fits => {
+                let since = self.evict.exceeded_since_us.take();
+                self.evict.exceeded_us += since.map_or(0, |since| now_us.saturating_sub(since));
+            }
+            _ => _ = self.evict.exceeded_since_us.get_or_insert(now_us),
+        }
+        memory
+    }
+
+    #[cold]
+    fn evict_keys(&mut self, mut excess: usize) -> EvictResult {
+        let limit_ns = time_limit_ns(self.config.maxmemory_eviction_tenacity);
+        let budget = Budget { start: ticks(), limit_ns };
+        // Free idle buffers before keys. Otherwise the buffers of invalidation messages cause further evictions.
+        self.exec.buffers.free_pool();
+        if self.bio.pending_bytes() >= excess {
+            self.await_background(&budget);
+            self.record_latency(latency::EVICTION_LAZYFREE, us_since(budget.start));
+        }
+        // Count pending lazy frees as already freed. Read them before the memory usage, so that if the thread finishes
+        // between the two reads, memory is seen to fit.
+        let pending = self.bio.pending_bytes();
+        match self.excess_memory() {
+            Some(rest) if rest > pending => excess = rest,
+            _ => return EvictResult::Fits,
+        }
+        let Some(policy) = policy(self.config.maxmemory_policy) else { return EvictResult::OutOfMemory };
+        let mut freed = pending as isize;
+        let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
+        let mut evicted = 0;
+        let mut memory = EvictResult::Fits;
+        while freed < excess as isize {
+            let Some(gain) = self.evict_one(policy, &mut fx) else {
+                self.drain_server_side(&mut fx);
+                return if self.await_background(&budget) { EvictResult::Fits } else { EvictResult::OutOfMemory };
+            };
+            freed += gain;
+            evicted += 1;
+            if evicted % KEYS_PER_TIME_CHECK == 0 {
+                self.drain_server_side(&mut fx);
+                if budget.is_spent() {
+                    self.evict.running = true;
+                    memory = EvictResult::Shrinking;
+                    break;
+                }
+            }
+        }
+        self.drain_server_side(&mut fx);
+        memory
+    }
+
+    /// Evicts one key. Returns the bytes freed, immediately or by the background thread, or `None` if there is no
+    /// candidate.
+    fn evict_one(&mut self, policy: Policy, fx: &mut Effects) -> Option<isize> {
+        let (samples, lazy) = (self.config.maxmemory_samples as usize, self.config.lazyfree_lazy_eviction);
+        let ks = &mut self.ks;
+        let (db, key) = self.evict.eviction.victim(&mut ks.dbs, policy, samples, &ks.access, &mut ks.rng)?;
+        let (before, garbage) = (self.used_memory(), fx.garbage.len());
+        let began = ticks();
+        let taken = self.ks.db_mut(db).remove(&key).expect("the eviction victim exists");
+        discard(taken, lazy, fx);
+        if self.config.latency_monitor_threshold > 0 {
+            self.record_latency(latency::EVICTION_DEL, us_since(began));
+        }
+        let lazy_bytes: usize = fx.garbage[garbage..].iter().map(|g| g.bytes).sum();
+        // Measure before recording the effects, whose allocations would distort the result.
+        let gain = before as isize - self.used_memory() as isize + lazy_bytes as isize;
+        self.stats.evicted_keys += 1;
+        fx.also_propagate(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, &key]);
+        fx.notify(db, EVICTED, &key);
+        fx.touch(db, &key);
+        self.evict.eviction.recycle(key);
+        Some(gain)
+    }
+
+    /// Waits within the budget for the background thread to free memory. Returns true if memory fits afterwards.
+    fn await_background(&self, budget: &Budget) -> bool {
+        loop {
+            if self.excess_memory().is_none() {
+                return true;
+            }
+            if self.bio.pending_bytes() == 0 || budget.is_spent() {
+                return false;
+            }
+            std::thread::sleep(LAZYFREE_POLL_INTERVAL);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tenacity_time_limit_is_linear_then_exponential() {
+        assert_eq!([0, 1, 10].map(time_limit_ns), [0, 50_000, 500_000]);
+        assert_eq!(time_limit_ns(11), 575_000);
+        let minutes = time_limit_ns(99) / 1_000_000_000 / 60;
+        assert_eq!((minutes, time_limit_ns(100)), (2, u64::MAX));
+    }
+
+    #[test]
+    fn every_policy_except_noeviction_evicts() {
+        use crate::config::Choice;
+        for configured in MaxmemoryPolicy::NAMES.iter().map(|(_, value)| *value) {
+            let name = configured.name();
+            let Some(policy) = policy(configured) else {
+                assert_eq!(name, "noeviction");
+                continue;
+            };
+            assert_eq!(policy.scope == KeyScope::Volatile, name.starts_with("volatile-"));
+            let rank = format!("{:?}", policy.rank).to_ascii_lowercase();
+            assert!(name.ends_with(&rank), "{name} {rank}");
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Active expiry: schedules the deletion of expired keys and hash fields.
+//!
+//! Expiry runs in time slices, and expire times are stored in `ds::wheel`. Polling every database for its next expire
+//! time costs about as much as a short request, so it is not done in every event loop iteration, but only when
+//! something may have changed and some time has passed.
+//!
+//! Invariants: each slice has a bounded duration. Leftover work continues in the next iteration, which starts without
+//! sleeping. The event loop learns of a newly set expire time within `POLL_INTERVAL_MS`.
+//!
+//! Counterpart in C Redis: `activeExpireCycle`.
+
+use crate::base::millis::Millis;
+use crate::call::Effects;
+use crate::server::Server;
+use crate::server::diagnostics::latency;
+use crate::sys::clock::{ns_since, ticks, ticks_to_ns};
+
+/// The scheduling state of active expiry.
+#[derive(Default)]
+pub struct Expiry {
+    /// True if the last slice ran out of time before finishing.
+    pub cut_short: bool,
+    /// When the current run of unfinished slices began, in monotonic milliseconds.
+    behind_since_ms: u64,
+    /// True while stale records are being swept from the timing wheels.
+    pub sweeping: bool,
+    /// The earliest expire time of all databases at the last poll.
+    next: Option<Millis>,
+    /// Time of the last poll, in monotonic milliseconds.
+    polled_ms: u64,
+    /// The activity counters at the last poll.
+    activity: Activity,
+}
+
+/// The counts of commands and of changes. If neither has changed, no command has set an expire time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Activity {
+    commands: u64,
+    changes: u64,
+}
+
+/// Expiry steps between two clock checks.
+const STEPS: usize = 64;
+// Slices are limited by time: a fixed number of keys per iteration can stall the event loop for 4 ms.
+/// Duration of a slice without a backlog, and its increase for each level of `active-expire-effort` above 1.
+const SLICE_NS: u64 = 200_000;
+const EFFORT_NS: u64 = 50_000;
+/// A slice grows with the age of the backlog. At this age it may take as long as the rest of its event loop iteration.
+const BACKLOG_MS: u64 = 50;
+/// The upper limit of that growth, which matters after a slow command.
+const CATCH_UP_NS_MAX: u64 = 100_000_000;
+/// Stale records checked between two clock checks. A sweep may extend an iteration by `1 / SWEEP_SHARE` of its
+/// duration, up to `SWEEP_NS_MAX`.
+const SWEEP_STEPS: usize = 512;
+const SWEEP_SHARE: u64 = 4;
+const SWEEP_NS_MAX: u64 = 10_000_000;
+/// Minimum time between two polls of the databases while commands run, in milliseconds. It equals one timing wheel
+/// slot. Each poll may cost an extra event loop iteration.
+const POLL_INTERVAL_MS: u64 = 16;
+/// Poll interval when no command has run, in case the clock was set back or keys were loaded.
+const IDLE_POLL_INTERVAL_MS: u64 = 50;
+
+impl Server {
+    /// Runs an expiry slice if any key may have expired.
+    #[inline]
+    pub fn expire_when_due(&mut self) {
+        let expiry = &self.expiry;
+        let age = self.ms_since_expiry_poll();
+        let is_due = expiry.next.is_some_and(|at| at <= self.clock.now());
+        let outdated =
+            age >= POLL_INTERVAL_MS && (age >= IDLE_POLL_INTERVAL_MS || expiry.activity != self.activity_counters());
+        if expiry.cut_short || expiry.sweeping || is_due || outdated {
+            self.expire_slice();
+            self.sweep_stale_expires();
+            self.poll_next_expiry();
+        }
+    }
+
+    /// Returns the microseconds until the event loop must wake up for active expiry.
+    pub fn next_expiry_us(&self) -> Option<u64> {
+        let until = |at: Millis| at.since(self.clock.now()).max(0) as u64 * 1000;
+        let next = self.expiry.next.map(until);
+        if self.expiry.activity == self.activity_counters() {
+            return next;
+        }
+        let poll_us = POLL_INTERVAL_MS.saturating_sub(self.ms_since_expiry_poll()) * 1000;
+        Some(next.map_or(poll_us, |next| next.min(poll_us)))
+    }
+
+    fn activity_counters(&self) -> Activity {
+        Activity { commands: self.stats.commands_processed, changes: self.exec.dirty }
+    }
+
+    fn ms_since_expiry_poll(&self) -> u64 {
+        (self.clock.mono_us() / 1000).saturating_sub(self.expiry.polled_ms)
+    }
+
+    fn poll_next_expiry(&mut self) {
+        let now = self.clock.now();
+        let idle = !self.ks.settings.active_expire || self.ks.settings.hide_expired;
+        self.expiry.next = if idle { None } else { self.ks.dbs.iter().filter_map(|db| db.next_expire_time(now)).min() };
+        let own = self.replication.local_expires.next_expiry().filter(|_| !self.pause.is_on());
+        self.expiry.next = self.expiry.next.or(own);
+        self.expiry.polled_ms = self.clock.mono_us() / 1000;
+        self.expiry.activity = self.activity_counters();
+    }
+
+    /// Continues removing the stale timing wheel records of deleted, evicted or modified keys. Replicas need this too,
+    /// because expiry reaches them as a DEL.
+    fn sweep_stale_expires(&mut self) {
+        let start = ticks();
+        // A longer iteration may have left more stale records, so it gets a longer sweep.
+        let limit_ns = SLICE_NS.max(self.event_loop.awake_ns() / SWEEP_SHARE).min(SWEEP_NS_MAX);
+        loop {
+            self.expiry.sweeping = self.ks.sweep_stale_records(SWEEP_STEPS);
+            if !self.expiry.sweeping || ns_since(start) > limit_ns {
+                return;
+            }
+        }
+    }
+
+    /// Removes all stale timing wheel records without a time limit. Used during loading, when the periodic sweep does
+    /// not run.
+    pub fn sweep_all_stale_expires(&mut self) {
+        while self.ks.sweep_stale_records(SWEEP_STEPS) {}
+    }
+
+    /// Returns the time that the next slice may take. A fixed time falls behind when iterations are long.
+    fn slice_ns(&mut self) -> u64 {
+        let now_ms = self.clock.mono_us() / 1000;
+        if !self.expiry.cut_short {
+            self.expiry.behind_since_ms = now_ms;
+        }
+        let backlog_ms = now_ms.saturating_sub(self.expiry.behind_since_ms).min(BACKLOG_MS);
+        let catch_up_ns = self.event_loop.awake_ns().min(CATCH_UP_NS_MAX) * backlog_ms / BACKLOG_MS;
+        SLICE_NS + EFFORT_NS * u64::from(self.config.active_expire_effort.saturating_sub(1)) + catch_up_ns
+    }
+
+    /// Deletes expired keys for a bounded time. A replica deletes only those that its own clients wrote.
+    fn expire_slice(&mut self) {
+        let has_own_keys = !self.replication.local_expires.is_empty() && !self.pause.is_on();
+        if !has_own_keys && !self.ks.may_expire() {
+            self.expiry.cut_short = false;
+            return;
+        }
+        let (start, expired_before, slice_ns) = (ticks(), self.stats.expired_keys, self.slice_ns());
+        loop {
+            let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
+            self.expiry.cut_short = match has_own_keys {
+                true => self.expire_local_keys(STEPS, &mut fx),
+                false => self.ks.expire_slice(self.clock.now(), STEPS, &mut fx),
+            };
+            self.flush_counts(&mut fx);
+            if fx.dirty != 0 || !fx.is_quiet() {
+                self.drain_server_side(&mut fx);
+            }
+            if !self.expiry.cut_short || ns_since(start) > slice_ns {
+                break;
+            }
+        }
+        if self.expiry.cut_short || self.stats.expired_keys != expired_before {
+            let spent = ticks().saturating_sub(start);
+            self.stats.expire_ticks += spent;
+            self.stats.expire_slices_cut += self.expiry.cut_short as u64;
+            self.record_latency(latency::EXPIRE_CYCLE, ticks_to_ns(spent) / 1000);
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Work on keys outside command handlers: expiry, eviction, defragmentation, memory accounting and notifications.
+
+pub mod db_replaced;
+pub mod defrag;
+pub mod evict;
+pub mod expire;
+pub mod memory;
+pub mod notify;
+pub mod watch;

@@ -1,0 +1,158 @@
+//! WATCH: tracks the clients whose EXEC must fail if a key changes.
+//!
+//! Holds a table from keys to clients and a list of keys per client.
+//!
+//! Invariants: a client is in the table for exactly the keys in its own list.
+//!
+//! Counterpart in C Redis: the WATCH half of `multi.c`.
+
+use std::collections::{BTreeMap, HashMap};
+
+use crate::base::millis::Millis;
+use crate::call::{ClientRef, DbId};
+use crate::server::Server;
+use crate::server::client::Flags;
+
+type Key = (DbId, Box<[u8]>);
+/// The clients that watch a key, each with a flag that is true if the key was already expired at WATCH time.
+type Watchers = BTreeMap<ClientRef, bool>;
+
+/// The watched keys. Operations stay cheap even with many keys per client or many clients per key.
+#[derive(Default)]
+pub struct Watch {
+    keys: BTreeMap<DbId, HashMap<Box<[u8]>, Watchers>>,
+    clients: HashMap<ClientRef, Vec<Key>>,
+}
+
+impl Watch {
+    pub fn is_empty(&self) -> bool {
+        self.clients.is_empty()
+    }
+
+    pub fn clients(&self) -> usize {
+        self.clients.len()
+    }
+
+    /// Returns the number of distinct watched keys.
+    pub fn key_count(&self) -> usize {
+        self.keys.values().map(HashMap::len).sum()
+    }
+
+    /// Returns the number of keys that a client watches.
+    pub fn keys_of(&self, client: ClientRef) -> usize {
+        self.clients.get(&client).map_or(0, Vec::len)
+    }
+
+    /// Iterates over the watched keys of one database.
+    pub fn keys_in(&self, db: DbId) -> impl Iterator<Item = &[u8]> {
+        self.keys.get(&db).into_iter().flatten().map(|(key, _)| &**key)
+    }
+
+    /// Returns the memory used by a client's watched keys in bytes, excluding the key names.
+    pub fn memory_of(&self, client: ClientRef) -> usize {
+        let shared = size_of::<(Box<[u8]>, Watchers)>() + size_of::<(ClientRef, bool)>();
+        self.clients.get(&client).map_or(0, |keys| keys.capacity() * size_of::<Key>() + keys.len() * shared)
+    }
+
+    fn add(&mut self, client: ClientRef, db: DbId, key: &[u8], expired: bool) {
+        let watchers = self.keys.entry(db).or_default().entry(key.into()).or_default();
+        // If a key is watched twice, the state from the first WATCH applies.
+        if watchers.contains_key(&client) {
+            return;
+        }
+        watchers.insert(client, expired);
+        self.clients.entry(client).or_default().push((db, key.into()));
+    }
+
+    fn watchers(&self, db: DbId, key: &[u8]) -> Option<&Watchers> {
+        self.keys.get(&db)?.get(key)
+    }
+
+    fn remove(&mut self, client: ClientRef) {
+        for (db, key) in self.clients.remove(&client).unwrap_or_default() {
+            let Some(keys) = self.keys.get_mut(&db) else { continue };
+            if let Some(watchers) = keys.get_mut(&key) {
+                watchers.remove(&client);
+                if watchers.is_empty() {
+                    keys.remove(&key);
+                }
+            }
+            if keys.is_empty() {
+                self.keys.remove(&db);
+            }
+        }
+    }
+}
+
+impl Server {
+    pub fn watch_key(&mut self, slot: usize, key: &[u8]) {
+        let (client_ref, db) = (self.clients[slot].reference(slot), self.clients[slot].db);
+        let expired = self.is_key_expired(db, key, self.clock.now());
+        self.watch.add(client_ref, db, key, expired);
+        self.clients[slot].flags.set(Flags::WATCHING);
+        self.refresh_effect_mask();
+    }
+
+    pub fn unwatch(&mut self, slot: usize) {
+        let client = &mut self.clients[slot];
+        if !client.flags.has(Flags::WATCHING) {
+            return;
+        }
+        client.flags.clear(Flags::WATCHING);
+        let client_ref = self.clients[slot].reference(slot);
+        self.watch.remove(client_ref);
+        self.refresh_effect_mask();
+    }
+
+    fn is_key_expired(&self, db: DbId, key: &[u8], now: Millis) -> bool {
+        let entries = &self.ks.db(db).entries;
+        entries.get(entries.hash(key), key).is_some_and(|e| e.is_expired(now))
+    }
+
+    /// Returns true if one of the client's watched keys expired after WATCH and has not been deleted yet.
+    pub fn watched_key_expired(&self, slot: usize) -> bool {
+        let client_ref = self.clients[slot].reference(slot);
+        let own = self.watch.clients.get(&client_ref).map(Vec::as_slice).unwrap_or_default();
+        let was_expired =
+            |db: DbId, key: &[u8]| self.watch.watchers(db, key).and_then(|all| all.get(&client_ref)) == Some(&true);
+        own.iter().any(|(db, key)| self.is_key_expired(*db, key, self.clock.now()) && !was_expired(*db, key))
+    }
+
+    /// Marks the clients that watch a modified key, so that their EXEC fails.
+    pub fn touch_watchers(&mut self, db: DbId, key: &[u8]) {
+        let Some(watchers) = self.watch.watchers(db, key) else { return };
+        // Deleting a key that was already expired at WATCH time does not count as a change.
+        let is_there = self.key_exists(db, key);
+        for (client_ref, _) in watchers.iter().filter(|(_, was_expired)| is_there || !**was_expired) {
+            if let Some(client) = self.clients.find(*client_ref) {
+                client.flags.set(Flags::DIRTY_CAS);
+            }
+        }
+    }
+
+    /// Handles a swap that replaced the contents of `db`, whose old contents are now in `before`. A watched key counts
+    /// as changed unless it was absent (or expired at WATCH time) and is still absent or expired.
+    pub fn watched_keys_replaced(&mut self, db: DbId, before: DbId) {
+        let keys: Vec<Box<[u8]>> = self.watch.keys_in(db).map(Box::from).collect();
+        for key in keys {
+            let (was_there, is_there) = (self.key_exists(before, &key), self.key_exists(db, &key));
+            let is_expired = self.is_key_expired(db, &key, self.clock.now());
+            if !was_there && !is_there {
+                continue;
+            }
+            let watchers = self.watch.keys.get_mut(&db).and_then(|keys| keys.get_mut(&key));
+            for (client_ref, expired) in watchers.into_iter().flatten() {
+                if (*expired || !was_there) && (is_expired || !is_there) {
+                    *expired = is_expired;
+                } else if let Some(client) = self.clients.find(*client_ref) {
+                    client.flags.set(Flags::DIRTY_CAS);
+                }
+            }
+        }
+    }
+
+    pub fn key_exists(&self, db: DbId, key: &[u8]) -> bool {
+        let entries = &self.ks.db(db).entries;
+        entries.get(entries.hash(key), key).is_some()
+    }
+}

@@ -1,0 +1,131 @@
+//! Periodic tasks, run `hz` times per second.
+//!
+//! Covers work that no event triggers: idle clients, rate sampling, deferred rehashing, child processes and save
+//! points.
+//!
+//! Invariants: each call does a bounded amount of work.
+//!
+//! Counterpart in C Redis: `serverCron`, `clientsCron`, `databasesCron`.
+
+use crate::server::Server;
+use crate::server::client::Flags;
+use crate::server::diagnostics::latency;
+use crate::server::exec::checks::SlowPathFlags;
+use crate::sys::clock::{ns_since, ticks};
+use crate::sys::{crash, notify};
+
+/// With `dynamic-hz`, the frequency is raised when one call would have to visit more clients than this.
+const CLIENTS_PER_CALL: usize = 200;
+const HZ_MAX: u32 = 500;
+/// Buckets split or merged per database in one call, to catch up on resizing that was deferred while a child process
+/// ran.
+const REBALANCE_STEPS: usize = 256;
+
+impl Server {
+    pub fn cron(&mut self) {
+        let now_us = self.clock.mono_us();
+        self.event_loop.next_cron_us = now_us + 1_000_000 / self.effective_hz() as u64;
+        if self.event_loop.cron_paused {
+            return;
+        }
+        let began = ticks();
+        self.do_periodic_work(now_us);
+        if self.exec.has_flag(SlowPathFlags::LOADING) {
+            self.record_latency(latency::WHILE_BLOCKED_CRON, ns_since(began) / 1000);
+        }
+    }
+
+    fn do_periodic_work(&mut self, now_us: u64) {
+        if self.config.watchdog_period > 0 {
+            self.feed_watchdog();
+        }
+        if now_us >= self.stats.rates.next_sample_us {
+            self.stats.rates.next_sample_us = now_us + 100_000;
+            self.sample_rates(now_us);
+            self.huge_pages_cron();
+            self.start_defrag_if_needed();
+        }
+        notify::retry_ready();
+        self.close_idle_clients();
+        self.clients_cron();
+        if self.exec.has_flag(SlowPathFlags::TRACKING) {
+            self.trim_tracking();
+        }
+        self.migrations.close_idle(now_us);
+        self.retry_accepts();
+        self.reload_changed_certificates();
+        if self.config.activerehashing {
+            self.rebalance_tables();
+        }
+        self.replica_cron();
+        self.persistence_cron();
+        self.master_cron();
+        let used = self.used_memory();
+        self.stats.peak_memory = self.stats.peak_memory.max(used);
+    }
+
+    /// Rearms the watchdog, with a timeout of at least two cron periods.
+    pub fn feed_watchdog(&self) {
+        let period = match self.config.watchdog_period {
+            0 => 0,
+            ms => ms.max(2 * 1000 / self.config.hz.max(1)),
+        };
+        crash::watchdog::rearm(period);
+    }
+
+    /// Returns `hz`, scaled up with the number of clients if `dynamic-hz` is enabled.
+    pub fn effective_hz(&self) -> u32 {
+        let mut hz = self.config.hz.clamp(1, HZ_MAX);
+        if self.config.dynamic_hz {
+            while self.clients.len() / hz as usize > CLIENTS_PER_CALL && hz < HZ_MAX {
+                hz = (hz * 2).min(HZ_MAX);
+            }
+        }
+        hz
+    }
+
+    fn sample_rates(&mut self, now_us: u64) {
+        let stats = &mut self.stats;
+        stats.rates.commands.sample(stats.commands_processed, now_us);
+        let (from_master, to_replicas) = (stats.net_repl_input_bytes, stats.net_repl_output_bytes);
+        stats.rates.input_bytes.sample(stats.net_input_bytes + from_master, now_us);
+        stats.rates.output_bytes.sample(stats.net_output_bytes + to_replicas, now_us);
+        stats.rates.repl_input_bytes.sample(from_master, now_us);
+        stats.rates.repl_output_bytes.sample(to_replicas, now_us);
+        stats.rates.iterations.sample(self.event_loop.iterations, now_us);
+        stats.rates.busy_ticks.sample(self.event_loop.busy_ticks, now_us);
+    }
+
+    /// Closes clients that have had no reads or writes for `timeout` seconds, except blocked, subscribed and
+    /// replication clients.
+    ///
+    /// Idle time is measured up to the last complete poll of the sockets, because input that arrived during a slow
+    /// command has not been read yet.
+    fn close_idle_clients(&mut self) {
+        let now_ms = self.event_loop.last_poll_ms;
+        let timeout_ms = self.config.timeout as u64 * 1000;
+        if timeout_ms == 0 || now_ms < self.event_loop.next_idle_check_ms {
+            return;
+        }
+        self.event_loop.next_idle_check_ms = now_ms + 1000;
+        let waits = Flags::BLOCKED.0 | Flags::SUBSCRIBED.0 | Flags::MONITOR.0 | Flags::TRACKING.0;
+        let exempt = Flags(waits | Flags::REPLICA.0 | Flags::MASTER.0 | Flags::READ_PENDING.0 | Flags::CLOSE_ASAP.0);
+        let idle = |ms: u64| now_ms.saturating_sub(ms) > timeout_ms;
+        let idle_slots: Vec<usize> = self
+            .clients
+            .iter()
+            .filter(|(_, c)| !c.flags.has(exempt) && !c.stream.is_low_water_raised() && idle(c.last_seen_ms))
+            .map(|(slot, _)| slot)
+            .collect();
+        for slot in idle_slots {
+            log::debug!("Closing idle client {}", self.describe(slot));
+            self.kill_client(slot);
+        }
+    }
+
+    fn rebalance_tables(&mut self) {
+        for db in &mut self.ks.dbs {
+            db.entries.rebalance(REBALANCE_STEPS);
+        }
+    }
+}

@@ -1,0 +1,426 @@
+//! The event loop.
+//!
+//! `run` is the loop itself. `before_sleep` lists, in order, the work that must be done before the process waits for
+//! events.
+//!
+//! Invariants: replies are written and clients are freed only in `before_sleep`.
+//!
+//! Counterpart in C Redis: `aeMain`, `beforeSleep`, `acceptCommonHandler`.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::links::Owner;
+use crate::acl::UserId;
+use crate::base::errors::reason;
+use crate::net::stream::is_loopback;
+use crate::net::{self, Listener, Stream};
+use crate::server::Server;
+use crate::server::client::{Client, Flags};
+use crate::server::exec::execution_unit::may_deliver;
+use crate::sys::clock::{monotonic_ns, ns_since, ticks};
+
+/// The source of an event. Each number is an index into its owner's table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    Listener(u32),
+    Client(u32),
+    /// A listener for cluster bus connections.
+    BusListener(u32),
+    /// A connection managed by `links`.
+    Link(u32),
+    /// A signal arrived or a child process exited.
+    Wake,
+    /// The pipe on which a child process reports its progress.
+    ChildPipe,
+    /// The pipe on which a child process writes the RDB for replicas.
+    SyncPipe,
+    /// The AOF writer thread completed a write.
+    Appended,
+}
+
+pub type Reactor = net::Reactor<Route>;
+pub type Ready = net::Ready<Route>;
+
+/// The state of the event loop.
+#[derive(Default)]
+pub struct EventLoop {
+    pub listeners: Vec<(Listener, mio::Token)>,
+    /// Sockets of a configuration change that is not committed yet. A child forked in the meantime must close them too.
+    pub uncommitted_sockets: Vec<std::os::fd::RawFd>,
+    /// The process exit code. Setting it ends the loop.
+    pub exit: Option<i32>,
+    /// When cron runs next, in monotonic microseconds.
+    pub next_cron_us: u64,
+    /// The SIGTERM or SIGINT that requested a shutdown.
+    pub stop_signal: Option<nix::sys::signal::Signal>,
+    /// A shutdown that is waiting for replicas to catch up.
+    pub pending_shutdown: Option<super::shutdown::PendingShutdown>,
+    /// Set by DEBUG PAUSE-CRON.
+    pub cron_paused: bool,
+    /// Time of the last complete poll of the sockets, in monotonic milliseconds. All input that arrived before it has
+    /// been read.
+    pub last_poll_ms: u64,
+    /// When to check for idle clients next, in monotonic milliseconds.
+    pub next_idle_check_ms: u64,
+    /// Number of event loop iterations.
+    pub iterations: u64,
+    /// Total time spent outside the poll call, in ticks.
+    pub busy_ticks: u64,
+    /// Duration of the longest iteration, excluding sleep, in ticks.
+    pub longest_ticks: u64,
+    awake_since: u64,
+    /// Events not handled yet. Code that serves other clients in the middle of an event must drain these too, because
+    /// the kernel reports each event only once.
+    ready: VecDeque<Ready>,
+    /// File locks, held for the lifetime of the process.
+    pub locks: Vec<crate::sys::file_lock::FileLock>,
+    /// True if a listener's backlog could not be drained, for example for lack of file descriptors. Cron retries.
+    pub accept_again: bool,
+}
+
+/// Maximum sleep time, regardless of timers.
+const SLEEP_MAX_US: u64 = 1_000_000;
+/// Maximum link events handled before clients are served again.
+const LINK_EVENTS_PER_ITERATION: usize = 16;
+/// Maximum connections accepted from one listener per iteration.
+const ACCEPTS_PER_ITERATION: usize = 1000;
+
+impl EventLoop {
+    /// Returns the time spent in the current iteration so far.
+    pub fn awake_ns(&self) -> u64 {
+        ns_since(self.awake_since)
+    }
+
+    /// Requeues events so that they are handled before all others.
+    pub fn put_back(&mut self, events: Vec<Ready>) {
+        events.into_iter().rev().for_each(|event| self.ready.push_front(event));
+    }
+
+    /// Resets the loop statistics for CONFIG RESETSTAT, including the time spent in the current iteration so far.
+    pub fn reset_stats(&mut self) {
+        (self.iterations, self.busy_ticks, self.longest_ticks) = (0, 0, 0);
+        self.awake_since = ticks();
+    }
+}
+
+impl Server {
+    /// Runs the event loop until `EventLoop::exit` is set, and returns the exit code.
+    pub fn run(&mut self) -> i32 {
+        loop {
+            if self.event_loop.exit.is_none() {
+                self.before_sleep();
+            }
+            // Flush only the pending output. A PING or an expired key would move replicas past the final snapshot,
+            // forcing a full sync after the restart.
+            if let Some(code) = self.event_loop.exit {
+                self.write_all_replies();
+                return code;
+            }
+            self.run_iteration(self.sleep_us());
+        }
+    }
+
+    /// Waits up to `timeout_us` for events, handles them, and then runs the timers that are due.
+    pub fn run_iteration(&mut self, timeout_us: u64) {
+        self.serve_events(timeout_us);
+        if self.event_loop.exit.is_none() {
+            self.on_timers();
+        }
+    }
+
+    /// Waits up to `timeout_us` for events and handles them.
+    pub fn serve_events(&mut self, timeout_us: u64) {
+        if self.event_loop.awake_since != 0 {
+            let awake = ticks().saturating_sub(self.event_loop.awake_since);
+            self.event_loop.busy_ticks += awake;
+            self.event_loop.longest_ticks = self.event_loop.longest_ticks.max(awake);
+        }
+        if let Err(error) = self.net.sleep(self.clock.mono_us(), timeout_us, &mut self.event_loop.ready) {
+            log::error!("Waiting for events failed: {}", reason(&error));
+        }
+        self.event_loop.awake_since = ticks();
+        self.event_loop.iterations += 1;
+        self.clock.refresh();
+        self.capture_lease_deadline();
+        self.ks.access.tick(self.clock.steady());
+        let poll_ms = self.clock.mono_us() / 1000;
+        let saw_all = self.net.fetched_all_events();
+        self.requeue_deferred_events();
+        while let Some(event) = self.event_loop.ready.pop_front() {
+            self.handle_or_defer_event(event);
+        }
+        for _ in 0..self.clients.readers() {
+            let Some(slot) = self.clients.next_reader() else { break };
+            self.read_client(slot);
+        }
+        if saw_all {
+            self.event_loop.last_poll_ms = poll_ms;
+        }
+    }
+
+    /// Waits up to `at_most` for events and handles only those of links. Other events stay queued.
+    pub fn serve_link_events(&mut self, at_most: Duration) {
+        if let Err(error) = self.net.wait(at_most, &mut self.event_loop.ready) {
+            log::error!("Waiting for events failed: {}", reason(&error));
+        }
+        self.clock.refresh();
+        for event in std::mem::take(&mut self.event_loop.ready) {
+            match event.route {
+                Route::Link(_) | Route::BusListener(_) => self.on_ready(event),
+                _ => self.event_loop.ready.push_back(event),
+            }
+        }
+        self.serve_links();
+    }
+
+    pub fn on_ready(&mut self, event: Ready) {
+        match event.route {
+            Route::Client(slot) => self.client_ready(slot as usize, event),
+            Route::Listener(index) => self.accept_clients(index as usize),
+            Route::BusListener(index) => self.accept_nodes(index as usize),
+            Route::Wake => self.on_wake(),
+            Route::ChildPipe => self.on_child_report(),
+            Route::SyncPipe => self.pump_sync_pipe(),
+            Route::Link(_) => self.links.on_ready(&mut self.net, &event, self.clock.mono_us()),
+            // Completed AOF writes are collected at the end of the iteration.
+            Route::Appended => {}
+        }
+    }
+
+    fn on_timers(&mut self) {
+        if !self.blocking.is_empty() {
+            self.handle_blocked_timeouts(self.clock.steady());
+        }
+        if self.pause.is_on() {
+            self.end_elapsed_pauses();
+        }
+        self.time_out_ack_waits();
+        self.serve_links();
+        self.tick_cluster();
+        self.tick_sentinel();
+        self.poll_rdb_validator();
+        if self.clock.mono_us() >= self.event_loop.next_cron_us {
+            self.cron();
+        }
+        if self.clock.mono_us() >= self.defrag.due_us {
+            self.defrag_slice();
+        }
+        self.continue_eviction();
+        self.handle_stop_signal();
+    }
+
+    /// Delivers pending link events to their owners.
+    pub fn serve_links(&mut self) {
+        self.links.tick(&mut self.net, self.clock.mono_us());
+        for _ in 0..LINK_EVENTS_PER_ITERATION {
+            let between = self.between_units().is_some();
+            let next = self.links.next(&mut self.net, |owner| may_deliver(owner, between));
+            let Some((id, owner, event)) = next else { return };
+            match owner {
+                Owner::Master => self.on_master_link(id, event),
+                Owner::Bus(end) => self.on_bus_link(id, end, event),
+                Owner::Watched(link) => self.on_sentinel_link(id, link, event),
+            }
+        }
+    }
+
+    /// Returns how long the process may sleep: until the next timer, or 0 if work is pending.
+    fn sleep_us(&self) -> u64 {
+        if self.exec.units.has_events() {
+            return 0;
+        }
+        let waits = self.blocking.has_resumed() || self.pause.has_released() || self.tracking.keys.has_unregistered();
+        let expires = self.expiry.cut_short || self.expiry.sweeping;
+        if self.clients.busy() || expires || self.evict.running || waits || self.links.has_pending_events() {
+            return 0;
+        }
+        let now = self.clock.steady();
+        let until = |at: crate::base::millis::Millis| (at.since(now).max(0) as u64).saturating_mul(1000);
+        let cron = self.event_loop.next_cron_us.saturating_sub(self.clock.mono_us());
+        let links = self.links.due_us().saturating_sub(self.clock.mono_us());
+        let node = self.cluster.as_ref().map_or(u64::MAX, |node| node.due_us().saturating_sub(self.clock.mono_us()));
+        let watch = self.sentinel.as_ref().map_or(u64::MAX, |node| node.due_us().saturating_sub(self.clock.mono_us()));
+        let defrag = self.defrag.due_us.saturating_sub(self.clock.mono_us());
+        let mut sleep = cron.min(links).min(node).min(watch).min(defrag).min(SLEEP_MAX_US);
+        if let Some(at) = self.blocking.next_deadline() {
+            sleep = sleep.min(until(at));
+        }
+        if let Some(at) = self.pause.end() {
+            sleep = sleep.min(until(at));
+        }
+        if let Some(at) = self.replication.master.next_deadline() {
+            sleep = sleep.min(until(at));
+        }
+        if let Some(us) = self.next_expiry_us() {
+            sleep = sleep.min(us);
+        }
+        if let Some(at) = self.persistence.aof.next_wakeup() {
+            sleep = sleep.min(at.saturating_sub(monotonic_ns()) / 1000);
+        }
+        sleep
+    }
+
+    /// Does the work required before the process waits for events. The order matters.
+    fn before_sleep(&mut self) {
+        self.run_deferred();
+        self.record_first_cluster_key();
+        self.flush_cluster_config();
+        // Expire keys before writing replies, so that replies and keyspace events are consistent.
+        self.expire_when_due();
+        // Run the commands that unblocked clients had pipelined after the blocking one.
+        while let Some(client_ref) = self.blocking.next_resumed() {
+            let slot = client_ref.slot as usize;
+            if self.clients.find(client_ref).is_some_and(|c| !c.flags.has(Flags::STOPPED) && !c.input.is_empty()) {
+                self.process_input(slot);
+            }
+        }
+        self.run_released();
+        if self.tracking.prefixes.has_pending() {
+            self.broadcast_invalidations();
+        }
+        // Flush the AOF before sending the replies that acknowledge its writes.
+        let replies_wait = self.flush_aof_before_sleep();
+        self.serve_replicas();
+        if !replies_wait && self.check_lease_before_replies() {
+            self.write_replies();
+        }
+        // Free clients last, because the steps above assume that every referenced slot is valid.
+        if self.clients.over_memory_limit() {
+            self.evict_clients();
+        }
+        self.free_closing();
+        if self.tracking.keys.has_unregistered() {
+            self.purge_closed_trackers();
+        }
+    }
+
+    /// Writes all pending replies. The caller must ensure that the writes they acknowledge are as durable as required.
+    pub fn write_replies(&mut self) {
+        self.flush_cluster_config();
+        self.release_replies();
+        let writers = self.clients.take_writers_in_order();
+        writers.iter().for_each(|slot| self.write_client(*slot as usize));
+        self.clients.return_writers(writers);
+    }
+
+    /// Writes replies until no more progress is made. Used at exit, when no later iteration can send the remainder.
+    fn write_all_replies(&mut self) {
+        loop {
+            let sent = self.stats.net_output_bytes;
+            self.write_replies();
+            if self.stats.net_output_bytes == sent {
+                return;
+            }
+        }
+    }
+
+    fn accept_clients(&mut self, index: usize) {
+        for _ in 0..ACCEPTS_PER_ITERATION {
+            // A listener may have been closed since its event came (CONFIG SET bind).
+            let Some((listener, _)) = self.event_loop.listeners.get(index) else {
+                return;
+            };
+            match listener.accept() {
+                Ok(Some(stream)) if listener.is_tls() => {
+                    let Some(acceptor) = &self.tls.acceptor else { continue };
+                    match stream.accept_tls(acceptor) {
+                        Ok(stream) => self.admit(stream),
+                        Err(error) => log::warn!("Error accepting a client connection: {}", reason(&error)),
+                    }
+                }
+                Ok(Some(stream)) => self.admit(stream),
+                Ok(None) => return,
+                Err(error) => {
+                    log::warn!("Accepting client connection: {}", reason(&error));
+                    self.event_loop.accept_again = true;
+                    return;
+                }
+            }
+        }
+        self.event_loop.accept_again = true;
+    }
+
+    /// Retries all listeners after file descriptors ran out or the per-iteration accept limit was reached.
+    pub fn retry_accepts(&mut self) {
+        if std::mem::take(&mut self.event_loop.accept_again) {
+            (0..self.event_loop.listeners.len()).for_each(|i| self.accept_clients(i));
+        }
+    }
+
+    /// Accepts a connection as a client, or rejects it with an error.
+    pub fn admit(&mut self, mut stream: Stream) {
+        if self.clients.open_count() >= self.config.maxclients as usize {
+            stream.write_best_effort(b"-ERR max number of clients reached\r\n");
+            self.stats.rejected_connections += 1;
+            return;
+        }
+        let peer = stream.peer();
+        // A TLS client cannot receive the error before the handshake, so it is checked afterwards.
+        if !stream.is_tls() && !self.protected_mode_allows(&stream) {
+            stream.write_best_effort(PROTECTED);
+            self.stats.rejected_connections += 1;
+            return;
+        }
+        if let Err(error) = stream.set_client_options(self.config.tcp_keepalive) {
+            log::debug!("Setting the options of a new connection failed: {}", reason(&error));
+        }
+        if self.register_client(stream).is_none() {
+            return;
+        }
+        self.stats.connections_received += 1;
+        match peer {
+            Some(address) => log::debug!("Accepted {address}"),
+            None => log::debug!("Accepted connection to {}", self.config.unixsocket),
+        }
+    }
+
+    /// Returns false if protected mode rejects the connection: it is remote and the default user has no password.
+    pub fn protected_mode_allows(&self, stream: &Stream) -> bool {
+        let open = !self.config.protected_mode || !self.acl.users.default_user().nopass;
+        open || stream.is_unix() || is_loopback(stream.peer())
+    }
+
+    /// Registers a connection with the reactor and creates its client. Returns the slot.
+    pub fn register_client(&mut self, mut stream: Stream) -> Option<usize> {
+        let slot = self.clients.vacant_slot();
+        match self.net.add(&mut stream, Route::Client(slot as u32)) {
+            Ok(token) => Some(self.insert_client(stream, token)),
+            Err(error) => {
+                log::warn!("Error registering a new connection: {}", reason(&error));
+                None
+            }
+        }
+    }
+
+    fn insert_client(&mut self, stream: Stream, token: mio::Token) -> usize {
+        let now_ms = self.clock.mono_us() / 1000;
+        let mut flags = Flags::default();
+        if self.acl.allows_anonymous() {
+            flags.set(Flags::AUTHENTICATED);
+        }
+        if !self.acl.users.default_user().is_unrestricted() {
+            flags.set(Flags::RESTRICTED);
+        }
+        if stream.is_unix() {
+            flags.set(Flags::UNIX_SOCKET);
+        }
+        let id = self.clients.next_id();
+        let user = Some(UserId::DEFAULT);
+        let slot = self.clients.insert(Client { flags, user, ..Client::new(id, stream, token, now_ms) });
+        // New clients usually send a command immediately, so their first bytes may already be here.
+        self.clients.schedule_read(slot);
+        slot
+    }
+}
+
+pub const PROTECTED: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is enabled and no \
+password is set for the default user. In this mode connections are only accepted from the loopback interface. If you \
+want to connect from external computers to Redis you may adopt one of the following solutions: 1) Just disable \
+protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Redis \
+from the same host the server is running, however MAKE SURE Redis is not publicly accessible from internet if you do \
+so. Use CONFIG REWRITE to make this change permanent. 2) Alternatively you can just disable the protected mode by \
+editing the Redis configuration file, and setting the protected mode option to 'no', and then restarting the server. \
+3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup an \
+authentication password for the default user. NOTE: You only need to do one of the above things in order for the \
+server to start accepting connections from the outside.\r\n";

@@ -1,0 +1,587 @@
+//! `Links`: non-blocking connections between this server and other servers.
+//!
+//! Handles name resolution, connecting to each address in sequence, buffered I/O and connect timeouts. Each result is
+//! reported as an event that names the link and its owner. The caller supplies the reactor and the time, and implements
+//! protocols and retries. `blocking` provides blocking connections.
+//!
+//! Invariants: an id is never reused, so a stale id is harmless. After `Failed` or `Closed` the link is gone and need
+//! not be closed. An idle link owns no read buffer.
+//!
+//! Counterpart in C Redis: `connectWithMaster`, `clusterLink`, `instanceLink`, each with its own I/O code.
+
+pub mod blocking;
+mod input;
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::RawFd;
+
+use slab::Slab;
+
+use super::event_loop::{Reactor, Ready, Route};
+use crate::net::stream::IoStatus;
+use crate::net::tls::Connector;
+use crate::net::{Stream, connect};
+use crate::sys::lookup::Lookup;
+use input::{Input, READ_SIZE};
+
+/// The subsystem that owns a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// `replication::replica`: the link to the master, until the replication stream starts.
+    Master,
+    /// `cluster::bus`: a cluster bus link.
+    Bus(crate::server::cluster::BusLink),
+    /// `sentinel::driver`: a link to a monitored instance or to another sentinel.
+    Watched(crate::sentinel::LinkId),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkId {
+    slot: u32,
+    number: u64,
+}
+
+/// The destination and options of a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Target<'a> {
+    /// A host name or an IP address.
+    pub host: &'a str,
+    pub port: u16,
+    /// The source address to bind to, if possible.
+    pub source: Option<IpAddr>,
+    /// The connect timeout in microseconds, for all addresses together.
+    pub limit_us: Option<u64>,
+    /// The TLS connector, if the link uses TLS.
+    pub tls: Option<&'a Connector>,
+}
+
+/// An event on a link.
+#[derive(Debug)]
+pub enum Event {
+    /// The connection is established.
+    Up,
+    /// Connecting failed, and the link has been removed. `was_attempted` is true if a connection attempt was started,
+    /// and false if, for example, name resolution failed.
+    Failed { was_attempted: bool, error: io::Error },
+    /// This many new bytes are available in `Links::input`.
+    Input(usize),
+    /// The peer closed the connection, or an error occurred. The link has been removed.
+    Closed(Option<io::Error>),
+}
+
+/// A connection that `Links::release` has handed over to the caller.
+pub struct Released {
+    pub stream: Stream,
+    /// Input that was received but not consumed.
+    pub unread: Vec<u8>,
+    /// Output that has not been written to the socket yet.
+    pub unsent: Vec<u8>,
+}
+
+/// The connect timeout for one address while other addresses remain, in microseconds.
+const ADDRESS_TIMEOUT_US: u64 = 3_000_000;
+
+/// A buffer that has grown beyond this size is freed instead of reused.
+const BUFFER_MAX: usize = 4 * READ_SIZE;
+
+/// The maximum number of bytes that a link writes before other links are served.
+const WRITE_SIZE: usize = 1024 * 1024;
+
+pub struct Links {
+    links: Slab<Link>,
+    opened: u64,
+    /// The links that may have an event, in round-robin order and without duplicates.
+    ready_queue: VecDeque<LinkId>,
+    /// The links whose host name is being resolved.
+    lookups: Vec<LinkId>,
+    /// No timeout expires before this time.
+    due_us: u64,
+    /// The shared read buffer, while no link is using it.
+    buffer: Vec<u8>,
+    /// The link that last read input, and may still hold the shared buffer.
+    last_reader: Option<LinkId>,
+}
+
+struct Link {
+    number: u64,
+    owner: Owner,
+    state: State,
+    stream: Stream,
+    token: Option<mio::Token>,
+    input: Input,
+    out: Vec<u8>,
+    /// The number of bytes of `out` that have been written to the socket.
+    sent: usize,
+    /// The socket may accept more: the last flush stopped at `WRITE_SIZE`, not because the write would block.
+    writable: bool,
+    /// The link is in `ready_queue`.
+    queued: bool,
+    /// The socket may have data to read.
+    readable: bool,
+    held: bool,
+}
+
+enum State {
+    LookingUp(Lookup, ConnectPlan),
+    Connecting(ConnectPlan),
+    /// Connected, but the owner has not received `Event::Up` yet.
+    Connected,
+    Up,
+    /// Connecting failed. The fields are those of `Event::Failed`.
+    Failed(bool, io::Error),
+}
+
+/// The remaining addresses and the options of a connection attempt.
+struct ConnectPlan {
+    source: Option<IpAddr>,
+    others: Vec<SocketAddr>,
+    /// When to move on to the next address. `end_us` is the overall deadline.
+    next_us: u64,
+    end_us: u64,
+    tls: Option<Connector>,
+}
+
+impl Default for Links {
+    fn default() -> Links {
+        Links {
+            links: Slab::new(),
+            opened: 0,
+            ready_queue: VecDeque::new(),
+            lookups: Vec::new(),
+            due_us: u64::MAX,
+            buffer: Vec::new(),
+            last_reader: None,
+        }
+    }
+}
+
+/// The interface for link owners.
+impl Links {
+    /// Starts connecting. The result is reported as an event.
+    pub fn open(&mut self, net: &mut Reactor, owner: Owner, to: &Target<'_>, now_us: u64) -> LinkId {
+        let end_us = to.limit_us.map_or(u64::MAX, |limit| now_us.saturating_add(limit));
+        let plan =
+            ConnectPlan { source: to.source, others: Vec::new(), next_us: u64::MAX, end_us, tls: to.tls.cloned() };
+        if let Ok(ip) = to.host.parse::<IpAddr>() {
+            let id = self.insert(owner, State::Up, Stream::null());
+            self.try_addresses(net, id, plan, &[SocketAddr::new(ip, to.port)], now_us);
+            return id;
+        }
+        match Lookup::begin(to.host, to.port) {
+            Ok(lookup) => {
+                let id = self.insert(owner, State::LookingUp(lookup, plan), Stream::null());
+                self.lookups.push(id);
+                self.due_us = self.due_us.min(end_us);
+                id
+            }
+            Err(error) => {
+                let id = self.insert(owner, State::Failed(false, error), Stream::null());
+                self.enqueue(id);
+                id
+            }
+        }
+    }
+
+    /// Adds a connection that is already established.
+    pub fn adopt(&mut self, net: &mut Reactor, owner: Owner, stream: Stream) -> io::Result<LinkId> {
+        let id = self.insert(owner, State::Up, stream);
+        let link = &mut self.links[id.slot as usize];
+        match net.add(&mut link.stream, Route::Link(id.slot)) {
+            Ok(token) => link.token = Some(token),
+            Err(error) => {
+                self.links.remove(id.slot as usize);
+                return Err(error);
+            }
+        }
+        Ok(id)
+    }
+
+    /// Closes a link without generating an event. Does nothing if the link is already gone.
+    pub fn close(&mut self, net: &mut Reactor, id: LinkId) {
+        self.release(net, id);
+    }
+
+    /// Removes a link and hands its connection over to the caller.
+    pub fn release(&mut self, net: &mut Reactor, id: LinkId) -> Option<Released> {
+        self.find(id)?;
+        let mut link = self.links.remove(id.slot as usize);
+        link.disconnect(net);
+        Some(Released {
+            unread: link.input.rest().to_vec(),
+            unsent: link.out.split_off(link.sent),
+            stream: link.stream,
+        })
+    }
+
+    /// Writes as much as the socket accepts, and buffers the rest. A write error is reported as `Event::Closed`.
+    pub fn send(&mut self, id: LinkId, bytes: &[u8]) {
+        if let Some(link) = self.find(id) {
+            link.out.extend_from_slice(bytes);
+            self.flush(id);
+        }
+    }
+
+    /// Shuts a link down. Its owner then receives `Event::Closed`.
+    pub fn cut(&mut self, id: LinkId) {
+        if let Some(link) = self.find(id) {
+            link.stream.shutdown();
+            link.readable = true;
+            self.enqueue(id);
+        }
+    }
+
+    /// Returns the remote and the local IP address.
+    pub fn ends(&self, id: LinkId) -> Option<(IpAddr, IpAddr)> {
+        let stream = &self.get(id)?.stream;
+        Some((stream.peer()?.ip().to_canonical(), stream.local()?.ip().to_canonical()))
+    }
+
+    /// Returns the number of buffered bytes that have not been written to the socket.
+    pub fn unsent(&self, id: LinkId) -> usize {
+        self.get(id).map_or(0, |link| link.out.len() - link.sent)
+    }
+
+    /// Returns the memory used by a link and its buffers, in bytes.
+    pub fn memory(&self, id: LinkId) -> usize {
+        self.get(id).map_or(0, |link| size_of::<Link>() + link.out.capacity() + link.input.capacity())
+    }
+
+    /// Returns the input that has not been consumed yet.
+    pub fn input(&self, id: LinkId) -> &[u8] {
+        self.get(id).map_or(&[], |link| link.input.rest())
+    }
+
+    /// Consumes `count` bytes of input.
+    pub fn take(&mut self, id: LinkId, count: usize) {
+        if let Some(link) = self.find(id) {
+            link.input.take(count);
+        }
+    }
+
+    /// Stops reading from a link, so that further input stays in the socket for the connection's next owner.
+    pub fn hold(&mut self, id: LinkId) {
+        if let Some(link) = self.find(id) {
+            link.held = true;
+        }
+    }
+}
+
+/// The interface for the event loop.
+impl Links {
+    /// Returns true if a link may have an event, in which case the event loop must not sleep.
+    #[inline]
+    pub fn has_pending_events(&self) -> bool {
+        !self.ready_queue.is_empty()
+    }
+
+    /// Returns when `Links::tick` must next check timeouts.
+    #[inline]
+    pub fn due_us(&self) -> u64 {
+        self.due_us
+    }
+
+    /// Returns the file descriptors, which a forked child must close.
+    pub fn descriptors(&self) -> impl Iterator<Item = RawFd> {
+        self.links.iter().filter(|(_, link)| link.token.is_some()).map(|(_, link)| link.stream.fd())
+    }
+
+    /// Handles a readiness event for a link.
+    pub fn on_ready(&mut self, net: &mut Reactor, ready: &Ready, now_us: u64) {
+        let Route::Link(slot) = ready.route else { return };
+        let Some(link) = self.links.get_mut(slot as usize) else { return };
+        let id = LinkId { slot, number: link.number };
+        if let State::Connecting(_) = link.state {
+            match link.stream.is_connected() {
+                Ok(false) => return,
+                Ok(true) => {
+                    link.state = State::Connected;
+                    link.readable = link.stream.may_have_more();
+                }
+                Err(error) => return self.address_failed(net, id, error, now_us),
+            }
+        }
+        if ready.drain {
+            link.stream.drain();
+        }
+        if ready.writable {
+            link.flush();
+        }
+        link.readable |= ready.readable || ready.drain;
+        self.enqueue(id);
+    }
+
+    /// Handles finished name lookups and expired timeouts. Called in every event loop iteration.
+    #[inline]
+    pub fn tick(&mut self, net: &mut Reactor, now_us: u64) {
+        if !self.lookups.is_empty() {
+            self.poll_lookups(net, now_us);
+        }
+        if now_us >= self.due_us {
+            self.check_timeouts(net, now_us);
+        }
+    }
+
+    /// Returns the next event whose owner satisfies `can_receive`. Each event does at most one read, and links are
+    /// served round-robin, so a busy link cannot starve the others.
+    pub fn next(&mut self, net: &mut Reactor, can_receive: impl Fn(Owner) -> bool) -> Option<(LinkId, Owner, Event)> {
+        self.reclaim_buffer();
+        for _ in 0..self.ready_queue.len() {
+            let id = self.ready_queue.pop_front()?;
+            let Some(link) = self.find(id) else { continue };
+            let owner = link.owner;
+            if !can_receive(owner) {
+                self.ready_queue.push_back(id);
+                continue;
+            }
+            link.queued = false;
+            if let Some(event) = self.poll_link(net, id) {
+                return Some((id, owner, event));
+            }
+        }
+        None
+    }
+}
+
+impl Links {
+    fn insert(&mut self, owner: Owner, state: State, stream: Stream) -> LinkId {
+        self.opened += 1;
+        let number = self.opened;
+        let link = Link {
+            number,
+            owner,
+            state,
+            stream,
+            token: None,
+            input: Input::default(),
+            out: Vec::new(),
+            sent: 0,
+            writable: false,
+            queued: false,
+            readable: false,
+            held: false,
+        };
+        LinkId { slot: self.links.insert(link) as u32, number }
+    }
+
+    fn get(&self, id: LinkId) -> Option<&Link> {
+        self.links.get(id.slot as usize).filter(|link| link.number == id.number)
+    }
+
+    fn find(&mut self, id: LinkId) -> Option<&mut Link> {
+        self.links.get_mut(id.slot as usize).filter(|link| link.number == id.number)
+    }
+
+    /// Adds a link to `ready_queue`, unless it is already queued.
+    fn enqueue(&mut self, id: LinkId) {
+        if let Some(link) = self.find(id)
+            && !std::mem::replace(&mut link.queued, true)
+        {
+            self.ready_queue.push_back(id);
+        }
+    }
+
+    /// Starts connecting to the first of these addresses that does not fail immediately.
+    fn try_addresses(
+        &mut self,
+        net: &mut Reactor,
+        id: LinkId,
+        plan: ConnectPlan,
+        addresses: &[SocketAddr],
+        now_us: u64,
+    ) {
+        let Some(link) = self.find(id) else { return };
+        link.disconnect(net);
+        let attempt = connect::connect(addresses, plan.source).and_then(|(mut stream, others)| {
+            if let Some(connector) = &plan.tls {
+                stream = stream.connect_tls(connector)?;
+            }
+            let token = net.add(&mut stream, Route::Link(id.slot))?;
+            Ok((stream, token, others.to_vec()))
+        });
+        match attempt {
+            Ok((stream, token, others)) => {
+                (link.stream, link.token) = (stream, Some(token));
+                let next_us = if others.is_empty() { u64::MAX } else { now_us + ADDRESS_TIMEOUT_US };
+                let due_us = next_us.min(plan.end_us);
+                link.state = State::Connecting(ConnectPlan { others, next_us, ..plan });
+                self.due_us = self.due_us.min(due_us);
+            }
+            Err(error) => self.fail(id, false, error),
+        }
+    }
+
+    fn fail(&mut self, id: LinkId, was_attempted: bool, error: io::Error) {
+        if let Some(link) = self.find(id) {
+            link.state = State::Failed(was_attempted, error);
+            self.enqueue(id);
+        }
+    }
+
+    /// Tries the next address, or fails the link if there is none.
+    fn address_failed(&mut self, net: &mut Reactor, id: LinkId, error: io::Error, now_us: u64) {
+        let Some(link) = self.find(id) else { return };
+        match std::mem::replace(&mut link.state, State::Up) {
+            State::Connecting(mut plan) if !plan.others.is_empty() => {
+                let others = std::mem::take(&mut plan.others);
+                self.try_addresses(net, id, plan, &others, now_us);
+            }
+            _ => self.fail(id, true, error),
+        }
+    }
+
+    #[cold]
+    fn poll_lookups(&mut self, net: &mut Reactor, now_us: u64) {
+        for id in std::mem::take(&mut self.lookups) {
+            let Some(link) = self.find(id) else { continue };
+            let State::LookingUp(lookup, _) = &link.state else { continue };
+            let Some(answer) = lookup.try_result() else {
+                self.lookups.push(id);
+                continue;
+            };
+            let State::LookingUp(_, plan) = std::mem::replace(&mut link.state, State::Up) else { continue };
+            match answer.unwrap_or_else(|| Err(io::Error::other("the resolver gave no answer"))) {
+                Ok(addresses) => self.try_addresses(net, id, plan, &addresses, now_us),
+                Err(error) => self.fail(id, false, error),
+            }
+        }
+    }
+
+    #[cold]
+    fn check_timeouts(&mut self, net: &mut Reactor, now_us: u64) {
+        let (mut over, mut due_us) = (Vec::new(), u64::MAX);
+        for (slot, link) in &self.links {
+            let (State::LookingUp(_, plan) | State::Connecting(plan)) = &link.state else { continue };
+            if now_us >= plan.next_us.min(plan.end_us) {
+                let was_attempted = matches!(link.state, State::Connecting(_));
+                over.push((LinkId { slot: slot as u32, number: link.number }, now_us >= plan.end_us, was_attempted));
+            } else {
+                due_us = due_us.min(plan.next_us).min(plan.end_us);
+            }
+        }
+        self.due_us = due_us;
+        for (id, is_final, was_attempted) in over {
+            let error = io::Error::from(io::ErrorKind::TimedOut);
+            match is_final {
+                true => self.fail(id, was_attempted, error),
+                false => self.address_failed(net, id, error, now_us),
+            }
+        }
+    }
+
+    /// Writes up to `WRITE_SIZE` bytes, and queues the link again if the socket may accept more.
+    fn flush(&mut self, id: LinkId) {
+        if let Some(link) = self.find(id) {
+            link.flush();
+            if link.writable {
+                self.enqueue(id);
+            }
+        }
+    }
+
+    fn poll_link(&mut self, net: &mut Reactor, id: LinkId) -> Option<Event> {
+        if self.find(id)?.writable {
+            self.flush(id);
+        }
+        let link = self.find(id)?;
+        match &link.state {
+            State::Up if link.readable && !link.held => self.read(net, id),
+            State::Connected => {
+                link.state = State::Up;
+                let readable = link.readable;
+                self.flush(id);
+                if readable {
+                    self.enqueue(id);
+                }
+                Some(Event::Up)
+            }
+            State::Failed(..) => {
+                link.disconnect(net);
+                match self.links.remove(id.slot as usize).state {
+                    State::Failed(was_attempted, error) => Some(Event::Failed { was_attempted, error }),
+                    _ => None,
+                }
+            }
+            State::Up | State::LookingUp(..) | State::Connecting(_) => None,
+        }
+    }
+
+    fn read(&mut self, net: &mut Reactor, id: LinkId) -> Option<Event> {
+        let link = self.links.get_mut(id.slot as usize)?;
+        self.last_reader = Some(id);
+        let ended = match link.stream.read(link.input.read_space(&mut self.buffer)) {
+            Ok(IoStatus::Bytes(count)) => {
+                link.input.commit_read(count);
+                link.readable = link.stream.may_have_more();
+                if link.readable {
+                    self.enqueue(id);
+                }
+                return Some(Event::Input(count));
+            }
+            Ok(IoStatus::WouldBlock) => {
+                link.readable = link.stream.may_have_more();
+                if link.readable {
+                    self.enqueue(id);
+                }
+                self.reclaim_buffer();
+                return None;
+            }
+            Ok(IoStatus::Closed) => None,
+            Err(error) => Some(error),
+        };
+        self.close(net, id);
+        Some(Event::Closed(ended))
+    }
+
+    /// Takes the shared buffer back from the last reader, which keeps a copy of its unconsumed input.
+    fn reclaim_buffer(&mut self) {
+        if let Some(id) = self.last_reader.take()
+            && let Some(link) = self.find(id)
+            && let Some(buffer) = link.input.release_buffer()
+        {
+            self.buffer = buffer;
+        }
+        if self.links.is_empty() || self.buffer.len() > BUFFER_MAX {
+            self.buffer = Vec::new();
+        }
+    }
+}
+
+impl Link {
+    fn disconnect(&mut self, net: &mut Reactor) {
+        if let Some(token) = self.token.take() {
+            net.remove(&mut self.stream, token);
+        }
+    }
+
+    /// Writes as much as the socket accepts, up to `WRITE_SIZE` bytes. A write error is detected by the next read.
+    fn flush(&mut self) {
+        self.writable = false;
+        if !matches!(self.state, State::Connected | State::Up) {
+            return;
+        }
+        let end = self.out.len().min(self.sent + WRITE_SIZE);
+        while self.sent < end {
+            match self.stream.write(&self.out[self.sent..end]) {
+                Ok(IoStatus::Bytes(n)) => self.sent += n,
+                _ => break,
+            }
+        }
+        self.writable = self.sent == end && end < self.out.len();
+        if self.sent == self.out.len() {
+            self.sent = 0;
+            self.out.clear();
+            if self.out.capacity() > BUFFER_MAX {
+                self.out = Vec::new();
+            }
+        } else if self.sent > self.out.len() / 2 {
+            // Compact only once half of the buffer is sent. Compacting after every write would move all pending bytes
+            // each time.
+            self.out.drain(..std::mem::take(&mut self.sent));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,324 @@
+//! Shutdown by SHUTDOWN, SIGTERM or SIGINT.
+//!
+//! The server first waits up to `shutdown-timeout`, with writes paused, for replicas to catch up. It then kills any
+//! child, saves if save points or the caller require it, removes the pid file and Unix socket, and exits the event
+//! loop. A failed save keeps the server running unless the shutdown is forced; a failed final AOF write does not.
+//!
+//! A signal only requests the shutdown, and the timers of the same event loop iteration perform it. SHUTDOWN ABORT
+//! cancels it until then and during the wait for replicas.
+//!
+//! Invariants: a client that sent SHUTDOWN is `BLOCKED` during the wait for replicas and gets a reply only on failure.
+//!
+//! Counterpart in C Redis: `prepareForShutdown`, `finishShutdown`, `abortShutdown`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use crate::base::errors::reason;
+use crate::base::millis::Millis;
+use crate::call::ClientRef;
+use crate::config::ShutdownFlags;
+use crate::server::Server;
+use crate::server::exec::checks::SlowPathFlags;
+use crate::server::exec::pause::{PausePurpose, PauseScope};
+use crate::server::persistence::aof::State;
+use crate::server::replication::master::log_line;
+use crate::sys::{crash, fork, notify, process, signals};
+use nix::sys::signal::Signal;
+
+/// Whether the dataset is saved at shutdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShutdownSave {
+    /// Save if save points are configured.
+    ByConfig,
+    Yes,
+    No,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ShutdownOptions {
+    pub saving: ShutdownSave,
+    /// Exit even if saving fails.
+    pub force: bool,
+    /// Do not wait for replicas.
+    pub now: bool,
+}
+
+/// A shutdown that is waiting for replicas to catch up.
+pub struct PendingShutdown {
+    options: ShutdownOptions,
+    deadline: Millis,
+    /// Clients that sent SHUTDOWN.
+    requesters: Vec<ClientRef>,
+    /// True if a signal also requested the shutdown. Its sender cannot receive an error.
+    by_signal: bool,
+}
+
+const FAILED: &[u8] = b"ERR Errors trying to SHUTDOWN. Check logs.";
+
+impl Server {
+    /// Shuts the server down, or starts waiting for replicas. On error, the server keeps running.
+    pub fn shutdown(&mut self, mut options: ShutdownOptions, requester: Option<ClientRef>) -> Result<(), String> {
+        if self.sentinel.is_some() {
+            options.saving = ShutdownSave::No;
+        }
+        if self.event_loop.pending_shutdown.is_none() {
+            signals::set_stopping(true);
+            log::warn!("User requested shutdown...");
+            let wait_secs = i64::from(self.config.shutdown_timeout);
+            // Do not wait during a slow script, because the timers that end the wait do not run then.
+            if options.now || wait_secs == 0 || self.exec.has_flag(SlowPathFlags::BUSY) || self.replicas_caught_up() {
+                return self.finish_shutdown(options, requester.is_some());
+            }
+            if !self.pause.is_on() {
+                self.request_replica_acks();
+            }
+            self.pause_clients(PausePurpose::Shutdown, PauseScope::Writes, Millis(i64::MAX));
+            log::info!("Waiting for replicas before shutting down.");
+            let deadline = self.clock.steady().plus(wait_secs * 1000);
+            self.event_loop.pending_shutdown =
+                Some(PendingShutdown { options, deadline, requesters: Vec::new(), by_signal: false });
+        }
+        let Some(pending) = &mut self.event_loop.pending_shutdown else { return Ok(()) };
+        pending.by_signal |= requester.is_none();
+        if let Some(client_ref) = requester {
+            pending.requesters.push(client_ref);
+            self.clients.park(client_ref.slot as usize);
+        }
+        Ok(())
+    }
+
+    /// Returns the milliseconds left to wait for replicas, or `None` if no shutdown is pending.
+    pub fn shutdown_in_ms(&self) -> Option<i64> {
+        self.event_loop.pending_shutdown.as_ref().map(|pending| pending.deadline.since(self.clock.steady()))
+    }
+
+    fn replicas_caught_up(&self) -> bool {
+        self.replication.replicas.all_acked(self.replication.backlog.offset())
+    }
+
+    /// Finishes a pending shutdown once the replicas have caught up or the timeout has elapsed. Called from cron and on
+    /// each replica ACK.
+    pub fn continue_shutdown(&mut self) {
+        let Some(pending) = &self.event_loop.pending_shutdown else { return };
+        if self.event_loop.exit.is_some() || (pending.deadline > self.clock.steady() && !self.replicas_caught_up()) {
+            // This wait has its own timeout, so ask the service manager for more time.
+            notify::extend_timeout();
+            return;
+        }
+        let (options, by_client) = (pending.options, !pending.requesters.is_empty() && !pending.by_signal);
+        if self.finish_shutdown(options, by_client).is_err() {
+            self.cancel_pending_shutdown();
+        }
+    }
+
+    /// Cancels the pending shutdown, fails the waiting SHUTDOWN commands and ends the pause.
+    fn cancel_pending_shutdown(&mut self) {
+        let Some(pending) = self.event_loop.pending_shutdown.take() else { return };
+        for client_ref in pending.requesters {
+            if self.clients.find(client_ref).is_some() {
+                self.clients.unpark(client_ref.slot as usize);
+                self.reply_to_blocked(client_ref.slot as usize, |_, reply| reply.error(FAILED));
+                self.stats.count_error(FAILED);
+                self.blocking.resume(client_ref);
+            }
+        }
+        self.unpause_clients(PausePurpose::Shutdown);
+    }
+
+    /// Removes a closing client from the clients waiting on SHUTDOWN.
+    pub fn drop_shutdown_requester(&mut self, slot: usize) {
+        let client_ref = self.clients[slot].reference(slot);
+        let Some(pending) = &mut self.event_loop.pending_shutdown else { return };
+        if let Some(at) = pending.requesters.iter().position(|requester| *requester == client_ref) {
+            pending.requesters.remove(at);
+            self.clients.unpark(slot);
+        }
+    }
+
+    /// Writes the AOF base file now if the next start would not find one, because the AOF was just enabled or must move
+    /// to a new `dir`. The data would otherwise be lost.
+    fn write_initial_aof_if_needed(&mut self) -> Result<(), String> {
+        let has_base = self.persistence.aof.state() != State::WaitRewrite && !self.aof_must_move();
+        if has_base || self.persistence.loading.is_some() {
+            return Ok(());
+        }
+        if self.exec.has_flag(SlowPathFlags::BUSY) {
+            // The running script may have left the dataset in an intermediate state.
+            log::warn!("Not writing the initial AOF because a script is still running.");
+            return Ok(());
+        }
+        log::info!("Writing initial AOF before exiting.");
+        crate::server::startup::notify_supervisor("STATUS=Writing the first append only file\n");
+        self.write_first_base().inspect_err(|error| log::warn!("Error writing initial AOF, can't exit: {error}"))
+    }
+
+    /// Handles a failure to write the data at shutdown. Returns the error, so that the server keeps running, unless the
+    /// shutdown is forced.
+    fn fail_shutdown_unless_forced(&self, error: String, options: ShutdownOptions) -> Result<(), String> {
+        if options.force {
+            log::warn!("Exiting anyway, as requested.");
+            return Ok(());
+        }
+        log::warn!("Errors trying to shut down the server. Check the logs for more information.");
+        signals::set_stopping(false);
+        crate::server::startup::notify_supervisor("STATUS=Error trying to save the data, can't exit\n");
+        Err(error)
+    }
+
+    /// Rejects a client's SHUTDOWN while the initial AOF is being written, as Redis 7.0 does. Signals are exempt
+    /// because their sender cannot see the error.
+    fn reject_during_initial_aof(&self, options: ShutdownOptions) -> Result<(), String> {
+        let aof = &self.persistence.aof;
+        let ends = options.force || options.saving == ShutdownSave::No;
+        if ends || aof.state() != State::WaitRewrite || !self.persistence.aof_rewrite_in_progress() {
+            return Ok(());
+        }
+        log::warn!("Writing initial AOF, can't exit.");
+        self.fail_shutdown_unless_forced("the append only file is being written for the first time".to_owned(), options)
+    }
+
+    /// Performs the final saves and sets the event loop's exit code. On error, the server keeps running.
+    fn finish_shutdown(&mut self, options: ShutdownOptions, by_client: bool) -> Result<(), String> {
+        let replication = &self.replication;
+        replication
+            .replicas
+            .lag_report(replication.backlog.offset(), self.clock.steady())
+            .into_iter()
+            .for_each(log_line);
+        if by_client {
+            self.reject_during_initial_aof(options)?;
+        }
+        // Do this before the final save, which may outlast the master's lease.
+        self.shut_down_cluster();
+        if self.persistence.aof_rewrite_in_progress() {
+            log::warn!("There is a child rewriting the AOF. Killing it!");
+        }
+        self.kill_child();
+        if let Err(error) = self.write_initial_aof_if_needed() {
+            self.fail_shutdown_unless_forced(
+                error,
+                ShutdownOptions { force: options.force || options.saving == ShutdownSave::No, ..options },
+            )?;
+        }
+        let save = match options.saving {
+            ShutdownSave::ByConfig => !self.config.save.is_empty(),
+            ShutdownSave::Yes => true,
+            ShutdownSave::No => false,
+        };
+        // Do not save while loading, because memory holds only part of the file's data.
+        let save = save && self.persistence.loading.is_none();
+        let mut saved = save;
+        if save {
+            log::info!("Saving the final RDB snapshot before exiting.");
+            crate::server::startup::notify_supervisor("STATUS=Saving the final RDB snapshot\n");
+            if let Err(error) = self.save_now() {
+                log::warn!("Error trying to save the DB, can't exit: {error}");
+                self.fail_shutdown_unless_forced(error, options)?;
+                saved = false;
+            }
+        }
+        if let Err(error) = self.finish_aof() {
+            // The clients that made these writes were already notified, and waiting would not get them to disk.
+            log::warn!("{error}. Exiting anyway.");
+            saved = false;
+        }
+        self.stop_sentinel();
+        self.serve_replicas();
+        self.write_replies();
+        // Close the listeners first, so that a client that sees its connection close cannot reconnect.
+        self.stop_listening();
+        if saved {
+            self.record_equal_snapshot();
+        }
+        crate::server::startup::notify_supervisor("STOPPING=1\n");
+        log::warn!("{} is now ready to exit, bye bye...", if self.sentinel.is_some() { "Sentinel" } else { "Redis" });
+        self.event_loop.exit = Some(0);
+        self.exec.set_flag(SlowPathFlags::EXITING, true);
+        Ok(())
+    }
+
+    /// Re-executes the server in this process with its original command line, for DEBUG RESTART and CRASH-AND-RECOVER.
+    /// Returns only on failure, with the reason.
+    pub fn restart_process(&mut self, gracefully: bool, delay: Duration) -> String {
+        let program = Path::new(&self.identity.executable).to_owned();
+        if !process::may_execute(&program) {
+            return format!("this process has no permissions to execute {}", program.display());
+        }
+        if gracefully {
+            if !self.identity.config_file.as_os_str().is_empty()
+                && let Err(error) = self.rewrite_config(false)
+            {
+                let reason = String::from_utf8_lossy(&error.message()).into_owned();
+                return format!("configuration rewrite process failed: {reason}");
+            }
+            if let Err(reason) =
+                self.shutdown(ShutdownOptions { saving: ShutdownSave::ByConfig, force: false, now: true }, None)
+            {
+                return format!("error preparing for shutdown: {reason}");
+            }
+        } else {
+            // The restarted process would never reap the child.
+            self.kill_child();
+        }
+        // Disarm the watchdog, because its timer would outlive its signal handler.
+        crash::watchdog::rearm(0);
+        std::thread::sleep(delay);
+        let error = process::exec_program(&program, &self.identity.argv);
+        // The server has already shut down and cannot resume.
+        log::warn!("Failed to restart {}: {}", program.display(), reason(&error));
+        crate::sys::fork::exit_now(1)
+    }
+
+    /// Handles the signals received since the last event loop iteration.
+    pub fn on_signals(&mut self) {
+        let pending = signals::take_pending();
+        if pending.child {
+            self.reap_child();
+            fork::reap_unknown_children(|pid| self.is_child(pid));
+        }
+        let Some(signal) = pending.terminate else { return };
+        self.event_loop.stop_signal = Some(signal);
+        match signal {
+            Signal::SIGINT => log::warn!("Received SIGINT scheduling shutdown..."),
+            _ => log::warn!("Received SIGTERM scheduling shutdown..."),
+        }
+    }
+
+    /// Performs a shutdown requested by a signal. Called in every event loop iteration.
+    pub fn handle_stop_signal(&mut self) {
+        let waits = self.event_loop.cron_paused || self.event_loop.exit.is_some();
+        let Some(signal) = self.event_loop.stop_signal.take_if(|_| !waits) else { return };
+        let (name, flags) = match signal {
+            Signal::SIGINT => ("SIGINT", self.config.shutdown_on_sigint),
+            _ => ("SIGTERM", self.config.shutdown_on_sigterm),
+        };
+        if self.shutdown(by_signal(flags), None).is_err() {
+            log::warn!(
+                "{name} received but errors trying to shut down the server, check the logs for more information"
+            );
+        }
+    }
+}
+
+impl Server {
+    /// Implements SHUTDOWN ABORT. Returns false if no shutdown was pending.
+    pub fn abort_shutdown(&mut self) -> bool {
+        let was_pending = self.event_loop.stop_signal.take().is_some() | self.event_loop.pending_shutdown.is_some();
+        if was_pending {
+            self.cancel_pending_shutdown();
+            signals::set_stopping(false);
+            log::info!("Shutdown manually aborted.");
+        }
+        was_pending
+    }
+}
+
+fn by_signal(flags: ShutdownFlags) -> ShutdownOptions {
+    let saving = match (flags.save, flags.nosave) {
+        (true, _) => ShutdownSave::Yes,
+        (_, true) => ShutdownSave::No,
+        _ => ShutdownSave::ByConfig,
+    };
+    ShutdownOptions { saving, force: flags.force, now: flags.now }
+}

@@ -1,0 +1,267 @@
+//! The EVAL engine, its script cache, and the checks before a script runs.
+//!
+//! The engine is created when the first script arrives. This module also computes the effective command flags of a
+//! script call for the pre-execution checks, since they depend on the script's shebang flags. The Lua details are in
+//! `crate::script`.
+//!
+//! Invariants: the engine is taken out of `Scripts` while it runs, so it cannot be reentered. An error that ends a
+//! script is counted exactly once.
+//!
+//! Counterpart in C Redis: `scriptPrepareForRun`, `evalGetCommandFlags`, `evalGenericCommand`.
+
+pub mod functions;
+pub mod host;
+pub mod ldb;
+
+use super::Server;
+use super::exec::checks::{self, SlowPathFlags};
+use super::exec::registry::CommandId;
+use super::runtime::version::{REDIS_VERSION, version_number};
+use crate::call::{Args, Call, Caller, CmdError, CmdResult};
+use crate::command::spec::{DENYOOM, Flags, MAY_REPLICATE, STALE, WRITE};
+use crate::resp::ReplyBuf;
+use crate::script::cache::{Cache, Digest, Retention, ScriptFlags, digest, format_digest, parse_digest};
+use crate::script::debugger::Debugger;
+use crate::script::{Host, KeysAndArgs, ScriptEngine, ScriptError, ScriptPermissions};
+use host::ScriptKind;
+
+#[derive(Default)]
+pub struct Scripts {
+    engine: Option<Box<ScriptEngine>>,
+    cache: Cache,
+}
+
+impl Scripts {
+    pub fn cache(&self) -> &Cache {
+        &self.cache
+    }
+
+    /// Returns the SHA-1 digest of a script passed to EVAL.
+    pub fn digest_of(&mut self, source: &[u8]) -> Digest {
+        self.cache.digest_of(source)
+    }
+
+    /// Takes the debugger out of `debugger` and attaches it for the next script.
+    pub fn attach(&self, debugger: &mut Option<Debugger>) -> CmdResult {
+        let (Some(engine), Some(debugger)) = (&self.engine, debugger.take()) else { return Ok(()) };
+        engine.debug(debugger).map_err(|error| CmdError::text(format!("ERR Failed to start the debugger: {error}")))
+    }
+
+    pub fn detach(&self) -> Option<Debugger> {
+        self.engine.as_ref().and_then(|engine| engine.end_debugging())
+    }
+
+    /// Returns the memory used by the Lua state, in bytes.
+    pub fn vm_memory(&self) -> usize {
+        self.engine.as_ref().map_or(0, |engine| engine.memory())
+    }
+}
+
+/// Whether a script is called in read-write or read-only mode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ScriptMode {
+    /// EVAL, EVALSHA and FCALL.
+    ReadWrite,
+    /// EVAL_RO, EVALSHA_RO and FCALL_RO.
+    ReadOnly,
+}
+
+impl Server {
+    /// Creates a Lua state with the scripting API installed.
+    pub fn new_engine(&mut self) -> Result<ScriptEngine, CmdError> {
+        let seed = self.ks.rng.next_u64() as u32;
+        ScriptEngine::new((REDIS_VERSION, version_number()), seed, self.config.lua_enable_deprecated_api)
+            .map_err(|error| CmdError::text(format!("ERR Failed to start the Lua interpreter: {error}")))
+    }
+
+    /// Compiles a script and caches it, unless it is already cached.
+    pub fn load_script(&mut self, digest: Digest, source: &[u8], retention: Retention) -> CmdResult {
+        if self.scripts.cache.get(&digest).is_some() {
+            if retention == Retention::Permanent {
+                self.scripts.cache.make_permanent(&digest);
+            }
+            return Ok(());
+        }
+        // The engine is taken out while it runs, and a second engine would not have its scripts.
+        if self.script_run.running.is_some() {
+            return Err(CmdError::Fixed("ERR A script is already running"));
+        }
+        if self.scripts.engine.is_none() {
+            self.scripts.engine = Some(Box::new(self.new_engine()?));
+        }
+        let Scripts { engine, cache } = &mut self.scripts;
+        let Some(engine) = engine else { return Ok(()) };
+        let evicted = cache.add(engine, digest, source, retention).map_err(CmdError::Text)?;
+        self.stats.evicted_scripts += u64::from(evicted);
+        Ok(())
+    }
+
+    /// Implements SCRIPT FLUSH: drops all cached scripts and the Lua state.
+    pub fn flush_scripts(&mut self) {
+        self.scripts = Scripts::default();
+    }
+
+    /// Runs a cached script on behalf of the caller of EVAL.
+    pub fn eval(&mut self, call: &mut Call<'_>, digest: &Digest, keys: usize, mode: ScriptMode) -> CmdResult {
+        if self.script_run.running.is_some() {
+            return Err(CmdError::Fixed("ERR A script is already running"));
+        }
+        let unknown = CmdError::Fixed("NOSCRIPT No matching script. Please use EVAL.");
+        let Some(script) = self.scripts.cache.get_and_touch(digest).copied() else { return Err(unknown) };
+        let permissions = self.script_permissions(script.flags, mode, *call.caller)?;
+        let Some(mut engine) = self.scripts.engine.take() else { return Err(unknown) };
+        let given = KeysAndArgs { args: call.args, keys };
+        self.declare_keys(call.caller.client, given.keys());
+        let result = self.run_script(call, ScriptKind::Script, permissions, |host, reply| {
+            engine.eval(script.number, given, host, reply)
+        });
+        self.scripts.engine = Some(engine);
+        result
+    }
+
+    /// Runs a script or function on behalf of a caller, and converts its outcome into the command's result.
+    pub fn run_script(
+        &mut self,
+        call: &mut Call<'_>,
+        kind: ScriptKind,
+        permissions: ScriptPermissions,
+        run: impl FnOnce(&mut dyn Host, &mut ReplyBuf) -> Result<(), ScriptError>,
+    ) -> CmdResult {
+        let Call { args, caller, reply, fx, .. } = call;
+        let start = reply.len();
+        match self.host_script((kind, *args), **caller, fx, permissions, |host| run(host, reply)) {
+            Ok(()) => match reply.error_since(start) {
+                // A script may return an error as its reply. The command then counts as failed.
+                Some(line) => Err(CmdError::Counted(line)),
+                None => Ok(()),
+            },
+            Err(raised) => {
+                let counted = raised.counted;
+                let message = raised.message(&self.name_of_script(kind, *args));
+                Err(if counted { CmdError::Counted(message) } else { CmdError::Text(message) })
+            }
+        }
+    }
+
+    /// Returns the name of the script that `command` runs: the SHA-1 of a script or the registered name of a function.
+    pub fn name_of_script(&self, kind: ScriptKind, command: Args<'_>) -> String {
+        let given = command.opt(1).unwrap_or_default();
+        match (kind, parse_digest(given)) {
+            // A script body cannot be mistaken for a digest, because a digest is not valid Lua.
+            (ScriptKind::Script, known) => format_digest(&known.unwrap_or_else(|| digest(given))),
+            (ScriptKind::Function, _) => match self.functions.libraries().function(given) {
+                Some(function) => function.name.clone(),
+                None => String::from_utf8_lossy(given).into_owned(),
+            },
+        }
+    }
+
+    /// Returns the permissions of a script, or an error if it may not run at all.
+    pub fn script_permissions(
+        &self,
+        flags: Option<ScriptFlags>,
+        mode: ScriptMode,
+        caller: Caller,
+    ) -> Result<ScriptPermissions, CmdError> {
+        let stale = self.exec.has_flag(SlowPathFlags::STALE);
+        let read_only = mode == ScriptMode::ReadOnly;
+        let Some(flags) = flags else {
+            // A script without shebang flags has each of its commands checked individually.
+            if stale {
+                let text = "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
+                return Err(CmdError::Fixed(text));
+            }
+            return Ok(ScriptPermissions { read_only, ..ScriptPermissions::default() });
+        };
+        if flags.no_cluster && self.cluster.is_some() {
+            return Err(CmdError::Fixed("ERR Can not run script on cluster, 'no-cluster' flag is set."));
+        }
+        if stale && !flags.allow_stale {
+            return Err(CmdError::Fixed(
+                "MASTERDOWN Link with MASTER is down, replica-serve-stale-data is set to 'no' and 'allow-stale' flag \
+                 is not set on the script.",
+            ));
+        }
+        let must_obey = caller.must_obey();
+        if !flags.no_writes {
+            if !must_obey {
+                self.script_may_write()?;
+            }
+            if read_only {
+                return Err(CmdError::Fixed("ERR Can not execute a script with write flag using *_ro command."));
+            }
+            if self.exec.has_flag(SlowPathFlags::MIN_REPLICAS) && !self.has_enough_replicas() {
+                return Err(CmdError::NoReplicas);
+            }
+        }
+        let allow_oom = flags.allow_oom || flags.no_writes;
+        if !allow_oom && !must_obey && self.exec.has_flag(SlowPathFlags::MEMORY) && self.evict.out_of_memory {
+            return Err(CmdError::Fixed(
+                "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
+            ));
+        }
+        Ok(ScriptPermissions {
+            read_only: read_only || flags.no_writes,
+            allow_oom,
+            single_slot: !flags.allow_cross_slot_keys,
+        })
+    }
+
+    fn script_may_write(&self) -> Result<(), CmdError> {
+        if self.exec.has_flag(SlowPathFlags::READ_ONLY) {
+            return Err(CmdError::Fixed("READONLY Can not run script with write flag on readonly replica."));
+        }
+        const FLAG: &str = "Writable scripts are blocked. Use 'no-writes' flag for read only scripts.";
+        match checks::check_disk_error(self) {
+            Ok(()) => Ok(()),
+            Err(CmdError::MisconfAof(why)) => Err(CmdError::text(format!(
+                "MISCONF Redis is configured to persist data to AOF, but it's currently unable to persist to disk. \
+                 {FLAG} AOF error: {why}"
+            ))),
+            Err(_) => Err(CmdError::text(format!(
+                "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. \
+                 {FLAG}"
+            ))),
+        }
+    }
+
+    /// Returns a command's effective flags for the pre-execution checks. For a script or function with declared flags,
+    /// they are derived from those.
+    pub fn effective_flags(&self, command_id: CommandId, args: Args<'_>) -> Flags {
+        let spec = self.registry.entry(command_id).spec;
+        let script = match spec.name {
+            "eval" | "eval_ro" => args.opt(1).map(digest),
+            "evalsha" | "evalsha_ro" => args.opt(1).and_then(parse_digest),
+            "fcall" | "fcall_ro" => {
+                let function = args.opt(1).and_then(|name| self.functions.libraries().function(name));
+                return function.map_or(spec.flags, |function| apply_script_flags(spec.flags, function.flags));
+            }
+            _ => return spec.flags,
+        };
+        let flags = match (script, spec.name) {
+            (Some(script), "eval" | "eval_ro") => match self.scripts.cache.get(&script) {
+                Some(script) => script.flags,
+                None => args.opt(1).and_then(ScriptFlags::declared),
+            },
+            (Some(script), _) => self.scripts.cache.get(&script).and_then(|script| script.flags),
+            _ => None,
+        };
+        flags.map_or(spec.flags, |flags| apply_script_flags(spec.flags, flags))
+    }
+}
+
+/// Combines the flags of a command with the flags declared by the script that it runs.
+pub fn apply_script_flags(command_flags: Flags, script: ScriptFlags) -> Flags {
+    let mut flags = command_flags.without(STALE | DENYOOM | WRITE | MAY_REPLICATE);
+    if !script.no_writes {
+        flags = flags | WRITE;
+    }
+    // A script that does not write cannot grow the dataset.
+    if !script.allow_oom && !script.no_writes {
+        flags = flags | DENYOOM;
+    }
+    if script.allow_stale {
+        flags = flags | STALE;
+    }
+    flags
+}
