@@ -1,6 +1,6 @@
--- The globals of a library while it is loaded: a table `redis` that can register functions, log, and tell the version.
--- Valkey knows it by the name `server` too.
--- All other names are errors.
+-- The global environment of a function library while it loads: a `redis` table with `register_function`, `log`, the
+-- log levels and the version. `server` is Valkey's name for the same table.
+-- Reading any other global raises an error.
 local redis, register, protect = ...
 local error, tostring, setmetatable, pairs = error, tostring, setmetatable, pairs
 

@@ -1,6 +1,6 @@
--- What a script finds around it: the standard functions less those that reach outside, libraries nobody can change,
--- and functions that raise errors as scripts of 7.0.15 see them. Runs once in a new Lua state. `raw` holds functions
--- in Rust, and the tables that they share with this file.
+-- Builds the script sandbox: the standard library without access to the host system, read-only library tables, and
+-- wrappers that raise the same errors as Redis 7.0.15. Runs once in each new Lua state. `raw` holds the functions
+-- implemented in Rust, and the tables that they share with this file.
 local raw, libs, deprecated = ...
 local error, type, tostring, select = error, type, tostring, select
 local getmetatable, setmetatable, rawset = getmetatable, setmetatable, rawset
@@ -18,7 +18,7 @@ if not deprecated then
   for _, name in next, {'getfenv', 'setfenv', 'newproxy'} do G[name] = nil end
 end
 
--- Tables that are shown through an empty one, so that each assignment is seen, and refused.
+-- Maps each read-only proxy to its real table. A proxy is empty, so every assignment reaches `__newindex` and fails.
 local real = raw.real
 
 local function refuse()
@@ -31,15 +31,15 @@ local function protect(t, meta)
   return proxy
 end
 
--- Metatables of `newproxy`, which take no finalizer: it would run in the middle of anything, also where nobody catches
--- its error or could stop it.
+-- The metatables created by `newproxy`. They must not get a `__gc` finalizer, which could run at any point, including
+-- where its error cannot be caught and it cannot be interrupted.
 local bare = setmetatable(raw.bare, {__mode = 'k'})
 
 for name, guard in next, raw.guards do G[name] = guard end
 G.unpack = raw.unpack
 
--- What follows is called by a function in C, `native`, which raises what these return: `false` and the results, or the
--- number of an argument and what is wrong with it.
+-- The functions below are wrapped by the C function `native`. They return either `false` followed by their results, or
+-- an argument number and a message, which `native` raises as an argument error.
 
 local function bad(at, wanted, ...)
   local n = select('#', ...)
@@ -62,10 +62,10 @@ if deprecated then
   end)
 end
 
--- Compiled code can do anything to the machine that runs it, so only text is loaded.
+-- Lua bytecode can escape the sandbox, so only source text may be loaded.
 local BINARY = "attempt to load a binary chunk: unexpected symbol near 'char(27)'"
 
--- What is compiled between two looks at the time.
+-- The number of source bytes compiled between two checks of the script's time limit.
 local PIECE = 65536
 
 local function binary(text)
@@ -100,13 +100,13 @@ G.load = native(function(...)
   end, name)
 end)
 
--- An error that a function in Rust has raised is a text for scripts.
+-- Converts an error raised by a Rust function to the string that scripts expect.
 local function plain(e)
   if type(e) == 'userdata' then return message(e) or e end
   return e
 end
 
--- The error that ends a script comes from Lua's hook, and hooks rest until it is caught: nothing could stop a handler.
+-- Skip the handler if the script is being killed: hooks are off until that error is caught, so it could run forever.
 G.xpcall = native(function(...)
   local f, handler = ...
   if select('#', ...) < 2 then return 2, 'value expected' end
@@ -130,7 +130,7 @@ for name, lib in next, libs do
   G[name] = lib
 end
 G.redis = redis
--- Scripts written for Valkey know the same table by this name.
+-- `server` is Valkey's name for the same table.
 G.server = redis
 G.os = {clock = clock}
 
@@ -141,7 +141,7 @@ for name in next, libs do
   G[name] = protect(G[name])
 end
 
--- What the metatable of all strings is must not be found either: it would lead to the tables behind.
+-- Hide the string metatable too, because it would expose the real tables behind the proxies.
 getmetatable('').__metatable = protect({__index = G.string})
 
 local function missing(_, name)
@@ -151,12 +151,12 @@ setmetatable(G, {__index = missing})
 local shown = protect(G, protect({__index = missing}))
 G._G = shown
 
--- What went wrong becomes a table, with the place where it did.
+-- Converts an error to a table that includes its source and line.
 local function handler(e)
   local source, line = where()
   e = plain(e)
   if type(e) ~= 'table' then e = {err = 'ERR ' .. tostring(e)} end
-  -- All scripts share the libraries: nothing is written into one.
+  -- The libraries are shared by all scripts, so never write the location into one of them.
   if real[e] then e = {} end
   if source then
     rawset(e, 'source', source)

@@ -1,21 +1,21 @@
-/* What Lua's own sources are compiled with: `.cargo/config.toml` names this file as their LUA_USER_H.
+/* Optimizations compiled into Lua's sources. `.cargo/config.toml` sets this file as LUA_USER_H.
  *
- * Duty: whole numbers become text without sprintf, which is most of what `"key:" .. i` costs; the loop that runs
- * instructions is aligned, and finds fields and elements of tables without a call.
- * Invariant: only speed depends on this file, as not every build reads it.
- * Cargo does not see a change here: `cargo clean -p mlua-sys` after one, with `--release` too.
+ * Integers are formatted without sprintf, which dominates the cost of `"key:" .. i`. The interpreter loop is aligned,
+ * and its table lookups are inlined.
+ * Invariant: this file affects only performance, because not every build includes it.
+ * Cargo does not track this file. After a change, run `cargo clean -p mlua-sys`, and again with `--release`.
  */
 
 #include <stdio.h>
 
-/* Else the loop that runs instructions takes up to 30% longer, depending on where the linker puts it. */
+/* Without alignment the interpreter loop takes up to 30% longer, depending on where the linker places it. */
 #if defined(lvm_c) && defined(__x86_64__) && defined(__GNUC__) && !defined(__clang__)
 #pragma GCC optimize("align-jumps=32", "align-loops=64")
 #endif
 
-/* A library lies behind two empty tables that guard it (sandbox.lua), so `bit.band` is six searches. */
+/* Libraries are reached through two read-only proxy tables (sandbox.lua), so `bit.band` takes six lookups. */
 #if defined(lvm_c)
-/* lua.h has these behind the place where it includes this file, and the two headers need them. */
+/* The two headers below need these types, which lua.h defines only after it includes this file. */
 typedef LUA_NUMBER lua_Number;
 typedef LUA_INTEGER lua_Integer;
 #include "ltable.h"
@@ -38,7 +38,7 @@ static inline const TValue *redstart_get(Table *table, const TValue *key) {
     return luaH_get(table, key);
 }
 
-/* Where there is none, Lua's own function remembers that. */
+/* If the metamethod is absent, calls Lua's own function, which caches the absence. */
 static inline const TValue *redstart_metamethod(Table *metatable, TMS event, TString *name) {
     const TValue *found = redstart_field(metatable, name);
     return ttisnil(found) ? luaT_gettm(metatable, event, name) : found;
@@ -50,7 +50,7 @@ static inline const TValue *redstart_metamethod(Table *metatable, TMS event, TSt
 
 static inline void redstart_number_to_text(char *text, double number) {
     double size = number < 0 ? -number : number;
-    /* "%.14g" has an exponent from 15 digits on, and tells -0 from 0. */
+    /* "%.14g" uses an exponent for 15 or more digits, and distinguishes -0 from 0. */
     if (!(size >= 1 && size < 1e14) || size != (double)(long long)size) {
         sprintf(text, LUA_NUMBER_FMT, number);
         return;
