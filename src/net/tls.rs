@@ -31,7 +31,7 @@ use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, UnbufferedS
 pub use chain::Chain;
 pub use files::{Certificate, Identity};
 /// The client side of a TLS session, for blocking connections.
-pub use rustls::ClientConnection as Caller;
+pub use rustls::ClientConnection;
 pub use settings::{Acceptor, ClientAuth, Connector, Settings, TlsContext};
 
 use crate::net::stream::IoStatus;

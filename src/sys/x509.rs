@@ -55,14 +55,36 @@ impl X509 {
     /// Parses a certificate that a peer sent.
     pub fn parse(der: &[u8]) -> Option<X509> {
         // SAFETY: the pointer and the length describe `der`; the result is a new object.
-        unsafe { Owned::new(lc::d2i_X509(ptr::null_mut(), &mut der.as_ptr(), der.len() as _), lc::X509_free) }.map(X509)
+        unsafe { Owned::new(lc::d2i_X509(ptr::null_mut(), &mut der.as_ptr(), der.len() as _), lc::X509_free) }
+            .map(X509::with_openssl_leniency)
     }
 
     /// Parses a certificate from a CA file, with the trust settings that follow a `TRUSTED CERTIFICATE`.
     pub fn parse_with_trust_settings(der: &[u8]) -> Option<X509> {
         // SAFETY: the pointer and the length describe `der`; the result is a new object.
         unsafe { Owned::new(lc::d2i_X509_AUX(ptr::null_mut(), &mut der.as_ptr(), der.len() as _), lc::X509_free) }
-            .map(X509)
+            .map(X509::with_openssl_leniency)
+    }
+
+    /// Neutralizes two extensions that OpenSSL accepts and AWS-LC rejects: a path length on a certificate that is not
+    /// a CA, and critical CRL distribution points. Signatures are still verified over the original encoding.
+    fn with_openssl_leniency(certificate: Owned<lc::X509>) -> X509 {
+        let x509 = certificate.get();
+        // SAFETY: the certificate is valid and not shared yet. Each index comes from a successful lookup, and the
+        // decoded and the removed extension are owned by the caller.
+        unsafe {
+            let decoded = lc::X509_get_ext_d2i(x509, lc::NID_basic_constraints, ptr::null_mut(), ptr::null_mut());
+            let constraints = Owned::new(decoded.cast(), lc::BASIC_CONSTRAINTS_free);
+            if constraints.is_some_and(|constraints| constraints.0.as_ref().ca == 0) {
+                let index = lc::X509_get_ext_by_NID(x509, lc::NID_basic_constraints, -1);
+                lc::X509_EXTENSION_free(lc::X509_delete_ext(x509, index));
+            }
+            let index = lc::X509_get_ext_by_NID(x509, lc::NID_crl_distribution_points, -1);
+            if index >= 0 {
+                lc::X509_EXTENSION_set_critical(lc::X509_get_ext(x509, index), 0);
+            }
+        }
+        X509(certificate)
     }
 
     /// Returns the subject name in DER.
@@ -155,9 +177,9 @@ impl Anchor {
 
     /// Verifies that a chain leads from `leaf` through `intermediates` to this anchor at the Unix time `now`.
     pub fn verify(&self, leaf: &X509, intermediates: &[&X509], purpose: Purpose, now: i64) -> Result<(), VerifyError> {
-        let purpose = match purpose {
-            Purpose::Client => lc::X509_PURPOSE_SSL_CLIENT,
-            Purpose::Server => lc::X509_PURPOSE_SSL_SERVER,
+        let (purpose, trust) = match purpose {
+            Purpose::Client => (lc::X509_PURPOSE_SSL_CLIENT, lc::X509_TRUST_SSL_CLIENT),
+            Purpose::Server => (lc::X509_PURPOSE_SSL_SERVER, lc::X509_TRUST_SSL_SERVER),
         };
         // SAFETY: the stack only borrows its certificates, and `OPENSSL_sk_free` does not release them. The context is
         // declared last, so it is dropped before the stack that it points to.
@@ -172,7 +194,7 @@ impl Anchor {
             }
             lc::X509_STORE_CTX_set_time_posix(context.get(), 0, now);
             let outcome = match lc::X509_verify_cert(context.get()) {
-                1 => check_strength(lc::X509_STORE_CTX_get0_chain(context.get()).cast()),
+                1 => check_chain(lc::X509_STORE_CTX_get0_chain(context.get()).cast(), trust),
                 _ => Err(verify_error(lc::X509_STORE_CTX_get_error(context.get()))),
             };
             clear_errors();
@@ -181,16 +203,20 @@ impl Anchor {
     }
 }
 
-/// Rejects SHA-1 signatures and short RSA keys. OpenSSL does so through its security level, which AWS-LC lacks.
+/// Rejects what OpenSSL rejects and AWS-LC does not: SHA-1 signatures, short RSA keys, and intermediates whose trust
+/// settings exclude the use `trust`.
 ///
 /// # Safety
 /// `chain` must be a valid stack of certificates, ordered from the leaf to the anchor.
-unsafe fn check_strength(chain: *const lc::OPENSSL_STACK) -> Result<(), VerifyError> {
+unsafe fn check_chain(chain: *const lc::OPENSSL_STACK, trust: c_int) -> Result<(), VerifyError> {
     // SAFETY: the indexes are within the stack; null output pointers are allowed; the key is checked for null.
     unsafe {
         let len = lc::OPENSSL_sk_num(chain);
         for index in 0..len {
             let certificate = lc::OPENSSL_sk_value(chain, index).cast();
+            if lc::X509_check_trust(certificate, trust, 0) == lc::X509_TRUST_REJECTED {
+                return Err(VerifyError::WrongPurpose);
+            }
             let key = lc::X509_get0_pubkey(certificate);
             let is_short = |key| match lc::EVP_PKEY_id(key) {
                 lc::EVP_PKEY_RSA | lc::EVP_PKEY_RSA_PSS | lc::EVP_PKEY_DSA => lc::EVP_PKEY_bits(key) < 2048,

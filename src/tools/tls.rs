@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::net::tls::{Caller, Connector, Identity, Settings};
+use crate::net::tls::{ClientConnection, Connector, Identity, Settings};
 
 static CONNECTOR: OnceLock<Connector> = OnceLock::new();
 
@@ -85,7 +85,7 @@ pub const VALUE_OPTIONS: [&str; 7] =
 /// A blocking TLS connection.
 pub struct TlsStream {
     socket: TcpStream,
-    session: Caller,
+    session: ClientConnection,
 }
 
 impl TlsStream {

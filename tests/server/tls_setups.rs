@@ -123,6 +123,36 @@ fn tls_enforces_the_constraints_of_every_ca_in_the_file() {
 }
 
 #[test]
+fn tls_enforces_the_root_after_a_key_rollover_and_honors_distrust() {
+    let Some(pki) = Pki::new() else { return };
+    pki.root("old", &format!("{EC} -addext nameConstraints=critical,permitted;DNS:example.org"));
+    pki.openssl(&format!("req -new {EC} -nodes -keyout new.key -out request -subj /CN=old"));
+    pki.0.write("extensions", &format!("{CA}\nsubjectKeyIdentifier=hash\nauthorityKeyIdentifier=keyid:always"));
+    pki.openssl("x509 -req -in request -CA old.crt -CAkey old.key -out new.crt -extfile extensions");
+    for (name, host) in [("inside", "example.org"), ("outside", "example.com")] {
+        pki.issue(name, "new", &format!("subjectAltName=DNS:{host}\nauthorityKeyIdentifier=keyid:always"));
+    }
+    pki.issue("middle", "ca", CA);
+    pki.issue("by-distrusted", "middle", LEAF);
+    pki.openssl("x509 -in middle.crt -trustout -addreject clientAuth -out distrusted.crt");
+    pki.bundle("all", &["new", "old", "distrusted", "ca"]);
+    pki.check("node", "tls-ca-cert-file @all.crt", &["inside", "node"], &["outside", "by-distrusted"]);
+}
+
+#[test]
+fn tls_reload_keeps_the_cas_of_a_directory_that_disappears() {
+    let Some(pki) = Pki::new() else { return };
+    pki.root("own", EC);
+    fs::create_dir(pki.0.join("cas")).unwrap();
+    fs::copy(pki.0.join("ca.crt"), pki.0.join("cas/ca.crt")).unwrap();
+    pki.openssl("rehash cas");
+    let (server, port) = pki.start(&binary(), "own", "tls-ca-cert-dir @cas\ntls-auto-reload-interval 1");
+    fs::rename(pki.0.join("cas"), pki.0.join("moved")).unwrap();
+    wait_until("the reload is refused", || server.log().contains("The old certificates remain in use"));
+    assert!(pki.connect(port, "node", "").contains("+PONG"));
+}
+
+#[test]
 fn tls_accepts_unusual_client_certificates() {
     let Some(pki) = Pki::new() else { return };
     pki.issue("version-1", "ca", "");
@@ -135,8 +165,10 @@ fn tls_accepts_unusual_client_certificates() {
     pki.issue("foreign", "domain", "subjectAltName=URI:spiffe://example.com/app");
     pki.issue("server-only", "ca", "extendedKeyUsage=serverAuth");
     pki.openssl("x509 -in ca.crt -trustout -addtrust clientAuth -out trusted.crt");
+    pki.issue("pathlen", "ca", "basicConstraints=CA:FALSE,pathlen:0");
+    pki.issue("crl", "ca", "crlDistributionPoints=critical,URI:http://example.org/ca.crl");
     pki.bundle("all", &["trusted", "domain"]);
-    let accepted = ["version-1", "is-ca", "policy", "long-salt", "long-serial", "workload"];
+    let accepted = ["version-1", "is-ca", "policy", "long-salt", "long-serial", "workload", "pathlen", "crl"];
     pki.check("long-serial", "tls-ca-cert-file @all.crt", &accepted, &["foreign", "server-only"]);
     pki.openssl("x509 -in ca.crt -trustout -addreject clientAuth -out distrusted.crt");
     pki.check("node", "tls-ca-cert-file @distrusted.crt", &[], &["node"]);
@@ -148,7 +180,12 @@ fn tls_rejects_weak_certificates_and_logs_why() {
     pki.issue_with("sha1", "ca", LEAF, EC, "-sha1");
     pki.issue_with("short", "ca", LEAF, "-newkey rsa:1024", "-sha256");
     let (server, port) = pki.start(&binary(), "node", "tls-ca-cert-file @ca.crt");
-    for (client, reason) in [("sha1", "signed with SHA-1"), ("short", "shorter than 2048 bits")] {
+    pki.issue_with("pss-sha1", "ca", LEAF, EC, "-sha1 -sigopt rsa_padding_mode:pss");
+    for (client, reason) in [
+        ("pss-sha1", "the certificate is signed with SHA-1"),
+        ("sha1", "signed with SHA-1"),
+        ("short", "shorter than 2048 bits"),
+    ] {
         assert!(!pki.connect(port, client, "").contains("+PONG"), "{client}");
         wait_until(reason, || server.log().contains(reason));
     }

@@ -105,7 +105,8 @@ fn select(directive: &str, text: &str, supported: &[Named], warnings: &mut Vec<S
             Some((operator @ ("!" | "-" | "+"), selector)) => (operator, selector),
             _ => ("", word),
         };
-        let matched: Vec<Named> = supported.iter().filter(|suite| matches(suite, selector)).copied().collect();
+        let matched: Vec<Named> =
+            supported.iter().filter(|suite| matches(suite, selector, operator.is_empty())).copied().collect();
         match operator {
             "" if word == "@STRENGTH" => selected.sort_by_key(|(name, _)| name.contains("128")),
             // Level 2 is what this server always enforces.
@@ -136,9 +137,9 @@ fn select(directive: &str, text: &str, supported: &[Named], warnings: &mut Vec<S
 }
 
 /// Returns true if `selector` is the suite's OpenSSL or IANA name, or aliases joined by `+` that all include the suite.
-fn matches((name, suite): &Named, selector: &str) -> bool {
+fn matches((name, suite): &Named, selector: &str, adds: bool) -> bool {
     let is_in_alias = |alias: &str| match alias.to_ascii_uppercase().as_str() {
-        "DEFAULT" | "ALL" | "HIGH" | "TLSV1.2" | "AEAD" | "PROFILE=SYSTEM" => true,
+        "DEFAULT" | "ALL" | "HIGH" | "TLSV1.2" | "PROFILE=SYSTEM" => true,
         "ECDH" | "ECDHE" | "EECDH" | "KECDHE" | "KEECDH" => true,
         "AES" | "AESGCM" | "FIPS" => name.contains("AES"),
         "AES128" => name.contains("AES128"),
@@ -146,11 +147,13 @@ fn matches((name, suite): &Named, selector: &str) -> bool {
         "CHACHA20" => name.contains("CHACHA20"),
         "ECDSA" | "AECDSA" => name.contains("ECDSA"),
         "ARSA" => name.contains("-RSA-"),
-        // On its own, `RSA` means RSA key exchange, which no supported suite uses.
-        "RSA" => selector.contains('+') && name.contains("-RSA-"),
-        _ => false,
+        // In OpenSSL these select no supported suite: `RSA` means RSA key exchange. Earlier releases accepted them in
+        // entries that add suites.
+        "AEAD" => adds,
+        "RSA" => adds && selector.contains('+') && name.contains("-RSA-"),
+        _ => name.eq_ignore_ascii_case(alias),
     };
-    name.eq_ignore_ascii_case(selector) || suite.as_str() == Some(selector) || selector.split('+').all(is_in_alias)
+    suite.as_str() == Some(selector) || selector.split('+').all(is_in_alias)
 }
 
 #[cfg(test)]
@@ -173,6 +176,7 @@ mod tests {
             "ALL:!COMPLEMENTOFDEFAULT:!eNULL",
             "PROFILE=SYSTEM",
             "ECDH:!RSA:!SHA256",
+            "HIGH:!RSA+AES:!AEAD",
         ] {
             assert_eq!(names(text).unwrap(), all, "{text}");
         }

@@ -30,6 +30,17 @@ pub fn to_plain_key_scheme(scheme: SignatureScheme) -> Option<SignatureScheme> {
     SCHEMES.iter().find(|(pss, _)| *pss == scheme).map(|(_, plain)| *plain)
 }
 
+/// Returns true if the certificate has a PSS signature with SHA-1. AWS-LC does not report the hash of such signatures.
+pub fn is_signed_with_sha1(certificate: &[u8]) -> bool {
+    /// The tag of `hashAlgorithm` in `RSASSA-PSS-params`. DER omits that field for its default, SHA-1.
+    const HASH_ALGORITHM: u8 = 0xa0;
+    super::files::parse(certificate).is_ok_and(|certificate| {
+        let algorithm = certificate.signature_algorithm();
+        let first_tag = algorithm.parameters.as_ref().and_then(|parameters| parameters.value().first());
+        algorithm.oid == OID && first_tag != Some(&HASH_ALGORITHM)
+    })
+}
+
 /// A key that was loaded as plain RSA and signs under the schemes of an RSA-PSS key.
 #[derive(Debug)]
 pub struct PssKey(pub Arc<dyn SigningKey>);

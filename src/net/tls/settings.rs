@@ -23,6 +23,7 @@ use super::chain::Chain;
 use super::ciphers;
 use super::files::{Identity, certificates, certificates_of_dir};
 use super::trust::{TrustStore, Verifier};
+use crate::sys::x509::X509;
 
 /// The trusted CAs, protocols and ciphers, shared by incoming and outgoing connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -92,6 +93,10 @@ impl Settings {
         }
         if !self.ca_dir.is_empty() {
             trusted.extend(certificates_of_dir(Path::new(&self.ca_dir), warnings));
+        }
+        let invalid = trusted.iter().filter(|der| X509::parse_with_trust_settings(der).is_none()).count();
+        if invalid > 0 {
+            warnings.push(format!("{invalid} of the CA certificates cannot be parsed and are ignored"));
         }
         if self.ca_file.is_empty() && self.ca_dir.is_empty() {
             let found = SYSTEM_BUNDLES.iter().find_map(|path| certificates(Path::new(path)).ok());

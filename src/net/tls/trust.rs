@@ -6,7 +6,7 @@
 //! Counterpart in C Redis: none; OpenSSL verifies the peer.
 
 use std::sync::Arc;
-use std::{fmt, iter};
+use std::{fmt, iter, ptr};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -40,7 +40,9 @@ impl TrustStore {
         if issuer_hints.len() > MAX_ISSUER_HINTS {
             issuer_hints.clear();
         }
-        let is_anchor = |one: &X509| one.names_as_issuer(one) || !all.iter().any(|issuer| one.is_signed_by(issuer));
+        // Names do not decide this: after a key rollover, an intermediate has the same name as its root.
+        let has_issuer = |one: &X509| all.iter().any(|other| !ptr::eq(one, other) && one.is_signed_by(other));
+        let is_anchor = |one: &X509| !has_issuer(one) || one.is_signed_by(one);
         let roles: Vec<bool> = all.iter().map(is_anchor).collect();
         let mut store = TrustStore { anchors: Vec::new(), intermediates: Vec::new(), issuer_hints };
         for (certificate, is_anchor) in all.into_iter().zip(roles) {
@@ -59,8 +61,12 @@ impl TrustStore {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), Error> {
+        let is_strong = |der: &&CertificateDer<'_>| !rsa_pss::is_signed_with_sha1(der);
+        if !is_strong(&leaf) {
+            return Err(rejection(VerifyError::Other("the certificate is signed with SHA-1")));
+        }
         let leaf = X509::parse(leaf).ok_or(CertificateError::BadEncoding)?;
-        let sent: Vec<X509> = sent.iter().filter_map(|der| X509::parse(der)).collect();
+        let sent: Vec<X509> = sent.iter().filter(is_strong).filter_map(|der| X509::parse(der)).collect();
         let intermediates: Vec<&X509> = self.intermediates.iter().chain(&sent).collect();
         let is_named = |anchor: &&Anchor| {
             iter::once(&leaf).chain(intermediates.iter().copied()).any(|one| one.names_as_issuer(anchor.certificate()))
@@ -73,14 +79,18 @@ impl TrustStore {
                 Err(specific) => reason = specific,
             }
         }
-        Err(Error::InvalidCertificate(match reason {
-            VerifyError::UnknownIssuer => CertificateError::UnknownIssuer,
-            VerifyError::Expired => CertificateError::Expired,
-            VerifyError::NotYetValid => CertificateError::NotValidYet,
-            VerifyError::WrongPurpose => CertificateError::InvalidPurpose,
-            VerifyError::Other(text) => CertificateError::Other(OtherError(Arc::new(Reason(text)))),
-        }))
+        Err(rejection(reason))
     }
+}
+
+fn rejection(reason: VerifyError) -> Error {
+    Error::InvalidCertificate(match reason {
+        VerifyError::UnknownIssuer => CertificateError::UnknownIssuer,
+        VerifyError::Expired => CertificateError::Expired,
+        VerifyError::NotYetValid => CertificateError::NotValidYet,
+        VerifyError::WrongPurpose => CertificateError::InvalidPurpose,
+        VerifyError::Other(text) => CertificateError::Other(OtherError(Arc::new(Reason(text)))),
+    })
 }
 
 /// The description of a rejection. rustls prints it with `Debug`.

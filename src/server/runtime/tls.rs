@@ -175,6 +175,10 @@ impl Tls {
     /// Returns the reason not to replace `old` with these certificates, if peers would reject them. `every_s` is the
     /// reload check interval in seconds.
     fn reload_rejection_reason(&self, old: &Tls, every_s: i64) -> Option<String> {
+        // The directives are unchanged, so a new warning means that CA certificates have become unreadable.
+        if let Some(warning) = self.warnings.iter().find(|warning| !old.warnings.contains(warning)) {
+            return Some(warning.clone());
+        }
         let mut outdated = self.date_errors().map(|(label, reason)| format!("{label}: {reason}"));
         let chains = self.chains.iter().zip(&old.chains);
         let mut incomplete =
