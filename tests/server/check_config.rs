@@ -34,6 +34,8 @@ fn check_config_reports_ports_and_files_of_another_server() {
     assert_result(&check(&format!("unixsocket {dir}/redis.sock")), 1, &holder);
     assert_result(&check(&format!("dir {dir}")), 1, "Change 'dbfilename dump.rdb'");
     assert_result(&check(&format!("dir {dir}\nappendonly yes")), 1, "Change 'appendfilename appendonly.aof'");
+    let second_instance = format!("port {port}\ndir {dir}\ndbfilename second.rdb");
+    assert_result(&check(&second_instance), 1, &format!("error: Port {port} {holder}"));
     // A server starts with each of these files.
     assert_result(&check(&format!("pidfile {dir}/redis.pid")), 0, "warning: The PID file");
     assert_result(&check(&format!("dir {dir}\nfile-lock no")), 0, ": usable");

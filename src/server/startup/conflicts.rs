@@ -118,11 +118,13 @@ impl ConflictCheck<'_> {
             return if procfs::program_name(pid).is_some() { Relation::Other } else { Relation::Unknown };
         }
         let mut held = endpoints.iter().filter(|endpoint| endpoint.pid == Some(pid));
+        let has_locks = lock.is_some();
         let config_file = lock.map(|lock| lock.config).or_else(|| held.find_map(|held| self.query_config_file(held)));
         let dir = procfs::working_directory(pid);
+        let has_same_dir = dir.as_deref().is_some_and(|dir| is_same_file(dir, Path::new(&self.config.dir)));
         if config_file.as_deref().is_some_and(|file| self.is_checked_file(file)) {
             Relation::SameFile
-        } else if dir.as_deref().is_some_and(|dir| is_same_file(dir, Path::new(&self.config.dir)))
+        } else if has_same_dir && (!has_locks || self.data_files_are_held_by(pid))
             || process::read_pid_file(Path::new(&self.config.pidfile)) == Some(pid)
         {
             Relation::SameInstance
@@ -131,6 +133,13 @@ impl ConflictCheck<'_> {
         } else {
             Relation::Unknown
         }
+    }
+
+    fn data_files_are_held_by(&self, pid: u32) -> bool {
+        files::files_to_lock(self.config).into_iter().any(|(dir, name, _, hold)| {
+            let probe = FileLock::probe(&dir.join(name), hold);
+            matches!(probe, Err(LockError::Held { holder: Some(holder), .. }) if holder.pid as u32 == pid)
+        })
     }
 
     /// Returns the `config_file` field of the holder's INFO, if the holder replies without TLS and authentication.
