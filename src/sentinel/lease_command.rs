@@ -108,9 +108,9 @@ impl std::fmt::Display for OffReason {
             OffReason::NotOffered => f.write_str(NOT_OFFERED),
             OffReason::SingleSentinel => write!(f, "there is a single sentinel"),
             OffReason::NoMajority => write!(f, "no majority of the sentinels has granted one yet"),
-            OffReason::Unsupported(id) => write!(f, "the sentinel {id} gives none"),
-            OffReason::Disabled(id) => write!(f, "it is switched off on the sentinel {id}"),
-            OffReason::Command => write!(f, "an administrator has ended it"),
+            OffReason::Unsupported(id) => write!(f, "sentinel {id} does not grant leases"),
+            OffReason::Disabled(id) => write!(f, "leases are disabled on sentinel {id}"),
+            OffReason::Command => write!(f, "an administrator ran FAILOVER LEASE OFF"),
             OffReason::TimedOut => write!(f, "no majority of the sentinels has granted one within a minute"),
         }
     }

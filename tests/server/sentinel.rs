@@ -432,11 +432,11 @@ fn redis_sentinel_in_group_disables_lease_and_reason_is_reported() {
     let master = deployment.servers[0].port;
     deployment.sentinels[..2].iter().for_each(enable_lease);
     let id = deployment.sentinels[2].client().call(&["SENTINEL", "MYID"]).text();
-    let line = format!("sentinel_lease_reason:the sentinel {id} gives none");
+    let line = format!("sentinel_lease_reason:sentinel {id} does not grant leases");
     wait_until("the master to report the reason", || info_has_line(master, &line) == Some(true));
     assert_eq!(info_has_line(master, "sentinel_lease:off"), Some(true));
     let mut client = deployment.sentinels[0].client();
-    let lease = format!("off: the sentinel {id} gives none");
+    let lease = format!("off: sentinel {id} does not grant leases");
     let mut lease_status = || field(&client.call(&["SENTINEL", "MASTER", "main"]), "lease");
     wait_until("the sentinel to report the reason", || lease_status() == lease);
     wait_until("the sentinel to log the reason", || {

@@ -76,9 +76,9 @@ Cluster Manager Commands:
   backup         host:port backup_directory
   help
 
-The host and port may be those of any node that works. The password and user of -a and --user are those of all nodes.
---cluster-yes, or REDISCLI_CLUSTER_YES=1 in the environment, answers the questions of create and reshard with yes.
-The options are also known as Valkey spells them: primary for master, replica for slave.
+The host and port may be those of any working node. The -a and --user credentials are used for all nodes.
+--cluster-yes, or REDISCLI_CLUSTER_YES=1 in the environment, skips the confirmation of create and reshard.
+Valkey's option names also work: primary for master, replica for slave.
 ";
 
 /// The subcommands, with their minimum and maximum number of arguments.

@@ -19,15 +19,15 @@ To get help about Redis commands type:
       \"quit\" to exit
 
 To see what a key holds:
-      \"peek <key>\" shows its type, its size and how its value begins
+      \"peek <key>\" shows its type, its size and the start of its value
 
 To set redis-cli preferences:
       \":set hints\" enable online hints
       \":set nohints\" disable online hints
-      \":set nokeys\" do not ask the server for names of keys when <tab> is pressed
-      \":set json\" show JSON over several lines
+      \":set nokeys\" disable <tab> completion of key names
+      \":set json\" pretty-print JSON values
       \":set pager\" show long replies page by page ($PAGER)
-      \":get <preference>\" tell one: 1 or 0
+      \":get <preference>\" print a preference as 1 or 0
 Set your preferences in ~/.redisclirc
 ";
 
