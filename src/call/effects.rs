@@ -32,22 +32,26 @@ pub struct EffectMask {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Class(pub u16);
 
-impl Class {
-    pub const GENERIC: Class = Class(1 << 0);
-    pub const STRING: Class = Class(1 << 1);
-    pub const LIST: Class = Class(1 << 2);
-    pub const SET: Class = Class(1 << 3);
-    pub const HASH: Class = Class(1 << 4);
-    pub const ZSET: Class = Class(1 << 5);
-    pub const EXPIRED: Class = Class(1 << 6);
-    pub const EVICTED: Class = Class(1 << 7);
-    pub const STREAM: Class = Class(1 << 8);
-    pub const KEY_MISS: Class = Class(1 << 9);
-    pub const NEW: Class = Class(1 << 10);
+bitflags::bitflags! {
+    impl Class: u16 {
+        const GENERIC = 1 << 0;
+        const STRING = 1 << 1;
+        const LIST = 1 << 2;
+        const SET = 1 << 3;
+        const HASH = 1 << 4;
+        const ZSET = 1 << 5;
+        const EXPIRED = 1 << 6;
+        const EVICTED = 1 << 7;
+        const STREAM = 1 << 8;
+        const KEY_MISS = 1 << 9;
+        const NEW = 1 << 10;
+    }
+}
 
+impl Class {
     #[inline]
     pub fn has(self, other: Class) -> bool {
-        self.0 & other.0 != 0
+        self.intersects(other)
     }
 }
 
@@ -149,16 +153,20 @@ pub enum Replicate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Targets(u8);
 
-impl Targets {
-    pub const AOF: Targets = Targets(1);
-    pub const REPLICAS: Targets = Targets(2);
-    pub const ALL: Targets = Targets(3);
-    /// All destinations, and a script cannot override this with `redis.set_repl`.
-    const FORCED: Targets = Targets(7);
+bitflags::bitflags! {
+    impl Targets: u8 {
+        const AOF = 1;
+        const REPLICAS = 2;
+        const ALL = 3;
+        /// All destinations, and a script cannot override this with `redis.set_repl`.
+        const FORCED = 7;
+    }
+}
 
+impl Targets {
     #[inline]
     pub fn has(self, other: Targets) -> bool {
-        self.0 & other.0 != 0
+        self.intersects(other)
     }
 }
 
@@ -210,7 +218,7 @@ impl PropagationBuffer {
     pub fn restrict(&mut self, from: usize, to: Option<Targets>) {
         let Some(to) = to else { return self.drop_unforced(from) };
         let restricted = self.marks[from..].iter_mut().filter(|mark| mark.to != Targets::FORCED);
-        restricted.for_each(|mark| mark.to = Targets(mark.to.0 & to.0));
+        restricted.for_each(|mark| mark.to &= to);
     }
 
     fn drop_unforced(&mut self, from: usize) {

@@ -24,51 +24,44 @@ const SAME_FORGET_MS: i64 = 5_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(u16);
 
-/// The bit values are those of the wire format.
+// The bit values are those of the wire format. Decode with `from_bits_retain`, because peers may set other bits.
+bitflags::bitflags! {
+    impl Flags: u16 {
+        const MASTER = 1;
+        const REPLICA = 2;
+        /// Possible failure: the node does not respond to this node.
+        const PFAIL = 4;
+        /// A majority agrees that the node has failed.
+        const FAIL = 8;
+        const MYSELF = 16;
+        /// The handshake is in progress, so the node's id is not confirmed yet.
+        const HANDSHAKE = 32;
+        /// The node's address is unknown.
+        const NO_ADDRESS = 64;
+        /// The node must be sent MEET instead of PING.
+        const MEET = 128;
+        /// The master is a valid target for replica migration, because it has had replicas.
+        const MIGRATE_TO = 256;
+        const NO_FAILOVER = 512;
+        /// Valkey sets this in its headers (support for light headers). Redis does not.
+        const VALKEY = 2048;
+    }
+}
+
 impl Flags {
-    pub const NONE: Flags = Flags(0);
-    pub const MASTER: Flags = Flags(1);
-    pub const REPLICA: Flags = Flags(2);
-    /// Possible failure: the node does not respond to this node.
-    pub const PFAIL: Flags = Flags(4);
-    /// A majority agrees that the node has failed.
-    pub const FAIL: Flags = Flags(8);
-    pub const MYSELF: Flags = Flags(16);
-    /// The handshake is in progress, so the node's id is not confirmed yet.
-    pub const HANDSHAKE: Flags = Flags(32);
-    /// The node's address is unknown.
-    pub const NO_ADDRESS: Flags = Flags(64);
-    /// The node must be sent MEET instead of PING.
-    pub const MEET: Flags = Flags(128);
-    /// The master is a valid target for replica migration, because it has had replicas.
-    pub const MIGRATE_TO: Flags = Flags(256);
-    pub const NO_FAILOVER: Flags = Flags(512);
-    /// Valkey sets this in its headers (support for light headers). Redis does not.
-    pub const VALKEY: Flags = Flags(2048);
-
-    pub fn from_bits(bits: u16) -> Flags {
-        Flags(bits)
-    }
-
-    pub fn bits(self) -> u16 {
-        self.0
-    }
+    pub const NONE: Flags = Flags::empty();
 
     pub const fn or(self, other: Flags) -> Flags {
-        Flags(self.0 | other.0)
+        self.union(other)
     }
 
     pub fn has(self, any: Flags) -> bool {
-        self.0 & any.0 != 0
+        self.intersects(any)
     }
 
     /// Returns only the `MASTER` and `REPLICA` bits.
     pub fn role(self) -> Flags {
-        Flags(self.0 & (Flags::MASTER.0 | Flags::REPLICA.0))
-    }
-
-    pub fn set(&mut self, flags: Flags, on: bool) {
-        if on { self.0 |= flags.0 } else { self.0 &= !flags.0 }
+        self & (Flags::MASTER | Flags::REPLICA)
     }
 }
 

@@ -396,7 +396,7 @@ impl Message {
         let master = if master.is_empty() { None } else { Some(RunId::parse(master).ok_or(WireError::Name)?) };
         let (host, extensions) = (fields.host()?, fields.u16()?);
         let lease_header = LeaseHeader::parse(fields.take(RESERVED)?);
-        let (secondary_port, bus_port, flags) = (fields.u16()?, fields.u16()?, Flags::from_bits(fields.u16()?));
+        let (secondary_port, bus_port, flags) = (fields.u16()?, fields.u16()?, Flags::from_bits_retain(fields.u16()?));
         let &[state, bits, _, _] = fields.array()?;
         let extensions = if bits & HAS_EXTENSIONS == 0 { 0 } else { extensions };
         let body = parse_body(kind, count, extensions, &mut fields)?;
@@ -570,7 +570,7 @@ impl Gossip {
     fn parse(fields: &mut Fields<'_>) -> Result<Gossip, WireError> {
         let node = fields.node()?;
         let (ping_sent, pong_received, host) = (fields.u32()?, fields.u32()?, fields.host()?);
-        let (port, bus_port, flags) = (fields.u16()?, fields.u16()?, Flags::from_bits(fields.u16()?));
+        let (port, bus_port, flags) = (fields.u16()?, fields.u16()?, Flags::from_bits_retain(fields.u16()?));
         let secondary_port = fields.u16()?;
         fields.take(2)?;
         Ok(Gossip { node, ping_sent, pong_received, address: Address { host, port, secondary_port, bus_port }, flags })

@@ -16,33 +16,38 @@ use std::borrow::Cow;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flags(u16);
 
+bitflags::bitflags! {
+    impl Flags: u16 {
+        /// Can be set only at startup, not by CONFIG SET.
+        const IMMUTABLE = 1 << 0;
+        /// Accepts several arguments. A single argument is split at spaces.
+        const MULTI_ARG = 1 << 1;
+        /// Kept out of the slow log, MONITOR and the crash report.
+        const SENSITIVE = 1 << 2;
+        /// CONFIG GET returns the directive only by exact name, not for a pattern.
+        const HIDDEN = 1 << 3;
+        /// Only clients allowed by `enable-protected-configs` can set the directive.
+        const PROTECTED = 1 << 4;
+        /// Cannot be set while a dataset is being loaded.
+        const DENY_LOADING = 1 << 5;
+        /// Corresponds to `DEBUG_CONFIG` in Redis. Test suite runs vary the value.
+        const DEBUG = 1 << 6;
+        /// Setting the same value again counts as a change, because it names a file whose contents may have changed.
+        const VOLATILE = 1 << 7;
+        /// Setting the current value again reapplies its effect.
+        const REPEATABLE = 1 << 8;
+    }
+}
+
 impl Flags {
-    pub const NONE: Flags = Flags(0);
-    /// Can be set only at startup, not by CONFIG SET.
-    pub const IMMUTABLE: Flags = Flags(1 << 0);
-    /// Accepts several arguments. A single argument is split at spaces.
-    pub const MULTI_ARG: Flags = Flags(1 << 1);
-    /// Kept out of the slow log, MONITOR and the crash report.
-    pub const SENSITIVE: Flags = Flags(1 << 2);
-    /// CONFIG GET returns the directive only by exact name, not for a pattern.
-    pub const HIDDEN: Flags = Flags(1 << 3);
-    /// Only clients allowed by `enable-protected-configs` can set the directive.
-    pub const PROTECTED: Flags = Flags(1 << 4);
-    /// Cannot be set while a dataset is being loaded.
-    pub const DENY_LOADING: Flags = Flags(1 << 5);
-    /// Corresponds to `DEBUG_CONFIG` in Redis. Test suite runs vary the value.
-    pub const DEBUG: Flags = Flags(1 << 6);
-    /// Setting the same value again counts as a change, because it names a file whose contents may have changed.
-    pub const VOLATILE: Flags = Flags(1 << 7);
-    /// Setting the current value again reapplies its effect.
-    pub const REPEATABLE: Flags = Flags(1 << 8);
+    pub const NONE: Flags = Flags::empty();
 
     pub const fn with(self, other: Flags) -> Flags {
-        Flags(self.0 | other.0)
+        self.union(other)
     }
 
     pub const fn has(self, other: Flags) -> bool {
-        self.0 & other.0 == other.0
+        self.contains(other)
     }
 }
 

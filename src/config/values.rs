@@ -288,26 +288,31 @@ pub struct MasterAddr {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NotifyFlags(u16);
 
+bitflags::bitflags! {
+    impl NotifyFlags: u16 {
+        const KEYSPACE = 1 << 0;
+        const KEYEVENT = 1 << 1;
+        const GENERIC = 1 << 2;
+        const STRING = 1 << 3;
+        const LIST = 1 << 4;
+        const SET = 1 << 5;
+        const HASH = 1 << 6;
+        const ZSET = 1 << 7;
+        const EXPIRED = 1 << 8;
+        const EVICTED = 1 << 9;
+        const STREAM = 1 << 10;
+        /// A lookup that found nothing; not part of [`NotifyFlags::ALL`].
+        const KEY_MISS = 1 << 11;
+        const MODULE = 1 << 13;
+        /// A key that did not exist before; not part of [`NotifyFlags::ALL`].
+        const NEW = 1 << 14;
+        /// The event classes selected by the letter `A`.
+        const ALL = 0b0010_0111_1111_1100;
+    }
+}
+
 impl NotifyFlags {
-    pub const NONE: NotifyFlags = NotifyFlags(0);
-    pub const KEYSPACE: NotifyFlags = NotifyFlags(1 << 0);
-    pub const KEYEVENT: NotifyFlags = NotifyFlags(1 << 1);
-    pub const GENERIC: NotifyFlags = NotifyFlags(1 << 2);
-    pub const STRING: NotifyFlags = NotifyFlags(1 << 3);
-    pub const LIST: NotifyFlags = NotifyFlags(1 << 4);
-    pub const SET: NotifyFlags = NotifyFlags(1 << 5);
-    pub const HASH: NotifyFlags = NotifyFlags(1 << 6);
-    pub const ZSET: NotifyFlags = NotifyFlags(1 << 7);
-    pub const EXPIRED: NotifyFlags = NotifyFlags(1 << 8);
-    pub const EVICTED: NotifyFlags = NotifyFlags(1 << 9);
-    pub const STREAM: NotifyFlags = NotifyFlags(1 << 10);
-    /// A lookup that found nothing; not part of [`NotifyFlags::ALL`].
-    pub const KEY_MISS: NotifyFlags = NotifyFlags(1 << 11);
-    pub const MODULE: NotifyFlags = NotifyFlags(1 << 13);
-    /// A key that did not exist before; not part of [`NotifyFlags::ALL`].
-    pub const NEW: NotifyFlags = NotifyFlags(1 << 14);
-    /// The event classes selected by the letter `A`.
-    pub const ALL: NotifyFlags = NotifyFlags(0b0010_0111_1111_1100);
+    pub const NONE: NotifyFlags = NotifyFlags::empty();
 
     /// The event class letters, in output order. They are omitted from the output when `A` is printed.
     const MEMBERS: [(u8, NotifyFlags); 11] = [
@@ -326,20 +331,8 @@ impl NotifyFlags {
     const OTHERS: [(u8, NotifyFlags); 3] =
         [(b'K', NotifyFlags::KEYSPACE), (b'E', NotifyFlags::KEYEVENT), (b'm', NotifyFlags::KEY_MISS)];
 
-    pub fn contains(self, other: NotifyFlags) -> bool {
-        self.0 & other.0 == other.0
-    }
-
-    pub fn intersects(self, other: NotifyFlags) -> bool {
-        self.0 & other.0 != 0
-    }
-
     pub fn with(self, other: NotifyFlags) -> NotifyFlags {
-        NotifyFlags(self.0 | other.0)
-    }
-
-    pub fn is_empty(self) -> bool {
-        self.0 == 0
+        self.union(other)
     }
 
     /// Parses a string of flag letters. Returns `None` if a letter is unknown.

@@ -32,26 +32,23 @@ pub fn extract_keys(spec: &Spec, args: Args<'_>) -> Vec<(usize, KeyFlags)> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyFlags(pub u16);
 
-impl std::ops::BitOr for KeyFlags {
-    type Output = KeyFlags;
-    fn bitor(self, other: KeyFlags) -> KeyFlags {
-        self.or(other)
+bitflags::bitflags! {
+    impl KeyFlags: u16 {
+        const RO = 1 << 0;
+        const RW = 1 << 1;
+        const OW = 1 << 2;
+        const RM = 1 << 3;
+        const ACCESS = 1 << 4;
+        const UPDATE = 1 << 5;
+        const INSERT = 1 << 6;
+        const DELETE = 1 << 7;
+        const NOT_KEY = 1 << 8;
+        const INCOMPLETE = 1 << 9;
+        const VARIABLE = 1 << 10;
     }
 }
 
 impl KeyFlags {
-    pub const RO: KeyFlags = KeyFlags(1 << 0);
-    pub const RW: KeyFlags = KeyFlags(1 << 1);
-    pub const OW: KeyFlags = KeyFlags(1 << 2);
-    pub const RM: KeyFlags = KeyFlags(1 << 3);
-    pub const ACCESS: KeyFlags = KeyFlags(1 << 4);
-    pub const UPDATE: KeyFlags = KeyFlags(1 << 5);
-    pub const INSERT: KeyFlags = KeyFlags(1 << 6);
-    pub const DELETE: KeyFlags = KeyFlags(1 << 7);
-    pub const NOT_KEY: KeyFlags = KeyFlags(1 << 8);
-    pub const INCOMPLETE: KeyFlags = KeyFlags(1 << 9);
-    pub const VARIABLE: KeyFlags = KeyFlags(1 << 10);
-
     pub const NAMES: &'static [(KeyFlags, &'static str)] = &[
         (KeyFlags::RO, "RO"),
         (KeyFlags::RW, "RW"),
@@ -67,11 +64,11 @@ impl KeyFlags {
     ];
 
     pub const fn or(self, other: KeyFlags) -> KeyFlags {
-        KeyFlags(self.0 | other.0)
+        self.union(other)
     }
 
     pub const fn has(self, other: KeyFlags) -> bool {
-        self.0 & other.0 != 0
+        self.intersects(other)
     }
 }
 

@@ -20,16 +20,15 @@ pub use table::Table;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flags(pub u32);
 
-impl std::ops::BitOr for Flags {
-    type Output = Flags;
-    fn bitor(self, other: Flags) -> Flags {
-        self.or(other)
-    }
-}
-
 macro_rules! flags {
     ($($bit:expr, $name:ident, $text:expr;)*) => {
-        $(pub const $name: Flags = Flags(1 << $bit);)*
+        bitflags::bitflags! {
+            impl Flags: u32 {
+                $(const $name = 1 << $bit;)*
+                const TOUCHES_ARBITRARY_KEYS = 1 << 20;
+            }
+        }
+        $(pub const $name: Flags = Flags::$name;)*
         impl Flags {
             /// Each flag with its name on the wire, in the order in which COMMAND lists them.
             pub const NAMES: &'static [(Flags, &'static str)] = &[$(($name, $text)),*];
@@ -62,22 +61,22 @@ flags! {
 
 /// The command reads keys that are not among its arguments and may expire them lazily. The resulting DELs are
 /// propagated without MULTI/EXEC. COMMAND does not report this flag.
-pub const TOUCHES_ARBITRARY_KEYS: Flags = Flags(1 << 20);
+pub const TOUCHES_ARBITRARY_KEYS: Flags = Flags::TOUCHES_ARBITRARY_KEYS;
 
 impl Flags {
-    pub const NONE: Flags = Flags(0);
+    pub const NONE: Flags = Flags::empty();
 
     pub const fn or(self, other: Flags) -> Flags {
-        Flags(self.0 | other.0)
+        self.union(other)
     }
 
     pub const fn without(self, other: Flags) -> Flags {
-        Flags(self.0 & !other.0)
+        self.difference(other)
     }
 
     #[inline]
     pub const fn has(self, other: Flags) -> bool {
-        self.0 & other.0 != 0
+        self.intersects(other)
     }
 }
 
@@ -131,29 +130,34 @@ impl Group {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Categories(pub u32);
 
+bitflags::bitflags! {
+    impl Categories: u32 {
+        const KEYSPACE = 1 << 0;
+        const READ = 1 << 1;
+        const WRITE = 1 << 2;
+        const SET = 1 << 3;
+        const SORTEDSET = 1 << 4;
+        const LIST = 1 << 5;
+        const HASH = 1 << 6;
+        const STRING = 1 << 7;
+        const BITMAP = 1 << 8;
+        const HYPERLOGLOG = 1 << 9;
+        const GEO = 1 << 10;
+        const STREAM = 1 << 11;
+        const PUBSUB = 1 << 12;
+        const ADMIN = 1 << 13;
+        const FAST = 1 << 14;
+        const SLOW = 1 << 15;
+        const BLOCKING = 1 << 16;
+        const DANGEROUS = 1 << 17;
+        const CONNECTION = 1 << 18;
+        const TRANSACTION = 1 << 19;
+        const SCRIPTING = 1 << 20;
+    }
+}
+
 impl Categories {
-    pub const NONE: Categories = Categories(0);
-    pub const KEYSPACE: Categories = Categories(1 << 0);
-    pub const READ: Categories = Categories(1 << 1);
-    pub const WRITE: Categories = Categories(1 << 2);
-    pub const SET: Categories = Categories(1 << 3);
-    pub const SORTEDSET: Categories = Categories(1 << 4);
-    pub const LIST: Categories = Categories(1 << 5);
-    pub const HASH: Categories = Categories(1 << 6);
-    pub const STRING: Categories = Categories(1 << 7);
-    pub const BITMAP: Categories = Categories(1 << 8);
-    pub const HYPERLOGLOG: Categories = Categories(1 << 9);
-    pub const GEO: Categories = Categories(1 << 10);
-    pub const STREAM: Categories = Categories(1 << 11);
-    pub const PUBSUB: Categories = Categories(1 << 12);
-    pub const ADMIN: Categories = Categories(1 << 13);
-    pub const FAST: Categories = Categories(1 << 14);
-    pub const SLOW: Categories = Categories(1 << 15);
-    pub const BLOCKING: Categories = Categories(1 << 16);
-    pub const DANGEROUS: Categories = Categories(1 << 17);
-    pub const CONNECTION: Categories = Categories(1 << 18);
-    pub const TRANSACTION: Categories = Categories(1 << 19);
-    pub const SCRIPTING: Categories = Categories(1 << 20);
+    pub const NONE: Categories = Categories::empty();
 
     /// The category names, indexed by bit number.
     pub const NAMES: [&'static str; 21] = [
@@ -181,11 +185,11 @@ impl Categories {
     ];
 
     pub const fn or(self, other: Categories) -> Categories {
-        Categories(self.0 | other.0)
+        self.union(other)
     }
 
     pub const fn has(self, other: Categories) -> bool {
-        self.0 & other.0 != 0
+        self.intersects(other)
     }
 
     /// Returns the names of the categories in this set.

@@ -21,7 +21,7 @@ fn ping_payload(rng: &mut Rng) -> PingPayload {
         ping_sent: rng.next_u64() as u32,
         pong_received: rng.next_u64() as u32,
         address: address(rng),
-        flags: Flags::from_bits(rng.below(1024) as u16),
+        flags: Flags::from_bits_retain(rng.below(1024) as u16),
     });
     let gossip = gossip.collect();
     let mut perhaps = |text: &str| (rng.below(2) == 0).then(|| text.as_bytes().to_vec());
@@ -109,7 +109,7 @@ fn message(rng: &mut Rng) -> Message {
         slots: slots(rng),
         master: (rng.below(2) == 0).then(|| RunId::random(rng)),
         address: address(rng),
-        flags: Flags::from_bits(rng.below(1024) as u16),
+        flags: Flags::from_bits_retain(rng.below(1024) as u16),
         is_ok: rng.below(2) == 0,
         is_paused: rng.below(2) == 0,
         is_forced: rng.below(2) == 0,

@@ -1,6 +1,6 @@
 //! `Latencies`: a latency histogram with a fixed number of significant digits.
 //!
-//! Records a duration in a few nanoseconds and reports percentiles, mean, minimum and maximum. The server's histogram
+//! Wraps the `hdrhistogram` crate and reports percentiles, mean, minimum and maximum. The server's histogram
 //! (`base::histogram`) is not used because it has two digits and ends at one second.
 //!
 //! Invariants: the values in one bucket differ by less than one unit of the last significant digit. The mean, minimum
@@ -8,14 +8,15 @@
 //!
 //! Counterpart in C Redis: `deps/hdr_histogram`.
 
-/// Log2 of the number of sub-buckets for 0 to 4 significant digits. The number is at least 2 × 10^digits.
-const BITS: [u32; 5] = [1, 5, 8, 11, 15];
+use hdrhistogram::Histogram;
+
+/// The largest supported number of significant digits.
+const MAX_DIGITS: usize = 4;
 
 #[derive(Clone, Debug)]
 pub struct Latencies {
-    bits: u32,
-    counts: Vec<u64>,
-    total: u64,
+    histogram: Histogram<u64>,
+    // `Histogram` rounds the mean, minimum and maximum to its buckets, so the exact values are kept here.
     sum: u128,
     min: u64,
     max: u64,
@@ -30,68 +31,37 @@ pub struct CumulativeCount {
 
 impl Latencies {
     pub fn new(digits: usize) -> Latencies {
-        let bits = BITS[digits.min(BITS.len() - 1)];
-        Latencies { bits, counts: Vec::new(), total: 0, sum: 0, min: u64::MAX, max: 0 }
+        let histogram = Histogram::new(digits.min(MAX_DIGITS) as u8).expect("the precision is supported");
+        Latencies { histogram, sum: 0, min: u64::MAX, max: 0 }
     }
 
     /// Records a duration `times` times.
     #[inline]
     pub fn record(&mut self, ns: u64, times: u64) {
-        let bucket = self.bucket(ns);
-        match self.counts.get_mut(bucket) {
-            Some(count) => *count += times,
-            None => self.grow_and_record(bucket, times),
-        }
-        self.total += times;
+        self.histogram.record_n(ns, times).expect("the histogram grows as needed");
         self.sum += u128::from(ns) * u128::from(times);
         self.min = self.min.min(ns);
         self.max = self.max.max(ns);
     }
 
-    #[cold]
-    fn grow_and_record(&mut self, bucket: usize, times: u64) {
-        self.counts.resize(bucket + 1, 0);
-        self.counts[bucket] = times;
-    }
-
-    /// Returns the bucket index for `ns`. Each value below 2^bits has its own bucket; each higher power-of-two range
-    /// has half that many buckets.
-    #[inline]
-    fn bucket(&self, ns: u64) -> usize {
-        let doubling = (u64::BITS - ns.leading_zeros()).saturating_sub(self.bits);
-        ((doubling as usize) << (self.bits - 1)) + (ns >> doubling) as usize
-    }
-
-    /// Returns the largest value that falls into a bucket.
-    fn bucket_max(&self, bucket: usize) -> u64 {
-        let half = 1usize << (self.bits - 1);
-        let doubling = (bucket / half).saturating_sub(1);
-        let shifted = (bucket - doubling * half) as u64;
-        ((shifted + 1) << doubling).wrapping_sub(1)
-    }
-
     pub fn merge(&mut self, other: &Latencies) {
-        if self.counts.len() < other.counts.len() {
-            self.counts.resize(other.counts.len(), 0);
-        }
-        self.counts.iter_mut().zip(&other.counts).for_each(|(mine, theirs)| *mine += theirs);
-        self.total += other.total;
+        self.histogram.add(&other.histogram).expect("the histogram grows as needed");
         self.sum += other.sum;
         self.min = self.min.min(other.min);
         self.max = self.max.max(other.max);
     }
 
     pub fn count(&self) -> u64 {
-        self.total
+        self.histogram.len()
     }
 
     /// Returns the mean in nanoseconds, or 0 if the histogram is empty.
     pub fn mean(&self) -> f64 {
-        if self.total == 0 { 0.0 } else { self.sum as f64 / self.total as f64 }
+        if self.histogram.is_empty() { 0.0 } else { self.sum as f64 / self.count() as f64 }
     }
 
     pub fn min(&self) -> u64 {
-        if self.total == 0 { 0 } else { self.min }
+        if self.histogram.is_empty() { 0 } else { self.min }
     }
 
     pub fn max(&self) -> u64 {
@@ -100,15 +70,9 @@ impl Latencies {
 
     /// Returns the duration that `percent` percent of the samples do not exceed.
     pub fn percentile(&self, percent: f64) -> CumulativeCount {
-        let rank = ((percent / 100.0 * self.total as f64).ceil() as u64).clamp(1, self.total.max(1));
-        let mut count = 0;
-        for (bucket, times) in self.counts.iter().enumerate() {
-            count += times;
-            if count >= rank {
-                return CumulativeCount { ns: self.bucket_max(bucket).min(self.max), count };
-            }
-        }
-        CumulativeCount { ns: 0, count: 0 }
+        // For quantile 0 the histogram returns the lower bound of a bucket, and for all others the upper bound.
+        let ns = self.histogram.highest_equivalent(self.histogram.value_at_quantile(percent / 100.0)).min(self.max);
+        CumulativeCount { ns, count: self.count_up_to(ns) }
     }
 
     /// Returns `(upper bound, count)` for each power-of-two range, from 1024 ns up to the largest sample.
@@ -118,7 +82,7 @@ impl Latencies {
             let count = self.count_up_to(upto);
             found.push((upto, count - before));
             before = count;
-            if count == self.total {
+            if count == self.count() {
                 break;
             }
         }
@@ -127,7 +91,7 @@ impl Latencies {
 
     /// Returns the number of samples in all buckets up to and including that of `ns`.
     pub fn count_up_to(&self, ns: u64) -> u64 {
-        self.counts.iter().take(self.bucket(ns) + 1).sum()
+        self.histogram.count_between(0, ns)
     }
 }
 
@@ -173,15 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_are_contiguous() {
-        for digits in 0..5 {
-            let latencies = Latencies::new(digits);
-            for bucket in 0..200_000.min(latencies.bucket(u64::MAX)) {
-                let last = latencies.bucket_max(bucket);
-                assert_eq!((latencies.bucket(last), latencies.bucket(last + 1)), (bucket, bucket + 1));
-            }
-            assert_eq!(latencies.bucket_max(latencies.bucket(u64::MAX)), u64::MAX);
-        }
+    fn empty_histogram_reports_zero() {
         assert_eq!(Latencies::new(3).percentile(50.0), CumulativeCount { ns: 0, count: 0 });
     }
 }

@@ -1,8 +1,8 @@
 //! A minimal HTTP/1 implementation for the web page and the Prometheus endpoint.
 //!
-//! Parses a request head, authorizes it and builds the response; the caller performs the I/O. No framework is needed:
-//! each connection carries one GET without a body, nothing is negotiated, and the only resources are the page, the
-//! metrics and an event stream.
+//! Parses a request head with `httparse`, authorizes it and builds the response; the caller performs the I/O. No
+//! framework is needed: each connection carries one GET without a body, nothing is negotiated, and the only resources
+//! are the page, the metrics and an event stream.
 //!
 //! Invariants: a request with an unknown name in `Host` is rejected, which prevents DNS rebinding. An IP address is
 //! accepted because it cannot be rebound, and so is any request with the token, which a foreign page does not have. The
@@ -39,28 +39,25 @@ pub const MAX_HEAD_LEN: usize = 8192;
 /// Parses and authorizes a request. Returns `None` if the head is incomplete. An `Err` holds the complete error
 /// response.
 pub fn parse_request(bytes: &[u8], policy: &AccessPolicy) -> Option<Result<Resource, Vec<u8>>> {
-    let Some(end) = bytes.windows(4).position(|part| part == b"\r\n\r\n") else {
-        return (bytes.len() >= MAX_HEAD_LEN)
-            .then(|| Err(error_response("431 Request Header Fields Too Large", "too long")));
+    // A header line has at least three bytes, so the length of the head limits the number of headers.
+    let mut headers = vec![httparse::EMPTY_HEADER; bytes.len() / 3 + 1];
+    let mut request = httparse::Request::new(&mut headers);
+    let result = match request.parse(bytes) {
+        Ok(httparse::Status::Complete(_)) => route(&request, policy),
+        Ok(httparse::Status::Partial) if bytes.len() < MAX_HEAD_LEN => return None,
+        Ok(httparse::Status::Partial) => Err(("431 Request Header Fields Too Large", "too long")),
+        Err(httparse::Error::Version) => Err(("400 Bad Request", "not an HTTP/1 request")),
+        Err(_) => Err(("400 Bad Request", "not an HTTP request")),
     };
-    Some(route(&String::from_utf8_lossy(&bytes[..end]), policy).map_err(|(status, why)| error_response(status, why)))
+    Some(result.map_err(|(status, why)| error_response(status, why)))
 }
 
-fn route(head: &str, policy: &AccessPolicy) -> Result<Resource, (&'static str, &'static str)> {
-    let (first, rest) = head.split_once("\r\n").unwrap_or((head, ""));
-    let [method, target, version] = first.split(' ').collect::<Vec<_>>()[..] else {
-        return Err(("400 Bad Request", "not an HTTP request"));
-    };
-    if !version.starts_with("HTTP/1.") {
-        return Err(("400 Bad Request", "not an HTTP/1 request"));
-    }
-    let fields = rest.split("\r\n").filter_map(|line| line.split_once(':'));
+/// Returns the resource that a complete request asks for, or the status and the reason for rejecting the request.
+fn route(request: &httparse::Request<'_, '_>, policy: &AccessPolicy) -> Result<Resource, (&'static str, &'static str)> {
+    let (method, target) = (request.method.unwrap_or_default(), request.path.unwrap_or_default());
     let header_values = |name: &str| {
-        fields
-            .clone()
-            .filter(|(own, _)| own.eq_ignore_ascii_case(name))
-            .map(|(_, value)| value.trim())
-            .collect::<Vec<_>>()
+        let headers = request.headers.iter().filter(|header| header.name.eq_ignore_ascii_case(name));
+        headers.map(|header| String::from_utf8_lossy(header.value)).collect::<Vec<_>>()
     };
     let has_token = policy.token.as_ref().is_some_and(|token| {
         header_values("authorization").iter().any(|value| {
@@ -69,7 +66,7 @@ fn route(head: &str, policy: &AccessPolicy) -> Result<Resource, (&'static str, &
                 .is_some_and(|(kind, own)| kind.eq_ignore_ascii_case("bearer") && constant_time_eq(own.trim(), token))
         })
     });
-    match header_values("host")[..] {
+    match &header_values("host")[..] {
         [host] if has_token || is_allowed_host(host, policy.name.as_deref()) => {}
         _ => {
             return Err((
@@ -219,7 +216,9 @@ mod tests {
         );
         assert_eq!((request("PING"), request("GET /../x HTTP/1.0")), ("400".to_owned(), "404".to_owned()));
         assert!(parse_request(b"GET / HTTP/1.1\r\nHost: localhost\r\n", &policy).is_none());
-        assert!(parse_request(&[b'x'; MAX_HEAD_LEN], &policy).unwrap().is_err());
+        assert!(parse_request(&[b'x'; MAX_HEAD_LEN], &policy).unwrap().unwrap_err().starts_with(b"HTTP/1.1 431 "));
+        assert_eq!(request("GET /metrics HTTP/1.1\r\nno colon"), "400");
+        assert_eq!(request(&format!("GET /metrics HTTP/1.1{}", "\r\na:".repeat(2000))), "Metrics");
     }
 
     #[test]
