@@ -2,7 +2,8 @@
 //!
 //! Each rule is implemented where `Cluster::rule_disabled` checks for it.
 //!
-//! Invariant: all rules are enabled unless a test disables one, and a release build cannot disable any.
+//! Invariant: all rules are enabled unless a test disables one. That needs the cargo feature `fail-points`, which
+//! only test builds have.
 //!
 //! Counterpart in C Redis: none.
 
@@ -41,11 +42,12 @@ pub enum Rule {
 
 impl Cluster {
     /// Disables one safety rule, or none. For tests only.
+    #[cfg(feature = "fail-points")]
     pub fn disable_rule(&mut self, rule: Option<Rule>) {
         self.voters.disabled_rule = rule;
     }
 
     pub(in crate::cluster) fn rule_disabled(&self, rule: Rule) -> bool {
-        cfg!(debug_assertions) && self.voters.disabled_rule == Some(rule)
+        cfg!(feature = "fail-points") && self.voters.disabled_rule == Some(rule)
     }
 }
