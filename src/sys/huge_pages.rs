@@ -177,6 +177,16 @@ mod tests {
     const HUGE: usize = 2 << 20;
     const PAGE: usize = 4096;
 
+    /// Returns true if the kernel has `MADV_COLLAPSE` and huge pages of a supported size are enabled.
+    fn kernel_can_collapse() -> bool {
+        let setting = |name: &str| read_to_string(format!("/sys/kernel/mm/transparent_hugepage/{name}"));
+        // SAFETY: with a length of 0 the kernel only checks that it knows the advice.
+        let has_advice = unsafe { libc::madvise(std::ptr::null_mut(), 0, libc::MADV_COLLAPSE) } == 0;
+        has_advice
+            && setting("enabled").is_ok_and(|modes| !modes.contains("[never]"))
+            && setting("hpage_pmd_size").is_ok_and(|size| size.trim().parse().is_ok_and(|size: usize| size <= HUGE))
+    }
+
     #[test]
     fn anonymous_areas_selects_private_writable_unnamed_mappings() {
         let maps = "00400000-00e00000 rw-p 00000000 00:00 0 \n\
@@ -198,17 +208,17 @@ mod tests {
             while is_collapsing() {
                 std::thread::yield_now();
             }
-            if let Some(error) = last_error() {
-                println!("this kernel cannot collapse huge pages: {error}");
-                return 0;
+            assert!(data.iter().enumerate().all(|(at, byte)| *byte == (at / PAGE) as u8));
+            if !kernel_can_collapse() {
+                return i32::from(last_error().is_none() || collapsed_bytes() != 0);
             }
+            assert!(last_error().is_none(), "{:?}", last_error());
             // The total may include memory inherited from other tests.
             assert!(collapsed_bytes() >= 7 * HUGE, "{}", collapsed_bytes());
             let rollup = read_to_string("/proc/self/smaps_rollup").unwrap();
             let line = rollup.lines().find(|line| line.starts_with("AnonHugePages:")).unwrap();
             let kilobytes: usize = line.split_ascii_whitespace().nth(1).unwrap().parse().unwrap();
             assert!(kilobytes << 10 >= 7 * HUGE, "{line}");
-            assert!(data.iter().enumerate().all(|(at, byte)| *byte == (at / PAGE) as u8));
             let pagemap = File::open("/proc/self/pagemap").unwrap();
             let (range, mut entries) =
                 (sparse.as_ptr().addr().next_multiple_of(HUGE), [0; HUGE / PAGE * PAGEMAP_ENTRY_BYTES]);

@@ -195,13 +195,13 @@ mod tests {
     }
 
     #[test]
-    fn nofile_limit_of_root_is_capped_by_nr_open() {
-        if !nix::unistd::geteuid().is_root() {
-            return;
-        }
+    fn excessive_nofile_limit_is_capped() {
         let code = in_child(|| {
+            // The kernel caps root at `fs.nr_open`, and other users at their hard limit.
+            let (_, hard) = nix::sys::resource::getrlimit(Resource::RLIMIT_NOFILE).unwrap();
             let result = adjust_nofile_limit(1 << 40).unwrap();
-            i32::from(result.got < 1024 || result.refused.is_none())
+            let (soft, _) = nix::sys::resource::getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+            i32::from(result.got != soft || result.got < hard.min(1024) || result.refused.is_none())
         });
         assert_eq!(code, 0);
     }

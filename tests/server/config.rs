@@ -312,7 +312,7 @@ fn sort_alpha_and_lua_use_the_collation_of_the_locale() {
     // With `-c`, localedef warns about the missing categories but still creates the locale.
     let run = Command::new("localedef").args(["-c", "-i", &source]).arg(&made).output();
     if run.is_err() || !made.join("LC_COLLATE").exists() {
-        return eprintln!("skipped: no localedef here");
+        return crate::harness::skip_missing("localedef and its character maps (the package locales)");
     }
     let path = dir.path().display().to_string();
     let args = |_: &TempDir, port: u16| ["--port", &port.to_string(), "--save", ""].map(str::to_owned).to_vec();

@@ -457,13 +457,14 @@ fn idle_memory_collapses_into_huge_pages_and_data_survives_fork() {
     let mut client = server.client();
     assert_eq!(client.call(&["DEBUG", "POPULATE", "200000", "mass", "100"]), status("OK"));
     let digest = client.call(&["DEBUG", "DIGEST"]);
-    let refused = || server.log().contains("Memory stays in small pages: ");
+    let refused = || server.log().contains("Cannot collapse memory into huge pages");
     wait_until("memory is in huge pages", || client.info("mem_huge_pages") != "0" || refused());
     if refused() {
-        println!("skipped: the kernel does not provide huge pages");
-        return;
+        // The kernel cannot collapse huge pages. The rest of the test applies to regular pages too.
+        assert_eq!(client.info("mem_huge_pages"), "0");
+    } else {
+        assert!(client.info("mem_huge_pages").parse::<u64>().unwrap() > 10 << 20);
     }
-    assert!(client.info("mem_huge_pages").parse::<u64>().unwrap() > 10 << 20);
     // Write keys while their pages are shared with the child.
     assert_eq!(client.call(&["BGSAVE"]), status("Background saving started"));
     fill(&mut client, 0..5000, "other");

@@ -127,8 +127,7 @@ fn rdb_download_replaces_file_atomically() {
 #[test]
 fn rdb_download_works_into_bind_mounted_file() {
     if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success()) {
-        assert!(std::env::var_os("REDSTART_ALL_TESTS").is_none(), "this machine lacks unshare");
-        return;
+        return crate::prerequisites::skip_missing("unshare");
     }
     let server = Server::start();
     server.dir.write("outside", b"");
