@@ -298,7 +298,7 @@ impl std::fmt::Debug for ZsetTree {
     }
 }
 
-/// See [`Self::range`].
+/// See [`ZsetTree::range`].
 #[derive(Clone)]
 pub struct Iter<'a> {
     zset: &'a ZsetTree,
