@@ -10,7 +10,7 @@
 #
 # It can be run again at any time: what is the same is left alone, and a configuration file that somebody changed is
 # kept (the new one is put beside it as redis.conf.new). Nothing is started; the user of the server is made if it is
-# missing. BIN_DIR names another folder of built programs (default: target/release), SERVICE_USER another user (default:
+# missing. BIN_DIR names another directory of built programs (default: target/release), SERVICE_USER another user (default:
 # redis). With --programs-only it writes PREFIX/bin and nothing else.
 set -euo pipefail
 
@@ -118,7 +118,7 @@ if [ ! -e "$conf" ] || cmp -s "$work/redis.conf" "$conf"; then
     place "$work/redis.conf" "$conf" 640
 else
     place "$work/redis.conf" "$conf.new" 640
-    echo "kept   $conf (it is not what is shipped now, which is redis.conf.new)"
+    echo "kept   $conf (it differs from the new default, which is in redis.conf.new)"
 fi
 
 # A sentinel writes down what it learns, so a file that is there is never what was shipped.

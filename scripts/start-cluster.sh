@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# Starts a cluster on this machine, and looks after it:
+# Starts a cluster on this machine and manages it:
 #
 #   start-cluster.sh --masters N --replicas R --port P --dir D [--password] [--bin DIR]
 #   start-cluster.sh status|stop|clean --dir D
 #
-#   --masters, --replicas   so many masters, each with so many replicas (default: 3 and 1)
-#   --port                  of the first node; the others follow, and each also takes its port + 10000 (default: 7000)
-#   --dir                   the nodes keep everything in folders below it
-#   --password              asks for one, or reads it from standard input: everybody sees command lines
+#   --masters, --replicas   number of masters, and of replicas per master (default: 3 and 1)
+#   --port                  port of the first node; the others count up, and each also uses its port + 10000 (default: 7000)
+#   --dir                   directory that holds one subdirectory per node
+#   --password              prompts for a password, or reads it from standard input
 #   --bin                   where redis-server and redis-cli are (default: this script's directory, ../bin, ../target/release)
 #
-# It can be run again at any time: it starts what does not run and leaves alone what is right. `status` tells how the
-# nodes are, `stop` ends them, `clean` removes their data and everything else that was made here.
+# It can be run again at any time: it starts stopped nodes and leaves running ones alone. `status` shows the state of the
+# nodes, `stop` stops them, and `clean` removes their data and all other files that this script created.
 # It needs bash and those two programs.
 set -euo pipefail
 # The password of the cluster is the only one that counts here.
@@ -48,13 +48,13 @@ read_arguments() {
             --password) has_password=yes ;;
             -h | --help) usage && exit 0 ;;
             *)
-                [ -z "$has_password" ] || fail "--password takes no value, since everybody sees command lines: it asks"
-                fail "unknown argument '$1'; --help tells what there is"
+                [ -z "$has_password" ] || fail "--password takes no value, because other users can see command lines; it prompts for the password"
+                fail "unknown argument '$1'; see --help"
                 ;;
         esac
         shift
     done
-    [ -n "$dir" ] || fail "--dir is missing: the folder of the cluster"
+    [ -n "$dir" ] || fail "--dir is missing: name the directory of the cluster"
 }
 
 number() {
@@ -77,7 +77,7 @@ read_plan() {
         case $name in
             masters | replicas | base)
                 [ -z "${!name}" ] || [ "${!name}" = "$value" ] ||
-                    fail "the cluster in $dir was made with --${name/base/port} $value: leave that out, or take another --dir"
+                    fail "the cluster in $dir was made with --${name/base/port} $value: omit the option, or use another --dir"
                 printf -v "$name" '%d' "$value"
                 ;;
             made_dir) made_dir=$value ;;
@@ -115,13 +115,13 @@ make_plan() {
     set_ports
     [ "$count" -le 1000 ] || fail "$count nodes are too many for one machine"
     [ "$base" -gt 0 ] && [ $((base + count - 1 + 10000)) -le 65535 ] ||
-        fail "--port $base does not do: each node takes its port and its port + 10000, up to 65535"
+        fail "--port $base is out of range: each node uses its port and its port + 10000, which must not exceed 65535"
     [ -d "$dir" ] || made_dir=yes
     mkdir -p "$dir"
     dir=$(cd "$dir" && pwd -P)
-    [[ $dir != *[[:cntrl:]]* ]] || fail "the name of the folder has a control character"
+    [[ $dir != *[[:cntrl:]]* ]] || fail "the directory name contains a control character"
     for port in "${ports[@]}"; do
-        [ ! -e "$dir/$port" ] || fail "$dir/$port is there already, and this script has not made it"
+        [ ! -e "$dir/$port" ] || fail "$dir/$port already exists and was not created by this script"
     done
     printf '%s\n' "masters=$masters" "replicas=$replicas" "base=$base" "made_dir=$made_dir" >"$dir/cluster"
 }
@@ -131,7 +131,7 @@ ask_password() {
     if [ -t 0 ]; then
         read -r -s -p "Password of the cluster: " given && echo
     else
-        IFS= read -r given || [ -n "$given" ] || fail "--password reads standard input, and nothing came"
+        IFS= read -r given || [ -n "$given" ] || fail "--password reads standard input, but it was empty"
     fi
     [ -n "$given" ] && [[ $given != *[[:cntrl:]]* ]] || fail "a password has at least one character, and no control characters"
     [ "$1" = new ] || [ "$given" = "$password" ] || fail "the cluster in $dir has another password"
@@ -193,7 +193,7 @@ find_programs() {
         [ ! -x "$server" ] || [ ! -x "$client" ] || return 0
         [ -z "$bin" ] || fail "redis-server and redis-cli are not both in $bin"
     done
-    fail "no redis-server and redis-cli beside this script; name their folder with --bin, or build them: cargo build --release"
+    fail "no redis-server and redis-cli next to this script; name their directory with --bin, or build them: cargo build --release"
 }
 
 start_node() {
@@ -256,7 +256,7 @@ all_are_well() {
         field cluster_state
         if [ "$value" != ok ]; then
             field cluster_slots_ok
-            fault="node $port says cluster_state:fail; it knows masters that answer for $value of 16384 slots"
+            fault="node $port says cluster_state:fail; reachable masters serve $value of 16384 slots"
             return 1
         fi
         ask "$port" INFO replication || { fault="node $port: $answer" && return 1; }
@@ -281,7 +281,7 @@ all_are_well() {
 until_true() {
     local end=$((SECONDS + patience))
     until "$1"; do
-        [ "$SECONDS" -lt "$end" ] || fail "waited $patience s in vain: $fault"
+        [ "$SECONDS" -lt "$end" ] || fail "timed out after $patience s: $fault"
         sleep 0.1
     done
 }
@@ -299,7 +299,7 @@ form() {
         for port in "${ports[@]}"; do
             must "$port" DBSIZE
             [ "$answer" = 0 ] ||
-                fail "node $port has keys, but slots are missing; this may mend it: redis-cli --cluster fix $host:$port"
+                fail "node $port has keys, but slots are missing; to repair it, try: redis-cli --cluster fix $host:$port"
         done
         for port in "${ports[@]}"; do must "$port" CLUSTER RESET HARD; done
         cli --cluster create "${places[@]}" --cluster-replicas "$replicas" --cluster-yes ||
@@ -311,7 +311,7 @@ form() {
         field cluster_known_nodes
         [ "$value" != 1 ] || [ "$port" = "$member" ] ||
             cli --cluster add-node "$host:$port" "$host:$member" --cluster-replica ||
-            fail "node $port does not come back into the cluster: $answer"
+            fail "node $port did not rejoin the cluster: $answer"
     done
     for ((i = masters; i < count; i++)); do
         own_slots "${ports[i]}"
@@ -336,7 +336,7 @@ table() {
             field role && role=$value
             field master_port
             [ "$role" = master ] && printf "$line" "$host:$port" master "${slots:-none}" ||
-                printf "$line" "$host:$port" replica "those of $host:$value"
+                printf "$line" "$host:$port" replica "replicates $host:$value"
         fi
     done
 }
@@ -344,11 +344,11 @@ table() {
 tell_quorum() {
     [ "$masters" -lt 3 ] || return 0
     if [ "$count" = "$masters" ]; then
-        echo "No master has a replica, so none can be replaced when it fails."
+        echo "No master has a replica, so no failover is possible."
     elif [ "$count" -lt 3 ]; then
-        echo "$count nodes: no replica takes over by itself, since one that is alone cannot know who has failed; with 3 nodes it does."
+        echo "$count nodes: there is no automatic failover, because one node alone is not a majority. Use at least 3 nodes."
     else
-        echo "Any one node may fail: three of them decide, and a replica takes the place of its master."
+        echo "The cluster tolerates the failure of any one node: three nodes vote, and a replica replaces a failed master."
     fi
 }
 
@@ -379,7 +379,7 @@ clean() {
         rm -rf "$folder/appendonlydir"
         rm -f "$folder"/redis.{conf,conf.new,log,pid} "$folder"/nodes.conf{,.before,.voters} "$folder"/nodes.conf.tmp-* \
             "$folder"/dump.rdb "$folder"/.dump.rdb.lock "$folder"/temp-*.rdb
-        rmdir "$folder" 2>/dev/null || echo "kept   $folder: it holds files that are not of this cluster"
+        rmdir "$folder" 2>/dev/null || echo "kept   $folder: it holds files that do not belong to this cluster"
     done
     rm "$dir/cluster"
     [ "$made_dir" = no ] || rmdir "$dir" 2>/dev/null || echo "kept   $dir: it is not empty"

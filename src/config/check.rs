@@ -172,12 +172,12 @@ mod tests {
     }
 
     #[test]
-    fn a14_loglevel_debug_causes_one_note() {
+    fn loglevel_debug_causes_one_note() {
         assert_eq!(summarize("loglevel debug\n"), [(Severity::Note, 1, "loglevel".to_owned())]);
     }
 
     #[test]
-    fn a19_appendfsync_always_without_aof_causes_one_warning() {
+    fn appendfsync_always_without_aof_causes_one_warning() {
         assert_eq!(
             summarize("appendonly no\nappendfsync always\n"),
             [(Severity::Warning, 2, "appendfsync".to_owned())]
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a12_short_password_causes_a_note() {
+    fn short_password_causes_a_note() {
         assert_eq!(summarize("requirepass johnny\n"), [(Severity::Note, 1, "a".to_owned())]);
     }
 

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a17_run_together_save_points_are_split() {
+    fn run_together_save_points_are_split() {
         let text = "port 6379\nsave\t9001\nsave 30010\n# save 9001\n";
         let expected = "port 6379\n# save\t9001   # seconds and changes ran together\nsave 900 1\n\
                         # save 30010   # seconds and changes ran together\nsave 300 10\n# save 9001\n";
@@ -130,8 +130,8 @@ mod tests {
     }
 
     #[test]
-    fn a20_obsolete_lines_are_commented_out() {
-        let expected = "# glueoutputbuf yes   # obsolete: replies are always gathered before they are sent\n";
+    fn obsolete_lines_are_commented_out() {
+        let expected = "# glueoutputbuf yes   # obsolete: replies are always batched before they are sent\n";
         assert_eq!(fixed("glueoutputbuf yes\n"), expected);
     }
 

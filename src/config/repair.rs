@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn b2_file_name_with_em_dash_matches_hyphenated_name() {
+    fn file_name_with_em_dash_matches_hyphenated_name() {
         let files = ["redis.conf", "redis-test.conf"];
         assert_eq!(nearest("redis\u{2014}test.conf".as_bytes(), files.into_iter()), Some("redis-test.conf"));
     }

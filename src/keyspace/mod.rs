@@ -446,7 +446,7 @@ impl Keyspace {
                 continue;
             }
             let id = DbId(i as u32);
-            more |= db.expire_some(now, budget, |overdue| match overdue {
+            more |= db.expire_some(now, budget, |step| match step {
                 ExpireStep::Key(entry) => on_key_expired(self.settings.lazy_expire, id, entry.key(), fx),
                 ExpireStep::Value(removed) => discard_expired(removed, self.settings.lazy_expire, fx),
             });

@@ -229,7 +229,7 @@ fn doctor_reports_why_failover_would_fail() {
     let diagnosis = sentinel.doctor(&facts(0), "mymaster").unwrap();
     assert_eq!(
         diagnosis.text,
-        "A failover of 'mymaster' would not succeed: no replica is fit: 127.0.0.1:27311 is not connected."
+        "A failover of 'mymaster' would not succeed: no replica is eligible: 127.0.0.1:27311 is not connected."
     );
     assert!(!diagnosis.would_succeed && sentinel.doctor(&facts(0), "nobody").is_err());
 }
@@ -240,7 +240,7 @@ fn doctor_reports_replica_monitored_as_master() {
     let master = instance::InstanceId::Master(*sentinel.masters.keys().next().unwrap());
     sentinel.on_info(&facts(1), master, b"role:slave\r\nmaster_host:10.0.0.7\r\nmaster_port:6379\r\n");
     let text = sentinel.doctor(&facts(2), "mymaster").unwrap().text;
-    assert!(text.contains("127.0.0.1:27312 is itself a replica, of 10.0.0.7:6379; no replica is known"), "{text}");
+    assert!(text.contains("127.0.0.1:27312 is itself a replica of 10.0.0.7:6379; no replica is known"), "{text}");
 }
 
 /// This happens when a configuration file is copied. Sentinels ignore hellos that carry their own id.

@@ -200,8 +200,8 @@ mod tests {
         assert_eq!(meta.permissions().mode() & 0o777, 0o640);
         assert!(!root || (meta.uid(), meta.gid()) == (65_534, 65_534), "the owner must be preserved");
         std::fs::remove_file(&link).unwrap();
-        std::fs::create_dir(dir.join("folder")).unwrap();
-        for other in [dir.join("folder"), PathBuf::from("/dev/null")] {
+        std::fs::create_dir(dir.join("directory")).unwrap();
+        for other in [dir.join("directory"), PathBuf::from("/dev/null")] {
             assert_eq!(replace_file(&other, b"x", 0o600).unwrap_err().to_string(), "not a regular file");
         }
         assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 2, "no temporary file must remain");

@@ -443,7 +443,7 @@ mod tests {
                      [additional info] While doing: read-object-value\n\
                      [additional info] Reading key 'key'\n\
                      [additional info] Reading type 1 (list-linked)\n\
-                     [additional info] Which means: the data ends too early\n\
+                     [additional info] Which means: unexpected end of data\n\
                      [info] 1 keys read\n";
         assert_eq!(end, None);
         assert!(text.contains(block), "{text}");

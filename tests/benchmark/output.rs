@@ -52,7 +52,7 @@ Summary:
 ";
 
 #[test]
-fn a5_output_formats_match_redis_benchmark() {
+fn output_formats_match_redis_benchmark() {
     let server = Server::with_config("save 3600 1\n");
     let csv = "\"test\",\"rps\",\"avg_latency_ms\",\"min_latency_ms\",\"pN_latency_ms\",\"pN_latency_ms\",\
                \"pN_latency_ms\",\"max_latency_ms\"\n\
@@ -72,7 +72,7 @@ fn a5_output_formats_match_redis_benchmark() {
 }
 
 #[test]
-fn a5_help_lists_every_redis_benchmark_flag() {
+fn help_lists_every_redis_benchmark_flag() {
     let Some(program) = redis7_binary("redis-benchmark") else { return };
     let theirs = RunningProcess::start(&program, 1, "--help", b"", &[]).wait_for_exit().out;
     let ours = RunningProcess::start(Path::new(BENCHMARK), 1, "--help", b"", &[]).wait_for_exit().out;

@@ -160,7 +160,7 @@ fn aof_modified_by_another_server_is_not_treated_as_corrupt() {
         for round in ["one", "two"] {
             let Ok(mut server) = Server::try_start(dir, &config, &[]) else { panic!("{kept} kept: {round}") };
             assert_eq!(
-                server.log().matches("another program has written to it").count(),
+                server.log().matches("another program has modified it").count(),
                 expected_warnings,
                 "{}",
                 server.log()

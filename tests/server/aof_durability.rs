@@ -31,11 +31,11 @@ fn pipeline(client: &mut Client, requests: &[&[&str]]) -> Vec<Reply> {
 fn start_with_faults(config: &str) -> Option<Server> {
     let dir = TempDir::new();
     let library = shim(&dir)?;
-    let (refuse, log, set_back) = (dir.join("refuse"), dir.join("folders"), dir.join("back"));
+    let (refuse, log, set_back) = (dir.join("refuse"), dir.join("directories"), dir.join("back"));
     let env = [
         ("LD_PRELOAD", library.as_str()),
         ("REFUSE_SYNC", refuse.to_str().unwrap()),
-        ("FOLDER_LOG", log.to_str().unwrap()),
+        ("DIR_LOG", log.to_str().unwrap()),
         ("SET_BACK", set_back.to_str().unwrap()),
     ];
     let Ok(server) = Server::try_start(dir, config, &env) else { panic!("the server did not start") };
@@ -134,10 +134,10 @@ fn fsync_failure_fails_the_writer_but_not_a_client_that_only_published() {
     server.signal(Signal::SIGCONT);
     assert_eq!(reader.reply(), bulk("value"));
     let refused = writer.reply().text();
-    assert!(refused.starts_with("MISCONF Errors writing to the AOF file") && refused.contains("do not repeat"));
+    assert!(refused.starts_with("MISCONF Errors writing to the AOF file") && refused.contains("Do not retry it"));
     let refused = writer.call(&["SET", "other", "2"]).text();
     assert!(
-        refused.starts_with("MISCONF") && !refused.contains("do not repeat"),
+        refused.starts_with("MISCONF") && !refused.contains("Do not retry it"),
         "the second write must be rejected before it runs: {refused}"
     );
     assert_eq!(writer.call(&["GET", "other"]), bulk("1"));
@@ -289,7 +289,7 @@ fn full_disk_does_not_prevent_shutdown() {
         });
         assert_eq!(code.unwrap().code(), Some(0), "{method}");
         let output = fs::read_to_string(&log).unwrap();
-        assert!(output.contains("bytes of changes are not in it"), "{method}: {output}");
+        assert!(output.contains("bytes of changes were not written"), "{method}: {output}");
     }
 }
 
@@ -326,7 +326,7 @@ fn aof_fsync_continues_after_the_clock_is_set_back() {
 #[test]
 fn directory_fsync_failure_keeps_the_files_listed_in_the_manifest() {
     let Some(server) = start_with_faults(&format!("{ON}enable-protected-configs yes\n")) else { return };
-    let synced = fs::read_to_string(server.dir().join("folders")).unwrap();
+    let synced = fs::read_to_string(server.dir().join("directories")).unwrap();
     let parent = fs::canonicalize(server.dir().path()).unwrap();
     assert!(
         synced.lines().any(|line| Path::new(line) == parent),
@@ -335,7 +335,7 @@ fn directory_fsync_failure_keeps_the_files_listed_in_the_manifest() {
     let mut client = server.client();
     client.call(&["SET", "a", "1"]);
     client.call(&["CONFIG", "SET", "appendonly", "no"]);
-    fs::write(server.dir().join("refuse"), "folders").unwrap();
+    fs::write(server.dir().join("refuse"), "directories").unwrap();
     client.call(&["CONFIG", "SET", "appendonly", "yes"]);
     wait_until("the first rewrite", || client.info("aof_last_rewrite_time_sec") != "-1");
     let server = start(kill(server), ON);
@@ -377,7 +377,7 @@ fn aof_files_without_a_manifest_are_loaded_or_left_untouched() {
     let dir = kill(server);
     fs::remove_file(dir.join(MANIFEST)).unwrap();
     let server = start(dir, ON);
-    assert!(server.log().contains("The files beside it leave no doubt"));
+    assert!(server.log().contains("Rebuilding it from these files"));
     assert_eq!(server.client().call(&["EXISTS", "a", "b"]), Reply::Int(2));
 
     let dir = kill(server);
@@ -396,7 +396,7 @@ fn aof_files_without_a_manifest_are_loaded_or_left_untouched() {
     let before = all();
     let refused = run(&dir, &["--appendonly", "yes", "--port", "0", "--unixsocket", "s", "--save", ""]);
     assert_eq!(refused.code, Some(1));
-    assert!(refused.output.contains("may belong together in more than one way"), "{}", refused.output);
+    assert!(refused.output.contains("file names in the AOF directory are ambiguous"), "{}", refused.output);
     assert_eq!(all(), before);
     // Enabling the AOF in the same directory must not overwrite these files either.
     let server = start(dir, OFF);

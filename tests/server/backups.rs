@@ -184,7 +184,7 @@ fn overwriting_the_snapshot_after_a_full_sync_leaves_the_aof_intact() {
     let replica = start(TempDir::new(), &format!("{ON}replicaof 127.0.0.1 {}\n", master.port));
     let mut client = replica.client();
     wait_until("the full sync", || client.info("master_link_status") == "up");
-    assert!(replica.log().contains("The RDB file of the master is the base"));
+    assert!(replica.log().contains("Using the RDB file from the master as the base"));
     let directory = kill(replica);
     assert!(directory.read("dump.rdb").starts_with("REDIS"));
     assert!(
@@ -282,7 +282,7 @@ fn a_copy_whose_checksums_were_copied_later_loads_without_aof_load_truncated() {
         assert_eq!(check_aof(&[], &directory), Some(0));
         let server = start(directory, &format!("{ON}aof-load-truncated no\n"));
         assert_eq!(server.client().call(&["KEYS", "*"]).list(), [bulk("copied")]);
-        assert!(server.log().contains("shorter than its checksums say"));
+        assert!(server.log().contains("shorter than its checksums: "));
     }
 }
 

@@ -58,9 +58,7 @@ fn child_raises_its_oom_score() {
     wait_until("the child's score", || score(child) == (before + 800).min(1000));
     assert_eq!(score(server.pid()), before);
     kill(child, Signal::SIGKILL).unwrap();
-    wait_until("the hint", || {
-        server.log().contains("signal 9. Unless somebody has sent it, the kernel was out of memory")
-    });
+    wait_until("the hint", || server.log().contains("signal 9. Unless it was sent manually, the kernel's OOM killer"));
 }
 
 /// Writes are rejected after a failed save, so the retry must not wait for the next save point.

@@ -591,7 +591,7 @@ fn node_keeps_its_identity_unless_nodes_conf_is_removed() {
     let mut command = Command::new(binary());
     let refused = Server::on_port(dir, command.args(["--cluster-enabled", "yes", "--save", ""]), port);
     let Err((dir, exited)) = refused else { panic!("the node started despite the typo") };
-    assert!(exited.output.contains("line 1: 'mister' is no flag of a node"), "{}", exited.output);
+    assert!(exited.output.contains("line 1: 'mister' is not a valid node flag"), "{}", exited.output);
     std::fs::remove_file(dir.join("nodes.conf")).unwrap();
     assert_ne!(id(&start(dir)), own);
 }

@@ -393,7 +393,7 @@ fn info_reports_cluster_faults_and_whether_failover_is_possible() {
         ("nothing is missing".into(), advice.into())
     );
     client.call(&["CLUSTER", "DELSLOTS", "0"]);
-    assert_eq!(client.info("cluster_fault"), "1 slot belongs to nobody");
+    assert_eq!(client.info("cluster_fault"), "1 slot is unassigned");
     for line in client.call(&["CLUSTER", "INFO"]).text().lines() {
         let (name, value) = line.split_once(':').unwrap();
         assert!(name == "cluster_state" || value.parse::<u64>().is_ok(), "{line}");

@@ -266,7 +266,7 @@ fn wrong_bulk_length_closes_the_connection_before_the_command_runs() {
     for request in ["*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$3\r\nvalue\r\n", &long] {
         let mut client = server.client();
         client.send_raw(format!("PING\r\n{request}*1\r\n$4\r\nPING\r\n").as_bytes());
-        let answer = "+PONG\r\n-ERR Protocol error: a bulk does not end where its length says\r\n";
+        let answer = "+PONG\r\n-ERR Protocol error: bulk string is not terminated by CRLF at its declared length\r\n";
         assert_eq!(String::from_utf8(client.read_until_closed()).unwrap(), answer);
         assert_eq!(other.call(&["EXISTS", "k"]), Reply::Int(0));
     }

@@ -121,10 +121,10 @@ fn debug_leak_deny_scripts_and_client_eviction_subcommands_reply() {
 
 #[test]
 fn restart_resolves_relative_paths_as_the_first_start_did() {
-    let arguments = |folder: &TempDir, port: u16| {
-        std::fs::create_dir_all(folder.join("data/other")).unwrap();
-        folder.write("included.conf", "maxclients 77\n");
-        folder.write("redis.conf", &format!("port {port}\n{DEBUG}include included.conf\ndir ./data\n"));
+    let arguments = |root: &TempDir, port: u16| {
+        std::fs::create_dir_all(root.join("data/other")).unwrap();
+        root.write("included.conf", "maxclients 77\n");
+        root.write("redis.conf", &format!("port {port}\n{DEBUG}include included.conf\ndir ./data\n"));
         ["./redis.conf", "--enable-protected-configs", "yes"].map(String::from).to_vec()
     };
     let server = Server::launch(TempDir::new(), arguments, &[]);

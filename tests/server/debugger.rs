@@ -94,7 +94,7 @@ fn forked_session_has_no_external_side_effects() {
     let mut client = start_session(&server, "yes");
     let port = target.port.to_string();
     let output = lines(client.call(&["redis", "migrate", "127.0.0.1", &port, "k", "0", "1000"]));
-    assert!(output.contains("<error> -ERR MIGRATE would really move keys"), "{output}");
+    assert!(output.contains("<error> -ERR MIGRATE is not allowed in a forked"), "{output}");
     assert_eq!(target.client().call(&["EXISTS", "k"]), Reply::Int(0));
     let output = lines(client.call(&["redis", "save"]));
     assert!(output.contains("<error> This Redis command is not allowed from script"), "{output}");

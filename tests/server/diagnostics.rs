@@ -166,7 +166,7 @@ fn memory_command_reports_per_key_and_total_usage() {
     let stats = client.call(&["MEMORY", "STATS"]);
     assert_eq!(stats.list().len(), 2 * 28);
     assert_eq!(stats.list()[20], bulk("db.0"));
-    assert!(client.call(&["MEMORY", "DOCTOR"]).text().contains("holds little or nothing"));
+    assert!(client.call(&["MEMORY", "DOCTOR"]).text().contains("holds too little data"));
     assert_eq!(client.call(&["MEMORY", "PURGE"]), status("OK"));
     assert!(client.call(&["MEMORY", "MALLOC-STATS"]).text().starts_with("___ Begin jemalloc statistics ___"));
 }

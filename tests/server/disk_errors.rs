@@ -203,7 +203,7 @@ fn full_disk_loses_no_acknowledged_write_and_service_resumes() {
             ledger.kept.len()
         );
         assert_eq!(lost, 0, "{output}");
-        assert!(!output.contains("damaged") && !output.contains("longer once"), "{output}");
+        assert!(!output.contains("damaged") && !output.contains("corrupt"), "{output}");
     }
 }
 
@@ -255,8 +255,8 @@ static int refuses(const struct stat *file) {
     struct stat order;
     return name && stat(name, &order) == 0 && (order.st_size == 0 || S_ISDIR(file->st_mode));
 }
-static void note_folder(int fd) {
-    const char *log = getenv("FOLDER_LOG");
+static void log_directory(int fd) {
+    const char *log = getenv("DIR_LOG");
     char link[32], path[512];
     if (!log) return;
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
@@ -272,7 +272,7 @@ static int sync_by(int number, int fd) {
     if (slow) usleep(1000 * atoi(slow));
     if (known && refuses(&before)) { errno = EIO; return -1; }
     int result = syscall(number, fd);
-    if (known && S_ISDIR(before.st_mode)) note_folder(fd);
+    if (known && S_ISDIR(before.st_mode)) log_directory(fd);
     if (log && known && result == 0) {
         char line[32];
         int out = open(log, O_WRONLY | O_APPEND | O_CREAT, 0600);
@@ -299,7 +299,7 @@ int fdatasync(int fd) { return sync_by(SYS_fdatasync, fd); }
 /// - `REFUSE_SYNC`: while this file exists, fsync fails (only for directories if the file is not empty).
 /// - `SLOW_SYNC_MS`: delay of each fsync.
 /// - `SYNC_LOG`: log of the file size at the start of each successful fsync.
-/// - `FOLDER_LOG`: log of the directories that were fsynced.
+/// - `DIR_LOG`: log of the directories that were fsynced.
 /// - `SET_BACK`: while this file exists, the wall clock is set back by one hour.
 pub fn shim(dir: &TempDir) -> Option<String> {
     build_preload_library(dir, SHIM)
@@ -330,7 +330,7 @@ fn fsync_failure_rejects_writes_until_an_aof_rewrite_succeeds() {
             assert!(!ledger.set(&mut client, 100), "nothing is accepted while syncing fails");
         }
         // The server retries the AOF rewrite, which also fails.
-        wait_until("a few attempts", || server.log().matches("Writing the append only file anew").count() > 1);
+        wait_until("a few attempts", || server.log().matches("Rewriting the append only file, because").count() > 1);
         assert!(!ledger.set(&mut client, 100));
         assert_eq!(client.info("aof_last_write_status"), "err");
         fs::remove_file(&refuse).unwrap();

@@ -125,9 +125,7 @@ fn aof_writer_thread_start_is_retried_after_a_failure() {
                 }
             });
         }
-        wait_until("the thread's start to fail", || {
-            server.log().contains("The thread that writes the AOF file cannot be used")
-        });
+        wait_until("the thread's start to fail", || server.log().contains("The AOF writer thread is unavailable"));
         allow(1000);
         wait_until("the AOF writer thread to start", || {
             let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap();

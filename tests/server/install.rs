@@ -222,16 +222,17 @@ fn install_creates_a_service_user_that_can_run_config_rewrite() {
 #[test]
 fn rollback_guide_lists_every_directive_unknown_to_redis_7_0() {
     let server = Server::start();
-    let manual = include_str!("../../docs/install.md");
-    let (_, rollback_guide) = manual.split_once("\n## Go back to Redis\n").unwrap();
+    let manual = include_str!("../../docs/upgrade.md");
+    let (_, rollback_guide) = manual.split_once("\n## Roll back to Redis\n").unwrap();
     let known = include_str!("../data/config-defaults-7.0.15.txt");
     let is_known = |name: &str| known.lines().any(|line| line.split('\t').next() == Some(name));
     let reply = server.client().call(&["CONFIG", "GET", "*"]);
     let names: Vec<String> = reply.list().iter().step_by(2).map(|name| name.text()).collect();
     assert!(names.iter().any(|name| is_known(name)));
+    // The guide's `sed` command comments out every directive that starts with one of these prefixes.
+    let lists = rollback_guide.lines().filter_map(|line| line.trim().strip_prefix("names="));
+    let prefixes: Vec<&str> = lists.flat_map(|list| list.trim_matches(['\'', '"']).split('|')).collect();
     for name in names.iter().filter(|name| !is_known(name)) {
-        let prefix = ["commandlog-", "cluster-announce-client-"].into_iter().find(|prefix| name.starts_with(prefix));
-        let name = prefix.unwrap_or(name);
-        assert!(rollback_guide.contains(&format!("`{name}`")), "{name}");
+        assert!(prefixes.iter().any(|prefix| name.starts_with(prefix)), "{name}");
     }
 }

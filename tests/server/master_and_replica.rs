@@ -58,7 +58,8 @@ fn missing_masterauth_is_diagnosed() {
     let replica = Server::with_config(NO_SAVE);
     let mut client = replica.client();
     assert_eq!(client.call(&["SLAVEOF", "127.0.0.1", &master.port.to_string()]), status("OK"));
-    let expected = format!("127.0.0.1:{} asks for a password: set masterauth (and masteruser) here", master.port);
+    let expected =
+        format!("127.0.0.1:{} asks for a password: set masterauth (and masteruser) on this replica", master.port);
     wait_until("INFO to report the reason", || client.info("master_link_error").starts_with(&expected));
     wait_until("the log to report the reason", || replica.log().contains(&expected));
     assert_eq!(client.info("master_link_status"), "down");

@@ -90,7 +90,7 @@ fn supervised_is_ignored_without_a_service_manager() {
 #[test]
 fn check_config_and_startup_report_the_same_errors() {
     let dir = TempDir::new();
-    fs::create_dir(dir.join("folder")).unwrap();
+    fs::create_dir(dir.join("directory")).unwrap();
     dir.write("bad.acl", "user default on nopass ~* +nosuchcommand\n");
     let long = format!("unixsocket {}", "x".repeat(120));
     let lines = [
@@ -103,7 +103,7 @@ fn check_config_and_startup_report_the_same_errors() {
         "aclfile bad.acl",
         "user bob on >x +nosuchcommand",
         "logfile missing/redis.log",
-        "logfile folder",
+        "logfile directory",
         "unixsocket missing/redis.sock",
         "unixsocket bad.acl",
         &long,

@@ -175,7 +175,7 @@ fn full_sync_with_corrupt_rdb_keeps_old_dataset() {
         wait_until("the link error", || client.info("master_link_error").contains("cannot be loaded"));
         assert_eq!(client.call(&["GET", "old"]), bulk("data"), "{load}");
         assert_eq!(client.info("master_link_status"), "down");
-        assert!(server.log().contains("The next attempt to reach the master is made in"));
+        assert!(server.log().contains("Reconnecting to the master in"));
     }
 }
 
@@ -216,7 +216,7 @@ fn protocol_error_in_replication_stream_triggers_full_sync() {
     let server = Server::with_config(REPLICA);
     let mut client = server.client();
     replicaof(&mut client, start_fake_master(&[EMPTY]));
-    wait_until("the link error", || client.info("master_link_error").contains("makes no sense"));
+    wait_until("the link error", || client.info("master_link_error").contains("is invalid: "));
     assert_eq!(client.call(&["GET", "a"]), bulk("1"));
     wait_until("another attempt", || server.log().matches("Full resync from master").count() > 1);
 }

@@ -169,7 +169,7 @@ fn sub_replica_rejects_stream_for_out_of_range_database() {
     wait_until("the sub-replica is online", || middle.info("slave0").contains("state=online"));
     client.call(&["SET", "k", "v"]);
     client.call(&["DEL", "k"]);
-    wait_until("the command is rejected", || last.log().contains("'SET k v' needs a larger number of 'databases'"));
+    wait_until("the command is rejected", || last.log().contains("'SET k v' requires a higher 'databases' setting"));
     client.call(&["SELECT", "0"]);
     client.call(&["SET", "k", "0"]);
     let mut last = last.client();

@@ -42,25 +42,25 @@ macro_rules! steps {
 }
 
 steps! {
-    d8_standalone_server_keeps_keys_when_cluster_is_enabled
-    d4_node_id_survives_restart
-    d2_each_key_has_one_of_16384_slots
-    d9_a_node_claims_the_slots_of_its_keys
-    d10_cluster_meet_connects_all_nodes
-    d11_slot_conflict_is_won_by_higher_epoch
-    d12_empty_nodes_become_replicas
-    d13_cluster_info_reports_incomplete_slot_coverage
-    d14_incomplete_slot_coverage_gives_clusterdown
-    d15_key_in_lost_slot_is_deleted
-    d16_slots_added_to_nodes_conf_are_served
-    d17_wrong_node_redirects_with_moved
-    d1_multi_key_commands_require_one_slot
-    d7_missing_key_in_migrating_slot_redirects_with_ask
-    d6_cluster_nodes_output_and_nodes_conf_formats_of_all_releases
-    d3_one_unassigned_slot_takes_cluster_down
-    d19_all_nodes_report_that_two_voting_masters_cannot_fail_over
-    d20_cluster_failover_takeover_promotes_replica
-    d18_stopped_master_fails_over_automatically
+    standalone_server_keeps_keys_when_cluster_is_enabled
+    node_id_survives_restart
+    each_key_has_one_of_16384_slots
+    a_node_claims_the_slots_of_its_keys
+    cluster_meet_connects_all_nodes
+    slot_conflict_is_won_by_higher_epoch
+    empty_nodes_become_replicas
+    cluster_info_reports_incomplete_slot_coverage
+    incomplete_slot_coverage_gives_clusterdown
+    key_in_lost_slot_is_deleted
+    slots_added_to_nodes_conf_are_served
+    wrong_node_redirects_with_moved
+    multi_key_commands_require_one_slot
+    missing_key_in_migrating_slot_redirects_with_ask
+    cluster_nodes_output_and_nodes_conf_formats_of_all_releases
+    one_unassigned_slot_takes_cluster_down
+    all_nodes_report_that_two_voting_masters_cannot_fail_over
+    cluster_failover_takeover_promotes_replica
+    stopped_master_fails_over_automatically
 }
 
 /// Panics if `step` or an earlier step failed.
@@ -213,7 +213,7 @@ fn start_standalone_servers() -> Nodes {
 }
 
 /// The servers switch from RDB to AOF persistence in the same restart.
-fn d8_standalone_server_keeps_keys_when_cluster_is_enabled(nodes: &mut Nodes) {
+fn standalone_server_keeps_keys_when_cluster_is_enabled(nodes: &mut Nodes) {
     for node in nodes.iter_mut() {
         let dir = node.stop();
         dir.write("redis.conf", &(dir.read("redis.conf") + CLUSTER_CONFIG));
@@ -223,7 +223,7 @@ fn d8_standalone_server_keeps_keys_when_cluster_is_enabled(nodes: &mut Nodes) {
     assert_eq!(nodes[0].client().info("aof_bootstrapped_from_rdb"), "1");
 }
 
-fn d4_node_id_survives_restart(nodes: &mut Nodes) {
+fn node_id_survives_restart(nodes: &mut Nodes) {
     let node = &mut nodes[0];
     let id = node.id();
     assert!(id.len() == 40 && id.bytes().all(|b| b.is_ascii_hexdigit()), "{id}");
@@ -233,18 +233,18 @@ fn d4_node_id_survives_restart(nodes: &mut Nodes) {
     assert_eq!(node.call(&["DBSIZE"]), Reply::Int(7));
 }
 
-fn d2_each_key_has_one_of_16384_slots(nodes: &mut Nodes) {
+fn each_key_has_one_of_16384_slots(nodes: &mut Nodes) {
     for (key, slot) in KEYS {
         assert_eq!(nodes[0].call(&["CLUSTER", "KEYSLOT", key]), Reply::Int(slot.into()));
     }
     assert_eq!(nodes[2].call(&["CLUSTER", "ADDSLOTS", "16384"]), error("ERR Invalid or out of range slot"));
 }
 
-fn d9_a_node_claims_the_slots_of_its_keys(nodes: &mut Nodes) {
+fn a_node_claims_the_slots_of_its_keys(nodes: &mut Nodes) {
     assert_eq!(nodes[0].slots_of(&nodes[0].id()), "741 5474 5598 5798 12233 13119 15495");
 }
 
-fn d10_cluster_meet_connects_all_nodes(nodes: &mut Nodes) {
+fn cluster_meet_connects_all_nodes(nodes: &mut Nodes) {
     let ids = nodes.each_ref().map(Machine::id);
     let port = nodes[0].port.to_string();
     // Two nodes claim slot 5474. Without this bump, it would be random which claim has the higher epoch.
@@ -262,12 +262,12 @@ fn d10_cluster_meet_connects_all_nodes(nodes: &mut Nodes) {
     assert_eq!(nodes[0].call(&["CLUSTER", "MEET", nodes[2].address, "1"]), status("OK"));
 }
 
-fn d11_slot_conflict_is_won_by_higher_epoch(nodes: &mut Nodes) {
+fn slot_conflict_is_won_by_higher_epoch(nodes: &mut Nodes) {
     let id = nodes[1].id();
     wait_until("all nodes to agree on the slot's owner", || nodes.iter().all(|node| node.slots_of(&id) == "5474"));
 }
 
-fn d12_empty_nodes_become_replicas(nodes: &mut Nodes) {
+fn empty_nodes_become_replicas(nodes: &mut Nodes) {
     let ids = nodes.each_ref().map(Machine::id);
     // CLUSTER REPLICATE is rejected on a node that has keys, and from an unauthenticated client.
     let request = ["CLUSTER", "REPLICATE", &ids[0]];
@@ -281,7 +281,7 @@ fn d12_empty_nodes_become_replicas(nodes: &mut Nodes) {
     wait_until("the replicas to follow", || nodes[2..].iter().zip(&ids).all(|(replica, id)| replica.is_replica_of(id)));
 }
 
-fn d13_cluster_info_reports_incomplete_slot_coverage(nodes: &mut Nodes) {
+fn cluster_info_reports_incomplete_slot_coverage(nodes: &mut Nodes) {
     for (field, value) in [("state", "fail"), ("slots_assigned", "7"), ("known_nodes", "4"), ("size", "2")] {
         assert_eq!(nodes[1].cluster_info(&format!("cluster_{field}")), value, "{field}");
     }
@@ -300,19 +300,19 @@ fn d13_cluster_info_reports_incomplete_slot_coverage(nodes: &mut Nodes) {
     }
 }
 
-fn d14_incomplete_slot_coverage_gives_clusterdown(nodes: &mut Nodes) {
+fn incomplete_slot_coverage_gives_clusterdown(nodes: &mut Nodes) {
     assert_eq!(nodes[0].call(&["GET", "user2"]), error("CLUSTERDOWN The cluster is down"));
     assert_eq!(nodes[0].call(&["GET", "password"]), error("CLUSTERDOWN Hash slot not served"));
 }
 
-fn d15_key_in_lost_slot_is_deleted(nodes: &mut Nodes) {
+fn key_in_lost_slot_is_deleted(nodes: &mut Nodes) {
     wait_until("one key to be deleted", || nodes[0].call(&["KEYS", "*"]).list().len() == 6);
     assert!(!nodes[0].call(&["KEYS", "*"]).list().contains(&bulk("user")));
     assert_eq!(nodes[1].call(&["KEYS", "*"]).list(), [bulk("user")]);
 }
 
 /// The edited ranges overlap some slots of the other master, which keeps those slots.
-fn d16_slots_added_to_nodes_conf_are_served(nodes: &mut Nodes) {
+fn slots_added_to_nodes_conf_are_served(nodes: &mut Nodes) {
     let ids = nodes.each_ref().map(Machine::id);
     for (node, slots) in nodes.iter_mut().zip(["0-10000", "10001-16383", "", ""]) {
         let dir = node.stop();
@@ -330,7 +330,7 @@ fn d16_slots_added_to_nodes_conf_are_served(nodes: &mut Nodes) {
     wait_until("the replicas to follow", || nodes[2..].iter().zip(&ids).all(|(replica, id)| replica.is_replica_of(id)));
 }
 
-fn d17_wrong_node_redirects_with_moved(nodes: &mut Nodes) {
+fn wrong_node_redirects_with_moved(nodes: &mut Nodes) {
     let [first, second, replica, _] = &*nodes;
     assert_eq!(first.call(&["SET", "username", PASSWORD]), moved(14315, second));
     assert_eq!(first.call(&["GET", "user"]), moved(5474, second));
@@ -342,14 +342,14 @@ fn d17_wrong_node_redirects_with_moved(nodes: &mut Nodes) {
     wait_until("the replica to have it", || client.call(&["GET", "password"]) == bulk("123"));
 }
 
-fn d1_multi_key_commands_require_one_slot(nodes: &mut Nodes) {
+fn multi_key_commands_require_one_slot(nodes: &mut Nodes) {
     let refusal = "CROSSSLOT Keys in request don't hash to the same slot";
     assert_eq!(nodes[0].call(&["MGET", "age", "password"]), error(refusal));
     assert_eq!(nodes[0].call(&["MSET", "{password}1", "a", "{password}2", "b"]), status("OK"));
     assert_eq!(nodes[0].call(&["DEL", "{password}1", "{password}2"]), Reply::Int(2));
 }
 
-fn d7_missing_key_in_migrating_slot_redirects_with_ask(nodes: &mut Nodes) {
+fn missing_key_in_migrating_slot_redirects_with_ask(nodes: &mut Nodes) {
     let [first, second, ..] = &*nodes;
     assert_eq!(first.call(&["CLUSTER", "SETSLOT", "9540", "MIGRATING", &second.id()]), status("OK"));
     assert_eq!(first.call(&["GET", "{password}1"]), error(&format!("ASK 9540 {second}")));
@@ -371,7 +371,7 @@ fn as_written_by(release: &str, line: &str) -> String {
     format!("{} {address} {}", words[0], words[2..].join(" "))
 }
 
-fn d6_cluster_nodes_output_and_nodes_conf_formats_of_all_releases(nodes: &mut Nodes) {
+fn cluster_nodes_output_and_nodes_conf_formats_of_all_releases(nodes: &mut Nodes) {
     let own = nodes[0].id();
     let bus = format!("{}@{}", nodes[0], nodes[0].port + 10_000);
     let line = nodes[1].cluster_nodes_fields(&own);
@@ -390,7 +390,7 @@ fn d6_cluster_nodes_output_and_nodes_conf_formats_of_all_releases(nodes: &mut No
     wait_for_cluster_ok(nodes);
 }
 
-fn d3_one_unassigned_slot_takes_cluster_down(nodes: &mut Nodes) {
+fn one_unassigned_slot_takes_cluster_down(nodes: &mut Nodes) {
     let first = &nodes[0];
     assert_eq!(first.call(&["CLUSTER", "DELSLOTS", "0"]), status("OK"));
     assert_eq!(first.call(&["GET", "password"]), error("CLUSTERDOWN The cluster is down"));
@@ -404,7 +404,7 @@ fn d3_one_unassigned_slot_takes_cluster_down(nodes: &mut Nodes) {
 
 /// `cluster-voters masters` is the Redis voting rule, under which a two-master cluster cannot fail over. This step also
 /// lowers the node timeout from five to two seconds, which speeds up the remaining steps.
-fn d19_all_nodes_report_that_two_voting_masters_cannot_fail_over(nodes: &mut Nodes) {
+fn all_nodes_report_that_two_voting_masters_cannot_fail_over(nodes: &mut Nodes) {
     configure(nodes, "cluster-node-timeout", "2000");
     configure(nodes, "cluster-voters", "masters");
     let message = "2 masters, and both must agree: no failover is possible";
@@ -414,7 +414,7 @@ fn d19_all_nodes_report_that_two_voting_masters_cannot_fail_over(nodes: &mut Nod
     wait_for_cluster_ok(nodes);
     let logged = nodes.each_ref().map(|node| node.log().len());
     nodes[0].stop();
-    let message = "With fewer than three masters no replica takes over by itself";
+    let message = "With fewer than three masters there is no automatic failover";
     let mut left = nodes.iter().zip(logged).skip(1);
     wait_until("the remaining nodes to log it", || {
         left.clone().all(|(node, before)| node.log()[before..].contains(message))
@@ -423,7 +423,7 @@ fn d19_all_nodes_report_that_two_voting_masters_cannot_fail_over(nodes: &mut Nod
 }
 
 /// The master that the previous step stopped is still down.
-fn d20_cluster_failover_takeover_promotes_replica(nodes: &mut Nodes) {
+fn cluster_failover_takeover_promotes_replica(nodes: &mut Nodes) {
     let replica = &nodes[2];
     let refusal = error("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE");
     wait_until("the replica to detect that its master is down", || replica.call(&["CLUSTER", "FAILOVER"]) == refusal);
@@ -438,7 +438,7 @@ fn d20_cluster_failover_takeover_promotes_replica(nodes: &mut Nodes) {
 }
 
 /// With the default, `cluster-voters auto`, three of the four nodes vote, so automatic failover works.
-fn d18_stopped_master_fails_over_automatically(nodes: &mut Nodes) {
+fn stopped_master_fails_over_automatically(nodes: &mut Nodes) {
     configure(nodes, "cluster-voters", "auto");
     let failover_possible =
         |nodes: &Nodes| nodes.iter().all(|node| node.cluster_info("cluster_failover_possible") == "1");

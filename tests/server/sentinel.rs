@@ -151,10 +151,10 @@ fn wait_for_replica_of(port: u16, master: u16) {
 }
 
 #[test]
-fn d22_sentinel_doctor_reports_monitored_cluster_node() {
+fn sentinel_doctor_reports_monitored_cluster_node() {
     let node = &Server::cluster_nodes(1)[0];
     let sentinel = redstart_sentinel(&format!("sentinel monitor main 127.0.0.1 {} 1\n", node.port));
-    let diagnosis = "'main' is a node of a cluster: no sentinel replaces it, the other nodes do.";
+    let diagnosis = "'main' is a cluster node. Its failover is handled by the cluster, not by Sentinel.";
     wait_until("the diagnosis", || sentinel.client().call(&["SENTINEL", "DOCTOR", "main"]) == bulk(diagnosis));
 }
 
@@ -255,7 +255,7 @@ fn unwritable_file_stops_the_votes_of_a_sentinel_that_grants_leases() {
     let mut client = server.client();
     let unsaved = error("ERR Failed to save config file. Check server logs.");
     assert_eq!(client.call(&["SENTINEL", "SET", "main", "quorum", "2"]), unsaved);
-    let vote = ["SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", "1", "9", "somebody"];
+    let vote = ["SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", "1", "9", "unknown"];
     assert_eq!(client.call(&vote), unsaved);
     fs::remove_dir(&path).unwrap();
     wait_until("the file to be written", || client.call(&vote) != unsaved);
@@ -440,7 +440,7 @@ fn redis_sentinel_in_group_disables_lease_and_reason_is_reported() {
     let mut lease_status = || field(&client.call(&["SENTINEL", "MASTER", "main"]), "lease");
     wait_until("the sentinel to report the reason", || lease_status() == lease);
     wait_until("the sentinel to log the reason", || {
-        deployment.sentinels[0].dir.read("sentinel.log").contains("No lease for 'main'")
+        deployment.sentinels[0].dir.read("sentinel.log").contains("Master 'main' has no lease")
     });
 }
 
@@ -459,7 +459,7 @@ fn lease_clock_includes_time_in_system_suspend() {
     command.args(["--time", "--boottime", &ahead, "--fork", "--kill-child"]).arg(binary());
     let server = Server::from_command(TempDir::new(), &mut command);
     let server = server.unwrap_or_else(|(_, ended)| panic!("no server: {}", ended.output));
-    let reply = server.client().call(&["FAILOVER", "LEASE", "somebody"]);
+    let reply = server.client().call(&["FAILOVER", "LEASE", "unknown"]);
     let now = reply.list()[0].clone();
     assert!(matches!(now, Reply::Int(ms) if ms > AHEAD_S * 1_000), "{now:?}");
 }

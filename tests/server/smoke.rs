@@ -14,7 +14,7 @@ fn ping_set_get() {
 }
 
 #[test]
-fn a4_inline_commands_and_quotes() {
+fn inline_commands_and_quotes() {
     let server = Server::start();
     let mut client = server.client();
     client.send_raw(b"PING\r\n\r\nSET k \"a b\\n\"\nGET k\r\n");

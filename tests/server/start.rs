@@ -370,7 +370,7 @@ fn daemonize_parent_exits_before_slow_load_finishes() {
     let parent = run(&dir, &[&dir.write("redis.conf", &text)]);
     let daemon = crate::harness::Daemon::from_pid_file(&dir, "redis.pid");
     assert_eq!(parent.code, Some(0), "{}", parent.output);
-    assert!(parent.output.contains(&format!("process {}, and is still loading", daemon.0)), "{}", parent.output);
+    assert!(parent.output.contains(&format!("process {} and is still loading", daemon.0)), "{}", parent.output);
     assert!(Client::connect(port).call(&["GET", "a"]).text().starts_with("LOADING "));
     daemon.stop();
     assert!(!dir.read("redis.log").contains("Ready to accept"), "the server must stop before it is ready");

@@ -82,9 +82,9 @@ fn start_cluster_script_supports_start_status_stop_and_clean() {
     let start = ["--masters", "2", "--replicas", "1", "--port", &port];
     let with_password = [&start[..], &["--password"]].concat();
     cluster.assert_fails(&["status"], "", "there is no cluster");
-    cluster.assert_fails(&[&with_password[..], &["secret"]].concat(), "", "everybody sees command lines");
+    cluster.assert_fails(&[&with_password[..], &["secret"]].concat(), "", "other users can see command lines");
     let text = cluster.assert_succeeds(&with_password, &format!("{PASSWORD}\n"));
-    for line in ["master   0-8191", "master   8192-16383", "those of 127.0.0.1", "Any one node may fail"] {
+    for line in ["master   0-8191", "master   8192-16383", "replicates 127.0.0.1", "failure of any one node"] {
         assert!(text.contains(line), "{line}: {text}");
     }
     let configuration = cluster.dir.join(&cluster.file(cluster.first, "redis.conf"));

@@ -279,7 +279,7 @@ fn stale_replica_takes_over_after_manual_promotion() {
         [3, 4, 5].into_iter().for_each(|machine| world.start(machine));
         world.run(15_000);
         let text = world.sentinels[0].core.doctor(&world.facts(), world::NAME).unwrap().text;
-        assert!(!world.is_converged() && text.contains("10.0.0.2:6379 has old data"), "seed {seed}: {text}");
+        assert!(!world.is_converged() && text.contains("10.0.0.2:6379 has stale data"), "seed {seed}: {text}");
         let clock = world.clock(1);
         world.servers[1].promote(clock, &mut world.rng);
         world.until("all follow it", 15_000, |w| w.is_converged() && w.advertised_master(0) == Some(1));
@@ -296,7 +296,7 @@ fn doctor_reports_why_a_failover_would_fail() {
     assert_eq!(ask(&world), (true, "A failover of 'm' would succeed: 10.0.0.2:6379 would take over.".to_string()));
     world.kill(1);
     world.run(10_000);
-    let text = "A failover of 'm' would not succeed: no replica is fit: 10.0.0.2:6379 is down.";
+    let text = "A failover of 'm' would not succeed: no replica is eligible: 10.0.0.2:6379 is down.";
     assert_eq!(ask(&world), (false, text.to_string()));
     assert!(world.sentinels[0].has_logged(text), "the log does not have it");
     world.start(1);
@@ -632,8 +632,9 @@ fn master_with_two_addresses_does_not_replicate_itself() {
         });
         world.run(5_000);
         cause_aborted_failover(&mut world);
-        world
-            .until("the master to be kept", 10_000, |w| w.sentinels.iter().any(|it| it.has_logged("stays the master")));
+        world.until("the master to be kept", 10_000, |w| {
+            w.sentinels.iter().any(|it| it.has_logged("was confirmed in epoch"))
+        });
         world.run(15_000);
         assert_eq!(world.servers[0].master, None, "seed {seed}");
     }
@@ -655,7 +656,11 @@ fn epoch_conflict_without_majority_is_resolved_by_manual_failover() {
         world.cuts.clear();
         world.run(15_000);
         let advice = |number: usize| world.sentinels[number].core.doctor_report(&world.facts(), world::NAME).unwrap();
-        assert!((0..2).all(|number| advice(number).contains("on one side settles it")), "seed {seed}: {}", advice(0));
+        assert!(
+            (0..2).all(|number| advice(number).contains("on one side to resolve the conflict")),
+            "seed {seed}: {}",
+            advice(0)
+        );
         world.until("a replica to be fit", 20_000, |w| {
             w.sentinels[1].core.doctor(&w.facts(), world::NAME).unwrap().would_succeed
         });

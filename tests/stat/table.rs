@@ -33,13 +33,13 @@ fn a_table_fits_a_screen_of_80_columns() {
 
 #[test]
 fn sentinel_option_discovers_master_and_replicas() {
-    let (master, folder) = (Server::with_config("save \"\"\nrequirepass pw\nmasterauth pw\n"), TempDir::new());
-    let (dir, port) = (folder.path().display().to_string(), free_port());
+    let (master, temp) = (Server::with_config("save \"\"\nrequirepass pw\nmasterauth pw\n"), TempDir::new());
+    let (dir, port) = (temp.path().display().to_string(), free_port());
     let watched = format!("sentinel monitor main 127.0.0.1 {} 1\nsentinel auth-pass main pw\n", master.port);
-    folder.write("sentinel.conf", &format!("bind 127.0.0.1\ndir {dir}\nrequirepass guard\n{watched}"));
+    temp.write("sentinel.conf", &format!("bind 127.0.0.1\ndir {dir}\nrequirepass guard\n{watched}"));
     let mut command = Command::new(binary());
-    command.arg(folder.join("sentinel.conf")).arg("--sentinel");
-    let sentinel = Server::on_port(folder, &mut command, port).unwrap_or_else(|(_, ended)| panic!("{}", ended.output));
+    command.arg(temp.join("sentinel.conf")).arg("--sentinel");
+    let sentinel = Server::on_port(temp, &mut command, port).unwrap_or_else(|(_, ended)| panic!("{}", ended.output));
     let hosts = format!("-a pw 127.0.0.1:{} 127.0.0.1:{}/guard", free_port(), sentinel.port);
     let running = start(&format!("--sentinel main {hosts} 0.2 --json"), &[]);
     running.wait_for_output(&format!("127.0.0.1:{}", master.port));

@@ -53,7 +53,7 @@ fn valid_old_style_aof_passes() {
 }
 
 #[test]
-fn a6_damage_is_reported_as_in_redis() {
+fn damage_is_reported_as_in_redis() {
     let multi = commands(&[&["multi"], &["set", "k", "v"]]);
     for (tail, words) in [
         (&b"!!!"[..], "AOF a.aof format error\n"),

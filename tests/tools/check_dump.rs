@@ -57,7 +57,7 @@ fn stats_option_uses_valkey_format() {
 }
 
 #[test]
-fn a6_truncated_rdb_is_reported_as_in_redis() {
+fn truncated_rdb_is_reported_as_in_redis() {
     let whole = snapshot("types.rdb");
     let dir = TempDir::new();
     let redis_tool = redis7_binary("redis-check-rdb");
@@ -83,7 +83,7 @@ fn a6_truncated_rdb_is_reported_as_in_redis() {
 }
 
 #[test]
-fn a6_snapshots_of_every_version_are_checked() {
+fn snapshots_of_every_version_are_checked() {
     let dir = TempDir::new();
     for version in 1..=13 {
         let mut bytes = format!("REDIS{version:04}").into_bytes();

@@ -41,7 +41,7 @@ fn flipped_bit_is_reported_with_range_and_command_and_fixed() {
     bytes[at] ^= 2;
     dir.write("a.aof", &bytes);
     let result = dir.run(CHECK_AOF, &["a.aof"], "");
-    let range = format!("bytes {} to {} are not those that were written", ends[0], ends[1]);
+    let range = format!("checksum mismatch in bytes {} to {}", ends[0], ends[1]);
     let listed_command = format!("  byte {}: set key:3 ...\n", ends[0]);
     assert!(result.out.contains(&range) && result.out.contains(&listed_command), "{}", result.out);
     assert!(result.out.contains(&format!(" ok_up_to={}, ok_up_to_line=13, ", ends[0])), "{}", result.out);

@@ -237,7 +237,7 @@ fn cluster_create_check_info_and_call() {
 }
 
 #[test]
-fn d21_create_reports_failover_ability_of_small_clusters() {
+fn create_reports_failover_ability_of_small_clusters() {
     let nodes = Nodes::start(&[Path::new(SERVER); 4]);
     let addresses: Vec<String> = nodes.0.iter().map(Node::address).collect();
     let result = nodes.run(&["create", &addresses[0], &addresses[1]], "no\n").out;
@@ -252,7 +252,7 @@ fn d21_create_reports_failover_ability_of_small_clusters() {
         "1",
         "--cluster-yes",
     ];
-    assert!(nodes.run_ok(&all).contains("[OK] Any one node may fail"));
+    assert!(nodes.run_ok(&all).contains("[OK] The cluster tolerates the failure of any one node"));
     wait_until("the doctor to find no problems", || nodes.run(&["doctor", &addresses[3]], "").code == Some(0));
     assert!(nodes.run_ok(&["doctor", &addresses[3]]).contains("[OK] cluster: a failover is possible"));
 }
@@ -561,12 +561,12 @@ fn cluster_doctor_reports_problems() {
     nodes.0[1].call(&["config", "set", "masterauth", "other"]);
     let result = nodes.run(&["doctor", &first], "");
     assert_eq!(result.code, Some(1));
-    for fault in ["It has no replica that answers", "masterauth is not the password", "none has a replica"] {
+    for fault in ["It has no reachable replica", "masterauth does not match", "none has a replica"] {
         assert!(result.out.contains(fault), "{fault}: {}", result.out);
     }
     let (id, to) = (nodes.0[0].id(), nodes.0[1].id());
     let args =
         ["reshard", &first, "--cluster-from", &id, "--cluster-to", &to, "--cluster-slots", "200", "--cluster-yes"];
     nodes.run_ok(&args);
-    assert!(nodes.run(&["doctor", &first], "").out.contains("Slots are uneven, from 5261 to 5662 a master"));
+    assert!(nodes.run(&["doctor", &first], "").out.contains("unevenly distributed (5261 to 5662 per master)"));
 }

@@ -143,7 +143,7 @@ fn reshard_uses_atomic_slot_migration_if_supported() {
     let atomic = "--cluster-use-atomic-slot-migration";
     // Redstart does not support atomic slot migration, so the keys are migrated in the usual way.
     let result = nodes.run_ok(&[&reshard(&nodes.0[0].address(), &from, &to)[..], &[atomic]].concat());
-    assert!(result.contains("does not know atomic slot migration"), "{result}");
+    assert!(result.contains("does not support atomic slot migration"), "{result}");
     nodes.wait_until_agreed();
 
     let reply = |text: String| -> &'static str { format!("${}\r\n{text}\r\n", text.len()).leak() };
@@ -245,7 +245,7 @@ fn reshard_aborts_when_hung_source_is_failed_over() {
     let two = [&reshard(&address, &from, &to)[..], &["--cluster-slots", "2", "--cluster-timeout", "500"]].concat();
     let result = nodes.run(&two, "");
     kill(process, Signal::SIGCONT).unwrap();
-    assert!(result.code == Some(1) && result.out.contains("does not answer, and has been replaced"), "{result:?}");
+    assert!(result.code == Some(1) && result.out.contains("is unresponsive and has been failed over"), "{result:?}");
     // The target must not own the slot: the promoted replica may have accepted new keys in it and would drop them.
     let known = nodes.0[1].call(&["cluster", "nodes"]);
     let target = known.lines().find(|line| line.contains("myself")).unwrap();

@@ -203,7 +203,7 @@ fn expired_keys_are_not_deleted_on_replica_or_during_aof_load() {
 fn randomkey_reaches_every_key() {
     let mut fixture = Fixture::new();
     (0..20).for_each(|i| fixture.put(&format!("k{i}"), NewValue::Int(i), Expire::Clear));
-    (0..20).for_each(|i| fixture.put(&format!("overdue{i}"), NewValue::Int(i), Expire::At(Millis(1001))));
+    (0..20).for_each(|i| fixture.put(&format!("expired{i}"), NewValue::Int(i), Expire::At(Millis(1001))));
     fixture.advance(10);
     let drawn: BTreeSet<String> = (0..1_000).flat_map(|_| elements(&fixture.reply("RANDOMKEY"))).collect();
     assert_eq!(drawn.len(), 20, "{drawn:?}");

@@ -46,7 +46,7 @@ fn empty_file_gives_the_default_config() {
 }
 
 #[test]
-fn a10_tabs_crlf_bom_and_trailing_spaces_are_accepted() {
+fn tabs_crlf_bom_and_trailing_spaces_are_accepted() {
     let parsed = load_with(b"\xef\xbb\xbfport\t6380\r\n  timeout 300 \t\r\nloglevel\t \tdebug", &[], &mut no_files);
     assert_eq!(parsed.findings, []);
     let expected = Config { port: 6380, timeout: 300, loglevel: crate::config::LogLevel::Debug, ..Config::default() };
@@ -80,7 +80,7 @@ fn save_lines_replace_the_defaults_and_accumulate() {
 }
 
 #[test]
-fn a17_run_together_save_points_are_refused_with_the_exact_suggestion() {
+fn run_together_save_points_are_refused_with_the_exact_suggestion() {
     let text = "daemonize no\nsave 9001\nsave 30010\nsave 6010000\nsave 1234\n";
     let loaded = load(text);
     assert!(is_fatal(&loaded.findings));
@@ -115,13 +115,13 @@ fn each_error_prints_a_redis_7_0_15_fatal_block() {
 }
 
 #[test]
-fn a20_obsolete_directives_are_accepted_with_one_warning_each() {
+fn obsolete_directives_are_accepted_with_one_warning_each() {
     let loaded = load("glueoutputbuf yes\nshareobjects no\nshareobjectspoolsize 1024\nGlueOutputBuf no\n");
     assert_eq!(loaded.config, Config::default());
     let lines: Vec<String> = loaded.findings.iter().map(ToString::to_string).collect();
     assert_eq!(lines.len(), 3);
     let expected = "redis.conf:1: warning: 'glueoutputbuf' has no effect: Redis 2.4 was the last release that \
-                    accepted it (replies are always gathered before they are sent)";
+                    accepted it (replies are always batched before they are sent)";
     assert_eq!(lines[0], expected);
     assert!(lines[1].contains("Redis 1.3 was"), "{}", lines[1]);
 }
@@ -134,8 +134,8 @@ fn newer_directives_load_and_warn_if_not_default() {
     assert_eq!(loaded.config, Config { masterauth: b"x".to_vec(), unsupported, ..Config::default() });
     let loaded = load("unixsocketgroup www\nbio-cpulist 0-1\nmptcp no\n");
     let lines: Vec<String> = loaded.findings.iter().map(ToString::to_string).collect();
-    let expected = "redis.conf:1: warning: 'unixsocketgroup' has no effect: it came with Valkey, and this server goes on \
-                    without it";
+    let expected = "redis.conf:1: warning: 'unixsocketgroup' has no effect: it was added in Valkey and is not \
+                    supported by this server";
     assert_eq!((lines, loaded.config.bio_cpulist.as_str()), (vec![expected.to_owned()], "0-1"));
 }
 
@@ -145,8 +145,8 @@ fn newer_values_fall_back_to_the_closest_supported_value() {
     assert_eq!(loaded.config.maxmemory_policy, crate::config::MaxmemoryPolicy::AllkeysLru);
     assert_eq!(loaded.config.notify_keyspace_events.letters(), "AKE");
     assert_eq!(loaded.config.shutdown_on_sigterm.text(), "now");
-    let expected = "redis.conf:1: warning: 'maxmemory-policy allkeys-lrm' came with Redis 8: this server goes on without \
-                    it, with 'allkeys-lru'";
+    let expected = "redis.conf:1: warning: 'maxmemory-policy allkeys-lrm' was added in Redis 8 and is not \
+                    supported: using 'allkeys-lru' instead";
     assert_eq!((loaded.findings.len(), loaded.findings[0].to_string()), (3, expected.to_owned()));
     assert_eq!(finding("maxmemory-policy lru").1.split(':').next(), Some("argument(s) must be one of the following"));
 }
@@ -339,7 +339,7 @@ fn arguments_without_dashes_and_single_strings_work_as_in_7_0_15() {
 }
 
 #[test]
-fn a21_broken_sample_file_loads_after_fix() {
+fn broken_sample_file_loads_after_fix() {
     let text = "daemonize\tyes\nport\t6379\nrequirepass\tjohnny\ntimeout\t300\nloglevel\tdebug\nlogfile\tredis.log\n\
                 databases\t16\nsave\t9001\nsave\t30010\nsave\t6010000\nrdbcompression\tyes\ndbfilename\tdump.rdb\n\
                 appendonly\tno\nappendfsync\talways\nglueoutputbuf\tyes\nshareobjects\tno\n\

@@ -210,10 +210,10 @@ fn cluster_voters_requires_odd_number_of_distinct_nodes() {
     let set = |text: &str| set_text(lookup(b"cluster-voters").unwrap(), &mut Config::default(), text);
     assert_eq!(set(&a), Ok(Change::Changed));
     for wrong in [format!("{a} {b}"), format!("{a} {a} {b}")] {
-        assert_eq!(set(&wrong), Err("voters are an odd number of different nodes".to_owned()));
+        assert_eq!(set(&wrong), Err("argument must list an odd number of distinct node IDs".to_owned()));
     }
     for wrong in ["two", "auto masters", "AAAA"] {
-        assert_eq!(set(wrong), Err("argument must be 'auto', 'masters' or the ids of nodes".to_owned()));
+        assert_eq!(set(wrong), Err("argument must be 'auto', 'masters' or a list of node IDs".to_owned()));
     }
 }
 

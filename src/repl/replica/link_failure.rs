@@ -71,9 +71,7 @@ impl Cause {
             ),
             Cause::Unreachable(how) => format!("{at} cannot be reached: {how}; check the host in replicaof"),
             Cause::Timeout { phase: Phase::Connecting, secs } => {
-                format!(
-                    "{at} did not accept a connection within {secs} s: the host is down, or a firewall drops packets"
-                )
+                format!("{at} did not accept a connection within {secs} s: the host is down or a firewall blocks it")
             }
             Cause::Timeout { phase: Phase::Handshake, secs } => {
                 format!(

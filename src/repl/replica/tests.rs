@@ -234,7 +234,7 @@ fn unexpected_or_malformed_continue_is_rejected() {
     probe.handshake().line("+CONTINUE");
     assert!(!probe.link.is_online());
     assert!(probe.actions().contains(&Action::Close));
-    assert!(probe.error().contains("makes no sense"), "{}", probe.error());
+    assert!(probe.error().contains("is invalid: "), "{}", probe.error());
 
     let mut probe = Probe::new(Some(resume(50)));
     probe.handshake().line("+CONTINUE zzz");
@@ -347,10 +347,10 @@ fn link_reconnects_when_the_master_node_changes() {
 #[test]
 fn link_error_reports_the_cause_of_each_ping_error() {
     for (reply, cause) in [
-        ("-LOADING Redis is loading the dataset in memory", "is loading its data set"),
-        ("HTTP/1.1 400 Bad Request", "is no master for this server: HTTP/1.1 400 Bad Request"),
-        ("-DENIED Redis is running in protected mode", "refuses to be the master of this server: DENIED"),
-        ("-MASTERDOWN Link with MASTER is down", "refuses to be the master of this server: MASTERDOWN"),
+        ("-LOADING Redis is loading the dataset in memory", "is loading its dataset"),
+        ("HTTP/1.1 400 Bad Request", "is not that of a Redis master: HTTP/1.1 400 Bad Request"),
+        ("-DENIED Redis is running in protected mode", "rejected the replication request: DENIED"),
+        ("-MASTERDOWN Link with MASTER is down", "rejected the replication request: MASTERDOWN"),
     ] {
         let mut probe = Probe::new(None);
         probe.connect().line(reply);
@@ -366,7 +366,7 @@ fn link_error_reports_the_cause_of_each_ping_error() {
 fn temporary_psync_error_keeps_the_resume_point() {
     for (reply, cause) in [
         ("-NOMASTERLINK Can't SYNC while not connected with my master", "not in sync with its own master"),
-        ("-LOADING Redis is loading the dataset in memory", "is loading its data set"),
+        ("-LOADING Redis is loading the dataset in memory", "is loading its dataset"),
         ("-BUSY Redis is busy running a script.", "is busy with a script"),
     ] {
         let mut probe = Probe::new(Some(resume(5)));
@@ -429,9 +429,9 @@ fn repl_timeout_applies_in_every_state() {
         (
             |p| _ = p.handshake().line(&format!("+FULLRESYNC {} 1", id(1))).line("$9"),
             "Timeout receiving bulk data from MASTER",
-            "nothing of the data set came",
+            "no RDB data received",
         ),
-        (|p| _ = p.online(), "MASTER timeout: no data nor PING received", "neither data nor PING came"),
+        (|p| _ = p.online(), "MASTER timeout: no data nor PING received", "no data or PING received"),
     ];
     for (prepare, log, cause) in timeouts {
         let mut probe = Probe::new(None);
@@ -575,7 +575,7 @@ fn overlong_reply_line_drops_the_connection() {
     probe.connect();
     assert_eq!(probe.link.on_bytes(probe.now, &[b'x'; 1023]), Consumed::NeedMore);
     assert_eq!(probe.link.on_bytes(probe.now, &[b'x'; 1024]), Consumed::Dropped);
-    assert!(probe.error().contains("is no master for this server: xxx"));
+    assert!(probe.error().contains("is not that of a Redis master: xxx"));
 }
 
 #[test]

@@ -99,7 +99,7 @@ fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
     if let Some(cluster) = clusters.max_by_key(|cluster| cluster.info.is("cluster_state", "ok")) {
         let found = failovers(cluster);
         if found.is_empty() {
-            good.push("every master of the cluster can fail over");
+            good.push("each master of the cluster can be replaced by a replica");
         }
         found.into_iter().for_each(|verdict| findings.add("the cluster", verdict));
     }
