@@ -1,4 +1,4 @@
-# docker build -t redstart .        docs/install.md tells how to run it
+# docker build -t redstart .        docs/containers.md explains how to run it
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .

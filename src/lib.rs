@@ -2,7 +2,7 @@
 //!
 //! The cores decide and the shell performs the I/O. The pure modules (`base` to `command`) use no clock, socket, file
 //! or thread. The system modules (`sys`, `net`) know nothing about Redis. `server` connects the two. See
-//! docs/architecture.md for the module map, the invariants and a reading order.
+//! docs/internals/architecture.md for the module map, the invariants and a reading order.
 
 pub mod acl;
 pub mod aof;
