@@ -1,4 +1,4 @@
-//! Enforces the mechanical rules of `docs/architecture.md` on the source tree.
+//! Enforces the mechanical rules of `docs/internals/architecture.md` on the source tree.
 //!
 //! Runs every rule over `src/`, `tests/` and the manual, and prints all findings as `file:line: message`. Each rule is
 //! a function in `tests/tidy/`, with a test that feeds it bad code so that a rule which can no longer fail is noticed.
@@ -17,8 +17,10 @@ mod lengths;
 mod manifest;
 #[path = "tidy/source.rs"]
 mod source;
+#[path = "tidy/words.rs"]
+mod words;
 
-use source::{Finding, Source, read_all};
+use source::{Finding, Source, read_all, read_matching};
 use std::path::Path;
 
 /// Reads every Rust file in the given directories.
@@ -90,7 +92,10 @@ fn every_program_is_installed() {
 fn manual_has_no_dead_links_or_paths() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let pages = docs::read_all(root);
-    assert!(pages.iter().any(|page| page.path == "docs/architecture.md"), "the walk does not find the manual");
+    assert!(
+        pages.iter().any(|page| page.path == "docs/internals/architecture.md"),
+        "the walk does not find the manual"
+    );
     report(
         pages.iter().flat_map(|page| docs::dead_links(page, |path| std::fs::read_to_string(root.join(path)))).collect(),
     );
@@ -99,10 +104,19 @@ fn manual_has_no_dead_links_or_paths() {
 #[test]
 fn manual_lists_pre_execution_checks_in_order() {
     let read = |name: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap();
-    let (source, page) = (read("src/server/exec/checks.rs"), read("docs/requests.md"));
+    let (source, page) = (read("src/server/exec/checks.rs"), read("docs/internals/requests.md"));
     let checks = docs::checks_in_source(&source);
     assert!(checks.contains(&"arity"), "the list is not found");
     assert_eq!(docs::checks_in_manual(&page), checks);
+}
+
+#[test]
+fn retired_words_are_not_used() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut sources = tree(&["src", "tests"]);
+    sources.extend(docs::read_all(root));
+    sources.extend(["docs/man", "conf"].iter().flat_map(|dir| read_matching(root, dir, |_| true)));
+    report(sources.iter().flat_map(words::retired).collect());
 }
 
 #[test]

@@ -6,18 +6,15 @@
 use std::io;
 use std::path::Path;
 
-use crate::source::{Finding, Source};
+use crate::source::{Finding, Source, read_matching};
 
 const PAGES: &[&str] = &["README.md", "BUILD.md", "CHANGELOG.md", "SECURITY.md", "tests/commands/FORMAT.md"];
 const DIRS: &[&str] = &["src/", "tests/", "docs/", "scripts/", "conf/", "packaging/", "benches/", ".ci/"];
 
 /// Reads all pages of the manual.
 pub fn read_all(root: &Path) -> Vec<Source> {
-    let docs =
-        std::fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let docs = docs.filter(|name| name.ends_with(".md"));
-    let names = PAGES.iter().map(|name| name.to_string()).chain(docs.map(|name| format!("docs/{name}")));
-    names.map(|name| Source::new(&name, &std::fs::read_to_string(root.join(&name)).unwrap())).collect()
+    let pages = PAGES.iter().map(|name| Source::new(name, &std::fs::read_to_string(root.join(name)).unwrap()));
+    pages.chain(read_matching(root, "docs", |path| path.extension().is_some_and(|e| e == "md"))).collect()
 }
 
 /// Returns the links and paths of a page that do not exist. `read` returns the text of a file, and for a directory any
@@ -49,14 +46,17 @@ pub fn dead_links(page: &Source, read: impl Fn(&str) -> io::Result<String>) -> V
 
 /// Returns the names of the server's pre-execution checks, in the order in which they run.
 pub fn checks_in_source(source: &str) -> Vec<&str> {
-    let list = source.lines().skip_while(|line| !line.starts_with("const GATES")).skip(1);
+    let list = source.lines().skip_while(|line| !line.starts_with("const CHECKS")).skip(1);
     list.take_while(|line| *line != "];").map(|line| line.trim().trim_end_matches(',')).collect()
 }
 
 /// Returns the checks that the manual lists: the names in backticks in the first column of the section's table.
 pub fn checks_in_manual(page: &str) -> Vec<&str> {
-    let chapter =
-        page.lines().skip_while(|line| *line != "## Gates").skip(1).take_while(|line| !line.starts_with("## "));
+    let chapter = page
+        .lines()
+        .skip_while(|line| *line != "## Pre-execution checks")
+        .skip(1)
+        .take_while(|line| !line.starts_with("## "));
     let cells = chapter.filter(|line| line.starts_with('|')).filter_map(|line| line.split('|').nth(1));
     cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
 }

@@ -1,4 +1,4 @@
-//! Rules: which top-level modules may use which (see `docs/architecture.md`), and that every file is compiled.
+//! Rules: which top-level modules may use which (see `docs/internals/architecture.md`), and that every file is compiled.
 //!
 //! Every path that leaves its own top-level module (`crate::…`, `super::…` up to the root, or `redstart::…` in a
 //! binary), grouped or not, must lead to a module that the table allows. `forbidden.rs` has the rules for external
@@ -169,8 +169,8 @@ mod tests {
 
     #[test]
     fn layer_entry_may_allow_a_single_submodule() {
-        assert_eq!(lines("src/tools/mod.rs", "use crate::server::specs::table;"), [0; 0]);
-        assert_eq!(lines("src/tools/mod.rs", "use crate::server::registry;"), [1]);
+        assert_eq!(lines("src/tools/mod.rs", "use crate::server::commands::specs::table;"), [0; 0]);
+        assert_eq!(lines("src/tools/mod.rs", "use crate::server::commands::registry;"), [1]);
     }
 
     #[test]

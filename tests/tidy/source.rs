@@ -75,6 +75,11 @@ impl Source {
 
 /// Reads all Rust files under `subdir`, sorted, with paths relative to `root`.
 pub fn read_all(root: &Path, subdir: &str) -> Vec<Source> {
+    read_matching(root, subdir, |path| path.extension().is_some_and(|e| e == "rs"))
+}
+
+/// Reads the files under `subdir` that `is_wanted` accepts, recursively and sorted, with paths relative to `root`.
+pub fn read_matching(root: &Path, subdir: &str, is_wanted: impl Fn(&Path) -> bool) -> Vec<Source> {
     let mut found = Vec::new();
     let mut todo: Vec<PathBuf> = vec![root.join(subdir)];
     while let Some(dir) = todo.pop() {
@@ -82,7 +87,7 @@ pub fn read_all(root: &Path, subdir: &str) -> Vec<Source> {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 todo.push(path);
-            } else if path.extension().is_some_and(|e| e == "rs") {
+            } else if is_wanted(&path) {
                 let name = path.strip_prefix(root).unwrap().to_str().unwrap().to_string();
                 found.push(Source { path: name, text: std::fs::read_to_string(&path).unwrap() });
             }
