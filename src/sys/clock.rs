@@ -152,6 +152,16 @@ impl Clock {
             "POSIX clock_gettime".to_string()
         }
     }
+
+    /// Returns the monotonic time in milliseconds.
+    pub fn mono_ms(&self) -> Millis {
+        Millis((self.mono_us() / 1000) as i64)
+    }
+
+    /// Returns the monotonic time in seconds, used for the intervals between fsyncs, rewrites and log messages.
+    pub fn mono_secs(&self) -> u64 {
+        self.mono_us() / 1_000_000
+    }
 }
 
 impl Default for Clock {

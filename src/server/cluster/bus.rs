@@ -14,7 +14,7 @@ use crate::call::ClientRef;
 use crate::cluster::core::Level;
 use crate::cluster::wire::Body;
 use crate::cluster::{Action, Address, Cluster, Host, Message, Peer, To, Via, wire};
-use crate::config::MasterAddr;
+use crate::config::{Config, MasterAddr};
 use crate::net::Listener;
 use crate::server::Server;
 use crate::server::cluster::keys::filled_slots;
@@ -67,10 +67,16 @@ impl ClusterNode {
     }
 }
 
+/// Returns the address to which a replica connects. `tls-replication` selects the port, whether or not the bus uses
+/// TLS.
+pub(super) fn master_address(config: &Config, core: &Cluster, address: &Address) -> MasterAddr {
+    MasterAddr { host: address.host.to_string(), port: core.port_of(address, config.tls_replication) }
+}
+
 impl Server {
     /// Accepts all pending bus connections on a listener.
     pub(in crate::server) fn accept_nodes(&mut self, index: usize) {
-        let since = self.mono_ms();
+        let since = self.clock.mono_ms();
         let Some(node) = &mut self.cluster else { return };
         let Some((listener, _)) = node.listeners.get(index) else { return };
         loop {
@@ -382,14 +388,12 @@ impl Server {
 
     fn replicate_cluster_node(&mut self, address: &Address) {
         if let Some(node) = &self.cluster {
-            self.run_or_defer_cluster_action(Deferred::ReplicateFrom(self.master_address(&node.core, address)));
+            self.run_or_defer_cluster_action(Deferred::ReplicateFrom(master_address(
+                &self.config,
+                &node.core,
+                address,
+            )));
         }
-    }
-
-    /// Returns the address to which a replica connects. `tls-replication` selects the port, whether or not the bus uses
-    /// TLS.
-    pub(super) fn master_address(&self, core: &Cluster, address: &Address) -> MasterAddr {
-        MasterAddr { host: address.host.to_string(), port: core.port_of(address, self.config.tls_replication) }
     }
 
     /// Runs an action now, or at the end of the execution unit if one is open.

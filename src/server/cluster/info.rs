@@ -141,7 +141,7 @@ pub(super) fn slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             let (host, port) = address_for(core, node, client, transport);
             match srv.config.cluster_preferred_endpoint_type {
                 ClusterEndpointType::Ip => call.reply.bulk(host.as_bytes()),
-                ClusterEndpointType::Hostname => call.reply.bulk(srv.endpoint(node, &host).as_bytes()),
+                ClusterEndpointType::Hostname => call.reply.bulk(srv.config.preferred_endpoint(node, &host).as_bytes()),
                 ClusterEndpointType::UnknownEndpoint => call.reply.null(),
             }
             call.reply.int(port.into());
@@ -209,7 +209,7 @@ pub(super) fn shards(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         for (peer, node) in members {
             let offset = if peer == MYSELF { core.advertised_offset(&facts) } else { node.offset };
             let (host, port) = address_for(core, node, client, transport);
-            describe_member(call.reply, node, (&host, &srv.endpoint(node, &host), port), offset);
+            describe_member(call.reply, node, (&host, &srv.config.preferred_endpoint(node, &host), port), offset);
         }
     }
     Ok(())

@@ -180,7 +180,7 @@ impl Server {
             return Ok(());
         }
         bus_port(&self.config)?;
-        file::ConfigFile::check(&self.data_dir(), &self.config)
+        file::ConfigFile::check(&self.config.data_dir(), &self.config)
     }
 
     /// Loads or creates nodes.conf and starts listening on the bus port. Called at startup.
@@ -189,8 +189,8 @@ impl Server {
             return Ok(());
         }
         let bus_port = bus_port(&self.config)?;
-        let (now, seed) = (self.mono_ms(), self.ks.rng.next_u64());
-        let (file, core) = file::ConfigFile::open(&self.data_dir(), &self.config, seed, now)?;
+        let (now, seed) = (self.clock.mono_ms(), self.ks.rng.next_u64());
+        let (file, core) = file::ConfigFile::open(&self.config.data_dir(), &self.config, seed, now)?;
         let mut listeners = Vec::new();
         for mut listener in startup::open_tcp(&Config { port: bus_port, tls_port: 0, ..self.config.clone() })? {
             let token = bus::register_listener(&mut self.net, &mut listener, listeners.len());
@@ -233,7 +233,7 @@ impl Server {
             && let Some(master) = node.core.nodes().me().master.map(|master| node.core.nodes()[master].address)
             && !master.host.is_empty()
         {
-            self.config.replicaof = Some(self.master_address(&node.core, &master));
+            self.config.replicaof = Some(bus::master_address(&self.config, &node.core, &master));
         }
         Ok(())
     }
@@ -286,15 +286,10 @@ impl Server {
         }
     }
 
-    /// Returns the monotonic time in milliseconds.
-    pub(super) fn mono_ms(&self) -> Millis {
-        Millis((self.clock.mono_us() / 1000) as i64)
-    }
-
     pub fn cluster_facts(&self) -> Facts {
         let follow = self.replication.replica_state.as_ref();
         Facts {
-            now: self.mono_ms(),
+            now: self.clock.mono_ms(),
             wall: self.clock.now(),
             offset: self.complete_offset(),
             data_age: follow.and_then(|follow| follow.data_age(self.clock.steady())),
@@ -345,7 +340,7 @@ impl Server {
     /// Pauses writes until a majority renews the lease, if the lease has expired. After a stall, the other nodes may
     /// have replaced this master.
     pub(super) fn revalidate_leadership(&mut self) {
-        let now = self.mono_ms();
+        let now = self.clock.mono_ms();
         let Some(node) = &mut self.cluster else { return };
         if let Some(until) = node.core.revalidating_until(now).filter(|_| !self.pause.is_on_for(PausePurpose::Majority))
         {
@@ -360,7 +355,7 @@ impl Server {
         if self.replication.lease.is_on() {
             self.check_sentinel_lease();
         }
-        let now = self.mono_ms();
+        let now = self.clock.mono_ms();
         if let Some(node) = &mut self.cluster
             && node.core.nodes().me().owns_slots()
             && node.core.may_write(now)
@@ -432,7 +427,7 @@ impl Server {
     }
 
     pub(super) fn finish_revalidation(&mut self) {
-        let now = self.mono_ms();
+        let now = self.clock.mono_ms();
         let Some(node) = &self.cluster else { return };
         if self.pause.is_on_for(PausePurpose::Majority) && node.core.revalidating_until(now).is_none() {
             self.unpause_clients(PausePurpose::Majority);

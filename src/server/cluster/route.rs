@@ -12,7 +12,7 @@ use crate::base::millis::Millis;
 use crate::call::{Args, CmdError, DbId};
 use crate::cluster::{ClientTransport, MYSELF, Node, Peer, Slot};
 use crate::command::spec::{MOVABLEKEYS, WRITE};
-use crate::config::ClusterEndpointType;
+use crate::config::{ClusterEndpointType, Config};
 use crate::resp::Argv;
 use crate::server::Server;
 use crate::server::client::Flags;
@@ -74,6 +74,18 @@ impl ClusterNode {
     }
 }
 
+impl Config {
+    /// Returns a node's endpoint for clients, according to `cluster-preferred-endpoint-type`.
+    pub fn preferred_endpoint(&self, node: &Node, host: &str) -> String {
+        match self.cluster_preferred_endpoint_type {
+            ClusterEndpointType::Ip => host.to_owned(),
+            ClusterEndpointType::Hostname if node.hostname.is_empty() => "?".to_owned(),
+            ClusterEndpointType::Hostname => String::from_utf8_lossy(&node.hostname).into_owned(),
+            ClusterEndpointType::UnknownEndpoint => String::new(),
+        }
+    }
+}
+
 impl Server {
     /// Returns true if cluster mode is the only slow path flag, and all keys of the request are in one slot of this
     /// node.
@@ -90,7 +102,7 @@ impl Server {
         if first == 0 {
             return command.spec.keys.is_empty() && command.spec.name != "exec";
         }
-        if command.spec.flags.has(MOVABLEKEYS) || !node.is_stable(self.mono_ms()) {
+        if command.spec.flags.has(MOVABLEKEYS) || !node.is_stable(self.clock.mono_ms()) {
             return false;
         }
         let Some(key) = args.opt(first as usize) else { return false };
@@ -200,7 +212,7 @@ impl Server {
         }
         // During these pauses a write is held, and routed again when the pause ends.
         let is_held = self.pause.is_on_for(PausePurpose::Majority) || self.pause.is_on_for(PausePurpose::Failover);
-        let may_write = is_held || node.core.may_write(self.mono_ms());
+        let may_write = is_held || node.core.may_write(self.clock.mono_ms());
         let is_up = node.core.state().is_ok && !node.waits_for_disk && (owner != MYSELF || !route.writes || may_write);
         match () {
             () if is_up => Ok(()),
@@ -251,7 +263,7 @@ impl Server {
             Some(node) if !node.is_displaced() => {
                 let (host, port) =
                     self.cluster.as_ref().map(|n| n.core.client_address(node, client)).unwrap_or_default();
-                CmdError::text(format!("{word} {slot} {}:{port}", self.endpoint(node, host.as_str())))
+                CmdError::text(format!("{word} {slot} {}:{port}", self.config.preferred_endpoint(node, host.as_str())))
             }
             _ => CmdError::Fixed("CLUSTERDOWN Hash slot not served"),
         };
@@ -264,15 +276,5 @@ impl Server {
             Redirect::Ask(slot, peer) => return to("ASK", slot, peer),
             Redirect::Moved(slot, peer) => return to("MOVED", slot, peer),
         })
-    }
-
-    /// Returns a node's endpoint for clients, according to `cluster-preferred-endpoint-type`.
-    pub fn endpoint(&self, node: &Node, host: &str) -> String {
-        match self.config.cluster_preferred_endpoint_type {
-            ClusterEndpointType::Ip => host.to_owned(),
-            ClusterEndpointType::Hostname if node.hostname.is_empty() => "?".to_owned(),
-            ClusterEndpointType::Hostname => String::from_utf8_lossy(&node.hostname).into_owned(),
-            ClusterEndpointType::UnknownEndpoint => String::new(),
-        }
     }
 }

@@ -19,6 +19,7 @@ use super::runtime::event_loop::EventLoop;
 use super::startup;
 use crate::config::{Config, Directive, MaxmemoryPolicy};
 use crate::keyspace::{Db, SHARED_INTEGERS};
+use crate::server::runtime::cron;
 use crate::sys::{crash, log as server_log, title};
 
 /// A function that updates part of the server to match the current configuration. It cannot fail.
@@ -94,7 +95,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     on_change(&["use-exit-on-panic"], |srv| {
         crash::set_exit_on_panic(srv.config.use_exit_on_panic);
     }),
-    rule(&["watchdog-period"], |srv| srv.feed_watchdog()),
+    rule(&["watchdog-period"], |srv| cron::feed_watchdog(&srv.config)),
     rule(&["maxmemory"], update_memory_flag),
     on_change(&["maxmemory"], shrink_to_limit),
     rule(

@@ -19,6 +19,7 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::DbId;
 use crate::call::effects::{PropagationBuffer, Targets};
+use crate::config::Config;
 use crate::keyspace::{Db, Expire, NewValue, Replaced};
 use crate::rdb::{Checksum, Entry, Item, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
 use crate::repl::RdbReplInfo;
@@ -118,10 +119,24 @@ pub(super) struct Loader {
     serve_every: u64,
 }
 
+fn remove_leftovers(config: &Config) {
+    match temp_files::clear(&config.data_dir(), &config.dbfilename) {
+        Ok(cleared) => {
+            for path in cleared.removed {
+                log::info!("Removed {}, left behind by an interrupted save", path.display());
+            }
+            for path in cleared.kept {
+                log::info!("Kept {}: it has a temporary name, but may be a backup. Remove it if not.", path.display());
+            }
+        }
+        Err(error) => log::warn!("Failed to scan for leftover temporary files: {}", reason(&error)),
+    }
+}
+
 impl Server {
     /// Returns true if the start will load an existing AOF.
     pub fn has_aof_to_load(&self) -> bool {
-        let directory = self.data_dir().join(&self.config.appenddirname);
+        let directory = self.config.data_dir().join(&self.config.appenddirname);
         self.config.appendonly && std::fs::read_dir(directory).is_ok_and(|mut files| files.next().is_some())
     }
 
@@ -131,7 +146,7 @@ impl Server {
     /// with status 1. After `Ok`, `event_loop.exit` may be set, which means that a client or a signal interrupted the
     /// load with a shutdown.
     pub fn load_at_start(&mut self) -> Result<(), String> {
-        self.remove_leftovers();
+        remove_leftovers(&self.config);
         if self.config.appendonly {
             self.read_manifest()?;
             return self.load_aof_or_snapshot();
@@ -174,7 +189,7 @@ impl Server {
     /// Loads the snapshot at startup. Returns false if there is none.
     fn load_snapshot(&mut self) -> Result<bool, String> {
         let began = clock::monotonic_ns();
-        let path = self.snapshot_path();
+        let path = self.config.snapshot_path();
         let replica = self.replication.is_replica();
         let mode = LoadMode { merge: false, serve: true, keep_expired: replica, propagate_expired: !replica };
         if !replica {
@@ -195,29 +210,12 @@ impl Server {
 
     /// Reloads the snapshot for DEBUG RELOAD. A missing file is an error.
     pub(super) fn reload(&mut self, merge: bool) -> Result<(), String> {
-        let path = self.snapshot_path();
+        let path = self.config.snapshot_path();
         // Keep expired keys, so that normal expiration deletes them shortly afterwards and propagates the DEL.
         let mode = LoadMode { merge, serve: false, keep_expired: true, propagate_expired: false };
         match self.load_file(&path, mode)? {
             Some(_) => Ok(()),
             None => Err(format!("there is no file {}", path.display())),
-        }
-    }
-
-    fn remove_leftovers(&mut self) {
-        match temp_files::clear(&self.data_dir(), &self.config.dbfilename) {
-            Ok(cleared) => {
-                for path in cleared.removed {
-                    log::info!("Removed {}, left behind by an interrupted save", path.display());
-                }
-                for path in cleared.kept {
-                    log::info!(
-                        "Kept {}: it has a temporary name, but may be a backup. Remove it if not.",
-                        path.display()
-                    );
-                }
-            }
-            Err(error) => log::warn!("Failed to scan for leftover temporary files: {}", reason(&error)),
         }
     }
 

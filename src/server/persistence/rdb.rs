@@ -19,6 +19,7 @@ use super::child::ChildPurpose;
 use crate::base::errors::reason;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
+use crate::config::Config;
 use crate::keyspace::{EntryRef, Keyspace};
 use crate::rdb::{Access, AuxFields, EXPIRING_VERSION, ReplicationAux, VALKEY_VERSION, VERSION, WriteOptions, Writer};
 use crate::repl::RdbReplInfo;
@@ -86,7 +87,7 @@ impl<'a> Snapshot<'a> {
         Snapshot {
             ks: &srv.ks,
             libraries: srv.functions.libraries(),
-            dir: srv.data_dir(),
+            dir: srv.config.data_dir(),
             name: config.dbfilename.clone(),
             options: WriteOptions {
                 compress: config.rdbcompression,
@@ -353,10 +354,10 @@ fn name(path: &Path) -> std::borrow::Cow<'_, str> {
     path.file_name().unwrap_or_default().to_string_lossy()
 }
 
-impl Server {
+impl Config {
     /// Returns the data directory (`dir`).
     pub(in crate::server) fn data_dir(&self) -> PathBuf {
-        match self.config.dir.as_str() {
+        match self.dir.as_str() {
             "" => PathBuf::from("."),
             dir => PathBuf::from(dir),
         }
@@ -364,12 +365,14 @@ impl Server {
 
     /// Returns the path of the RDB file. The path is empty if `dbfilename` is empty, as is common for pure caches.
     pub(in crate::server) fn snapshot_path(&self) -> PathBuf {
-        match self.config.dbfilename.as_str() {
+        match self.dbfilename.as_str() {
             "" => PathBuf::new(),
             name => self.data_dir().join(name),
         }
     }
+}
 
+impl Server {
     /// Returns the path of the temporary RDB file of process `pid`.
     pub(super) fn temp_file(&self, pid: u32) -> PathBuf {
         self.temp_path("temp-", pid, ".rdb")
@@ -377,7 +380,7 @@ impl Server {
 
     /// Returns the path of a temporary file in the data directory, named with `before`, the process id and `after`.
     pub(in crate::server) fn temp_path(&self, before: &str, pid: u32, after: &str) -> PathBuf {
-        self.identity.temp_names.path(&self.data_dir(), (before, after), pid)
+        self.identity.temp_names.path(&self.config.data_dir(), (before, after), pid)
     }
 
     /// Keeps a running BGSAVE from reducing the dirty counter, because its changes have since been saved or its file is

@@ -22,7 +22,7 @@ use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::call::ClientRef;
 use crate::cluster::nodes::Flags as NodeFlags;
-use crate::config::MasterAddr;
+use crate::config::{Config, MasterAddr};
 use crate::repl::ids::ReplRole;
 use crate::repl::replica::{Address, CloseReason, MasterNode, Settings};
 use crate::repl::{Action, Level, LogLine, MasterLink, RdbReplInfo, Resume, StreamStart};
@@ -80,6 +80,24 @@ impl ReplicaState {
     /// See [`MasterLink::data_age`].
     pub fn data_age(&self, now: Millis) -> Option<i64> {
         self.link.data_age(now)
+    }
+}
+
+impl Config {
+    fn link_settings(&self) -> Settings {
+        let given = |text: &[u8]| (!text.is_empty()).then(|| text.to_vec());
+        Settings {
+            user: given(self.masteruser.as_bytes()),
+            password: given(&self.masterauth),
+            fallback_password: given(&self.requirepass).filter(|_| self.cluster_enabled),
+            listening_port: match self.replica_announce_port {
+                0 if self.tls_replication && self.tls_port != 0 => self.tls_port,
+                0 => self.port,
+                port => port,
+            },
+            announce_ip: given(self.replica_announce_ip.as_bytes()),
+            timeout_secs: self.repl_timeout,
+        }
     }
 }
 
@@ -143,7 +161,7 @@ impl Server {
     }
 
     fn begin_following(&mut self, address: Address, resume: Option<Resume>) {
-        let link = MasterLink::new(address, self.link_settings(), resume, self.clock.steady());
+        let link = MasterLink::new(address, self.config.link_settings(), resume, self.clock.steady());
         self.replication.replica_state = Some(Box::new(ReplicaState {
             link,
             link_state: LinkState::None,
@@ -291,23 +309,6 @@ impl Server {
         if let Some(master) = nodes.me().master.and_then(|master| nodes.get(master)) {
             let node = MasterNode { id: master.id, address_lost: master.flags.has(NodeFlags::NO_ADDRESS) };
             replica.link.expect_node(node, self.clock.steady());
-        }
-    }
-
-    fn link_settings(&self) -> Settings {
-        let config = &self.config;
-        let given = |text: &[u8]| (!text.is_empty()).then(|| text.to_vec());
-        Settings {
-            user: given(config.masteruser.as_bytes()),
-            password: given(&config.masterauth),
-            fallback_password: given(&config.requirepass).filter(|_| config.cluster_enabled),
-            listening_port: match config.replica_announce_port {
-                0 if config.tls_replication && config.tls_port != 0 => config.tls_port,
-                0 => config.port,
-                port => port,
-            },
-            announce_ip: given(config.replica_announce_ip.as_bytes()),
-            timeout_secs: config.repl_timeout,
         }
     }
 

@@ -7,6 +7,7 @@
 //!
 //! Counterpart in C Redis: `serverCron`, `clientsCron`, `databasesCron`.
 
+use crate::config::Config;
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::diagnostics::latency;
@@ -20,6 +21,15 @@ const HZ_MAX: u32 = 500;
 /// Buckets split or merged per database in one call, to catch up on resizing that was deferred while a child process
 /// ran.
 const REBALANCE_STEPS: usize = 256;
+
+/// Rearms the watchdog, with a timeout of at least two cron periods.
+pub fn feed_watchdog(config: &Config) {
+    let period = match config.watchdog_period {
+        0 => 0,
+        ms => ms.max(2 * 1000 / config.hz.max(1)),
+    };
+    crash::watchdog::rearm(period);
+}
 
 impl Server {
     pub fn cron(&mut self) {
@@ -37,7 +47,7 @@ impl Server {
 
     fn do_periodic_work(&mut self, now_us: u64) {
         if self.config.watchdog_period > 0 {
-            self.feed_watchdog();
+            feed_watchdog(&self.config);
         }
         if now_us >= self.stats.rates.next_sample_us {
             self.stats.rates.next_sample_us = now_us + 100_000;
@@ -62,15 +72,6 @@ impl Server {
         self.master_cron();
         let used = self.used_memory();
         self.stats.peak_memory = self.stats.peak_memory.max(used);
-    }
-
-    /// Rearms the watchdog, with a timeout of at least two cron periods.
-    pub fn feed_watchdog(&self) {
-        let period = match self.config.watchdog_period {
-            0 => 0,
-            ms => ms.max(2 * 1000 / self.config.hz.max(1)),
-        };
-        crash::watchdog::rearm(period);
     }
 
     /// Returns `hz`, scaled up with the number of clients if `dynamic-hz` is enabled.

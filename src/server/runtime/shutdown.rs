@@ -56,6 +56,19 @@ pub struct PendingShutdown {
 
 const FAILED: &[u8] = b"ERR Errors trying to SHUTDOWN. Check logs.";
 
+/// Handles a failure to write the data at shutdown. Returns the error, so that the server keeps running, unless the
+/// shutdown is forced.
+fn fail_shutdown_unless_forced(error: String, options: ShutdownOptions) -> Result<(), String> {
+    if options.force {
+        log::warn!("Exiting anyway, as requested.");
+        return Ok(());
+    }
+    log::warn!("Errors trying to shut down the server. Check the logs for more information.");
+    signals::set_stopping(false);
+    crate::server::startup::notify_supervisor("STATUS=Error trying to save the data, can't exit\n");
+    Err(error)
+}
+
 impl Server {
     /// Shuts the server down, or starts waiting for replicas. On error, the server keeps running.
     pub fn shutdown(&mut self, mut options: ShutdownOptions, requester: Option<ClientRef>) -> Result<(), String> {
@@ -153,19 +166,6 @@ impl Server {
         self.write_first_base().inspect_err(|error| log::warn!("Error writing initial AOF, can't exit: {error}"))
     }
 
-    /// Handles a failure to write the data at shutdown. Returns the error, so that the server keeps running, unless the
-    /// shutdown is forced.
-    fn fail_shutdown_unless_forced(&self, error: String, options: ShutdownOptions) -> Result<(), String> {
-        if options.force {
-            log::warn!("Exiting anyway, as requested.");
-            return Ok(());
-        }
-        log::warn!("Errors trying to shut down the server. Check the logs for more information.");
-        signals::set_stopping(false);
-        crate::server::startup::notify_supervisor("STATUS=Error trying to save the data, can't exit\n");
-        Err(error)
-    }
-
     /// Rejects a client's SHUTDOWN while the initial AOF is being written, as Redis 7.0 does. Signals are exempt
     /// because their sender cannot see the error.
     fn reject_during_initial_aof(&self, options: ShutdownOptions) -> Result<(), String> {
@@ -175,7 +175,7 @@ impl Server {
             return Ok(());
         }
         log::warn!("Writing initial AOF, can't exit.");
-        self.fail_shutdown_unless_forced("the append only file is being written for the first time".to_owned(), options)
+        fail_shutdown_unless_forced("the append only file is being written for the first time".to_owned(), options)
     }
 
     /// Performs the final saves and sets the event loop's exit code. On error, the server keeps running.
@@ -196,7 +196,7 @@ impl Server {
         }
         self.kill_child();
         if let Err(error) = self.write_initial_aof_if_needed() {
-            self.fail_shutdown_unless_forced(
+            fail_shutdown_unless_forced(
                 error,
                 ShutdownOptions { force: options.force || options.saving == ShutdownSave::No, ..options },
             )?;
@@ -214,7 +214,7 @@ impl Server {
             crate::server::startup::notify_supervisor("STATUS=Saving the final RDB snapshot\n");
             if let Err(error) = self.save_now() {
                 log::warn!("Error trying to save the DB, can't exit: {error}");
-                self.fail_shutdown_unless_forced(error, options)?;
+                fail_shutdown_unless_forced(error, options)?;
                 saved = false;
             }
         }

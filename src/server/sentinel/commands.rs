@@ -261,7 +261,7 @@ pub fn simulate_failure(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 pub fn pending_scripts(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let now = srv.mono_ms();
+    let now = srv.clock.mono_ms();
     let Some(node) = &srv.sentinel else { return core(srv).map(drop) };
     let (reply, pending) = (&mut *call.reply, node.scripts.pending(now));
     reply.array(pending.len());

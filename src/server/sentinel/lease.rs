@@ -144,7 +144,7 @@ impl Server {
     pub(in crate::server) fn failover_lease(&mut self, call: &mut Call<'_>) -> CmdResult {
         let args: Vec<&[u8]> = call.args.from(2).collect();
         let command = LeaseCommand::parse(&args).ok_or(CmdError::Syntax)?;
-        let (now, is_master) = (self.mono_ms(), !self.replication.is_replica());
+        let (now, is_master) = (self.clock.mono_ms(), !self.replication.is_replica());
         self.replication.lease.core.on_command(now, &command, is_master);
         let client_ref = call.caller.client;
         if !self.replication.lease.sentinels.contains(&client_ref) {
@@ -165,7 +165,7 @@ impl Server {
     /// Passes a hello that a sentinel published on this master to the lease.
     pub(in crate::server) fn observe_hello(&mut self, channel: &[u8], message: &[u8]) {
         let Some(sentinel) = hello_sender(channel, message).filter(|_| !self.replication.is_replica()) else { return };
-        let (now, was_on) = (self.mono_ms(), self.replication.lease.is_on());
+        let (now, was_on) = (self.clock.mono_ms(), self.replication.lease.is_on());
         self.replication.lease.core.on_hello(now, sentinel);
         if was_on && !self.replication.lease.is_on() {
             self.lease_changed();
@@ -175,7 +175,7 @@ impl Server {
 
     /// Updates the lease after REPLICAOF NO ONE or an equivalent promotion.
     pub(in crate::server) fn update_lease_on_promotion(&mut self, was_master: bool) {
-        let now = self.mono_ms();
+        let now = self.clock.mono_ms();
         self.replication.lease.core.on_promotion(now, was_master);
         self.lease_changed();
         self.update_lease_file();
@@ -190,7 +190,7 @@ impl Server {
             lease.held.extend(writers);
             self.close_held_writers();
         }
-        let now = self.mono_ms();
+        let now = self.clock.mono_ms();
         self.replication.lease.core.on_demotion(now);
         self.lease_changed();
     }
@@ -215,7 +215,7 @@ impl Server {
     /// Pauses, resumes or rejects writes according to the state of the lease. Called at the start of each event loop
     /// iteration and after any change to the lease.
     pub(in crate::server) fn check_sentinel_lease(&mut self) {
-        let now = self.mono_ms();
+        let now = self.clock.mono_ms();
         let core = &mut self.replication.lease.core;
         // A lease can be held while its renewals are late. Writes then continue, but their replies wait until the
         // replicas have the writes.

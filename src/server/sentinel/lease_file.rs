@@ -19,6 +19,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::base::errors::reason;
+use crate::config::Config;
 use crate::server::Server;
 use crate::sys::bio::Job;
 use crate::sys::files;
@@ -44,15 +45,17 @@ fn read(path: &Path) -> io::Result<(String, bool)> {
     Ok((rest.unwrap_or(&text).to_owned(), rest.is_some()))
 }
 
-impl Server {
+impl Config {
     /// Returns the path of the lease file. The name includes the port because servers may share a directory.
     fn lease_file_path(&self) -> PathBuf {
-        self.data_dir().join(format!("sentinel-lease-{}", self.config.main_port()))
+        self.data_dir().join(format!("sentinel-lease-{}", self.main_port()))
     }
+}
 
+impl Server {
     /// Applies the lease file after the dataset has been loaded.
     pub(in crate::server) fn resume_lease(&mut self) {
-        let path = self.lease_file_path();
+        let path = self.config.lease_file_path();
         let (text, is_confirmed) = match read(&path) {
             Ok(found) => found,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return,
@@ -83,7 +86,7 @@ impl Server {
         if self.replication.is_replica() {
             return;
         }
-        let new = self.replication.lease.to_file().map(|text| (self.lease_file_path(), text));
+        let new = self.replication.lease.to_file().map(|text| (self.config.lease_file_path(), text));
         if new == self.replication.lease.file.written {
             return;
         }

@@ -102,7 +102,7 @@ impl SentinelNode {
 
 impl Server {
     fn sentinel_facts(&self) -> Facts {
-        Facts { now: self.mono_ms(), wall: self.clock.now(), is_executable }
+        Facts { now: self.clock.mono_ms(), wall: self.clock.now(), is_executable }
     }
 
     /// Starts monitoring the masters. Called at startup.

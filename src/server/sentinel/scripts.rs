@@ -95,7 +95,7 @@ fn code_and_signal(status: ExitStatus) -> (i32, i32) {
 
 impl Server {
     pub(super) fn enqueue_script(&mut self, script: Script) {
-        let now = self.mono_ms();
+        let now = self.clock.mono_ms();
         if let Some(node) = &mut self.sentinel {
             node.scripts.enqueue(script, now);
         }
@@ -103,7 +103,7 @@ impl Server {
 
     /// Reaps finished scripts, kills those that have timed out, and starts those that are due.
     pub(super) fn poll_sentinel_scripts(&mut self) {
-        let now = self.mono_ms();
+        let now = self.clock.mono_ms();
         let Some(node) = self.sentinel.as_mut().filter(|node| !node.scripts.queue.is_empty()) else { return };
         let (max_runtime, delay) = (node.core.times.script_max_runtime, node.core.times.script_retry_delay);
         let mut events = Vec::new();

@@ -138,7 +138,7 @@ fn start(argv: &[OsString], source: &StartupConfig, daemon: &mut Option<Daemon>)
     srv.event_loop.locks = locks;
     if source.mode == Mode::Server {
         let number = srv.ks.rng.next_u64() as u32;
-        srv.identity.temp_names = TempNames::claim(&srv.data_dir(), number);
+        srv.identity.temp_names = TempNames::claim(&srv.config.data_dir(), number);
     }
     match listen_and_load(&mut srv, background, daemon) {
         Ok(()) => {

@@ -14,7 +14,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
     let (running, queued) = node.script_counts();
     out.line("sentinel_masters", masters.len());
     out.flag("sentinel_tilt", core.tilt_since().is_some());
-    let tilt_ms = core.tilt_since().map(|since| srv.mono_ms().since(since));
+    let tilt_ms = core.tilt_since().map(|since| srv.clock.mono_ms().since(since));
     out.line("sentinel_tilt_since_seconds", tilt_ms.map_or(-1, |ms| ms / 1000));
     out.line("sentinel_running_scripts", running);
     out.line("sentinel_scripts_queue_length", queued);

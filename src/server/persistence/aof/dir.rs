@@ -20,6 +20,7 @@ use crate::aof::checksum::HEADER;
 use crate::aof::journal::{AofDir, AofOffset, Journal, JournalError, Step};
 use crate::aof::manifest::{self, Manifest, ManifestError};
 use crate::base::errors::reason;
+use crate::config::Config;
 use crate::server::Server;
 use crate::server::diagnostics::latency;
 use crate::sys::bio::{Bio, Job};
@@ -28,6 +29,13 @@ use crate::sys::{clock, files, notify};
 /// Converts a file name from the manifest to a path.
 pub(super) fn file_name(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
+}
+
+impl Config {
+    /// Returns the AOF directory according to `dir` and `appenddirname`.
+    pub(super) fn aof_dir(&self) -> PathBuf {
+        self.data_dir().join(&self.appenddirname)
+    }
 }
 
 impl Server {
@@ -50,11 +58,6 @@ impl Server {
         {
             self.event_loop.locks.retain(|lock| lock.path().parent() != Some(&previous));
         }
-    }
-
-    /// Returns the AOF directory according to `dir` and `appenddirname`.
-    pub(super) fn configured_aof_dir(&self) -> PathBuf {
-        self.data_dir().join(&self.config.appenddirname)
     }
 
     pub(super) fn aof_file_path(&self, name: &[u8]) -> PathBuf {
@@ -91,7 +94,7 @@ impl Server {
 
     /// Creates the configured AOF directory if it is missing, and keeps the AOF there.
     pub(super) fn create_aof_dir(&mut self) -> Result<(), String> {
-        self.use_append_directory(self.configured_aof_dir())
+        self.use_append_directory(self.config.aof_dir())
     }
 
     /// Creates the directory if it is missing, and keeps the AOF in it from now on.
@@ -119,7 +122,7 @@ impl Server {
         if self.persistence.aof.is_open() {
             return Ok(());
         }
-        self.persistence.aof.dir = self.configured_aof_dir();
+        self.persistence.aof.dir = self.config.aof_dir();
         self.persistence.aof.journal.set_manifest(Manifest::default());
         let name = manifest::manifest_name(&self.config.appendfilename);
         let path = self.persistence.aof.dir.join(&name);
@@ -225,7 +228,7 @@ impl Server {
     /// Moves a single-file AOF from before Redis 7.0 into the AOF directory, where it becomes the base file.
     pub(in crate::server::persistence) fn adopt_single_file(&mut self) -> Result<(), String> {
         let name = self.config.appendfilename.clone();
-        let old = self.data_dir().join(&name);
+        let old = self.config.data_dir().join(&name);
         let (known, aof_dir) = (self.persistence.aof.journal.manifest(), &self.persistence.aof.dir);
         let unfinished = known.incr.is_empty()
             && known.base.as_ref().is_some_and(|base| base.name == name.as_bytes())

@@ -19,6 +19,7 @@ use super::incr_file::{LoadedChecksums, checksum_path};
 use super::replay::Replay;
 use crate::aof::{Checksums, Chunk, Coverage, Damage, Fault, ReadError, Reader, RunningChecksum, Verifier};
 use crate::base::errors::reason;
+use crate::config::Config;
 use crate::rdb;
 use crate::server::Server;
 use crate::sys::{clock, files};
@@ -38,6 +39,64 @@ pub(in crate::server::persistence) enum AofLoadOutcome {
 
 /// Number of bytes to log from the start of a corrupt range.
 const EXCERPT_BYTES: usize = 64;
+
+/// Reads the checksum file for `path`. Returns `None` if checksums are disabled, or the file is missing or
+/// unreadable.
+fn read_aof_checksums(config: &Config, path: &Path) -> Option<Checksums> {
+    if !config.aof_checksum {
+        return None;
+    }
+    let checksum_file = checksum_path(path);
+    let bytes = match std::fs::read(&checksum_file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+        other => other.map_err(|error| reason(&error)),
+    };
+    match bytes.and_then(|bytes| Checksums::parse(&bytes).map_err(|error| error.to_string())) {
+        Ok(sums) => {
+            if sums.damaged() > 0 {
+                log::warn!(
+                    "{} checksum records in {} are corrupt and are ignored.",
+                    sums.damaged(),
+                    checksum_file.display()
+                );
+            }
+            Some(sums)
+        }
+        Err(error) => {
+            log::warn!("The checksums in {} cannot be read: {error}. Loading without them.", checksum_file.display());
+            None
+        }
+    }
+}
+
+/// Truncates an incomplete tail at `valid` if that is allowed, and saves the removed bytes to a separate file.
+fn truncate_aof_tail(config: &Config, part: &Part<'_>, path: &Path, valid: u64) -> Result<(), LoadAbort> {
+    let name = part.name.escape_ascii();
+    if !part.is_last {
+        return Err(LoadAbort::Unloadable("Fatal error: the truncated file is not the last file".to_owned()));
+    }
+    if !config.aof_load_truncated {
+        return Err(LoadAbort::Unloadable(format!(
+            "Unexpected end of file reading the append only file {name}. You can: 1) Make a backup of your AOF \
+                 file, then use ./redis-check-aof --fix <filename.manifest>. 2) Alternatively you can set the \
+                 'aof-load-truncated' configuration option to yes and restart the server."
+        )));
+    }
+    log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
+    log::warn!("!!! Truncating the AOF {name} at offset {valid} !!!");
+    match save_tail(path, valid) {
+        Ok(Some(kept)) => log::warn!("The truncated tail was saved to {}.", kept.display()),
+        Ok(None) => {}
+        // A full disk is the usual cause of a torn tail, and must not prevent the start.
+        Err(error) => log::warn!("Discarding the incomplete tail, because it can't be saved: {}.", reason(&error)),
+    }
+    let file = File::options().write(true).open(path);
+    let truncated = file.and_then(|file| file.set_len(valid).and_then(|()| file.sync_all()));
+    truncated
+        .map_err(|error| LoadAbort::Unloadable(format!("Error truncating the AOF file {name}: {}", reason(&error))))?;
+    log::warn!("AOF {name} loaded anyway because aof-load-truncated is enabled");
+    Ok(())
+}
 
 impl Server {
     /// Loads the files in the manifest. On error, the details have already been logged.
@@ -145,7 +204,7 @@ impl Server {
         file: File,
         begin: u64,
     ) -> Result<Option<LoadedChecksums>, LoadAbort> {
-        let stored = if begin == 0 { self.read_aof_checksums(path) } else { None };
+        let stored = if begin == 0 { read_aof_checksums(&self.config, path) } else { None };
         // If another program has modified the file, the offset up to which the checksums still apply.
         let mut modified_at = None;
         let mut reader = Reader::new(file, begin);
@@ -199,75 +258,13 @@ impl Server {
         }
         let valid = replay.open_transaction().or(torn).unwrap_or(reader.offset());
         if torn.is_some() {
-            self.truncate_aof_tail(part, path, valid)?;
+            truncate_aof_tail(&self.config, part, path, valid)?;
         }
         let Some(checksums) = stored else { return Ok(None) };
         let checksum = checksum_file_contents(path).map_err(|error| unreadable(path, &error))?;
         let verified = modified_at.map_or(valid, |modified_at: u64| modified_at.min(valid));
         let checksum = checksum.recorded_to(checksums.end_up_to(verified));
         Ok(Some(LoadedChecksums { checksum, valid_len: checksums.bytes_up_to(verified) }))
-    }
-
-    /// Reads the checksum file for `path`. Returns `None` if checksums are disabled, or the file is missing or
-    /// unreadable.
-    fn read_aof_checksums(&self, path: &Path) -> Option<Checksums> {
-        if !self.config.aof_checksum {
-            return None;
-        }
-        let checksum_file = checksum_path(path);
-        let bytes = match std::fs::read(&checksum_file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
-            other => other.map_err(|error| reason(&error)),
-        };
-        match bytes.and_then(|bytes| Checksums::parse(&bytes).map_err(|error| error.to_string())) {
-            Ok(sums) => {
-                if sums.damaged() > 0 {
-                    log::warn!(
-                        "{} checksum records in {} are corrupt and are ignored.",
-                        sums.damaged(),
-                        checksum_file.display()
-                    );
-                }
-                Some(sums)
-            }
-            Err(error) => {
-                log::warn!(
-                    "The checksums in {} cannot be read: {error}. Loading without them.",
-                    checksum_file.display()
-                );
-                None
-            }
-        }
-    }
-
-    /// Truncates an incomplete tail at `valid` if that is allowed, and saves the removed bytes to a separate file.
-    fn truncate_aof_tail(&mut self, part: &Part<'_>, path: &Path, valid: u64) -> Result<(), LoadAbort> {
-        let name = part.name.escape_ascii();
-        if !part.is_last {
-            return Err(LoadAbort::Unloadable("Fatal error: the truncated file is not the last file".to_owned()));
-        }
-        if !self.config.aof_load_truncated {
-            return Err(LoadAbort::Unloadable(format!(
-                "Unexpected end of file reading the append only file {name}. You can: 1) Make a backup of your AOF \
-                 file, then use ./redis-check-aof --fix <filename.manifest>. 2) Alternatively you can set the \
-                 'aof-load-truncated' configuration option to yes and restart the server."
-            )));
-        }
-        log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
-        log::warn!("!!! Truncating the AOF {name} at offset {valid} !!!");
-        match save_tail(path, valid) {
-            Ok(Some(kept)) => log::warn!("The truncated tail was saved to {}.", kept.display()),
-            Ok(None) => {}
-            // A full disk is the usual cause of a torn tail, and must not prevent the start.
-            Err(error) => log::warn!("Discarding the incomplete tail, because it can't be saved: {}.", reason(&error)),
-        }
-        let file = File::options().write(true).open(path);
-        let truncated = file.and_then(|file| file.set_len(valid).and_then(|()| file.sync_all()));
-        truncated.map_err(|error| {
-            LoadAbort::Unloadable(format!("Error truncating the AOF file {name}: {}", reason(&error)))
-        })?;
-        log::warn!("AOF {name} loaded anyway because aof-load-truncated is enabled");
-        Ok(())
     }
 }
 

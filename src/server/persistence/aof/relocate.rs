@@ -11,6 +11,7 @@ use std::time::SystemTime;
 
 use super::State;
 use crate::aof::manifest;
+use crate::config::Config;
 use crate::server::Server;
 
 /// The AOF directory according to the configuration file or the command line, which the next start will use.
@@ -21,16 +22,16 @@ pub(super) struct StartupDir {
     left_manifest: Option<(u64, SystemTime)>,
 }
 
-impl Server {
-    fn manifest_identity(&self, directory: &Path) -> io::Result<(u64, SystemTime)> {
-        let meta = std::fs::metadata(directory.join(manifest::manifest_name(&self.config.appendfilename)))?;
-        Ok((meta.ino(), meta.modified()?))
-    }
+fn manifest_identity(config: &Config, directory: &Path) -> io::Result<(u64, SystemTime)> {
+    let meta = std::fs::metadata(directory.join(manifest::manifest_name(&config.appendfilename)))?;
+    Ok((meta.ino(), meta.modified()?))
+}
 
+impl Server {
     /// Records that the AOF is in `directory` from now on.
     pub(super) fn record_aof_directory(&mut self, directory: PathBuf) {
         let old = std::mem::replace(&mut self.persistence.aof.dir, directory.clone());
-        let left_manifest = self.manifest_identity(&old).ok();
+        let left_manifest = manifest_identity(&self.config, &old).ok();
         let home = self.persistence.aof.home.get_or_insert(StartupDir { directory, left_manifest: None });
         if home.directory == old {
             home.left_manifest = left_manifest;
@@ -42,7 +43,7 @@ impl Server {
         let Some(home) = self.persistence.aof.home.as_ref().filter(|home| home.directory == directory) else {
             return false;
         };
-        match self.manifest_identity(directory) {
+        match manifest_identity(&self.config, directory) {
             // The AOF may still be there, while a rewrite is about to move it away.
             Ok(identity) => home.left_manifest == Some(identity) || self.persistence.aof.dir == directory,
             Err(error) => error.kind() == io::ErrorKind::NotFound,
@@ -59,13 +60,13 @@ impl Server {
 
     /// Returns true if a requested move of the AOF to `dir` is not complete yet.
     pub(in crate::server) fn aof_must_move(&self) -> bool {
-        self.persistence.aof.move_requested && self.aof_is_outside(&self.configured_aof_dir())
+        self.persistence.aof.move_requested && self.aof_is_outside(&self.config.aof_dir())
     }
 
     /// Handles a change of `dir`. The AOF follows at once if it has no base yet, or if `dir` returns to the directory of
     /// the next start.
     pub(in crate::server) fn aof_dir_changed(&mut self) {
-        let new = self.configured_aof_dir();
+        let new = self.config.aof_dir();
         self.persistence.aof.move_requested =
             self.may_return_to(&new) || self.persistence.aof.state() == State::WaitRewrite;
         if self.aof_must_move() {
@@ -78,11 +79,11 @@ impl Server {
 
     /// Moves the AOF to `dir` after CONFIG REWRITE, because the next start looks for it there.
     pub(in crate::server) fn aof_dir_saved(&mut self) {
-        if self.aof_is_outside(&self.configured_aof_dir()) && !self.aof_move_is_blocked() {
+        if self.aof_is_outside(&self.config.aof_dir()) && !self.aof_move_is_blocked() {
             self.request_aof_move();
             self.schedule_aof_move();
         }
-        self.persistence.aof.home = Some(StartupDir { directory: self.configured_aof_dir(), left_manifest: None });
+        self.persistence.aof.home = Some(StartupDir { directory: self.config.aof_dir(), left_manifest: None });
     }
 
     /// Makes the next rewrite move the AOF to `dir`, even if that replaces another AOF, as BGREWRITEAOF does in Redis.
@@ -91,7 +92,7 @@ impl Server {
     }
 
     fn schedule_aof_move(&mut self) {
-        let (old, new) = (self.persistence.aof.dir.clone(), self.configured_aof_dir());
+        let (old, new) = (self.persistence.aof.dir.clone(), self.config.aof_dir());
         log::info!("The AOF stays in {} until a rewrite has completed in {}.", old.display(), new.display());
         // A rewrite that is in progress schedules the next one when it ends, if one is still needed.
         if !self.persistence.aof_rewrite_in_progress() {
@@ -101,14 +102,13 @@ impl Server {
 
     /// Chooses the directory for the base of the rewrite that begins now.
     pub(super) fn choose_rewrite_destination(&mut self) {
-        let stays = self.aof_is_outside(&self.configured_aof_dir()) && self.aof_move_is_blocked();
-        self.persistence.aof.destination =
-            if stays { self.persistence.aof.dir.clone() } else { self.configured_aof_dir() };
+        let stays = self.aof_is_outside(&self.config.aof_dir()) && self.aof_move_is_blocked();
+        self.persistence.aof.destination = if stays { self.persistence.aof.dir.clone() } else { self.config.aof_dir() };
     }
 
     /// Returns true, and logs a warning, if an unrequested move would overwrite a backup or the AOF of another server.
     fn aof_move_is_blocked(&self) -> bool {
-        let (aof, new) = (&self.persistence.aof, self.configured_aof_dir());
+        let (aof, new) = (&self.persistence.aof, self.config.aof_dir());
         if aof.move_requested {
             return false;
         }

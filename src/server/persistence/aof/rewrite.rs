@@ -104,7 +104,7 @@ impl Server {
             self.persistence.aof.rewrites.scheduled = true;
             return Ok(());
         };
-        self.persistence.aof.rewrites.backoff.last_try = Some(self.aof_seconds());
+        self.persistence.aof.rewrites.backoff.last_try = Some(self.clock.mono_secs());
         self.start_rewrite(&no_open_unit).map_err(|RewriteError { message, errno }| {
             log::warn!("{message}");
             self.persistence.aof.rewrites.last_failed = true;
@@ -137,7 +137,7 @@ impl Server {
 
     /// Flushes the AOF and directs further changes to a new INCR file.
     fn begin_incr_file(&mut self) -> Result<(), RewriteError> {
-        if !self.persistence.aof.is_open() && self.persistence.aof.dir != self.configured_aof_dir() {
+        if !self.persistence.aof.is_open() && self.persistence.aof.dir != self.config.aof_dir() {
             // The directory may already hold AOF files, whose names must not be reused.
             self.read_manifest()?;
         }
@@ -150,7 +150,7 @@ impl Server {
         let (journal, mut files) = self.journal();
         let begun = journal.begin_rewrite(files.filename, &mut files);
         begun.map_err(|failure| RewriteError::new(files.error_message(&failure), &failure.error))?;
-        self.persistence.aof.timestamps.last_fsync = self.aof_seconds();
+        self.persistence.aof.timestamps.last_fsync = self.clock.mono_secs();
         self.refresh_effect_mask();
         Ok(())
     }
@@ -363,7 +363,7 @@ impl Server {
 
     /// Returns true if the rewrite must be delayed because of earlier failures.
     fn rewrite_must_wait(&mut self) -> bool {
-        let (now, is_replica) = (self.aof_seconds(), self.replication.is_replica());
+        let (now, is_replica) = (self.clock.mono_secs(), self.replication.is_replica());
         let Rewrites { consecutive_failures, backoff, .. } = &mut self.persistence.aof.rewrites;
         match self.persistence.aof.pending_restart {
             PendingRestart::Failed(_) if !backoff.retry_due(now) => true,

@@ -56,7 +56,7 @@ impl Server {
     /// path that the next start loads.
     pub(in crate::server::persistence) fn record_snapshot_in_manifest(&mut self) {
         let aof = &self.persistence.aof;
-        if !aof.is_superseded() || aof.dir != self.configured_aof_dir() {
+        if !aof.is_superseded() || aof.dir != self.config.aof_dir() {
             return;
         }
         let Ok(fingerprint) = self.snapshot_fingerprint() else { return };
@@ -74,7 +74,7 @@ impl Server {
     /// Returns the RDB file that a background save would replace, or `None` if the new snapshot need not be recorded in
     /// the manifest.
     pub(in crate::server::persistence) fn previous_rdb(&self) -> Option<PreviousRdb> {
-        let path = self.snapshot_path();
+        let path = self.config.snapshot_path();
         self.persistence.aof.is_superseded().then(|| PreviousRdb { identity: identity(&path), path })
     }
 
@@ -83,7 +83,7 @@ impl Server {
     pub(in crate::server::persistence) fn record_snapshot_if_replaced(&mut self, before: &PreviousRdb) {
         let found = identity(&before.path);
         if self.persistence.aof.superseded
-            && self.snapshot_path() == before.path
+            && self.config.snapshot_path() == before.path
             && found.is_some()
             && found != before.identity
         {
@@ -105,7 +105,7 @@ impl Server {
     /// Returns a fingerprint of the snapshot and of the AOF files that it supersedes. The AOF size is included because
     /// another server may have appended to the files since.
     fn snapshot_fingerprint(&self) -> io::Result<u64> {
-        let mut file = File::open(self.snapshot_path())?;
+        let mut file = File::open(self.config.snapshot_path())?;
         let size = file.metadata()?.len();
         let mut ends = Vec::new();
         (&mut file).take(FINGERPRINT_BYTES).read_to_end(&mut ends)?;

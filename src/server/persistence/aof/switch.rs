@@ -43,7 +43,7 @@ impl Server {
             }
             opened => opened?,
         }
-        self.persistence.aof.timestamps.last_fsync = self.aof_seconds();
+        self.persistence.aof.timestamps.last_fsync = self.clock.mono_secs();
         self.remove_history();
         self.refresh_effect_mask();
         if self.base_is_linked_to_snapshot() {
@@ -83,7 +83,7 @@ impl Server {
         let id = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
         let base = self.persistence.aof.journal.manifest().base.as_ref();
         base.and_then(|base| id(&self.aof_file_path(&base.name)))
-            .is_some_and(|base| id(&self.snapshot_path()) == Some(base))
+            .is_some_and(|base| id(&self.config.snapshot_path()) == Some(base))
     }
 
     /// Applies CONFIG SET appendonly by enabling or disabling the AOF.

@@ -44,18 +44,13 @@ impl Server {
         }
     }
 
-    /// Returns the monotonic time in seconds, used for the intervals between fsyncs, rewrites and log messages.
-    pub(super) fn aof_seconds(&self) -> u64 {
-        self.clock.mono_us() / 1_000_000
-    }
-
     #[cold]
     fn flush_pending_aof(&mut self, force: bool) {
         if !self.complete_earlier_aof_io() {
             return;
         }
         let syncing = self.bio.pending(JobKind::Fsync) > 0;
-        let now = self.aof_seconds();
+        let now = self.clock.mono_secs();
         if !self.persistence.aof.journal.buffer().is_empty() {
             let everysec = self.config.appendfsync == AppendFsync::Everysec;
             if everysec && syncing && !force {
@@ -177,7 +172,7 @@ impl Server {
 
     /// Records the result of an fsync that covers file size `size` and log offset `upto`.
     pub(super) fn on_aof_synced(&mut self, synced: io::Result<()>, (size, upto): (u64, AofOffset), spent_ns: u64) {
-        let now = self.aof_seconds();
+        let now = self.clock.mono_secs();
         let aof = &mut self.persistence.aof;
         let Some(incr) = aof.journal.current_incr_mut() else { return };
         incr.flush_checksums();
@@ -226,7 +221,7 @@ impl Server {
     }
 
     fn record_aof_error(&mut self, context: &str, error: &io::Error) {
-        let now = self.aof_seconds();
+        let now = self.clock.mono_secs();
         let aof = &mut self.persistence.aof;
         let errno = error.raw_os_error().unwrap_or(libc::EIO);
         if aof.disk.errno != errno
@@ -294,7 +289,7 @@ impl Server {
 
     /// Starts a rewrite to recover from a failed fsync, as soon as one can run.
     fn rewrite_after_failed_fsync(&mut self) {
-        let now = self.aof_seconds();
+        let now = self.clock.mono_secs();
         let aof = &self.persistence.aof;
         if !aof.journal.needs_rewrite() || self.persistence.child.is_some() || !aof.rewrites.backoff.retry_due(now) {
             return;

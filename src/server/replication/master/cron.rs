@@ -85,7 +85,7 @@ impl Server {
             return;
         }
         self.replication.master.file_for_replicas = false;
-        let path = self.snapshot_path();
+        let path = self.config.snapshot_path();
         if path.exists() {
             log::info!("Removing the RDB file used to feed replicas in a persistence-less instance");
             self.remove_in_background(&path);

@@ -45,7 +45,7 @@ pub struct SyncPipe {
 impl Server {
     /// Opens the finished RDB file for a replica and sends the length header.
     pub(super) fn start_rdb_file_transfer(&mut self, id: PeerId) {
-        let path = self.snapshot_path();
+        let path = self.config.snapshot_path();
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
         let (size, file) = match opened {
             Ok(opened) => opened,

@@ -20,7 +20,7 @@ use crate::server::runtime::links::{Event, LinkId, Owner, Target};
 
 impl Server {
     pub(super) fn connect_to_master(&mut self, address: &Address) {
-        let settings = self.link_settings();
+        let settings = self.config.link_settings();
         let Some(replica) = &mut self.replication.replica_state else { return };
         replica.link.settings = settings;
         let source = self.config.bind_source_addr.parse().ok();

@@ -6,6 +6,36 @@ use crate::call::Call;
 use crate::server::Server;
 use crate::server::diagnostics::info::InfoWriter;
 use crate::server::replication::replica::ReplicaState;
+use crate::sys::clock::Clock;
+
+fn write_link_info(clock: &Clock, replica: &ReplicaState, out: &mut InfoWriter) {
+    let (link, now) = (&replica.link, clock.steady());
+    out.line("master_link_status", if replica.is_up() { "up" } else { "down" });
+    out.line("master_last_io_seconds_ago", link.last_io_secs(now).unwrap_or(-1));
+    out.flag("master_sync_in_progress", link.is_syncing());
+    out.line("slave_read_repl_offset", link.read_offset().unwrap_or(1));
+    out.line("slave_repl_offset", link.complete_up_to(link.offset().unwrap_or(1)));
+    if link.skipped_at.is_some() {
+        out.flag("slave_skipped_commands", true);
+    }
+    if let Some(progress) = link.progress(now) {
+        let read = i64::try_from(progress.read).unwrap_or(i64::MAX);
+        out.line("master_sync_total_bytes", progress.total);
+        out.line("master_sync_read_bytes", read);
+        out.line("master_sync_left_bytes", progress.total - read);
+        let share = if progress.total > 0 { 100.0 * read as f64 / progress.total as f64 } else { 0.0 };
+        out.hundredths("master_sync_perc", share);
+        out.line("master_sync_last_io_seconds_ago", progress.last_io_secs);
+    }
+    if !replica.is_up() {
+        let just_now = if link.is_online() { 0 } else { -1 };
+        let since = link.down_since().map_or(just_now, |since| now.since(since).max(0) / 1000);
+        out.line("master_link_down_since_seconds", since);
+        if let Some(error) = link.error(now) {
+            out.line("master_link_error", error);
+        }
+    }
+}
 
 impl Server {
     /// Writes `role:slave` and the other replica fields. Returns false if this server is a master.
@@ -15,7 +45,7 @@ impl Server {
         out.line("master_host", &master.host);
         out.line("master_port", master.port);
         match &self.replication.replica_state {
-            Some(replica) => self.write_link_info(replica, out),
+            Some(replica) => write_link_info(&self.clock, replica, out),
             // Replication starts once the dataset has been loaded, or at the end of the transaction that contains
             // REPLICAOF.
             None => {
@@ -31,35 +61,6 @@ impl Server {
         out.flag("slave_read_only", self.config.replica_read_only);
         out.flag("replica_announced", self.config.replica_announced);
         true
-    }
-
-    fn write_link_info(&self, replica: &ReplicaState, out: &mut InfoWriter) {
-        let (link, now) = (&replica.link, self.clock.steady());
-        out.line("master_link_status", if replica.is_up() { "up" } else { "down" });
-        out.line("master_last_io_seconds_ago", link.last_io_secs(now).unwrap_or(-1));
-        out.flag("master_sync_in_progress", link.is_syncing());
-        out.line("slave_read_repl_offset", link.read_offset().unwrap_or(1));
-        out.line("slave_repl_offset", link.complete_up_to(link.offset().unwrap_or(1)));
-        if link.skipped_at.is_some() {
-            out.flag("slave_skipped_commands", true);
-        }
-        if let Some(progress) = link.progress(now) {
-            let read = i64::try_from(progress.read).unwrap_or(i64::MAX);
-            out.line("master_sync_total_bytes", progress.total);
-            out.line("master_sync_read_bytes", read);
-            out.line("master_sync_left_bytes", progress.total - read);
-            let share = if progress.total > 0 { 100.0 * read as f64 / progress.total as f64 } else { 0.0 };
-            out.hundredths("master_sync_perc", share);
-            out.line("master_sync_last_io_seconds_ago", progress.last_io_secs);
-        }
-        if !replica.is_up() {
-            let just_now = if link.is_online() { 0 } else { -1 };
-            let since = link.down_since().map_or(just_now, |since| now.since(since).max(0) / 1000);
-            out.line("master_link_down_since_seconds", since);
-            if let Some(error) = link.error(now) {
-                out.line("master_link_error", error);
-            }
-        }
     }
 
     /// Replies to ROLE on a replica. Returns false if this server is a master.

@@ -94,7 +94,7 @@ impl Server {
     fn open_transfer_file(&mut self, size: Option<u64>) {
         // Verify the checksum regardless of the configuration: this file comes from the network and replaces the
         // current dataset.
-        let options = ReadOptions { checksum: true, ..self.read_options(size) };
+        let options = ReadOptions { checksum: true, ..self.ks.read_options(&self.config, size) };
         let opened = self.create_incoming_rdb(|path| RdbValidator::start(path, options, self.ks.databases));
         let Some(replica) = &mut self.replication.replica_state else { return };
         match opened {
@@ -206,7 +206,7 @@ impl Server {
         let no_persistence = self.config.save.is_empty() && !self.config.appendonly;
         if self.config.rdb_del_sync_files && no_persistence {
             log::info!("Removing the RDB file obtained from the master. This replica has persistence disabled");
-            let snapshot = self.snapshot_path();
+            let snapshot = self.config.snapshot_path();
             for file in [path, &snapshot] {
                 // The file may not exist.
                 let _ = std::fs::remove_file(file);
@@ -214,7 +214,7 @@ impl Server {
             return;
         }
         self.stop_save_child();
-        let snapshot = self.snapshot_path();
+        let snapshot = self.config.snapshot_path();
         if let Err(error) = &files::rename_durable(path, &snapshot) {
             log::warn!(
                 "Failed trying to rename the temp DB into {} in MASTER <-> REPLICA synchronization: {}",
