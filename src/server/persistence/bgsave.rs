@@ -94,7 +94,7 @@ impl Server {
         state.rdb_last_bgsave_time_sec = now - started;
         if status != ExitStatus::Code(0) {
             let began = clock::monotonic_ns();
-            self.remove_in_background(temp);
+            self.bio.remove_in_background(temp);
             self.record_latency(latency::RDB_UNLINK_TEMP_FILE, (clock::monotonic_ns() - began) / 1000);
         }
         if let Some(before) = replaces {

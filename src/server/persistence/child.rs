@@ -26,7 +26,7 @@ use crate::server::diagnostics::latency;
 use crate::server::exec::execution_unit::NoOpenUnit;
 use crate::server::runtime::event_loop::Route;
 use crate::sys::affinity;
-use crate::sys::bio::Job;
+use crate::sys::bio::{Bio, Job};
 use crate::sys::clock;
 use crate::sys::fork::{self, ChildReport, ExitStatus, ReportReader, ReportWriter};
 use crate::sys::huge_pages;
@@ -98,6 +98,20 @@ pub struct SavingChild {
 impl std::fmt::Debug for SavingChild {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "SavingChild({}, {:?})", self.pid, self.purpose)
+    }
+}
+
+impl Bio {
+    /// Unlinks a possibly large file without blocking. The last close frees the blocks, and runs on a background
+    /// thread.
+    pub(in crate::server) fn remove_in_background(&self, path: &Path) {
+        // Use O_NONBLOCK, because the path could be a FIFO.
+        let open = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
+        // The file may already be gone.
+        let _ = std::fs::remove_file(path);
+        if let Ok(file) = open {
+            self.submit(Job::Close { fd: file.into(), fsync: false });
+        }
     }
 }
 
@@ -266,19 +280,7 @@ impl Server {
             let temp = temp.clone();
             // The child may be about to rename its file. Removing the temporary file makes that rename fail, and the
             // next save overwrites the result of an earlier rename.
-            self.remove_in_background(&temp);
-        }
-    }
-
-    /// Unlinks a possibly large file without blocking. The last close frees the blocks, and runs on a background
-    /// thread.
-    pub(in crate::server) fn remove_in_background(&self, path: &Path) {
-        // Use O_NONBLOCK, because the path could be a FIFO.
-        let open = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
-        // The file may already be gone.
-        let _ = std::fs::remove_file(path);
-        if let Ok(file) = open {
-            self.bio.submit(Job::Close { fd: file.into(), fsync: false });
+            self.bio.remove_in_background(&temp);
         }
     }
 }

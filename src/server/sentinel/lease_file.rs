@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use crate::base::errors::reason;
 use crate::config::Config;
 use crate::server::Server;
-use crate::sys::bio::Job;
+use crate::sys::bio::{Bio, Job};
 use crate::sys::files;
 
 #[derive(Debug, Default)]
@@ -50,6 +50,21 @@ impl Config {
     fn lease_file_path(&self) -> PathBuf {
         self.data_dir().join(format!("sentinel-lease-{}", self.main_port()))
     }
+}
+
+/// Replaces the lease file atomically. The fsync runs on a background thread; a file left empty by a power failure
+/// counts as unconfirmed.
+fn write_lease_file(bio: &Bio, path: &Path, text: &str) -> io::Result<()> {
+    let temporary = path.with_extension("tmp");
+    // An earlier process may have left a temporary file.
+    let _ = std::fs::remove_file(&temporary);
+    let mut file = files::create_new_private(&temporary)?;
+    file.write_all((first_line(&file)? + text).as_bytes())?;
+    std::fs::rename(&temporary, path)?;
+    for fd in [file, File::open(files::parent_dir(path))?] {
+        bio.submit(Job::Close { fd: fd.into(), fsync: true });
+    }
+    Ok(())
 }
 
 impl Server {
@@ -91,7 +106,7 @@ impl Server {
             return;
         }
         if let Some((path, text)) = &new {
-            let written = self.write_lease_file(path, text);
+            let written = write_lease_file(&self.bio, path, text);
             let had_failed = std::mem::replace(&mut self.replication.lease.file.has_failed, written.is_err());
             if let Err(error) = written {
                 if !had_failed {
@@ -118,20 +133,5 @@ impl Server {
                 reason(&error)
             );
         }
-    }
-
-    /// Replaces the lease file atomically. The fsync runs on a background thread; a file left empty by a power failure
-    /// counts as unconfirmed.
-    fn write_lease_file(&self, path: &Path, text: &str) -> io::Result<()> {
-        let temporary = path.with_extension("tmp");
-        // An earlier process may have left a temporary file.
-        let _ = std::fs::remove_file(&temporary);
-        let mut file = files::create_new_private(&temporary)?;
-        file.write_all((first_line(&file)? + text).as_bytes())?;
-        std::fs::rename(&temporary, path)?;
-        for fd in [file, File::open(files::parent_dir(path))?] {
-            self.bio.submit(Job::Close { fd: fd.into(), fsync: true });
-        }
-        Ok(())
     }
 }

@@ -263,8 +263,8 @@ impl Server {
         for file in history {
             log::info!("Removing the history file {} in the background", file.name.escape_ascii());
             let path = self.aof_file_path(&file.name);
-            self.remove_in_background(&checksum_path(&path));
-            self.remove_in_background(&path);
+            self.bio.remove_in_background(&checksum_path(&path));
+            self.bio.remove_in_background(&path);
         }
     }
 

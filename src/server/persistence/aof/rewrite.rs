@@ -217,7 +217,7 @@ impl Server {
         let written = write(self, &rewrite.temp);
         let installed = written.and_then(|()| self.install_base(&rewrite).map(drop).map_err(|failed| failed.message));
         if installed.is_err() {
-            self.remove_in_background(&rewrite.temp);
+            self.bio.remove_in_background(&rewrite.temp);
             self.clean_up_rewrite();
         }
         installed
@@ -258,7 +258,7 @@ impl Server {
             }
         }
         for path in [checksum_path(&rewrite.temp), rewrite.temp] {
-            self.remove_in_background(&path);
+            self.bio.remove_in_background(&path);
         }
         self.persistence.aof.rewrites.last_duration_secs = Some(clock::wall_us() / 1_000_000 - started);
         // Clean up regardless of the outcome.
@@ -307,8 +307,8 @@ impl Server {
             return finished;
         }
         if let Some(base) = renamed_base {
-            self.remove_in_background(&checksum_path(&base));
-            self.remove_in_background(&base);
+            self.bio.remove_in_background(&checksum_path(&base));
+            self.bio.remove_in_background(&base);
         }
         if let Some(old) = old {
             let new = std::mem::replace(&mut self.persistence.aof.dir, old);

@@ -88,7 +88,7 @@ impl Server {
         let path = self.config.snapshot_path();
         if path.exists() {
             log::info!("Removing the RDB file used to feed replicas in a persistence-less instance");
-            self.remove_in_background(&path);
+            self.bio.remove_in_background(&path);
         }
     }
 }
