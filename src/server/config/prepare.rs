@@ -18,6 +18,7 @@ use std::path::Path;
 use crate::base::errors::reason;
 use crate::config::{Config, OomScoreAdj};
 use crate::net::{Listener, SuspendedListeners};
+use crate::server::runtime::identity::Identity;
 use crate::server::runtime::tls::Tls;
 use crate::server::{Server, startup};
 use crate::sys::{alloc, collate, fork, process};
@@ -216,10 +217,10 @@ fn score_of(config: &Config, before: i32, class: usize) -> i32 {
     (base + config.oom_score_adj_values[class]).clamp(-1000, 1000)
 }
 
-impl Server {
+impl Identity {
     /// Returns the `oom_score_adj` value for a process of the given class, for use while `oom-score-adj` is enabled.
-    pub fn oom_score(&self, class: usize) -> i32 {
-        score_of(&self.config, self.identity.oom_score_before.unwrap_or(0), class)
+    pub fn oom_score(&self, config: &Config, class: usize) -> i32 {
+        score_of(config, self.oom_score_before.unwrap_or(0), class)
     }
 }
 

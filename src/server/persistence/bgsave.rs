@@ -47,7 +47,7 @@ impl Server {
             Ok((pid, reports)) => {
                 log::info!("Background saving started by pid {pid}");
                 self.persistence.bgsave_scheduled = false;
-                let temp = self.temp_file(pid.as_raw() as u32);
+                let temp = self.identity.temp_file(&self.config, pid.as_raw() as u32);
                 self.register_child(
                     pid,
                     reports,
@@ -167,7 +167,7 @@ impl Server {
 
 /// Writes the snapshot in the child process. Returns the exit code.
 fn save(srv: &Server, mut reporter: Reporter) -> i32 {
-    let temp = srv.temp_file(std::process::id());
+    let temp = srv.identity.temp_file(&srv.config, std::process::id());
     match Snapshot::of(srv).write(&temp, |keys| reporter.progress(keys)) {
         Ok(()) => {
             log_raw(Level::Notice, "DB saved on disk");

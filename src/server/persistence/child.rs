@@ -188,7 +188,7 @@ impl Server {
         // score even if `oom-score-adj` is off.
         let is_on = self.config.oom_score_adj != OomScoreAdj::No;
         let score = match is_on {
-            true => self.oom_score(OOM_CHILD),
+            true => self.identity.oom_score(&self.config, OOM_CHILD),
             false => fork::oom_score_adj() + self.config.oom_score_adj_values[OOM_CHILD].max(0),
         };
         if fork::set_oom_score_adj(score.min(1000)).is_err() && is_on {

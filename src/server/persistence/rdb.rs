@@ -26,6 +26,7 @@ use crate::repl::RdbReplInfo;
 use crate::repl::master::Filter;
 use crate::script::library::Libraries;
 use crate::server::Server;
+use crate::server::runtime::identity::Identity;
 use crate::server::runtime::version::REDIS_VERSION;
 use crate::sys::{clock, files, notify, signals, temp_files};
 
@@ -372,17 +373,19 @@ impl Config {
     }
 }
 
-impl Server {
-    /// Returns the path of the temporary RDB file of process `pid`.
-    pub(super) fn temp_file(&self, pid: u32) -> PathBuf {
-        self.temp_path("temp-", pid, ".rdb")
-    }
-
+impl Identity {
     /// Returns the path of a temporary file in the data directory, named with `before`, the process id and `after`.
-    pub(in crate::server) fn temp_path(&self, before: &str, pid: u32, after: &str) -> PathBuf {
-        self.identity.temp_names.path(&self.config.data_dir(), (before, after), pid)
+    pub(in crate::server) fn temp_path(&self, config: &Config, before: &str, pid: u32, after: &str) -> PathBuf {
+        self.temp_names.path(&config.data_dir(), (before, after), pid)
     }
 
+    /// Returns the path of the temporary RDB file of process `pid`.
+    pub(super) fn temp_file(&self, config: &Config, pid: u32) -> PathBuf {
+        self.temp_path(config, "temp-", pid, ".rdb")
+    }
+}
+
+impl Server {
     /// Keeps a running BGSAVE from reducing the dirty counter, because its changes have since been saved or its file is
     /// no longer the one that the next start loads. Stops the child if replicas wait for its file, because they would
     /// not receive that file.
@@ -400,7 +403,7 @@ impl Server {
     /// Saves in the foreground, for SAVE, shutdown, FLUSHALL and DEBUG RELOAD. Logs the outcome, and also returns any
     /// error to the caller.
     pub fn save_now(&mut self) -> Result<(), String> {
-        let temp = self.temp_file(std::process::id());
+        let temp = self.identity.temp_file(&self.config, std::process::id());
         signals::set_temp_file(Some(&temp));
         let saved = match self.persistence.loading {
             Some(_) => Err(SaveError::Loading),

@@ -112,7 +112,12 @@ impl Server {
         &self,
         start_validator: impl FnOnce(&Path) -> io::Result<RdbValidator>,
     ) -> io::Result<IncomingRdb> {
-        let path = self.temp_path(&format!("temp-{}.", seconds(self.clock.now())), std::process::id(), ".rdb");
+        let path = self.identity.temp_path(
+            &self.config,
+            &format!("temp-{}.", seconds(self.clock.now())),
+            std::process::id(),
+            ".rdb",
+        );
         let file = temp_files::create(&path, FILE_MODE)?;
         match start_validator(&path) {
             Ok(validator) => Ok(IncomingRdb { path, file, len: 0, validator }),
@@ -185,7 +190,7 @@ impl Server {
         self.flush_for_full_sync();
         // At startup, any bytes after the end of the RDB would be read as AOF commands.
         let suits_aof = self.config.appendonly && file.len == validated.len;
-        let path = self.temp_path("temp-rewriteaof-", std::process::id(), ".aof");
+        let path = self.identity.temp_path(&self.config, "temp-rewriteaof-", std::process::id(), ".aof");
         let copy = suits_aof.then(|| BaseCopy::start(&file.path, path).inspect_err(base_copy::log_failure));
         let mut copy = copy.and_then(Result::ok);
         // Redis loads a small dataset without serving clients, so they never get a LOADING error for it.
