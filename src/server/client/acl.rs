@@ -4,7 +4,7 @@
 //! Denials go to the ACL log. The rule language is in `crate::acl` and the ACL command is in `commands/acl.rs`.
 //!
 //! Invariants: a client whose user is unrestricted does not have the `RESTRICTED` flag, so the fast path in `dispatch`
-//! skips ACL checks. Any command that changes whether a user is unrestricted calls `Server::refresh_restricted_flags`.
+//! skips ACL checks. Any command that changes whether a user is unrestricted calls `Clients::refresh_restricted_flags`.
 //! A client without a user is internal and unrestricted. Clients of a deleted user are deauthenticated and closed.
 //!
 //! Counterpart in C Redis: the callers of `ACLCheckAllPerm` and `addACLLogEntry`, `ACLFreeUserAndKillClients`.
@@ -18,6 +18,7 @@ use crate::call::{Args, CmdError, MissingPermission};
 use crate::command::spec::extract_keys;
 use crate::config::{AclPubsubDefault, Config};
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 use crate::server::client::{Client, Flags};
 use crate::server::commands::client::denied_client_info;
 use crate::server::exec::registry::{CommandId, Registry};
@@ -74,6 +75,37 @@ fn channels<'a>(command: &str, args: Args<'a>) -> Vec<ChannelArg<'a>> {
         _ => return Vec::new(),
     };
     (1..end.min(args.len())).map(|at| ChannelArg { at, name: args.get(at), is_pattern }).collect()
+}
+
+impl Clients {
+    fn slots_where(&self, predicate: impl Fn(&Client) -> bool) -> Vec<usize> {
+        self.open().filter(|(_, client)| predicate(client)).map(|(slot, _)| slot).collect()
+    }
+
+    /// Authenticates the client as user `id`.
+    pub fn set_user(&mut self, acl: &AclState, slot: usize, id: UserId) {
+        let restricted = !acl.users.get(id).is_some_and(User::is_unrestricted);
+        let client = &mut self[slot];
+        client.user = Some(id);
+        client.flags.set(Flags::AUTHENTICATED);
+        set_restricted(client, restricted);
+    }
+
+    /// Resets the client to the default user and the authentication state of a new connection.
+    pub fn set_default_user(&mut self, acl: &AclState, slot: usize) {
+        self.set_user(acl, slot, UserId::DEFAULT);
+        if !acl.allows_anonymous() {
+            self[slot].flags.clear(Flags::AUTHENTICATED);
+        }
+    }
+
+    /// Recomputes every client's `RESTRICTED` flag after users have changed.
+    pub fn refresh_restricted_flags(&mut self, acl: &AclState) {
+        for client in self.iter_mut() {
+            let Some(id) = client.user else { continue };
+            set_restricted(client, !acl.users.get(id).is_some_and(User::is_unrestricted));
+        }
+    }
 }
 
 impl Server {
@@ -198,31 +230,6 @@ impl Server {
         self.acl.log.add(denial, self.clock.now(), self.config.acllog_max_len);
     }
 
-    /// Authenticates the client as user `id`.
-    pub fn set_client_user(&mut self, slot: usize, id: UserId) {
-        let restricted = !self.acl.users.get(id).is_some_and(User::is_unrestricted);
-        let client = &mut self.clients[slot];
-        client.user = Some(id);
-        client.flags.set(Flags::AUTHENTICATED);
-        set_restricted(client, restricted);
-    }
-
-    /// Resets the client to the default user and the authentication state of a new connection.
-    pub fn set_default_user(&mut self, slot: usize) {
-        self.set_client_user(slot, UserId::DEFAULT);
-        if !self.acl.allows_anonymous() {
-            self.clients[slot].flags.clear(Flags::AUTHENTICATED);
-        }
-    }
-
-    /// Recomputes every client's `RESTRICTED` flag after users have changed.
-    pub fn refresh_restricted_flags(&mut self) {
-        for client in self.clients.iter_mut() {
-            let Some(id) = client.user else { continue };
-            set_restricted(client, !self.acl.users.get(id).is_some_and(User::is_unrestricted));
-        }
-    }
-
     /// Adds or replaces a user, and closes its clients that are subscribed to a channel it can no longer access.
     pub fn put_user(&mut self, user: User, current_slot: usize) {
         let before = self.acl.users.by_name(&user.name).cloned();
@@ -231,7 +238,7 @@ impl Server {
         let Some(before) = before else { return };
         self.close_denied_subscribers(id, &before, current_slot);
         if self.acl.users.get(id).is_none_or(|now| now.is_unrestricted() != before.is_unrestricted()) {
-            self.refresh_restricted_flags();
+            self.clients.refresh_restricted_flags(&self.acl);
         }
     }
 
@@ -245,7 +252,7 @@ impl Server {
             let names = subscriptions.channels.iter().chain(&subscriptions.shard_channels).map(|name| (&**name, false));
             allows_subscriptions(&allowed, names.chain(subscriptions.patterns().map(|name| (name, true))))
         };
-        let gone = self.clients_where(|client| client.user == Some(id) && !stays(client));
+        let gone = self.clients.slots_where(|client| client.user == Some(id) && !stays(client));
         gone.into_iter().for_each(|slot| self.close_for_acl_change(slot, current_slot));
     }
 
@@ -258,15 +265,11 @@ impl Server {
 
     /// Closes the clients of deleted users. The clients are unauthenticated until they are freed.
     fn close_clients_of(&mut self, is_gone: impl Fn(UserId) -> bool, current_slot: usize) {
-        for slot in self.clients_where(|client| client.user.is_some_and(&is_gone)) {
-            self.set_default_user(slot);
+        for slot in self.clients.slots_where(|client| client.user.is_some_and(&is_gone)) {
+            self.clients.set_default_user(&self.acl, slot);
             self.clients[slot].flags.clear(Flags::AUTHENTICATED);
             self.close_for_acl_change(slot, current_slot);
         }
-    }
-
-    fn clients_where(&self, predicate: impl Fn(&Client) -> bool) -> Vec<usize> {
-        self.clients.open().filter(|(_, client)| predicate(client)).map(|(slot, _)| slot).collect()
     }
 
     /// Closes a client. The client that is running the current command receives its reply first.

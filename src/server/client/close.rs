@@ -10,6 +10,28 @@
 use super::Flags;
 use crate::net::Stream;
 use crate::server::Server;
+use crate::server::client::clients::Clients;
+use crate::server::runtime::event_loop::Reactor;
+
+impl Clients {
+    /// Closes a client's socket but keeps the client allocated.
+    fn disconnect(&mut self, net: &mut Reactor, slot: usize) {
+        let client = &mut self[slot];
+        if !client.executing && !client.stream.is_null() {
+            let mut stream = std::mem::replace(&mut client.stream, Stream::null());
+            net.remove(&mut stream, client.token);
+        }
+    }
+
+    /// Closes the sockets of closing clients without freeing the clients, which is not allowed during an execution
+    /// unit. This releases file descriptors that a new connection may need in order to kill a slow script.
+    pub(in crate::server) fn disconnect_closing(&mut self, net: &mut Reactor) {
+        for at in 0..self.closing().len() {
+            let slot = self.closing()[at] as usize;
+            self.disconnect(net, slot);
+        }
+    }
+}
 
 impl Server {
     /// Closes a client other than the current one. The socket is shut down immediately, so the peer sees the disconnect
@@ -44,28 +66,10 @@ impl Server {
         }
     }
 
-    /// Closes the sockets of closing clients without freeing the clients, which is not allowed during an execution
-    /// unit. This releases file descriptors that a new connection may need in order to kill a slow script.
-    pub(in crate::server) fn disconnect_closing(&mut self) {
-        for at in 0..self.clients.closing().len() {
-            let slot = self.clients.closing()[at] as usize;
-            self.disconnect(slot);
-        }
-    }
-
-    /// Closes a client's socket but keeps the client allocated.
-    fn disconnect(&mut self, slot: usize) {
-        let client = &mut self.clients[slot];
-        if !client.executing && !client.stream.is_null() {
-            let mut stream = std::mem::replace(&mut client.stream, Stream::null());
-            self.net.remove(&mut stream, client.token);
-        }
-    }
-
     /// Unlinks a client from all subsystems, closes its socket and frees its slot.
     fn free_client(&mut self, slot: usize) {
         self.unlink_client(slot);
-        self.disconnect(slot);
+        self.clients.disconnect(&mut self.net, slot);
         let client = self.clients.remove(slot);
         if client.flags.has(Flags::MASTER) {
             self.master_client_freed(client.reference(slot));

@@ -11,6 +11,7 @@
 use super::input::KEPT_INPUT_MIN;
 use super::{Client, Flags};
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 
 /// Length of the window for INFO's `client_recent_max_*` fields, in seconds.
 const RECENT_SECONDS: usize = 8;
@@ -41,15 +42,29 @@ impl ClientsCron {
     }
 }
 
+impl Clients {
+    fn next_for_cron(&mut self) -> Option<usize> {
+        let slots = self.slot_count();
+        for _ in 0..=slots {
+            let slot = self.cron.cursor;
+            self.cron.cursor = if slot + 1 < slots { slot + 1 } else { 0 };
+            if self.get(slot).is_some_and(|c| !c.flags.has(Flags::CLOSE_ASAP)) {
+                return Some(slot);
+            }
+        }
+        None
+    }
+}
+
 impl Server {
     pub(in crate::server) fn clients_cron(&mut self) {
         let now_ms = self.clock.mono_us() / 1000;
         let second = (now_ms / 1000) as usize % RECENT_SECONDS;
         self.clients.cron.peaks[(second + 1) % RECENT_SECONDS] = (0, 0);
         let all = self.clients.len();
-        let share = (all / self.effective_hz() as usize).max(MIN_CLIENTS_PER_CALL).min(all);
+        let share = (all / self.clients.effective_hz(&self.config) as usize).max(MIN_CLIENTS_PER_CALL).min(all);
         for _ in 0..share {
-            let Some(slot) = self.next_client_for_cron() else { return };
+            let Some(slot) = self.clients.next_for_cron() else { return };
             let client = &mut self.clients[slot];
             if client.flags.has(Flags::CLOSE_AFTER_REPLY) && now_ms.saturating_sub(client.last_seen_ms) > LINGER_MS {
                 log::debug!("Closing client that is not reading its final replies: {}", self.describe(slot));
@@ -66,18 +81,6 @@ impl Server {
             self.update_client_memory(slot);
             self.check_output_limit(slot);
         }
-    }
-
-    fn next_client_for_cron(&mut self) -> Option<usize> {
-        let slots = self.clients.slot_count();
-        for _ in 0..=slots {
-            let slot = self.clients.cron.cursor;
-            self.clients.cron.cursor = if slot + 1 < slots { slot + 1 } else { 0 };
-            if self.clients.get(slot).is_some_and(|c| !c.flags.has(Flags::CLOSE_ASAP)) {
-                return Some(slot);
-            }
-        }
-        None
     }
 }
 

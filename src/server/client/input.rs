@@ -16,6 +16,7 @@ use crate::repl::replica::CloseReason;
 use crate::resp::request::{self, End, TRAILING_CAPACITY};
 use crate::resp::{Argv, Batch, BigArgs, ProtocolError, ReplyBuf};
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 use crate::server::exec::dispatch;
 use crate::server::exec::prefetch::{Prefetched, Prefetcher};
 use crate::server::runtime::event_loop::Ready;
@@ -111,6 +112,26 @@ impl Client {
     }
 }
 
+impl Clients {
+    /// Returns true if part of a big argument is still missing and the client may continue reading.
+    fn wants_big_read(&self, slot: usize) -> bool {
+        let client = &self[slot];
+        let is_large = client.partial.as_ref().is_some_and(|partial| partial.bulk_len() >= BIG_BULK);
+        is_large && client.bytes_needed() > 0 && !client.flags.has(Flags::STOPPED)
+    }
+
+    /// Moves a big argument to the start of the input buffer so that it has the buffer to itself. The master link is
+    /// exempt because its stream is forwarded verbatim.
+    fn isolate_big_arg(&mut self, slot: usize) {
+        let client = &mut self[slot];
+        if let Some(partial) = &mut client.partial
+            && !client.flags.has(Flags::MASTER)
+        {
+            partial.isolate_big_arg(&mut client.input);
+        }
+    }
+}
+
 impl Server {
     /// Handles a readiness event on a client's socket.
     pub fn client_ready(&mut self, slot: usize, ready: Ready) {
@@ -159,7 +180,7 @@ impl Server {
             self.clients.schedule_read(slot);
             return false;
         }
-        if client.partial.is_some() && self.wants_big_read(slot) {
+        if client.partial.is_some() && self.clients.wants_big_read(slot) {
             return self.read_big_arg(slot);
         }
         let client = &mut self.clients[slot];
@@ -191,7 +212,7 @@ impl Server {
                 }
                 // A short read may have reopened the TCP window, making the rest of a big argument available
                 // immediately. A declared length alone does not reserve memory.
-                if (more || n >= BIG_BULK) && self.wants_big_read(slot) {
+                if (more || n >= BIG_BULK) && self.clients.wants_big_read(slot) {
                     read_more = self.read_big_arg(slot);
                 } else if more {
                     self.clients.schedule_read(slot);
@@ -275,18 +296,11 @@ impl Server {
         self.check_input_limit(slot);
     }
 
-    /// Returns true if part of a big argument is still missing and the client may continue reading.
-    fn wants_big_read(&self, slot: usize) -> bool {
-        let client = &self.clients[slot];
-        let is_large = client.partial.as_ref().is_some_and(|partial| partial.bulk_len() >= BIG_BULK);
-        is_large && client.bytes_needed() > 0 && !client.flags.has(Flags::STOPPED)
-    }
-
     /// Reads the available part of a big argument into the client's own buffer, up to the per-event limit. The buffer
     /// grows with the data received now or recently, not with the declared length. Returns true if more data may be
     /// available.
     fn read_big_arg(&mut self, slot: usize) -> bool {
-        self.isolate_big_arg(slot);
+        self.clients.isolate_big_arg(slot);
         let received = self.clients[slot].received;
         let mut left = if self.clients.memory_limit == 0 { BIG_READ } else { BIG_READ_WITH_LIMIT };
         let mut ended = Ok(IoStatus::Bytes(0));
@@ -329,17 +343,6 @@ impl Server {
         }
         self.check_input_limit(slot);
         matches!(ended, Ok(IoStatus::Bytes(_)))
-    }
-
-    /// Moves a big argument to the start of the input buffer so that it has the buffer to itself. The master link is
-    /// exempt because its stream is forwarded verbatim.
-    fn isolate_big_arg(&mut self, slot: usize) {
-        let client = &mut self.clients[slot];
-        if let Some(partial) = &mut client.partial
-            && !client.flags.has(Flags::MASTER)
-        {
-            partial.isolate_big_arg(&mut client.input);
-        }
     }
 
     /// Runs the complete commands in a client's buffered input.
@@ -404,7 +407,7 @@ impl Server {
         self.exec.input_len = buf.len() + partial.as_ref().map_or(0, |partial| partial.big_arg_bytes());
         let mut at = 0;
         loop {
-            let limits = self.request_limits(slot);
+            let limits = self.clients.request_limits(&self.acl, &self.config, slot);
             let progress = request::parse(buf, at, &mut partial, limits, batch);
             prefetcher.prepare(&self.registry, &self.ks.db(self.clients[slot].db).entries, buf, batch);
             at = progress.consumed;
@@ -463,7 +466,7 @@ impl Server {
                 self.clients[slot].reuse_buffer(std::mem::take(&mut batch.big_args));
             }
             // Messages that the command pushed to its own client follow its reply.
-            self.append_pending_pushes(slot, reply);
+            self.clients.append_pending_pushes(slot, reply);
             let client = &self.clients[slot];
             if client.flags.has(Flags::STOPPED) || reply.is_full() {
                 stopped_at = Some(batch.command(i).end as usize);

@@ -10,9 +10,11 @@
 //! Counterpart in C Redis: `checkClientOutputBufferLimits`, `closeClientOnOutputBufferLimitReached`.
 
 use super::{Client, Flags};
-use crate::config::ClientClass;
+use crate::config::{ClientClass, Config};
 use crate::resp::Limits;
 use crate::server::Server;
+use crate::server::client::acl::AclState;
+use crate::server::client::clients::Clients;
 
 /// Bytes of pending output that are exempt from the limits.
 pub const FIXED_OUTPUT: usize = 16 * 1024;
@@ -43,17 +45,36 @@ impl Client {
     }
 }
 
-impl Server {
+impl Clients {
+    /// Returns the amount of unsent output at which a pipeline stops and a command abandons its reply. The truncated
+    /// output is never sent, because `Server::close_for_output_limit` closes the client.
+    pub(in crate::server) fn reply_limit(&self, config: &Config, slot: usize) -> usize {
+        let client = &self[slot];
+        let hard = config.client_output_buffer_limit[client.class().index()].hard;
+        let total = self.memory_limit;
+        if hard == 0 && total == 0 {
+            return usize::MAX;
+        }
+        let own = match hard {
+            0 => usize::MAX,
+            _ => FIXED_OUTPUT.saturating_add(hard.div_ceil(BLOCK_MEMORY as u64).saturating_sub(1) as usize * BLOCK + 1),
+        };
+        let shared = if total == 0 || client.flags.has(Flags::NO_EVICT) { usize::MAX } else { total };
+        own.min(shared)
+    }
+
     /// Returns true if the client is authenticated or no authentication is required.
     #[inline]
-    pub(in crate::server) fn is_authenticated(&self, slot: usize) -> bool {
-        self.clients[slot].flags.has(Flags::AUTHENTICATED) || self.acl.allows_anonymous()
+    pub(in crate::server) fn is_authenticated(&self, acl: &AclState, slot: usize) -> bool {
+        self[slot].flags.has(Flags::AUTHENTICATED) || acl.allows_anonymous()
     }
 
-    pub(super) fn request_limits(&self, slot: usize) -> Limits {
-        Limits { max_bulk: self.config.proto_max_bulk_len, authenticated: self.is_authenticated(slot) }
+    pub(super) fn request_limits(&self, acl: &AclState, config: &Config, slot: usize) -> Limits {
+        Limits { max_bulk: config.proto_max_bulk_len, authenticated: self.is_authenticated(acl, slot) }
     }
+}
 
+impl Server {
     /// Closes a client whose unparsed input and queued MULTI commands exceed `client-query-buffer-limit`.
     #[inline(always)]
     pub(super) fn check_input_limit(&mut self, slot: usize) {
@@ -81,23 +102,6 @@ impl Server {
         }
     }
 
-    /// Returns the amount of unsent output at which a pipeline stops and a command abandons its reply. The truncated
-    /// output is never sent, because `Server::close_for_output_limit` closes the client.
-    pub(in crate::server) fn reply_limit(&self, slot: usize) -> usize {
-        let client = &self.clients[slot];
-        let hard = self.config.client_output_buffer_limit[client.class().index()].hard;
-        let total = self.clients.memory_limit;
-        if hard == 0 && total == 0 {
-            return usize::MAX;
-        }
-        let own = match hard {
-            0 => usize::MAX,
-            _ => FIXED_OUTPUT.saturating_add(hard.div_ceil(BLOCK_MEMORY as u64).saturating_sub(1) as usize * BLOCK + 1),
-        };
-        let shared = if total == 0 || client.flags.has(Flags::NO_EVICT) { usize::MAX } else { total };
-        own.min(shared)
-    }
-
     /// Closes a client whose pending output exceeds its limits. The check is skipped while the output fits in
     /// `FIXED_OUTPUT`.
     #[inline(always)]
@@ -112,7 +116,8 @@ impl Server {
     fn enforce_output_limit(&mut self, slot: usize) {
         let kept = self.replica_output_memory(slot);
         // An unauthenticated client has no legitimate reason to accumulate this much output.
-        let unauthenticated_over = self.clients[slot].output_blocks() > 0 && !self.is_authenticated(slot);
+        let unauthenticated_over =
+            self.clients[slot].output_blocks() > 0 && !self.clients.is_authenticated(&self.acl, slot);
         let client = &mut self.clients[slot];
         let mut limit = self.config.client_output_buffer_limit[client.class().index()];
         if kept.is_some() {

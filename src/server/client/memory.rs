@@ -14,7 +14,9 @@ use std::mem::{size_of, size_of_val};
 
 use super::{Client, Flags};
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 use crate::server::exec::checks::SlowPathFlags;
+use crate::sys::clock::Clock;
 
 /// Breakdown of a client's memory usage, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -67,6 +69,18 @@ impl Memory {
 
 /// Minimum value of the limit. With less, no client could stay connected long enough to raise it.
 const LIMIT_MIN: usize = 128 * 1024;
+
+impl Clients {
+    /// Logs that no evictable client is left. Limited to once per second, because the condition can persist across
+    /// iterations.
+    fn warn_none_evictable(&mut self, clock: &Clock) {
+        let now_ms = clock.mono_us() / 1000;
+        if now_ms >= self.cron.next_warning_ms {
+            self.cron.next_warning_ms = now_ms + 1000;
+            log::warn!("Over client maxmemory after evicting all evictable clients");
+        }
+    }
+}
 
 impl Server {
     pub fn client_memory(&self, slot: usize) -> Memory {
@@ -122,7 +136,7 @@ impl Server {
             candidates.map(|(slot, c)| (c.accounted_memory, slot)).collect();
         while self.clients.over_memory_limit() {
             let Some((_, slot)) = candidates.pop() else {
-                return self.warn_no_evictable_clients();
+                return self.clients.warn_none_evictable(&self.clock);
             };
             log::info!("Evicting client: {}", self.describe(slot));
             self.stats.evicted_clients += 1;
@@ -132,16 +146,6 @@ impl Server {
             let client = &mut self.clients[slot];
             (client.input, client.partial) = (Vec::new(), None);
             client.reply.swap_buffer(Vec::new());
-        }
-    }
-
-    /// Logs that no evictable client is left. Limited to once per second, because the condition can persist across
-    /// iterations.
-    fn warn_no_evictable_clients(&mut self) {
-        let now_ms = self.clock.mono_us() / 1000;
-        if now_ms >= self.clients.cron.next_warning_ms {
-            self.clients.cron.next_warning_ms = now_ms + 1000;
-            log::warn!("Over client maxmemory after evicting all evictable clients");
         }
     }
 }

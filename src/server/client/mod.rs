@@ -35,6 +35,7 @@ use crate::net::stream::IoStatus;
 use crate::pubsub::Subscriptions;
 use crate::resp::{Argv, Partial, Proto, ReplyBuf};
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 use crate::server::client::tracking::ClientTracking;
 use crate::server::exec::blocking::Blocked;
 use crate::server::exec::registry::CommandId;
@@ -232,21 +233,23 @@ const WRITE_MAX: usize = 1 << 20;
 /// Maximum reply blocks per write, enough to cover `WRITE_MAX`.
 const WRITE_BLOCKS_MAX: usize = 64;
 
-impl Server {
+impl Clients {
     /// Appends to the checked-out `reply` any messages that were pushed to the client since `take_reply`.
     #[inline]
     pub fn append_pending_pushes(&mut self, slot: usize, reply: &mut ReplyBuf) {
-        let pushed = &mut self.clients[slot].reply;
+        let pushed = &mut self[slot].reply;
         if !pushed.is_empty() {
             reply.raw(&pushed.since(0));
             pushed.truncate(0);
         }
     }
+}
 
+impl Server {
     /// Checks out a client's reply buffer so that commands can write to it, leaving an empty placeholder.
     /// `Server::restore_reply` puts it back.
     pub fn take_reply(&mut self, slot: usize) -> ReplyBuf {
-        let limit = self.reply_limit(slot);
+        let limit = self.clients.reply_limit(&self.config, slot);
         let client = &mut self.clients[slot];
         debug_assert!(!client.executing, "the reply buffer is already checked out");
         client.executing = true;

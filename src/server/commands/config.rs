@@ -16,6 +16,7 @@ use crate::config::{Change, ErrorReplyText, SetContext, command, get_many, looku
 use crate::net::stream::is_loopback;
 use crate::server::Server;
 use crate::server::client::Flags as ClientFlags;
+use crate::server::client::clients::Clients;
 use crate::server::config::can_fail_to_apply;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::sys::files::rewrite_file;
@@ -90,7 +91,10 @@ fn set(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
     let context = SetContext {
         loading: srv.exec.has_flag(SlowPathFlags::LOADING) || srv.exec.has_flag(SlowPathFlags::ASYNC_LOADING),
-        protected: srv.config.enable_protected_configs.allows(|| srv.is_local(call.caller.client.slot as usize)),
+        protected: srv
+            .config
+            .enable_protected_configs
+            .allows(|| srv.clients.is_local(call.caller.client.slot as usize)),
     };
     srv.publish_events(call.fx);
     let to_error = |text: ErrorReplyText| CmdError::text(text.0);
@@ -186,6 +190,14 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
 /// Mode of a configuration file that CONFIG REWRITE creates. An existing file keeps its mode.
 const NEW_FILE_MODE: u32 = 0o644;
 
+impl Clients {
+    /// Returns true if the client is connected over a Unix socket or the loopback interface.
+    pub fn is_local(&self, slot: usize) -> bool {
+        let client = &self[slot];
+        client.flags.has(ClientFlags::UNIX_SOCKET) || is_loopback(client.stream.peer())
+    }
+}
+
 impl Server {
     /// Rewrites the configuration file to match the current configuration. If `all` is true, parameters at their
     /// default values are written too.
@@ -224,11 +236,5 @@ impl Server {
             }
             Err(error) => Err(error),
         }
-    }
-
-    /// Returns true if the client is connected over a Unix socket or the loopback interface.
-    pub fn is_local(&self, slot: usize) -> bool {
-        let client = &self.clients[slot];
-        client.flags.has(ClientFlags::UNIX_SOCKET) || is_loopback(client.stream.peer())
     }
 }

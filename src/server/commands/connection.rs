@@ -114,7 +114,7 @@ impl Server {
             self.log_failed_login(slot, call.args, user);
             return Err(CmdError::WrongPass);
         };
-        self.set_client_user(slot, id);
+        self.clients.set_user(&self.acl, slot, id);
         Ok(())
     }
 }
@@ -165,7 +165,7 @@ fn hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     }
     if let Some((user, password)) = login {
         srv.authenticate(call, user, password)?;
-    } else if !srv.is_authenticated(slot) {
+    } else if !srv.clients.is_authenticated(&srv.acl, slot) {
         return Err(CmdError::Fixed(HELLO_NOAUTH));
     }
     if let Some(name) = name {
@@ -289,7 +289,7 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             | ClientFlags::ASKING.0
             | ClientFlags::READONLY.0,
     ));
-    srv.set_default_user(slot);
+    srv.clients.set_default_user(&srv.acl, slot);
     call.reply.status("RESET");
     Ok(())
 }

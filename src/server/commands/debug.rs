@@ -241,7 +241,7 @@ const NOT_ALLOWED: &str = "ERR DEBUG command not allowed. If the enable-debug-co
 
 /// Returns an error unless `enable-debug-command` allows this client to run DEBUG.
 pub fn allowed(srv: &Server, slot: usize) -> CmdResult {
-    if srv.config.enable_debug_command.allows(|| srv.is_local(slot)) {
+    if srv.config.enable_debug_command.allows(|| srv.clients.is_local(slot)) {
         Ok(())
     } else {
         Err(CmdError::Fixed(NOT_ALLOWED))

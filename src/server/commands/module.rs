@@ -85,7 +85,7 @@ pub const UNLOAD: ServerCommand = command(
 
 /// Returns an error unless `enable-module-command` allows this client to load and unload modules.
 pub fn allowed(srv: &Server, slot: usize) -> CmdResult {
-    if srv.config.enable_module_command.allows(|| srv.is_local(slot)) {
+    if srv.config.enable_module_command.allows(|| srv.clients.is_local(slot)) {
         Ok(())
     } else {
         Err(CmdError::Fixed(NOT_ALLOWED))

@@ -373,7 +373,7 @@ fn set_access_clock(srv: &mut Server) {
 
 /// Brings the next cron run forward if needed, because it was scheduled with the old frequency.
 fn reschedule_cron(srv: &mut Server) {
-    let period_us = 1_000_000 / srv.effective_hz() as u64;
+    let period_us = 1_000_000 / srv.clients.effective_hz(&srv.config) as u64;
     let EventLoop { next_cron_us, .. } = &mut srv.event_loop;
     *next_cron_us = (*next_cron_us).min(srv.clock.mono_us() + period_us);
 }

@@ -143,7 +143,11 @@ fn protected_command(v: &CheckContext<'_>) -> Result<(), CmdError> {
 }
 
 fn authenticated(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    if v.flags.has(NO_AUTH) || v.srv.is_authenticated(v.slot) { Ok(()) } else { Err(CmdError::NoAuth) }
+    if v.flags.has(NO_AUTH) || v.srv.clients.is_authenticated(&v.srv.acl, v.slot) {
+        Ok(())
+    } else {
+        Err(CmdError::NoAuth)
+    }
 }
 
 fn allowed_in_multi(v: &CheckContext<'_>) -> Result<(), CmdError> {

@@ -106,7 +106,7 @@ fn dispatch_slow_path(
     let is_replica = srv.clients[slot].flags.has(Flags::REPLICA);
     let passed = checks::run_checks(srv, slot, command_id, args);
     // Push messages generated before the command runs must precede its reply.
-    srv.append_pending_pushes(slot, reply);
+    srv.clients.append_pending_pushes(slot, reply);
     let before = reply.len();
     if let Err(error) = passed {
         if matches!(error, CmdError::NoPermission(_)) {

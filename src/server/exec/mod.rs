@@ -19,9 +19,11 @@ pub mod registry;
 use crate::call::effects::{Counts, Replicate, Targets, Touched};
 use crate::call::{Args, Call, Caller, ClientRef, CmdError, CmdResult, EffectMask, Effects, Garbage, Origin};
 use crate::command::spec::TOUCHES_ARBITRARY_KEYS;
+use crate::config::Config;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::Buffers;
+use crate::server::client::clients::Clients;
 use crate::server::diagnostics::{CompletedCall, latency};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::execution_unit::ExecutionUnits;
@@ -104,6 +106,18 @@ impl Exec {
     }
 }
 
+impl Clients {
+    /// Recomputes the reply limit, which a server command may have changed through the client's state or the
+    /// configuration.
+    #[inline]
+    fn limit_reply(&self, config: &Config, caller: &Caller, reply: &mut ReplyBuf) {
+        // A full buffer must stay full, because a command has already truncated its reply.
+        if matches!(caller.origin, Origin::Client | Origin::Exec) && !reply.is_full() {
+            reply.limit = self.reply_limit(config, caller.client.slot as usize).saturating_add(reply.sent);
+        }
+    }
+}
+
 impl Server {
     /// Runs one handler. If it fails, the error replaces anything it had written to the reply.
     #[inline(always)]
@@ -140,7 +154,7 @@ impl Server {
             Handler::Data(run) => run(&mut self.ks, &mut call),
             Handler::Server(run) => {
                 let result = run(self, &mut call);
-                self.limit_reply(caller, reply);
+                self.clients.limit_reply(&self.config, caller, reply);
                 result
             }
         };
@@ -195,16 +209,6 @@ impl Server {
     pub(super) fn refresh_clock_if_stale(&mut self) {
         if self.clock.is_stale(self.exec.last_ticks) && !self.exec.units.is_open() {
             self.clock.refresh();
-        }
-    }
-
-    /// Recomputes the reply limit, which a server command may have changed through the client's state or the
-    /// configuration.
-    #[inline]
-    fn limit_reply(&self, caller: &Caller, reply: &mut ReplyBuf) {
-        // A full buffer must stay full, because a command has already truncated its reply.
-        if matches!(caller.origin, Origin::Client | Origin::Exec) && !reply.is_full() {
-            reply.limit = self.reply_limit(caller.client.slot as usize).saturating_add(reply.sent);
         }
     }
 

@@ -17,6 +17,7 @@ use crate::call::{Args, ClientRef};
 use crate::command::spec::{MAY_REPLICATE, WRITE};
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::client::clients::Clients;
 
 /// Which commands a pause postpones. Each variant includes the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,6 +81,19 @@ impl Pause {
 
     pub fn has_released(&self) -> bool {
         !self.released.is_empty()
+    }
+}
+
+impl Clients {
+    fn end_postponement(&mut self, slot: usize) {
+        self[slot].flags.clear(Flags::POSTPONED);
+        self.unpark(slot);
+    }
+
+    fn take_postponed(&mut self, slot: usize) -> Option<Box<crate::resp::Argv>> {
+        let argv = self[slot].postponed.take()?;
+        self.end_postponement(slot);
+        Some(argv)
     }
 }
 
@@ -167,11 +181,11 @@ impl Server {
                 continue;
             };
             if client.flags.has(Flags::MASTER) {
-                self.unpark(slot);
+                self.clients.end_postponement(slot);
                 self.process_input(slot);
                 continue;
             }
-            if let Some(argv) = self.take_postponed(slot) {
+            if let Some(argv) = self.clients.take_postponed(slot) {
                 self.run_parked(slot, &argv);
             }
         }
@@ -186,24 +200,13 @@ impl Server {
         self.pause.parked.push_back(client_ref);
     }
 
-    fn unpark(&mut self, slot: usize) {
-        self.clients[slot].flags.clear(Flags::POSTPONED);
-        self.clients.unpark(slot);
-    }
-
-    fn take_postponed(&mut self, slot: usize) -> Option<Box<crate::resp::Argv>> {
-        let argv = self.clients[slot].postponed.take()?;
-        self.unpark(slot);
-        Some(argv)
-    }
-
     /// Discards the postponed command of a client that is being closed.
     pub fn drop_postponed(&mut self, slot: usize) {
         let stream = self.clients[slot].flags.has(Flags::POSTPONED) && self.clients[slot].postponed.is_none();
         if stream {
-            self.unpark(slot);
+            self.clients.end_postponement(slot);
         }
-        if self.take_postponed(slot).is_some() || stream {
+        if self.clients.take_postponed(slot).is_some() || stream {
             let client_ref = self.clients[slot].reference(slot);
             self.pause.parked.retain(|parked| *parked != client_ref);
         }

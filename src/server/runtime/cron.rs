@@ -10,6 +10,7 @@
 use crate::config::Config;
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::client::clients::Clients;
 use crate::server::diagnostics::latency;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::sys::clock::{ns_since, ticks};
@@ -31,10 +32,23 @@ pub fn feed_watchdog(config: &Config) {
     crash::watchdog::rearm(period);
 }
 
+impl Clients {
+    /// Returns `hz`, scaled up with the number of clients if `dynamic-hz` is enabled.
+    pub fn effective_hz(&self, config: &Config) -> u32 {
+        let mut hz = config.hz.clamp(1, HZ_MAX);
+        if config.dynamic_hz {
+            while self.len() / hz as usize > CLIENTS_PER_CALL && hz < HZ_MAX {
+                hz = (hz * 2).min(HZ_MAX);
+            }
+        }
+        hz
+    }
+}
+
 impl Server {
     pub fn cron(&mut self) {
         let now_us = self.clock.mono_us();
-        self.event_loop.next_cron_us = now_us + 1_000_000 / self.effective_hz() as u64;
+        self.event_loop.next_cron_us = now_us + 1_000_000 / self.clients.effective_hz(&self.config) as u64;
         if self.event_loop.cron_paused {
             return;
         }
@@ -72,17 +86,6 @@ impl Server {
         self.master_cron();
         let used = self.used_memory();
         self.stats.peak_memory = self.stats.peak_memory.max(used);
-    }
-
-    /// Returns `hz`, scaled up with the number of clients if `dynamic-hz` is enabled.
-    pub fn effective_hz(&self) -> u32 {
-        let mut hz = self.config.hz.clamp(1, HZ_MAX);
-        if self.config.dynamic_hz {
-            while self.clients.len() / hz as usize > CLIENTS_PER_CALL && hz < HZ_MAX {
-                hz = (hz * 2).min(HZ_MAX);
-            }
-        }
-        hz
     }
 
     fn sample_rates(&mut self, now_us: u64) {

@@ -279,7 +279,7 @@ impl Server {
         match known {
             Some((name, id)) => {
                 log::debug!("TLS: client authenticated by certificate as user '{}'", name.escape_debug());
-                self.set_client_user(slot, id);
+                self.clients.set_user(&self.acl, slot, id);
             }
             None => log::debug!(
                 "TLS: no user matches the names in the client certificate: {}",

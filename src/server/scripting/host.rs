@@ -478,7 +478,7 @@ impl Server {
         self.write_to_replicas();
         self.hold_writers_during_script();
         self.write_replies();
-        self.disconnect_closing();
+        self.clients.disconnect_closing(&mut self.net);
         self.exec.set_flag(SlowPathFlags::BUSY, false);
         self.clock.thaw(frozen);
         self.exec.restore_state(saved);

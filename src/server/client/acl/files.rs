@@ -119,7 +119,7 @@ impl Server {
         for (id, user) in &before {
             self.close_denied_subscribers(*id, user, current_slot);
         }
-        self.refresh_restricted_flags();
+        self.clients.refresh_restricted_flags(&self.acl);
         Ok(())
     }
 

@@ -47,7 +47,7 @@ pub fn server(srv: &Server, out: &mut InfoWriter) {
         ("server_time_usec", &srv.clock.now_us()),
         ("uptime_in_seconds", &uptime),
         ("uptime_in_days", &(uptime / 86_400)),
-        ("hz", &srv.effective_hz()),
+        ("hz", &srv.clients.effective_hz(&srv.config)),
         ("configured_hz", &srv.config.hz),
         ("lru_clock", &(srv.clock.now().secs() & LRU_CLOCK_MASK)),
         ("executable", &id.executable),
