@@ -45,7 +45,7 @@ impl Server {
     /// Removes a client from every subsystem that refers to it.
     pub fn unlink_client(&mut self, slot: usize) {
         self.drop_blocked(slot);
-        self.drop_postponed(slot);
+        self.pause.drop_postponed(&mut self.clients, slot);
         self.drop_ack_wait(slot);
         self.drop_shutdown_requester(slot);
         self.cancel_sentinel_monitor(slot);

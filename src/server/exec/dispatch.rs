@@ -157,7 +157,7 @@ fn postpone(srv: &mut Server, slot: usize, args: Args<'_>) {
         flags.clear(Flags::REPLY_SKIP);
         flags.set(Flags::REPLY_SKIP_NEXT);
     }
-    srv.postpone(slot, args);
+    srv.pause.postpone(&mut srv.clients, slot, args);
 }
 
 /// Clears the CLIENT CACHING flag, which lasts for one command or one whole transaction.

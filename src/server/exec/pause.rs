@@ -82,6 +82,37 @@ impl Pause {
     pub fn has_released(&self) -> bool {
         !self.released.is_empty()
     }
+
+    /// Postpones a request until the pause ends.
+    pub fn postpone(&mut self, clients: &mut Clients, slot: usize, args: Args<'_>) {
+        let client = &mut clients[slot];
+        client.postponed = Some(Box::new(args.to_argv()));
+        client.flags.set(Flags::POSTPONED);
+        let client_ref = client.reference(slot);
+        clients.park(slot);
+        self.parked.push_back(client_ref);
+    }
+
+    /// Stops processing the master's replication stream until the pause ends. Received data stays in the input buffer.
+    pub fn park_stream(&mut self, clients: &mut Clients, slot: usize) {
+        let client = &mut clients[slot];
+        client.flags.set(Flags::POSTPONED);
+        let client_ref = client.reference(slot);
+        clients.park(slot);
+        self.parked.push_back(client_ref);
+    }
+
+    /// Discards the postponed command of a client that is being closed.
+    pub fn drop_postponed(&mut self, clients: &mut Clients, slot: usize) {
+        let stream = clients[slot].flags.has(Flags::POSTPONED) && clients[slot].postponed.is_none();
+        if stream {
+            clients.end_postponement(slot);
+        }
+        if clients.take_postponed(slot).is_some() || stream {
+            let client_ref = clients[slot].reference(slot);
+            self.parked.retain(|parked| *parked != client_ref);
+        }
+    }
 }
 
 impl Clients {
@@ -163,16 +194,6 @@ impl Server {
         }
     }
 
-    /// Postpones a request until the pause ends.
-    pub fn postpone(&mut self, slot: usize, args: Args<'_>) {
-        let client = &mut self.clients[slot];
-        client.postponed = Some(Box::new(args.to_argv()));
-        client.flags.set(Flags::POSTPONED);
-        let client_ref = client.reference(slot);
-        self.clients.park(slot);
-        self.pause.parked.push_back(client_ref);
-    }
-
     /// Dispatches the commands released by the end of a pause. Another pause may postpone them again.
     pub fn run_released(&mut self) {
         while let Some(client_ref) = self.pause.released.pop_front() {
@@ -188,27 +209,6 @@ impl Server {
             if let Some(argv) = self.clients.take_postponed(slot) {
                 self.run_parked(slot, &argv);
             }
-        }
-    }
-
-    /// Stops processing the master's replication stream until the pause ends. Received data stays in the input buffer.
-    pub fn park_stream(&mut self, slot: usize) {
-        let client = &mut self.clients[slot];
-        client.flags.set(Flags::POSTPONED);
-        let client_ref = client.reference(slot);
-        self.clients.park(slot);
-        self.pause.parked.push_back(client_ref);
-    }
-
-    /// Discards the postponed command of a client that is being closed.
-    pub fn drop_postponed(&mut self, slot: usize) {
-        let stream = self.clients[slot].flags.has(Flags::POSTPONED) && self.clients[slot].postponed.is_none();
-        if stream {
-            self.clients.end_postponement(slot);
-        }
-        if self.clients.take_postponed(slot).is_some() || stream {
-            let client_ref = self.clients[slot].reference(slot);
-            self.pause.parked.retain(|parked| *parked != client_ref);
         }
     }
 }

@@ -207,7 +207,7 @@ impl Server {
     fn stream_must_wait(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) -> bool {
         let waits = self.pause.is_on() && self.must_postpone(slot, command_id, args);
         if waits {
-            self.park_stream(slot);
+            self.pause.park_stream(&mut self.clients, slot);
         }
         waits
     }
