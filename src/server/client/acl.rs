@@ -108,19 +108,11 @@ impl Clients {
     }
 }
 
-impl Server {
-    /// Checks whether `user` may run the request. This is the only permission check: the pre-execution checks, EXEC,
-    /// scripts, unblocked commands and ACL DRYRUN all call it.
-    pub fn acl_check(&self, user: Option<UserId>, command_id: CommandId, args: Args<'_>) -> Result<(), Denied> {
-        let Some(user) = user else { return Ok(()) };
-        let user = self.acl.users.get(user).ok_or(Denied::Command)?;
-        user.check(&self.acl.commands, &self.acl_request(user, command_id, args))
-    }
-
+impl Registry {
     /// Builds the input of the permission check. Keys and channels are extracted only if the user has restrictions on
     /// them.
     fn acl_request<'a>(&self, user: &User, command_id: CommandId, args: Args<'a>) -> Request<'a> {
-        let command = self.registry.entry(command_id);
+        let command = self.entry(command_id);
         let spec = command.spec;
         let first_arg = args.opt(if command.container.is_some() { 2 } else { 1 });
         let mut request = Request { command: CmdId(command_id.0), first_arg, keys: Vec::new(), channels: Vec::new() };
@@ -132,6 +124,16 @@ impl Server {
             request.channels = channels(spec.name, args);
         }
         request
+    }
+}
+
+impl Server {
+    /// Checks whether `user` may run the request. This is the only permission check: the pre-execution checks, EXEC,
+    /// scripts, unblocked commands and ACL DRYRUN all call it.
+    pub fn acl_check(&self, user: Option<UserId>, command_id: CommandId, args: Args<'_>) -> Result<(), Denied> {
+        let Some(user) = user else { return Ok(()) };
+        let user = self.acl.users.get(user).ok_or(Denied::Command)?;
+        user.check(&self.acl.commands, &self.registry.acl_request(user, command_id, args))
     }
 
     /// Rechecks permissions just before a command runs. Fails if the ACLs changed after the command was queued by
@@ -165,7 +167,7 @@ impl Server {
             return None;
         }
         let user = self.acl.users.get(client.user?)?;
-        if user.reads_all_keys(&self.acl.commands, &self.acl_request(user, command_id, args)) {
+        if user.reads_all_keys(&self.acl.commands, &self.registry.acl_request(user, command_id, args)) {
             return None;
         }
         let mut at = 2;

@@ -19,7 +19,7 @@ use crate::server::client::Flags;
 use crate::server::cluster::ClusterNode;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::pause::PausePurpose;
-use crate::server::exec::registry::CommandId;
+use crate::server::exec::registry::{CommandId, Registry};
 use crate::spec::extract_keys;
 use crate::sys::clock::monotonic_ns;
 
@@ -83,6 +83,17 @@ impl Config {
             ClusterEndpointType::Hostname => String::from_utf8_lossy(&node.hostname).into_owned(),
             ClusterEndpointType::UnknownEndpoint => String::new(),
         }
+    }
+}
+
+impl Registry {
+    pub(super) fn keys_of<'a>(&self, command_id: CommandId, args: Args<'a>) -> Vec<&'a [u8]> {
+        let spec = self.entry(command_id).spec;
+        if is_about_channels(spec.name) {
+            let end = if spec.name == "spublish" { 2 } else { args.len() };
+            return (1..end).filter_map(|at| args.opt(at)).collect();
+        }
+        extract_keys(spec, args).into_iter().filter_map(|(at, _)| args.opt(at)).collect()
     }
 }
 
@@ -157,18 +168,9 @@ impl Server {
     /// the pre-execution check.
     pub fn slot_of_queue(&self, queue: &[(CommandId, Argv)]) -> Option<Slot> {
         self.cluster.as_ref()?;
-        queue
-            .iter()
-            .find_map(|(command_id, argv)| self.keys_of(*command_id, Args::of(argv)).first().map(|key| Slot::of(key)))
-    }
-
-    pub(super) fn keys_of<'a>(&self, command_id: CommandId, args: Args<'a>) -> Vec<&'a [u8]> {
-        let spec = self.registry.entry(command_id).spec;
-        if is_about_channels(spec.name) {
-            let end = if spec.name == "spublish" { 2 } else { args.len() };
-            return (1..end).filter_map(|at| args.opt(at)).collect();
-        }
-        extract_keys(spec, args).into_iter().filter_map(|(at, _)| args.opt(at)).collect()
+        queue.iter().find_map(|(command_id, argv)| {
+            self.registry.keys_of(*command_id, Args::of(argv)).first().map(|key| Slot::of(key))
+        })
     }
 
     /// Checks that this node serves all these requests together, for a client with these flags. Returns the slot of
@@ -186,7 +188,7 @@ impl Server {
         for (at, (command_id, args)) in requests.enumerate() {
             let name = self.registry.entry(command_id).spec.name;
             let names = if is_about_channels(name) { &mut channels } else { &mut keys };
-            names.extend(self.keys_of(command_id, args));
+            names.extend(self.registry.keys_of(command_id, args));
             route.writes |= self.effective_flags(command_id, args).has(WRITE);
             if at == 0 {
                 route.is_asking |= name == "restore-asking";

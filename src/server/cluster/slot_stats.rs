@@ -18,7 +18,7 @@ use crate::command::spec::MOVABLEKEYS;
 use crate::resp::encode;
 use crate::server::Server;
 use crate::server::diagnostics::CompletedCall;
-use crate::server::exec::registry::CommandId;
+use crate::server::exec::registry::{CommandId, Registry};
 use crate::sys::clock::ticks_to_ns;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +57,17 @@ impl Default for Costs {
     }
 }
 
+impl Registry {
+    fn slot_of_request(&self, command_id: CommandId, args: Args<'_>) -> Option<Slot> {
+        let command = self.entry(command_id);
+        match command.key_range.0 {
+            _ if command.spec.keys.is_empty() => None,
+            first if first > 0 && !command.spec.flags.has(MOVABLEKEYS) => args.opt(first as usize).map(Slot::of),
+            _ => self.keys_of(command_id, args).first().map(|key| Slot::of(key)),
+        }
+    }
+}
+
 impl Server {
     /// Resets all slot stats, and enables or disables them according to `cluster-slot-stats-enabled`.
     pub fn reset_slot_costs(&mut self) {
@@ -77,7 +88,7 @@ impl Server {
         if !is_counted || self.slot_costs().is_none() || self.registry.entry(done.command_id).spec.name == "exec" {
             return;
         }
-        let slot = self.slot_of_request(done.command_id, done.args);
+        let slot = self.registry.slot_of_request(done.command_id, done.args);
         let Some(costs) = self.slot_costs() else { return };
         costs.last = slot;
         let Some(slot) = slot else { return };
@@ -88,15 +99,6 @@ impl Server {
         }
         if origin != Origin::Master {
             cost.sent += done.reply_bytes as u64;
-        }
-    }
-
-    fn slot_of_request(&self, command_id: CommandId, args: Args<'_>) -> Option<Slot> {
-        let command = self.registry.entry(command_id);
-        match command.key_range.0 {
-            _ if command.spec.keys.is_empty() => None,
-            first if first > 0 && !command.spec.flags.has(MOVABLEKEYS) => args.opt(first as usize).map(Slot::of),
-            _ => self.keys_of(command_id, args).first().map(|key| Slot::of(key)),
         }
     }
 
