@@ -1,6 +1,6 @@
 //! ACL enforcement: tracks each client's user, checks permissions and handles changes to users.
 //!
-//! `Server::acl_check` extracts the keys and channels of a request and checks them against the user's permissions.
+//! `AclState::check` extracts the keys and channels of a request and checks them against the user's permissions.
 //! Denials go to the ACL log. The rule language is in `crate::acl` and the ACL command is in `commands/acl.rs`.
 //!
 //! Invariants: a client whose user is unrestricted does not have the `RESTRICTED` flag, so the fast path in `dispatch`
@@ -50,6 +50,20 @@ impl AclState {
 
     pub fn name_of(&self, user: Option<UserId>) -> Option<&[u8]> {
         Some(&self.users.get(user?)?.name)
+    }
+
+    /// Checks whether `user` may run the request. This is the only permission check: the pre-execution checks, EXEC,
+    /// scripts, unblocked commands and ACL DRYRUN all call it.
+    pub fn check(
+        &self,
+        registry: &Registry,
+        user: Option<UserId>,
+        command_id: CommandId,
+        args: Args<'_>,
+    ) -> Result<(), Denied> {
+        let Some(user) = user else { return Ok(()) };
+        let user = self.users.get(user).ok_or(Denied::Command)?;
+        user.check(&self.commands, &registry.acl_request(user, command_id, args))
     }
 }
 
@@ -128,14 +142,6 @@ impl Registry {
 }
 
 impl Server {
-    /// Checks whether `user` may run the request. This is the only permission check: the pre-execution checks, EXEC,
-    /// scripts, unblocked commands and ACL DRYRUN all call it.
-    pub fn acl_check(&self, user: Option<UserId>, command_id: CommandId, args: Args<'_>) -> Result<(), Denied> {
-        let Some(user) = user else { return Ok(()) };
-        let user = self.acl.users.get(user).ok_or(Denied::Command)?;
-        user.check(&self.acl.commands, &self.registry.acl_request(user, command_id, args))
-    }
-
     /// Rechecks permissions just before a command runs. Fails if the ACLs changed after the command was queued by
     /// MULTI, or if the command is a SORT that would read keys the user cannot access.
     pub fn recheck_permissions(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
@@ -143,7 +149,7 @@ impl Server {
         if !client.flags.has(Flags::RESTRICTED) {
             return Ok(());
         }
-        let Err(denied) = self.acl_check(client.user, command_id, args) else {
+        let Err(denied) = self.acl.check(&self.registry, client.user, command_id, args) else {
             return self.sort_acl_error(slot, command_id, args).map_or(Ok(()), Err);
         };
         self.log_denied(slot, command_id, args, Context::Multi);
@@ -199,7 +205,7 @@ impl Server {
     #[cold]
     pub fn log_denied(&mut self, slot: usize, command_id: CommandId, args: Args<'_>, context: Context) {
         let user = self.clients[slot].user;
-        let Err(denied) = self.acl_check(user, command_id, args) else { return };
+        let Err(denied) = self.acl.check(&self.registry, user, command_id, args) else { return };
         let (reason, object, count) = match denied {
             Denied::Command => {
                 let name = self.registry.entry(command_id).spec.name.as_bytes();

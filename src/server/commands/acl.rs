@@ -127,7 +127,7 @@ fn dryrun(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if !spec.arity_fits(args.len()) {
         return Err(CmdError::Arity(spec.name.into()));
     }
-    let (verb, what, kind): (&str, &[u8], &str) = match srv.acl_check(Some(user), command_id, args) {
+    let (verb, what, kind): (&str, &[u8], &str) = match srv.acl.check(&srv.registry, Some(user), command_id, args) {
         Ok(()) => {
             call.reply.ok();
             return Ok(());
@@ -283,7 +283,7 @@ pub const SAVE: ServerCommand = command(
 );
 
 fn save(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    srv.save_acl_file()?;
+    srv.acl.save_file(&srv.config)?;
     call.reply.ok();
     Ok(())
 }
@@ -319,7 +319,7 @@ fn setuser(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             let head = b"ERR Error in ACL SETUSER modifier '".as_slice();
             CmdError::text([head, &rules[index], b"': ", error.message().as_bytes()].concat())
         })?;
-    rules.iter().for_each(|rule| srv.warn_of_first_args(rule));
+    rules.iter().for_each(|rule| srv.acl.warn_of_first_args(rule));
     srv.put_user(changed, call.caller.client.slot as usize);
     call.reply.ok();
     Ok(())

@@ -219,8 +219,13 @@ impl Server {
     /// Returns the new contents of the configuration file, given its `old` contents.
     pub fn rewritten_config(&self, old: &[u8], all: bool) -> Vec<u8> {
         match &self.sentinel {
-            Some(node) => rewrite::rewrite_sentinel(old, &self.config, &self.user_lines(), &node.core.config_lines()),
-            None => rewrite::rewrite(old, &self.config, &self.user_lines(), all),
+            Some(node) => rewrite::rewrite_sentinel(
+                old,
+                &self.config,
+                &self.acl.user_lines(&self.config),
+                &node.core.config_lines(),
+            ),
+            None => rewrite::rewrite(old, &self.config, &self.acl.user_lines(&self.config), all),
         }
     }
 

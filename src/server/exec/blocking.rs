@@ -328,7 +328,8 @@ impl Server {
             return false;
         };
         let Some(blocked) = &client.blocked else { return false };
-        let Err(denied) = self.acl_check(client.user, blocked.command_id, Args::of(&blocked.argv)) else {
+        let Err(denied) = self.acl.check(&self.registry, client.user, blocked.command_id, Args::of(&blocked.argv))
+        else {
             return false;
         };
         let error = no_permission(denied, self.registry.entry(blocked.command_id).spec.name);

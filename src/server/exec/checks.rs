@@ -164,7 +164,7 @@ fn permitted(v: &CheckContext<'_>) -> Result<(), CmdError> {
     if !client.flags.has(Flags::RESTRICTED) {
         return Ok(());
     }
-    let checked = v.srv.acl_check(client.user, v.command_id, v.args);
+    let checked = v.srv.acl.check(&v.srv.registry, client.user, v.command_id, v.args);
     checked.map_err(|denied| no_permission(denied, v.spec.name))
 }
 

@@ -13,9 +13,11 @@ use std::time::Duration;
 use super::links::Owner;
 use crate::acl::UserId;
 use crate::base::errors::reason;
+use crate::config::Config;
 use crate::net::stream::is_loopback;
 use crate::net::{self, Listener, Stream};
 use crate::server::Server;
+use crate::server::client::acl::AclState;
 use crate::server::client::{Client, Flags};
 use crate::server::exec::execution_unit::may_deliver;
 use crate::sys::clock::{monotonic_ns, ns_since, ticks};
@@ -101,6 +103,14 @@ impl EventLoop {
     pub fn reset_stats(&mut self) {
         (self.iterations, self.busy_ticks, self.longest_ticks) = (0, 0, 0);
         self.awake_since = ticks();
+    }
+}
+
+impl AclState {
+    /// Returns false if protected mode rejects the connection: it is remote and the default user has no password.
+    pub fn protected_mode_allows(&self, config: &Config, stream: &Stream) -> bool {
+        let open = !config.protected_mode || !self.users.default_user().nopass;
+        open || stream.is_unix() || is_loopback(stream.peer())
     }
 }
 
@@ -357,7 +367,7 @@ impl Server {
         }
         let peer = stream.peer();
         // A TLS client cannot receive the error before the handshake, so it is checked afterwards.
-        if !stream.is_tls() && !self.protected_mode_allows(&stream) {
+        if !stream.is_tls() && !self.acl.protected_mode_allows(&self.config, &stream) {
             stream.write_best_effort(PROTECTED);
             self.stats.rejected_connections += 1;
             return;
@@ -373,12 +383,6 @@ impl Server {
             Some(address) => log::debug!("Accepted {address}"),
             None => log::debug!("Accepted connection to {}", self.config.unixsocket),
         }
-    }
-
-    /// Returns false if protected mode rejects the connection: it is remote and the default user has no password.
-    pub fn protected_mode_allows(&self, stream: &Stream) -> bool {
-        let open = !self.config.protected_mode || !self.acl.users.default_user().nopass;
-        open || stream.is_unix() || is_loopback(stream.peer())
     }
 
     /// Registers a connection with the reactor and creates its client. Returns the slot.

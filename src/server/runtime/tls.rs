@@ -255,7 +255,7 @@ impl Server {
             self.clients.close_asap(slot);
             return false;
         }
-        if !self.protected_mode_allows(&self.clients[slot].stream) {
+        if !self.acl.protected_mode_allows(&self.config, &self.clients[slot].stream) {
             self.clients[slot].stream.write_best_effort(PROTECTED);
             self.stats.rejected_connections += 1;
             self.clients.close_asap(slot);

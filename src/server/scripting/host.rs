@@ -253,7 +253,7 @@ impl Host for ScriptHost<'_> {
     fn acl_allows(&mut self, args: Args<'_>) -> Option<bool> {
         let command_id = self.srv.registry.lookup(args).ok()?;
         let user = self.restricted().and_then(|client| client.user);
-        Some(self.srv.acl_check(user, command_id, args).is_ok())
+        Some(self.srv.acl.check(&self.srv.registry, user, command_id, args).is_ok())
     }
 
     fn record_error(&mut self, message: &[u8]) {
@@ -335,7 +335,7 @@ impl ScriptHost<'_> {
     fn permitted(&mut self, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let Some(client) = self.restricted() else { return Ok(()) };
         let (user, slot) = (client.user, self.caller.client.slot as usize);
-        let Err(denied) = self.srv.acl_check(user, command_id, args) else {
+        let Err(denied) = self.srv.acl.check(&self.srv.registry, user, command_id, args) else {
             return self.srv.sort_acl_error(slot, command_id, args).map_or(Ok(()), Err);
         };
         self.srv.log_denied(slot, command_id, args, Context::Lua);

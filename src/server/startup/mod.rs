@@ -113,7 +113,7 @@ fn prepare(
     let clock = setup_process(&mut config)?;
     files::check_paths(&config)?;
     let mut srv = open::build(argv, config, source.file.clone(), clock, source.mode)?;
-    srv.load_users()?;
+    srv.acl.load_users(&srv.config)?;
     Ok(srv)
 }
 

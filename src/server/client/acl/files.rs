@@ -16,7 +16,9 @@ use crate::acl::users::{DEFAULT, read_file};
 use crate::acl::{User, UserId, has_spaces};
 use crate::base::errors::reason;
 use crate::call::CmdError;
+use crate::config::Config;
 use crate::server::Server;
+use crate::server::client::acl::AclState;
 use crate::sys::files::rewrite_file;
 
 /// Mode of a new ACL file. Owner-only, because the file contains password hashes.
@@ -30,29 +32,22 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
                        the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis \
                        configuration file set) in order to store users in the Redis configuration.";
 
-impl Server {
-    /// Loads the users at startup, before any client can connect.
-    pub fn load_users(&mut self) -> Result<(), String> {
-        if !self.config.aclfile.is_empty() && !self.config.user.is_empty() {
-            return Err(ERR_USERS_AND_ACLFILE.to_owned());
+impl AclState {
+    /// Logs a deprecation warning, as Redis 7.0 does, for rules that allow a command only with a specific first
+    /// argument.
+    pub fn warn_of_first_args(&self, rule: &[u8]) {
+        for offender in self.commands.first_arg_rules(rule) {
+            log::warn!(
+                "Deprecation warning: Allowing a first arg of an otherwise blocked command is a misuse of ACL and may \
+                 get disabled in the future (offender: +{})",
+                offender.escape_ascii()
+            );
         }
-        for index in 0..self.config.user.len() {
-            self.load_user_line(index).map_err(|error| {
-                let origin = &self.config.user[index].origin;
-                format!("{error} ({}:{})", origin.source, origin.line)
-            })?;
-        }
-        if self.config.aclfile.is_empty() {
-            return Ok(());
-        }
-        self.read_users().map(drop).map_err(|errors| {
-            format!("Aborting Redis startup because of ACL errors: {}", String::from_utf8_lossy(&errors))
-        })
     }
 
-    fn load_user_line(&mut self, index: usize) -> Result<(), String> {
-        let grammar = self.acl.grammar(&self.config);
-        let words = &self.config.user[index].words;
+    fn load_user_line(&mut self, config: &Config, index: usize) -> Result<(), String> {
+        let grammar = self.grammar(config);
+        let words = &config.user[index].words;
         let name = &words[0];
         if has_spaces(name) {
             return Err("Critical error while loading ACLs: Spaces not allowed in ACL usernames".to_owned());
@@ -78,61 +73,52 @@ impl Server {
                  not a configuration error."
             );
         }
-        self.acl.users.put(user);
+        self.users.put(user);
         Ok(())
-    }
-
-    /// Logs a deprecation warning, as Redis 7.0 does, for rules that allow a command only with a specific first
-    /// argument.
-    pub fn warn_of_first_args(&self, rule: &[u8]) {
-        for offender in self.acl.commands.first_arg_rules(rule) {
-            log::warn!(
-                "Deprecation warning: Allowing a first arg of an otherwise blocked command is a misuse of ACL and may \
-                 get disabled in the future (offender: +{})",
-                offender.escape_ascii()
-            );
-        }
     }
 
     /// Replaces all users with those in the ACL file. Returns the previous users, or the error message if the file is
     /// invalid.
-    fn read_users(&mut self) -> Result<BTreeMap<UserId, User>, Vec<u8>> {
-        let name = self.config.aclfile.clone();
+    fn read_users(&mut self, config: &Config) -> Result<BTreeMap<UserId, User>, Vec<u8>> {
+        let name = config.aclfile.clone();
         let text = std::fs::read(&name)
             .map_err(|error| format!("Error loading ACLs, opening file '{name}': {}", reason(&error)).into_bytes())?;
-        let grammar = self.acl.grammar(&self.config);
+        let grammar = self.grammar(config);
         let users = read_file(&text, &name, grammar)?;
         let fresh = User::default_user(grammar);
         text.split(|byte| byte.is_ascii_whitespace()).for_each(|rule| self.warn_of_first_args(rule));
-        Ok(self.acl.users.replace(users, fresh))
+        Ok(self.users.replace(users, fresh))
     }
 
-    /// Implements ACL LOAD. As with ACL SETUSER and DELUSER, a client is closed only if its user was deleted or it is
-    /// subscribed to a channel that the user can no longer access.
-    pub fn load_acl_file(&mut self, current_slot: usize) -> Result<(), CmdError> {
-        if self.config.aclfile.is_empty() {
-            return Err(CmdError::Fixed(NO_FILE));
+    /// Loads the users at startup, before any client can connect.
+    pub fn load_users(&mut self, config: &Config) -> Result<(), String> {
+        if !config.aclfile.is_empty() && !config.user.is_empty() {
+            return Err(ERR_USERS_AND_ACLFILE.to_owned());
         }
-        let before = self.read_users().map_err(|errors| CmdError::text([b"ERR ", errors.as_slice()].concat()))?;
-        let gone: BTreeSet<UserId> = before.keys().copied().filter(|id| self.acl.users.get(*id).is_none()).collect();
-        self.close_clients_of(|id| gone.contains(&id), current_slot);
-        for (id, user) in &before {
-            self.close_denied_subscribers(*id, user, current_slot);
+        for index in 0..config.user.len() {
+            self.load_user_line(config, index).map_err(|error| {
+                let origin = &config.user[index].origin;
+                format!("{error} ({}:{})", origin.source, origin.line)
+            })?;
         }
-        self.clients.refresh_restricted_flags(&self.acl);
-        Ok(())
+        if config.aclfile.is_empty() {
+            return Ok(());
+        }
+        self.read_users(config).map(drop).map_err(|errors| {
+            format!("Aborting Redis startup because of ACL errors: {}", String::from_utf8_lossy(&errors))
+        })
     }
 
     /// Implements ACL SAVE.
-    pub fn save_acl_file(&self) -> Result<(), CmdError> {
-        if self.config.aclfile.is_empty() {
+    pub fn save_file(&self, config: &Config) -> Result<(), CmdError> {
+        if config.aclfile.is_empty() {
             return Err(CmdError::Fixed(NO_FILE));
         }
-        let path = Path::new(&self.config.aclfile);
+        let path = Path::new(&config.aclfile);
         let mode = std::fs::metadata(path).map_or(NEW_FILE_MODE, |file| file.permissions().mode() & 0o7777);
-        let text = self.acl.users.to_text();
+        let text = self.users.to_text();
         rewrite_file(path, &text, mode).map_err(|error| {
-            log::warn!("Saving the ACL file {} failed: {}", self.config.aclfile, reason(&error));
+            log::warn!("Saving the ACL file {} failed: {}", config.aclfile, reason(&error));
             CmdError::Fixed(
                 "ERR There was an error trying to save the ACLs. Please check the server logs for more information",
             )
@@ -140,11 +126,32 @@ impl Server {
     }
 
     /// Returns the `user` lines for CONFIG REWRITE: one per user, or none if an ACL file is configured.
-    pub fn user_lines(&self) -> Vec<Vec<u8>> {
-        if !self.config.aclfile.is_empty() {
+    pub fn user_lines(&self, config: &Config) -> Vec<Vec<u8>> {
+        if !config.aclfile.is_empty() {
             return Vec::new();
         }
-        let text = self.acl.users.to_text();
+        let text = self.users.to_text();
         text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).map(<[u8]>::to_vec).collect()
+    }
+}
+
+impl Server {
+    /// Implements ACL LOAD. As with ACL SETUSER and DELUSER, a client is closed only if its user was deleted or it is
+    /// subscribed to a channel that the user can no longer access.
+    pub fn load_acl_file(&mut self, current_slot: usize) -> Result<(), CmdError> {
+        if self.config.aclfile.is_empty() {
+            return Err(CmdError::Fixed(NO_FILE));
+        }
+        let before = self
+            .acl
+            .read_users(&self.config)
+            .map_err(|errors| CmdError::text([b"ERR ", errors.as_slice()].concat()))?;
+        let gone: BTreeSet<UserId> = before.keys().copied().filter(|id| self.acl.users.get(*id).is_none()).collect();
+        self.close_clients_of(|id| gone.contains(&id), current_slot);
+        for (id, user) in &before {
+            self.close_denied_subscribers(*id, user, current_slot);
+        }
+        self.clients.refresh_restricted_flags(&self.acl);
+        Ok(())
     }
 }
