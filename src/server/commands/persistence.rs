@@ -112,7 +112,7 @@ fn bgrewriteaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.persistence.aof_rewrite_in_progress() {
         return Err(CmdError::Fixed("ERR Background append only file rewriting already in progress"));
     }
-    srv.request_aof_move();
+    srv.persistence.aof.request_move();
     if srv.persistence.child.is_some() || call.caller.origin == Origin::Exec {
         srv.persistence.aof.schedule_rewrite();
         call.reply.status("Background append only file rewriting scheduled");

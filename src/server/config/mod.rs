@@ -184,7 +184,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
         srv.replication.backlog.resize(srv.config.repl_backlog_size);
     }),
     on_change(&["appendonly"], stop_aof_if_disabled),
-    on_change(&["aof-disable-auto-gc"], Server::remove_history),
+    on_change(&["aof-disable-auto-gc"], |srv| srv.persistence.aof.remove_history(&srv.bio, &srv.config)),
     on_change(&["appendfsync"], Server::refresh_effect_mask),
     rule(&["requirepass"], set_default_password),
     on_change(&["proc-title-template", "port", "tls-port", "bind"], set_title),

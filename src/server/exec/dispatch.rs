@@ -7,7 +7,7 @@
 
 use crate::call::{Args, CmdError, Effects};
 use crate::command::spec::{Flags as CommandFlags, MAY_REPLICATE, NO_MANDATORY_KEYS, WRITE};
-use crate::config::AppendFsync;
+use crate::config::{AppendFsync, Config};
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::acl::context_of;
@@ -16,7 +16,7 @@ use crate::server::cluster::is_redirect_error;
 use crate::server::exec::checks::{self, SlowPathFlags};
 use crate::server::exec::prefetch::Prefetched;
 use crate::server::exec::registry::{CommandId, Unknown};
-use crate::server::persistence::aof::PendingAck;
+use crate::server::persistence::aof::{Aof, PendingAck};
 
 /// Runs, queues or rejects one request of the client in `slot`.
 // The whole path from the batch to the handler is inlined, so that arguments stay in registers.
@@ -300,6 +300,13 @@ impl Server {
     }
 }
 
+impl Aof {
+    /// Returns true if a write must be fsynced before its reply is sent (`appendfsync always`).
+    pub fn replies_need_fsync(&self, config: &Config) -> bool {
+        self.is_on() && config.appendfsync == AppendFsync::Always
+    }
+}
+
 impl Server {
     /// Does the work required before a command may run: deferred actions, eviction and trimming of the tracking table.
     fn prepare_for_command(&mut self) {
@@ -316,15 +323,10 @@ impl Server {
         }
     }
 
-    /// Returns true if a write must be fsynced before its reply is sent (`appendfsync always`).
-    pub fn replies_need_fsync(&self) -> bool {
-        self.persistence.aof.is_on() && self.config.appendfsync == AppendFsync::Always
-    }
-
     /// Records a reply that acknowledges a write, so that it can be held until the write is durable and this server is
     /// known to still be the master.
     pub fn pending_ack(&mut self, pending_ack: PendingAck) {
-        if self.replies_need_fsync() {
+        if self.persistence.aof.replies_need_fsync(&self.config) {
             self.persistence.aof.track_ack(pending_ack);
         }
         self.record_writer(pending_ack.client);

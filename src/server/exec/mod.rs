@@ -342,8 +342,9 @@ impl Server {
     /// Recomputes which effects have a consumer. Must be called whenever watchers, blocked clients, subscribers or the
     /// configured event classes change.
     pub fn refresh_effect_mask(&mut self) {
-        self.exec.tracks_write_acks =
-            self.replies_need_fsync() || self.config.cluster_enabled || self.replication.lease.is_on();
+        self.exec.tracks_write_acks = self.persistence.aof.replies_need_fsync(&self.config)
+            || self.config.cluster_enabled
+            || self.replication.lease.is_on();
         self.exec.effect_mask = EffectMask {
             ops: self.propagates(),
             touched: !self.watch.is_empty()
@@ -352,7 +353,7 @@ impl Server {
                 || self.is_writable_replica(),
             events: self.wanted_events(),
             time_frees: self.config.latency_monitor_threshold > 0,
-            copy_replies: self.replies_need_fsync(),
+            copy_replies: self.persistence.aof.replies_need_fsync(&self.config),
         };
     }
 }

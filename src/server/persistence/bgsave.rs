@@ -42,7 +42,7 @@ impl Server {
         };
         self.persistence.rdb_saves += 1;
         self.persistence.last_bgsave_try = super::monotonic_secs();
-        let replaces = self.previous_rdb();
+        let replaces = self.persistence.aof.previous_rdb(&self.config);
         match self.fork_child(&no_open_unit, CHILD_LABELS, save) {
             Ok((pid, reports)) => {
                 log::info!("Background saving started by pid {pid}");
@@ -98,7 +98,7 @@ impl Server {
             self.record_latency(latency::RDB_UNLINK_TEMP_FILE, (clock::monotonic_ns() - began) / 1000);
         }
         if let Some(before) = replaces {
-            self.record_snapshot_if_replaced(&before);
+            self.persistence.aof.record_snapshot_if_replaced(&self.bio, &self.config, &before);
         }
         self.sync_child_done(status == ExitStatus::Code(0), Target::Disk);
     }

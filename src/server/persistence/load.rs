@@ -148,16 +148,16 @@ impl Server {
     pub fn load_at_start(&mut self) -> Result<(), String> {
         remove_leftovers(&self.config);
         if self.config.appendonly {
-            self.read_manifest()?;
+            self.persistence.aof.read_manifest(&self.bio, &self.config)?;
             return self.load_aof_or_snapshot();
         }
-        self.read_unused_manifest();
+        self.persistence.aof.read_unused_manifest(&self.bio, &self.config);
         self.load_snapshot().map(|_| ())
     }
 
     /// Loads and opens the AOF. If there is none, loads the snapshot and creates the AOF from it.
     fn load_aof_or_snapshot(&mut self) -> Result<(), String> {
-        self.adopt_single_file()?;
+        self.persistence.aof.adopt_single_file(&self.bio, &self.config)?;
         let began = clock::monotonic_ns();
         let checksums = match self.load_append_only_files(true)? {
             AofLoadOutcome::Interrupted => return Ok(()),

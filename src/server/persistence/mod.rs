@@ -242,7 +242,11 @@ impl Server {
         self.empty_databases(0..self.ks.dbs.len(), false, &mut fx);
         self.flush_functions();
         self.drain_server_side(&mut fx);
-        self.read_manifest().and_then(|()| self.load_append_only_files(false)).map_err(|reason| {
+        self.persistence
+            .aof
+            .read_manifest(&self.bio, &self.config)
+            .and_then(|()| self.load_append_only_files(false))
+            .map_err(|reason| {
             log::warn!("DEBUG LOADAOF failed: {reason}");
             CmdError::Fixed("ERR Error trying to load the AOF files, check server logs")
         })?;

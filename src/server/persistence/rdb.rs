@@ -419,7 +419,7 @@ impl Server {
         self.invalidate_running_bgsave();
         self.persistence.record_save_success();
         self.update_disk_error_flag();
-        self.record_snapshot_in_manifest();
+        self.persistence.aof.record_snapshot_in_manifest(&self.bio, &self.config);
         Ok(())
     }
 }

@@ -308,7 +308,7 @@ impl Server {
     /// Writes all pending replies. The caller must ensure that the writes they acknowledge are as durable as required.
     pub fn write_replies(&mut self) {
         self.flush_cluster_config();
-        self.release_replies();
+        self.persistence.aof.release_replies(&mut self.clients);
         let writers = self.clients.take_writers_in_order();
         writers.iter().for_each(|slot| self.write_client(*slot as usize));
         self.clients.return_writers(writers);

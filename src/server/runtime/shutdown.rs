@@ -152,7 +152,8 @@ impl Server {
     /// Writes the AOF base file now if the next start would not find one, because the AOF was just enabled or must move
     /// to a new `dir`. The data would otherwise be lost.
     fn write_initial_aof_if_needed(&mut self) -> Result<(), String> {
-        let has_base = self.persistence.aof.state() != State::WaitRewrite && !self.aof_must_move();
+        let has_base =
+            self.persistence.aof.state() != State::WaitRewrite && !self.persistence.aof.must_move(&self.config);
         if has_base || self.persistence.loading.is_some() {
             return Ok(());
         }

@@ -388,7 +388,7 @@ impl Server {
 
     /// Removes the held clients from the list of clients whose replies are about to be sent.
     fn exclude_held_writers(&mut self) {
-        self.release_replies();
+        self.persistence.aof.release_replies(&mut self.clients);
         let all = self.clients.take_writers();
         for slot in all {
             let client_ref = self.clients.get(slot as usize).map(|client| client.reference(slot as usize));

@@ -38,6 +38,205 @@ impl Config {
     }
 }
 
+impl Aof {
+    pub(super) fn file_path(&self, name: &[u8]) -> PathBuf {
+        self.dir.join(file_name(name))
+    }
+
+    /// Creates the directory if it is missing, and keeps the AOF in it from now on.
+    pub(super) fn use_directory(&mut self, config: &Config, directory: PathBuf) -> Result<(), String> {
+        let made = match std::fs::create_dir(&directory) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && directory.is_dir() => Ok(()),
+            other => other,
+        };
+        let dir = &config.appenddirname;
+        made.map_err(|error| format!("Can't open or create append-only dir {dir}: {}", reason(&error)))?;
+        // The directory entry may not be on disk yet, even if the directory already existed.
+        if self.dir != directory || !self.is_on() {
+            let parent = files::parent_dir(&directory);
+            if let Err(error) = files::fsync_dir(parent) {
+                log::warn!("Failed to fsync the directory {}: {}", parent.display(), reason(&error));
+            }
+        }
+        self.record_directory(config, directory);
+        Ok(())
+    }
+
+    /// Creates the configured AOF directory if it is missing, and keeps the AOF there.
+    pub(super) fn create_dir(&mut self, config: &Config) -> Result<(), String> {
+        self.use_directory(config, config.aof_dir())
+    }
+
+    /// Resolves an `#equal-snapshot` marker. With the AOF enabled the marker is dropped; the copy on disk becomes
+    /// invalid as soon as the files grow. With the AOF disabled, snapshots saved from now on count as newer.
+    fn resolve_equal_snapshot(&mut self, config: &Config) {
+        let mut manifest = self.journal.manifest().clone();
+        if manifest.is_snapshot_equal {
+            match config.appendonly {
+                true => manifest.forget_snapshot(),
+                false => manifest.is_snapshot_equal = false,
+            }
+            self.journal.set_manifest(manifest);
+        }
+    }
+
+    /// Returns true if the only file is an empty base. Earlier releases wrote the first base under its final name, and
+    /// left such a file if they were killed meanwhile.
+    fn has_only_empty_base(&self, manifest: &Manifest) -> bool {
+        let is_empty = |name: &[u8]| std::fs::metadata(self.file_path(name)).is_ok_and(|file| file.len() == 0);
+        manifest.incr.is_empty() && manifest.base.as_ref().is_some_and(|base| is_empty(&base.name))
+    }
+
+    /// Deletes temporary files left by an interrupted rewrite or manifest update, and orphaned checksum files.
+    pub(super) fn remove_temp_files(&mut self, config: &Config) {
+        let name = &config.appendfilename;
+        let temps =
+            [manifest::temp_base_name(name), manifest::temp_incr_name(name), manifest::temp_manifest_name(name)];
+        for temp in temps {
+            let path = self.dir.join(temp);
+            if path.exists() {
+                log::info!("Removed {}, left behind by an interrupted AOF rewrite", path.display());
+            }
+            for path in [checksum_path(&path), path] {
+                if let Err(error) = remove_if_exists(&path) {
+                    log::warn!("Removing {} failed: {}", path.display(), reason(&error));
+                }
+            }
+        }
+        for path in orphaned_checksum_files(&self.dir, name) {
+            // A failure only wastes disk space.
+            let _ = std::fs::remove_file(path);
+        }
+    }
+
+    /// Returns the journal and the `AofDir` implementation that its methods need.
+    pub(super) fn journal_and_dir<'a>(
+        &'a mut self,
+        bio: &'a Bio,
+        config: &'a Config,
+    ) -> (&'a mut Journal<IncrFile>, DiskDir<'a>) {
+        let Aof { journal, dir, .. } = self;
+        let (filename, with_checksums) = (config.appendfilename.as_str(), config.aof_checksum);
+        (journal, DiskDir { dir, filename, with_checksums, bio: bio, base: None, renamed_base: None, move_here: false })
+    }
+
+    /// Handles a missing manifest. AOF files may still exist and must not be overwritten. At startup they are loaded if
+    /// their names determine the order.
+    fn handle_missing_manifest(&mut self, bio: &Bio, config: &Config, path: &Path) -> Result<(), String> {
+        let inferred = match infer_manifest(&self.dir, &config.appendfilename) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(error) => return Err(format!("Can't read the directory of {}: {}", path.display(), reason(&error))),
+            Ok(inferred) => inferred,
+        };
+        if inferred.as_ref().is_ok_and(|manifest| self.has_only_empty_base(manifest)) {
+            return Ok(());
+        }
+        let starts = config.appendonly && !self.is_on();
+        match inferred {
+            Ok(manifest) if starts && !manifest.is_empty() => {
+                log::warn!("{} is missing. Rebuilding it from these files in the AOF directory:", path.display());
+                manifest.to_load().for_each(|file| log::warn!("  {}", file.name.escape_ascii()));
+                let (journal, mut files) = self.journal_and_dir(bio, config);
+                journal.write_manifest(manifest, &mut files).map_err(|failure| files.error_message(&failure))
+            }
+            Err(_) if starts => Err(format!(
+                "{} is missing, and the file names in the AOF directory are ambiguous. Nothing was changed. \
+                 Restore the manifest, or write it by hand: a line 'file NAME seq N type b' for the base file, \
+                 then a line with 'type i' for each INCR file in order. To start without these files, move \
+                 them elsewhere.",
+                path.display()
+            )),
+            inferred => {
+                let numbers =
+                    inferred.map_or_else(|ambiguous| ambiguous.without_files(), |manifest| manifest.without_files());
+                self.journal.set_manifest(numbers);
+                Ok(())
+            }
+        }
+    }
+
+    /// Reads the manifest, if there is one. Does nothing while the AOF is open, because the in-memory manifest is then
+    /// current.
+    pub(in crate::server::persistence) fn read_manifest(&mut self, bio: &Bio, config: &Config) -> Result<(), String> {
+        if self.is_open() {
+            return Ok(());
+        }
+        self.dir = config.aof_dir();
+        self.journal.set_manifest(Manifest::default());
+        let name = manifest::manifest_name(&config.appendfilename);
+        let path = self.dir.join(&name);
+        let text = match std::fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                log::debug!("The AOF manifest file {name} doesn't exist");
+                return self.handle_missing_manifest(bio, config, &path);
+            }
+            other => other.map_err(|error| {
+                format!("Fatal error: can't open the AOF manifest file {name} for reading: {}", reason(&error))
+            })?,
+        };
+        self.journal.set_manifest(Manifest::parse(&text).map_err(|error| bad_manifest(&error))?);
+        self.detect_superseded(config);
+        self.resolve_equal_snapshot(config);
+        Ok(())
+    }
+
+    /// Reads the manifest at startup with `appendonly no`, where an error is not fatal.
+    pub(in crate::server::persistence) fn read_unused_manifest(&mut self, bio: &Bio, config: &Config) {
+        if let Err(error) = self.read_manifest(bio, config) {
+            log::warn!("{error}. Starting anyway, because appendonly is no.");
+            // Enabling the AOF reads the manifest again, so that files which could not be read are not overwritten.
+            self.dir = PathBuf::new();
+        }
+    }
+
+    /// Moves a single-file AOF from before Redis 7.0 into the AOF directory, where it becomes the base file.
+    pub(in crate::server::persistence) fn adopt_single_file(
+        &mut self,
+        bio: &Bio,
+        config: &Config,
+    ) -> Result<(), String> {
+        let name = config.appendfilename.clone();
+        let old = config.data_dir().join(&name);
+        let (known, aof_dir) = (self.journal.manifest(), &self.dir);
+        let unfinished = known.incr.is_empty()
+            && known.base.as_ref().is_some_and(|base| base.name == name.as_bytes())
+            && !aof_dir.join(&name).exists();
+        if !old.is_file() || !(known.is_empty() || unfinished) {
+            return Ok(());
+        }
+        self.create_dir(config)?;
+        let mut manifest = Manifest::default();
+        manifest.adopt_single_file(&name);
+        let (journal, mut files) = self.journal_and_dir(bio, config);
+        journal.write_manifest(manifest, &mut files).map_err(|failure| files.error_message(&failure))?;
+        let dir = config.appenddirname.clone();
+        files::rename_durable(&old, &self.dir.join(&name)).map_err(|error| {
+            format!("Error trying to move the old AOF file {name} into dir {dir}: {}", reason(&error))
+        })?;
+        log::info!("Successfully migrated an old-style AOF file ({name}) into the AOF directory ({dir}).");
+        Ok(())
+    }
+
+    /// Deletes the history files that a rewrite has made obsolete, unless `aof-disable-auto-gc` is set.
+    pub(in crate::server) fn remove_history(&mut self, bio: &Bio, config: &Config) {
+        if config.aof_disable_auto_gc {
+            return;
+        }
+        let (journal, mut files) = self.journal_and_dir(bio, config);
+        let history = journal.take_history(&mut files).unwrap_or_else(|failure| {
+            // The deletion is retried after the next rewrite.
+            log::warn!("{}", files.error_message(&failure));
+            Vec::new()
+        });
+        for file in history {
+            log::info!("Removing the history file {} in the background", file.name.escape_ascii());
+            let path = self.file_path(&file.name);
+            bio.remove_in_background(&checksum_path(&path));
+            bio.remove_in_background(&path);
+        }
+    }
+}
+
 impl Server {
     /// Returns the directories that must stay locked: that of the AOF, the destination of a rewrite in progress, and the
     /// previous one, which shares the INCR file until the next rewrite.
@@ -60,26 +259,12 @@ impl Server {
         }
     }
 
-    pub(super) fn aof_file_path(&self, name: &[u8]) -> PathBuf {
-        self.persistence.aof.dir.join(file_name(name))
-    }
-
     /// Returns the size of a file, and records the latency because the call can block on a slow disk.
     pub(super) fn aof_file_size(&mut self, path: &Path) -> io::Result<u64> {
         let began = clock::monotonic_ns();
         let size = std::fs::metadata(path).map(|meta| meta.len());
         self.record_latency(latency::AOF_FSTAT, (clock::monotonic_ns() - began) / 1000);
         size
-    }
-
-    /// Returns the journal and the `AofDir` implementation that its methods need.
-    pub(super) fn journal(&mut self) -> (&mut Journal<IncrFile>, DiskDir<'_>) {
-        let Aof { journal, dir, .. } = &mut self.persistence.aof;
-        let (filename, with_checksums) = (self.config.appendfilename.as_str(), self.config.aof_checksum);
-        (
-            journal,
-            DiskDir { dir, filename, with_checksums, bio: &self.bio, base: None, renamed_base: None, move_here: false },
-        )
     }
 
     /// Removes the placeholder manifest from `dir` after a failed move.
@@ -92,202 +277,24 @@ impl Server {
         }
     }
 
-    /// Creates the configured AOF directory if it is missing, and keeps the AOF there.
-    pub(super) fn create_aof_dir(&mut self) -> Result<(), String> {
-        self.use_append_directory(self.config.aof_dir())
-    }
-
-    /// Creates the directory if it is missing, and keeps the AOF in it from now on.
-    pub(super) fn use_append_directory(&mut self, directory: PathBuf) -> Result<(), String> {
-        let made = match std::fs::create_dir(&directory) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && directory.is_dir() => Ok(()),
-            other => other,
-        };
-        let dir = &self.config.appenddirname;
-        made.map_err(|error| format!("Can't open or create append-only dir {dir}: {}", reason(&error)))?;
-        // The directory entry may not be on disk yet, even if the directory already existed.
-        if self.persistence.aof.dir != directory || !self.persistence.aof.is_on() {
-            let parent = files::parent_dir(&directory);
-            if let Err(error) = files::fsync_dir(parent) {
-                log::warn!("Failed to fsync the directory {}: {}", parent.display(), reason(&error));
-            }
-        }
-        self.record_aof_directory(directory);
-        Ok(())
-    }
-
-    /// Reads the manifest, if there is one. Does nothing while the AOF is open, because the in-memory manifest is then
-    /// current.
-    pub(in crate::server::persistence) fn read_manifest(&mut self) -> Result<(), String> {
-        if self.persistence.aof.is_open() {
-            return Ok(());
-        }
-        self.persistence.aof.dir = self.config.aof_dir();
-        self.persistence.aof.journal.set_manifest(Manifest::default());
-        let name = manifest::manifest_name(&self.config.appendfilename);
-        let path = self.persistence.aof.dir.join(&name);
-        let text = match std::fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                log::debug!("The AOF manifest file {name} doesn't exist");
-                return self.handle_missing_manifest(&path);
-            }
-            other => other.map_err(|error| {
-                format!("Fatal error: can't open the AOF manifest file {name} for reading: {}", reason(&error))
-            })?,
-        };
-        self.persistence.aof.journal.set_manifest(Manifest::parse(&text).map_err(|error| bad_manifest(&error))?);
-        self.detect_superseded_aof();
-        self.resolve_equal_snapshot();
-        Ok(())
-    }
-
-    /// Reads the manifest at startup with `appendonly no`, where an error is not fatal.
-    pub(in crate::server::persistence) fn read_unused_manifest(&mut self) {
-        if let Err(error) = self.read_manifest() {
-            log::warn!("{error}. Starting anyway, because appendonly is no.");
-            // Enabling the AOF reads the manifest again, so that files which could not be read are not overwritten.
-            self.persistence.aof.dir = PathBuf::new();
-        }
-    }
-
-    /// Resolves an `#equal-snapshot` marker. With the AOF enabled the marker is dropped; the copy on disk becomes
-    /// invalid as soon as the files grow. With the AOF disabled, snapshots saved from now on count as newer.
-    fn resolve_equal_snapshot(&mut self) {
-        let mut manifest = self.persistence.aof.journal.manifest().clone();
-        if manifest.is_snapshot_equal {
-            match self.config.appendonly {
-                true => manifest.forget_snapshot(),
-                false => manifest.is_snapshot_equal = false,
-            }
-            self.persistence.aof.journal.set_manifest(manifest);
-        }
-    }
-
-    /// Handles a missing manifest. AOF files may still exist and must not be overwritten. At startup they are loaded if
-    /// their names determine the order.
-    fn handle_missing_manifest(&mut self, path: &Path) -> Result<(), String> {
-        let inferred = match infer_manifest(&self.persistence.aof.dir, &self.config.appendfilename) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(error) => return Err(format!("Can't read the directory of {}: {}", path.display(), reason(&error))),
-            Ok(inferred) => inferred,
-        };
-        if inferred.as_ref().is_ok_and(|manifest| self.has_only_empty_base(manifest)) {
-            return Ok(());
-        }
-        let starts = self.config.appendonly && !self.persistence.aof.is_on();
-        match inferred {
-            Ok(manifest) if starts && !manifest.is_empty() => {
-                log::warn!("{} is missing. Rebuilding it from these files in the AOF directory:", path.display());
-                manifest.to_load().for_each(|file| log::warn!("  {}", file.name.escape_ascii()));
-                let (journal, mut files) = self.journal();
-                journal.write_manifest(manifest, &mut files).map_err(|failure| files.error_message(&failure))
-            }
-            Err(_) if starts => Err(format!(
-                "{} is missing, and the file names in the AOF directory are ambiguous. Nothing was changed. \
-                 Restore the manifest, or write it by hand: a line 'file NAME seq N type b' for the base file, \
-                 then a line with 'type i' for each INCR file in order. To start without these files, move \
-                 them elsewhere.",
-                path.display()
-            )),
-            inferred => {
-                let numbers =
-                    inferred.map_or_else(|ambiguous| ambiguous.without_files(), |manifest| manifest.without_files());
-                self.persistence.aof.journal.set_manifest(numbers);
-                Ok(())
-            }
-        }
-    }
-
-    /// Returns true if the only file is an empty base. Earlier releases wrote the first base under its final name, and
-    /// left such a file if they were killed meanwhile.
-    fn has_only_empty_base(&self, manifest: &Manifest) -> bool {
-        let is_empty = |name: &[u8]| std::fs::metadata(self.aof_file_path(name)).is_ok_and(|file| file.len() == 0);
-        manifest.incr.is_empty() && manifest.base.as_ref().is_some_and(|base| is_empty(&base.name))
-    }
-
     /// Writes the current dataset as the base file of a new AOF. The snapshot remains authoritative until the manifest
     /// lists that base.
     pub(super) fn write_base_at_start(&mut self, manifest: &mut Manifest) -> Result<(), String> {
         let filename = self.config.appendfilename.clone();
         let name = manifest.new_base(&filename, self.config.aof_use_rdb_preamble).name.clone();
         log::info!("Creating AOF base file {} on server start", name.escape_ascii());
-        let temp = self.aof_file_path(manifest::temp_base_name(&filename).as_bytes());
+        let temp = self.persistence.aof.file_path(manifest::temp_base_name(&filename).as_bytes());
         let written = Snapshot::of(self).write_base(&temp, |_| notify::extend_timeout());
         written.map_err(|error| error.to_string())?;
-        let (_, mut files) = self.journal();
+        let (_, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         files.base = Some(&temp);
         let named = files.rename_base(&name);
         named.map_err(|error| {
             files.error_message(&JournalError { step: Step::RenameBase, name: name.clone(), error })
         })?;
-        let size = self.aof_file_size(&self.aof_file_path(&name)).unwrap_or(0);
+        let size = self.aof_file_size(&self.persistence.aof.file_path(&name)).unwrap_or(0);
         (self.persistence.aof.aof_base_size, self.persistence.aof.aof_current_size) = (size, size);
         Ok(())
-    }
-
-    /// Moves a single-file AOF from before Redis 7.0 into the AOF directory, where it becomes the base file.
-    pub(in crate::server::persistence) fn adopt_single_file(&mut self) -> Result<(), String> {
-        let name = self.config.appendfilename.clone();
-        let old = self.config.data_dir().join(&name);
-        let (known, aof_dir) = (self.persistence.aof.journal.manifest(), &self.persistence.aof.dir);
-        let unfinished = known.incr.is_empty()
-            && known.base.as_ref().is_some_and(|base| base.name == name.as_bytes())
-            && !aof_dir.join(&name).exists();
-        if !old.is_file() || !(known.is_empty() || unfinished) {
-            return Ok(());
-        }
-        self.create_aof_dir()?;
-        let mut manifest = Manifest::default();
-        manifest.adopt_single_file(&name);
-        let (journal, mut files) = self.journal();
-        journal.write_manifest(manifest, &mut files).map_err(|failure| files.error_message(&failure))?;
-        let dir = self.config.appenddirname.clone();
-        files::rename_durable(&old, &self.persistence.aof.dir.join(&name)).map_err(|error| {
-            format!("Error trying to move the old AOF file {name} into dir {dir}: {}", reason(&error))
-        })?;
-        log::info!("Successfully migrated an old-style AOF file ({name}) into the AOF directory ({dir}).");
-        Ok(())
-    }
-
-    /// Deletes the history files that a rewrite has made obsolete, unless `aof-disable-auto-gc` is set.
-    pub(in crate::server) fn remove_history(&mut self) {
-        if self.config.aof_disable_auto_gc {
-            return;
-        }
-        let (journal, mut files) = self.journal();
-        let history = journal.take_history(&mut files).unwrap_or_else(|failure| {
-            // The deletion is retried after the next rewrite.
-            log::warn!("{}", files.error_message(&failure));
-            Vec::new()
-        });
-        for file in history {
-            log::info!("Removing the history file {} in the background", file.name.escape_ascii());
-            let path = self.aof_file_path(&file.name);
-            self.bio.remove_in_background(&checksum_path(&path));
-            self.bio.remove_in_background(&path);
-        }
-    }
-
-    /// Deletes temporary files left by an interrupted rewrite or manifest update, and orphaned checksum files.
-    pub(super) fn remove_aof_temp_files(&mut self) {
-        let name = &self.config.appendfilename;
-        let temps =
-            [manifest::temp_base_name(name), manifest::temp_incr_name(name), manifest::temp_manifest_name(name)];
-        for temp in temps {
-            let path = self.persistence.aof.dir.join(temp);
-            if path.exists() {
-                log::info!("Removed {}, left behind by an interrupted AOF rewrite", path.display());
-            }
-            for path in [checksum_path(&path), path] {
-                if let Err(error) = remove_if_exists(&path) {
-                    log::warn!("Removing {} failed: {}", path.display(), reason(&error));
-                }
-            }
-        }
-        for path in orphaned_checksum_files(&self.persistence.aof.dir, name) {
-            // A failure only wastes disk space.
-            let _ = std::fs::remove_file(path);
-        }
     }
 }
 

@@ -24,7 +24,9 @@ use crate::base::errors::reason;
 use crate::call::ClientRef;
 use crate::config::AppendFsync;
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 use crate::server::client::{Client, Flags};
+use crate::server::persistence::aof::Aof;
 use crate::server::runtime::event_loop::Route;
 use crate::sys::appender::{AppendRequest, AppendResult, Appender};
 use crate::sys::bio::JobKind;
@@ -103,6 +105,57 @@ impl GroupCommit {
     }
 }
 
+impl Aof {
+    fn disable_group_commit(&mut self, error: &io::Error, for_ns: u64) -> Option<WriteBatch> {
+        log::warn!("The AOF writer thread is unavailable: {}. Writing from the main thread instead.", reason(error));
+        self.group_commit.disabled_until = clock::monotonic_ns().saturating_add(for_ns);
+        None
+    }
+
+    /// Returns the number of clients with pending replies, excluding those of the batch in progress.
+    pub(super) fn waiting_clients(&self, clients: &Clients) -> usize {
+        self.group_commit.held.len() + clients.writers()
+    }
+
+    /// Releases all held replies. The caller guarantees that none of them has to wait for the disk any longer.
+    pub(in crate::server) fn release_replies(&mut self, clients: &mut Clients) {
+        if !self.pending_acks.is_empty() {
+            // Reached in the middle of an event loop iteration, at shutdown or during a busy script.
+            self.resolve_pending_acks(clients, false);
+        }
+        let group_commit = &mut self.group_commit;
+        if group_commit.held.is_empty() && group_commit.completed.is_empty() {
+            return;
+        }
+        let completed = group_commit.completed.drain(..).map(|(client_ref, _)| client_ref);
+        for client_ref in completed.chain(group_commit.held.drain(..)) {
+            if clients.find(client_ref).is_some_and(|c| c.flags.has(Flags::WRITE_PENDING)) {
+                clients.requeue_write(client_ref.slot as usize);
+            }
+        }
+    }
+
+    fn retire_batch(&mut self, clients: &Clients, sync_ns: u64) {
+        let now = clock::monotonic_ns();
+        let waiting = self.waiting_clients(clients);
+        let Some(batch) = self.group_commit.current.take() else { return };
+        if batch.sync {
+            self.group_commit.pacer.on_batch_released(now, sync_ns, batch.marks.len(), waiting);
+        }
+        self.group_commit.completed.extend(batch.marks);
+        if self.disk.errno != 0 {
+            // The batch failed, so its replies stay pending together with all later ones.
+            self.pending_acks.put_back(batch.pending_acks);
+        }
+    }
+
+    /// Reports a main-thread fsync, for which all clients waited, to the pacer.
+    pub(super) fn record_inline_fsync(&mut self, clients: &Clients, sync_ns: u64) {
+        let clients = self.waiting_clients(clients);
+        self.group_commit.pacer.on_batch_released(clock::monotonic_ns(), sync_ns, clients, 0);
+    }
+}
+
 impl Server {
     /// Writes or submits the buffered changes at the end of an event loop iteration. Returns true if replies must be
     /// held.
@@ -128,7 +181,7 @@ impl Server {
             }
         }
         if let Some(sync) = self.should_submit_batch() {
-            let waiting = self.waiting_clients();
+            let waiting = self.persistence.aof.waiting_clients(&self.clients);
             if sync && self.persistence.aof.group_commit.pacer.should_wait(clock::monotonic_ns(), waiting) {
                 self.persistence.aof.group_commit.submit_deadline =
                     Some(self.persistence.aof.group_commit.pacer.deadline());
@@ -143,7 +196,7 @@ impl Server {
             }
         }
         self.flush_aof(false);
-        self.resolve_pending_acks(true);
+        self.persistence.aof.resolve_pending_acks(&mut self.clients, true);
         false
     }
 
@@ -163,11 +216,6 @@ impl Server {
         }
     }
 
-    /// Returns the number of clients with pending replies, excluding those of the batch in progress.
-    pub(super) fn waiting_clients(&self) -> usize {
-        self.persistence.aof.group_commit.held.len() + self.clients.writers()
-    }
-
     /// Returns `Some` if the buffer should go to the writer thread. The value says whether the batch includes an fsync.
     fn should_submit_batch(&self) -> Option<bool> {
         let aof = &self.persistence.aof;
@@ -184,7 +232,8 @@ impl Server {
             // already waiting, the event loop has no work to overlap with the fsync.
             AppendFsync::Always => {
                 let syncs = !(self.config.no_appendfsync_on_rewrite && self.persistence.child.is_some());
-                let all_waiting = self.waiting_clients() >= aof.group_commit.pacer.active_writers();
+                let all_waiting =
+                    self.persistence.aof.waiting_clients(&self.clients) >= aof.group_commit.pacer.active_writers();
                 (syncs && !all_waiting && !self.replication.is_propagating() && aof.journal.earlier_files_synced())
                     .then_some(true)
             }
@@ -203,7 +252,7 @@ impl Server {
             });
             match started {
                 Ok(appender) => self.persistence.aof.group_commit.appender = Some(appender),
-                Err(error) => return self.disable_group_commit(&error, RETRY_NS),
+                Err(error) => return self.persistence.aof.disable_group_commit(&error, RETRY_NS),
             }
         }
         let aof = &mut self.persistence.aof;
@@ -212,23 +261,17 @@ impl Server {
         };
         let file = match incr.take_writer_handle() {
             Ok(file) => file,
-            Err(error) => return self.disable_group_commit(&error, RETRY_NS),
+            Err(error) => return self.persistence.aof.disable_group_commit(&error, RETRY_NS),
         };
         let bytes = aof.journal.take_buffer(std::mem::take(&mut aof.group_commit.spare));
         let len = bytes.len();
         if let Err(group) = appender.submit(AppendRequest { file, bytes, sync }) {
             aof.journal.on_appended(&group.bytes, 0);
-            return self.disable_group_commit(&io::Error::other("the thread has exited"), u64::MAX);
+            return self.persistence.aof.disable_group_commit(&io::Error::other("the thread has exited"), u64::MAX);
         }
         let (upto, began) = (aof.end_offset(), clock::monotonic_ns());
         let pending_acks = aof.pending_acks.take(upto);
         Some(WriteBatch { upto, bytes: len, marks: Vec::new(), pending_acks, began, sync, timed_out: false })
-    }
-
-    fn disable_group_commit(&mut self, error: &io::Error, for_ns: u64) -> Option<WriteBatch> {
-        log::warn!("The AOF writer thread is unavailable: {}. Writing from the main thread instead.", reason(error));
-        self.persistence.aof.group_commit.disabled_until = clock::monotonic_ns().saturating_add(for_ns);
-        None
     }
 
     /// Holds the replies of this event loop iteration, and sends those whose batch has completed. If a `batch` has just
@@ -269,24 +312,6 @@ impl Server {
         group_commit.pacer.observe_waiting(clock::monotonic_ns(), waiting);
     }
 
-    /// Releases all held replies. The caller guarantees that none of them has to wait for the disk any longer.
-    pub(in crate::server) fn release_replies(&mut self) {
-        if !self.persistence.aof.pending_acks.is_empty() {
-            // Reached in the middle of an event loop iteration, at shutdown or during a busy script.
-            self.resolve_pending_acks(false);
-        }
-        let group_commit = &mut self.persistence.aof.group_commit;
-        if group_commit.held.is_empty() && group_commit.completed.is_empty() {
-            return;
-        }
-        let completed = group_commit.completed.drain(..).map(|(client_ref, _)| client_ref);
-        for client_ref in completed.chain(group_commit.held.drain(..)) {
-            if self.clients.find(client_ref).is_some_and(|c| c.flags.has(Flags::WRITE_PENDING)) {
-                self.clients.requeue_write(client_ref.slot as usize);
-            }
-        }
-    }
-
     /// Returns true if replies no longer have to wait for the current batch, because it has completed or has taken too
     /// long.
     fn batch_wait_is_over(&mut self) -> bool {
@@ -300,7 +325,7 @@ impl Server {
             // Block if `appendfsync` changed to `always` after the submission, or if changes have accumulated in memory
             // for too long.
             if age >= STUCK_NS {
-                self.report_slow_fsync();
+                self.persistence.aof.report_slow_fsync();
             }
             self.wait_for_batch();
             return true;
@@ -323,9 +348,9 @@ impl Server {
                 // rewritten from memory.
                 self.persistence.aof.group_commit.appender = None;
                 let error = io::Error::other("the writer thread has exited");
-                self.disable_group_commit(&error, u64::MAX);
+                self.persistence.aof.disable_group_commit(&error, u64::MAX);
                 self.on_aof_sync_failed(&error, self.persistence.aof.end_offset());
-                self.retire_batch(0);
+                self.persistence.aof.retire_batch(&self.clients, 0);
             }
         }
     }
@@ -349,27 +374,6 @@ impl Server {
                 }
             }
         }
-        self.retire_batch(sync_ns);
-    }
-
-    fn retire_batch(&mut self, sync_ns: u64) {
-        let now = clock::monotonic_ns();
-        let waiting = self.waiting_clients();
-        let aof = &mut self.persistence.aof;
-        let Some(batch) = aof.group_commit.current.take() else { return };
-        if batch.sync {
-            aof.group_commit.pacer.on_batch_released(now, sync_ns, batch.marks.len(), waiting);
-        }
-        aof.group_commit.completed.extend(batch.marks);
-        if aof.disk.errno != 0 {
-            // The batch failed, so its replies stay pending together with all later ones.
-            aof.pending_acks.put_back(batch.pending_acks);
-        }
-    }
-
-    /// Reports a main-thread fsync, for which all clients waited, to the pacer.
-    pub(super) fn record_inline_fsync(&mut self, sync_ns: u64) {
-        let clients = self.waiting_clients();
-        self.persistence.aof.group_commit.pacer.on_batch_released(clock::monotonic_ns(), sync_ns, clients, 0);
+        self.persistence.aof.retire_batch(&self.clients, sync_ns);
     }
 }

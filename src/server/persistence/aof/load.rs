@@ -108,7 +108,10 @@ impl Server {
         if manifest.base.is_none() && manifest.incr.is_empty() {
             return Ok(AofLoadOutcome::NoFiles);
         }
-        if self.config.appendonly && !self.persistence.aof.is_on() && self.has_newer_snapshot() {
+        if self.config.appendonly
+            && !self.persistence.aof.is_on()
+            && self.persistence.aof.has_newer_snapshot(&self.config)
+        {
             log::warn!(
                 "The AOF is stale: it was disabled, and {} was saved later. Loading that snapshot instead. \
                  (To load the older AOF, remove the line '#newer-snapshot' from the manifest.)",
@@ -121,7 +124,7 @@ impl Server {
         let names: Vec<Vec<u8>> = manifest.to_load().map(|file| file.name.clone()).collect();
         let mut sizes = Vec::new();
         for name in &names {
-            let path = self.aof_file_path(name);
+            let path = self.persistence.aof.file_path(name);
             let size = self.aof_file_size(&path);
             sizes.push(size.map_err(|error| {
                 log::warn!("Unable to obtain the AOF file {} length. stat: {}", name.escape_ascii(), reason(&error));
@@ -160,7 +163,7 @@ impl Server {
 
     fn load_aof_file(&mut self, part: Part<'_>) -> Result<Option<LoadedChecksums>, LoadAbort> {
         let began = clock::monotonic_ns();
-        let path = self.aof_file_path(part.name);
+        let path = self.persistence.aof.file_path(part.name);
         let shown = part.name.escape_ascii().to_string();
         let fatal = |error: io::Error| {
             LoadAbort::Unloadable(format!(

@@ -12,8 +12,8 @@
 use crate::aof::journal::AofOffset;
 use crate::base::errors::reason;
 use crate::call::{ClientRef, CmdError};
-use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::client::clients::Clients;
 
 /// A reply in a client's buffer that must not be sent before its write is fsynced.
 #[derive(Clone, Copy, Debug)]
@@ -82,25 +82,23 @@ impl super::Aof {
             acks.remove(at);
         }
     }
-}
 
-impl Server {
     /// Replaces the replies whose write or fsync failed with errors, just before replies are sent.
     /// `all_buffers_present` is false if a client's reply buffer may be temporarily moved out; the entries of such a
     /// client stay pending.
-    pub(super) fn resolve_pending_acks(&mut self, all_buffers_present: bool) {
-        let Some(errno) = self.persistence.aof.disk_error() else {
-            return self.persistence.aof.pending_acks.clear();
+    pub(super) fn resolve_pending_acks(&mut self, clients: &mut Clients, all_buffers_present: bool) {
+        let Some(errno) = self.disk_error() else {
+            return self.pending_acks.clear();
         };
-        let end_offset = self.persistence.aof.end_offset();
-        let acks = self.persistence.aof.pending_acks.take(end_offset).0;
+        let end_offset = self.end_offset();
+        let acks = self.pending_acks.take(end_offset).0;
         let refusal = CmdError::MisconfAof(reason(&errno.into()));
         let line = [b"-".as_slice(), &refusal.message(), NOT_ON_DISK, b"\r\n"].concat();
         let mut still_pending = Vec::new();
         // Iterate backwards, so that replacing a reply does not shift the offsets of those not processed yet.
         for (ack, offset) in acks.into_iter().rev() {
-            let durable = self.persistence.aof.is_durable(AofOffset(offset.0 + 1));
-            let Some(client) = self.clients.find(ack.client).filter(|_| !durable) else { continue };
+            let durable = self.is_durable(AofOffset(offset.0 + 1));
+            let Some(client) = clients.find(ack.client).filter(|_| !durable) else { continue };
             if client.flags.has(Flags::CLOSE_ASAP) || ack.start < client.reply.sent {
                 continue;
             }
@@ -114,7 +112,7 @@ impl Server {
             }
         }
         still_pending.reverse();
-        self.persistence.aof.pending_acks = PendingAcks(still_pending);
+        self.pending_acks = PendingAcks(still_pending);
     }
 }
 

@@ -13,6 +13,7 @@ use super::State;
 use crate::aof::manifest;
 use crate::config::Config;
 use crate::server::Server;
+use crate::server::persistence::aof::Aof;
 
 /// The AOF directory according to the configuration file or the command line, which the next start will use.
 #[derive(Debug)]
@@ -27,51 +28,84 @@ fn manifest_identity(config: &Config, directory: &Path) -> io::Result<(u64, Syst
     Ok((meta.ino(), meta.modified()?))
 }
 
-impl Server {
+impl Aof {
+    /// Returns true if the AOF is open in a directory other than this one.
+    pub(super) fn is_outside(&self, directory: &Path) -> bool {
+        let id = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
+        // One directory may have two names.
+        self.is_open() && self.dir != directory && id(&self.dir) != id(directory)
+    }
+
+    /// Returns true if a requested move of the AOF to `dir` is not complete yet.
+    pub(in crate::server) fn must_move(&self, config: &Config) -> bool {
+        self.move_requested && self.is_outside(&config.aof_dir())
+    }
+
     /// Records that the AOF is in `directory` from now on.
-    pub(super) fn record_aof_directory(&mut self, directory: PathBuf) {
-        let old = std::mem::replace(&mut self.persistence.aof.dir, directory.clone());
-        let left_manifest = manifest_identity(&self.config, &old).ok();
-        let home = self.persistence.aof.home.get_or_insert(StartupDir { directory, left_manifest: None });
+    pub(super) fn record_directory(&mut self, config: &Config, directory: PathBuf) {
+        let old = std::mem::replace(&mut self.dir, directory.clone());
+        let left_manifest = manifest_identity(config, &old).ok();
+        let home = self.home.get_or_insert(StartupDir { directory, left_manifest: None });
         if home.directory == old {
             home.left_manifest = left_manifest;
         }
     }
 
     /// Returns true if the next start uses `directory`, and no other AOF has been put there since this one left.
-    fn may_return_to(&self, directory: &Path) -> bool {
-        let Some(home) = self.persistence.aof.home.as_ref().filter(|home| home.directory == directory) else {
+    fn may_return_to(&self, config: &Config, directory: &Path) -> bool {
+        let Some(home) = self.home.as_ref().filter(|home| home.directory == directory) else {
             return false;
         };
-        match manifest_identity(&self.config, directory) {
+        match manifest_identity(config, directory) {
             // The AOF may still be there, while a rewrite is about to move it away.
-            Ok(identity) => home.left_manifest == Some(identity) || self.persistence.aof.dir == directory,
+            Ok(identity) => home.left_manifest == Some(identity) || self.dir == directory,
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         }
     }
 
-    /// Returns true if the AOF is open in a directory other than this one.
-    pub(super) fn aof_is_outside(&self, directory: &Path) -> bool {
-        let aof = &self.persistence.aof;
-        let id = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
-        // One directory may have two names.
-        aof.is_open() && aof.dir != directory && id(&aof.dir) != id(directory)
+    /// Makes the next rewrite move the AOF to `dir`, even if that replaces another AOF, as BGREWRITEAOF does in Redis.
+    pub(in crate::server) fn request_move(&mut self) {
+        self.move_requested = true;
     }
 
-    /// Returns true if a requested move of the AOF to `dir` is not complete yet.
-    pub(in crate::server) fn aof_must_move(&self) -> bool {
-        self.persistence.aof.move_requested && self.aof_is_outside(&self.config.aof_dir())
+    /// Returns true, and logs a warning, if an unrequested move would overwrite a backup or the AOF of another server.
+    fn move_is_blocked(&self, config: &Config) -> bool {
+        let new = config.aof_dir();
+        if self.move_requested {
+            return false;
+        }
+        let is_blocked = match std::fs::read(new.join(manifest::manifest_name(&config.appendfilename))) {
+            Ok(text) => !manifest::is_placeholder(&text),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        };
+        if is_blocked {
+            log::warn!(
+                "{} holds another AOF, so this server's AOF stays in {}. A start with the current 'dir' would load the \
+                 other AOF. Run BGREWRITEAOF to replace it, or set 'dir' back.",
+                new.display(),
+                self.dir.display()
+            );
+        }
+        is_blocked
     }
 
+    /// Chooses the directory for the base of the rewrite that begins now.
+    pub(super) fn choose_rewrite_destination(&mut self, config: &Config) {
+        let stays = self.is_outside(&config.aof_dir()) && self.move_is_blocked(config);
+        self.destination = if stays { self.dir.clone() } else { config.aof_dir() };
+    }
+}
+
+impl Server {
     /// Handles a change of `dir`. The AOF follows at once if it has no base yet, or if `dir` returns to the directory of
     /// the next start.
     pub(in crate::server) fn aof_dir_changed(&mut self) {
         let new = self.config.aof_dir();
-        self.persistence.aof.move_requested =
-            self.may_return_to(&new) || self.persistence.aof.state() == State::WaitRewrite;
-        if self.aof_must_move() {
+        self.persistence.aof.move_requested = self.persistence.aof.may_return_to(&self.config, &new)
+            || self.persistence.aof.state() == State::WaitRewrite;
+        if self.persistence.aof.must_move(&self.config) {
             self.schedule_aof_move();
-        } else if self.aof_is_outside(&new) {
+        } else if self.persistence.aof.is_outside(&new) {
             let (old, new) = (self.persistence.aof.dir.display(), new.display());
             log::info!("The AOF stays in {old} until it is rewritten. BGREWRITEAOF moves it to {new} now.");
         }
@@ -79,16 +113,13 @@ impl Server {
 
     /// Moves the AOF to `dir` after CONFIG REWRITE, because the next start looks for it there.
     pub(in crate::server) fn aof_dir_saved(&mut self) {
-        if self.aof_is_outside(&self.config.aof_dir()) && !self.aof_move_is_blocked() {
-            self.request_aof_move();
+        if self.persistence.aof.is_outside(&self.config.aof_dir())
+            && !self.persistence.aof.move_is_blocked(&self.config)
+        {
+            self.persistence.aof.request_move();
             self.schedule_aof_move();
         }
         self.persistence.aof.home = Some(StartupDir { directory: self.config.aof_dir(), left_manifest: None });
-    }
-
-    /// Makes the next rewrite move the AOF to `dir`, even if that replaces another AOF, as BGREWRITEAOF does in Redis.
-    pub(in crate::server) fn request_aof_move(&mut self) {
-        self.persistence.aof.move_requested = true;
     }
 
     fn schedule_aof_move(&mut self) {
@@ -98,32 +129,5 @@ impl Server {
         if !self.persistence.aof_rewrite_in_progress() {
             self.persistence.aof.schedule_rewrite();
         }
-    }
-
-    /// Chooses the directory for the base of the rewrite that begins now.
-    pub(super) fn choose_rewrite_destination(&mut self) {
-        let stays = self.aof_is_outside(&self.config.aof_dir()) && self.aof_move_is_blocked();
-        self.persistence.aof.destination = if stays { self.persistence.aof.dir.clone() } else { self.config.aof_dir() };
-    }
-
-    /// Returns true, and logs a warning, if an unrequested move would overwrite a backup or the AOF of another server.
-    fn aof_move_is_blocked(&self) -> bool {
-        let (aof, new) = (&self.persistence.aof, self.config.aof_dir());
-        if aof.move_requested {
-            return false;
-        }
-        let is_blocked = match std::fs::read(new.join(manifest::manifest_name(&self.config.appendfilename))) {
-            Ok(text) => !manifest::is_placeholder(&text),
-            Err(error) => error.kind() != io::ErrorKind::NotFound,
-        };
-        if is_blocked {
-            log::warn!(
-                "{} holds another AOF, so this server's AOF stays in {}. A start with the current 'dir' would load the \
-                 other AOF. Run BGREWRITEAOF to replace it, or set 'dir' back.",
-                new.display(),
-                aof.dir.display()
-            );
-        }
-        is_blocked
     }
 }

@@ -18,9 +18,11 @@ use super::super::rdb::{SaveError, Snapshot};
 use super::incr_file::checksum_path;
 use super::{PendingRestart, Rewrites, State};
 use crate::base::errors::reason;
+use crate::config::Config;
 use crate::server::Server;
 use crate::server::diagnostics::latency;
 use crate::server::exec::execution_unit::NoOpenUnit;
+use crate::server::persistence::aof::Aof;
 use crate::sys::clock;
 use crate::sys::fork::ExitStatus;
 use crate::sys::log::{Level, log_raw};
@@ -94,6 +96,15 @@ impl Backoff {
     }
 }
 
+impl Aof {
+    fn rewrite_failed(&mut self, config: &Config) {
+        self.rewrites.last_failed = true;
+        self.rewrites.consecutive_failures += 1;
+        // Retry a pending move to another directory.
+        self.rewrites.scheduled |= self.must_move(config);
+    }
+}
+
 impl Server {
     /// Starts a rewrite. On error, the failure has already been logged and recorded.
     pub fn rewrite_aof(&mut self) -> Result<(), String> {
@@ -139,15 +150,15 @@ impl Server {
     fn begin_incr_file(&mut self) -> Result<(), RewriteError> {
         if !self.persistence.aof.is_open() && self.persistence.aof.dir != self.config.aof_dir() {
             // The directory may already hold AOF files, whose names must not be reused.
-            self.read_manifest()?;
+            self.persistence.aof.read_manifest(&self.bio, &self.config)?;
         }
-        self.choose_rewrite_destination();
+        self.persistence.aof.choose_rewrite_destination(&self.config);
         let destination = self.persistence.aof.destination.clone();
-        if !self.aof_is_outside(&destination) {
-            self.use_append_directory(destination)?;
+        if !self.persistence.aof.is_outside(&destination) {
+            self.persistence.aof.use_directory(&self.config, destination)?;
         }
         self.flush_aof(true);
-        let (journal, mut files) = self.journal();
+        let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         let begun = journal.begin_rewrite(files.filename, &mut files);
         begun.map_err(|failure| RewriteError::new(files.error_message(&failure), &failure.error))?;
         self.persistence.aof.timestamps.last_fsync = self.clock.mono_secs();
@@ -159,14 +170,14 @@ impl Server {
     /// schedules a new attempt.
     fn clean_up_rewrite(&mut self) {
         self.wait_for_batch();
-        let (journal, mut files) = self.journal();
+        let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         journal.abort_rewrite(&mut files);
         if self.persistence.aof.state() == State::WaitRewrite {
             self.persistence.aof.rewrites.scheduled = true;
             // The error concerned the INCR file that was just discarded.
             self.clear_aof_error();
         }
-        self.persistence.aof.rewrites.scheduled |= self.aof_must_move();
+        self.persistence.aof.rewrites.scheduled |= self.persistence.aof.must_move(&self.config);
         self.refresh_effect_mask();
     }
 
@@ -237,14 +248,14 @@ impl Server {
                     Ok(false) => log::info!("Discarding the new AOF base file, because the rewrite was cancelled."),
                     Err(RewriteError { message, errno }) => {
                         log::warn!("{message}");
-                        self.rewrite_failed();
+                        self.persistence.aof.rewrite_failed(&self.config);
                         self.record_aof_restart_failure(errno);
                     }
                 }
             }
             ExitStatus::Code(_) | ExitStatus::Lost => {
                 log::warn!("Background AOF rewrite terminated with error");
-                self.rewrite_failed();
+                self.persistence.aof.rewrite_failed(&self.config);
                 let errno = if let ExitStatus::Code(errno) = status { errno } else { libc::EIO };
                 self.record_aof_restart_failure(Errno::from_raw(errno));
             }
@@ -252,7 +263,7 @@ impl Server {
                 log::warn!("Background AOF rewrite terminated by {}", describe_signal(signal));
                 // The server sends SIGUSR1 to stop a child, so this signal is not a failure.
                 if signal != Signal::SIGUSR1 as i32 {
-                    self.rewrite_failed();
+                    self.persistence.aof.rewrite_failed(&self.config);
                     self.record_aof_restart_failure(Errno::EINTR);
                 }
             }
@@ -265,19 +276,12 @@ impl Server {
         self.clean_up_rewrite();
     }
 
-    fn rewrite_failed(&mut self) {
-        self.persistence.aof.rewrites.last_failed = true;
-        self.persistence.aof.rewrites.consecutive_failures += 1;
-        // Retry a pending move to another directory.
-        self.persistence.aof.rewrites.scheduled |= self.aof_must_move();
-    }
-
     fn rewrite_succeeded(&mut self) {
         let aof = &mut self.persistence.aof;
         aof.rewrites.last_failed = false;
         aof.rewrites.consecutive_failures = 0;
         let buffer_is_empty = aof.journal.buffer().is_empty();
-        self.remove_history();
+        self.persistence.aof.remove_history(&self.bio, &self.config);
         log::info!("Background AOF rewrite finished successfully");
         if buffer_is_empty {
             self.on_aof_io_success();
@@ -289,12 +293,12 @@ impl Server {
     fn install_base(&mut self, rewrite: &RewriteChild) -> Result<bool, RewriteError> {
         self.wait_for_batch();
         let destination = self.persistence.aof.destination.clone();
-        let old = self.aof_is_outside(&destination).then(|| self.persistence.aof.dir.clone());
+        let old = self.persistence.aof.is_outside(&destination).then(|| self.persistence.aof.dir.clone());
         if old.is_some() {
-            self.use_append_directory(destination)?;
+            self.persistence.aof.use_directory(&self.config, destination)?;
         }
         let began = clock::monotonic_ns();
-        let (journal, mut files) = self.journal();
+        let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         files.base = Some(&rewrite.temp);
         files.move_here = old.is_some();
         let finished = journal.finish_rewrite((files.filename, rewrite.rdb, old.is_some()), &mut files);
@@ -357,7 +361,7 @@ impl Server {
             log::info!("Starting automatic rewriting of AOF on {}% growth", growth.saturating_sub(100));
         }
         if self.rewrite_aof().is_err() {
-            self.rewrite_failed();
+            self.persistence.aof.rewrite_failed(&self.config);
         }
     }
 

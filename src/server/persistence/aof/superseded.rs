@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 
 use super::State;
 use crate::base::crc64;
-use crate::server::Server;
+use crate::config::Config;
+use crate::sys::bio::Bio;
 
 /// Number of bytes from each end of a snapshot that go into its fingerprint. The start holds the creation time, and the
 /// end the checksum of the contents.
@@ -49,18 +50,50 @@ impl super::Aof {
     pub fn on_dataset_replaced(&mut self) {
         self.superseded = false;
     }
-}
 
-impl Server {
+    /// Returns the RDB file that a background save would replace, or `None` if the new snapshot need not be recorded in
+    /// the manifest.
+    pub(in crate::server::persistence) fn previous_rdb(&self, config: &Config) -> Option<PreviousRdb> {
+        let path = config.snapshot_path();
+        self.is_superseded().then(|| PreviousRdb { identity: identity(&path), path })
+    }
+
+    /// Returns a fingerprint of the snapshot and of the AOF files that it supersedes. The AOF size is included because
+    /// another server may have appended to the files since.
+    fn snapshot_fingerprint(&self, config: &Config) -> io::Result<u64> {
+        let mut file = File::open(config.snapshot_path())?;
+        let size = file.metadata()?.len();
+        let mut ends = Vec::new();
+        (&mut file).take(FINGERPRINT_BYTES).read_to_end(&mut ends)?;
+        file.seek(SeekFrom::Start(size.saturating_sub(FINGERPRINT_BYTES)))?;
+        file.take(FINGERPRINT_BYTES).read_to_end(&mut ends)?;
+        let mut appended = 0;
+        for file in self.journal.manifest().to_load() {
+            appended += std::fs::metadata(self.file_path(&file.name))?.len();
+        }
+        let sizes = [size.to_le_bytes(), appended.to_le_bytes()].concat();
+        Ok(crc64::update(crc64::update(0, &sizes), &ends))
+    }
+
+    /// Returns true if the manifest records the current snapshot as superseding the AOF.
+    pub(super) fn has_newer_snapshot(&self, config: &Config) -> bool {
+        let recorded = self.journal.manifest().newer_snapshot;
+        recorded.is_some() && self.snapshot_fingerprint(config).ok() == recorded
+    }
+
+    /// Determines, after the manifest has been read, whether the current snapshot descends from the AOF files.
+    pub(super) fn detect_superseded(&mut self, config: &Config) {
+        self.superseded = self.has_newer_snapshot(config);
+    }
+
     /// Records the snapshot's fingerprint in the manifest if the AOF is stale. Call this after saving a snapshot to the
     /// path that the next start loads.
-    pub(in crate::server::persistence) fn record_snapshot_in_manifest(&mut self) {
-        let aof = &self.persistence.aof;
-        if !aof.is_superseded() || aof.dir != self.config.aof_dir() {
+    pub(in crate::server::persistence) fn record_snapshot_in_manifest(&mut self, bio: &Bio, config: &Config) {
+        if !self.is_superseded() || self.dir != config.aof_dir() {
             return;
         }
-        let Ok(fingerprint) = self.snapshot_fingerprint() else { return };
-        let (journal, mut files) = self.journal();
+        let Ok(fingerprint) = self.snapshot_fingerprint(config) else { return };
+        let (journal, mut files) = self.journal_and_dir(bio, config);
         let mut manifest = journal.manifest().clone();
         manifest.newer_snapshot = Some(fingerprint);
         if let Err(failure) = journal.write_manifest(manifest, &mut files) {
@@ -71,51 +104,17 @@ impl Server {
         }
     }
 
-    /// Returns the RDB file that a background save would replace, or `None` if the new snapshot need not be recorded in
-    /// the manifest.
-    pub(in crate::server::persistence) fn previous_rdb(&self) -> Option<PreviousRdb> {
-        let path = self.config.snapshot_path();
-        self.persistence.aof.is_superseded().then(|| PreviousRdb { identity: identity(&path), path })
-    }
-
     /// Records the child's snapshot in the manifest if the RDB file was actually replaced. The exit status is not
     /// enough: the child may have been stopped after its rename, or the snapshot path may have changed.
-    pub(in crate::server::persistence) fn record_snapshot_if_replaced(&mut self, before: &PreviousRdb) {
+    pub(in crate::server::persistence) fn record_snapshot_if_replaced(
+        &mut self,
+        bio: &Bio,
+        config: &Config,
+        before: &PreviousRdb,
+    ) {
         let found = identity(&before.path);
-        if self.persistence.aof.superseded
-            && self.config.snapshot_path() == before.path
-            && found.is_some()
-            && found != before.identity
-        {
-            self.record_snapshot_in_manifest();
+        if self.superseded && config.snapshot_path() == before.path && found.is_some() && found != before.identity {
+            self.record_snapshot_in_manifest(bio, config);
         }
-    }
-
-    /// Determines, after the manifest has been read, whether the current snapshot descends from the AOF files.
-    pub(super) fn detect_superseded_aof(&mut self) {
-        self.persistence.aof.superseded = self.has_newer_snapshot();
-    }
-
-    /// Returns true if the manifest records the current snapshot as superseding the AOF.
-    pub(super) fn has_newer_snapshot(&self) -> bool {
-        let recorded = self.persistence.aof.journal.manifest().newer_snapshot;
-        recorded.is_some() && self.snapshot_fingerprint().ok() == recorded
-    }
-
-    /// Returns a fingerprint of the snapshot and of the AOF files that it supersedes. The AOF size is included because
-    /// another server may have appended to the files since.
-    fn snapshot_fingerprint(&self) -> io::Result<u64> {
-        let mut file = File::open(self.config.snapshot_path())?;
-        let size = file.metadata()?.len();
-        let mut ends = Vec::new();
-        (&mut file).take(FINGERPRINT_BYTES).read_to_end(&mut ends)?;
-        file.seek(SeekFrom::Start(size.saturating_sub(FINGERPRINT_BYTES)))?;
-        file.take(FINGERPRINT_BYTES).read_to_end(&mut ends)?;
-        let mut appended = 0;
-        for file in self.persistence.aof.journal.manifest().to_load() {
-            appended += std::fs::metadata(self.aof_file_path(&file.name))?.len();
-        }
-        let sizes = [size.to_le_bytes(), appended.to_le_bytes()].concat();
-        Ok(crc64::update(crc64::update(0, &sizes), &ends))
     }
 }

@@ -15,15 +15,55 @@ use super::incr_file::{IncrFile, LoadedChecksums, remove_if_exists};
 use super::{PendingRestart, State};
 use crate::aof::Manifest;
 use crate::base::errors::reason;
+use crate::config::Config;
 use crate::rdb;
 use crate::server::Server;
 use crate::server::exec::checks::SlowPathFlags;
+use crate::server::persistence::aof::Aof;
+use crate::sys::bio::Bio;
+
+impl Aof {
+    /// Returns true if the base and the snapshot are one file, as release 0.1.0 left them after a full sync.
+    fn base_is_linked_to_snapshot(&self, config: &Config) -> bool {
+        let id = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
+        let base = self.journal.manifest().base.as_ref();
+        base.and_then(|base| id(&self.file_path(&base.name)))
+            .is_some_and(|base| id(&config.snapshot_path()) == Some(base))
+    }
+
+    /// Opens the INCR file named `existing`, or adds a new one, and writes `manifest` if it differs from the one on disk.
+    fn open_incr(
+        &mut self,
+        bio: &Bio,
+        config: &Config,
+        mut manifest: Manifest,
+        existing: Option<Vec<u8>>,
+        loaded: Option<LoadedChecksums>,
+    ) -> Result<(), String> {
+        let with_checksums = config.aof_checksum;
+        let (name, opened) = match &existing {
+            Some(name) => (name.clone(), IncrFile::reopen(self.file_path(name), loaded, with_checksums)),
+            None => {
+                let name = manifest.new_incr(&config.appendfilename).name.clone();
+                let path = self.file_path(&name);
+                (name, IncrFile::create(path, with_checksums))
+            }
+        };
+        let failed = |error| format!("Can't open the append-only file {}: {}", name.escape_ascii(), reason(&error));
+        let opened = opened.map_err(failed)?;
+        let (journal, mut files) = self.journal_and_dir(bio, config);
+        journal.open(manifest, opened, &mut files).map_err(|failure| files.error_message(&failure))?;
+        let verb = if existing.is_some() { "Opening" } else { "Creating" };
+        log::info!("{verb} AOF incr file {} on server start", name.escape_ascii());
+        Ok(())
+    }
+}
 
 impl Server {
     /// Opens the INCR file at startup, after loading. `loaded` is the checksum state of that file.
     pub(in crate::server::persistence) fn open_aof(&mut self, loaded: Option<LoadedChecksums>) -> Result<(), String> {
-        self.create_aof_dir()?;
-        self.remove_aof_temp_files();
+        self.persistence.aof.create_dir(&self.config)?;
+        self.persistence.aof.remove_temp_files(&self.config);
         let mut manifest = self.persistence.aof.journal.manifest().clone();
         if manifest.is_empty() {
             self.write_base_at_start(&mut manifest)?;
@@ -31,59 +71,27 @@ impl Server {
         manifest.forget_snapshot();
         let last = manifest.last_incr().map(|file| file.name.clone());
         // A file with another hard link also belongs to a backup, or to the directory that the AOF has left.
-        let is_own =
-            |name: &Vec<u8>| std::fs::metadata(self.aof_file_path(name)).map_or(true, |file| file.nlink() == 1);
+        let is_own = |name: &Vec<u8>| {
+            std::fs::metadata(self.persistence.aof.file_path(name)).map_or(true, |file| file.nlink() == 1)
+        };
         let own = last.clone().filter(is_own);
         let unchanged = self.persistence.aof.journal.manifest().clone();
         let needs_space = own.is_none() || manifest != unchanged;
-        match self.open_incr(manifest, own, loaded) {
+        match self.persistence.aof.open_incr(&self.bio, &self.config, manifest, own, loaded) {
             Err(error) if needs_space && last.is_some() => {
                 log::warn!("{error}. Continuing with the existing manifest and INCR file.");
-                self.open_incr(unchanged, last, loaded)?;
+                self.persistence.aof.open_incr(&self.bio, &self.config, unchanged, last, loaded)?;
             }
             opened => opened?,
         }
         self.persistence.aof.timestamps.last_fsync = self.clock.mono_secs();
-        self.remove_history();
+        self.persistence.aof.remove_history(&self.bio, &self.config);
         self.refresh_effect_mask();
-        if self.base_is_linked_to_snapshot() {
+        if self.persistence.aof.base_is_linked_to_snapshot(&self.config) {
             log::info!("The AOF base is a hard link to {}. A rewrite separates the two.", self.config.dbfilename);
             self.persistence.aof.schedule_rewrite();
         }
         Ok(())
-    }
-
-    /// Opens the INCR file named `existing`, or adds a new one, and writes `manifest` if it differs from the one on disk.
-    fn open_incr(
-        &mut self,
-        mut manifest: Manifest,
-        existing: Option<Vec<u8>>,
-        loaded: Option<LoadedChecksums>,
-    ) -> Result<(), String> {
-        let with_checksums = self.config.aof_checksum;
-        let (name, opened) = match &existing {
-            Some(name) => (name.clone(), IncrFile::reopen(self.aof_file_path(name), loaded, with_checksums)),
-            None => {
-                let name = manifest.new_incr(&self.config.appendfilename).name.clone();
-                let path = self.aof_file_path(&name);
-                (name, IncrFile::create(path, with_checksums))
-            }
-        };
-        let failed = |error| format!("Can't open the append-only file {}: {}", name.escape_ascii(), reason(&error));
-        let opened = opened.map_err(failed)?;
-        let (journal, mut files) = self.journal();
-        journal.open(manifest, opened, &mut files).map_err(|failure| files.error_message(&failure))?;
-        let verb = if existing.is_some() { "Opening" } else { "Creating" };
-        log::info!("{verb} AOF incr file {} on server start", name.escape_ascii());
-        Ok(())
-    }
-
-    /// Returns true if the base and the snapshot are one file, as release 0.1.0 left them after a full sync.
-    fn base_is_linked_to_snapshot(&self) -> bool {
-        let id = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
-        let base = self.persistence.aof.journal.manifest().base.as_ref();
-        base.and_then(|base| id(&self.aof_file_path(&base.name)))
-            .is_some_and(|base| id(&self.config.snapshot_path()) == Some(base))
     }
 
     /// Applies CONFIG SET appendonly by enabling or disabling the AOF.
@@ -137,7 +145,7 @@ impl Server {
         match begun {
             Ok(()) => {
                 log::info!("Using the RDB file from the master as the base of the append only file");
-                self.remove_history();
+                self.persistence.aof.remove_history(&self.bio, &self.config);
                 let rewrites = &mut self.persistence.aof.rewrites;
                 rewrites.consecutive_failures = 0;
                 rewrites.scheduled |= !is_redis7_compatible || !self.config.aof_use_rdb_preamble;
@@ -212,7 +220,7 @@ impl Server {
 
     /// Closes the AOF and clears all state that refers to it.
     fn drop_aof(&mut self) {
-        let (journal, mut files) = self.journal();
+        let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         journal.switch_off(&mut files);
         let aof = &mut self.persistence.aof;
         aof.pending_acks.clear();
@@ -229,13 +237,13 @@ impl Server {
         if self.persistence.aof.state() != State::On || self.exec.has_flag(SlowPathFlags::BUSY) {
             return;
         }
-        let (journal, mut files) = self.journal();
+        let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         journal.switch_off(&mut files);
         let mut manifest = journal.manifest().clone();
         manifest.is_snapshot_equal = true;
         journal.set_manifest(manifest);
         self.persistence.aof.superseded = true;
-        self.record_snapshot_in_manifest();
+        self.persistence.aof.record_snapshot_in_manifest(&self.bio, &self.config);
     }
 
     /// Writes and fsyncs all remaining data before the AOF is closed. Returns an error if either step fails.

@@ -19,7 +19,7 @@ use crate::base::errors::reason;
 use crate::config::AppendFsync;
 use crate::server::Server;
 use crate::server::diagnostics::latency;
-use crate::sys::bio::{Job, JobKind};
+use crate::sys::bio::{Bio, Job, JobKind};
 use crate::sys::clock::{ns_since, ticks};
 
 /// Minimum number of seconds between log messages for the same error.
@@ -57,7 +57,7 @@ impl Server {
                 if self.persistence.aof.postpone(now) {
                     return;
                 }
-                self.report_slow_fsync();
+                self.persistence.aof.report_slow_fsync();
             }
             if !self.write_aof_buffer(syncing) {
                 return;
@@ -71,7 +71,7 @@ impl Server {
             AppendFsync::Always => self.fsync_aof_now(),
             AppendFsync::Everysec if now > self.persistence.aof.timestamps.last_fsync => {
                 if !syncing {
-                    self.fsync_aof_in_background();
+                    self.persistence.aof.fsync_in_background(&self.bio);
                 }
                 self.persistence.aof.timestamps.last_fsync = now;
             }
@@ -82,7 +82,7 @@ impl Server {
     /// Completes the work that must precede new writes: the directory fsync and the tail of the previous INCR file.
     /// Returns false on a disk error.
     fn complete_earlier_aof_io(&mut self) -> bool {
-        let (journal, mut files) = self.journal();
+        let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         if journal.needs_dir_sync() {
             if let Err(error) = files.sync_dir() {
                 self.record_aof_error("Error syncing the AOF directory", &error);
@@ -91,7 +91,7 @@ impl Server {
             journal.on_dir_synced(&mut files);
             self.on_aof_io_success();
         }
-        let (journal, mut files) = self.journal();
+        let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         let Some((file, tail)) = journal.previous_tail() else { return true };
         let (whole, appended) = (tail.len(), file.append(tail));
         let written = appended.as_ref().map_or_else(|failed| failed.kept, |()| whole);
@@ -167,7 +167,7 @@ impl Server {
         let synced = incr.sync();
         let (size, spent_ns) = (incr.size, ns_since(began));
         self.on_aof_synced(synced, (size, upto), spent_ns);
-        self.record_inline_fsync(spent_ns);
+        self.persistence.aof.record_inline_fsync(&self.clients, spent_ns);
     }
 
     /// Records the result of an fsync that covers file size `size` and log offset `upto`.
@@ -184,20 +184,6 @@ impl Server {
                 self.record_latency(latency::AOF_FSYNC_ALWAYS, spent_ns / 1000);
             }
             Err(error) => self.on_aof_sync_failed(&error, upto),
-        }
-    }
-
-    fn fsync_aof_in_background(&mut self) {
-        let aof = &mut self.persistence.aof;
-        let upto = aof.journal.written_offset().0;
-        let Some(incr) = aof.journal.current_incr_mut() else { return };
-        incr.flush_checksums();
-        match incr.descriptor() {
-            Ok(fd) => {
-                incr.sync_requested = incr.size;
-                self.bio.submit(Job::Fsync { fd, upto });
-            }
-            Err(error) => log::warn!("The AOF file cannot be synced in the background: {}", reason(&error)),
         }
     }
 
@@ -249,15 +235,6 @@ impl Server {
         self.update_disk_error_flag();
     }
 
-    /// Counts and logs a write that was postponed for the maximum time because of a slow fsync.
-    pub(super) fn report_slow_fsync(&mut self) {
-        self.persistence.aof.aof_delayed_fsync += 1;
-        log::info!(
-            "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF buffer without waiting for \
-             fsync to complete, this may slow down Redis."
-        );
-    }
-
     /// Flushes the buffer and the checksums, so that all changes can be read back from the files.
     pub(in crate::server::persistence) fn flush_aof_for_reading(&mut self) {
         self.flush_aof(true);
@@ -304,5 +281,27 @@ impl Aof {
     /// Returns true if the write should still be postponed for the running fsync.
     fn postpone(&mut self, now: u64) -> bool {
         now.saturating_sub(*self.timestamps.postponed_since.get_or_insert(now)) < POSTPONE_SECONDS
+    }
+
+    /// Counts and logs a write that was postponed for the maximum time because of a slow fsync.
+    pub(super) fn report_slow_fsync(&mut self) {
+        self.aof_delayed_fsync += 1;
+        log::info!(
+            "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF buffer without waiting for \
+             fsync to complete, this may slow down Redis."
+        );
+    }
+
+    fn fsync_in_background(&mut self, bio: &Bio) {
+        let upto = self.journal.written_offset().0;
+        let Some(incr) = self.journal.current_incr_mut() else { return };
+        incr.flush_checksums();
+        match incr.descriptor() {
+            Ok(fd) => {
+                incr.sync_requested = incr.size;
+                bio.submit(Job::Fsync { fd, upto });
+            }
+            Err(error) => log::warn!("The AOF file cannot be synced in the background: {}", reason(&error)),
+        }
     }
 }
