@@ -212,7 +212,7 @@ impl Server {
             return Err(CmdError::text(format!("ERR Rewriting config file: {reason}")));
         }
         log::info!("CONFIG REWRITE executed with success.");
-        self.aof_dir_saved();
+        self.persistence.aof_dir_saved(&self.config);
         Ok(())
     }
 

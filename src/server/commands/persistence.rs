@@ -85,7 +85,7 @@ fn bgsave(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 /// Implements BGSAVE CANCEL: kills the child that is saving, or cancels a scheduled save.
 fn cancel(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.persistence.rdb_bgsave_in_progress() {
-        srv.stop_save_child();
+        srv.persistence.stop_save_child(&srv.bio);
         call.reply.status("Background saving cancelled");
     } else if std::mem::take(&mut srv.persistence.bgsave_scheduled) {
         call.reply.status("Scheduled background saving cancelled");

@@ -260,7 +260,7 @@ impl Server {
     ) -> Result<(), ApplyError> {
         let file = self.identity.config_file.clone();
         let file = Some(file.as_path()).filter(|path| !path.as_os_str().is_empty());
-        let in_use = self.aof_directories_in_use();
+        let in_use = self.persistence.aof_directories_in_use();
         startup::lock_data(&self.config, file, &in_use, &mut self.event_loop.locks)
             .map_err(|reason| ApplyError { directive, reason })?;
         let Some(directive) = APPEND_ONLY.trigger(changed).filter(|_| self.config.appendonly) else { return Ok(()) };

@@ -93,7 +93,7 @@ pub fn working_dir(_: &Server, new_config: &mut Config) -> Result<PreparedChange
         if let Err(error) = nix::unistd::fchdir(&dir) {
             log::error!("Failed to change the working directory to {}: {}", srv.config.dir, reason(&error.into()));
         }
-        srv.aof_dir_changed();
+        srv.persistence.aof_dir_changed(&srv.config);
     }))
 }
 

@@ -202,7 +202,7 @@ pub fn check_disk_error(srv: &Server) -> Result<(), CmdError> {
         return Ok(());
     }
     match srv.persistence.aof.error() {
-        _ if srv.snapshot_error_blocks_writes() => Err(CmdError::MisconfRdb),
+        _ if srv.persistence.snapshot_error_blocks_writes(&srv.config) => Err(CmdError::MisconfRdb),
         Some(errno) => Err(CmdError::MisconfAof(reason(&errno.into()))),
         None => Ok(()),
     }

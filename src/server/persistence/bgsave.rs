@@ -24,11 +24,22 @@ use crate::repl::master::{Filter, Target};
 use crate::server::Server;
 use crate::server::diagnostics::latency;
 use crate::server::exec::execution_unit::NoOpenUnit;
+use crate::server::persistence::Persistence;
+use crate::sys::bio::Bio;
 use crate::sys::clock;
 use crate::sys::fork::ExitStatus;
 use crate::sys::log::{Level, log_raw};
 
 const CHILD_LABELS: ChildLabels = ChildLabels { title: "redis-rdb-bgsave", noun: "RDB" };
+
+impl Persistence {
+    /// Asks the child to stop if it is writing a snapshot.
+    pub fn stop_save_child(&mut self, bio: &Bio) {
+        if self.rdb_bgsave_in_progress() {
+            self.stop_child(bio);
+        }
+    }
+}
 
 impl Server {
     /// Starts a background save. On error, the failure has already been logged and recorded.
@@ -155,13 +166,6 @@ impl Server {
         }
         self.persistence.rdb_last_bgsave_time_sec = clock::wall_us() / 1_000_000 - started;
         self.sync_child_done(status == ExitStatus::Code(0), Target::Sockets);
-    }
-
-    /// Asks the child to stop if it is writing a snapshot.
-    pub fn stop_save_child(&mut self) {
-        if self.persistence.rdb_bgsave_in_progress() {
-            self.stop_child();
-        }
     }
 }
 

@@ -24,10 +24,12 @@ use crate::server::Server;
 use crate::server::config::OOM_CHILD;
 use crate::server::diagnostics::latency;
 use crate::server::exec::execution_unit::NoOpenUnit;
+use crate::server::persistence::Persistence;
 use crate::server::runtime::event_loop::Route;
 use crate::sys::affinity;
 use crate::sys::bio::{Bio, Job};
 use crate::sys::clock;
+use crate::sys::clock::Clock;
 use crate::sys::fork::{self, ChildReport, ExitStatus, ReportReader, ReportWriter};
 use crate::sys::huge_pages;
 use crate::sys::log::{Level, log_raw};
@@ -115,6 +117,41 @@ impl Bio {
     }
 }
 
+impl Persistence {
+    /// Reads the child's latest progress report.
+    pub(in crate::server) fn on_child_report(&mut self, clock: &Clock) {
+        let now_us = clock.mono_us();
+        let reports = self.child.as_mut().and_then(|child| child.reports.as_mut());
+        let Some(report) = reports.and_then(|(reader, _)| reader.latest()) else {
+            return;
+        };
+        self.current_cow_peak = self.current_cow_peak.max(report.cow_bytes);
+        self.current_save_keys_processed = report.keys_processed;
+        if report.finished {
+            match self.child.as_ref().map(|child| &child.purpose) {
+                Some(ChildPurpose::Rewrite(_)) => self.aof.rewrites.last_cow_bytes = self.current_cow_peak,
+                _ => self.rdb_last_cow_size = self.current_cow_peak,
+            }
+        } else {
+            self.current_cow_size = report.cow_bytes;
+            self.cow_reported_us = now_us;
+        }
+    }
+
+    /// Asks the child to stop, without waiting. The event loop handles the exit later.
+    pub(super) fn stop_child(&mut self, bio: &Bio) {
+        let Some(child) = &mut self.child else { return };
+        child.is_stopped = true;
+        fork::kill_child(child.pid);
+        if let ChildPurpose::Snapshot { temp, .. } = &child.purpose {
+            let temp = temp.clone();
+            // The child may be about to rename its file. Removing the temporary file makes that rename fail, and the
+            // next save overwrites the result of an earlier rename.
+            bio.remove_in_background(&temp);
+        }
+    }
+}
+
 impl Server {
     /// Forks a child that runs `work` and exits with the returned code. No execution unit is open, so the child sees a
     /// consistent dataset.
@@ -196,34 +233,13 @@ impl Server {
         }
     }
 
-    /// Reads the child's latest progress report.
-    pub(in crate::server) fn on_child_report(&mut self) {
-        let now_us = self.clock.mono_us();
-        let state = &mut self.persistence;
-        let reports = state.child.as_mut().and_then(|child| child.reports.as_mut());
-        let Some(report) = reports.and_then(|(reader, _)| reader.latest()) else {
-            return;
-        };
-        state.current_cow_peak = state.current_cow_peak.max(report.cow_bytes);
-        state.current_save_keys_processed = report.keys_processed;
-        if report.finished {
-            match state.child.as_ref().map(|child| &child.purpose) {
-                Some(ChildPurpose::Rewrite(_)) => state.aof.rewrites.last_cow_bytes = state.current_cow_peak,
-                _ => state.rdb_last_cow_size = state.current_cow_peak,
-            }
-        } else {
-            state.current_cow_size = report.cow_bytes;
-            state.cow_reported_us = now_us;
-        }
-    }
-
     /// Handles the child's exit if it has terminated. Inside an execution unit, this is left to cron.
     pub fn reap_child(&mut self) {
         let Some(child) = self.persistence.child.as_ref().filter(|_| self.between_units().is_some()) else { return };
         let Some(status) = fork::wait_nohang(child.pid) else {
             return;
         };
-        self.on_child_report();
+        self.persistence.on_child_report(&self.clock);
         self.child_ended(status);
     }
 
@@ -266,22 +282,9 @@ impl Server {
             ChildPurpose::Rewrite(_) => log::info!("Killing running AOF rewrite child: {}", child.pid),
         }
         let pid = child.pid;
-        self.stop_child();
+        self.persistence.stop_child(&self.bio);
         let status = fork::wait(pid);
         self.child_ended(status);
-    }
-
-    /// Asks the child to stop, without waiting. The event loop handles the exit later.
-    pub(super) fn stop_child(&mut self) {
-        let Some(child) = &mut self.persistence.child else { return };
-        child.is_stopped = true;
-        fork::kill_child(child.pid);
-        if let ChildPurpose::Snapshot { temp, .. } = &child.purpose {
-            let temp = temp.clone();
-            // The child may be about to rename its file. Removing the temporary file makes that rename fail, and the
-            // next save overwrites the result of an earlier rename.
-            self.bio.remove_in_background(&temp);
-        }
     }
 }
 

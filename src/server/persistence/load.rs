@@ -27,6 +27,7 @@ use crate::server::Server;
 use crate::server::cluster::atomic_migration::AtomicMigrations;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::propagate::Wrap;
+use crate::server::persistence::Persistence;
 use crate::server::scripting::functions::Functions;
 use crate::sys::{clock, notify, temp_files};
 
@@ -130,6 +131,21 @@ fn remove_leftovers(config: &Config) {
             }
         }
         Err(error) => log::warn!("Failed to scan for leftover temporary files: {}", reason(&error)),
+    }
+}
+
+impl Persistence {
+    fn report_load_stats(&mut self, loader: &Loader) {
+        let (loaded, expired, empty) = (loader.loaded, loader.expired, loader.empty);
+        self.rdb_last_load_keys_loaded = loaded;
+        self.rdb_last_load_keys_expired = expired;
+        if empty > 0 {
+            log::warn!(
+                "Done loading RDB, keys loaded: {loaded}, keys expired: {expired}, empty keys skipped: {empty}."
+            );
+        } else {
+            log::info!("Done loading RDB, keys loaded: {loaded}, keys expired: {expired}.");
+        }
     }
 }
 
@@ -255,7 +271,7 @@ impl Server {
         let mut reader = Reader::new(file, self.read_options(Some(size)));
         match loader.run(self, &mut reader) {
             Ok(()) => {
-                self.report_load_stats(&loader);
+                self.persistence.report_load_stats(&loader);
                 Ok(reader.offset())
             }
             Err(LoadAbort::Exit) => Err(LoadAbort::Exit),
@@ -333,21 +349,8 @@ impl Server {
     }
 
     pub(super) fn end_loading(&mut self, loader: &Loader) {
-        self.report_load_stats(loader);
+        self.persistence.report_load_stats(loader);
         self.clear_loading_state();
-    }
-
-    fn report_load_stats(&mut self, loader: &Loader) {
-        let (loaded, expired, empty) = (loader.loaded, loader.expired, loader.empty);
-        self.persistence.rdb_last_load_keys_loaded = loaded;
-        self.persistence.rdb_last_load_keys_expired = expired;
-        if empty > 0 {
-            log::warn!(
-                "Done loading RDB, keys loaded: {loaded}, keys expired: {expired}, empty keys skipped: {empty}."
-            );
-        } else {
-            log::info!("Done loading RDB, keys loaded: {loaded}, keys expired: {expired}.");
-        }
     }
 
     /// Runs one non-blocking event loop iteration during a load. Replies to pending commands and frees closing clients,

@@ -23,6 +23,7 @@ use super::Server;
 use super::exec::checks::SlowPathFlags;
 use crate::base::millis::Millis;
 use crate::call::{CmdError, Effects};
+use crate::config::Config;
 use crate::server::exec::execution_unit::Deferred;
 use crate::sys::clock;
 use crate::sys::fork::Pid;
@@ -149,6 +150,12 @@ impl Persistence {
         (self.rdb_saves, self.latest_fork_usec) = (0, 0);
         self.aof.reset_stats();
     }
+
+    /// Returns true if writes are rejected because the last snapshot failed.
+    pub(super) fn snapshot_error_blocks_writes(&self, config: &Config) -> bool {
+        let failing = !self.last_bgsave_ok;
+        failing && config.stop_writes_on_bgsave_error && !config.save.is_empty()
+    }
 }
 
 impl Server {
@@ -177,7 +184,7 @@ impl Server {
             self.config.save.iter().find(|point| self.exec.dirty >= point.changes && since_last_save > point.seconds);
         if let Some(point) = due {
             log::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
-        } else if self.snapshot_error_blocks_writes()
+        } else if self.persistence.snapshot_error_blocks_writes(&self.config)
             && since_last_try > RETRY_DELAY << state.failures.min(MAX_BACKOFF_DOUBLINGS)
         {
             log::info!("Writes are rejected because the last snapshot failed. Retrying the save...");
@@ -191,15 +198,9 @@ impl Server {
     /// Sets or clears the flag that rejects writes after snapshot or AOF errors. Also call this when `save` or
     /// `stop-writes-on-bgsave-error` changes, so that the change takes effect before the next cron run.
     pub fn update_disk_error_flag(&mut self) {
-        let on =
-            self.snapshot_error_blocks_writes() || self.persistence.aof.rejects_writes(self.replication.is_replica());
+        let on = self.persistence.snapshot_error_blocks_writes(&self.config)
+            || self.persistence.aof.rejects_writes(self.replication.is_replica());
         self.exec.set_flag(SlowPathFlags::DISK_ERROR, on);
-    }
-
-    /// Returns true if writes are rejected because the last snapshot failed.
-    pub(super) fn snapshot_error_blocks_writes(&self) -> bool {
-        let failing = !self.persistence.last_bgsave_ok;
-        failing && self.config.stop_writes_on_bgsave_error && !self.config.save.is_empty()
     }
 
     /// Handles a wake-up of the event loop caused by a signal or by the exit of a child.
@@ -220,7 +221,7 @@ impl Server {
     /// configured, overwrites the last snapshot. The caller must already have added the changes to `exec.dirty`,
     /// because the save resets that counter.
     pub fn on_flushall(&mut self) {
-        self.stop_save_child();
+        self.persistence.stop_save_child(&self.bio);
         if !self.config.save.is_empty() {
             match self.between_units() {
                 Some(_) => self.save_after_flushall(),
@@ -258,7 +259,7 @@ impl Server {
     /// Implements DEBUG RELOAD: optionally saves, optionally empties the dataset, then loads the snapshot. With
     /// `merge`, loaded keys replace existing ones; otherwise a duplicate key is an error.
     pub fn debug_reload(&mut self, save: bool, flush: bool, merge: bool) -> Result<(), CmdError> {
-        self.stop_save_child();
+        self.persistence.stop_save_child(&self.bio);
         if save {
             self.save_now().map_err(|why| CmdError::text(format!("ERR {why}")))?;
         }

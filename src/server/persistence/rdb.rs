@@ -395,7 +395,7 @@ impl Server {
         {
             *dirty_at_start = 0;
             if self.replication.replicas.wait_for_file() {
-                self.stop_save_child();
+                self.persistence.stop_save_child(&self.bio);
             }
         }
     }

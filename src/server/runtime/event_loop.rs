@@ -190,7 +190,7 @@ impl Server {
             Route::Listener(index) => self.accept_clients(index as usize),
             Route::BusListener(index) => self.accept_nodes(index as usize),
             Route::Wake => self.on_wake(),
-            Route::ChildPipe => self.on_child_report(),
+            Route::ChildPipe => self.persistence.on_child_report(&self.clock),
             Route::SyncPipe => self.pump_sync_pipe(),
             Route::Link(_) => self.links.on_ready(&mut self.net, &event, self.clock.mono_us()),
             // Completed AOF writes are collected at the end of the iteration.

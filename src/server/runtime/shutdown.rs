@@ -21,6 +21,7 @@ use crate::config::ShutdownFlags;
 use crate::server::Server;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
+use crate::server::persistence::Persistence;
 use crate::server::persistence::aof::State;
 use crate::server::replication::master::log_line;
 use crate::sys::{crash, fork, notify, process, signals};
@@ -67,6 +68,20 @@ fn fail_shutdown_unless_forced(error: String, options: ShutdownOptions) -> Resul
     signals::set_stopping(false);
     crate::server::startup::notify_supervisor("STATUS=Error trying to save the data, can't exit\n");
     Err(error)
+}
+
+impl Persistence {
+    /// Rejects a client's SHUTDOWN while the initial AOF is being written, as Redis 7.0 does. Signals are exempt
+    /// because their sender cannot see the error.
+    fn reject_during_initial_aof(&self, options: ShutdownOptions) -> Result<(), String> {
+        let aof = &self.aof;
+        let ends = options.force || options.saving == ShutdownSave::No;
+        if ends || aof.state() != State::WaitRewrite || !self.aof_rewrite_in_progress() {
+            return Ok(());
+        }
+        log::warn!("Writing initial AOF, can't exit.");
+        fail_shutdown_unless_forced("the append only file is being written for the first time".to_owned(), options)
+    }
 }
 
 impl Server {
@@ -167,18 +182,6 @@ impl Server {
         self.write_first_base().inspect_err(|error| log::warn!("Error writing initial AOF, can't exit: {error}"))
     }
 
-    /// Rejects a client's SHUTDOWN while the initial AOF is being written, as Redis 7.0 does. Signals are exempt
-    /// because their sender cannot see the error.
-    fn reject_during_initial_aof(&self, options: ShutdownOptions) -> Result<(), String> {
-        let aof = &self.persistence.aof;
-        let ends = options.force || options.saving == ShutdownSave::No;
-        if ends || aof.state() != State::WaitRewrite || !self.persistence.aof_rewrite_in_progress() {
-            return Ok(());
-        }
-        log::warn!("Writing initial AOF, can't exit.");
-        fail_shutdown_unless_forced("the append only file is being written for the first time".to_owned(), options)
-    }
-
     /// Performs the final saves and sets the event loop's exit code. On error, the server keeps running.
     fn finish_shutdown(&mut self, options: ShutdownOptions, by_client: bool) -> Result<(), String> {
         let replication = &self.replication;
@@ -188,7 +191,7 @@ impl Server {
             .into_iter()
             .for_each(log_line);
         if by_client {
-            self.reject_during_initial_aof(options)?;
+            self.persistence.reject_during_initial_aof(options)?;
         }
         // Do this before the final save, which may outlast the master's lease.
         self.shut_down_cluster();

@@ -23,6 +23,7 @@ use crate::base::errors::reason;
 use crate::config::Config;
 use crate::server::Server;
 use crate::server::diagnostics::latency;
+use crate::server::persistence::Persistence;
 use crate::sys::bio::{Bio, Job};
 use crate::sys::{clock, files, notify};
 
@@ -237,16 +238,18 @@ impl Aof {
     }
 }
 
-impl Server {
+impl Persistence {
     /// Returns the directories that must stay locked: that of the AOF, the destination of a rewrite in progress, and the
     /// previous one, which shares the INCR file until the next rewrite.
     pub(in crate::server) fn aof_directories_in_use(&self) -> Vec<PathBuf> {
-        let aof = &self.persistence.aof;
-        let destination = self.persistence.aof_rewrite_in_progress().then_some(&aof.destination);
+        let aof = &self.aof;
+        let destination = self.aof_rewrite_in_progress().then_some(&aof.destination);
         let directories = [&aof.dir].into_iter().chain(&aof.previous_dir).chain(destination);
         if aof.is_open() { directories.cloned().collect() } else { Vec::new() }
     }
+}
 
+impl Server {
     /// Unlocks the previous AOF directory after a rewrite. That directory no longer shares a file with the live AOF, so
     /// another server may start there. `old` is the directory that this rewrite left, if any.
     pub(super) fn unlock_previous_aof_dir(&mut self, old: Option<PathBuf>) {

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use super::State;
 use crate::aof::manifest;
 use crate::config::Config;
-use crate::server::Server;
+use crate::server::persistence::Persistence;
 use crate::server::persistence::aof::Aof;
 
 /// The AOF directory according to the configuration file or the command line, which the next start will use.
@@ -96,38 +96,35 @@ impl Aof {
     }
 }
 
-impl Server {
+impl Persistence {
+    fn schedule_aof_move(&mut self, config: &Config) {
+        let (old, new) = (self.aof.dir.clone(), config.aof_dir());
+        log::info!("The AOF stays in {} until a rewrite has completed in {}.", old.display(), new.display());
+        // A rewrite that is in progress schedules the next one when it ends, if one is still needed.
+        if !self.aof_rewrite_in_progress() {
+            self.aof.schedule_rewrite();
+        }
+    }
+
     /// Handles a change of `dir`. The AOF follows at once if it has no base yet, or if `dir` returns to the directory of
     /// the next start.
-    pub(in crate::server) fn aof_dir_changed(&mut self) {
-        let new = self.config.aof_dir();
-        self.persistence.aof.move_requested = self.persistence.aof.may_return_to(&self.config, &new)
-            || self.persistence.aof.state() == State::WaitRewrite;
-        if self.persistence.aof.must_move(&self.config) {
-            self.schedule_aof_move();
-        } else if self.persistence.aof.is_outside(&new) {
-            let (old, new) = (self.persistence.aof.dir.display(), new.display());
+    pub(in crate::server) fn aof_dir_changed(&mut self, config: &Config) {
+        let new = config.aof_dir();
+        self.aof.move_requested = self.aof.may_return_to(config, &new) || self.aof.state() == State::WaitRewrite;
+        if self.aof.must_move(config) {
+            self.schedule_aof_move(config);
+        } else if self.aof.is_outside(&new) {
+            let (old, new) = (self.aof.dir.display(), new.display());
             log::info!("The AOF stays in {old} until it is rewritten. BGREWRITEAOF moves it to {new} now.");
         }
     }
 
     /// Moves the AOF to `dir` after CONFIG REWRITE, because the next start looks for it there.
-    pub(in crate::server) fn aof_dir_saved(&mut self) {
-        if self.persistence.aof.is_outside(&self.config.aof_dir())
-            && !self.persistence.aof.move_is_blocked(&self.config)
-        {
-            self.persistence.aof.request_move();
-            self.schedule_aof_move();
+    pub(in crate::server) fn aof_dir_saved(&mut self, config: &Config) {
+        if self.aof.is_outside(&config.aof_dir()) && !self.aof.move_is_blocked(config) {
+            self.aof.request_move();
+            self.schedule_aof_move(config);
         }
-        self.persistence.aof.home = Some(StartupDir { directory: self.config.aof_dir(), left_manifest: None });
-    }
-
-    fn schedule_aof_move(&mut self) {
-        let (old, new) = (self.persistence.aof.dir.clone(), self.config.aof_dir());
-        log::info!("The AOF stays in {} until a rewrite has completed in {}.", old.display(), new.display());
-        // A rewrite that is in progress schedules the next one when it ends, if one is still needed.
-        if !self.persistence.aof_rewrite_in_progress() {
-            self.persistence.aof.schedule_rewrite();
-        }
+        self.aof.home = Some(StartupDir { directory: config.aof_dir(), left_manifest: None });
     }
 }

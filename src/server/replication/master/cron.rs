@@ -30,7 +30,7 @@ impl Server {
             return;
         }
         self.ping_replicas();
-        let child = self.running_child();
+        let child = self.persistence.running_child();
         let waiting: Vec<PeerId> = self.replication.replicas.needing_keepalive(child).collect();
         waiting.into_iter().for_each(|id| self.send_to_replica(id, b"\n"));
         let now = self.clock.steady();

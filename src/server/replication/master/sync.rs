@@ -11,7 +11,7 @@ use crate::repl::{Level, LogLine};
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::Flags;
-use crate::server::persistence::ChildPurpose;
+use crate::server::persistence::{ChildPurpose, Persistence};
 
 const BAD_OFFSET: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
@@ -21,6 +21,18 @@ pub(in crate::server) fn log_line(line: LogLine) {
         Level::Debug => log::debug!("{}", line.text),
         Level::Notice => log::info!("{}", line.text),
         Level::Warning => log::warn!("{}", line.text),
+    }
+}
+
+impl Persistence {
+    /// Returns the kind of child process that is currently running.
+    pub(super) fn running_child(&self) -> Child {
+        match self.child.as_ref().map(|child| &child.purpose) {
+            None => Child::None,
+            Some(ChildPurpose::Snapshot { .. }) => Child::Disk,
+            Some(ChildPurpose::Replicas) => Child::Sockets,
+            Some(ChildPurpose::Rewrite(_)) => Child::Other,
+        }
     }
 }
 
@@ -111,16 +123,6 @@ impl Server {
         }
     }
 
-    /// Returns the kind of child process that is currently running.
-    pub(super) fn running_child(&self) -> Child {
-        match self.persistence.child.as_ref().map(|child| &child.purpose) {
-            None => Child::None,
-            Some(ChildPurpose::Snapshot { .. }) => Child::Disk,
-            Some(ChildPurpose::Replicas) => Child::Sockets,
-            Some(ChildPurpose::Rewrite(_)) => Child::Other,
-        }
-    }
-
     fn sync_config(&self) -> Config {
         Config {
             diskless: self.config.repl_diskless_sync,
@@ -133,7 +135,7 @@ impl Server {
     /// Attaches a new replica to a full sync, starts one, or leaves the replica waiting. `reply` is the replica's reply
     /// buffer.
     fn schedule_full_sync(&mut self, id: PeerId, reply: &mut ReplyBuf) {
-        let (child, config) = (self.running_child(), self.sync_config());
+        let (child, config) = (self.persistence.running_child(), self.sync_config());
         let replication = &mut self.replication;
         let (plan, lines) =
             replication.replicas.plan_full_sync(id, child, &config, &replication.ids, &mut replication.backlog);
@@ -150,7 +152,7 @@ impl Server {
         if self.replication.replicas.is_empty() || self.between_units().is_none() {
             return;
         }
-        let (child, config) = (self.running_child(), self.sync_config());
+        let (child, config) = (self.persistence.running_child(), self.sync_config());
         if let Some(job) = self.replication.replicas.due_job(self.clock.steady(), child, &config) {
             log_line(job.log());
             self.start_sync(&job);
@@ -233,8 +235,8 @@ impl Server {
     /// is no longer needed.
     pub(super) fn on_syncing_replica_lost(&mut self, id: PeerId) {
         let others = self.replication.replicas.another_waits(id);
-        match self.running_child() {
-            Child::Disk if !others && self.config.save.is_empty() => self.stop_save_child(),
+        match self.persistence.running_child() {
+            Child::Disk if !others && self.config.save.is_empty() => self.persistence.stop_save_child(&self.bio),
             Child::Sockets => self.remove_pipe_replica(id),
             _ => {}
         }

@@ -161,7 +161,7 @@ impl Server {
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return,
                 Err(error) => {
                     log::warn!("Diskless rdb transfer, read error sending DB to replicas: {}", reason(&error));
-                    return self.stop_save_child();
+                    return self.persistence.stop_save_child(&self.bio);
                 }
             }
         }
@@ -241,7 +241,7 @@ impl Server {
         }
         if pipe.exit_pipe.is_some() {
             log::warn!("Diskless rdb transfer, last replica dropped, killing fork child.");
-            self.stop_save_child();
+            self.persistence.stop_save_child(&self.bio);
         }
     }
 

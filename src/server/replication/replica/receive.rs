@@ -19,15 +19,18 @@ use super::validate::RdbValidator;
 use super::{LinkState, seconds};
 use crate::base::errors::reason;
 use crate::call::Effects;
+use crate::config::Config;
 use crate::config::values::ReplDisklessLoad;
 use crate::keyspace::Db;
 use crate::rdb::ReadOptions;
 use crate::repl::replica::transfer::Kind;
 use crate::repl::replica::{LoadError, LoadFailure};
 use crate::server::Server;
+use crate::server::persistence::Persistence;
 use crate::server::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, ValidatedRdb};
 use crate::server::runtime::links::Released;
 use crate::server::scripting::functions::Functions;
+use crate::sys::bio::Bio;
 use crate::sys::{files, temp_files};
 
 /// The file mode that Redis 7.0.15 uses. The umask restricts it further.
@@ -63,6 +66,33 @@ impl IncomingRdb {
     pub fn discard(self) {
         // The file is no longer needed, so a failure to remove it is ignored.
         let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+impl Persistence {
+    /// Renames the received file to the snapshot path, or removes it with `rdb-del-sync-files` and no persistence.
+    fn install_received_rdb(&mut self, bio: &Bio, config: &Config, path: &Path) {
+        let no_persistence = config.save.is_empty() && !config.appendonly;
+        if config.rdb_del_sync_files && no_persistence {
+            log::info!("Removing the RDB file obtained from the master. This replica has persistence disabled");
+            let snapshot = config.snapshot_path();
+            for file in [path, &snapshot] {
+                // The file may not exist.
+                let _ = std::fs::remove_file(file);
+            }
+            return;
+        }
+        self.stop_save_child(bio);
+        let snapshot = config.snapshot_path();
+        if let Err(error) = &files::rename_durable(path, &snapshot) {
+            log::warn!(
+                "Failed trying to rename the temp DB into {} in MASTER <-> REPLICA synchronization: {}",
+                config.dbfilename,
+                reason(error)
+            );
+            // The dataset has been loaded regardless.
+            let _ = std::fs::remove_file(path);
+        }
     }
 }
 
@@ -199,36 +229,11 @@ impl Server {
         }
         let arrived = self.load_sync_file(&file.path, || copy.as_mut().is_none_or(BaseCopy::poll));
         let arrived = arrived.map_err(|failed| self.flush_after_failed_load(failed))?;
-        self.install_received_rdb(&file.path);
+        self.persistence.install_received_rdb(&self.bio, &self.config, &file.path);
         if let Some(base) = copy.as_ref().and_then(BaseCopy::completed) {
             self.begin_aof_with(base);
         }
         Ok(arrived.stream_db)
-    }
-
-    /// Renames the received file to the snapshot path, or removes it with `rdb-del-sync-files` and no persistence.
-    fn install_received_rdb(&mut self, path: &Path) {
-        let no_persistence = self.config.save.is_empty() && !self.config.appendonly;
-        if self.config.rdb_del_sync_files && no_persistence {
-            log::info!("Removing the RDB file obtained from the master. This replica has persistence disabled");
-            let snapshot = self.config.snapshot_path();
-            for file in [path, &snapshot] {
-                // The file may not exist.
-                let _ = std::fs::remove_file(file);
-            }
-            return;
-        }
-        self.stop_save_child();
-        let snapshot = self.config.snapshot_path();
-        if let Err(error) = &files::rename_durable(path, &snapshot) {
-            log::warn!(
-                "Failed trying to rename the temp DB into {} in MASTER <-> REPLICA synchronization: {}",
-                self.config.dbfilename,
-                reason(error)
-            );
-            // The dataset has been loaded regardless.
-            let _ = std::fs::remove_file(path);
-        }
     }
 
     /// Flushes the old dataset and discards all state that depends on its replication history.
