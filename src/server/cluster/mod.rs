@@ -417,7 +417,7 @@ impl Server {
     /// Records that this client has a pending reply to a write.
     pub(super) fn record_writer(&mut self, client: ClientRef) {
         if self.replication.lease.is_on() {
-            self.record_leased_writer(client);
+            self.replication.lease.record_writer(client);
         }
         if let Some(node) = &mut self.cluster
             && node.writers.last() != Some(&client)

@@ -23,6 +23,7 @@ use crate::sentinel::lease_command::LeaseCommand;
 use crate::sentinel::{Lease, hello_sender};
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::client::clients::Clients;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
 use crate::server::sentinel::lease_file::LeaseFile;
@@ -133,6 +134,41 @@ impl LeaseState {
         };
         self.core.is_monitored(now()).then_some((state, why))
     }
+
+    /// Returns true if a reply has been held for `WRITE_WAIT_MS` because a connected replica has not acknowledged the
+    /// write.
+    fn is_ack_late(&self, now: Millis) -> bool {
+        !self.held.is_empty() && now.since(self.held_since) >= WRITE_WAIT_MS
+    }
+
+    /// Records that this client's pending reply acknowledges a write.
+    pub(in crate::server) fn record_writer(&mut self, client: ClientRef) {
+        if self.writers.last() != Some(&client) && !self.suppresses_propagation() && !self.sentinels.contains(&client) {
+            self.writers.push(client);
+        }
+    }
+
+    fn release_held_writers(&mut self, clients: &mut Clients) {
+        for client_ref in std::mem::take(&mut self.held) {
+            if clients.find(client_ref).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING)) {
+                clients.requeue_write(client_ref.slot as usize);
+            }
+        }
+    }
+
+    /// Closes the connections whose held replies would acknowledge writes that may be lost.
+    fn close_held_writers(&mut self, clients: &mut Clients) {
+        let held = std::mem::take(&mut self.held);
+        let connected: Vec<_> = held.into_iter().filter(|client_ref| clients.find(*client_ref).is_some()).collect();
+        if !connected.is_empty() {
+            log::warn!(
+                "This master may have been replaced. Closed {} client connections with unacknowledged writes; \
+                 those writes may be lost.",
+                connected.len()
+            );
+        }
+        connected.iter().for_each(|client_ref| clients.close_asap(client_ref.slot as usize));
+    }
 }
 
 fn now() -> Millis {
@@ -188,7 +224,7 @@ impl Server {
         if lease.core.is_on() && !lease.core.is_on_time(now()) {
             let writers = std::mem::take(&mut lease.writers);
             lease.held.extend(writers);
-            self.close_held_writers();
+            self.replication.lease.close_held_writers(&mut self.clients);
         }
         let now = self.clock.mono_ms();
         self.replication.lease.core.on_demotion(now);
@@ -243,7 +279,7 @@ impl Server {
         }
         let probe_offset = self.replication.lease.expired.as_ref().and_then(|expired| expired.probe_offset);
         let is_covered = probe_offset.is_some_and(|probe_offset| self.candidates_have_acked(probe_offset))
-            && !self.is_lease_ack_late(now);
+            && !self.replication.lease.is_ack_late(now);
         if is_covered && !was_covered {
             log::info!(
                 "Too few sentinels are renewing the lease. Each write is now acknowledged only after all replicas \
@@ -259,16 +295,9 @@ impl Server {
                  replicas are reachable. If they are gone permanently, run 'FAILOVER LEASE OFF' to accept \
                  writes again."
             );
-            self.close_held_writers();
+            self.replication.lease.close_held_writers(&mut self.clients);
             self.update_expired_lease(now, false, true);
         }
-    }
-
-    /// Returns true if a reply has been held for `WRITE_WAIT_MS` because a connected replica has not acknowledged the
-    /// write.
-    fn is_lease_ack_late(&self, now: Millis) -> bool {
-        let lease = &self.replication.lease;
-        !lease.held.is_empty() && now.since(lease.held_since) >= WRITE_WAIT_MS
     }
 
     /// Updates the state of the expired lease, and unpauses waiting writes if they can now be executed or rejected.
@@ -290,7 +319,7 @@ impl Server {
         if self.replication.lease.expired.take().is_some_and(|expired| expired.rejects_writes || expired.is_covered) {
             log::info!("The lease no longer restricts writes. Resuming normal operation.");
         }
-        self.release_held_writers();
+        self.replication.lease.release_held_writers(&mut self.clients);
         self.exec.set_flag(SlowPathFlags::LEASE, false);
         self.unpause_clients(PausePurpose::Lease);
         self.refresh_hide_expired();
@@ -337,19 +366,19 @@ impl Server {
         let lease = &mut self.replication.lease;
         if !lease.core.is_on() || lease.core.is_on_time(now()) {
             lease.writers.clear();
-            self.release_held_writers();
+            self.replication.lease.release_held_writers(&mut self.clients);
             return;
         }
         if !lease.writers.is_empty() {
             self.move_writers_to_held();
             if self.candidates_have_acked(self.replication.lease.held_offset) {
-                return self.release_held_writers();
+                return self.replication.lease.release_held_writers(&mut self.clients);
             }
             // Pause writes until the held ones are acknowledged, or the replicas might never catch up.
             self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
             self.probe_replicas();
         } else if self.candidates_have_acked(self.replication.lease.held_offset) {
-            self.release_held_writers();
+            self.replication.lease.release_held_writers(&mut self.clients);
             if self.replication.lease.expired.as_ref().is_none_or(|expired| expired.is_covered) {
                 self.unpause_clients(PausePurpose::Lease);
             }
@@ -367,11 +396,11 @@ impl Server {
         }
         if lease.core.is_on_time(now()) {
             lease.writers.clear();
-            return self.release_held_writers();
+            return self.replication.lease.release_held_writers(&mut self.clients);
         }
         self.move_writers_to_held();
         if self.candidates_have_acked(self.replication.lease.held_offset) {
-            return self.release_held_writers();
+            return self.replication.lease.release_held_writers(&mut self.clients);
         }
         self.exclude_held_writers();
     }
@@ -395,40 +424,6 @@ impl Server {
             if client_ref.is_some_and(|client_ref| !self.replication.lease.held.contains(&client_ref)) {
                 self.clients.requeue_write(slot as usize);
             }
-        }
-    }
-
-    fn release_held_writers(&mut self) {
-        for client_ref in std::mem::take(&mut self.replication.lease.held) {
-            if self.clients.find(client_ref).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING)) {
-                self.clients.requeue_write(client_ref.slot as usize);
-            }
-        }
-    }
-
-    /// Closes the connections whose held replies would acknowledge writes that may be lost.
-    fn close_held_writers(&mut self) {
-        let held = std::mem::take(&mut self.replication.lease.held);
-        let connected: Vec<_> =
-            held.into_iter().filter(|client_ref| self.clients.find(*client_ref).is_some()).collect();
-        if !connected.is_empty() {
-            log::warn!(
-                "This master may have been replaced. Closed {} client connections with unacknowledged writes; \
-                 those writes may be lost.",
-                connected.len()
-            );
-        }
-        connected.iter().for_each(|client_ref| self.clients.close_asap(client_ref.slot as usize));
-    }
-
-    /// Records that this client's pending reply acknowledges a write.
-    pub(in crate::server) fn record_leased_writer(&mut self, client: ClientRef) {
-        let lease = &mut self.replication.lease;
-        if lease.writers.last() != Some(&client)
-            && !lease.suppresses_propagation()
-            && !lease.sentinels.contains(&client)
-        {
-            lease.writers.push(client);
         }
     }
 }
