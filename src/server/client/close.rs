@@ -46,7 +46,7 @@ impl Server {
     pub fn unlink_client(&mut self, slot: usize) {
         self.drop_blocked(slot);
         self.pause.drop_postponed(&mut self.clients, slot);
-        self.drop_ack_wait(slot);
+        self.replication.master.drop_ack_wait(&mut self.clients, slot);
         self.drop_shutdown_requester(slot);
         self.cancel_sentinel_monitor(slot);
         self.drop_subscriptions(slot);

@@ -14,6 +14,7 @@ use crate::call::{Call, ClientRef, CmdError, CmdResult, Origin};
 use crate::repl::master::{Ack, Acked};
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::client::clients::Clients;
 use crate::server::exec::blocking::{ROLE_CHANGED, UNBLOCKED, UnblockReason};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::persistence::aof::AofOffset;
@@ -51,6 +52,22 @@ impl super::Master {
     /// Returns the earliest timeout of all waiting clients.
     pub fn next_deadline(&self) -> Option<Millis> {
         self.waiters.iter().filter_map(|waiter| waiter.deadline).min()
+    }
+
+    fn take_waiter(&mut self, clients: &mut Clients, client_ref: ClientRef) -> Option<Waiter> {
+        let waiters = &mut self.waiters;
+        let at = waiters.iter().position(|waiter| waiter.client_ref == client_ref)?;
+        let waiter = waiters.remove(at);
+        if clients.find_any(client_ref).is_some() {
+            clients.unpark(client_ref.slot as usize);
+        }
+        Some(waiter)
+    }
+
+    /// Removes the wait of a client that is disconnecting.
+    pub fn drop_ack_wait(&mut self, clients: &mut Clients, slot: usize) {
+        let client_ref = clients[slot].reference(slot);
+        self.take_waiter(clients, client_ref);
     }
 }
 
@@ -210,16 +227,6 @@ impl Server {
         });
     }
 
-    fn take_waiter(&mut self, client_ref: ClientRef) -> Option<Waiter> {
-        let waiters = &mut self.replication.master.waiters;
-        let at = waiters.iter().position(|waiter| waiter.client_ref == client_ref)?;
-        let waiter = waiters.remove(at);
-        if self.clients.find_any(client_ref).is_some() {
-            self.clients.unpark(client_ref.slot as usize);
-        }
-        Some(waiter)
-    }
-
     /// Unblocks a waiting client with the current counts or with an error. Returns false if it was not in WAIT or
     /// WAITAOF.
     pub fn end_ack_wait(&mut self, client_ref: ClientRef, why: UnblockReason) -> bool {
@@ -238,7 +245,7 @@ impl Server {
     }
 
     fn finish_ack_wait(&mut self, client_ref: ClientRef, error: Option<&[u8]>) -> bool {
-        let Some(waiter) = self.take_waiter(client_ref) else { return false };
+        let Some(waiter) = self.replication.master.take_waiter(&mut self.clients, client_ref) else { return false };
         self.reply_to_blocked(client_ref.slot as usize, |srv, reply| match error {
             Some(error) => {
                 reply.error(error);
@@ -248,12 +255,6 @@ impl Server {
         });
         self.blocking.resume(client_ref);
         true
-    }
-
-    /// Removes the wait of a client that is disconnecting.
-    pub fn drop_ack_wait(&mut self, slot: usize) {
-        let client_ref = self.clients[slot].reference(slot);
-        self.take_waiter(client_ref);
     }
 
     /// Returns true if `min-replicas-to-write` is satisfied.

@@ -32,11 +32,11 @@ impl Server {
         self.ping_replicas();
         let child = self.persistence.running_child();
         let waiting: Vec<PeerId> = self.replication.replicas.needing_keepalive(child).collect();
-        waiting.into_iter().for_each(|id| self.send_to_replica(id, b"\n"));
+        waiting.into_iter().for_each(|id| self.replication.master.send_to_replica(&mut self.clients, id, b"\n"));
         let now = self.clock.steady();
         for (id, line) in self.replication.replicas.timed_out(now, self.config.repl_timeout, child) {
             log_line(line);
-            self.close_peer(id);
+            self.replication.master.close_peer(&mut self.clients, id);
         }
         self.expire_backlog();
         self.replication.backlog.trim(usize::MAX);

@@ -11,7 +11,9 @@ use crate::repl::{Level, LogLine};
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::client::clients::Clients;
 use crate::server::persistence::{ChildPurpose, Persistence};
+use crate::server::replication::master::Master;
 
 const BAD_OFFSET: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
@@ -32,6 +34,33 @@ impl Persistence {
             Some(ChildPurpose::Snapshot { .. }) => Child::Disk,
             Some(ChildPurpose::Replicas) => Child::Sockets,
             Some(ChildPurpose::Rewrite(_)) => Child::Other,
+        }
+    }
+}
+
+impl Master {
+    /// Appends bytes to a replica's reply buffer, which is sent before the RDB and the stream.
+    pub(super) fn send_to_replica(&self, clients: &mut Clients, id: PeerId, bytes: &[u8]) {
+        let Some(peer) = self.peer(id) else { return };
+        if let Some(client) = clients.find(peer) {
+            client.reply.raw(bytes);
+            clients.schedule_write(peer.slot as usize);
+        }
+    }
+
+    fn close_replica_with_error(&self, clients: &mut Clients, id: PeerId, text: &str) {
+        self.send_to_replica(clients, id, format!("-ERR {text}\r\n").as_bytes());
+        if let Some(peer) = self.peer(id)
+            && let Some(client) = clients.find(peer)
+        {
+            client.flags.set(Flags::CLOSE_AFTER_REPLY);
+        }
+    }
+
+    /// Schedules a replica's connection to be closed.
+    pub(super) fn close_peer(&self, clients: &mut Clients, id: PeerId) {
+        if let Some(peer) = self.peer(id) {
+            clients.close_asap(peer.slot as usize);
         }
     }
 }
@@ -172,7 +201,8 @@ impl Server {
         if started.is_err() {
             let (ids, text) = replication.replicas.failed_to_start();
             log::warn!("BGSAVE for replication failed");
-            ids.into_iter().for_each(|id| self.close_replica_with_error(id, text));
+            ids.into_iter()
+                .for_each(|id| self.replication.master.close_replica_with_error(&mut self.clients, id, text));
             return;
         }
         let has_field_ttls = self.ks.has_expiring_hashes();
@@ -188,32 +218,7 @@ impl Server {
         let lines = replication.replicas.started(job, &replication.ids, &mut replication.backlog);
         replication.feed.restart();
         for (id, line) in lines {
-            self.send_to_replica(id, line.as_bytes());
-        }
-    }
-
-    /// Appends bytes to a replica's reply buffer, which is sent before the RDB and the stream.
-    pub(super) fn send_to_replica(&mut self, id: PeerId, bytes: &[u8]) {
-        let Some(peer) = self.replication.master.peer(id) else { return };
-        if let Some(client) = self.clients.find(peer) {
-            client.reply.raw(bytes);
-            self.clients.schedule_write(peer.slot as usize);
-        }
-    }
-
-    fn close_replica_with_error(&mut self, id: PeerId, text: &str) {
-        self.send_to_replica(id, format!("-ERR {text}\r\n").as_bytes());
-        if let Some(peer) = self.replication.master.peer(id)
-            && let Some(client) = self.clients.find(peer)
-        {
-            client.flags.set(Flags::CLOSE_AFTER_REPLY);
-        }
-    }
-
-    /// Schedules a replica's connection to be closed.
-    pub(super) fn close_peer(&mut self, id: PeerId) {
-        if let Some(peer) = self.replication.master.peer(id) {
-            self.clients.close_asap(peer.slot as usize);
+            self.replication.master.send_to_replica(&mut self.clients, id, line.as_bytes());
         }
     }
 
@@ -224,9 +229,11 @@ impl Server {
         for (id, what, line) in self.replication.replicas.child_done(saved, target, now) {
             log_line(line);
             match what {
-                AfterChild::Fail | AfterChild::Close => self.close_peer(id),
-                AfterChild::SendFile => self.start_rdb_file_transfer(id),
-                AfterChild::Streamed => self.send_to_replica(id, b""),
+                AfterChild::Fail | AfterChild::Close => self.replication.master.close_peer(&mut self.clients, id),
+                AfterChild::SendFile => {
+                    self.replication.master.start_rdb_file_transfer(&mut self.clients, &self.config, id)
+                }
+                AfterChild::Streamed => self.replication.master.send_to_replica(&mut self.clients, id, b""),
             }
         }
     }

@@ -18,11 +18,14 @@ use super::FileTransfer;
 use super::sync::log_line;
 use crate::base::errors::reason;
 use crate::base::ids::RunId;
+use crate::config::Config;
 use crate::net::stream::IoStatus;
 use crate::repl::master::{Job, PeerId};
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::client::clients::Clients;
 use crate::server::exec::execution_unit::NoOpenUnit;
+use crate::server::replication::master::Master;
 use crate::server::runtime::event_loop::Route;
 use crate::sys::pipe;
 
@@ -42,25 +45,34 @@ pub struct SyncPipe {
     chunk: Vec<u8>,
 }
 
-impl Server {
+impl Master {
+    /// Lets the child exit after its whole output has been forwarded. Its exit puts the replicas online.
+    fn on_sync_pipe_eof(&mut self) {
+        let Some(pipe) = &mut self.pipe else { return };
+        log::warn!("Diskless rdb transfer, done reading from pipe, {} replicas still up.", pipe.peers.len());
+        pipe.exit_pipe = None;
+    }
+
     /// Opens the finished RDB file for a replica and sends the length header.
-    pub(super) fn start_rdb_file_transfer(&mut self, id: PeerId) {
-        let path = self.config.snapshot_path();
+    pub(super) fn start_rdb_file_transfer(&mut self, clients: &mut Clients, config: &Config, id: PeerId) {
+        let path = config.snapshot_path();
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
         let (size, file) = match opened {
             Ok(opened) => opened,
             Err(error) => {
                 log::warn!("SYNC failed. Can't open/stat DB after BGSAVE: {}", reason(&error));
-                return self.close_peer(id);
+                return self.close_peer(clients, id);
             }
         };
-        let Some(peer) = self.replication.master.peer(id) else { return };
-        if let Some(client) = self.clients.find(peer) {
+        let Some(peer) = self.peer(id) else { return };
+        if let Some(client) = clients.find(peer) {
             client.link.get_or_insert_default().file = Some(FileTransfer { file, at: 0, size });
         }
-        self.send_to_replica(id, format!("${size}\r\n").as_bytes());
+        self.send_to_replica(clients, id, format!("${size}\r\n").as_bytes());
     }
+}
 
+impl Server {
     /// Sends as much of the RDB file as the socket accepts. Returns true if the file is complete and the stream may
     /// follow.
     pub(super) fn send_file(&mut self, slot: usize) -> bool {
@@ -156,7 +168,7 @@ impl Server {
             // If nothing was read, the chunk is empty and counts as sent.
             pipe.peers.iter_mut().for_each(|(_, sent)| *sent = 0);
             match got {
-                Ok(0) => return self.on_sync_pipe_eof(),
+                Ok(0) => return self.replication.master.on_sync_pipe_eof(),
                 Ok(_) => self.forward_pipe_chunk(),
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return,
                 Err(error) => {
@@ -182,13 +194,6 @@ impl Server {
                 self.send_pipe_chunk(peer.slot as usize);
             }
         }
-    }
-
-    /// Lets the child exit after its whole output has been forwarded. Its exit puts the replicas online.
-    fn on_sync_pipe_eof(&mut self) {
-        let Some(pipe) = &mut self.replication.master.pipe else { return };
-        log::warn!("Diskless rdb transfer, done reading from pipe, {} replicas still up.", pipe.peers.len());
-        pipe.exit_pipe = None;
     }
 
     /// Resumes a diskless transfer when a replica's socket is writable again.
