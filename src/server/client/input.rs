@@ -250,7 +250,7 @@ impl Server {
             return;
         }
         log::debug!("Client closed connection {}", self.describe(slot));
-        self.record_master_close_reason(slot, CloseReason::Eof);
+        self.replication.record_master_close_reason(&self.clients, slot, CloseReason::Eof);
         self.unlink_client(slot);
         let client = &mut self.clients[slot];
         if client.output_len() > 0 && !client.flags.has(Flags(Flags::MASTER.0 | Flags::REPLICA.0)) {
@@ -268,7 +268,7 @@ impl Server {
             true => log::warn!("Error accepting a client connection: {} {}", reason(error), self.describe(slot)),
             false => log::debug!("Reading from client: {} {}", reason(error), self.describe(slot)),
         }
-        self.record_master_close_reason(slot, CloseReason::Io(error.to_string()));
+        self.replication.record_master_close_reason(&self.clients, slot, CloseReason::Io(error.to_string()));
         self.unlink_client(slot);
         self.clients.close_asap(slot);
     }

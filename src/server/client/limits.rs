@@ -114,7 +114,7 @@ impl Server {
     }
 
     fn enforce_output_limit(&mut self, slot: usize) {
-        let kept = self.replica_output_memory(slot);
+        let kept = self.replication.replica_output_memory(&self.clients, slot);
         // An unauthenticated client has no legitimate reason to accumulate this much output.
         let unauthenticated_over =
             self.clients[slot].output_blocks() > 0 && !self.clients.is_authenticated(&self.acl, slot);

@@ -113,7 +113,7 @@ impl Server {
     /// for the AOF, replicas or a lease.
     fn can_reply_immediately(&self) -> bool {
         self.persistence.aof.is_idle()
-            && !self.has_pending_replica_writes()
+            && !self.replication.has_pending_replica_writes(&self.clients)
             && self.cluster.as_ref().is_none_or(|node| node.holds_no_reply())
             && self.replication.lease.holds_no_reply()
     }

@@ -291,7 +291,7 @@ impl Server {
         Facts {
             now: self.clock.mono_ms(),
             wall: self.clock.now(),
-            offset: self.complete_offset(),
+            offset: self.replication.complete_offset(),
             data_age: follow.and_then(|follow| follow.data_age(self.clock.steady())),
             is_loading: self.persistence.loading.is_some(),
             is_in_sync: follow.is_some_and(|follow| follow.is_up()),

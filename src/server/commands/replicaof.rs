@@ -89,7 +89,7 @@ fn set_master(srv: &mut Server, master: MasterAddr) -> bool {
     if srv.between_units().is_some() {
         return srv.follow_master(master);
     }
-    let new = !srv.follows(&master);
+    let new = !srv.replication.follows(&master);
     srv.config.replicaof = Some(master.clone());
     srv.defer(Deferred::ReplicateFrom(master));
     new

@@ -34,13 +34,14 @@ pub const ROLE: ServerCommand = command(
 );
 
 fn role(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    if sentinel::reply_role(srv, call) || srv.reply_replica_role(call) {
+    if sentinel::reply_role(srv, call) || srv.replication.reply_replica_role(&srv.config, call) {
         return Ok(());
     }
     call.reply.array(3);
     call.reply.bulk(b"master");
     call.reply.int(srv.replication.backlog.offset() as i64);
-    let online: Vec<_> = srv.replicas().filter(|(peer, ..)| peer.state == PeerState::Online).collect();
+    let online: Vec<_> =
+        srv.replication.connected_replicas(&srv.clients).filter(|(peer, ..)| peer.state == PeerState::Online).collect();
     call.reply.array(online.len());
     for (peer, host, port) in online {
         call.reply.array(3);

@@ -252,7 +252,9 @@ fn loading(v: &CheckContext<'_>) -> Result<(), CmdError> {
 
 /// Rejects writes if fewer good replicas are connected than `min-replicas-to-write` requires.
 fn min_replicas(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    if !v.srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS) || v.srv.has_enough_replicas() {
+    if !v.srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS)
+        || v.srv.replication.has_enough_replicas(&v.srv.clock, &v.srv.config)
+    {
         return Ok(());
     }
     if v.has_any(WRITE) { Err(CmdError::Fixed("NOREPLICAS Not enough good replicas to write.")) } else { Ok(()) }

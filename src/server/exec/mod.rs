@@ -267,7 +267,7 @@ impl Server {
         if let Some(block) = fx.block.take() {
             self.block_client(command_id, args, *caller, *block);
         }
-        if caller.origin != Origin::Master && self.is_writable_replica() {
+        if caller.origin != Origin::Master && self.replication.is_writable_replica(&self.config) {
             self.record_local_expires(&fx.touched);
         }
         self.exec.current = Some(caller.client);
@@ -350,7 +350,7 @@ impl Server {
             touched: !self.watch.is_empty()
                 || !self.blocking.is_empty()
                 || self.tracking.is_active()
-                || self.is_writable_replica(),
+                || self.replication.is_writable_replica(&self.config),
             events: self.wanted_events(),
             time_frees: self.config.latency_monitor_threshold > 0,
             copy_replies: self.persistence.aof.replies_need_fsync(&self.config),

@@ -28,8 +28,10 @@ use crate::repl::master::{Options, Peer, PeerId, PeerState};
 use crate::repl::replica::link_failure::quote;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 use crate::server::client::{Client, Flags};
 use crate::server::exec::registry::CommandId;
+use crate::server::replication::Replication;
 use acks::Waiter;
 pub(in crate::server) use sync::log_line;
 use transfer::SyncPipe;
@@ -104,36 +106,62 @@ impl Client {
     }
 }
 
-impl Server {
-    /// Processes ACKs and schedules writes of new stream data to the replicas. Called from `before_sleep`.
-    pub fn serve_replicas(&mut self) {
-        self.process_replica_acks();
-        self.update_fsynced_repl_offset();
-        self.schedule_replica_writes();
+impl Replication {
+    /// Returns the backlog memory retained for a client if it is a replica. This counts as its output buffer for the
+    /// limits.
+    pub fn replica_output_memory(&self, clients: &Clients, slot: usize) -> Option<u64> {
+        let client = &clients[slot];
+        if !client.flags.has(Flags::REPLICA) {
+            return None;
+        }
+        let cursor = self.replicas.get(client.id.0).and_then(|peer| peer.cursor());
+        Some(cursor.map_or(0, |cursor| self.backlog.output_memory(cursor)))
+    }
+
+    /// Returns all replicas with their announced host and port. Replicas that are about to be closed are skipped; their
+    /// clients may still exist, because no client is freed during a slow script.
+    pub fn connected_replicas(&self, clients: &Clients) -> impl Iterator<Item = (&Peer, String, i64)> {
+        self.replicas.iter().filter_map(|peer| {
+            let client = clients.get(self.master.peer(peer.id)?.slot as usize)?;
+            if client.flags.has(Flags::CLOSE_ASAP) {
+                return None;
+            }
+            let (host, port) = client.replica_address();
+            Some((peer, host, port))
+        })
     }
 
     /// Schedules writes of new stream data to the replicas. The stream contains only complete execution units, so this
     /// may be called while one is running.
-    pub(in crate::server) fn schedule_replica_writes(&mut self) {
-        let end = self.replication.backlog.offset();
-        if self.replication.master.scheduled_offset == end {
+    pub(in crate::server) fn schedule_replica_writes(&mut self, clients: &mut Clients) {
+        let end = self.backlog.offset();
+        if self.master.scheduled_offset == end {
             return;
         }
-        self.replication.master.scheduled_offset = end;
-        for at in 0..self.replication.master.peers.len() {
-            let peer = self.replication.master.peers[at];
-            if self.replication.replicas.get(peer.id.0).is_some_and(|peer| peer.streams_from().is_some()) {
-                self.clients.schedule_write(peer.slot as usize);
+        self.master.scheduled_offset = end;
+        for at in 0..self.master.peers.len() {
+            let peer = self.master.peers[at];
+            if self.replicas.get(peer.id.0).is_some_and(|peer| peer.streams_from().is_some()) {
+                clients.schedule_write(peer.slot as usize);
             }
         }
     }
 
     /// Returns true if the stream has grown since the last attempt to write it to the replicas.
-    pub(in crate::server) fn has_pending_replica_writes(&self) -> bool {
-        let master = &self.replication.master;
-        let is_listed = |slot| self.clients.get(slot).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING));
-        let has_grown = master.scheduled_offset != self.replication.backlog.offset();
+    pub(in crate::server) fn has_pending_replica_writes(&self, clients: &Clients) -> bool {
+        let master = &self.master;
+        let is_listed = |slot| clients.get(slot).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING));
+        let has_grown = master.scheduled_offset != self.backlog.offset();
         master.peers.iter().any(|peer| has_grown || is_listed(peer.slot as usize))
+    }
+}
+
+impl Server {
+    /// Processes ACKs and schedules writes of new stream data to the replicas. Called from `before_sleep`.
+    pub fn serve_replicas(&mut self) {
+        self.process_replica_acks();
+        self.update_fsynced_repl_offset();
+        self.replication.schedule_replica_writes(&mut self.clients);
     }
 
     /// Writes pending data to the replicas now, ahead of the other clients.
@@ -144,19 +172,6 @@ impl Server {
                 self.write_client(slot);
             }
         }
-    }
-
-    /// Returns all replicas with their announced host and port. Replicas that are about to be closed are skipped; their
-    /// clients may still exist, because no client is freed during a slow script.
-    pub fn replicas(&self) -> impl Iterator<Item = (&Peer, String, i64)> {
-        self.replication.replicas.iter().filter_map(|peer| {
-            let client = self.clients.get(self.replication.master.peer(peer.id)?.slot as usize)?;
-            if client.flags.has(Flags::CLOSE_ASAP) {
-                return None;
-            }
-            let (host, port) = client.replica_address();
-            Some((peer, host, port))
-        })
     }
 
     /// Writes the RDB or the stream to a replica once its reply buffer is empty.
@@ -202,17 +217,6 @@ impl Server {
     fn replica_write_failed(&mut self, slot: usize, error: &std::io::Error) {
         log::debug!("Error writing to client: {} {}", reason(error), self.describe(slot));
         self.clients.close_asap(slot);
-    }
-
-    /// Returns the backlog memory retained for a client if it is a replica. This counts as its output buffer for the
-    /// limits.
-    pub fn replica_output_memory(&self, slot: usize) -> Option<u64> {
-        let client = &self.clients[slot];
-        if !client.flags.has(Flags::REPLICA) {
-            return None;
-        }
-        let cursor = self.replication.replicas.get(client.id.0).and_then(|peer| peer.cursor());
-        Some(cursor.map_or(0, |cursor| self.replication.backlog.output_memory(cursor)))
     }
 
     /// Disconnects the replicas that exceed their output buffer limit. Called when the stream has grown.

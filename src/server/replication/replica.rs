@@ -31,6 +31,7 @@ use crate::server::client::Flags;
 use crate::server::config::set_oom_score;
 use crate::server::exec::blocking::UnblockReason;
 use crate::server::exec::checks::SlowPathFlags;
+use crate::server::replication::Replication;
 use crate::server::runtime::links::{LinkId, Released};
 use crate::server::startup::notify_supervisor;
 use crate::sys::log::{Role, set_role};
@@ -101,10 +102,41 @@ impl Config {
     }
 }
 
+impl Replication {
+    /// Returns the resume point of a master that is being demoted: its own id and offset, which the new master may
+    /// know. If nothing has been written since startup, uses the id of the loaded RDB instead, because a server that
+    /// replaced this one while it was down knows only that id.
+    fn resume_point_as_master(&mut self) -> Resume {
+        let (ids, offset) = (&mut self.ids, self.backlog.offset());
+        let is_unchanged = |saved: &Resume| {
+            let is_known = saved.offset == offset && saved.id == ids.second_id();
+            is_known && self.backlog.is_active() && self.replicas.is_empty()
+        };
+        match self.resume_at_start.take().filter(is_unchanged) {
+            Some(saved) => {
+                ids.adopt(saved.id);
+                saved
+            }
+            None => Resume { id: ids.id, offset, db: None },
+        }
+    }
+
+    pub fn follows(&self, master: &MasterAddr) -> bool {
+        let address = self.replica_state.as_ref().map(|replica| replica.link.address());
+        address.is_some_and(|address| address.host == master.host && address.port == master.port)
+    }
+
+    /// Returns the offset up to which this server has applied the whole stream.
+    pub(in crate::server) fn complete_offset(&self) -> u64 {
+        let offset = self.backlog.offset();
+        self.replica_state.as_ref().map_or(offset, |replica| replica.link.complete_up_to(offset))
+    }
+}
+
 impl Server {
     /// Makes this server a replica of `master` (REPLICAOF host port). Returns false if it already is.
     pub fn follow_master(&mut self, master: MasterAddr) -> bool {
-        if self.follows(&master) {
+        if self.replication.follows(&master) {
             // In a cluster the same address may now stand for a different node.
             self.update_master_node();
             self.run_master_link_actions();
@@ -120,36 +152,12 @@ impl Server {
         if let Some(replica) = &mut self.replication.replica_state {
             replica.link.retarget(address, now);
         } else {
-            let resume = self.resume_point_as_master();
+            let resume = self.replication.resume_point_as_master();
             self.replication.backlog.activate();
             self.begin_following(address, Some(resume));
         }
         self.run_master_link_actions();
         true
-    }
-
-    /// Returns the resume point of a master that is being demoted: its own id and offset, which the new master may
-    /// know. If nothing has been written since startup, uses the id of the loaded RDB instead, because a server that
-    /// replaced this one while it was down knows only that id.
-    fn resume_point_as_master(&mut self) -> Resume {
-        let replication = &mut self.replication;
-        let (ids, offset) = (&mut replication.ids, replication.backlog.offset());
-        let is_unchanged = |saved: &Resume| {
-            let is_known = saved.offset == offset && saved.id == ids.second_id();
-            is_known && replication.backlog.is_active() && replication.replicas.is_empty()
-        };
-        match replication.resume_at_start.take().filter(is_unchanged) {
-            Some(saved) => {
-                ids.adopt(saved.id);
-                saved
-            }
-            None => Resume { id: ids.id, offset, db: None },
-        }
-    }
-
-    pub fn follows(&self, master: &MasterAddr) -> bool {
-        let address = self.replication.replica_state.as_ref().map(|replica| replica.link.address());
-        address.is_some_and(|address| address.host == master.host && address.port == master.port)
     }
 
     /// Connects to the configured master at startup, trying a partial resync from the loaded RDB.
@@ -261,12 +269,6 @@ impl Server {
         self.run_master_link_actions();
     }
 
-    /// Returns the offset up to which this server has applied the whole stream.
-    pub(in crate::server) fn complete_offset(&self) -> u64 {
-        let offset = self.replication.backlog.offset();
-        self.replication.replica_state.as_ref().map_or(offset, |replica| replica.link.complete_up_to(offset))
-    }
-
     /// Returns the replication fields for an RDB file saved now.
     pub(in crate::server) fn rdb_repl_info(&self) -> Option<RdbReplInfo> {
         let replication = &self.replication;
@@ -328,10 +330,10 @@ impl Server {
             Action::Send(bytes) => self.send_to_master(&bytes),
             Action::Close => self.close_master_connection(),
             Action::BeginTransfer(kind) => self.begin_transfer(kind),
-            Action::AbortTransfer => self.abort_transfer(),
+            Action::AbortTransfer => self.replication.abort_transfer(),
             Action::Load => self.end_transfer_file(),
             Action::Online(start) => self.go_online(start),
-            Action::Offline => self.forget_unapplied(),
+            Action::Offline => self.replication.forget_unapplied(),
             Action::FailoverAccepted => self.on_failover_psync_reply(true),
             Action::FailoverRejected => self.on_failover_psync_reply(false),
         }

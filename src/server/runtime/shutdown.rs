@@ -23,6 +23,7 @@ use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
 use crate::server::persistence::Persistence;
 use crate::server::persistence::aof::State;
+use crate::server::replication::Replication;
 use crate::server::replication::master::log_line;
 use crate::sys::{crash, fork, notify, process, signals};
 use nix::sys::signal::Signal;
@@ -84,6 +85,12 @@ impl Persistence {
     }
 }
 
+impl Replication {
+    fn replicas_caught_up(&self) -> bool {
+        self.replicas.all_acked(self.backlog.offset())
+    }
+}
+
 impl Server {
     /// Shuts the server down, or starts waiting for replicas. On error, the server keeps running.
     pub fn shutdown(&mut self, mut options: ShutdownOptions, requester: Option<ClientRef>) -> Result<(), String> {
@@ -95,7 +102,11 @@ impl Server {
             log::warn!("User requested shutdown...");
             let wait_secs = i64::from(self.config.shutdown_timeout);
             // Do not wait during a slow script, because the timers that end the wait do not run then.
-            if options.now || wait_secs == 0 || self.exec.has_flag(SlowPathFlags::BUSY) || self.replicas_caught_up() {
+            if options.now
+                || wait_secs == 0
+                || self.exec.has_flag(SlowPathFlags::BUSY)
+                || self.replication.replicas_caught_up()
+            {
                 return self.finish_shutdown(options, requester.is_some());
             }
             if !self.pause.is_on() {
@@ -121,15 +132,13 @@ impl Server {
         self.event_loop.pending_shutdown.as_ref().map(|pending| pending.deadline.since(self.clock.steady()))
     }
 
-    fn replicas_caught_up(&self) -> bool {
-        self.replication.replicas.all_acked(self.replication.backlog.offset())
-    }
-
     /// Finishes a pending shutdown once the replicas have caught up or the timeout has elapsed. Called from cron and on
     /// each replica ACK.
     pub fn continue_shutdown(&mut self) {
         let Some(pending) = &self.event_loop.pending_shutdown else { return };
-        if self.event_loop.exit.is_some() || (pending.deadline > self.clock.steady() && !self.replicas_caught_up()) {
+        if self.event_loop.exit.is_some()
+            || (pending.deadline > self.clock.steady() && !self.replication.replicas_caught_up())
+        {
             // This wait has its own timeout, so ask the service manager for more time.
             notify::extend_timeout();
             return;

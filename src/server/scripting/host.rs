@@ -450,7 +450,8 @@ fn disk_error(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
 
 fn min_replicas(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
     let srv = &host.srv;
-    let few = srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS) && !srv.has_enough_replicas();
+    let few =
+        srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS) && !srv.replication.has_enough_replicas(&srv.clock, &srv.config);
     if few && host.may_refuse_write(flags) { Err(CmdError::NoReplicas) } else { Ok(()) }
 }
 
@@ -474,7 +475,7 @@ impl Server {
         self.tick_cluster();
         self.flush_aof(true);
         // Send the replication stream first, so that replicas are sent a write before it is acknowledged.
-        self.schedule_replica_writes();
+        self.replication.schedule_replica_writes(&mut self.clients);
         self.write_to_replicas();
         self.hold_writers_during_script();
         self.write_replies();

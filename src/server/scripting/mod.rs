@@ -190,7 +190,9 @@ impl Server {
             if read_only {
                 return Err(CmdError::Fixed("ERR Can not execute a script with write flag using *_ro command."));
             }
-            if self.exec.has_flag(SlowPathFlags::MIN_REPLICAS) && !self.has_enough_replicas() {
+            if self.exec.has_flag(SlowPathFlags::MIN_REPLICAS)
+                && !self.replication.has_enough_replicas(&self.clock, &self.config)
+            {
                 return Err(CmdError::NoReplicas);
             }
         }

@@ -26,6 +26,7 @@ use crate::server::client::Flags;
 use crate::server::client::clients::Clients;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
+use crate::server::replication::Replication;
 use crate::server::sentinel::lease_file::LeaseFile;
 use crate::sys::clock::monotonic_ns;
 
@@ -175,6 +176,39 @@ fn now() -> Millis {
     Millis((monotonic_ns() / 1_000_000) as i64)
 }
 
+impl Replication {
+    fn move_writers_to_held(&mut self) {
+        let lease = &mut self.lease;
+        if lease.writers.is_empty() {
+            return;
+        }
+        lease.held.append(&mut lease.writers);
+        lease.held_since = now();
+        self.lease.held_offset = self.last_write_offset();
+    }
+
+    /// Returns true if every failover candidate has acknowledged the stream up to `offset`.
+    fn candidates_have_acked(&self, clients: &Clients, offset: u64) -> bool {
+        let Some(candidates) = self.lease.core.candidates() else { return false };
+        if candidates.is_empty() {
+            return true;
+        }
+        let acked = self
+            .connected_replicas(clients)
+            .filter(|(peer, ..)| peer.state == PeerState::Online && peer.ack_offset >= offset);
+        // A sentinel identifies a replica by its announced address. A sentinel of release 0.1.0 uses the IP address of
+        // that hostname instead.
+        let names = |(peer, host, port): (&Peer, String, i64)| {
+            let client = self.master.peer(peer.id).and_then(|peer| clients.get(peer.slot as usize));
+            let ip = client.and_then(|client| client.stream.peer()).filter(|_| host.parse::<IpAddr>().is_err());
+            let by_ip = ip.map(|address| format!("{}:{port}", address.ip().to_canonical()));
+            by_ip.into_iter().chain([format!("{host}:{port}")])
+        };
+        let acked: Vec<String> = acked.flat_map(names).collect();
+        candidates.iter().all(|candidate| acked.contains(candidate))
+    }
+}
+
 impl Server {
     /// Handles FAILOVER LEASE, which sentinels send to masters.
     pub(in crate::server) fn failover_lease(&mut self, call: &mut Call<'_>) -> CmdResult {
@@ -189,7 +223,7 @@ impl Server {
             self.replication.lease.sentinels.push(client_ref);
         }
         self.lease_changed();
-        self.update_lease_file();
+        self.replication.update_lease_file(&self.bio, &self.config);
         let (state, known) = self.replication.lease.core.status(now).encode();
         call.reply.array(3);
         call.reply.int(now.0);
@@ -205,7 +239,7 @@ impl Server {
         self.replication.lease.core.on_hello(now, sentinel);
         if was_on && !self.replication.lease.is_on() {
             self.lease_changed();
-            self.update_lease_file();
+            self.replication.update_lease_file(&self.bio, &self.config);
         }
     }
 
@@ -214,7 +248,7 @@ impl Server {
         let now = self.clock.mono_ms();
         self.replication.lease.core.on_promotion(now, was_master);
         self.lease_changed();
-        self.update_lease_file();
+        self.replication.update_lease_file(&self.bio, &self.config);
     }
 
     /// Updates the lease when this server becomes a replica. Writes that it executed after it may have been replaced
@@ -262,7 +296,7 @@ impl Server {
             return;
         }
         if core.stop_waiting_if_due(now) {
-            self.update_lease_file();
+            self.replication.update_lease_file(&self.bio, &self.config);
             return self.lease_changed();
         }
         let may_refuse = !core.is_unconfirmed();
@@ -278,7 +312,8 @@ impl Server {
             self.replication.lease.expired.iter_mut().for_each(|expired| expired.probe_offset = Some(probe_offset));
         }
         let probe_offset = self.replication.lease.expired.as_ref().and_then(|expired| expired.probe_offset);
-        let is_covered = probe_offset.is_some_and(|probe_offset| self.candidates_have_acked(probe_offset))
+        let is_covered = probe_offset
+            .is_some_and(|probe_offset| self.replication.candidates_have_acked(&self.clients, probe_offset))
             && !self.replication.lease.is_ack_late(now);
         if is_covered && !was_covered {
             log::info!(
@@ -336,25 +371,6 @@ impl Server {
         probe_offset
     }
 
-    /// Returns true if every failover candidate has acknowledged the stream up to `offset`.
-    fn candidates_have_acked(&self, offset: u64) -> bool {
-        let Some(candidates) = self.replication.lease.core.candidates() else { return false };
-        if candidates.is_empty() {
-            return true;
-        }
-        let acked = self.replicas().filter(|(peer, ..)| peer.state == PeerState::Online && peer.ack_offset >= offset);
-        // A sentinel identifies a replica by its announced address. A sentinel of release 0.1.0 uses the IP address of
-        // that hostname instead.
-        let names = |(peer, host, port): (&Peer, String, i64)| {
-            let client = self.replication.master.peer(peer.id).and_then(|peer| self.clients.get(peer.slot as usize));
-            let ip = client.and_then(|client| client.stream.peer()).filter(|_| host.parse::<IpAddr>().is_err());
-            let by_ip = ip.map(|address| format!("{}:{port}", address.ip().to_canonical()));
-            by_ip.into_iter().chain([format!("{host}:{port}")])
-        };
-        let acked: Vec<String> = acked.flat_map(names).collect();
-        candidates.iter().all(|candidate| acked.contains(candidate))
-    }
-
     /// Holds the replies to writes if the lease has become late or has expired. Called before replies are sent.
     pub(in crate::server) fn hold_writers(&mut self) {
         if self.replication.lease.writers.is_empty() && self.replication.lease.held.is_empty() {
@@ -370,14 +386,14 @@ impl Server {
             return;
         }
         if !lease.writers.is_empty() {
-            self.move_writers_to_held();
-            if self.candidates_have_acked(self.replication.lease.held_offset) {
+            self.replication.move_writers_to_held();
+            if self.replication.candidates_have_acked(&self.clients, self.replication.lease.held_offset) {
                 return self.replication.lease.release_held_writers(&mut self.clients);
             }
             // Pause writes until the held ones are acknowledged, or the replicas might never catch up.
             self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
             self.probe_replicas();
-        } else if self.candidates_have_acked(self.replication.lease.held_offset) {
+        } else if self.replication.candidates_have_acked(&self.clients, self.replication.lease.held_offset) {
             self.replication.lease.release_held_writers(&mut self.clients);
             if self.replication.lease.expired.as_ref().is_none_or(|expired| expired.is_covered) {
                 self.unpause_clients(PausePurpose::Lease);
@@ -398,21 +414,11 @@ impl Server {
             lease.writers.clear();
             return self.replication.lease.release_held_writers(&mut self.clients);
         }
-        self.move_writers_to_held();
-        if self.candidates_have_acked(self.replication.lease.held_offset) {
+        self.replication.move_writers_to_held();
+        if self.replication.candidates_have_acked(&self.clients, self.replication.lease.held_offset) {
             return self.replication.lease.release_held_writers(&mut self.clients);
         }
         self.exclude_held_writers();
-    }
-
-    fn move_writers_to_held(&mut self) {
-        let lease = &mut self.replication.lease;
-        if lease.writers.is_empty() {
-            return;
-        }
-        lease.held.append(&mut lease.writers);
-        lease.held_since = now();
-        self.replication.lease.held_offset = self.replication.last_write_offset();
     }
 
     /// Removes the held clients from the list of clients whose replies are about to be sent.

@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use crate::base::errors::reason;
 use crate::config::Config;
 use crate::server::Server;
+use crate::server::replication::Replication;
 use crate::sys::bio::{Bio, Job};
 use crate::sys::files;
 
@@ -67,6 +68,48 @@ fn write_lease_file(bio: &Bio, path: &Path, text: &str) -> io::Result<()> {
     Ok(())
 }
 
+impl Replication {
+    /// Writes or removes the file to match the lease. A replica keeps its file: if its configuration cannot be rewritten,
+    /// it restarts as a master.
+    pub(super) fn update_lease_file(&mut self, bio: &Bio, config: &Config) {
+        if self.is_replica() {
+            return;
+        }
+        let new = self.lease.to_file().map(|text| (config.lease_file_path(), text));
+        if new == self.lease.file.written {
+            return;
+        }
+        if let Some((path, text)) = &new {
+            let written = write_lease_file(bio, path, text);
+            let had_failed = std::mem::replace(&mut self.lease.file.has_failed, written.is_err());
+            if let Err(error) = written {
+                if !had_failed {
+                    log::warn!(
+                        "Can't write '{}': {}. If this master is replaced while it is down, it will briefly accept writes \
+                         after its restart.",
+                        path.display(),
+                        reason(&error)
+                    );
+                }
+                // The next lease command retries.
+                return;
+            }
+        }
+        let old = std::mem::replace(&mut self.lease.file.written, new);
+        let current = self.lease.file.written.as_ref().map(|(path, _)| path);
+        if let Some((path, _)) = old.filter(|(path, _)| Some(path) != current)
+            && let Err(error) = std::fs::remove_file(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            log::warn!(
+                "Can't remove '{}': {}. While it exists, this master waits for sentinels when it starts.",
+                path.display(),
+                reason(&error)
+            );
+        }
+    }
+}
+
 impl Server {
     /// Applies the lease file after the dataset has been loaded.
     pub(in crate::server) fn resume_lease(&mut self) {
@@ -82,7 +125,7 @@ impl Server {
         self.replication.lease.file.written = Some((path, if is_confirmed { text.clone() } else { String::new() }));
         if self.config.cluster_enabled {
             // Sentinels do not monitor cluster nodes, so this removes the file.
-            return self.update_lease_file();
+            return self.replication.update_lease_file(&self.bio, &self.config);
         }
         if !self.replication.is_replica() {
             self.replication.lease.resume(&text, is_confirmed);
@@ -91,46 +134,6 @@ impl Server {
                 "This master had a Sentinel lease before its restart. Writes wait for a new lease or for all replicas, for \
                  at most {}. 'FAILOVER LEASE OFF' ends the wait.",
                 if is_confirmed { "a minute" } else { "1.5 seconds unless a sentinel offers a lease" }
-            );
-        }
-    }
-
-    /// Writes or removes the file to match the lease. A replica keeps its file: if its configuration cannot be rewritten,
-    /// it restarts as a master.
-    pub(super) fn update_lease_file(&mut self) {
-        if self.replication.is_replica() {
-            return;
-        }
-        let new = self.replication.lease.to_file().map(|text| (self.config.lease_file_path(), text));
-        if new == self.replication.lease.file.written {
-            return;
-        }
-        if let Some((path, text)) = &new {
-            let written = write_lease_file(&self.bio, path, text);
-            let had_failed = std::mem::replace(&mut self.replication.lease.file.has_failed, written.is_err());
-            if let Err(error) = written {
-                if !had_failed {
-                    log::warn!(
-                        "Can't write '{}': {}. If this master is replaced while it is down, it will briefly accept writes \
-                         after its restart.",
-                        path.display(),
-                        reason(&error)
-                    );
-                }
-                // The next lease command retries.
-                return;
-            }
-        }
-        let old = std::mem::replace(&mut self.replication.lease.file.written, new);
-        let current = self.replication.lease.file.written.as_ref().map(|(path, _)| path);
-        if let Some((path, _)) = old.filter(|(path, _)| Some(path) != current)
-            && let Err(error) = std::fs::remove_file(&path)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            log::warn!(
-                "Can't remove '{}': {}. While it exists, this master waits for sentinels when it starts.",
-                path.display(),
-                reason(&error)
             );
         }
     }

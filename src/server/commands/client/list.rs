@@ -216,7 +216,10 @@ fn line(srv: &Server, slot: usize, memory: Memory, text: &mut Vec<u8>) {
     fields.number("rbp", memory.reply_used);
     fields.number("obl", memory.unsent.min(FIXED_OUTPUT));
     fields.number("oll", client.output_blocks());
-    fields.number("omem", client.output_memory() + srv.replica_output_memory(slot).unwrap_or(0) as usize);
+    fields.number(
+        "omem",
+        client.output_memory() + srv.replication.replica_output_memory(&srv.clients, slot).unwrap_or(0) as usize,
+    );
     fields.number("tot-mem", memory.total());
     fields.text("events", if client.flags.has(ClientFlags::WRITE_BLOCKED) { b"rw" } else { b"r" });
     fields.text("cmd", client.last_command.map_or("NULL", |id| srv.registry.entry(id).spec.name).as_bytes());

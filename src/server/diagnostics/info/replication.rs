@@ -10,14 +10,14 @@ use crate::server::Server;
 
 pub fn write(srv: &Server, out: &mut InfoWriter) {
     let replication = &srv.replication;
-    if !srv.write_replica_info(out) {
+    if !srv.replication.write_replica_info(&srv.clock, &srv.config, out) {
         out.line("role", "master");
     }
-    out.line("connected_slaves", srv.replicas().count());
+    out.line("connected_slaves", srv.replication.connected_replicas(&srv.clients).count());
     if srv.config.min_replicas_to_write != 0 && srv.config.min_replicas_max_lag != 0 {
-        out.line("min_slaves_good_slaves", srv.good_replicas());
+        out.line("min_slaves_good_slaves", srv.replication.good_replicas(&srv.clock, &srv.config));
     }
-    let shown = srv.replicas().filter(|(peer, ..)| !peer.state.name().is_empty());
+    let shown = srv.replication.connected_replicas(&srv.clients).filter(|(peer, ..)| !peer.state.name().is_empty());
     for (number, (peer, host, port)) in shown.enumerate() {
         let (state, offset, lag) = (peer.state.name(), peer.ack_offset, peer.lag_secs(srv.clock.steady()));
         out.line(

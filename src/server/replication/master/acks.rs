@@ -11,6 +11,7 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::options::timeout_millis;
 use crate::call::{Call, ClientRef, CmdError, CmdResult, Origin};
+use crate::config::Config;
 use crate::repl::master::{Ack, Acked};
 use crate::server::Server;
 use crate::server::client::Flags;
@@ -18,6 +19,8 @@ use crate::server::client::clients::Clients;
 use crate::server::exec::blocking::{ROLE_CHANGED, UNBLOCKED, UnblockReason};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::persistence::aof::AofOffset;
+use crate::server::replication::Replication;
+use crate::sys::clock::Clock;
 
 const NOT_AN_INTEGER: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
@@ -68,6 +71,18 @@ impl super::Master {
     pub fn drop_ack_wait(&mut self, clients: &mut Clients, slot: usize) {
         let client_ref = clients[slot].reference(slot);
         self.take_waiter(clients, client_ref);
+    }
+}
+
+impl Replication {
+    /// Returns the number of replicas whose lag is within `min-replicas-max-lag`.
+    pub fn good_replicas(&self, clock: &Clock, config: &Config) -> usize {
+        self.replicas.count_good(clock.steady(), i64::from(config.min_replicas_max_lag))
+    }
+
+    /// Returns true if `min-replicas-to-write` is satisfied.
+    pub fn has_enough_replicas(&self, clock: &Clock, config: &Config) -> bool {
+        self.is_replica() || self.good_replicas(clock, config) >= config.min_replicas_to_write as usize
     }
 }
 
@@ -255,16 +270,6 @@ impl Server {
         });
         self.blocking.resume(client_ref);
         true
-    }
-
-    /// Returns true if `min-replicas-to-write` is satisfied.
-    pub fn has_enough_replicas(&self) -> bool {
-        self.replication.is_replica() || self.good_replicas() >= self.config.min_replicas_to_write as usize
-    }
-
-    /// Returns the number of replicas whose lag is within `min-replicas-max-lag`.
-    pub fn good_replicas(&self) -> usize {
-        self.replication.replicas.count_good(self.clock.steady(), i64::from(self.config.min_replicas_max_lag))
     }
 
     pub fn refresh_min_replicas(&mut self) {

@@ -12,7 +12,27 @@ use crate::repl::failover::{Candidate, Command, FailoverAction, FailoverFacts};
 use crate::repl::master::PeerState;
 use crate::repl::replica::Address;
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
+use crate::server::replication::Replication;
+use crate::sys::clock::Clock;
+
+impl Replication {
+    fn failover_facts<'a>(&self, clock: &Clock, replicas: &'a [Candidate]) -> FailoverFacts<'a> {
+        FailoverFacts { now: clock.steady(), is_replica: self.is_replica(), offset: self.last_write_offset(), replicas }
+    }
+
+    fn failover_candidates(&self, clients: &Clients) -> Vec<Candidate> {
+        let peers = self.replicas.iter();
+        peers
+            .filter_map(|peer| {
+                let client = clients.get(self.master.peer(peer.id)?.slot as usize)?;
+                let (host, port) = client.replica_address();
+                Some(Candidate { host, port, online: peer.state == PeerState::Online, ack_offset: peer.ack_offset })
+            })
+            .collect()
+    }
+}
 
 impl Server {
     /// Handles FAILOVER.
@@ -25,8 +45,8 @@ impl Server {
             return self.failover_lease(call);
         }
         let args: Vec<&[u8]> = call.args.from(1).collect();
-        let candidates = self.candidates();
-        let facts = self.failover_facts(&candidates);
+        let candidates = self.replication.failover_candidates(&self.clients);
+        let facts = self.replication.failover_facts(&self.clock, &candidates);
         let mut needs_ack = false;
         let done = match Command::parse(&args).map_err(refused)? {
             Command::Abort => self.replication.failover.abort(),
@@ -51,31 +71,11 @@ impl Server {
         Ok(())
     }
 
-    fn candidates(&self) -> Vec<Candidate> {
-        let peers = self.replication.replicas.iter();
-        peers
-            .filter_map(|peer| {
-                let client = self.clients.get(self.replication.master.peer(peer.id)?.slot as usize)?;
-                let (host, port) = client.replica_address();
-                Some(Candidate { host, port, online: peer.state == PeerState::Online, ack_offset: peer.ack_offset })
-            })
-            .collect()
-    }
-
-    fn failover_facts<'a>(&self, replicas: &'a [Candidate]) -> FailoverFacts<'a> {
-        FailoverFacts {
-            now: self.clock.steady(),
-            is_replica: self.replication.is_replica(),
-            offset: self.replication.last_write_offset(),
-            replicas,
-        }
-    }
-
     /// Checks whether a running failover can proceed or has timed out.
     pub(super) fn tick_failover(&mut self) {
         if self.replication.failover.is_active() {
-            let candidates = self.candidates();
-            let facts = self.failover_facts(&candidates);
+            let candidates = self.replication.failover_candidates(&self.clients);
+            let facts = self.replication.failover_facts(&self.clock, &candidates);
             self.replication.failover.tick(&facts);
             self.run_failover_actions();
         }

@@ -16,7 +16,29 @@ use crate::repl::Consumed;
 use crate::repl::replica::{Address, CloseReason, ConnectError, LoadError, LoadFailure};
 use crate::server::Server;
 use crate::server::persistence::sync::SyncLoadError;
+use crate::server::replication::Replication;
 use crate::server::runtime::links::{Event, LinkId, Owner, Target};
+use crate::sys::clock::Clock;
+
+impl Replication {
+    /// Fails the transfer and keeps the old dataset. After the last piece of payload, the link is already waiting for
+    /// the load result.
+    pub(super) fn reject_received_rdb(&mut self, clock: &Clock, (why, text): SyncLoadError) {
+        let now = clock.steady();
+        let Some(replica) = &mut self.replica_state else { return };
+        let error = LoadError { why, text, old_data_kept: true };
+        if replica.link.is_loading() {
+            replica.link.on_load_result(now, Err(error));
+        } else {
+            replica.link.on_transfer_failed(now, error);
+        }
+    }
+
+    /// Fails the transfer because the payload cannot be stored locally.
+    pub(super) fn transfer_failed(&mut self, clock: &Clock, text: String) {
+        self.reject_received_rdb(clock, (LoadFailure::Storage, text));
+    }
+}
 
 impl Server {
     pub(super) fn connect_to_master(&mut self, address: &Address) {
@@ -109,7 +131,7 @@ impl Server {
                     let kept = replica.store_payload(&input[..count]);
                     self.links.take(id, count);
                     if let Err(text) = kept {
-                        self.transfer_failed(text);
+                        self.replication.transfer_failed(&self.clock, text);
                     }
                 }
                 Consumed::NeedMore | Consumed::Hold | Consumed::Dropped | Consumed::Stream => {}
@@ -118,24 +140,6 @@ impl Server {
             if !matches!(consumed, Consumed::Protocol(_) | Consumed::Payload(_)) {
                 return;
             }
-        }
-    }
-
-    /// Fails the transfer because the payload cannot be stored locally.
-    pub(super) fn transfer_failed(&mut self, text: String) {
-        self.reject_received_rdb((LoadFailure::Storage, text));
-    }
-
-    /// Fails the transfer and keeps the old dataset. After the last piece of payload, the link is already waiting for
-    /// the load result.
-    pub(super) fn reject_received_rdb(&mut self, (why, text): SyncLoadError) {
-        let now = self.clock.steady();
-        let Some(replica) = &mut self.replication.replica_state else { return };
-        let error = LoadError { why, text, old_data_kept: true };
-        if replica.link.is_loading() {
-            replica.link.on_load_result(now, Err(error));
-        } else {
-            replica.link.on_transfer_failed(now, error);
         }
     }
 }

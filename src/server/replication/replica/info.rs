@@ -3,8 +3,9 @@
 //! Counterpart in C Redis: the replica's half of `genRedisInfoString` and `roleCommand`.
 
 use crate::call::Call;
-use crate::server::Server;
+use crate::config::Config;
 use crate::server::diagnostics::info::InfoWriter;
+use crate::server::replication::Replication;
 use crate::server::replication::replica::ReplicaState;
 use crate::sys::clock::Clock;
 
@@ -37,15 +38,15 @@ fn write_link_info(clock: &Clock, replica: &ReplicaState, out: &mut InfoWriter) 
     }
 }
 
-impl Server {
+impl Replication {
     /// Writes `role:slave` and the other replica fields. Returns false if this server is a master.
-    pub(in crate::server) fn write_replica_info(&self, out: &mut InfoWriter) -> bool {
-        let Some(master) = &self.config.replicaof else { return false };
+    pub(in crate::server) fn write_replica_info(&self, clock: &Clock, config: &Config, out: &mut InfoWriter) -> bool {
+        let Some(master) = &config.replicaof else { return false };
         out.line("role", "slave");
         out.line("master_host", &master.host);
         out.line("master_port", master.port);
-        match &self.replication.replica_state {
-            Some(replica) => write_link_info(&self.clock, replica, out),
+        match &self.replica_state {
+            Some(replica) => write_link_info(clock, replica, out),
             // Replication starts once the dataset has been loaded, or at the end of the transaction that contains
             // REPLICAOF.
             None => {
@@ -57,20 +58,20 @@ impl Server {
                 out.line("master_link_down_since_seconds", -1);
             }
         }
-        out.line("slave_priority", self.config.replica_priority);
-        out.flag("slave_read_only", self.config.replica_read_only);
-        out.flag("replica_announced", self.config.replica_announced);
+        out.line("slave_priority", config.replica_priority);
+        out.flag("slave_read_only", config.replica_read_only);
+        out.flag("replica_announced", config.replica_announced);
         true
     }
 
     /// Replies to ROLE on a replica. Returns false if this server is a master.
-    pub(in crate::server) fn reply_replica_role(&self, call: &mut Call<'_>) -> bool {
-        let Some(master) = &self.config.replicaof else { return false };
+    pub(in crate::server) fn reply_replica_role(&self, config: &Config, call: &mut Call<'_>) -> bool {
+        let Some(master) = &config.replicaof else { return false };
         call.reply.array(5);
         call.reply.bulk(b"slave");
         call.reply.bulk(master.host.as_bytes());
         call.reply.int(i64::from(master.port));
-        let Some(replica) = &self.replication.replica_state else {
+        let Some(replica) = &self.replica_state else {
             call.reply.bulk(b"connect");
             call.reply.int(-1);
             return true;

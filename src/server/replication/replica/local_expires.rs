@@ -13,7 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::millis::Millis;
 use crate::call::effects::Touched;
 use crate::call::{DbId, Effects};
+use crate::config::Config;
 use crate::server::Server;
+use crate::server::replication::Replication;
 
 type Name = (DbId, Box<[u8]>);
 
@@ -64,12 +66,14 @@ impl LocalExpires {
     }
 }
 
-impl Server {
+impl Replication {
     /// Returns true if clients may change the data of this replica.
-    pub fn is_writable_replica(&self) -> bool {
-        self.replication.is_replica() && !self.config.replica_read_only
+    pub fn is_writable_replica(&self, config: &Config) -> bool {
+        self.is_replica() && !config.replica_read_only
     }
+}
 
+impl Server {
     /// Records the TTLs of keys that a client of a writable replica has changed.
     pub(in crate::server) fn record_local_expires(&mut self, touched: &[Touched]) {
         for Touched { db, key, .. } in touched {

@@ -28,6 +28,7 @@ use crate::repl::replica::{LoadError, LoadFailure};
 use crate::server::Server;
 use crate::server::persistence::Persistence;
 use crate::server::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, ValidatedRdb};
+use crate::server::replication::Replication;
 use crate::server::runtime::links::Released;
 use crate::server::scripting::functions::Functions;
 use crate::sys::bio::Bio;
@@ -96,6 +97,14 @@ impl Persistence {
     }
 }
 
+impl Replication {
+    pub(super) fn abort_transfer(&mut self) {
+        if let Some(receiving) = self.replica_state.as_mut().and_then(|replica| replica.receiving.take()) {
+            receiving.discard();
+        }
+    }
+}
+
 impl Server {
     pub(super) fn begin_transfer(&mut self, kind: Kind) {
         let target = self.diskless_target();
@@ -131,9 +140,10 @@ impl Server {
             Ok(receiving) => replica.receiving = Some(receiving),
             Err(error) => {
                 let why = reason(&error);
-                self.transfer_failed(format!(
-                    "Opening the temp file needed for MASTER <-> REPLICA synchronization: {why}"
-                ));
+                self.replication.transfer_failed(
+                    &self.clock,
+                    format!("Opening the temp file needed for MASTER <-> REPLICA synchronization: {why}"),
+                );
             }
         }
     }
@@ -159,12 +169,6 @@ impl Server {
         }
     }
 
-    pub(super) fn abort_transfer(&mut self) {
-        if let Some(receiving) = self.replication.replica_state.as_mut().and_then(|replica| replica.receiving.take()) {
-            receiving.discard();
-        }
-    }
-
     /// Handles the end of the transfer. The file is loaded once its validation has finished too.
     pub(super) fn end_transfer_file(&mut self) {
         let Some(replica) = &mut self.replication.replica_state else { return };
@@ -184,7 +188,7 @@ impl Server {
         };
         match result {
             Ok(validated) => self.load_received_file(&validated),
-            Err(why) => self.reject_received_rdb(why),
+            Err(why) => self.replication.reject_received_rdb(&self.clock, why),
         }
         self.run_master_link_actions();
         // The start of the stream may have arrived together with the end of the RDB.

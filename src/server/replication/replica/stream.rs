@@ -20,11 +20,13 @@ use crate::repl::replica::link_failure::quote;
 use crate::resp::request::{self, End};
 use crate::resp::{Batch, Limits, Proto, ReplyBuf};
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 use crate::server::client::{BatchScratch, Flags};
 use crate::server::exec::checks::{self, SlowPathFlags};
 use crate::server::exec::dispatch;
 use crate::server::exec::prefetch::Prefetcher;
 use crate::server::exec::registry::{CommandId, Unknown};
+use crate::server::replication::Replication;
 use crate::server::runtime::links::Released;
 use crate::spec::table::is_ignorable;
 
@@ -36,6 +38,53 @@ const DISK_WARNING_MS: i64 = 10_000;
 const ERROR_LOG_PERIOD: u64 = 1000;
 /// The number of preceding stream bytes that are logged with such an error.
 const LOGGED_STREAM_BYTES: u64 = 256;
+
+impl Replication {
+    pub(super) fn forget_unapplied(&mut self) {
+        if let Some(replica) = &mut self.replica_state {
+            replica.unapplied = Vec::new();
+        }
+    }
+
+    /// Stops acknowledging the stream from the current command on, because the dataset now differs from the master's.
+    fn record_skipped_command(&mut self, name: &str) {
+        let Some(link) = self.replica_state.as_mut().map(|replica| &mut replica.link) else { return };
+        if link.skipped_at.is_none() {
+            link.skipped_at = link.offset();
+            log::warn!(
+                "This replica skipped a command from its master ('{name}'), so its data is incomplete. WAIT \
+                 no longer counts it, and it is the last choice in a failover. To force a full sync, stop it, \
+                 remove its RDB file and start it again."
+            );
+        }
+    }
+
+    /// Records why the connection is closing, if the client is the master.
+    pub(in crate::server) fn record_master_close_reason(
+        &mut self,
+        clients: &Clients,
+        slot: usize,
+        reason: CloseReason,
+    ) {
+        if clients[slot].flags.has(Flags::MASTER)
+            && let Some(replica) = &mut self.replica_state
+        {
+            replica.close_reason = Some(reason);
+        }
+    }
+
+    fn on_invalid_stream(&mut self, clients: &mut Clients, slot: usize, what: String) {
+        log::warn!("Invalid replication stream from the master. Disconnecting and requesting a full sync: {what}");
+        self.record_master_close_reason(clients, slot, CloseReason::InvalidStream(what));
+        clients.close_asap(slot);
+    }
+
+    /// Drops the link because the master has more databases than this server. Continuing would mix up their contents.
+    fn on_missing_database(&mut self, clients: &mut Clients, slot: usize, args: Args<'_>) {
+        let words: Vec<String> = args.iter().take(4).map(quote).collect();
+        self.on_invalid_stream(clients, slot, format!("'{}' requires a higher 'databases' setting", words.join(" ")));
+    }
+}
 
 impl Server {
     /// Turns the connection to the master into a client.
@@ -97,15 +146,6 @@ impl Server {
         }
     }
 
-    /// Records why the connection is closing, if the client is the master.
-    pub(in crate::server) fn record_master_close_reason(&mut self, slot: usize, reason: CloseReason) {
-        if self.clients[slot].flags.has(Flags::MASTER)
-            && let Some(replica) = &mut self.replication.replica_state
-        {
-            replica.close_reason = Some(reason);
-        }
-    }
-
     /// Reports the closed connection to the link after the master's client was freed.
     pub(in crate::server) fn master_client_freed(&mut self, client_ref: ClientRef) {
         let now = self.clock.steady();
@@ -117,12 +157,6 @@ impl Server {
         let lost = replica.close_reason.take().unwrap_or(CloseReason::Killed);
         replica.link.on_closed(now, lost);
         self.run_master_link_actions();
-    }
-
-    pub(super) fn forget_unapplied(&mut self) {
-        if let Some(replica) = &mut self.replication.replica_state {
-            replica.unapplied = Vec::new();
-        }
     }
 
     /// Executes the complete commands in `buf`. Returns the number of bytes consumed.
@@ -152,7 +186,7 @@ impl Server {
                 End::Error(error) => {
                     let text = String::from_utf8_lossy(&error.message()).into_owned();
                     let head = quote(&buf[at..buf.len().min(at + 64)]);
-                    self.on_invalid_stream(slot, format!("{text}: '{head}'"));
+                    self.replication.on_invalid_stream(&mut self.clients, slot, format!("{text}: '{head}'"));
                     at = buf.len();
                     break;
                 }
@@ -183,7 +217,7 @@ impl Server {
             let first = buf[start..end].iter().find(|byte| !matches!(byte, b'\r' | b'\n'));
             if first != Some(&b'*') {
                 let head = quote(&buf[start..end]);
-                self.on_invalid_stream(slot, format!("an inline command: '{head}'"));
+                self.replication.on_invalid_stream(&mut self.clients, slot, format!("an inline command: '{head}'"));
                 return Err(buf.len());
             }
             let args = Args::new(buf, batch.spans(command));
@@ -238,7 +272,7 @@ impl Server {
         }
         if self.targets_missing_database(command_id, args) {
             // Check this before a transaction queues the command, or later commands would go to the wrong database.
-            return self.on_missing_database(slot, args);
+            return self.replication.on_missing_database(&mut self.clients, slot, args);
         }
         let client = &mut self.clients[slot];
         client.last_command = Some(command_id);
@@ -256,7 +290,7 @@ impl Server {
         if reply.bytes().first() == Some(&b'-') {
             let text = quote(reply.bytes().trim_ascii_end());
             if ["swapdb", "move", "copy"].contains(&name) && text.contains("DB index") {
-                return self.on_missing_database(slot, args);
+                return self.replication.on_missing_database(&mut self.clients, slot, args);
             }
             self.log_master_command_error(name, &text);
         }
@@ -279,7 +313,7 @@ impl Server {
         if flags.has(Flags::MULTI) {
             flags.set(Flags::DIRTY_EXEC);
         }
-        self.record_skipped_command(name);
+        self.replication.record_skipped_command(name);
         let message = error.message();
         self.log_master_command_error(name, &quote(message.strip_prefix(b"ERR ").unwrap_or(&message)));
     }
@@ -290,21 +324,8 @@ impl Server {
     pub(in crate::server) fn on_master_command_error(&mut self, command_id: CommandId, error: &CmdError) {
         let name = self.registry.entry(command_id).spec.name;
         let has_own_errors = ["restore", "restore-asking", "function|restore", "hsetex", "hgetex"].contains(&name);
-        if matches!(error, CmdError::Syntax) || has_own_errors && !self.is_writable_replica() {
-            self.record_skipped_command(name);
-        }
-    }
-
-    /// Stops acknowledging the stream from the current command on, because the dataset now differs from the master's.
-    fn record_skipped_command(&mut self, name: &str) {
-        let Some(link) = self.replication.replica_state.as_mut().map(|replica| &mut replica.link) else { return };
-        if link.skipped_at.is_none() {
-            link.skipped_at = link.offset();
-            log::warn!(
-                "This replica skipped a command from its master ('{name}'), so its data is incomplete. WAIT \
-                 no longer counts it, and it is the last choice in a failover. To force a full sync, stop it, \
-                 remove its RDB file and start it again."
-            );
+        if matches!(error, CmdError::Syntax) || has_own_errors && !self.replication.is_writable_replica(&self.config) {
+            self.replication.record_skipped_command(name);
         }
     }
 
@@ -366,18 +387,6 @@ impl Server {
         if opened {
             self.check_replicas_output();
         }
-    }
-
-    /// Drops the link because the master has more databases than this server. Continuing would mix up their contents.
-    fn on_missing_database(&mut self, slot: usize, args: Args<'_>) {
-        let words: Vec<String> = args.iter().take(4).map(quote).collect();
-        self.on_invalid_stream(slot, format!("'{}' requires a higher 'databases' setting", words.join(" ")));
-    }
-
-    fn on_invalid_stream(&mut self, slot: usize, what: String) {
-        log::warn!("Invalid replication stream from the master. Disconnecting and requesting a full sync: {what}");
-        self.record_master_close_reason(slot, CloseReason::InvalidStream(what));
-        self.clients.close_asap(slot);
     }
 }
 
