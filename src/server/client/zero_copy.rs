@@ -16,7 +16,9 @@ use crate::keyspace::{Entries, EntryRef, View};
 use crate::net::stream::IoStatus;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
+use crate::server::exec::Exec;
 use crate::server::exec::prefetch::Prefetched;
+use crate::sys::clock::Clock;
 
 /// If more replies follow, references smaller than this in total are copied, which is cheaper than an extra write.
 const EARLY_WRITE_MIN: usize = 256 * 1024;
@@ -26,6 +28,15 @@ impl Client {
     #[inline]
     pub(super) fn supports_zero_copy(&self) -> bool {
         !self.flags.has(Flags::WRITE_BLOCKED) && self.stream.is_plain()
+    }
+}
+
+impl Exec {
+    /// Restarts command timing and refreshes the cached clock, so that the next command is not charged for the write
+    /// and sees the current time.
+    fn refresh_time_after_refs(&mut self, clock: &mut Clock) {
+        self.start_timing();
+        self.refresh_clock_if_stale(clock);
     }
 }
 
@@ -67,7 +78,7 @@ impl Server {
     #[cold]
     pub(in crate::server) fn copy_refs(&mut self, db: DbId, reply: &mut ReplyBuf, refs: &mut BulkRefs) {
         copy_unsent(reply, &lookup_refs(&self.ks.db(db).entries, &refs.take()), 0);
-        self.refresh_time_after_refs();
+        self.exec.refresh_time_after_refs(&mut self.clock);
     }
 
     /// Resolves the references after the last request that was read.
@@ -99,14 +110,7 @@ impl Server {
         if reply.is_empty() {
             client.soft_limit_since_ms = 0;
         }
-        self.refresh_time_after_refs();
-    }
-
-    /// Restarts command timing and refreshes the cached clock, so that the next command is not charged for the write
-    /// and sees the current time.
-    fn refresh_time_after_refs(&mut self) {
-        self.exec.start_timing();
-        self.refresh_clock_if_stale();
+        self.exec.refresh_time_after_refs(&mut self.clock);
     }
 
     /// Returns true if replies may be sent before the end of the event loop iteration, that is, if they need not wait

@@ -398,7 +398,7 @@ impl Server {
 
     /// Runs an action now, or at the end of the execution unit if one is open.
     fn run_or_defer_cluster_action(&mut self, action: Deferred) {
-        self.defer(action);
+        self.exec.defer(action);
         self.run_deferred();
     }
 }

@@ -33,12 +33,12 @@ impl Server {
         if !self.may_serve_bus() {
             return;
         }
-        self.open_unit();
+        self.exec.open_unit(&mut self.clock);
         let saved = self.exec.save_state();
         self.serve_link_events(at_most);
         self.tick_cluster();
         self.exec.restore_state(saved);
-        self.close_unit();
+        self.exec.close_unit(&mut self.clock);
     }
 
     /// Replaces the handler of RESTORE with `restore`, which serves the bus while it parses.

@@ -91,6 +91,6 @@ fn set_master(srv: &mut Server, master: MasterAddr) -> bool {
     }
     let new = !srv.replication.follows(&master);
     srv.config.replicaof = Some(master.clone());
-    srv.defer(Deferred::ReplicateFrom(master));
+    srv.exec.defer(Deferred::ReplicateFrom(master));
     new
 }

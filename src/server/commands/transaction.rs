@@ -135,9 +135,9 @@ fn exec(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR EXEC without MULTI"));
     }
     // Check the watched keys inside the execution unit, so that the check and the queued commands see the same state.
-    srv.open_unit();
+    srv.exec.open_unit(&mut srv.clock);
     let result = exec_queue(srv, call, flags);
-    srv.close_unit();
+    srv.exec.close_unit(&mut srv.clock);
     result
 }
 

@@ -178,7 +178,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     on_change(&["tracking-table-max-keys"], Server::refresh_tracking_flag),
     on_change(&["hz", "dynamic-hz"], reschedule_cron),
     on_change(&["stop-writes-on-bgsave-error", "save"], update_disk_flag),
-    rule(&["min-replicas-to-write", "min-replicas-max-lag"], Server::refresh_min_replicas),
+    rule(&["min-replicas-to-write", "min-replicas-max-lag"], |srv| srv.exec.refresh_min_replicas(&srv.config)),
     on_change(&["repl-backlog-size"], |srv| {
         srv.config.repl_backlog_size = srv.config.repl_backlog_size.max(BACKLOG_MIN);
         srv.replication.backlog.resize(srv.config.repl_backlog_size);

@@ -14,8 +14,10 @@
 use super::checks::SlowPathFlags;
 use crate::config::MasterAddr;
 use crate::server::Server;
+use crate::server::exec::Exec;
 use crate::server::runtime::event_loop::{Ready, Route};
 use crate::server::runtime::links::Owner;
+use crate::sys::clock::Clock;
 
 /// Proof that no execution unit is open and nothing is loading, so the dataset matches the AOF and the replication
 /// stream.
@@ -83,29 +85,28 @@ pub fn may_deliver(owner: Owner, between: bool) -> bool {
     }
 }
 
-impl Server {
-    /// Opens an execution unit, which must always be closed with `Server::close_unit`. The outermost one refreshes the
+impl Exec {
+    /// Opens an execution unit, which must always be closed with `Exec::close_unit`. The outermost one refreshes the
     /// clock, and nested ones share that time.
-    pub fn open_unit(&mut self) {
-        if !self.exec.units.is_open() {
-            self.clock.refresh();
+    pub fn open_unit(&mut self, clock: &mut Clock) {
+        if !self.units.is_open() {
+            clock.refresh();
         }
-        self.exec.units.depth += 1;
+        self.units.depth += 1;
     }
 
     /// Closes an execution unit. The outermost one refreshes the clock for the next command, because it may have run
     /// for a long time.
-    pub fn close_unit(&mut self) {
-        self.exec.units.depth -= 1;
-        if !self.exec.units.is_open() {
-            self.clock.refresh();
+    pub fn close_unit(&mut self, clock: &mut Clock) {
+        self.units.depth -= 1;
+        if !self.units.is_open() {
+            clock.refresh();
         }
     }
 
-    /// Returns a `NoOpenUnit` if no execution unit is open and nothing is loading.
-    #[inline]
-    pub fn between_units(&self) -> Option<NoOpenUnit> {
-        (!self.exec.units.is_open() && self.persistence.loading.is_none()).then_some(NoOpenUnit(()))
+    /// Cancels any deferred role change.
+    pub fn cancel_deferred_role_change(&mut self) {
+        self.units.deferred.retain(|action| !matches!(action, Deferred::ReplicateFrom(_) | Deferred::Promote));
     }
 
     /// Defers an action until the execution unit ends. It runs before any further command.
@@ -113,17 +114,18 @@ impl Server {
         match action {
             // The last requested role change wins.
             Deferred::ReplicateFrom(_) | Deferred::Promote => self.cancel_deferred_role_change(),
-            Deferred::SaveAfterFlush | Deferred::OwnersChanged => {
-                self.exec.units.deferred.retain(|other| *other != action)
-            }
+            Deferred::SaveAfterFlush | Deferred::OwnersChanged => self.units.deferred.retain(|other| *other != action),
         }
-        self.exec.units.deferred.push(action);
-        self.exec.set_flag(SlowPathFlags::DEFERRED, true);
+        self.units.deferred.push(action);
+        self.set_flag(SlowPathFlags::DEFERRED, true);
     }
+}
 
-    /// Cancels any deferred role change.
-    pub fn cancel_deferred_role_change(&mut self) {
-        self.exec.units.deferred.retain(|action| !matches!(action, Deferred::ReplicateFrom(_) | Deferred::Promote));
+impl Server {
+    /// Returns a `NoOpenUnit` if no execution unit is open and nothing is loading.
+    #[inline]
+    pub fn between_units(&self) -> Option<NoOpenUnit> {
+        (!self.exec.units.is_open() && self.persistence.loading.is_none()).then_some(NoOpenUnit(()))
     }
 
     pub fn run_deferred(&mut self) {

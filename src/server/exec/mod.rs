@@ -30,7 +30,7 @@ use crate::server::exec::execution_unit::ExecutionUnits;
 use crate::server::exec::propagate::Wrap;
 use crate::server::exec::registry::{CommandId, Handler};
 use crate::sys::bio::Job;
-use crate::sys::clock::{ns_since, ticks};
+use crate::sys::clock::{Clock, ns_since, ticks};
 
 /// Execution state that persists across calls.
 #[derive(Default)]
@@ -103,6 +103,15 @@ impl Exec {
 
     pub fn set_flag(&mut self, flag: SlowPathFlags, on: bool) {
         if on { self.slow_path_flags |= flag.0 } else { self.slow_path_flags &= !flag.0 }
+    }
+
+    /// Refreshes the cached clock if it is stale, so that the next command in this event loop iteration sees the
+    /// current time. A cluster master needs this to notice that its lease has expired.
+    #[inline(always)]
+    pub(super) fn refresh_clock_if_stale(&mut self, clock: &mut Clock) {
+        if clock.is_stale(self.last_ticks) && !self.units.is_open() {
+            clock.refresh();
+        }
     }
 }
 
@@ -187,7 +196,7 @@ impl Server {
             // The command cannot block here, so it replies with null.
             if wait.null_if_cannot_block { reply.null() } else { reply.null_array() }
         }
-        self.refresh_clock_if_stale();
+        self.exec.refresh_clock_if_stale(&mut self.clock);
         // `input_len` may include other requests of the batch, so `observe` checks the actual request size.
         let reply_bytes = (reply.len() + fx.bulk_refs.bytes()).saturating_sub(start + ref_bytes);
         if spent >= self.exec.slow_ticks || self.exec.input_len.max(reply_bytes) >= self.exec.large_bytes {
@@ -200,15 +209,6 @@ impl Server {
                 first_run,
                 parked,
             });
-        }
-    }
-
-    /// Refreshes the cached clock if it is stale, so that the next command in this event loop iteration sees the
-    /// current time. A cluster master needs this to notice that its lease has expired.
-    #[inline(always)]
-    pub(super) fn refresh_clock_if_stale(&mut self) {
-        if self.clock.is_stale(self.exec.last_ticks) && !self.exec.units.is_open() {
-            self.clock.refresh();
         }
     }
 

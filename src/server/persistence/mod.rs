@@ -225,7 +225,7 @@ impl Server {
         if !self.config.save.is_empty() {
             match self.between_units() {
                 Some(_) => self.save_after_flushall(),
-                None => self.defer(Deferred::SaveAfterFlush),
+                None => self.exec.defer(Deferred::SaveAfterFlush),
             }
         }
     }

@@ -186,7 +186,7 @@ impl Server {
 
     /// Promotes this server (REPLICAOF NO ONE). Returns false if it is already a master.
     pub fn stop_following(&mut self) -> bool {
-        self.cancel_deferred_role_change();
+        self.exec.cancel_deferred_role_change();
         self.config.replicaof = None;
         let now = self.clock.steady();
         let Some(replica) = &mut self.replication.replica_state else {

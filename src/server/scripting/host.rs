@@ -140,7 +140,7 @@ impl Server {
         let client = fake_client.unwrap_or(caller.client);
         let caller = Caller { client, origin: Origin::Script, replayed: must_obey, ..caller };
         let repl_targets = Some(Targets::ALL);
-        self.open_unit();
+        self.exec.open_unit(&mut self.clock);
         let mut host = ScriptHost {
             srv: self,
             command,
@@ -155,7 +155,7 @@ impl Server {
         let result = run(&mut host);
         // Propagate the script's effects, not the script itself.
         host.fx.replicate = Replicate::Rewritten;
-        self.close_unit();
+        self.exec.close_unit(&mut self.clock);
         self.script_run.running = None;
         if let Some(fake_client) = fake_client {
             let slot = fake_client.slot as usize;

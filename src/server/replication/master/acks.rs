@@ -16,6 +16,7 @@ use crate::repl::master::{Ack, Acked};
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::client::clients::Clients;
+use crate::server::exec::Exec;
 use crate::server::exec::blocking::{ROLE_CHANGED, UNBLOCKED, UnblockReason};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::persistence::aof::AofOffset;
@@ -83,6 +84,13 @@ impl Replication {
     /// Returns true if `min-replicas-to-write` is satisfied.
     pub fn has_enough_replicas(&self, clock: &Clock, config: &Config) -> bool {
         self.is_replica() || self.good_replicas(clock, config) >= config.min_replicas_to_write as usize
+    }
+}
+
+impl Exec {
+    pub fn refresh_min_replicas(&mut self, config: &Config) {
+        let on = config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0;
+        self.set_flag(SlowPathFlags::MIN_REPLICAS, on);
     }
 }
 
@@ -270,10 +278,5 @@ impl Server {
         });
         self.blocking.resume(client_ref);
         true
-    }
-
-    pub fn refresh_min_replicas(&mut self) {
-        let on = self.config.min_replicas_to_write > 0 && self.config.min_replicas_max_lag > 0;
-        self.exec.set_flag(SlowPathFlags::MIN_REPLICAS, on);
     }
 }

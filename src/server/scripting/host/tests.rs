@@ -146,7 +146,7 @@ fn slow_script_serves_other_clients() {
     let mut fx = Effects::default();
     srv.config.busy_reply_threshold = 1;
     let reply = srv.take_reply(0);
-    srv.open_unit();
+    srv.exec.open_unit(&mut srv.clock);
     let verdict = srv.host_script(eval(), caller, &mut fx, ScriptPermissions::default(), |host| {
         host.call(Args::of(&Argv::from_args(&[b"SET", b"a", b"1"])), &mut ReplyBuf::default());
         let (mut before, mut after) = (ReplyBuf::default(), ReplyBuf::default());
@@ -157,7 +157,7 @@ fn slow_script_serves_other_clients() {
         assert_eq!(before.bytes(), after.bytes());
         verdict
     });
-    srv.close_unit();
+    srv.exec.close_unit(&mut srv.clock);
     assert_eq!((verdict, srv.exec.has_flag(SlowPathFlags::BUSY)), (Verdict::Continue, false));
     let mut received = [0; 256];
     let n = far[1].read(&mut received).unwrap();
@@ -276,15 +276,15 @@ fn aof_script_affects_no_client_and_sees_expired_keys() {
 #[test]
 fn execution_unit_defers_forks_and_role_changes() {
     let (mut srv, _far) = server();
-    srv.open_unit();
+    srv.exec.open_unit(&mut srv.clock);
     assert!(srv.between_units().is_none());
     assert_eq!((srv.bgsave(), srv.rewrite_aof()), (Ok(()), Ok(())));
     assert!(srv.persistence.child.is_none() && srv.persistence.bgsave_scheduled);
     assert!(srv.persistence.aof.rewrites.scheduled);
-    srv.defer(Deferred::ReplicateFrom(MasterAddr { host: "127.0.0.1".to_owned(), port: 1 }));
+    srv.exec.defer(Deferred::ReplicateFrom(MasterAddr { host: "127.0.0.1".to_owned(), port: 1 }));
     srv.run_deferred();
     assert!(!srv.replication.is_replica());
-    srv.close_unit();
+    srv.exec.close_unit(&mut srv.clock);
     srv.run_deferred();
     assert!(srv.replication.is_replica() && !srv.exec.has_flag(SlowPathFlags::DEFERRED));
 }
