@@ -35,6 +35,13 @@ pub(super) struct Dropping {
     pub(super) can_continue: bool,
 }
 
+impl Keyspace {
+    fn stored_keys_in_slot(&self, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
+        let entries = self.db(DB).entries.entries_in_slot(slot.index(), count);
+        entries.into_iter().map(|entry| entry.key().into()).collect()
+    }
+}
+
 impl Server {
     pub fn keys_in_slot(&self, slot: Slot) -> usize {
         if self.is_dropped(slot) { 0 } else { self.ks.db(DB).entries.count_in_slot(slot.index()) }
@@ -42,7 +49,7 @@ impl Server {
 
     /// Returns up to `count` keys of a slot.
     pub fn some_keys_in_slot(&self, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
-        if self.is_dropped(slot) { Vec::new() } else { self.stored_keys_in_slot(slot, count) }
+        if self.is_dropped(slot) { Vec::new() } else { self.ks.stored_keys_in_slot(slot, count) }
     }
 
     /// Returns true if this node has keys other than those that are being deleted.
@@ -57,11 +64,6 @@ impl Server {
     fn is_dropped(&self, slot: Slot) -> bool {
         let dropping = self.cluster.as_ref().and_then(|node| node.dropping.as_ref());
         dropping.is_some_and(|dropping| dropping.slots.has(slot))
-    }
-
-    fn stored_keys_in_slot(&self, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
-        let entries = self.ks.db(DB).entries.entries_in_slot(slot.index(), count);
-        entries.into_iter().map(|entry| entry.key().into()).collect()
     }
 
     /// Schedules the keys of these slots for deletion in later event loop iterations.
@@ -110,7 +112,7 @@ impl Server {
 
     /// Deletes up to `count` keys of a slot. Returns the number of keys deleted.
     fn drop_keys_in_slot(&mut self, slot: Slot, count: usize) -> usize {
-        let keys = self.stored_keys_in_slot(slot, count);
+        let keys = self.ks.stored_keys_in_slot(slot, count);
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
         for key in &keys {
             let Some(removed) = self.ks.db_mut(DB).remove(key) else { continue };

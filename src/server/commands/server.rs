@@ -98,7 +98,7 @@ impl Server {
         }
         let dbs: Vec<DbId> = which.clone().map(|i| DbId(i as u32)).collect();
         let awaited = self.blocking.blocked_keys_in(&dbs);
-        for (db, key) in awaited.into_iter().filter(|(db, key)| self.key_exists(*db, key)) {
+        for (db, key) in awaited.into_iter().filter(|(db, key)| self.ks.key_exists(*db, key)) {
             fx.touch(db, &key);
         }
         let removed = self.ks.flush(which, lazy, fx);

@@ -18,7 +18,7 @@ use super::exec::checks::SlowPathFlags;
 use super::runtime::event_loop::EventLoop;
 use super::startup;
 use crate::config::{Config, Directive, MaxmemoryPolicy};
-use crate::keyspace::{Db, SHARED_INTEGERS};
+use crate::keyspace::{Db, Keyspace, SHARED_INTEGERS};
 use crate::server::runtime::cron;
 use crate::sys::{crash, log as server_log, title};
 
@@ -205,6 +205,14 @@ pub struct ApplyError {
     pub reason: String,
 }
 
+impl Keyspace {
+    /// Returns the bytes used by the databases' hash tables and their expiry and slot indexes.
+    pub fn table_memory(&self) -> usize {
+        let of = |db: &Db| db.entries.table().memory_usage() + db.wheel_bytes() + db.entries.by_slot_bytes();
+        self.dbs.iter().map(of).sum()
+    }
+}
+
 impl Server {
     /// Switches to `new_config`, which differs from the current configuration in the `changed` directives. On error,
     /// the server is unchanged.
@@ -283,13 +291,7 @@ impl Server {
         }
         APPLY_RULES.iter().filter(|rule| !rule.change_only).for_each(|rule| (rule.run)(self));
         self.stats.startup_memory = self.used_memory();
-        self.stats.startup_tables = self.table_memory();
-    }
-
-    /// Returns the bytes used by the databases' hash tables and their expiry and slot indexes.
-    pub fn table_memory(&self) -> usize {
-        let of = |db: &Db| db.entries.table().memory_usage() + db.wheel_bytes() + db.entries.by_slot_bytes();
-        self.ks.dbs.iter().map(of).sum()
+        self.stats.startup_tables = self.ks.table_memory();
     }
 }
 

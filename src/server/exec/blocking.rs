@@ -21,11 +21,13 @@ use super::registry::CommandId;
 use crate::acl::log::Context;
 use crate::base::millis::Millis;
 use crate::call::{Args, BlockOn, Caller, ClientRef, CmdError, DbId, Effects, WaitFor};
+use crate::keyspace::Keyspace;
 use crate::resp::{Argv, ReplyBuf};
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::client::acl::no_permission;
 use crate::server::persistence::aof::PendingAck;
+use crate::sys::clock::Clock;
 
 /// The state of a client that is blocked on keys.
 #[derive(Debug)]
@@ -189,6 +191,15 @@ pub const UNBLOCKED: &[u8] = b"UNBLOCKED client unblocked via CLIENT UNBLOCK";
 pub const ROLE_CHANGED: &[u8] =
     b"UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 
+impl Keyspace {
+    /// Returns the key's type as TYPE reports it, or `None` if the key is missing or expired.
+    fn type_at(&self, clock: &Clock, (db, key): &Key) -> Option<&'static str> {
+        let entries = &self.db(*db).entries;
+        let entry = entries.get(entries.hash(key), key)?;
+        (!entry.is_expired(clock.now())).then(|| entry.type_name())
+    }
+}
+
 impl Server {
     pub fn block_client(&mut self, command_id: CommandId, args: Args<'_>, caller: Caller, on: BlockOn) {
         let client_ref = caller.client;
@@ -242,7 +253,7 @@ impl Server {
             let mut from = 0;
             // Stop once the key is gone: thousands of clients may still be queued after the last element is popped.
             while let Some(queue) = self.blocking.waiting.get(&key)
-                && (queue.unblocks_on_nokey() || self.type_at(&key).is_some())
+                && (queue.unblocks_on_nokey() || self.ks.type_at(&self.clock, &key).is_some())
                 && let Some((ticket, client_ref)) = queue.first_from(from)
             {
                 from = ticket + 1;
@@ -265,16 +276,9 @@ impl Server {
         }
     }
 
-    /// Returns the key's type as TYPE reports it, or `None` if the key is missing or expired.
-    fn type_at(&self, (db, key): &Key) -> Option<&'static str> {
-        let entries = &self.ks.db(*db).entries;
-        let entry = entries.get(entries.hash(key), key)?;
-        (!entry.is_expired(self.clock.now())).then(|| entry.type_name())
-    }
-
     /// Serves a client blocked on `key` if the key has the expected type or the client is blocked on a consumer group.
     fn serve_blocked_client(&mut self, client_ref: ClientRef, key: &Key) {
-        let key_type = self.type_at(key);
+        let key_type = self.ks.type_at(&self.clock, key);
         let Some(wait_for) =
             self.clients.find(client_ref).and_then(|client| client.blocked.as_ref()).map(|b| b.wait_for)
         else {

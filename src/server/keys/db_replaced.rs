@@ -13,7 +13,7 @@ impl Server {
         for db in &dbs {
             let keys: Vec<Box<[u8]>> = self.watch.keys_in(*db).map(Box::from).collect();
             for key in keys {
-                if self.key_exists(*db, &key) {
+                if self.ks.key_exists(*db, &key) {
                     self.touch_watchers(*db, &key);
                 }
             }

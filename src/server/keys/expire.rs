@@ -11,6 +11,7 @@
 
 use crate::base::millis::Millis;
 use crate::call::Effects;
+use crate::keyspace::Keyspace;
 use crate::server::Server;
 use crate::server::diagnostics::latency;
 use crate::sys::clock::{ns_since, ticks, ticks_to_ns};
@@ -59,6 +60,14 @@ const SWEEP_NS_MAX: u64 = 10_000_000;
 const POLL_INTERVAL_MS: u64 = 16;
 /// Poll interval when no command has run, in case the clock was set back or keys were loaded.
 const IDLE_POLL_INTERVAL_MS: u64 = 50;
+
+impl Keyspace {
+    /// Removes all stale timing wheel records without a time limit. Used during loading, when the periodic sweep does
+    /// not run.
+    pub fn sweep_all_stale_expires(&mut self) {
+        while self.sweep_stale_records(SWEEP_STEPS) {}
+    }
+}
 
 impl Server {
     /// Runs an expiry slice if any key may have expired.
@@ -117,12 +126,6 @@ impl Server {
                 return;
             }
         }
-    }
-
-    /// Removes all stale timing wheel records without a time limit. Used during loading, when the periodic sweep does
-    /// not run.
-    pub fn sweep_all_stale_expires(&mut self) {
-        while self.ks.sweep_stale_records(SWEEP_STEPS) {}
     }
 
     /// Returns the time that the next slice may take. A fixed time falls behind when iterations are long.

@@ -117,7 +117,7 @@ impl Server {
             (DbId(i as u32), bytes.map(|bytes| bytes as u64))
         });
         // The tables of an empty server are already part of the startup memory.
-        let grown_tables = self.table_memory().saturating_sub(self.stats.startup_tables) as u64;
+        let grown_tables = self.ks.table_memory().saturating_sub(self.stats.startup_tables) as u64;
         let stream = self.replication.backlog.memory();
         let aof_buffer = self.persistence.aof.buffer_memory() as u64;
         let (scripts, functions) = (self.scripts.cache().memory() as u64, self.functions.libraries().memory() as u64);

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::base::millis::Millis;
 use crate::call::{ClientRef, DbId};
+use crate::keyspace::Keyspace;
 use crate::server::Server;
 use crate::server::client::Flags;
 
@@ -84,10 +85,22 @@ impl Watch {
     }
 }
 
+impl Keyspace {
+    fn is_key_expired(&self, db: DbId, key: &[u8], now: Millis) -> bool {
+        let entries = &self.db(db).entries;
+        entries.get(entries.hash(key), key).is_some_and(|e| e.is_expired(now))
+    }
+
+    pub fn key_exists(&self, db: DbId, key: &[u8]) -> bool {
+        let entries = &self.db(db).entries;
+        entries.get(entries.hash(key), key).is_some()
+    }
+}
+
 impl Server {
     pub fn watch_key(&mut self, slot: usize, key: &[u8]) {
         let (client_ref, db) = (self.clients[slot].reference(slot), self.clients[slot].db);
-        let expired = self.is_key_expired(db, key, self.clock.now());
+        let expired = self.ks.is_key_expired(db, key, self.clock.now());
         self.watch.add(client_ref, db, key, expired);
         self.clients[slot].flags.set(Flags::WATCHING);
         self.refresh_effect_mask();
@@ -104,25 +117,20 @@ impl Server {
         self.refresh_effect_mask();
     }
 
-    fn is_key_expired(&self, db: DbId, key: &[u8], now: Millis) -> bool {
-        let entries = &self.ks.db(db).entries;
-        entries.get(entries.hash(key), key).is_some_and(|e| e.is_expired(now))
-    }
-
     /// Returns true if one of the client's watched keys expired after WATCH and has not been deleted yet.
     pub fn watched_key_expired(&self, slot: usize) -> bool {
         let client_ref = self.clients[slot].reference(slot);
         let own = self.watch.clients.get(&client_ref).map(Vec::as_slice).unwrap_or_default();
         let was_expired =
             |db: DbId, key: &[u8]| self.watch.watchers(db, key).and_then(|all| all.get(&client_ref)) == Some(&true);
-        own.iter().any(|(db, key)| self.is_key_expired(*db, key, self.clock.now()) && !was_expired(*db, key))
+        own.iter().any(|(db, key)| self.ks.is_key_expired(*db, key, self.clock.now()) && !was_expired(*db, key))
     }
 
     /// Marks the clients that watch a modified key, so that their EXEC fails.
     pub fn touch_watchers(&mut self, db: DbId, key: &[u8]) {
         let Some(watchers) = self.watch.watchers(db, key) else { return };
         // Deleting a key that was already expired at WATCH time does not count as a change.
-        let is_there = self.key_exists(db, key);
+        let is_there = self.ks.key_exists(db, key);
         for (client_ref, _) in watchers.iter().filter(|(_, was_expired)| is_there || !**was_expired) {
             if let Some(client) = self.clients.find(*client_ref) {
                 client.flags.set(Flags::DIRTY_CAS);
@@ -135,8 +143,8 @@ impl Server {
     pub fn watched_keys_replaced(&mut self, db: DbId, before: DbId) {
         let keys: Vec<Box<[u8]>> = self.watch.keys_in(db).map(Box::from).collect();
         for key in keys {
-            let (was_there, is_there) = (self.key_exists(before, &key), self.key_exists(db, &key));
-            let is_expired = self.is_key_expired(db, &key, self.clock.now());
+            let (was_there, is_there) = (self.ks.key_exists(before, &key), self.ks.key_exists(db, &key));
+            let is_expired = self.ks.is_key_expired(db, &key, self.clock.now());
             if !was_there && !is_there {
                 continue;
             }
@@ -149,10 +157,5 @@ impl Server {
                 }
             }
         }
-    }
-
-    pub fn key_exists(&self, db: DbId, key: &[u8]) -> bool {
-        let entries = &self.ks.db(db).entries;
-        entries.get(entries.hash(key), key).is_some()
     }
 }

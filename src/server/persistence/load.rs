@@ -20,7 +20,7 @@ use crate::base::num;
 use crate::call::DbId;
 use crate::call::effects::{PropagationBuffer, Targets};
 use crate::config::Config;
-use crate::keyspace::{Db, Expire, NewValue, Replaced};
+use crate::keyspace::{Db, Expire, Keyspace, NewValue, Replaced};
 use crate::rdb::{Checksum, Entry, Item, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
 use crate::repl::RdbReplInfo;
 use crate::server::Server;
@@ -149,6 +149,17 @@ impl Persistence {
     }
 }
 
+impl Keyspace {
+    pub(in crate::server) fn read_options(&self, config: &Config, size: Option<u64>) -> ReadOptions {
+        ReadOptions {
+            checksum: config.rdbchecksum && self.settings.checksums,
+            limit: size,
+            limits: self.settings.limits,
+            ..ReadOptions::default()
+        }
+    }
+}
+
 impl Server {
     /// Returns true if the start will load an existing AOF.
     pub fn has_aof_to_load(&self) -> bool {
@@ -246,7 +257,7 @@ impl Server {
         let size = file.metadata().map_err(fatal)?.len();
         self.begin_loading(size);
         let mut loader = self.new_loader(mode);
-        let mut reader = Reader::new(file, self.read_options(Some(size)));
+        let mut reader = Reader::new(file, self.ks.read_options(&self.config, Some(size)));
         match loader.run(self, &mut reader) {
             Ok(()) => {
                 self.end_loading(&loader);
@@ -268,7 +279,7 @@ impl Server {
         // Keep expired keys, because the commands after the preamble may still refer to them.
         let mut loader =
             self.new_loader(LoadMode { merge: false, serve, keep_expired: true, propagate_expired: false });
-        let mut reader = Reader::new(file, self.read_options(Some(size)));
+        let mut reader = Reader::new(file, self.ks.read_options(&self.config, Some(size)));
         match loader.run(self, &mut reader) {
             Ok(()) => {
                 self.persistence.report_load_stats(&loader);
@@ -300,15 +311,6 @@ impl Server {
         }
     }
 
-    pub(in crate::server) fn read_options(&self, size: Option<u64>) -> ReadOptions {
-        ReadOptions {
-            checksum: self.config.rdbchecksum && self.ks.settings.checksums,
-            limit: size,
-            limits: self.ks.settings.limits,
-            ..ReadOptions::default()
-        }
-    }
-
     /// Clears the loading state, whether or not the load has completed.
     pub(super) fn clear_loading_state(&mut self) {
         self.persistence.loading = None;
@@ -326,7 +328,7 @@ impl Server {
         }
         // A file may create and delete far more keys than remain at the end, so drop their stale expiry entries
         // regularly.
-        self.sweep_all_stale_expires();
+        self.ks.sweep_all_stale_expires();
         if serve {
             self.serve_while_loading();
             if self.event_loop.exit.is_some() {

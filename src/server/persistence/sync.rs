@@ -112,7 +112,7 @@ impl Server {
                 self.exec.set_flag(SlowPathFlags::ASYNC_LOADING, true);
             }
         }
-        let mut reader = Reader::new(input, self.read_options(size));
+        let mut reader = Reader::new(input, self.ks.read_options(&self.config, size));
         let mut outcome = loader.run(self, &mut reader);
         while outcome.is_ok() && !is_ready(reader.input()) {
             std::thread::sleep(READY_POLL_INTERVAL);

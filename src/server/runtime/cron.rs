@@ -8,6 +8,7 @@
 //! Counterpart in C Redis: `serverCron`, `clientsCron`, `databasesCron`.
 
 use crate::config::Config;
+use crate::keyspace::Keyspace;
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::client::clients::Clients;
@@ -45,6 +46,14 @@ impl Clients {
     }
 }
 
+impl Keyspace {
+    fn rebalance_tables(&mut self) {
+        for db in &mut self.dbs {
+            db.entries.rebalance(REBALANCE_STEPS);
+        }
+    }
+}
+
 impl Server {
     pub fn cron(&mut self) {
         let now_us = self.clock.mono_us();
@@ -79,7 +88,7 @@ impl Server {
         self.retry_accepts();
         self.reload_changed_certificates();
         if self.config.activerehashing {
-            self.rebalance_tables();
+            self.ks.rebalance_tables();
         }
         self.replica_cron();
         self.persistence_cron();
@@ -124,12 +133,6 @@ impl Server {
         for slot in idle_slots {
             log::debug!("Closing idle client {}", self.describe(slot));
             self.kill_client(slot);
-        }
-    }
-
-    fn rebalance_tables(&mut self) {
-        for db in &mut self.ks.dbs {
-            db.entries.rebalance(REBALANCE_STEPS);
         }
     }
 }
