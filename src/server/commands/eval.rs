@@ -85,7 +85,7 @@ pub fn key_count(call: &Call<'_>) -> Result<usize, CmdError> {
 
 fn eval(srv: &mut Server, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
     srv.show_script_to_monitors(call);
-    if let Some(session) = srv.debug_mode_of(call.caller.client) {
+    if let Some(session) = srv.ldb.debug_mode_of(call.caller.client) {
         return srv.debug_script(call, session, mode);
     }
     let keys = key_count(call)?;
@@ -99,7 +99,7 @@ fn eval(srv: &mut Server, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
 
 fn evalsha(srv: &mut Server, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
     srv.show_script_to_monitors(call);
-    if srv.debug_mode_of(call.caller.client).is_some() {
+    if srv.ldb.debug_mode_of(call.caller.client).is_some() {
         return Err(CmdError::Fixed("ERR Please use EVAL instead of EVALSHA for debugging"));
     }
     let Some(digest) = parse_digest(call.arg(1)).filter(|digest| srv.scripts.cache().get(digest).is_some()) else {

@@ -132,7 +132,7 @@ pub const DELETE: ServerCommand = command(
 );
 
 fn delete(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    if !srv.delete_library(call.arg(2)) {
+    if !srv.functions.delete_library(call.arg(2)) {
         return Err(CmdError::Fixed("ERR Library not found"));
     }
     propagate_change(call);
@@ -291,7 +291,7 @@ pub const KILL: ServerCommand = command(
 );
 
 fn kill(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    srv.kill_script(ScriptKind::Function)?;
+    srv.script_run.kill(ScriptKind::Function)?;
     call.reply.ok();
     Ok(())
 }

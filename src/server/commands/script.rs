@@ -119,7 +119,7 @@ pub const KILL: ServerCommand = command(
 );
 
 fn kill(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    srv.kill_script(ScriptKind::Script)?;
+    srv.script_run.kill(ScriptKind::Script)?;
     call.reply.ok();
     Ok(())
 }

@@ -206,7 +206,7 @@ impl Server {
     /// Handles a wake-up of the event loop caused by a signal or by the exit of a child.
     pub(super) fn on_wake(&mut self) {
         self.reap_child();
-        self.reap_debugging();
+        self.ldb.reap_children();
         self.poll_sentinel_jobs();
         self.on_signals();
     }

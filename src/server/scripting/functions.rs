@@ -136,6 +136,14 @@ impl Functions {
             engine.unregister(&library.functions);
         }
     }
+
+    /// Implements FUNCTION DELETE. Returns false if the library does not exist.
+    pub fn delete_library(&mut self, name: &[u8]) -> bool {
+        let name = std::str::from_utf8(name).unwrap_or_default();
+        let Some(library) = self.libraries.remove(name) else { return false };
+        self.unregister(&library);
+        true
+    }
 }
 
 /// Loads the libraries of a snapshot into a temporary engine. Returns the error with which a server would refuse them.
@@ -230,14 +238,6 @@ impl Server {
             }
             None => self.load_library(code, merge, Source::Trusted).map(|_| ()),
         }
-    }
-
-    /// Implements FUNCTION DELETE. Returns false if the library does not exist.
-    pub fn delete_library(&mut self, name: &[u8]) -> bool {
-        let name = std::str::from_utf8(name).unwrap_or_default();
-        let Some(library) = self.functions.libraries.remove(name) else { return false };
-        self.functions.unregister(&library);
-        true
     }
 
     /// Deletes all libraries and the Lua state. Used by FUNCTION FLUSH and before another dataset is loaded.

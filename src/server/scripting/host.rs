@@ -121,6 +121,32 @@ type Check = fn(&ScriptHost<'_>, Flags) -> Result<(), CmdError>;
 /// Checks applied in this order to each command of a script, after the lookup, arity and ACL checks.
 const CHECKS: &[Check] = &[stale, may_write, replica, leased, disk_error, min_replicas, memory];
 
+impl ScriptRunState {
+    /// Implements SCRIPT KILL and FUNCTION KILL. The script stops at its next periodic check.
+    pub fn kill(&mut self, kind: ScriptKind) -> Result<(), CmdError> {
+        let Some(running) = &mut self.running else {
+            return Err(CmdError::Fixed("NOTBUSY No scripts in execution right now."));
+        };
+        if running.kind != kind {
+            return Err(running.kind.busy_error());
+        }
+        if running.must_obey {
+            return Err(CmdError::Fixed(
+                "UNKILLABLE The busy script was sent by a master instance in the context of replication and cannot be \
+                 killed.",
+            ));
+        }
+        if running.written {
+            return Err(CmdError::Fixed(
+                "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait \
+                 the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",
+            ));
+        }
+        running.killed = true;
+        Ok(())
+    }
+}
+
 impl Server {
     /// Calls `run` with a host through which the script started by `command` runs commands on behalf of `caller`. The
     /// script's effects are collected in `fx` as one execution unit.
@@ -163,30 +189,6 @@ impl Server {
             self.clients.remove(slot);
         }
         result
-    }
-
-    /// Implements SCRIPT KILL and FUNCTION KILL. The script stops at its next periodic check.
-    pub fn kill_script(&mut self, kind: ScriptKind) -> Result<(), CmdError> {
-        let Some(running) = &mut self.script_run.running else {
-            return Err(CmdError::Fixed("NOTBUSY No scripts in execution right now."));
-        };
-        if running.kind != kind {
-            return Err(running.kind.busy_error());
-        }
-        if running.must_obey {
-            return Err(CmdError::Fixed(
-                "UNKILLABLE The busy script was sent by a master instance in the context of replication and cannot be \
-                 killed.",
-            ));
-        }
-        if running.written {
-            return Err(CmdError::Fixed(
-                "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait \
-                 the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",
-            ));
-        }
-        running.killed = true;
-        Ok(())
     }
 
     /// Returns true if TIME must report the frozen clock. It is frozen in an execution unit, except in a long-running
@@ -288,7 +290,7 @@ impl ScriptHost<'_> {
 
     /// Logs the slow script and records its name and command for FUNCTION STATS.
     fn report_slow_script(&mut self, kind: ScriptKind, ms: u64) {
-        let name = self.srv.name_of_script(kind, self.command);
+        let name = self.srv.functions.name_of_script(kind, self.command);
         let command = if kind == ScriptKind::Script { "SCRIPT KILL" } else { "FUNCTION KILL" };
         log::warn!(
             "Slow script detected: still in execution after {ms} milliseconds. You can try killing the script using the \

@@ -51,6 +51,16 @@ impl LdbState {
     pub fn has_child(&self, pid: Pid) -> bool {
         self.children.contains(&pid)
     }
+
+    /// Returns the client's debug mode, if it has requested one.
+    pub fn debug_mode_of(&self, client_ref: ClientRef) -> Option<DebugMode> {
+        self.requested.iter().find(|(other, _)| *other == client_ref).map(|(_, debug_mode)| *debug_mode)
+    }
+
+    /// Reaps debugging children that have exited.
+    pub fn reap_children(&mut self) {
+        self.children.retain(|pid| fork::wait_nohang(*pid).is_none());
+    }
 }
 
 /// Timeout for sending one reply to the debugging client.
@@ -134,11 +144,6 @@ impl Server {
         let is_there = |other: &ClientRef| clients.get(other.slot as usize).is_some_and(|client| client.id == other.id);
         self.ldb.requested.retain(|(other, _)| *other != client_ref && is_there(other));
         self.ldb.requested.extend(debug_mode.map(|debug_mode| (client_ref, debug_mode)));
-    }
-
-    /// Returns the client's debug mode, if it has requested one.
-    pub fn debug_mode_of(&self, client_ref: ClientRef) -> Option<DebugMode> {
-        self.ldb.requested.iter().find(|(other, _)| *other == client_ref).map(|(_, debug_mode)| *debug_mode)
     }
 
     /// Runs EVAL under the debugger. The connection is closed when the session ends.
@@ -228,10 +233,5 @@ impl Server {
         });
         let console = debugger.map(|debugger| debugger.end() as Box<dyn Any>);
         (result, console.and_then(|console| console.downcast().ok()).map(|terminal| *terminal))
-    }
-
-    /// Reaps debugging children that have exited.
-    pub fn reap_debugging(&mut self) {
-        self.ldb.children.retain(|pid| fork::wait_nohang(*pid).is_none());
     }
 }

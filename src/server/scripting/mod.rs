@@ -23,6 +23,7 @@ use crate::resp::ReplyBuf;
 use crate::script::cache::{Cache, Digest, Retention, ScriptFlags, digest, format_digest, parse_digest};
 use crate::script::debugger::Debugger;
 use crate::script::{Host, KeysAndArgs, ScriptEngine, ScriptError, ScriptPermissions};
+use crate::server::scripting::functions::Functions;
 use host::ScriptKind;
 
 #[derive(Default)]
@@ -64,6 +65,21 @@ pub enum ScriptMode {
     ReadWrite,
     /// EVAL_RO, EVALSHA_RO and FCALL_RO.
     ReadOnly,
+}
+
+impl Functions {
+    /// Returns the name of the script that `command` runs: the SHA-1 of a script or the registered name of a function.
+    pub fn name_of_script(&self, kind: ScriptKind, command: Args<'_>) -> String {
+        let given = command.opt(1).unwrap_or_default();
+        match (kind, parse_digest(given)) {
+            // A script body cannot be mistaken for a digest, because a digest is not valid Lua.
+            (ScriptKind::Script, known) => format_digest(&known.unwrap_or_else(|| digest(given))),
+            (ScriptKind::Function, _) => match self.libraries().function(given) {
+                Some(function) => function.name.clone(),
+                None => String::from_utf8_lossy(given).into_owned(),
+            },
+        }
+    }
 }
 
 impl Server {
@@ -137,22 +153,9 @@ impl Server {
             },
             Err(raised) => {
                 let counted = raised.counted;
-                let message = raised.message(&self.name_of_script(kind, *args));
+                let message = raised.message(&self.functions.name_of_script(kind, *args));
                 Err(if counted { CmdError::Counted(message) } else { CmdError::Text(message) })
             }
-        }
-    }
-
-    /// Returns the name of the script that `command` runs: the SHA-1 of a script or the registered name of a function.
-    pub fn name_of_script(&self, kind: ScriptKind, command: Args<'_>) -> String {
-        let given = command.opt(1).unwrap_or_default();
-        match (kind, parse_digest(given)) {
-            // A script body cannot be mistaken for a digest, because a digest is not valid Lua.
-            (ScriptKind::Script, known) => format_digest(&known.unwrap_or_else(|| digest(given))),
-            (ScriptKind::Function, _) => match self.functions.libraries().function(given) {
-                Some(function) => function.name.clone(),
-                None => String::from_utf8_lossy(given).into_owned(),
-            },
         }
     }
 
