@@ -378,7 +378,7 @@ impl Server {
         let mut reply = self.take_reply(slot);
         self.exec.start_timing();
         dispatch::dispatch(self, slot, Prefetched::default(), Args::of(argv), &mut reply, &mut scratch.fx);
-        self.flush_counts(&mut scratch.fx);
+        self.stats.flush_counts(&mut scratch.fx);
         self.exec.buffers.scratch = Some(scratch);
         self.restore_reply(slot, reply);
         let client = &self.clients[slot];
@@ -433,7 +433,7 @@ impl Server {
         // Disable zero-copy replies: a command run outside this loop, such as a postponed one, has no caller that would
         // resolve them.
         fx.bulk_refs.enabled = false;
-        self.flush_counts(fx);
+        self.stats.flush_counts(fx);
         self.exec.buffers.scratch = Some(scratch);
         self.clients[slot].partial = partial;
         self.restore_reply(slot, reply);

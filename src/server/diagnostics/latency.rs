@@ -1,7 +1,7 @@
 //! The latency monitor's time series.
 //!
 //! Keeps the last 160 samples of each event, one for each second in which the event exceeded the threshold.
-//! `Server::record_latency` applies the threshold.
+//! `Diagnostics::record_latency` applies the threshold.
 //!
 //! Invariants: an event has at most one sample per second, the longest one.
 //!

@@ -72,6 +72,14 @@ impl Diagnostics {
             LogKind::LargeReply => &mut self.large_replies,
         }
     }
+
+    /// Records a latency sample for `event` if `us` reaches `latency-monitor-threshold`.
+    pub fn record_latency(&mut self, config: &Config, event: &'static str, us: u64) {
+        let threshold = config.latency_monitor_threshold;
+        if threshold > 0 && us / 1000 >= threshold {
+            self.latency.add(event, us / 1000, wall_us() / 1_000_000);
+        }
+    }
 }
 
 /// A completed call, as reported to the diagnostics.
@@ -135,7 +143,7 @@ impl Server {
             true if flags.has(FAST) => latency::FAST_COMMAND,
             true => latency::COMMAND,
         };
-        self.record_latency(event, us);
+        self.diagnostics.record_latency(&self.config, event, us);
         if !call.parked && !flags.has(SKIP_SLOWLOG) {
             let request = encode::request_len(call.args.iter());
             let costs = [
@@ -169,14 +177,6 @@ impl Server {
             name,
         };
         self.diagnostics.log(log).push(entry, max_len);
-    }
-
-    /// Records a latency sample for `event` if `us` reaches `latency-monitor-threshold`.
-    pub fn record_latency(&mut self, event: &'static str, us: u64) {
-        let threshold = self.config.latency_monitor_threshold;
-        if threshold > 0 && us / 1000 >= threshold {
-            self.diagnostics.latency.add(event, us / 1000, wall_us() / 1_000_000);
-        }
     }
 
     /// Returns a client's peer address for display, such as `127.0.0.1:6000` or `/path/of/socket:0`.

@@ -271,7 +271,7 @@ impl Server {
         if expired && !self.replication.is_replica() && !self.pause.is_on() {
             let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
             self.ks.expire_one(*db, key, now, &mut fx);
-            self.flush_counts(&mut fx);
+            self.stats.flush_counts(&mut fx);
             self.drain_as(Wrap::Never, &mut fx);
         }
     }
@@ -317,7 +317,7 @@ impl Server {
             self.pending_ack(PendingAck { client: client_ref, start, end: reply.len() });
         }
         self.restore_reply(slot, reply);
-        self.flush_counts(&mut fx);
+        self.stats.flush_counts(&mut fx);
         // Attribute the changes to the unblocked client, not to the client whose write woke it.
         let outer = self.exec.current.replace(client_ref);
         self.drain_as(Wrap::IfMultiple, &mut fx);

@@ -24,6 +24,7 @@ use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::Buffers;
 use crate::server::client::clients::Clients;
+use crate::server::diagnostics::stats::Stats;
 use crate::server::diagnostics::{CompletedCall, latency};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::execution_unit::ExecutionUnits;
@@ -127,6 +128,29 @@ impl Clients {
     }
 }
 
+impl Stats {
+    /// Replaces the handler's output with its error.
+    #[cold]
+    fn reply_error(&mut self, error: &CmdError, start: usize, reply: &mut ReplyBuf) {
+        let message = error.message();
+        reply.truncate(start);
+        reply.error(&message);
+        if !matches!(error, CmdError::Counted(_)) {
+            self.count_error(&message);
+        }
+    }
+
+    /// Moves the counters accumulated in `fx` into the server's statistics.
+    pub fn flush_counts(&mut self, fx: &mut Effects) {
+        let counts = std::mem::take(&mut fx.counts);
+        self.keyspace_hits += counts.hits;
+        self.keyspace_misses += counts.misses;
+        self.expired_keys += counts.expired;
+        self.expired_fields += counts.expired_fields;
+        self.payloads_checked += counts.payloads_checked;
+    }
+}
+
 impl Server {
     /// Runs one handler. If it fails, the error replaces anything it had written to the reply.
     #[inline(always)]
@@ -172,7 +196,7 @@ impl Server {
             if caller.origin == Origin::Master {
                 self.on_master_command_error(command_id, &error);
             }
-            self.reply_error(&error, start, reply);
+            self.stats.reply_error(&error, start, reply);
         }
         let now = ticks();
         let spent = now.saturating_sub(began);
@@ -209,17 +233,6 @@ impl Server {
                 first_run,
                 parked,
             });
-        }
-    }
-
-    /// Replaces the handler's output with its error.
-    #[cold]
-    fn reply_error(&mut self, error: &CmdError, start: usize, reply: &mut ReplyBuf) {
-        let message = error.message();
-        reply.truncate(start);
-        reply.error(&message);
-        if !matches!(error, CmdError::Counted(_)) {
-            self.stats.count_error(&message);
         }
     }
 
@@ -326,17 +339,7 @@ impl Server {
         }
         let began = ticks();
         drop(value);
-        self.record_latency(latency::EXPIRE_DEL, ns_since(began) / 1000);
-    }
-
-    /// Moves the counters accumulated in `fx` into the server's statistics.
-    pub fn flush_counts(&mut self, fx: &mut Effects) {
-        let counts = std::mem::take(&mut fx.counts);
-        self.stats.keyspace_hits += counts.hits;
-        self.stats.keyspace_misses += counts.misses;
-        self.stats.expired_keys += counts.expired;
-        self.stats.expired_fields += counts.expired_fields;
-        self.stats.payloads_checked += counts.payloads_checked;
+        self.diagnostics.record_latency(&self.config, latency::EXPIRE_DEL, ns_since(began) / 1000);
     }
 
     /// Recomputes which effects have a consumer. Must be called whenever watchers, blocked clients, subscribers or the

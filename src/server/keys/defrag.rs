@@ -126,7 +126,7 @@ impl Server {
                 break taken_us;
             }
         };
-        self.record_latency(latency::ACTIVE_DEFRAG_CYCLE, taken_us);
+        self.diagnostics.record_latency(&self.config, latency::ACTIVE_DEFRAG_CYCLE, taken_us);
         if self.ks.compaction.is_running() {
             self.defrag.cpu_percent = self.defrag_effort();
             self.defrag.due_us = now_us + taken_us * 100 / u64::from(self.defrag.cpu_percent.max(1));

@@ -178,7 +178,7 @@ impl Server {
             Some(excess) => {
                 let began = ticks();
                 let memory = self.evict_keys(excess);
-                self.record_latency(latency::EVICTION_CYCLE, us_since(began));
+                self.diagnostics.record_latency(&self.config, latency::EVICTION_CYCLE, us_since(began));
                 memory
             }
         };
@@ -201,7 +201,7 @@ impl Server {
         self.exec.buffers.free_pool();
         if self.bio.pending_bytes() >= excess {
             self.await_background(&budget);
-            self.record_latency(latency::EVICTION_LAZYFREE, us_since(budget.start));
+            self.diagnostics.record_latency(&self.config, latency::EVICTION_LAZYFREE, us_since(budget.start));
         }
         // Count pending lazy frees as already freed. Read them before the memory usage, so that if the thread finishes
         // between the two reads, memory is seen to fit.
@@ -246,7 +246,7 @@ impl Server {
         let taken = self.ks.db_mut(db).remove(&key).expect("the eviction victim exists");
         discard(taken, lazy, fx);
         if self.config.latency_monitor_threshold > 0 {
-            self.record_latency(latency::EVICTION_DEL, us_since(began));
+            self.diagnostics.record_latency(&self.config, latency::EVICTION_DEL, us_since(began));
         }
         let lazy_bytes: usize = fx.garbage[garbage..].iter().map(|g| g.bytes).sum();
         // Measure before recording the effects, whose allocations would distort the result.

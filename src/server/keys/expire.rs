@@ -153,7 +153,7 @@ impl Server {
                 true => self.expire_local_keys(STEPS, &mut fx),
                 false => self.ks.expire_slice(self.clock.now(), STEPS, &mut fx),
             };
-            self.flush_counts(&mut fx);
+            self.stats.flush_counts(&mut fx);
             if fx.dirty != 0 || !fx.is_quiet() {
                 self.drain_server_side(&mut fx);
             }
@@ -165,7 +165,7 @@ impl Server {
             let spent = ticks().saturating_sub(start);
             self.stats.expire_ticks += spent;
             self.stats.expire_slices_cut += self.expiry.cut_short as u64;
-            self.record_latency(latency::EXPIRE_CYCLE, ticks_to_ns(spent) / 1000);
+            self.diagnostics.record_latency(&self.config, latency::EXPIRE_CYCLE, ticks_to_ns(spent) / 1000);
         }
     }
 }

@@ -106,7 +106,11 @@ impl Server {
         if status != ExitStatus::Code(0) {
             let began = clock::monotonic_ns();
             self.bio.remove_in_background(temp);
-            self.record_latency(latency::RDB_UNLINK_TEMP_FILE, (clock::monotonic_ns() - began) / 1000);
+            self.diagnostics.record_latency(
+                &self.config,
+                latency::RDB_UNLINK_TEMP_FILE,
+                (clock::monotonic_ns() - began) / 1000,
+            );
         }
         if let Some(before) = replaces {
             self.persistence.aof.record_snapshot_if_replaced(&self.bio, &self.config, &before);

@@ -175,7 +175,7 @@ impl Server {
         })?;
         let took_us = (clock::monotonic_ns() - began) / 1000;
         self.persistence.latest_fork_usec = took_us;
-        self.record_latency(latency::FORK, took_us);
+        self.diagnostics.record_latency(&self.config, latency::FORK, took_us);
         self.stats.total_forks += 1;
         Ok((pid, reader))
     }

@@ -64,7 +64,7 @@ impl Server {
         let began = ticks();
         self.do_periodic_work(now_us);
         if self.exec.has_flag(SlowPathFlags::LOADING) {
-            self.record_latency(latency::WHILE_BLOCKED_CRON, ns_since(began) / 1000);
+            self.diagnostics.record_latency(&self.config, latency::WHILE_BLOCKED_CRON, ns_since(began) / 1000);
         }
     }
 

@@ -204,7 +204,7 @@ impl Server {
             CmdError::text(format!("ERR Fork() failed: can't run EVAL in debugging mode: {}", reason(&error)))
         })?;
         let took_us = (clock::monotonic_ns() - began) / 1000;
-        self.record_latency(latency::FORK, took_us);
+        self.diagnostics.record_latency(&self.config, latency::FORK, took_us);
         self.stats.total_forks += 1;
         self.ldb.children.push(pid);
         // The child owns the connection from here on.

@@ -22,7 +22,7 @@ use crate::aof::manifest::{self, Manifest, ManifestError};
 use crate::base::errors::reason;
 use crate::config::Config;
 use crate::server::Server;
-use crate::server::diagnostics::latency;
+use crate::server::diagnostics::{Diagnostics, latency};
 use crate::server::persistence::Persistence;
 use crate::sys::bio::{Bio, Job};
 use crate::sys::{clock, files, notify};
@@ -249,6 +249,16 @@ impl Persistence {
     }
 }
 
+impl Diagnostics {
+    /// Returns the size of a file, and records the latency because the call can block on a slow disk.
+    pub(super) fn aof_file_size(&mut self, config: &Config, path: &Path) -> io::Result<u64> {
+        let began = clock::monotonic_ns();
+        let size = std::fs::metadata(path).map(|meta| meta.len());
+        self.record_latency(config, latency::AOF_FSTAT, (clock::monotonic_ns() - began) / 1000);
+        size
+    }
+}
+
 impl Server {
     /// Unlocks the previous AOF directory after a rewrite. That directory no longer shares a file with the live AOF, so
     /// another server may start there. `old` is the directory that this rewrite left, if any.
@@ -260,14 +270,6 @@ impl Server {
         {
             self.event_loop.locks.retain(|lock| lock.path().parent() != Some(&previous));
         }
-    }
-
-    /// Returns the size of a file, and records the latency because the call can block on a slow disk.
-    pub(super) fn aof_file_size(&mut self, path: &Path) -> io::Result<u64> {
-        let began = clock::monotonic_ns();
-        let size = std::fs::metadata(path).map(|meta| meta.len());
-        self.record_latency(latency::AOF_FSTAT, (clock::monotonic_ns() - began) / 1000);
-        size
     }
 
     /// Removes the placeholder manifest from `dir` after a failed move.
@@ -295,7 +297,7 @@ impl Server {
         named.map_err(|error| {
             files.error_message(&JournalError { step: Step::RenameBase, name: name.clone(), error })
         })?;
-        let size = self.aof_file_size(&self.persistence.aof.file_path(&name)).unwrap_or(0);
+        let size = self.diagnostics.aof_file_size(&self.config, &self.persistence.aof.file_path(&name)).unwrap_or(0);
         (self.persistence.aof.aof_base_size, self.persistence.aof.aof_current_size) = (size, size);
         Ok(())
     }

@@ -125,7 +125,7 @@ impl Server {
         let mut sizes = Vec::new();
         for name in &names {
             let path = self.persistence.aof.file_path(name);
-            let size = self.aof_file_size(&path);
+            let size = self.diagnostics.aof_file_size(&self.config, &path);
             sizes.push(size.map_err(|error| {
                 log::warn!("Unable to obtain the AOF file {} length. stat: {}", name.escape_ascii(), reason(&error));
                 UNREADABLE.to_owned()

@@ -304,7 +304,7 @@ impl Server {
         let finished = journal.finish_rewrite((files.filename, rewrite.rdb, old.is_some()), &mut files);
         let renamed_base = files.renamed_base.take();
         let finished = finished.map_err(|failure| RewriteError::new(files.error_message(&failure), &failure.error));
-        self.record_latency(latency::AOF_RENAME, (clock::monotonic_ns() - began) / 1000);
+        self.diagnostics.record_latency(&self.config, latency::AOF_RENAME, (clock::monotonic_ns() - began) / 1000);
         if let Ok(true) = finished {
             self.base_installed(rewrite, &renamed_base.unwrap_or_default());
             self.unlock_previous_aof_dir(old);
@@ -330,7 +330,7 @@ impl Server {
         if self.persistence.aof.is_on() {
             self.persistence.aof.pending_restart = PendingRestart::NotNeeded;
             self.update_disk_error_flag();
-            let base_size = self.aof_file_size(base).unwrap_or(0);
+            let base_size = self.diagnostics.aof_file_size(&self.config, base).unwrap_or(0);
             let aof = &mut self.persistence.aof;
             aof.aof_current_size = base_size + aof.journal.current_incr().map_or(0, |incr| incr.size);
             aof.aof_base_size = aof.aof_current_size;

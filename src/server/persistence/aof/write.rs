@@ -121,8 +121,8 @@ impl Server {
             (_, true) => latency::AOF_WRITE_ACTIVE_CHILD,
             _ => latency::AOF_WRITE_ALONE,
         };
-        self.record_latency(event, spent_us);
-        self.record_latency(latency::AOF_WRITE, spent_us);
+        self.diagnostics.record_latency(&self.config, event, spent_us);
+        self.diagnostics.record_latency(&self.config, latency::AOF_WRITE, spent_us);
         let whole = self.on_aof_appended(&bytes, appended);
         if whole && bytes.capacity() <= MAX_REUSED_BUFFER {
             bytes.clear();
@@ -181,7 +181,7 @@ impl Server {
                 incr.sync_requested = size;
                 aof.journal.on_synced(upto);
                 aof.timestamps.last_fsync = now;
-                self.record_latency(latency::AOF_FSYNC_ALWAYS, spent_ns / 1000);
+                self.diagnostics.record_latency(&self.config, latency::AOF_FSYNC_ALWAYS, spent_ns / 1000);
             }
             Err(error) => self.on_aof_sync_failed(&error, upto),
         }

@@ -192,7 +192,7 @@ impl Server {
                 }
             }
         }
-        self.flush_counts(fx);
+        self.stats.flush_counts(fx);
         self.exec.buffers.scratch = Some(scratch);
         self.clients[slot].partial = partial;
         self.record_applied_offset();
