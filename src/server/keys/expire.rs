@@ -14,7 +14,7 @@ use crate::call::Effects;
 use crate::keyspace::Keyspace;
 use crate::server::Server;
 use crate::server::diagnostics::latency;
-use crate::sys::clock::{ns_since, ticks, ticks_to_ns};
+use crate::sys::clock::{Clock, ns_since, ticks, ticks_to_ns};
 
 /// The scheduling state of active expiry.
 #[derive(Default)]
@@ -69,12 +69,18 @@ impl Keyspace {
     }
 }
 
+impl Expiry {
+    fn ms_since_expiry_poll(&self, clock: &Clock) -> u64 {
+        (clock.mono_us() / 1000).saturating_sub(self.polled_ms)
+    }
+}
+
 impl Server {
     /// Runs an expiry slice if any key may have expired.
     #[inline]
     pub fn expire_when_due(&mut self) {
         let expiry = &self.expiry;
-        let age = self.ms_since_expiry_poll();
+        let age = self.expiry.ms_since_expiry_poll(&self.clock);
         let is_due = expiry.next.is_some_and(|at| at <= self.clock.now());
         let outdated =
             age >= POLL_INTERVAL_MS && (age >= IDLE_POLL_INTERVAL_MS || expiry.activity != self.activity_counters());
@@ -92,16 +98,12 @@ impl Server {
         if self.expiry.activity == self.activity_counters() {
             return next;
         }
-        let poll_us = POLL_INTERVAL_MS.saturating_sub(self.ms_since_expiry_poll()) * 1000;
+        let poll_us = POLL_INTERVAL_MS.saturating_sub(self.expiry.ms_since_expiry_poll(&self.clock)) * 1000;
         Some(next.map_or(poll_us, |next| next.min(poll_us)))
     }
 
     fn activity_counters(&self) -> Activity {
         Activity { commands: self.stats.commands_processed, changes: self.exec.dirty }
-    }
-
-    fn ms_since_expiry_poll(&self) -> u64 {
-        (self.clock.mono_us() / 1000).saturating_sub(self.expiry.polled_ms)
     }
 
     fn poll_next_expiry(&mut self) {

@@ -25,6 +25,8 @@ use crate::server::persistence::Persistence;
 use crate::server::persistence::aof::State;
 use crate::server::replication::Replication;
 use crate::server::replication::master::log_line;
+use crate::server::runtime::event_loop::EventLoop;
+use crate::sys::clock::Clock;
 use crate::sys::{crash, fork, notify, process, signals};
 use nix::sys::signal::Signal;
 
@@ -91,6 +93,13 @@ impl Replication {
     }
 }
 
+impl EventLoop {
+    /// Returns the milliseconds left to wait for replicas, or `None` if no shutdown is pending.
+    pub fn shutdown_in_ms(&self, clock: &Clock) -> Option<i64> {
+        self.pending_shutdown.as_ref().map(|pending| pending.deadline.since(clock.steady()))
+    }
+}
+
 impl Server {
     /// Shuts the server down, or starts waiting for replicas. On error, the server keeps running.
     pub fn shutdown(&mut self, mut options: ShutdownOptions, requester: Option<ClientRef>) -> Result<(), String> {
@@ -125,11 +134,6 @@ impl Server {
             self.clients.park(client_ref.slot as usize);
         }
         Ok(())
-    }
-
-    /// Returns the milliseconds left to wait for replicas, or `None` if no shutdown is pending.
-    pub fn shutdown_in_ms(&self) -> Option<i64> {
-        self.event_loop.pending_shutdown.as_ref().map(|pending| pending.deadline.since(self.clock.steady()))
     }
 
     /// Finishes a pending shutdown once the replicas have caught up or the timeout has elapsed. Called from cron and on

@@ -58,7 +58,7 @@ pub fn server(srv: &Server, out: &mut InfoWriter) {
     if !srv.config.availability_zone.is_empty() {
         out.line("availability_zone", &srv.config.availability_zone);
     }
-    if let Some(left) = srv.shutdown_in_ms() {
+    if let Some(left) = srv.event_loop.shutdown_in_ms(&srv.clock) {
         out.line("shutdown_in_milliseconds", left);
     }
     listeners(srv, out);
