@@ -57,7 +57,7 @@ pub struct ClusterNode {
     pub sent: [u64; Kind::COUNT],
     pub received: [u64; Kind::COUNT],
     /// The number of links closed for exceeding `cluster-link-sendbuf-limit`.
-    pub over_limit: u64,
+    over_limit: u64,
     next_tick_us: u64,
     /// A required write of nodes.conf has failed. The core receives no messages or ticks until a write succeeds.
     waits_for_disk: bool,

@@ -53,7 +53,7 @@ pub struct Exec {
     pub large_bytes: usize,
     /// True if a reply to a write carries a guarantee: that the write is on disk (`appendfsync always`) or that this
     /// server is still the master.
-    pub tracks_write_acks: bool,
+    tracks_write_acks: bool,
     /// Cached value of `latency-tracking`.
     pub tracks_latency: bool,
     /// The client whose effects are being applied, or `None` for changes made by the server itself.

@@ -65,7 +65,7 @@ pub struct Persistence {
     pub current_cow_size: u64,
     pub current_cow_peak: u64,
     /// Time of the child's last report in monotonic microseconds, or 0 if there has been none.
-    pub cow_reported_us: u64,
+    cow_reported_us: u64,
     pub current_save_keys_processed: u64,
     pub current_save_keys_total: u64,
     /// Number of keys that the last RDB load skipped as expired, and number that it loaded.
