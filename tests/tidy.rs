@@ -15,6 +15,8 @@ mod layers;
 mod lengths;
 #[path = "tidy/manifest.rs"]
 mod manifest;
+#[path = "tidy/server_size.rs"]
+mod server_size;
 #[path = "tidy/source.rs"]
 mod source;
 
@@ -52,6 +54,11 @@ fn every_file_is_compiled() {
 fn files_and_functions_are_short() {
     for_each(&["src", "tests"], |source| lengths::check(source, lengths::EXCEPTIONS));
     report(lengths::stale(&tree(&["src", "tests"]), lengths::EXCEPTIONS));
+}
+
+#[test]
+fn server_methods_and_entries_are_limited() {
+    report(server_size::check(&tree(&["src"]), server_size::MAX_METHODS, server_size::MAX_ENTRIES));
 }
 
 #[test]
