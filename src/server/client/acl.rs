@@ -68,7 +68,7 @@ impl AclState {
 }
 
 pub fn context_of(flags: Flags) -> Context {
-    if flags.has(Flags::MULTI) { Context::Multi } else { Context::TopLevel }
+    if flags.contains(Flags::MULTI) { Context::Multi } else { Context::TopLevel }
 }
 
 /// Returns the NOPERM error for a denied request. `name` is the command's full name.
@@ -101,7 +101,7 @@ impl Clients {
         let restricted = !acl.users.get(id).is_some_and(User::is_unrestricted);
         let client = &mut self[slot];
         client.user = Some(id);
-        client.flags.set(Flags::AUTHENTICATED);
+        client.flags.insert(Flags::AUTHENTICATED);
         set_restricted(client, restricted);
     }
 
@@ -109,7 +109,7 @@ impl Clients {
     pub fn set_default_user(&mut self, acl: &AclState, slot: usize) {
         self.set_user(acl, slot, UserId::DEFAULT);
         if !acl.allows_anonymous() {
-            self[slot].flags.clear(Flags::AUTHENTICATED);
+            self[slot].flags.remove(Flags::AUTHENTICATED);
         }
     }
 
@@ -146,7 +146,7 @@ impl Server {
     /// MULTI, or if the command is a SORT that would read keys the user cannot access.
     pub fn recheck_permissions(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let client = &self.clients[slot];
-        if !client.flags.has(Flags::RESTRICTED) {
+        if !client.flags.contains(Flags::RESTRICTED) {
             return Ok(());
         }
         let Err(denied) = self.acl.check(&self.registry, client.user, command_id, args) else {
@@ -169,7 +169,7 @@ impl Server {
     pub fn sort_acl_error(&self, slot: usize, command_id: CommandId, args: Args<'_>) -> Option<CmdError> {
         let client = &self.clients[slot];
         let is_sort = || matches!(self.registry.entry(command_id).spec.name, "sort" | "sort_ro");
-        if !client.flags.has(Flags::RESTRICTED) || !is_sort() {
+        if !client.flags.contains(Flags::RESTRICTED) || !is_sort() {
             return None;
         }
         let user = self.acl.users.get(client.user?)?;
@@ -275,7 +275,7 @@ impl Server {
     fn close_clients_of(&mut self, is_gone: impl Fn(UserId) -> bool, current_slot: usize) {
         for slot in self.clients.slots_where(|client| client.user.is_some_and(&is_gone)) {
             self.clients.set_default_user(&self.acl, slot);
-            self.clients[slot].flags.clear(Flags::AUTHENTICATED);
+            self.clients[slot].flags.remove(Flags::AUTHENTICATED);
             self.close_for_acl_change(slot, current_slot);
         }
     }
@@ -283,7 +283,7 @@ impl Server {
     /// Closes a client. The client that is running the current command receives its reply first.
     fn close_for_acl_change(&mut self, slot: usize, current_slot: usize) {
         if slot == current_slot {
-            self.clients[slot].flags.set(Flags::CLOSE_AFTER_REPLY);
+            self.clients[slot].flags.insert(Flags::CLOSE_AFTER_REPLY);
         } else {
             self.kill_client(slot);
         }
@@ -291,8 +291,8 @@ impl Server {
 }
 
 fn set_restricted(client: &mut Client, restricted: bool) {
-    client.flags.clear(Flags::RESTRICTED);
+    client.flags.remove(Flags::RESTRICTED);
     if restricted {
-        client.flags.set(Flags::RESTRICTED);
+        client.flags.insert(Flags::RESTRICTED);
     }
 }

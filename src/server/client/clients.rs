@@ -53,7 +53,7 @@ impl Clients {
     /// itself.
     pub fn insert_fake_client(&mut self) -> ClientRef {
         let mut client = Client::new(ClientId(0), Stream::null(), mio::Token(usize::MAX), 0);
-        client.flags.set(Flags::AUTHENTICATED);
+        client.flags.insert(Flags::AUTHENTICATED);
         client.executing = true;
         let slot = self.insert(client);
         self[slot].reference(slot)
@@ -82,7 +82,7 @@ impl Clients {
     /// Records a client's memory usage. A closing client counts as 0.
     pub fn set_accounted_memory(&mut self, slot: usize, bytes: usize) {
         let client = &mut self.slots[slot];
-        let bytes = if client.flags.has(Flags::CLOSE_ASAP) { 0 } else { bytes };
+        let bytes = if client.flags.contains(Flags::CLOSE_ASAP) { 0 } else { bytes };
         self.memory = self.memory - client.accounted_memory + bytes;
         client.accounted_memory = bytes;
     }
@@ -111,7 +111,7 @@ impl Clients {
     /// Returns the referenced client if it still exists and is not closing. Callers skip a closing client as if it were
     /// already gone.
     pub fn find(&mut self, reference: ClientRef) -> Option<&mut Client> {
-        self.find_any(reference).filter(|c| !c.flags.has(Flags::CLOSE_ASAP))
+        self.find_any(reference).filter(|c| !c.flags.contains(Flags::CLOSE_ASAP))
     }
 
     /// Like `find`, but also returns a closing client. Used to clean up per-client state.
@@ -129,7 +129,7 @@ impl Clients {
 
     /// Iterates over the clients that are neither closing nor fake.
     pub fn open(&self) -> impl Iterator<Item = (usize, &Client)> {
-        self.iter().filter(|(_, client)| !client.flags.has(Flags::CLOSE_ASAP) && client.id != ClientId(0))
+        self.iter().filter(|(_, client)| !client.flags.contains(Flags::CLOSE_ASAP) && client.id != ClientId(0))
     }
 
     pub fn open_count(&self) -> usize {
@@ -137,12 +137,15 @@ impl Clients {
     }
 
     pub fn by_id(&self, id: ClientId) -> Option<usize> {
-        self.slot_of.get(&id).map(|slot| *slot as usize).filter(|slot| !self.slots[*slot].flags.has(Flags::CLOSE_ASAP))
+        self.slot_of
+            .get(&id)
+            .map(|slot| *slot as usize)
+            .filter(|slot| !self.slots[*slot].flags.contains(Flags::CLOSE_ASAP))
     }
 
     /// Marks a client as blocked. Its input is not processed until `Clients::unpark`.
     pub fn park(&mut self, slot: usize) {
-        self.slots[slot].flags.set(Flags::BLOCKED);
+        self.slots[slot].flags.insert(Flags::BLOCKED);
         self.blocked += 1;
     }
 
@@ -152,7 +155,7 @@ impl Clients {
     }
 
     pub fn unpark(&mut self, slot: usize) {
-        self.slots[slot].flags.clear(Flags::BLOCKED);
+        self.slots[slot].flags.remove(Flags::BLOCKED);
         self.blocked -= 1;
     }
 
@@ -160,8 +163,8 @@ impl Clients {
     #[inline]
     pub fn schedule_write(&mut self, slot: usize) {
         let client = &mut self.slots[slot];
-        if !client.flags.has(Flags(Flags::WRITE_PENDING.0 | Flags::WRITE_BLOCKED.0 | Flags::CLOSE_ASAP.0)) {
-            client.flags.set(Flags::WRITE_PENDING);
+        if !client.flags.intersects(Flags::WRITE_PENDING | Flags::WRITE_BLOCKED | Flags::CLOSE_ASAP) {
+            client.flags.insert(Flags::WRITE_PENDING);
             self.to_write.push(slot as u32);
         }
     }
@@ -169,8 +172,8 @@ impl Clients {
     /// Queues a client for another read, because its socket may have more data.
     pub fn schedule_read(&mut self, slot: usize) {
         let client = &mut self.slots[slot];
-        if !client.flags.has(Flags(Flags::READ_PENDING.0 | Flags::CLOSE_ASAP.0)) {
-            client.flags.set(Flags::READ_PENDING);
+        if !client.flags.intersects(Flags::READ_PENDING | Flags::CLOSE_ASAP) {
+            client.flags.insert(Flags::READ_PENDING);
             self.to_read.push_back(slot as u32);
         }
     }
@@ -178,8 +181,8 @@ impl Clients {
     /// Schedules a client to be freed before the event loop sleeps.
     pub fn close_asap(&mut self, slot: usize) {
         let client = &mut self.slots[slot];
-        if !client.flags.has(Flags::CLOSE_ASAP) {
-            client.flags.set(Flags::CLOSE_ASAP);
+        if !client.flags.contains(Flags::CLOSE_ASAP) {
+            client.flags.insert(Flags::CLOSE_ASAP);
             self.to_close.push(slot as u32);
             self.set_accounted_memory(slot, 0);
         }
@@ -210,12 +213,12 @@ impl Clients {
             let Some(client) = self.slots.get_mut(*slot as usize).filter(|client| client.is_write_pending()) else {
                 return false;
             };
-            client.flags.clear(Flags::WRITE_PENDING);
-            has_replica |= client.flags.has(Flags::REPLICA);
+            client.flags.remove(Flags::WRITE_PENDING);
+            has_replica |= client.flags.contains(Flags::REPLICA);
             true
         });
         if has_replica {
-            writers.sort_by_key(|slot| !self.slots[*slot as usize].flags.has(Flags::REPLICA));
+            writers.sort_by_key(|slot| !self.slots[*slot as usize].flags.contains(Flags::REPLICA));
         }
         writers
     }
@@ -245,7 +248,7 @@ impl Clients {
     pub fn next_reader(&mut self) -> Option<usize> {
         let slot = self.to_read.pop_front()? as usize;
         if let Some(client) = self.get_mut(slot) {
-            client.flags.clear(Flags::READ_PENDING);
+            client.flags.remove(Flags::READ_PENDING);
         }
         Some(slot)
     }
@@ -288,9 +291,9 @@ mod tests {
             assert_eq!(clients.insert(Client::new(id, Stream::null(), mio::Token(slot), 0)), slot);
             clients.schedule_write(slot);
         }
-        clients[2].flags.set(Flags::REPLICA);
+        clients[2].flags.insert(Flags::REPLICA);
         // Two clients were written to early, and the replica has more output.
-        [1, 2].into_iter().for_each(|slot| clients[slot].flags.clear(Flags::WRITE_PENDING));
+        [1, 2].into_iter().for_each(|slot| clients[slot].flags.remove(Flags::WRITE_PENDING));
         clients.schedule_write(2);
         assert_eq!(clients.take_writers_in_order(), [2, 0, 3]);
     }

@@ -71,7 +71,7 @@ impl Server {
         self.unlink_client(slot);
         self.clients.disconnect(&mut self.net, slot);
         let client = self.clients.remove(slot);
-        if client.flags.has(Flags::MASTER) {
+        if client.flags.contains(Flags::MASTER) {
             self.master_client_freed(client.reference(slot));
         }
     }

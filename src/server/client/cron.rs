@@ -48,7 +48,7 @@ impl Clients {
         for _ in 0..=slots {
             let slot = self.cron.cursor;
             self.cron.cursor = if slot + 1 < slots { slot + 1 } else { 0 };
-            if self.get(slot).is_some_and(|c| !c.flags.has(Flags::CLOSE_ASAP)) {
+            if self.get(slot).is_some_and(|c| !c.flags.contains(Flags::CLOSE_ASAP)) {
                 return Some(slot);
             }
         }
@@ -66,7 +66,8 @@ impl Server {
         for _ in 0..share {
             let Some(slot) = self.clients.next_for_cron() else { return };
             let client = &mut self.clients[slot];
-            if client.flags.has(Flags::CLOSE_AFTER_REPLY) && now_ms.saturating_sub(client.last_seen_ms) > LINGER_MS {
+            if client.flags.contains(Flags::CLOSE_AFTER_REPLY) && now_ms.saturating_sub(client.last_seen_ms) > LINGER_MS
+            {
                 log::debug!("Closing client that is not reading its final replies: {}", self.describe(slot));
                 self.kill_client(slot);
                 continue;

@@ -91,7 +91,7 @@ impl Client {
     fn leftover_to_prepend(&self, room: usize) -> usize {
         let is_short = (1..=room / 4).contains(&self.input.len())
             && self.partial.as_ref().is_some_and(|partial| partial.required_len() < BIG_BULK)
-            && !self.flags.has(Flags(Flags::STOPPED.0 | Flags::MASTER.0));
+            && !self.flags.intersects(Flags::STOPPED | Flags::MASTER);
         if is_short { self.input.len() } else { 0 }
     }
 
@@ -117,7 +117,7 @@ impl Clients {
     fn wants_big_read(&self, slot: usize) -> bool {
         let client = &self[slot];
         let is_large = client.partial.as_ref().is_some_and(|partial| partial.bulk_len() >= BIG_BULK);
-        is_large && client.bytes_needed() > 0 && !client.flags.has(Flags::STOPPED)
+        is_large && client.bytes_needed() > 0 && !client.flags.intersects(Flags::STOPPED)
     }
 
     /// Moves a big argument to the start of the input buffer so that it has the buffer to itself. The master link is
@@ -125,7 +125,7 @@ impl Clients {
     fn isolate_big_arg(&mut self, slot: usize) {
         let client = &mut self[slot];
         if let Some(partial) = &mut client.partial
-            && !client.flags.has(Flags::MASTER)
+            && !client.flags.contains(Flags::MASTER)
         {
             partial.isolate_big_arg(&mut client.input);
         }
@@ -138,8 +138,8 @@ impl Server {
         let Some(client) = self.clients.get_mut(slot) else {
             return;
         };
-        if ready.writable && client.flags.has(Flags::WRITE_BLOCKED) {
-            client.flags.clear(Flags::WRITE_BLOCKED);
+        if ready.writable && client.flags.contains(Flags::WRITE_BLOCKED) {
+            client.flags.remove(Flags::WRITE_BLOCKED);
             self.clients.schedule_write(slot);
         }
         if ready.drain {
@@ -169,13 +169,13 @@ impl Server {
     /// Performs one read. Returns true if it read part of a big argument and the caller should read again.
     fn read_once(&mut self, slot: usize) -> bool {
         let client = &self.clients[slot];
-        if client.flags.has(Flags(Flags::CLOSE_ASAP.0 | Flags::CLOSE_AFTER_REPLY.0)) {
+        if client.flags.intersects(Flags::CLOSE_ASAP | Flags::CLOSE_AFTER_REPLY) {
             return false;
         }
         // Defer the read while an earlier request of this client is running, or if this is the master link and too much
         // of its input is waiting for an execution unit to end.
         let is_full =
-            client.flags.has(Flags::MASTER) && client.input.len() as u64 > self.config.client_query_buffer_limit;
+            client.flags.contains(Flags::MASTER) && client.input.len() as u64 > self.config.client_query_buffer_limit;
         if client.executing || is_full && self.between_units().is_none() {
             self.clients.schedule_read(slot);
             return false;
@@ -232,7 +232,7 @@ impl Server {
     /// Returns true if an execution unit is running; the commands and the disconnect are then deferred to a later read.
     fn drain_master_input(&mut self, slot: usize) -> bool {
         let client = &self.clients[slot];
-        if !client.flags.has(Flags::MASTER) || client.input.is_empty() || client.flags.has(Flags::STOPPED) {
+        if !client.flags.contains(Flags::MASTER) || client.input.is_empty() || client.flags.intersects(Flags::STOPPED) {
             return false;
         }
         if self.between_units().is_none() {
@@ -253,8 +253,8 @@ impl Server {
         self.replication.record_master_close_reason(&self.clients, slot, CloseReason::Eof);
         self.unlink_client(slot);
         let client = &mut self.clients[slot];
-        if client.output_len() > 0 && !client.flags.has(Flags(Flags::MASTER.0 | Flags::REPLICA.0)) {
-            client.flags.set(Flags::CLOSE_AFTER_REPLY);
+        if client.output_len() > 0 && !client.flags.intersects(Flags::MASTER | Flags::REPLICA) {
+            client.flags.insert(Flags::CLOSE_AFTER_REPLY);
         } else {
             self.clients.close_asap(slot);
         }
@@ -278,11 +278,11 @@ impl Server {
         let now_ms = self.clock.mono_us() / 1000;
         let client = &mut self.clients[slot];
         client.last_seen_ms = now_ms;
-        if client.flags.has(Flags::MASTER) {
+        if client.flags.contains(Flags::MASTER) {
             self.on_master_input(fresh.len());
         }
         let client = &mut self.clients[slot];
-        if client.flags.has(Flags::BLOCKED) {
+        if client.flags.contains(Flags::BLOCKED) {
             client.input.extend_from_slice(fresh);
         } else if client.input.is_empty() {
             let consumed = self.process(slot, fresh);
@@ -318,7 +318,7 @@ impl Server {
             client.received += got as u64;
             left = left.saturating_sub(got.max(1));
             self.stats.net_input_bytes += got as u64;
-            if self.clients[slot].flags.has(Flags::MASTER) {
+            if self.clients[slot].flags.contains(Flags::MASTER) {
                 self.on_master_input(got);
             }
         }
@@ -331,7 +331,7 @@ impl Server {
         }
         let is_open = matches!(ended, Ok(IoStatus::Bytes(_) | IoStatus::WouldBlock));
         // The master link is also read by other code paths while its commands cannot run.
-        let may_gather = has_sent && is_open && !has_memory_limit && !client.flags.has(Flags::MASTER);
+        let may_gather = has_sent && is_open && !has_memory_limit && !client.flags.contains(Flags::MASTER);
         client.stream.expect_bytes(if may_gather { missing } else { 0 });
         if missing == 0 {
             self.process_input(slot);
@@ -382,7 +382,7 @@ impl Server {
         self.exec.buffers.scratch = Some(scratch);
         self.restore_reply(slot, reply);
         let client = &self.clients[slot];
-        if !client.flags.has(Flags::STOPPED) && !client.input.is_empty() {
+        if !client.flags.intersects(Flags::STOPPED) && !client.input.is_empty() {
             self.process_input(slot);
         }
     }
@@ -390,7 +390,7 @@ impl Server {
     /// Parses and dispatches commands until the input runs out or the client stops. Returns the number of bytes
     /// consumed.
     fn process(&mut self, slot: usize, buf: &mut [u8]) -> usize {
-        if self.clients[slot].flags.has(Flags::MASTER) {
+        if self.clients[slot].flags.contains(Flags::MASTER) {
             // The master link is always read, because a master drops a replica that stops reading. Its commands run
             // only between execution units.
             if self.between_units().is_none() {
@@ -468,7 +468,7 @@ impl Server {
             // Messages that the command pushed to its own client follow its reply.
             self.clients.append_pending_pushes(slot, reply);
             let client = &self.clients[slot];
-            if client.flags.has(Flags::STOPPED) || reply.is_full() {
+            if client.flags.intersects(Flags::STOPPED) || reply.is_full() {
                 stopped_at = Some(batch.command(i).end as usize);
                 break;
             }
@@ -482,6 +482,6 @@ impl Server {
         reply.error(&message);
         self.stats.count_error(&message);
         log::debug!("Protocol error ({error:?}) from client: {}", self.describe(slot));
-        self.clients[slot].flags.set(Flags::CLOSE_AFTER_REPLY);
+        self.clients[slot].flags.insert(Flags::CLOSE_AFTER_REPLY);
     }
 }

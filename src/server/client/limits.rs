@@ -25,9 +25,9 @@ const BLOCK_MEMORY: usize = 20_504;
 impl Client {
     /// Returns the class that selects this client's output buffer limits.
     pub fn class(&self) -> ClientClass {
-        if self.flags.has(Flags::REPLICA) {
+        if self.flags.contains(Flags::REPLICA) {
             ClientClass::Replica
-        } else if self.flags.has(Flags::SUBSCRIBED) {
+        } else if self.flags.contains(Flags::SUBSCRIBED) {
             ClientClass::Pubsub
         } else {
             ClientClass::Normal
@@ -59,14 +59,14 @@ impl Clients {
             0 => usize::MAX,
             _ => FIXED_OUTPUT.saturating_add(hard.div_ceil(BLOCK_MEMORY as u64).saturating_sub(1) as usize * BLOCK + 1),
         };
-        let shared = if total == 0 || client.flags.has(Flags::NO_EVICT) { usize::MAX } else { total };
+        let shared = if total == 0 || client.flags.contains(Flags::NO_EVICT) { usize::MAX } else { total };
         own.min(shared)
     }
 
     /// Returns true if the client is authenticated or no authentication is required.
     #[inline]
     pub(in crate::server) fn is_authenticated(&self, acl: &AclState, slot: usize) -> bool {
-        self[slot].flags.has(Flags::AUTHENTICATED) || acl.allows_anonymous()
+        self[slot].flags.contains(Flags::AUTHENTICATED) || acl.allows_anonymous()
     }
 
     pub(super) fn request_limits(&self, acl: &AclState, config: &Config, slot: usize) -> Limits {
@@ -79,7 +79,7 @@ impl Server {
     #[inline(always)]
     pub(super) fn check_input_limit(&mut self, slot: usize) {
         let client = &self.clients[slot];
-        if !client.input.is_empty() || client.flags.has(Flags::MULTI) {
+        if !client.input.is_empty() || client.flags.contains(Flags::MULTI) {
             self.enforce_input_limit(slot);
         }
         self.memory_changed(slot);
@@ -87,15 +87,15 @@ impl Server {
 
     fn enforce_input_limit(&mut self, slot: usize) {
         let client = &self.clients[slot];
-        let exempt = Flags(Flags::CLOSE_ASAP.0 | Flags::MASTER.0);
+        let exempt = Flags::CLOSE_ASAP | Flags::MASTER;
         // Fully parsed arguments do not count as query buffer. Each is limited only by `proto-max-bulk-len`.
         let parsed = client.partial.as_ref().map_or(0, |partial| partial.parsed_len());
         let unparsed = client.input.len().saturating_sub(parsed) as u64;
         let to_queue =
-            client.partial.as_ref().filter(|_| client.flags.has(Flags::MULTI)).map_or(0, |it| it.argument_bytes());
+            client.partial.as_ref().filter(|_| client.flags.contains(Flags::MULTI)).map_or(0, |it| it.argument_bytes());
         let queued =
             (client.transaction.as_ref().map_or(0, |transaction| transaction.argument_bytes) + to_queue) as u64;
-        if unparsed + queued > self.config.client_query_buffer_limit && !client.flags.has(exempt) {
+        if unparsed + queued > self.config.client_query_buffer_limit && !client.flags.intersects(exempt) {
             self.stats.query_buffer_limit_disconnections += 1;
             log::warn!("Closing client that reached max query buffer length: {}", self.describe(slot));
             self.clients.close_asap(slot);
@@ -108,7 +108,7 @@ impl Server {
     pub(in crate::server) fn check_output_limit(&mut self, slot: usize) {
         let client = &self.clients[slot];
         let counts = client.output_len() > FIXED_OUTPUT || client.soft_limit_since_ms != 0;
-        if counts || client.flags.has(Flags::REPLICA) {
+        if counts || client.flags.contains(Flags::REPLICA) {
             self.enforce_output_limit(slot);
         }
     }
@@ -144,7 +144,7 @@ impl Server {
     /// Closes a client that exceeded its output limit. No more output is sent, because it may be truncated anywhere.
     #[cold]
     pub(super) fn close_for_output_limit(&mut self, slot: usize) {
-        if !self.clients[slot].flags.has(Flags::CLOSE_ASAP) {
+        if !self.clients[slot].flags.contains(Flags::CLOSE_ASAP) {
             self.stats.output_buffer_limit_disconnections += 1;
             let client_info = self.describe(slot);
             log::warn!("Client {client_info} scheduled to be closed ASAP for overcoming of output buffer limits.");

@@ -86,7 +86,7 @@ impl Server {
     pub fn client_memory(&self, slot: usize) -> Memory {
         let client = &self.clients[slot];
         let mut memory = Memory::of(client);
-        if client.flags.has(Flags::WATCHING) {
+        if client.flags.contains(Flags::WATCHING) {
             memory.other += self.watch.memory_of(client.reference(slot));
         }
         memory
@@ -102,7 +102,7 @@ impl Server {
 
     pub fn update_client_memory(&mut self, slot: usize) {
         // A replica's output is the replication stream, which is accounted separately.
-        let is_replica = self.clients[slot].flags.has(Flags::REPLICA);
+        let is_replica = self.clients[slot].flags.contains(Flags::REPLICA);
         let bytes = if is_replica { 0 } else { self.client_memory(slot).total() };
         self.clients.set_accounted_memory(slot, bytes);
         if self.clients.over_memory_limit() {
@@ -130,7 +130,7 @@ impl Server {
     pub fn evict_clients(&mut self) {
         self.exec.set_flag(SlowPathFlags::CLIENT_MEMORY, false);
         let candidates = self.clients.iter().filter(|(_, c)| {
-            !c.flags.has(Flags(Flags::NO_EVICT.0 | Flags::REPLICA.0 | Flags::MASTER.0)) && c.accounted_memory > 0
+            !c.flags.intersects(Flags::NO_EVICT | Flags::REPLICA | Flags::MASTER) && c.accounted_memory > 0
         });
         let mut candidates: BinaryHeap<(usize, usize)> =
             candidates.map(|(slot, c)| (c.accounted_memory, slot)).collect();

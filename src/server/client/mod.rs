@@ -155,8 +155,8 @@ impl Client {
         Caller {
             client: self.reference(slot),
             db: self.db,
-            origin: if self.flags.has(Flags::MASTER) { Origin::Master } else { Origin::Client },
-            no_touch: self.flags.has(Flags::NO_TOUCH),
+            origin: if self.flags.contains(Flags::MASTER) { Origin::Master } else { Origin::Client },
+            no_touch: self.flags.contains(Flags::NO_TOUCH),
             replayed: false,
         }
     }
@@ -176,13 +176,13 @@ impl Client {
 
     /// Returns true if the client's output is to be written at the end of this event loop iteration.
     pub fn is_write_pending(&self) -> bool {
-        self.flags.has(Flags::WRITE_PENDING) && !self.flags.has(Flags::CLOSE_ASAP)
+        self.flags.contains(Flags::WRITE_PENDING) && !self.flags.contains(Flags::CLOSE_ASAP)
     }
 
     /// Returns the buffer for push messages, or `None` if the client is closing and must get no more output.
     pub fn push_buffer(&mut self) -> Option<&mut ReplyBuf> {
-        let closing = Flags(Flags::CLOSE_ASAP.0 | Flags::CLOSE_AFTER_REPLY.0);
-        (!self.flags.has(closing)).then_some(&mut self.reply)
+        let closing = Flags::CLOSE_ASAP | Flags::CLOSE_AFTER_REPLY;
+        (!self.flags.intersects(closing)).then_some(&mut self.reply)
     }
 
     pub fn name(&self) -> &[u8] {
@@ -283,7 +283,7 @@ impl Server {
         let client = &self.clients[slot];
         if client.output_len() == 0 {
             // With CLIENT REPLY OFF there may be no reply to wait for.
-            if client.flags.has(Flags::CLOSE_AFTER_REPLY) {
+            if client.flags.contains(Flags::CLOSE_AFTER_REPLY) {
                 self.clients.close_asap(slot);
             }
             return self.memory_changed(slot);
@@ -310,7 +310,7 @@ impl Server {
 
     fn write_some(&mut self, slot: usize, end: usize, at_most: usize) {
         let client = &mut self.clients[slot];
-        client.flags.clear(Flags::WRITE_PENDING);
+        client.flags.remove(Flags::WRITE_PENDING);
         if client.executing {
             // The placeholder's contents must follow the checked-out replies. `restore_reply` schedules the write
             // again.
@@ -320,7 +320,7 @@ impl Server {
         let now_ms = self.clock.mono_us() / 1000;
         let upto = end.min(client.reply.len());
         let mut left = upto.saturating_sub(client.reply.sent).min(at_most);
-        while left > 0 && !client.flags.has(Flags::WRITE_BLOCKED) {
+        while left > 0 && !client.flags.contains(Flags::WRITE_BLOCKED) {
             match client.write_replies(left) {
                 Ok(IoStatus::Bytes(n)) => {
                     client.reply.advance(n);
@@ -329,7 +329,7 @@ impl Server {
                     client.sent += n as u64;
                     self.stats.net_output_bytes += n as u64;
                 }
-                Ok(_) => client.flags.set(Flags::WRITE_BLOCKED),
+                Ok(_) => client.flags.insert(Flags::WRITE_BLOCKED),
                 Err(error) => {
                     log::debug!("Error writing to client: {} {}", reason(&error), self.describe(slot));
                     self.clients.close_asap(slot);
@@ -340,13 +340,13 @@ impl Server {
         if client.output_len() == 0 {
             client.soft_limit_since_ms = 0;
             self.exec.buffers.recycle(&mut client.reply);
-            if client.flags.has(Flags::CLOSE_AFTER_REPLY) {
+            if client.flags.contains(Flags::CLOSE_AFTER_REPLY) {
                 self.clients.close_asap(slot);
             }
         } else if client.reply.sent == upto {
-            client.flags.set(Flags::WRITE_PENDING);
+            client.flags.insert(Flags::WRITE_PENDING);
         }
-        if self.clients[slot].flags.has(Flags::REPLICA) {
+        if self.clients[slot].flags.contains(Flags::REPLICA) {
             self.write_replica(slot);
         }
         self.memory_changed(slot);

@@ -60,13 +60,11 @@ impl ClientTracking {
 }
 
 /// The tracking option flags.
-const OPTIONS: Flags = Flags(
-    Flags::TRACKING_BROKEN.0
-        | Flags::TRACKING_BCAST.0
-        | Flags::TRACKING_OPTIN.0
-        | Flags::TRACKING_OPTOUT.0
-        | Flags::TRACKING_NOLOOP.0,
-);
+const OPTIONS: Flags = Flags::TRACKING_BROKEN
+    .union(Flags::TRACKING_BCAST)
+    .union(Flags::TRACKING_OPTIN)
+    .union(Flags::TRACKING_OPTOUT)
+    .union(Flags::TRACKING_NOLOOP);
 /// Estimated bytes per prefix. A constant keeps the accounting O(1).
 const PREFIX_BYTES: usize = 64;
 /// Estimated bytes per tracked key.
@@ -80,15 +78,15 @@ impl Server {
     /// Implements CLIENT TRACKING ON. The caller has validated the options.
     pub fn enable_tracking(&mut self, slot: usize, options: Flags, redirect: Option<ClientRef>, prefixes: &[&[u8]]) {
         let client = &mut self.clients[slot];
-        if !client.flags.has(Flags::TRACKING) {
+        if !client.flags.contains(Flags::TRACKING) {
             self.tracking.clients += 1;
         }
         let client_ref = client.reference(slot);
-        client.flags.clear(OPTIONS);
-        client.flags.set(Flags(options.0 | Flags::TRACKING.0));
+        client.flags.remove(OPTIONS);
+        client.flags.insert(options | Flags::TRACKING);
         let caching = client.tracking.get_or_insert_default();
         caching.redirect = redirect;
-        if options.has(Flags::TRACKING_BCAST) {
+        if options.contains(Flags::TRACKING_BCAST) {
             let all: &[&[u8]] = &[b""];
             for prefix in if prefixes.is_empty() { all } else { prefixes } {
                 self.tracking.prefixes.add(prefix, client_ref);
@@ -108,9 +106,9 @@ impl Server {
                 self.tracking.prefixes.remove(&prefix, client_ref);
             }
         }
-        if client.flags.has(Flags::TRACKING) {
+        if client.flags.contains(Flags::TRACKING) {
             self.tracking.clients -= 1;
-            client.flags.clear(Flags(OPTIONS.0 | Flags::TRACKING.0 | Flags::TRACKING_CACHING.0));
+            client.flags.remove(OPTIONS | Flags::TRACKING | Flags::TRACKING_CACHING);
             self.refresh_effect_mask();
         }
     }
@@ -142,7 +140,7 @@ impl Server {
     pub fn remember_keys(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) {
         let spec = self.registry.entry(command_id).spec;
         let script = matches!(spec.name, "eval_ro" | "evalsha_ro" | "fcall_ro");
-        if spec.flags.has(READONLY) && !script && self.clients[slot].flags.has(Flags::TRACKING) {
+        if spec.flags.has(READONLY) && !script && self.clients[slot].flags.contains(Flags::TRACKING) {
             self.track_keys(slot, extract_keys(spec, args).into_iter().map(|(at, _)| args.get(at)));
         }
     }
@@ -151,7 +149,7 @@ impl Server {
     /// script's declared keys (as in Redis 7.0) are tracked, because a client may cache the result under either.
     pub fn remember_keys_of_script(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) {
         let reads = self.registry.entry(command_id).spec.flags.has(READONLY);
-        if reads && self.clients[slot].flags.has(Flags::TRACKING) {
+        if reads && self.clients[slot].flags.contains(Flags::TRACKING) {
             let keys = std::mem::take(&mut self.script_run.declared_keys);
             self.track_keys(slot, keys.iter().map(Vec::as_slice));
             self.script_run.declared_keys = keys;
@@ -162,10 +160,10 @@ impl Server {
     fn track_keys<'a>(&mut self, slot: usize, keys: impl Iterator<Item = &'a [u8]>) {
         let client = &mut self.clients[slot];
         let flags = client.flags;
-        let caching_called = flags.has(Flags::TRACKING_CACHING);
-        let opted_out =
-            flags.has(Flags::TRACKING_OPTIN) && !caching_called || flags.has(Flags::TRACKING_OPTOUT) && caching_called;
-        if opted_out || flags.has(Flags::TRACKING_BCAST) {
+        let caching_called = flags.contains(Flags::TRACKING_CACHING);
+        let opted_out = flags.contains(Flags::TRACKING_OPTIN) && !caching_called
+            || flags.contains(Flags::TRACKING_OPTOUT) && caching_called;
+        if opted_out || flags.contains(Flags::TRACKING_BCAST) {
             return;
         }
         let client_ref = client.reference(slot);
@@ -181,7 +179,7 @@ impl Server {
     pub fn declare_keys<'a>(&mut self, client_ref: ClientRef, keys: impl Iterator<Item = &'a [u8]> + Clone) {
         self.script_run.slot =
             self.cluster.as_ref().and_then(|_| keys.clone().next().map(Slot::of)).or(self.script_run.outer_slot);
-        let tracks = self.clients.find(client_ref).is_some_and(|client| client.flags.has(Flags::TRACKING));
+        let tracks = self.clients.find(client_ref).is_some_and(|client| client.flags.contains(Flags::TRACKING));
         self.script_run.declared_keys = if tracks { keys.map(<[u8]>::to_vec).collect() } else { Vec::new() };
     }
 
@@ -210,8 +208,8 @@ impl Server {
         payload.bulk(key);
         for client_ref in readers {
             let Some(client) = self.clients.find(client_ref) else { continue };
-            let wants = client.flags.has(Flags::TRACKING) && !client.flags.has(Flags::TRACKING_BCAST);
-            let own = by == Some(client_ref) && client.flags.has(Flags::TRACKING_NOLOOP);
+            let wants = client.flags.contains(Flags::TRACKING) && !client.flags.contains(Flags::TRACKING_BCAST);
+            let own = by == Some(client_ref) && client.flags.contains(Flags::TRACKING_NOLOOP);
             if wants && !own {
                 self.send_invalidation(client_ref, payload.bytes());
             }
@@ -229,7 +227,7 @@ impl Server {
     /// Invalidates all keys for all tracking clients, for example after a flush.
     pub fn invalidate_everything(&mut self) {
         if self.tracking.clients > 0 {
-            let all = self.clients.iter().filter(|(_, c)| c.flags.has(Flags::TRACKING));
+            let all = self.clients.iter().filter(|(_, c)| c.flags.contains(Flags::TRACKING));
             let all: Vec<(ClientRef, Proto)> = all.map(|(slot, c)| (c.reference(slot), c.proto())).collect();
             for (client_ref, proto) in all {
                 // The null is encoded in the tracking client's protocol, even if the message is redirected.
@@ -253,7 +251,7 @@ impl Server {
             let everything = keys_message(keys.keys());
             for client_ref in clients {
                 let Some(client) = self.clients.find(client_ref) else { continue };
-                if !client.flags.has(Flags::TRACKING_NOLOOP) {
+                if !client.flags.contains(Flags::TRACKING_NOLOOP) {
                     self.send_invalidation(client_ref, everything.bytes());
                     continue;
                 }
@@ -274,7 +272,7 @@ impl Server {
         let Some(target) = self.clients.find(to) else {
             return self.notify_broken_redirect(client_ref, to.id);
         };
-        let listens = redirect.is_some() && target.flags.has(Flags::SUBSCRIBED);
+        let listens = redirect.is_some() && target.flags.contains(Flags::SUBSCRIBED);
         let Some(out) = target.push_buffer() else {
             return if redirect.is_some() {
                 self.notify_broken_redirect(client_ref, to.id)
@@ -299,7 +297,7 @@ impl Server {
 
     fn notify_broken_redirect(&mut self, client_ref: ClientRef, gone: ClientId) {
         let Some(client) = self.clients.find(client_ref) else { return };
-        client.flags.set(Flags::TRACKING_BROKEN);
+        client.flags.insert(Flags::TRACKING_BROKEN);
         let Some(out) = client.push_buffer().filter(|out| out.proto == Proto::Resp3) else { return };
         out.push(2);
         out.bulk(b"tracking-redir-broken");

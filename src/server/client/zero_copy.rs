@@ -27,7 +27,7 @@ impl Client {
     /// Returns true if the client can receive zero-copy replies.
     #[inline]
     pub(super) fn supports_zero_copy(&self) -> bool {
-        !self.flags.has(Flags::WRITE_BLOCKED) && self.stream.is_plain()
+        !self.flags.contains(Flags::WRITE_BLOCKED) && self.stream.is_plain()
     }
 }
 

@@ -103,11 +103,7 @@ fn set_client_flag(srv: &mut Server, call: &mut Call<'_>, flag: Flags, on: bool)
         return Err(DISABLED);
     }
     let flags = &mut srv.clients[call.caller.client.slot as usize].flags;
-    if on {
-        flags.set(flag)
-    } else {
-        flags.clear(flag)
-    }
+    flags.set(flag, on);
     call.reply.ok();
     Ok(())
 }

@@ -158,7 +158,7 @@ impl Server {
         let client = self.clients.get(client_ref.slot as usize)?;
         let blocked = client.blocked.as_ref()?;
         let reads =
-            client.flags.has(Flags::READONLY) && !self.registry.entry(blocked.command_id()).spec.flags.has(WRITE);
+            client.flags.contains(Flags::READONLY) && !self.registry.entry(blocked.command_id()).spec.flags.has(WRITE);
         let (owners, me) = (core.owners(), core.nodes().me());
         let redirect = blocked.keys().map(Slot::of).find_map(|slot| match owners.of(slot) {
             _ if owners.importing.contains_key(&slot) && (me.is_master() || reads) => None,

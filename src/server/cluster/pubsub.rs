@@ -38,7 +38,7 @@ impl Server {
                     out.len_of(subscriptions.count(Kind::Shard));
                 }
                 if subscriptions.is_empty() {
-                    client.flags.clear(Flags::SUBSCRIBED);
+                    client.flags.remove(Flags::SUBSCRIBED);
                 } else {
                     client.subscriptions = Some(subscriptions);
                 }

@@ -102,7 +102,7 @@ impl Server {
     /// node.
     #[inline]
     pub fn is_cluster_fast_path(&self, command_id: CommandId, args: Args<'_>) -> bool {
-        self.exec.slow_path_flags == SlowPathFlags::CLUSTER.0 && self.is_served_locally_fast(command_id, args)
+        self.exec.slow_path_flags == SlowPathFlags::CLUSTER && self.is_served_locally_fast(command_id, args)
     }
 
     /// The fast path, for commands with fixed key positions. If it returns false, `check_cluster_redirect` decides.
@@ -129,7 +129,7 @@ impl Server {
     /// The pre-execution check of cluster mode. Returns a redirection error if this node does not serve the request.
     pub fn check_cluster_redirect(&self, client: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let client = &self.clients[client];
-        if self.cluster.is_none() || client.flags.has(Flags::MASTER) {
+        if self.cluster.is_none() || client.flags.contains(Flags::MASTER) {
             return Ok(());
         }
         let is_exec = self.registry.entry(command_id).spec.name == "exec";
@@ -184,7 +184,7 @@ impl Server {
         let Some(node) = &self.cluster else { return Ok(None) };
         let (mut keys, mut channels, mut route) =
             (Vec::new(), Vec::new(), RouteFlags { has_written, ..RouteFlags::default() });
-        (route.is_asking, route.is_readonly) = (client.has(Flags::ASKING), client.has(Flags::READONLY));
+        (route.is_asking, route.is_readonly) = (client.contains(Flags::ASKING), client.contains(Flags::READONLY));
         for (at, (command_id, args)) in requests.enumerate() {
             let name = self.registry.entry(command_id).spec.name;
             let names = if is_about_channels(name) { &mut channels } else { &mut keys };

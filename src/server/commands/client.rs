@@ -153,7 +153,7 @@ pub const CAPA: ServerCommand = command(
     |srv, call| {
         // Ignore unknown capabilities, which may be meant for a newer server.
         if (2..call.args.len()).any(|i| call.args.is(i, "redirect")) {
-            caller(srv, call).flags.set(ClientFlags::CAPA_REDIRECT);
+            caller(srv, call).flags.insert(ClientFlags::CAPA_REDIRECT);
         }
         call.reply.ok();
         Ok(())
@@ -183,14 +183,14 @@ pub const REPLY: ServerCommand = command(
 fn reply(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let flags = &mut caller(srv, call).flags;
     if call.args.is(2, "ON") {
-        flags.clear(ClientFlags(ClientFlags::REPLY_OFF.0 | ClientFlags::REPLY_SKIP.0));
+        flags.remove(ClientFlags::REPLY_OFF | ClientFlags::REPLY_SKIP);
         call.reply.ok();
     } else if call.args.is(2, "OFF") {
-        flags.set(ClientFlags::REPLY_OFF);
+        flags.insert(ClientFlags::REPLY_OFF);
     } else if !call.args.is(2, "SKIP") {
         return Err(CmdError::Syntax);
-    } else if !flags.has(ClientFlags::REPLY_OFF) {
-        flags.set(ClientFlags::REPLY_SKIP_NEXT);
+    } else if !flags.contains(ClientFlags::REPLY_OFF) {
+        flags.insert(ClientFlags::REPLY_SKIP_NEXT);
     }
     Ok(())
 }
@@ -222,9 +222,9 @@ pub const NO_TOUCH: ServerCommand = command(
 fn switch(srv: &mut Server, call: &mut Call<'_>, flag: ClientFlags) -> CmdResult {
     let flags = &mut caller(srv, call).flags;
     if call.args.is(2, "ON") {
-        flags.set(flag);
+        flags.insert(flag);
     } else if call.args.is(2, "OFF") {
-        flags.clear(flag);
+        flags.remove(flag);
     } else {
         return Err(CmdError::Syntax);
     }
@@ -285,11 +285,11 @@ impl ClientType {
     }
 
     fn of(client: &Client) -> ClientType {
-        if client.flags.has(ClientFlags::MASTER) {
+        if client.flags.contains(ClientFlags::MASTER) {
             ClientType::Master
-        } else if client.flags.has(ClientFlags::REPLICA) {
+        } else if client.flags.contains(ClientFlags::REPLICA) {
             ClientType::Replica
-        } else if client.flags.has(ClientFlags::SUBSCRIBED) {
+        } else if client.flags.contains(ClientFlags::SUBSCRIBED) {
             ClientType::PubSub
         } else {
             ClientType::Normal

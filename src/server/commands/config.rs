@@ -194,7 +194,7 @@ impl Clients {
     /// Returns true if the client is connected over a Unix socket or the loopback interface.
     pub fn is_local(&self, slot: usize) -> bool {
         let client = &self[slot];
-        client.flags.has(ClientFlags::UNIX_SOCKET) || is_loopback(client.stream.peer())
+        client.flags.contains(ClientFlags::UNIX_SOCKET) || is_loopback(client.stream.peer())
     }
 }
 

@@ -45,7 +45,7 @@ fn ping(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Arity("ping".into()));
     }
     let message = call.args.opt(1);
-    let is_subscribed = srv.clients[call.caller.client.slot as usize].flags.has(ClientFlags::SUBSCRIBED);
+    let is_subscribed = srv.clients[call.caller.client.slot as usize].flags.contains(ClientFlags::SUBSCRIBED);
     if is_subscribed && call.reply.proto == Proto::Resp2 {
         // A subscribed RESP2 client parses everything as a pub/sub message, so reply in that format.
         call.reply.array(2);
@@ -250,7 +250,7 @@ pub const QUIT: ServerCommand =
 
 fn quit(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     call.reply.ok();
-    srv.clients[call.caller.client.slot as usize].flags.set(ClientFlags::CLOSE_AFTER_REPLY);
+    srv.clients[call.caller.client.slot as usize].flags.insert(ClientFlags::CLOSE_AFTER_REPLY);
     Ok(())
 }
 
@@ -280,15 +280,15 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if let Some(names) = &mut client.names {
         names.readonly = false;
     }
-    client.flags.clear(ClientFlags(
-        ClientFlags::REPLY_OFF.0
-            | ClientFlags::REPLY_SKIP_NEXT.0
-            | ClientFlags::NO_TOUCH.0
-            | ClientFlags::NO_EVICT.0
-            | ClientFlags::CAPA_REDIRECT.0
-            | ClientFlags::ASKING.0
-            | ClientFlags::READONLY.0,
-    ));
+    client.flags.remove(
+        ClientFlags::REPLY_OFF
+            | ClientFlags::REPLY_SKIP_NEXT
+            | ClientFlags::NO_TOUCH
+            | ClientFlags::NO_EVICT
+            | ClientFlags::CAPA_REDIRECT
+            | ClientFlags::ASKING
+            | ClientFlags::READONLY,
+    );
     srv.clients.set_default_user(&srv.acl, slot);
     call.reply.status("RESET");
     Ok(())

@@ -32,8 +32,8 @@ fn monitor(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let client_ref = call.caller.client;
     // As in Redis 7.0, MONITOR from a monitor or a replica gets no reply, because that connection already carries a
     // stream of commands.
-    let streaming = ClientFlags(ClientFlags::MONITOR.0 | ClientFlags::REPLICA.0);
-    if !srv.clients[client_ref.slot as usize].flags.has(streaming) {
+    let streaming = ClientFlags::MONITOR | ClientFlags::REPLICA;
+    if !srv.clients[client_ref.slot as usize].flags.intersects(streaming) {
         srv.start_monitor(client_ref);
         call.reply.ok();
     }

@@ -132,8 +132,8 @@ fn confirm(reply: &mut ReplyBuf, word: &[u8], name: Option<&[u8]>, left: usize) 
 /// Returns the buffer for confirmations. They are push messages, which CLIENT REPLY must not suppress, so with OFF or
 /// SKIP they bypass the command's reply and go directly to the client's output.
 fn confirmations<'a>(srv: &'a mut Server, call: &'a mut Call<'_>, slot: usize) -> &'a mut ReplyBuf {
-    let silenced = ClientFlags(ClientFlags::REPLY_OFF.0 | ClientFlags::REPLY_SKIP.0);
-    if srv.clients[slot].flags.has(silenced) { &mut srv.clients[slot].reply } else { call.reply }
+    let silenced = ClientFlags::REPLY_OFF | ClientFlags::REPLY_SKIP;
+    if srv.clients[slot].flags.intersects(silenced) { &mut srv.clients[slot].reply } else { call.reply }
 }
 
 fn confirmation_names(kind: Kind) -> (&'static [u8], &'static [u8]) {
@@ -162,7 +162,7 @@ fn subscribe(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
         confirm(confirmations(srv, call, slot), confirmation_names(kind).0, Some(name), subscriptions.count(kind));
     }
     srv.clients[slot].subscriptions = Some(subscriptions);
-    srv.clients[slot].flags.set(ClientFlags::SUBSCRIBED);
+    srv.clients[slot].flags.insert(ClientFlags::SUBSCRIBED);
     srv.refresh_effect_mask();
     Ok(())
 }
@@ -182,7 +182,7 @@ fn unsubscribe(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
         confirm(confirmations(srv, call, slot), word, None, subscriptions.count(kind));
     }
     if subscriptions.is_empty() {
-        srv.clients[slot].flags.clear(ClientFlags::SUBSCRIBED);
+        srv.clients[slot].flags.remove(ClientFlags::SUBSCRIBED);
     } else {
         srv.clients[slot].subscriptions = Some(subscriptions);
     }
@@ -195,7 +195,7 @@ impl Server {
     pub fn drop_subscriptions(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         let Some(subscriptions) = client.subscriptions.take() else { return };
-        client.flags.clear(ClientFlags::SUBSCRIBED);
+        client.flags.remove(ClientFlags::SUBSCRIBED);
         let client_ref = client.reference(slot);
         self.pubsub.drop_client(client_ref, &subscriptions);
         self.refresh_effect_mask();

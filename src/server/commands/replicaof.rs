@@ -59,7 +59,7 @@ fn replicaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call.reply.ok();
         return Ok(());
     }
-    if srv.clients[slot].flags.has(ClientFlags::REPLICA) {
+    if srv.clients[slot].flags.contains(ClientFlags::REPLICA) {
         return Err(CmdError::Fixed("ERR Command is not valid when client is a replica."));
     }
     let port = call.args.int(2).ok().or_else(|| parse_lenient(call.arg(2))).and_then(|port| u16::try_from(port).ok());

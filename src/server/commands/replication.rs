@@ -100,7 +100,7 @@ fn replconf(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let link = client.link.get_or_insert_default();
     match link.options.apply(&args).map_err(|text| CmdError::text(format!("ERR {text}")))? {
         Replconf::Ok => call.reply.ok(),
-        Replconf::Ack(Some(acked)) if client.flags.has(ClientFlags::REPLICA) => srv.replica_acked(slot, acked),
+        Replconf::Ack(Some(acked)) if client.flags.contains(ClientFlags::REPLICA) => srv.replica_acked(slot, acked),
         // A master's GETACK is handled in the replication stream. Other senders get no reply.
         Replconf::Ack(_) | Replconf::GetAck => {}
     }

@@ -35,10 +35,10 @@ pub const MULTI: ServerCommand = command(
 
 fn multi(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let flags = &mut srv.clients[call.caller.client.slot as usize].flags;
-    if flags.has(ClientFlags::MULTI) {
+    if flags.contains(ClientFlags::MULTI) {
         return Err(CmdError::NestedMulti);
     }
-    flags.set(ClientFlags::MULTI);
+    flags.insert(ClientFlags::MULTI);
     call.reply.ok();
     Ok(())
 }
@@ -58,7 +58,7 @@ pub const DISCARD: ServerCommand = command(
 
 fn discard(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let slot = call.caller.client.slot as usize;
-    if !srv.clients[slot].flags.has(ClientFlags::MULTI) {
+    if !srv.clients[slot].flags.contains(ClientFlags::MULTI) {
         return Err(CmdError::Fixed("ERR DISCARD without MULTI"));
     }
     srv.discard_transaction(slot);
@@ -83,11 +83,11 @@ pub const WATCH: ServerCommand = command(
 
 fn watch(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let slot = call.caller.client.slot as usize;
-    if srv.clients[slot].flags.has(ClientFlags::MULTI) {
+    if srv.clients[slot].flags.contains(ClientFlags::MULTI) {
         return Err(CmdError::Fixed("ERR WATCH inside MULTI is not allowed"));
     }
     // Once a watched key has changed, EXEC fails regardless of further keys.
-    if !srv.clients[slot].flags.has(ClientFlags::DIRTY_CAS) {
+    if !srv.clients[slot].flags.contains(ClientFlags::DIRTY_CAS) {
         call.args.from(1).for_each(|key| srv.watch_key(slot, key));
     }
     call.reply.ok();
@@ -110,7 +110,7 @@ pub const UNWATCH: ServerCommand = command(
 fn unwatch(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let slot = call.caller.client.slot as usize;
     srv.unwatch(slot);
-    srv.clients[slot].flags.clear(ClientFlags::DIRTY_CAS);
+    srv.clients[slot].flags.remove(ClientFlags::DIRTY_CAS);
     call.reply.ok();
     Ok(())
 }
@@ -131,7 +131,7 @@ pub const EXEC: ServerCommand = command(
 fn exec(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let slot = call.caller.client.slot as usize;
     let flags = srv.clients[slot].flags;
-    if !flags.has(ClientFlags::MULTI) {
+    if !flags.contains(ClientFlags::MULTI) {
         return Err(CmdError::Fixed("ERR EXEC without MULTI"));
     }
     // Check the watched keys inside the execution unit, so that the check and the queued commands see the same state.
@@ -143,10 +143,10 @@ fn exec(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 fn exec_queue(srv: &mut Server, call: &mut Call<'_>, flags: ClientFlags) -> CmdResult {
     let slot = call.caller.client.slot as usize;
-    let changed = flags.has(ClientFlags::DIRTY_CAS) || srv.watched_key_expired(slot);
+    let changed = flags.contains(ClientFlags::DIRTY_CAS) || srv.watched_key_expired(slot);
     let queue = srv.clients[slot].transaction.take().map(|t| t.queue).unwrap_or_default();
     srv.discard_transaction(slot);
-    if flags.has(ClientFlags::DIRTY_EXEC) {
+    if flags.contains(ClientFlags::DIRTY_EXEC) {
         return Err(CmdError::ExecAbort);
     }
     if changed {
@@ -184,7 +184,7 @@ impl Server {
     pub fn discard_transaction(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         client.transaction = None;
-        client.flags.clear(ClientFlags(ClientFlags::MULTI.0 | ClientFlags::DIRTY_CAS.0 | ClientFlags::DIRTY_EXEC.0));
+        client.flags.remove(ClientFlags::MULTI | ClientFlags::DIRTY_CAS | ClientFlags::DIRTY_EXEC);
         self.unwatch(slot);
     }
 

@@ -19,7 +19,7 @@ use crate::sys::clock::wall_us;
 impl Server {
     /// Puts a client into MONITOR mode.
     pub fn start_monitor(&mut self, client_ref: ClientRef) {
-        self.clients[client_ref.slot as usize].flags.set(Flags::MONITOR);
+        self.clients[client_ref.slot as usize].flags.insert(Flags::MONITOR);
         self.diagnostics.monitors.push(client_ref);
         self.refresh_diagnostics();
     }
@@ -27,10 +27,10 @@ impl Server {
     /// Takes a client out of MONITOR mode, on RESET or disconnect.
     pub fn stop_monitor(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
-        if !client.flags.has(Flags::MONITOR) {
+        if !client.flags.contains(Flags::MONITOR) {
             return;
         }
-        client.flags.clear(Flags::MONITOR);
+        client.flags.remove(Flags::MONITOR);
         let client_ref = client.reference(slot);
         self.diagnostics.monitors.retain(|monitor| *monitor != client_ref);
         self.refresh_diagnostics();
@@ -55,9 +55,11 @@ impl Server {
             return;
         }
         let line = self.monitor_line(command, args, caller);
-        let no_output = Flags(Flags::CLOSE_ASAP.0 | Flags::CLOSE_AFTER_REPLY.0 | Flags::REPLY_OFF.0);
+        let no_output = Flags::CLOSE_ASAP | Flags::CLOSE_AFTER_REPLY | Flags::REPLY_OFF;
         for client_ref in self.diagnostics.monitors.clone() {
-            let Some(client) = self.clients.find(client_ref).filter(|c| !c.flags.has(no_output)) else { continue };
+            let Some(client) = self.clients.find(client_ref).filter(|c| !c.flags.intersects(no_output)) else {
+                continue;
+            };
             client.reply.raw(&line);
             self.after_output(client_ref.slot as usize);
         }

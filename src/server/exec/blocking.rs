@@ -328,7 +328,7 @@ impl Server {
     /// case.
     fn unblock_if_denied(&mut self, client_ref: ClientRef) -> bool {
         let slot = client_ref.slot as usize;
-        let Some(client) = self.clients.get(slot).filter(|client| client.flags.has(Flags::RESTRICTED)) else {
+        let Some(client) = self.clients.get(slot).filter(|client| client.flags.contains(Flags::RESTRICTED)) else {
             return false;
         };
         let Some(blocked) = &client.blocked else { return false };

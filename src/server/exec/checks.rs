@@ -68,40 +68,40 @@ const CHECKS: &[Check] = &[
     replica_or_monitor,
 ];
 
-/// A server state that disables the fast path. Each is one bit of `Exec::slow_path_flags`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SlowPathFlags(pub u32);
-
-impl SlowPathFlags {
-    pub const LOADING: SlowPathFlags = SlowPathFlags(1 << 0);
-    /// `maxmemory` is set.
-    pub const MEMORY: SlowPathFlags = SlowPathFlags(1 << 1);
-    /// The last snapshot failed, or the AOF cannot be written.
-    pub const DISK_ERROR: SlowPathFlags = SlowPathFlags(1 << 2);
-    /// `min-replicas-to-write` is in effect.
-    pub const MIN_REPLICAS: SlowPathFlags = SlowPathFlags(1 << 3);
-    /// This server is a read-only replica.
-    pub const READ_ONLY: SlowPathFlags = SlowPathFlags(1 << 4);
-    /// This replica has lost its master and must not serve stale data.
-    pub const STALE: SlowPathFlags = SlowPathFlags(1 << 5);
-    /// A new dataset is loading into temporary databases while the old one is served.
-    pub const ASYNC_LOADING: SlowPathFlags = SlowPathFlags(1 << 6);
-    /// Deferred actions are waiting to run.
-    pub const DEFERRED: SlowPathFlags = SlowPathFlags(1 << 7);
-    /// Clients are paused.
-    pub const PAUSED: SlowPathFlags = SlowPathFlags(1 << 8);
-    /// Total client memory exceeds `maxmemory-clients`.
-    pub const CLIENT_MEMORY: SlowPathFlags = SlowPathFlags(1 << 10);
-    /// The tracking table exceeds `tracking-table-max-keys`.
-    pub const TRACKING: SlowPathFlags = SlowPathFlags(1 << 9);
-    /// A script has exceeded the busy threshold, and other clients are served while it runs.
-    pub const BUSY: SlowPathFlags = SlowPathFlags(1 << 11);
-    /// The final snapshot has been written, so the effects of any further command would be lost.
-    pub const EXITING: SlowPathFlags = SlowPathFlags(1 << 12);
-    /// Cluster mode is enabled.
-    pub const CLUSTER: SlowPathFlags = SlowPathFlags(1 << 13);
-    /// This master's lease has expired, so Sentinel may have failed it over.
-    pub const LEASE: SlowPathFlags = SlowPathFlags(1 << 14);
+bitflags::bitflags! {
+    /// The server states that disable the fast path.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct SlowPathFlags: u32 {
+        const LOADING = 1 << 0;
+        /// `maxmemory` is set.
+        const MEMORY = 1 << 1;
+        /// The last snapshot failed, or the AOF cannot be written.
+        const DISK_ERROR = 1 << 2;
+        /// `min-replicas-to-write` is in effect.
+        const MIN_REPLICAS = 1 << 3;
+        /// This server is a read-only replica.
+        const READ_ONLY = 1 << 4;
+        /// This replica has lost its master and must not serve stale data.
+        const STALE = 1 << 5;
+        /// A new dataset is loading into temporary databases while the old one is served.
+        const ASYNC_LOADING = 1 << 6;
+        /// Deferred actions are waiting to run.
+        const DEFERRED = 1 << 7;
+        /// Clients are paused.
+        const PAUSED = 1 << 8;
+        /// Total client memory exceeds `maxmemory-clients`.
+        const CLIENT_MEMORY = 1 << 10;
+        /// The tracking table exceeds `tracking-table-max-keys`.
+        const TRACKING = 1 << 9;
+        /// A script has exceeded the busy threshold, and other clients are served while it runs.
+        const BUSY = 1 << 11;
+        /// The final snapshot has been written, so the effects of any further command would be lost.
+        const EXITING = 1 << 12;
+        /// Cluster mode is enabled.
+        const CLUSTER = 1 << 13;
+        /// This master's lease has expired, so Sentinel may have failed it over.
+        const LEASE = 1 << 14;
+    }
 }
 
 /// Runs all pre-execution checks and returns the first error.
@@ -151,7 +151,7 @@ fn authenticated(v: &CheckContext<'_>) -> Result<(), CmdError> {
 }
 
 fn allowed_in_multi(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    let inside = v.srv.clients[v.slot].flags.has(Flags::MULTI);
+    let inside = v.srv.clients[v.slot].flags.contains(Flags::MULTI);
     if inside && v.flags.has(NO_MULTI) {
         return Err(CmdError::Fixed("ERR Command not allowed inside a transaction"));
     }
@@ -161,7 +161,7 @@ fn allowed_in_multi(v: &CheckContext<'_>) -> Result<(), CmdError> {
 /// Checks ACL permissions. The caller logs a denial with `Server::log_denied`.
 fn permitted(v: &CheckContext<'_>) -> Result<(), CmdError> {
     let client = &v.srv.clients[v.slot];
-    if !client.flags.has(Flags::RESTRICTED) {
+    if !client.flags.contains(Flags::RESTRICTED) {
         return Ok(());
     }
     let checked = v.srv.acl.check(&v.srv.registry, client.user, v.command_id, v.args);
@@ -184,7 +184,7 @@ fn memory(v: &CheckContext<'_>) -> Result<(), CmdError> {
         return Ok(());
     }
     // Queuing any command in a transaction uses memory.
-    let takes_memory = match (v.srv.clients[v.slot].flags.has(Flags::MULTI), v.spec.name) {
+    let takes_memory = match (v.srv.clients[v.slot].flags.contains(Flags::MULTI), v.spec.name) {
         (true, "exec") => v.srv.queued_flags(v.slot).has(DENYOOM),
         (true, "discard" | "quit" | "reset") => false,
         (inside, _) => inside || v.flags.has(DENYOOM),
@@ -210,7 +210,7 @@ pub fn check_disk_error(srv: &Server) -> Result<(), CmdError> {
 
 fn pubsub_context(v: &CheckContext<'_>) -> Result<(), CmdError> {
     let client = &v.srv.clients[v.slot];
-    if !client.flags.has(Flags::SUBSCRIBED) || client.proto() == Proto::Resp3 {
+    if !client.flags.contains(Flags::SUBSCRIBED) || client.proto() == Proto::Resp3 {
         return Ok(());
     }
     let allowed = [
@@ -294,7 +294,7 @@ fn stale(v: &CheckContext<'_>) -> Result<(), CmdError> {
 /// both.
 fn replica_or_monitor(v: &CheckContext<'_>) -> Result<(), CmdError> {
     let about_keys = WRITE.or(READONLY).or(MAY_REPLICATE);
-    if v.srv.clients[v.slot].flags.has(Flags(Flags::MONITOR.0 | Flags::REPLICA.0)) && v.has_any(about_keys) {
+    if v.srv.clients[v.slot].flags.intersects(Flags::MONITOR | Flags::REPLICA) && v.has_any(about_keys) {
         return Err(CmdError::Fixed("ERR Replica can't interact with the keyspace"));
     }
     Ok(())
@@ -305,7 +305,7 @@ impl Server {
     /// belongs on the master. `has_any` returns true if the command has one of the given flags.
     pub fn redirect_to_master(&self, slot: usize, has_any: impl Fn(CommandFlags) -> bool) -> Option<CmdError> {
         let client = &self.clients[slot];
-        if !client.flags.has(Flags::CAPA_REDIRECT) || self.cluster.is_some() {
+        if !client.flags.contains(Flags::CAPA_REDIRECT) || self.cluster.is_some() {
             return None;
         }
         let master = self.config.replicaof.as_ref()?;

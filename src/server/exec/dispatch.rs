@@ -33,15 +33,15 @@ pub fn dispatch(
         Ok(found) => found,
         Err(unknown) => return reject_unknown(srv, slot, unknown, args, reply),
     };
-    let server_allows_fast_path = srv.exec.slow_path_flags == 0
+    let server_allows_fast_path = srv.exec.slow_path_flags.is_empty()
         || srv.memory_fast_path_ok()
         || srv.replica_fast_path_ok(command_id)
         || srv.is_cluster_fast_path(command_id, args);
     let client = &mut srv.clients[slot];
     client.last_command = Some(command_id);
     let use_fast_path = server_allows_fast_path
-        && client.flags.has(Flags::AUTHENTICATED)
-        && !client.flags.has(Flags::SLOW_PATH)
+        && client.flags.contains(Flags::AUTHENTICATED)
+        && !client.flags.intersects(Flags::SLOW_PATH)
         && srv.registry.entry(command_id).spec.arity_fits(args.len());
     if use_fast_path {
         let caller = client.caller(slot);
@@ -58,15 +58,15 @@ fn reject_unknown(srv: &mut Server, slot: usize, unknown: Unknown, args: Args<'_
     let error = unknown_command(srv, unknown, args);
     let before = reply.len();
     begin_reply_mode(srv, slot);
-    let is_replica = srv.clients[slot].flags.has(Flags::REPLICA);
+    let is_replica = srv.clients[slot].flags.contains(Flags::REPLICA);
     reject(srv, slot, None, &error, reply);
     if is_replica {
         srv.refuse_reply_to_replica(slot, None, before, reply);
     }
     clear_asking_flag(srv, slot, None);
     let flags = &mut srv.clients[slot].flags;
-    if !flags.has(Flags::MULTI) {
-        flags.clear(Flags::TRACKING_CACHING);
+    if !flags.contains(Flags::MULTI) {
+        flags.remove(Flags::TRACKING_CACHING);
     }
     apply_reply_mode(srv, slot, before, reply);
 }
@@ -85,7 +85,7 @@ fn dispatch_slow_path(
     reply: &mut ReplyBuf,
     fx: &mut Effects,
 ) {
-    if fx.bulk_refs.bytes() > 0 && srv.exec.slow_path_flags & !SlowPathFlags::READ_ONLY.0 != 0 {
+    if fx.bulk_refs.bytes() > 0 && !srv.exec.slow_path_flags.difference(SlowPathFlags::READ_ONLY).is_empty() {
         // The slow path may evict keys that pending zero-copy replies refer to.
         srv.resolve_refs_early(slot, reply, &mut fx.bulk_refs);
     }
@@ -96,14 +96,14 @@ fn dispatch_slow_path(
     begin_reply_mode(srv, slot);
     if !srv.exec.units.is_open() {
         srv.prepare_for_command();
-        if srv.clients[slot].flags.has(Flags::CLOSE_ASAP) {
+        if srv.clients[slot].flags.contains(Flags::CLOSE_ASAP) {
             return;
         }
     }
     if srv.exec.has_flag(SlowPathFlags::CLUSTER) {
         srv.revalidate_leadership();
     }
-    let is_replica = srv.clients[slot].flags.has(Flags::REPLICA);
+    let is_replica = srv.clients[slot].flags.contains(Flags::REPLICA);
     let passed = checks::run_checks(srv, slot, command_id, args);
     // Push messages generated before the command runs must precede its reply.
     srv.clients.append_pending_pushes(slot, reply);
@@ -125,7 +125,8 @@ fn dispatch_slow_path(
         reject(srv, slot, Some(command_id), &error, reply);
     } else if srv.must_postpone(slot, command_id, args) {
         return postpone(srv, slot, args);
-    } else if srv.clients[slot].flags.has(Flags::MULTI) && !runs_inside_multi(srv.registry.entry(command_id).spec.name)
+    } else if srv.clients[slot].flags.contains(Flags::MULTI)
+        && !runs_inside_multi(srv.registry.entry(command_id).spec.name)
     {
         queue(srv, slot, command_id, args);
         reply.raw(b"+QUEUED\r\n");
@@ -134,8 +135,8 @@ fn dispatch_slow_path(
     } else {
         let caller = srv.clients[slot].caller(slot);
         // These replies are discarded, so they must not hold zero-copy references.
-        let reply_discarded = Flags(Flags::REPLY_OFF.0 | Flags::REPLY_SKIP.0 | Flags::REPLICA.0);
-        fx.bulk_refs.enabled &= !srv.clients[slot].flags.has(reply_discarded);
+        let reply_discarded = Flags::REPLY_OFF | Flags::REPLY_SKIP | Flags::REPLICA;
+        fx.bulk_refs.enabled &= !srv.clients[slot].flags.intersects(reply_discarded);
         // Do not charge the pre-execution checks to the command.
         srv.exec.start_timing();
         srv.run_unit(command_id, args, &caller, reply, fx);
@@ -153,9 +154,9 @@ fn dispatch_slow_path(
 /// runs.
 fn postpone(srv: &mut Server, slot: usize, args: Args<'_>) {
     let flags = &mut srv.clients[slot].flags;
-    if flags.has(Flags::REPLY_SKIP) {
-        flags.clear(Flags::REPLY_SKIP);
-        flags.set(Flags::REPLY_SKIP_NEXT);
+    if flags.contains(Flags::REPLY_SKIP) {
+        flags.remove(Flags::REPLY_SKIP);
+        flags.insert(Flags::REPLY_SKIP_NEXT);
     }
     srv.pause.postpone(&mut srv.clients, slot, args);
 }
@@ -163,11 +164,11 @@ fn postpone(srv: &mut Server, slot: usize, args: Args<'_>) {
 /// Clears the CLIENT CACHING flag, which lasts for one command or one whole transaction.
 fn clear_caching_flag(srv: &mut Server, slot: usize, command_id: CommandId) {
     let flags = &mut srv.clients[slot].flags;
-    if flags.has(Flags::TRACKING_CACHING) && !flags.has(Flags::MULTI) {
+    if flags.contains(Flags::TRACKING_CACHING) && !flags.contains(Flags::MULTI) {
         let command = srv.registry.entry(command_id);
         let is_client = command.container.is_some_and(|container| srv.registry.entry(container).spec.name == "client");
         if !is_client {
-            flags.clear(Flags::TRACKING_CACHING);
+            flags.remove(Flags::TRACKING_CACHING);
         }
     }
 }
@@ -175,10 +176,10 @@ fn clear_caching_flag(srv: &mut Server, slot: usize, command_id: CommandId) {
 /// Clears the ASKING flag, which lasts for one command or one whole transaction.
 fn clear_asking_flag(srv: &mut Server, slot: usize, command_id: Option<CommandId>) {
     let flags = &mut srv.clients[slot].flags;
-    if flags.has(Flags::ASKING) && !flags.has(Flags::MULTI) {
+    if flags.contains(Flags::ASKING) && !flags.contains(Flags::MULTI) {
         let is_asking = command_id.is_some_and(|command_id| srv.registry.entry(command_id).spec.name == "asking");
         if !is_asking {
-            flags.clear(Flags::ASKING);
+            flags.remove(Flags::ASKING);
         }
     }
 }
@@ -186,24 +187,24 @@ fn clear_asking_flag(srv: &mut Server, slot: usize, command_id: Option<CommandId
 /// Applies a preceding CLIENT REPLY SKIP to the command that is starting.
 fn begin_reply_mode(srv: &mut Server, slot: usize) {
     let flags = &mut srv.clients[slot].flags;
-    if flags.has(Flags::REPLY_SKIP_NEXT) {
-        flags.clear(Flags::REPLY_SKIP_NEXT);
-        flags.set(Flags::REPLY_SKIP);
+    if flags.contains(Flags::REPLY_SKIP_NEXT) {
+        flags.remove(Flags::REPLY_SKIP_NEXT);
+        flags.insert(Flags::REPLY_SKIP);
     }
 }
 
 /// Discards the reply that was just written if CLIENT REPLY is OFF or SKIP.
 pub fn apply_reply_mode(srv: &mut Server, slot: usize, before: usize, reply: &mut ReplyBuf) {
     let flags = &mut srv.clients[slot].flags;
-    if flags.has(Flags(Flags::REPLY_OFF.0 | Flags::REPLY_SKIP.0)) {
+    if flags.intersects(Flags::REPLY_OFF | Flags::REPLY_SKIP) {
         reply.truncate(before);
         let client_ref = srv.clients[slot].reference(slot);
         srv.persistence.aof.discard_pending_acks(client_ref, before);
     }
     // A blocked command has not replied yet, so SKIP must stay set for its eventual reply.
     let flags = &mut srv.clients[slot].flags;
-    if !flags.has(Flags::BLOCKED) {
-        flags.clear(Flags::REPLY_SKIP);
+    if !flags.contains(Flags::BLOCKED) {
+        flags.remove(Flags::REPLY_SKIP);
     }
 }
 
@@ -215,8 +216,8 @@ fn reject(srv: &mut Server, slot: usize, command_id: Option<CommandId>, error: &
         srv.registry.entry_mut(command_id).stats.rejected += 1;
     }
     let flags = &mut srv.clients[slot].flags;
-    if flags.has(Flags::MULTI) {
-        flags.set(Flags::DIRTY_EXEC);
+    if flags.contains(Flags::MULTI) {
+        flags.insert(Flags::DIRTY_EXEC);
     }
 }
 
@@ -228,7 +229,7 @@ pub fn runs_inside_multi(name: &str) -> bool {
 pub fn queue(srv: &mut Server, slot: usize, command_id: CommandId, args: Args<'_>) {
     let client = &mut srv.clients[slot];
     // Do not store commands of a transaction that is certain to fail.
-    if client.flags.has(Flags(Flags::DIRTY_EXEC.0 | Flags::DIRTY_CAS.0)) {
+    if client.flags.intersects(Flags::DIRTY_EXEC | Flags::DIRTY_CAS) {
         return;
     }
     let argv = args.to_argv();
@@ -274,7 +275,7 @@ impl Server {
     #[inline]
     fn replica_fast_path_ok(&self, command_id: CommandId) -> bool {
         const MAY_CHANGE: CommandFlags = WRITE.or(MAY_REPLICATE).or(NO_MANDATORY_KEYS);
-        self.exec.slow_path_flags == SlowPathFlags::READ_ONLY.0
+        self.exec.slow_path_flags == SlowPathFlags::READ_ONLY
             && !self.registry.entry(command_id).spec.flags.has(MAY_CHANGE)
     }
 }

@@ -42,7 +42,7 @@ pub struct Exec {
     /// Which effects have a consumer. See `Server::refresh_effect_mask`.
     pub effect_mask: EffectMask,
     /// Bit set of `SlowPathFlags`. When it is 0, `dispatch` can take the fast path.
-    pub slow_path_flags: u32,
+    pub slow_path_flags: SlowPathFlags,
     /// Changes since the last successful save.
     pub dirty: u64,
     /// Size of the input being processed in bytes, including the current request.
@@ -99,11 +99,11 @@ impl Exec {
     }
 
     pub fn has_flag(&self, flag: SlowPathFlags) -> bool {
-        self.slow_path_flags & flag.0 != 0
+        self.slow_path_flags.intersects(flag)
     }
 
     pub fn set_flag(&mut self, flag: SlowPathFlags, on: bool) {
-        if on { self.slow_path_flags |= flag.0 } else { self.slow_path_flags &= !flag.0 }
+        self.slow_path_flags.set(flag, on);
     }
 
     /// Refreshes the cached clock if it is stale, so that the next command in this event loop iteration sees the

@@ -87,7 +87,7 @@ impl Pause {
     pub fn postpone(&mut self, clients: &mut Clients, slot: usize, args: Args<'_>) {
         let client = &mut clients[slot];
         client.postponed = Some(Box::new(args.to_argv()));
-        client.flags.set(Flags::POSTPONED);
+        client.flags.insert(Flags::POSTPONED);
         let client_ref = client.reference(slot);
         clients.park(slot);
         self.parked.push_back(client_ref);
@@ -96,7 +96,7 @@ impl Pause {
     /// Stops processing the master's replication stream until the pause ends. Received data stays in the input buffer.
     pub fn park_stream(&mut self, clients: &mut Clients, slot: usize) {
         let client = &mut clients[slot];
-        client.flags.set(Flags::POSTPONED);
+        client.flags.insert(Flags::POSTPONED);
         let client_ref = client.reference(slot);
         clients.park(slot);
         self.parked.push_back(client_ref);
@@ -104,7 +104,7 @@ impl Pause {
 
     /// Discards the postponed command of a client that is being closed.
     pub fn drop_postponed(&mut self, clients: &mut Clients, slot: usize) {
-        let stream = clients[slot].flags.has(Flags::POSTPONED) && clients[slot].postponed.is_none();
+        let stream = clients[slot].flags.contains(Flags::POSTPONED) && clients[slot].postponed.is_none();
         if stream {
             clients.end_postponement(slot);
         }
@@ -117,7 +117,7 @@ impl Pause {
 
 impl Clients {
     fn end_postponement(&mut self, slot: usize) {
-        self[slot].flags.clear(Flags::POSTPONED);
+        self[slot].flags.remove(Flags::POSTPONED);
         self.unpark(slot);
     }
 
@@ -176,7 +176,7 @@ impl Server {
     pub fn must_postpone(&self, slot: usize, command_id: CommandId, args: Args<'_>) -> bool {
         let Some(scope) = self.pause.scope() else { return false };
         // Replicas and monitors are exempt. A monitor cannot change data and may end the pause, as in Redis 7.0.
-        if self.clients[slot].flags.has(Flags(Flags::REPLICA.0 | Flags::MONITOR.0)) {
+        if self.clients[slot].flags.intersects(Flags::REPLICA | Flags::MONITOR) {
             return false;
         }
         let spec = self.registry.entry(command_id).spec;
@@ -198,10 +198,10 @@ impl Server {
     pub fn run_released(&mut self) {
         while let Some(client_ref) = self.pause.released.pop_front() {
             let slot = client_ref.slot as usize;
-            let Some(client) = self.clients.find(client_ref).filter(|c| c.flags.has(Flags::POSTPONED)) else {
+            let Some(client) = self.clients.find(client_ref).filter(|c| c.flags.contains(Flags::POSTPONED)) else {
                 continue;
             };
-            if client.flags.has(Flags::MASTER) {
+            if client.flags.contains(Flags::MASTER) {
                 self.clients.end_postponement(slot);
                 self.process_input(slot);
                 continue;

@@ -145,7 +145,7 @@ impl Server {
     /// the fast path.
     #[inline]
     pub fn memory_fast_path_ok(&self) -> bool {
-        self.exec.slow_path_flags == SlowPathFlags::MEMORY.0
+        self.exec.slow_path_flags == SlowPathFlags::MEMORY
             && self.evict.exceeded_since_us.is_none()
             && alloc::used_memory() as u64 <= self.config.maxmemory
     }

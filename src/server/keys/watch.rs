@@ -102,16 +102,16 @@ impl Server {
         let (client_ref, db) = (self.clients[slot].reference(slot), self.clients[slot].db);
         let expired = self.ks.is_key_expired(db, key, self.clock.now());
         self.watch.add(client_ref, db, key, expired);
-        self.clients[slot].flags.set(Flags::WATCHING);
+        self.clients[slot].flags.insert(Flags::WATCHING);
         self.refresh_effect_mask();
     }
 
     pub fn unwatch(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
-        if !client.flags.has(Flags::WATCHING) {
+        if !client.flags.contains(Flags::WATCHING) {
             return;
         }
-        client.flags.clear(Flags::WATCHING);
+        client.flags.remove(Flags::WATCHING);
         let client_ref = self.clients[slot].reference(slot);
         self.watch.remove(client_ref);
         self.refresh_effect_mask();
@@ -133,7 +133,7 @@ impl Server {
         let is_there = self.ks.key_exists(db, key);
         for (client_ref, _) in watchers.iter().filter(|(_, was_expired)| is_there || !**was_expired) {
             if let Some(client) = self.clients.find(*client_ref) {
-                client.flags.set(Flags::DIRTY_CAS);
+                client.flags.insert(Flags::DIRTY_CAS);
             }
         }
     }
@@ -153,7 +153,7 @@ impl Server {
                 if (*expired || !was_there) && (is_expired || !is_there) {
                     *expired = is_expired;
                 } else if let Some(client) = self.clients.find(*client_ref) {
-                    client.flags.set(Flags::DIRTY_CAS);
+                    client.flags.insert(Flags::DIRTY_CAS);
                 }
             }
         }

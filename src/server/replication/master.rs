@@ -111,7 +111,7 @@ impl Replication {
     /// limits.
     pub fn replica_output_memory(&self, clients: &Clients, slot: usize) -> Option<u64> {
         let client = &clients[slot];
-        if !client.flags.has(Flags::REPLICA) {
+        if !client.flags.contains(Flags::REPLICA) {
             return None;
         }
         let cursor = self.replicas.get(client.id.0).and_then(|peer| peer.cursor());
@@ -123,7 +123,7 @@ impl Replication {
     pub fn connected_replicas(&self, clients: &Clients) -> impl Iterator<Item = (&Peer, String, i64)> {
         self.replicas.iter().filter_map(|peer| {
             let client = clients.get(self.master.peer(peer.id)?.slot as usize)?;
-            if client.flags.has(Flags::CLOSE_ASAP) {
+            if client.flags.contains(Flags::CLOSE_ASAP) {
                 return None;
             }
             let (host, port) = client.replica_address();
@@ -150,7 +150,7 @@ impl Replication {
     /// Returns true if the stream has grown since the last attempt to write it to the replicas.
     pub(in crate::server) fn has_pending_replica_writes(&self, clients: &Clients) -> bool {
         let master = &self.master;
-        let is_listed = |slot| clients.get(slot).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING));
+        let is_listed = |slot| clients.get(slot).is_some_and(|client| client.flags.contains(Flags::WRITE_PENDING));
         let has_grown = master.scheduled_offset != self.backlog.offset();
         master.peers.iter().any(|peer| has_grown || is_listed(peer.slot as usize))
     }
@@ -177,7 +177,7 @@ impl Server {
     /// Writes the RDB or the stream to a replica once its reply buffer is empty.
     pub fn write_replica(&mut self, slot: usize) {
         let client = &self.clients[slot];
-        if client.output_len() > 0 || client.flags.has(Flags(Flags::WRITE_BLOCKED.0 | Flags::CLOSE_ASAP.0)) {
+        if client.output_len() > 0 || client.flags.intersects(Flags::WRITE_BLOCKED | Flags::CLOSE_ASAP) {
             return;
         }
         let id = client.id.0;
@@ -207,7 +207,7 @@ impl Server {
                     client.sent += n as u64;
                     replication.replicas.wrote(id, n as u64, &mut replication.backlog);
                 }
-                Ok(_) => return client.flags.set(Flags::WRITE_BLOCKED),
+                Ok(_) => return client.flags.insert(Flags::WRITE_BLOCKED),
                 Err(error) => return self.replica_write_failed(slot, &error),
             }
         }
@@ -229,7 +229,7 @@ impl Server {
     /// Removes the replica state of a client that is about to be freed.
     pub fn drop_replica(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
-        if !client.flags.has(Flags::REPLICA) {
+        if !client.flags.contains(Flags::REPLICA) {
             return;
         }
         client.link = None;

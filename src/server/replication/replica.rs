@@ -247,12 +247,12 @@ impl Server {
         let waiting: Vec<ClientRef> =
             self.clients.open().filter(|(_, c)| c.blocked.is_some()).map(|(slot, c)| c.reference(slot)).collect();
         for client_ref in waiting {
-            if self.clients[client_ref.slot as usize].flags.has(Flags::CAPA_REDIRECT) {
+            if self.clients[client_ref.slot as usize].flags.contains(Flags::CAPA_REDIRECT) {
                 self.redirect_blocked_to_master(client_ref);
                 continue;
             }
             self.unblock(client_ref, UnblockReason::RoleChanged);
-            self.clients[client_ref.slot as usize].flags.set(Flags::CLOSE_AFTER_REPLY);
+            self.clients[client_ref.slot as usize].flags.insert(Flags::CLOSE_AFTER_REPLY);
         }
     }
 
@@ -376,7 +376,7 @@ impl Server {
     /// Disconnects all replicas of this server.
     pub(super) fn drop_replicas(&mut self) {
         let all: Vec<usize> =
-            self.clients.open().filter(|(_, c)| c.flags.has(Flags::REPLICA)).map(|(slot, _)| slot).collect();
+            self.clients.open().filter(|(_, c)| c.flags.contains(Flags::REPLICA)).map(|(slot, _)| slot).collect();
         all.into_iter().for_each(|slot| self.kill_client(slot));
     }
 }

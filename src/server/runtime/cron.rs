@@ -121,13 +121,13 @@ impl Server {
             return;
         }
         self.event_loop.next_idle_check_ms = now_ms + 1000;
-        let waits = Flags::BLOCKED.0 | Flags::SUBSCRIBED.0 | Flags::MONITOR.0 | Flags::TRACKING.0;
-        let exempt = Flags(waits | Flags::REPLICA.0 | Flags::MASTER.0 | Flags::READ_PENDING.0 | Flags::CLOSE_ASAP.0);
+        let waits = Flags::BLOCKED | Flags::SUBSCRIBED | Flags::MONITOR | Flags::TRACKING;
+        let exempt = waits | Flags::REPLICA | Flags::MASTER | Flags::READ_PENDING | Flags::CLOSE_ASAP;
         let idle = |ms: u64| now_ms.saturating_sub(ms) > timeout_ms;
         let idle_slots: Vec<usize> = self
             .clients
             .iter()
-            .filter(|(_, c)| !c.flags.has(exempt) && !c.stream.is_low_water_raised() && idle(c.last_seen_ms))
+            .filter(|(_, c)| !c.flags.intersects(exempt) && !c.stream.is_low_water_raised() && idle(c.last_seen_ms))
             .map(|(slot, _)| slot)
             .collect();
         for slot in idle_slots {

@@ -281,7 +281,8 @@ impl Server {
         // Run the commands that unblocked clients had pipelined after the blocking one.
         while let Some(client_ref) = self.blocking.next_resumed() {
             let slot = client_ref.slot as usize;
-            if self.clients.find(client_ref).is_some_and(|c| !c.flags.has(Flags::STOPPED) && !c.input.is_empty()) {
+            if self.clients.find(client_ref).is_some_and(|c| !c.flags.intersects(Flags::STOPPED) && !c.input.is_empty())
+            {
                 self.process_input(slot);
             }
         }
@@ -401,13 +402,13 @@ impl Server {
         let now_ms = self.clock.mono_us() / 1000;
         let mut flags = Flags::default();
         if self.acl.allows_anonymous() {
-            flags.set(Flags::AUTHENTICATED);
+            flags.insert(Flags::AUTHENTICATED);
         }
         if !self.acl.users.default_user().is_unrestricted() {
-            flags.set(Flags::RESTRICTED);
+            flags.insert(Flags::RESTRICTED);
         }
         if stream.is_unix() {
-            flags.set(Flags::UNIX_SOCKET);
+            flags.insert(Flags::UNIX_SOCKET);
         }
         let id = self.clients.next_id();
         let user = Some(UserId::DEFAULT);

@@ -330,7 +330,7 @@ impl ScriptHost<'_> {
     fn restricted(&self) -> Option<&Client> {
         let client_ref = self.caller.client;
         let client = self.srv.clients.get(client_ref.slot as usize).filter(|client| client.id == client_ref.id);
-        client.filter(|client| client.flags.has(ClientFlags::RESTRICTED))
+        client.filter(|client| client.flags.contains(ClientFlags::RESTRICTED))
     }
 
     /// Checks a command against the ACL permissions of the script's caller.

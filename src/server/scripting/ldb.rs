@@ -166,7 +166,7 @@ impl Server {
         if let Some(terminal) = terminal {
             self.clients[slot].stream = terminal.stream;
         }
-        self.clients[slot].flags.set(ClientFlags::CLOSE_AFTER_REPLY);
+        self.clients[slot].flags.insert(ClientFlags::CLOSE_AFTER_REPLY);
         result
     }
 

@@ -151,7 +151,7 @@ impl LeaseState {
 
     fn release_held_writers(&mut self, clients: &mut Clients) {
         for client_ref in std::mem::take(&mut self.held) {
-            if clients.find(client_ref).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING)) {
+            if clients.find(client_ref).is_some_and(|client| client.flags.contains(Flags::WRITE_PENDING)) {
                 clients.requeue_write(client_ref.slot as usize);
             }
         }

@@ -189,7 +189,7 @@ impl<'a> Condition<'a> {
                 letters.iter().all(|letter| has.as_bytes().contains(letter))
             }
             Condition::Capa(letters) => {
-                letters.iter().all(|letter| *letter == b'r' && client.flags.has(ClientFlags::CAPA_REDIRECT))
+                letters.iter().all(|letter| *letter == b'r' && client.flags.contains(ClientFlags::CAPA_REDIRECT))
             }
             Condition::Db(db) => client.db.0 == *db,
         }

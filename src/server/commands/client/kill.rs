@@ -50,7 +50,7 @@ fn kill(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     }
     for slot in matched {
         if slot == caller_slot {
-            srv.clients[slot].flags.set(ClientFlags::CLOSE_AFTER_REPLY);
+            srv.clients[slot].flags.insert(ClientFlags::CLOSE_AFTER_REPLY);
         } else {
             srv.kill_client(slot);
         }

@@ -128,7 +128,7 @@ pub(super) fn flag_letters(client: &Client) -> String {
         (ClientFlags::NO_EVICT, 'e'),
         (ClientFlags::NO_TOUCH, 'T'),
     ];
-    let set = letters.iter().filter(|(flag, _)| client.flags.has(*flag));
+    let set = letters.iter().filter(|(flag, _)| client.flags.intersects(*flag));
     let text: String = set.map(|(_, letter)| *letter).collect();
     if text.is_empty() { "N".to_owned() } else { text }
 }
@@ -190,7 +190,7 @@ fn line(srv: &Server, slot: usize, memory: Memory, text: &mut Vec<u8>) {
     let (sub, psub, ssub) =
         subscriptions.map_or((0, 0, 0), |s| (s.channels.len(), s.pattern_count(), s.shard_channels.len()));
     let multi = match &client.transaction {
-        _ if !client.flags.has(ClientFlags::MULTI) => -1,
+        _ if !client.flags.contains(ClientFlags::MULTI) => -1,
         None => 0,
         Some(transaction) => transaction.queue.len() as i64,
     };
@@ -221,7 +221,7 @@ fn line(srv: &Server, slot: usize, memory: Memory, text: &mut Vec<u8>) {
         client.output_memory() + srv.replication.replica_output_memory(&srv.clients, slot).unwrap_or(0) as usize,
     );
     fields.number("tot-mem", memory.total());
-    fields.text("events", if client.flags.has(ClientFlags::WRITE_BLOCKED) { b"rw" } else { b"r" });
+    fields.text("events", if client.flags.contains(ClientFlags::WRITE_BLOCKED) { b"rw" } else { b"r" });
     fields.text("cmd", client.last_command.map_or("NULL", |id| srv.registry.entry(id).spec.name).as_bytes());
     fields.text("user", srv.acl.name_of(client.user).unwrap_or(b"(superuser)"));
     fields.number("redir", redirect_of(client));
@@ -231,7 +231,7 @@ fn line(srv: &Server, slot: usize, memory: Memory, text: &mut Vec<u8>) {
     fields.number("watch", srv.watch.keys_of(client.reference(slot)));
     fields.number("tot-net-in", client.received);
     fields.number("tot-net-out", client.sent);
-    fields.number("tot-cmds", client.requests.saturating_sub(client.flags.has(ClientFlags::BLOCKED).into()));
+    fields.number("tot-cmds", client.requests.saturating_sub(client.flags.contains(ClientFlags::BLOCKED).into()));
     text.pop();
     text.push(b'\n');
 }

@@ -56,7 +56,7 @@ fn parse<'a>(srv: &Server, args: Args<'a>) -> Result<TrackingArgs<'a>, CmdError>
     let mut at = 3;
     while at < args.len() {
         if let Some((_, flag)) = flags.iter().find(|(word, _)| args.is(at, word)) {
-            parsed.options.set(*flag);
+            parsed.options.insert(*flag);
         } else if args.is(at, "REDIRECT") && at + 1 < args.len() {
             at += 1;
             if parsed.redirect.is_some() {
@@ -85,18 +85,18 @@ fn redirect(srv: &Server, id: i64) -> Result<Option<ClientRef>, CmdError> {
 /// Checks that the options are compatible with each other and with the client's current tracking mode.
 fn check(client: &Client, parsed: &TrackingArgs<'_>) -> CmdResult {
     let (old, new) = (client.flags, parsed.options);
-    let bcast = new.has(ClientFlags::TRACKING_BCAST);
+    let bcast = new.contains(ClientFlags::TRACKING_BCAST);
     let (opt_in, opt_out) = (ClientFlags::TRACKING_OPTIN, ClientFlags::TRACKING_OPTOUT);
     let error = if !bcast && !parsed.prefixes.is_empty() {
         "ERR PREFIX option requires BCAST mode to be enabled"
-    } else if old.has(ClientFlags::TRACKING) && old.has(ClientFlags::TRACKING_BCAST) != bcast {
+    } else if old.contains(ClientFlags::TRACKING) && old.contains(ClientFlags::TRACKING_BCAST) != bcast {
         "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it \
          with a different mode."
-    } else if bcast && (new.has(opt_in) || new.has(opt_out)) {
+    } else if bcast && (new.intersects(opt_in) || new.intersects(opt_out)) {
         "ERR OPTIN and OPTOUT are not compatible with BCAST"
-    } else if new.has(opt_in) && new.has(opt_out) {
+    } else if new.intersects(opt_in) && new.intersects(opt_out) {
         "ERR You can't specify both OPTIN mode and OPTOUT mode"
-    } else if new.has(opt_in) && old.has(opt_out) || new.has(opt_out) && old.has(opt_in) {
+    } else if new.intersects(opt_in) && old.intersects(opt_out) || new.intersects(opt_out) && old.intersects(opt_in) {
         "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it \
          with a different mode."
     } else if bcast {
@@ -143,23 +143,23 @@ pub const CACHING: ServerCommand = command(
 
 fn caching(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let flags = &mut caller(srv, call).flags;
-    if !flags.has(ClientFlags::TRACKING) {
+    if !flags.contains(ClientFlags::TRACKING) {
         return Err(CmdError::Fixed(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
         ));
     }
     if call.args.is(2, "YES") {
-        if !flags.has(ClientFlags::TRACKING_OPTIN) {
+        if !flags.contains(ClientFlags::TRACKING_OPTIN) {
             return Err(CmdError::Fixed(
                 "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
             ));
         }
     } else if !call.args.is(2, "NO") {
         return Err(CmdError::Syntax);
-    } else if !flags.has(ClientFlags::TRACKING_OPTOUT) {
+    } else if !flags.contains(ClientFlags::TRACKING_OPTOUT) {
         return Err(CmdError::Fixed("ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."));
     }
-    flags.set(ClientFlags::TRACKING_CACHING);
+    flags.insert(ClientFlags::TRACKING_CACHING);
     call.reply.ok();
     Ok(())
 }
@@ -182,7 +182,7 @@ pub const GETREDIR: ServerCommand = command(
 /// Returns the id of the client that receives `client`'s invalidation messages: 0 for itself, or -1 if tracking is off.
 pub(super) fn redirect_of(client: &Client) -> i64 {
     match &client.tracking {
-        Some(caching) if client.flags.has(ClientFlags::TRACKING) => caching.redirect_id() as i64,
+        Some(caching) if client.flags.contains(ClientFlags::TRACKING) => caching.redirect_id() as i64,
         _ => -1,
     }
 }
@@ -201,19 +201,19 @@ pub const TRACKINGINFO: ServerCommand = command(
 fn trackinginfo(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let client = caller(srv, call);
     let flags = client.flags;
-    let said = flags.has(ClientFlags::TRACKING_CACHING);
-    let opt_in = flags.has(ClientFlags::TRACKING_OPTIN);
-    let opt_out = flags.has(ClientFlags::TRACKING_OPTOUT);
+    let said = flags.contains(ClientFlags::TRACKING_CACHING);
+    let opt_in = flags.contains(ClientFlags::TRACKING_OPTIN);
+    let opt_out = flags.contains(ClientFlags::TRACKING_OPTOUT);
     let words = [
-        (flags.has(ClientFlags::TRACKING), "on"),
-        (!flags.has(ClientFlags::TRACKING), "off"),
-        (flags.has(ClientFlags::TRACKING_BCAST), "bcast"),
+        (flags.contains(ClientFlags::TRACKING), "on"),
+        (!flags.contains(ClientFlags::TRACKING), "off"),
+        (flags.contains(ClientFlags::TRACKING_BCAST), "bcast"),
         (opt_in, "optin"),
         (opt_in && said, "caching-yes"),
         (opt_out, "optout"),
         (opt_out && said, "caching-no"),
-        (flags.has(ClientFlags::TRACKING_NOLOOP), "noloop"),
-        (flags.has(ClientFlags::TRACKING_BROKEN), "broken_redirect"),
+        (flags.contains(ClientFlags::TRACKING_NOLOOP), "noloop"),
+        (flags.contains(ClientFlags::TRACKING_BROKEN), "broken_redirect"),
     ];
     let reply = &mut *call.reply;
     reply.map(3);

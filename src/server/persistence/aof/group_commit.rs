@@ -129,7 +129,7 @@ impl Aof {
         }
         let completed = group_commit.completed.drain(..).map(|(client_ref, _)| client_ref);
         for client_ref in completed.chain(group_commit.held.drain(..)) {
-            if clients.find(client_ref).is_some_and(|c| c.flags.has(Flags::WRITE_PENDING)) {
+            if clients.find(client_ref).is_some_and(|c| c.flags.contains(Flags::WRITE_PENDING)) {
                 clients.requeue_write(client_ref.slot as usize);
             }
         }
@@ -281,14 +281,14 @@ impl Server {
         let group_commit = &mut self.persistence.aof.group_commit;
         for &slot in &writers {
             // Skip clients that have been freed or are about to be.
-            if let Some(client) = self.clients.get(slot as usize).filter(|c| c.flags.has(Flags::WRITE_PENDING)) {
+            if let Some(client) = self.clients.get(slot as usize).filter(|c| c.flags.contains(Flags::WRITE_PENDING)) {
                 group_commit.held.push(client.reference(slot as usize));
             }
         }
         self.clients.return_writers(writers);
         let mut completed = std::mem::take(&mut group_commit.completed);
         for (client_ref, upto) in completed.drain(..) {
-            let pending = |c: &mut Client| c.flags.has(Flags::WRITE_PENDING);
+            let pending = |c: &mut Client| c.flags.contains(Flags::WRITE_PENDING);
             if !self.clients.find(client_ref).is_some_and(pending) {
                 continue;
             }

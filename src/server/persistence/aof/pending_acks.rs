@@ -99,7 +99,7 @@ impl super::Aof {
         for (ack, offset) in acks.into_iter().rev() {
             let durable = self.is_durable(AofOffset(offset.0 + 1));
             let Some(client) = clients.find(ack.client).filter(|_| !durable) else { continue };
-            if client.flags.has(Flags::CLOSE_ASAP) || ack.start < client.reply.sent {
+            if client.flags.contains(Flags::CLOSE_ASAP) || ack.start < client.reply.sent {
                 continue;
             }
             if ack.end <= client.reply.len() {

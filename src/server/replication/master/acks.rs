@@ -262,7 +262,7 @@ impl Server {
         for waiter in self.replication.master.waiters.clone() {
             self.finish_ack_wait(waiter.client_ref, Some(ROLE_CHANGED));
             if let Some(client) = self.clients.find(waiter.client_ref) {
-                client.flags.set(Flags::CLOSE_AFTER_REPLY);
+                client.flags.insert(Flags::CLOSE_AFTER_REPLY);
             }
         }
     }

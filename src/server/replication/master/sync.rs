@@ -53,7 +53,7 @@ impl Master {
         if let Some(peer) = self.peer(id)
             && let Some(client) = clients.find(peer)
         {
-            client.flags.set(Flags::CLOSE_AFTER_REPLY);
+            client.flags.insert(Flags::CLOSE_AFTER_REPLY);
         }
     }
 
@@ -69,7 +69,7 @@ impl Server {
     /// Handles SYNC, or PSYNC if `psync` is set.
     pub fn sync(&mut self, call: &mut Call<'_>, psync: bool) -> CmdResult {
         let slot = call.caller.client.slot as usize;
-        if self.clients[slot].flags.has(Flags(Flags::REPLICA.0 | Flags::MONITOR.0)) {
+        if self.clients[slot].flags.intersects(Flags::REPLICA | Flags::MONITOR) {
             return Ok(());
         }
         if self.cluster_refuses_sync() {
@@ -109,7 +109,7 @@ impl Server {
 
     fn register_replica_client(&mut self, slot: usize) {
         let client_ref = self.clients[slot].reference(slot);
-        self.clients[slot].flags.set(Flags::REPLICA);
+        self.clients[slot].flags.insert(Flags::REPLICA);
         self.replication.master.peers.push(client_ref);
         self.update_client_memory(slot);
     }

@@ -121,7 +121,7 @@ impl Server {
                     client.sent += n as u64;
                 }
                 Ok(_) => {
-                    client.flags.set(Flags::WRITE_BLOCKED);
+                    client.flags.insert(Flags::WRITE_BLOCKED);
                     return false;
                 }
                 Err(error) => {
@@ -209,7 +209,7 @@ impl Server {
         let Some(pipe) = &mut self.replication.master.pipe else { return };
         let Some((_, sent)) = pipe.peers.iter_mut().find(|(peer, _)| *peer == id) else { return };
         // The reply buffer precedes the RDB. This function is called again once that buffer is flushed.
-        let busy = client.output_len() > 0 || client.flags.has(Flags(Flags::WRITE_BLOCKED.0 | Flags::CLOSE_ASAP.0));
+        let busy = client.output_len() > 0 || client.flags.intersects(Flags::WRITE_BLOCKED | Flags::CLOSE_ASAP);
         if busy || *sent == pipe.chunk.len() {
             return;
         }
@@ -222,7 +222,7 @@ impl Server {
                     client.sent += n as u64;
                 }
                 Ok(_) => {
-                    client.flags.set(Flags::WRITE_BLOCKED);
+                    client.flags.insert(Flags::WRITE_BLOCKED);
                     break;
                 }
                 Err(error) => {

@@ -66,7 +66,7 @@ impl Replication {
         slot: usize,
         reason: CloseReason,
     ) {
-        if clients[slot].flags.has(Flags::MASTER)
+        if clients[slot].flags.contains(Flags::MASTER)
             && let Some(replica) = &mut self.replica_state
         {
             replica.close_reason = Some(reason);
@@ -105,9 +105,9 @@ impl Server {
         };
         let selected = self.ks.database(db.unwrap_or(0).into());
         let client = &mut self.clients[slot];
-        client.flags.set(Flags::AUTHENTICATED);
-        client.flags.set(Flags::MASTER);
-        client.flags.clear(Flags::RESTRICTED);
+        client.flags.insert(Flags::AUTHENTICATED);
+        client.flags.insert(Flags::MASTER);
+        client.flags.remove(Flags::RESTRICTED);
         client.user = None;
         client.db = selected.unwrap_or_default();
         // The socket options do not affect correctness, so errors are ignored.
@@ -229,7 +229,7 @@ impl Server {
             reply.truncate(0);
             self.on_master_command_applied(slot, &buf[start..end]);
             start = end;
-            if self.clients[slot].flags.has(Flags::STOPPED) {
+            if self.clients[slot].flags.intersects(Flags::STOPPED) {
                 return Err(end);
             }
         }
@@ -277,7 +277,7 @@ impl Server {
         let client = &mut self.clients[slot];
         client.last_command = Some(command_id);
         client.requests += 1;
-        if client.flags.has(Flags::MULTI) && !dispatch::runs_inside_multi(name) {
+        if client.flags.contains(Flags::MULTI) && !dispatch::runs_inside_multi(name) {
             return dispatch::queue(self, slot, command_id, args);
         }
         if self.exec.has_flag(SlowPathFlags::DISK_ERROR) {
@@ -310,8 +310,8 @@ impl Server {
     /// Handles a command from the master that cannot be executed at all.
     fn reject_master_command(&mut self, slot: usize, name: &str, error: &CmdError) {
         let flags = &mut self.clients[slot].flags;
-        if flags.has(Flags::MULTI) {
-            flags.set(Flags::DIRTY_EXEC);
+        if flags.contains(Flags::MULTI) {
+            flags.insert(Flags::DIRTY_EXEC);
         }
         self.replication.record_skipped_command(name);
         let message = error.message();
@@ -370,7 +370,7 @@ impl Server {
     /// until EXEC.
     fn on_master_command_applied(&mut self, slot: usize, bytes: &[u8]) {
         let client = &self.clients[slot];
-        let (open, db) = (client.flags.has(Flags::MULTI), client.db.0);
+        let (open, db) = (client.flags.contains(Flags::MULTI), client.db.0);
         let replication = &mut self.replication;
         let Some(replica) = &mut replication.replica_state else { return };
         if open {

@@ -125,7 +125,7 @@ fn script_never_blocks_and_select_does_not_affect_the_caller() {
     let script = ["SELECT 3", "SET k v", "SELECT 99", "GET k"];
     let (replies, _) = run(&mut srv, ScriptPermissions::default(), &script);
     assert_eq!(replies[3], "$1\r\nv\r\n");
-    assert!(!srv.clients[0].flags.has(ClientFlags::BLOCKED));
+    assert!(!srv.clients[0].flags.contains(ClientFlags::BLOCKED));
     assert_eq!((srv.clients[0].db, srv.ks.db(DbId(3)).entries.len()), (DbId(0), 1));
 }
 
