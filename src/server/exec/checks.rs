@@ -3,7 +3,7 @@
 //! `CHECKS` defines the order in which they run.
 //!
 //! Invariants: the fast path in `dispatch` skips the checks only when none of them could fail, which requires that no
-//! relevant slow-path flag is set and that the client is in no special state.
+//! relevant slow-path flag is set and that the client is in no special state. Debug builds assert this.
 //!
 //! Counterpart in C Redis: the body of `processCommand`.
 
@@ -118,6 +118,23 @@ pub fn run_checks(srv: &Server, slot: usize, command_id: CommandId, args: Args<'
         CompatVersion::Redis7 => error,
         CompatVersion::Redis3 => to_legacy_wording(error),
     })
+}
+
+/// Panics if a command that takes the fast path would fail a pre-execution check. Changes no state.
+#[cfg(debug_assertions)]
+pub fn assert_fast_path_passes(srv: &Server, slot: usize, command_id: CommandId, args: Args<'_>) {
+    let spec = srv.registry.entry(command_id).spec;
+    let context = CheckContext { srv, slot, command_id, spec, flags: srv.effective_flags(command_id, args), args };
+    // The fast path leaves this check to the command's handler.
+    if protected_command(&context).is_err() {
+        return;
+    }
+    for error in CHECKS.iter().filter_map(|check| check(&context).err()) {
+        // The slow path refreshes `out_of_memory` before the checks. Here it may be stale, and the fast path has
+        // compared the used memory with the limit instead.
+        let is_stale = matches!(error, CmdError::Oom) && srv.exec.slow_path_flags == SlowPathFlags::MEMORY;
+        assert!(is_stale, "{} took the fast path but fails a check: {}", spec.name, error.message().escape_ascii());
+    }
 }
 
 /// Rewords an error as Redis 4.0 and earlier did, with "slave" instead of "replica".

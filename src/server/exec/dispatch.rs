@@ -45,6 +45,8 @@ pub fn dispatch(
         && srv.registry.entry(command_id).spec.arity_fits(args.len());
     if use_fast_path {
         let caller = client.caller(slot);
+        #[cfg(debug_assertions)]
+        checks::assert_fast_path_passes(srv, slot, command_id, args);
         return srv.run_unit(command_id, args, &caller, reply, fx);
     }
     dispatch_slow_path(srv, slot, command_id, args, reply, fx);
