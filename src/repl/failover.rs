@@ -197,13 +197,6 @@ impl Failover {
         }
     }
 
-    /// Aborts the failover because PSYNC could not be sent to the target.
-    pub fn on_write_error(&mut self) {
-        if matches!(self.phase, Phase::InProgress { .. }) {
-            self.abort_with_reason("Write error to failover target");
-        }
-    }
-
     /// Checks whether a target has caught up or the timeout has expired. Called periodically and after each ACK from a
     /// replica.
     pub fn tick(&mut self, facts: &FailoverFacts<'_>) {

@@ -142,9 +142,8 @@ fn failover_rejection_or_abort_restores_the_master_role() {
     };
     let stay = [FailoverAction::StayMaster, FailoverAction::ResumeWrites];
     type End = fn(&mut Failover);
-    let ends: [(End, &str); 3] = [
+    let ends: [(End, &str); 2] = [
         (|f| f.on_psync_reply(false), "Failover target rejected psync request"),
-        (Failover::on_write_error, "Write error to failover target"),
         (|f| f.abort().unwrap(), "Failover manually aborted"),
     ];
     for (end, why) in ends {
