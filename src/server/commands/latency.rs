@@ -12,7 +12,7 @@ use crate::server::Server;
 use crate::server::diagnostics::{doctor, graph};
 use crate::server::exec::registry::{CommandEntry, Registry};
 use crate::sys::clock::wall_us;
-use crate::sys::process;
+use crate::sys::{kernel, process};
 
 pub const COMMANDS: &[ServerCommand] = &[
     LATENCY,
@@ -118,9 +118,17 @@ fn draw(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
+/// Returns the bytes in huge pages if the kernel allocates them unasked, and otherwise 0. In the other modes, and with
+/// `disable-thp yes`, the only huge pages are those that the server collapses on purpose (`runtime::huge_pages`).
+fn automatic_huge_page_bytes() -> u64 {
+    let is_automatic = kernel::kernel_checks().transparent_hugepages.as_deref() == Some("always");
+    if is_automatic { process::huge_page_bytes() } else { 0 }
+}
+
 pub const LATENCY_DOCTOR: ServerCommand = command(
     |srv, call| {
-        let report = doctor(&srv.diagnostics.latency, &srv.config, process::huge_page_bytes, now_s());
+        let huge_pages = if srv.config.disable_thp { || 0 } else { automatic_huge_page_bytes };
+        let report = doctor(&srv.diagnostics.latency, &srv.config, huge_pages, now_s());
         call.reply.verbatim("txt", report.as_bytes());
         Ok(())
     },
