@@ -314,7 +314,7 @@ impl Server {
         }
         apply_reply_mode(self, slot, start, &mut reply);
         if self.exec.tracks_write_acks && !fx.ops.is_empty() {
-            self.pending_ack(PendingAck { client: client_ref, start, end: reply.len() });
+            self.register_write_ack(PendingAck { client: client_ref, start, end: reply.len() });
         }
         self.restore_reply(slot, reply);
         self.stats.flush_counts(&mut fx);

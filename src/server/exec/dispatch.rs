@@ -328,11 +328,11 @@ impl Server {
 
     /// Records a reply that acknowledges a write, so that it can be held until the write is durable and this server is
     /// known to still be the master.
-    pub fn pending_ack(&mut self, pending_ack: PendingAck) {
+    pub fn register_write_ack(&mut self, ack: PendingAck) {
         if self.persistence.aof.replies_need_fsync(&self.config) {
-            self.persistence.aof.track_ack(pending_ack);
+            self.persistence.aof.track_ack(ack);
         }
-        self.record_writer(pending_ack.client);
+        self.record_writer(ack.client);
     }
 
     /// Runs one client request as an execution unit: calls the handler and applies its effects.
@@ -348,7 +348,7 @@ impl Server {
         let start = reply.len();
         self.call(command_id, args, caller, reply, fx);
         if self.exec.tracks_write_acks && !fx.ops.is_empty() {
-            self.pending_ack(PendingAck { client: caller.client, start, end: reply.len() });
+            self.register_write_ack(PendingAck { client: caller.client, start, end: reply.len() });
         }
         if !fx.touched.is_empty() && fx.bulk_refs.bytes() > 0 {
             // Clients blocked on these keys run next and may delete expired keys, so copy the zero-copy references

@@ -61,14 +61,14 @@ impl PendingAcks {
 impl super::Aof {
     /// Tracks a reply that must wait for an fsync. Call this before the commands of its execution unit are fed to the
     /// AOF.
-    pub fn track_ack(&mut self, track_ack: PendingAck) {
+    pub fn track_ack(&mut self, ack: PendingAck) {
         // A blocked client, or one with replies turned off, has no reply to track.
-        if track_ack.start == track_ack.end {
+        if ack.start == ack.end {
             return;
         }
         let end_offset = self.journal.end_offset();
         self.pending_acks.drop_empty(end_offset);
-        self.pending_acks.0.push((track_ack, end_offset));
+        self.pending_acks.0.push((ack, end_offset));
     }
 
     /// Stops tracking the client's replies from buffer offset `from` on. They are being discarded, and other replies
