@@ -94,7 +94,10 @@ pub struct SavingChild {
     /// The child was asked to stop. Its result is ignored even if it succeeds, because the dataset has changed since.
     is_stopped: bool,
     pub purpose: ChildPurpose,
-    reports: Option<(ReportReader, mio::Token)>,
+    /// Stays open while the child runs, because the child exits if its pipe has no reader.
+    reports: ReportReader,
+    /// `None` if the pipe could not be registered with the event loop. `reap_child` then reads it.
+    reports_token: Option<mio::Token>,
 }
 
 impl std::fmt::Debug for SavingChild {
@@ -121,8 +124,7 @@ impl Persistence {
     /// Reads the child's latest progress report.
     pub(in crate::server) fn on_child_report(&mut self, clock: &Clock) {
         let now_us = clock.mono_us();
-        let reports = self.child.as_mut().and_then(|child| child.reports.as_mut());
-        let Some(report) = reports.and_then(|(reader, _)| reader.latest()) else {
+        let Some(report) = self.child.as_mut().and_then(|child| child.reports.latest()) else {
             return;
         };
         self.current_cow_peak = self.current_cow_peak.max(report.cow_bytes);
@@ -182,15 +184,13 @@ impl Server {
 
     /// Registers a newly forked child, so that its reports and its exit are handled.
     pub(super) fn register_child(&mut self, pid: Pid, reader: ReportReader, purpose: ChildPurpose) {
-        // If the registration fails, the server gets no progress reports from the child.
-        let token = self.net.add_fd(reader.fd().as_raw_fd(), Route::ChildPipe);
+        let reports_token = self.net.add_fd(reader.fd().as_raw_fd(), Route::ChildPipe).ok();
         let keys = self.ks.total_keys() as u64;
         let started = self.clock.now().secs();
         let state = &mut self.persistence;
         (state.current_cow_size, state.current_cow_peak, state.cow_reported_us) = (0, 0, 0);
         (state.current_save_keys_processed, state.current_save_keys_total) = (0, keys);
-        let reports = token.ok().map(|token| (reader, token));
-        state.child = Some(SavingChild { pid, started, is_stopped: false, purpose, reports });
+        state.child = Some(SavingChild { pid, started, is_stopped: false, purpose, reports: reader, reports_token });
         self.ks.set_fork_child_active(true);
     }
 
@@ -235,6 +235,9 @@ impl Server {
 
     /// Handles the child's exit if it has terminated. Inside an execution unit, this is left to cron.
     pub fn reap_child(&mut self) {
+        if self.persistence.child.as_ref().is_some_and(|child| child.reports_token.is_none()) {
+            self.persistence.on_child_report(&self.clock);
+        }
         let Some(child) = self.persistence.child.as_ref().filter(|_| self.between_units().is_some()) else { return };
         let Some(status) = fork::wait_nohang(child.pid) else {
             return;
@@ -247,8 +250,8 @@ impl Server {
         let Some(child) = self.persistence.child.take() else {
             return;
         };
-        if let Some((reader, token)) = &child.reports {
-            self.net.remove_fd(reader.fd().as_raw_fd(), *token);
+        if let Some(token) = child.reports_token {
+            self.net.remove_fd(child.reports.fd().as_raw_fd(), token);
         }
         let state = &mut self.persistence;
         (state.current_cow_size, state.current_cow_peak, state.cow_reported_us) = (0, 0, 0);
