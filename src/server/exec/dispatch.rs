@@ -114,16 +114,8 @@ fn dispatch_slow_path(
         if matches!(error, CmdError::NoPermission(_)) {
             srv.log_denied(slot, command_id, args, context_of(srv.clients[slot].flags));
         }
-        // A rejected EXEC replies EXECABORT even without a preceding MULTI, because clients look for that error.
         let is_exec = srv.registry.entry(command_id).spec.name == "exec";
-        let error = match is_exec {
-            true if is_redirect_error(&error) || error.message().starts_with(b"REDIRECT ") => {
-                srv.discard_transaction(slot);
-                error
-            }
-            true => srv.abort_transaction(slot, &error),
-            false => error,
-        };
+        let error = if is_exec { abort_rejected_exec(srv, slot, error) } else { error };
         reject(srv, slot, Some(command_id), &error, reply);
     } else if srv.must_postpone(slot, command_id, args) {
         return postpone(srv, slot, args);
@@ -150,6 +142,16 @@ fn dispatch_slow_path(
     clear_caching_flag(srv, slot, command_id);
     clear_asking_flag(srv, slot, Some(command_id));
     apply_reply_mode(srv, slot, before, reply);
+}
+
+/// Ends the transaction of a rejected EXEC and returns the error to reply with. Unless the error is a redirection, that
+/// is EXECABORT even without a preceding MULTI, because clients look for that error.
+fn abort_rejected_exec(srv: &mut Server, slot: usize, error: CmdError) -> CmdError {
+    if is_redirect_error(&error) || error.message().starts_with(b"REDIRECT ") {
+        srv.discard_transaction(slot);
+        return error;
+    }
+    srv.abort_transaction(slot, &error)
 }
 
 /// Postpones the command until the pause ends. A pending CLIENT REPLY SKIP is kept so that it applies when the command

@@ -259,14 +259,14 @@ impl Server {
 pub fn apply_script_flags(command_flags: Flags, script: ScriptFlags) -> Flags {
     let mut flags = command_flags.without(STALE | DENYOOM | WRITE | MAY_REPLICATE);
     if !script.no_writes {
-        flags = flags | WRITE;
+        flags |= WRITE;
     }
     // A script that does not write cannot grow the dataset.
     if !script.allow_oom && !script.no_writes {
-        flags = flags | DENYOOM;
+        flags |= DENYOOM;
     }
     if script.allow_stale {
-        flags = flags | STALE;
+        flags |= STALE;
     }
     flags
 }

@@ -118,7 +118,7 @@ impl Aof {
     ) -> (&'a mut Journal<IncrFile>, DiskDir<'a>) {
         let Aof { journal, dir, .. } = self;
         let (filename, with_checksums) = (config.appendfilename.as_str(), config.aof_checksum);
-        (journal, DiskDir { dir, filename, with_checksums, bio: bio, base: None, renamed_base: None, move_here: false })
+        (journal, DiskDir { dir, filename, with_checksums, bio, base: None, renamed_base: None, move_here: false })
     }
 
     /// Handles a missing manifest. AOF files may still exist and must not be overwritten. At startup they are loaded if
