@@ -1,10 +1,10 @@
 //! ACL enforcement: tracks each client's user, checks permissions and handles changes to users.
 //!
-//! `Server::acl_check` extracts the keys and channels of a request and checks them against the user's permissions.
+//! `AclState::check` extracts the keys and channels of a request and checks them against the user's permissions.
 //! Denials go to the ACL log. The rule language is in `crate::acl` and the ACL command is in `commands/acl.rs`.
 //!
 //! Invariants: a client whose user is unrestricted does not have the `RESTRICTED` flag, so the fast path in `dispatch`
-//! skips ACL checks. Any command that changes whether a user is unrestricted calls `Server::refresh_restricted_flags`.
+//! skips ACL checks. Any command that changes whether a user is unrestricted calls `Clients::refresh_restricted_flags`.
 //! A client without a user is internal and unrestricted. Clients of a deleted user are deauthenticated and closed.
 //!
 //! Counterpart in C Redis: the callers of `ACLCheckAllPerm` and `addACLLogEntry`, `ACLFreeUserAndKillClients`.
@@ -18,6 +18,7 @@ use crate::call::{Args, CmdError, MissingPermission};
 use crate::command::spec::extract_keys;
 use crate::config::{AclPubsubDefault, Config};
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 use crate::server::client::{Client, Flags};
 use crate::server::commands::client::denied_client_info;
 use crate::server::exec::registry::{CommandId, Registry};
@@ -50,10 +51,24 @@ impl AclState {
     pub fn name_of(&self, user: Option<UserId>) -> Option<&[u8]> {
         Some(&self.users.get(user?)?.name)
     }
+
+    /// Checks whether `user` may run the request. This is the only permission check: the pre-execution checks, EXEC,
+    /// scripts, unblocked commands and ACL DRYRUN all call it.
+    pub fn check(
+        &self,
+        registry: &Registry,
+        user: Option<UserId>,
+        command_id: CommandId,
+        args: Args<'_>,
+    ) -> Result<(), Denied> {
+        let Some(user) = user else { return Ok(()) };
+        let user = self.users.get(user).ok_or(Denied::Command)?;
+        user.check(&self.commands, &registry.acl_request(user, command_id, args))
+    }
 }
 
 pub fn context_of(flags: Flags) -> Context {
-    if flags.has(Flags::MULTI) { Context::Multi } else { Context::TopLevel }
+    if flags.contains(Flags::MULTI) { Context::Multi } else { Context::TopLevel }
 }
 
 /// Returns the NOPERM error for a denied request. `name` is the command's full name.
@@ -76,19 +91,42 @@ fn channels<'a>(command: &str, args: Args<'a>) -> Vec<ChannelArg<'a>> {
     (1..end.min(args.len())).map(|at| ChannelArg { at, name: args.get(at), is_pattern }).collect()
 }
 
-impl Server {
-    /// Checks whether `user` may run the request. This is the only permission check: the pre-execution checks, EXEC,
-    /// scripts, unblocked commands and ACL DRYRUN all call it.
-    pub fn acl_check(&self, user: Option<UserId>, command_id: CommandId, args: Args<'_>) -> Result<(), Denied> {
-        let Some(user) = user else { return Ok(()) };
-        let user = self.acl.users.get(user).ok_or(Denied::Command)?;
-        user.check(&self.acl.commands, &self.acl_request(user, command_id, args))
+impl Clients {
+    fn slots_where(&self, predicate: impl Fn(&Client) -> bool) -> Vec<usize> {
+        self.open().filter(|(_, client)| predicate(client)).map(|(slot, _)| slot).collect()
     }
 
+    /// Authenticates the client as user `id`.
+    pub fn set_user(&mut self, acl: &AclState, slot: usize, id: UserId) {
+        let restricted = !acl.users.get(id).is_some_and(User::is_unrestricted);
+        let client = &mut self[slot];
+        client.user = Some(id);
+        client.flags.insert(Flags::AUTHENTICATED);
+        set_restricted(client, restricted);
+    }
+
+    /// Resets the client to the default user and the authentication state of a new connection.
+    pub fn set_default_user(&mut self, acl: &AclState, slot: usize) {
+        self.set_user(acl, slot, UserId::DEFAULT);
+        if !acl.allows_anonymous() {
+            self[slot].flags.remove(Flags::AUTHENTICATED);
+        }
+    }
+
+    /// Recomputes every client's `RESTRICTED` flag after users have changed.
+    pub fn refresh_restricted_flags(&mut self, acl: &AclState) {
+        for client in self.iter_mut() {
+            let Some(id) = client.user else { continue };
+            set_restricted(client, !acl.users.get(id).is_some_and(User::is_unrestricted));
+        }
+    }
+}
+
+impl Registry {
     /// Builds the input of the permission check. Keys and channels are extracted only if the user has restrictions on
     /// them.
     fn acl_request<'a>(&self, user: &User, command_id: CommandId, args: Args<'a>) -> Request<'a> {
-        let command = self.registry.entry(command_id);
+        let command = self.entry(command_id);
         let spec = command.spec;
         let first_arg = args.opt(if command.container.is_some() { 2 } else { 1 });
         let mut request = Request { command: CmdId(command_id.0), first_arg, keys: Vec::new(), channels: Vec::new() };
@@ -101,15 +139,17 @@ impl Server {
         }
         request
     }
+}
 
+impl Server {
     /// Rechecks permissions just before a command runs. Fails if the ACLs changed after the command was queued by
     /// MULTI, or if the command is a SORT that would read keys the user cannot access.
     pub fn recheck_permissions(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let client = &self.clients[slot];
-        if !client.flags.has(Flags::RESTRICTED) {
+        if !client.flags.contains(Flags::RESTRICTED) {
             return Ok(());
         }
-        let Err(denied) = self.acl_check(client.user, command_id, args) else {
+        let Err(denied) = self.acl.check(&self.registry, client.user, command_id, args) else {
             return self.sort_acl_error(slot, command_id, args).map_or(Ok(()), Err);
         };
         self.log_denied(slot, command_id, args, Context::Multi);
@@ -129,11 +169,11 @@ impl Server {
     pub fn sort_acl_error(&self, slot: usize, command_id: CommandId, args: Args<'_>) -> Option<CmdError> {
         let client = &self.clients[slot];
         let is_sort = || matches!(self.registry.entry(command_id).spec.name, "sort" | "sort_ro");
-        if !client.flags.has(Flags::RESTRICTED) || !is_sort() {
+        if !client.flags.contains(Flags::RESTRICTED) || !is_sort() {
             return None;
         }
         let user = self.acl.users.get(client.user?)?;
-        if user.reads_all_keys(&self.acl.commands, &self.acl_request(user, command_id, args)) {
+        if user.reads_all_keys(&self.acl.commands, &self.registry.acl_request(user, command_id, args)) {
             return None;
         }
         let mut at = 2;
@@ -165,7 +205,7 @@ impl Server {
     #[cold]
     pub fn log_denied(&mut self, slot: usize, command_id: CommandId, args: Args<'_>, context: Context) {
         let user = self.clients[slot].user;
-        let Err(denied) = self.acl_check(user, command_id, args) else { return };
+        let Err(denied) = self.acl.check(&self.registry, user, command_id, args) else { return };
         let (reason, object, count) = match denied {
             Denied::Command => {
                 let name = self.registry.entry(command_id).spec.name.as_bytes();
@@ -198,31 +238,6 @@ impl Server {
         self.acl.log.add(denial, self.clock.now(), self.config.acllog_max_len);
     }
 
-    /// Authenticates the client as user `id`.
-    pub fn set_client_user(&mut self, slot: usize, id: UserId) {
-        let restricted = !self.acl.users.get(id).is_some_and(User::is_unrestricted);
-        let client = &mut self.clients[slot];
-        client.user = Some(id);
-        client.flags.set(Flags::AUTHENTICATED);
-        set_restricted(client, restricted);
-    }
-
-    /// Resets the client to the default user and the authentication state of a new connection.
-    pub fn set_default_user(&mut self, slot: usize) {
-        self.set_client_user(slot, UserId::DEFAULT);
-        if !self.acl.allows_anonymous() {
-            self.clients[slot].flags.clear(Flags::AUTHENTICATED);
-        }
-    }
-
-    /// Recomputes every client's `RESTRICTED` flag after users have changed.
-    pub fn refresh_restricted_flags(&mut self) {
-        for client in self.clients.iter_mut() {
-            let Some(id) = client.user else { continue };
-            set_restricted(client, !self.acl.users.get(id).is_some_and(User::is_unrestricted));
-        }
-    }
-
     /// Adds or replaces a user, and closes its clients that are subscribed to a channel it can no longer access.
     pub fn put_user(&mut self, user: User, current_slot: usize) {
         let before = self.acl.users.by_name(&user.name).cloned();
@@ -231,7 +246,7 @@ impl Server {
         let Some(before) = before else { return };
         self.close_denied_subscribers(id, &before, current_slot);
         if self.acl.users.get(id).is_none_or(|now| now.is_unrestricted() != before.is_unrestricted()) {
-            self.refresh_restricted_flags();
+            self.clients.refresh_restricted_flags(&self.acl);
         }
     }
 
@@ -245,7 +260,7 @@ impl Server {
             let names = subscriptions.channels.iter().chain(&subscriptions.shard_channels).map(|name| (&**name, false));
             allows_subscriptions(&allowed, names.chain(subscriptions.patterns().map(|name| (name, true))))
         };
-        let gone = self.clients_where(|client| client.user == Some(id) && !stays(client));
+        let gone = self.clients.slots_where(|client| client.user == Some(id) && !stays(client));
         gone.into_iter().for_each(|slot| self.close_for_acl_change(slot, current_slot));
     }
 
@@ -258,21 +273,17 @@ impl Server {
 
     /// Closes the clients of deleted users. The clients are unauthenticated until they are freed.
     fn close_clients_of(&mut self, is_gone: impl Fn(UserId) -> bool, current_slot: usize) {
-        for slot in self.clients_where(|client| client.user.is_some_and(&is_gone)) {
-            self.set_default_user(slot);
-            self.clients[slot].flags.clear(Flags::AUTHENTICATED);
+        for slot in self.clients.slots_where(|client| client.user.is_some_and(&is_gone)) {
+            self.clients.set_default_user(&self.acl, slot);
+            self.clients[slot].flags.remove(Flags::AUTHENTICATED);
             self.close_for_acl_change(slot, current_slot);
         }
-    }
-
-    fn clients_where(&self, predicate: impl Fn(&Client) -> bool) -> Vec<usize> {
-        self.clients.open().filter(|(_, client)| predicate(client)).map(|(slot, _)| slot).collect()
     }
 
     /// Closes a client. The client that is running the current command receives its reply first.
     fn close_for_acl_change(&mut self, slot: usize, current_slot: usize) {
         if slot == current_slot {
-            self.clients[slot].flags.set(Flags::CLOSE_AFTER_REPLY);
+            self.clients[slot].flags.insert(Flags::CLOSE_AFTER_REPLY);
         } else {
             self.kill_client(slot);
         }
@@ -280,8 +291,8 @@ impl Server {
 }
 
 fn set_restricted(client: &mut Client, restricted: bool) {
-    client.flags.clear(Flags::RESTRICTED);
+    client.flags.remove(Flags::RESTRICTED);
     if restricted {
-        client.flags.set(Flags::RESTRICTED);
+        client.flags.insert(Flags::RESTRICTED);
     }
 }

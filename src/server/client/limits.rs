@@ -10,9 +10,11 @@
 //! Counterpart in C Redis: `checkClientOutputBufferLimits`, `closeClientOnOutputBufferLimitReached`.
 
 use super::{Client, Flags};
-use crate::config::ClientClass;
+use crate::config::{ClientClass, Config};
 use crate::resp::Limits;
 use crate::server::Server;
+use crate::server::client::acl::AclState;
+use crate::server::client::clients::Clients;
 
 /// Bytes of pending output that are exempt from the limits.
 pub const FIXED_OUTPUT: usize = 16 * 1024;
@@ -23,9 +25,9 @@ const BLOCK_MEMORY: usize = 20_504;
 impl Client {
     /// Returns the class that selects this client's output buffer limits.
     pub fn class(&self) -> ClientClass {
-        if self.flags.has(Flags::REPLICA) {
+        if self.flags.contains(Flags::REPLICA) {
             ClientClass::Replica
-        } else if self.flags.has(Flags::SUBSCRIBED) {
+        } else if self.flags.contains(Flags::SUBSCRIBED) {
             ClientClass::Pubsub
         } else {
             ClientClass::Normal
@@ -43,50 +45,13 @@ impl Client {
     }
 }
 
-impl Server {
-    /// Returns true if the client is authenticated or no authentication is required.
-    #[inline]
-    pub(in crate::server) fn is_authenticated(&self, slot: usize) -> bool {
-        self.clients[slot].flags.has(Flags::AUTHENTICATED) || self.acl.allows_anonymous()
-    }
-
-    pub(super) fn request_limits(&self, slot: usize) -> Limits {
-        Limits { max_bulk: self.config.proto_max_bulk_len, authenticated: self.is_authenticated(slot) }
-    }
-
-    /// Closes a client whose unparsed input and queued MULTI commands exceed `client-query-buffer-limit`.
-    #[inline(always)]
-    pub(super) fn check_input_limit(&mut self, slot: usize) {
-        let client = &self.clients[slot];
-        if !client.input.is_empty() || client.flags.has(Flags::MULTI) {
-            self.enforce_input_limit(slot);
-        }
-        self.memory_changed(slot);
-    }
-
-    fn enforce_input_limit(&mut self, slot: usize) {
-        let client = &self.clients[slot];
-        let exempt = Flags(Flags::CLOSE_ASAP.0 | Flags::MASTER.0);
-        // Fully parsed arguments do not count as query buffer. Each is limited only by `proto-max-bulk-len`.
-        let parsed = client.partial.as_ref().map_or(0, |partial| partial.parsed_len());
-        let unparsed = client.input.len().saturating_sub(parsed) as u64;
-        let to_queue =
-            client.partial.as_ref().filter(|_| client.flags.has(Flags::MULTI)).map_or(0, |it| it.argument_bytes());
-        let queued =
-            (client.transaction.as_ref().map_or(0, |transaction| transaction.argument_bytes) + to_queue) as u64;
-        if unparsed + queued > self.config.client_query_buffer_limit && !client.flags.has(exempt) {
-            self.stats.query_buffer_limit_disconnections += 1;
-            log::warn!("Closing client that reached max query buffer length: {}", self.describe(slot));
-            self.clients.close_asap(slot);
-        }
-    }
-
+impl Clients {
     /// Returns the amount of unsent output at which a pipeline stops and a command abandons its reply. The truncated
     /// output is never sent, because `Server::close_for_output_limit` closes the client.
-    pub(in crate::server) fn reply_limit(&self, slot: usize) -> usize {
-        let client = &self.clients[slot];
-        let hard = self.config.client_output_buffer_limit[client.class().index()].hard;
-        let total = self.clients.memory_limit;
+    pub(in crate::server) fn reply_limit(&self, config: &Config, slot: usize) -> usize {
+        let client = &self[slot];
+        let hard = config.client_output_buffer_limit[client.class().index()].hard;
+        let total = self.memory_limit;
         if hard == 0 && total == 0 {
             return usize::MAX;
         }
@@ -94,8 +59,47 @@ impl Server {
             0 => usize::MAX,
             _ => FIXED_OUTPUT.saturating_add(hard.div_ceil(BLOCK_MEMORY as u64).saturating_sub(1) as usize * BLOCK + 1),
         };
-        let shared = if total == 0 || client.flags.has(Flags::NO_EVICT) { usize::MAX } else { total };
+        let shared = if total == 0 || client.flags.contains(Flags::NO_EVICT) { usize::MAX } else { total };
         own.min(shared)
+    }
+
+    /// Returns true if the client is authenticated or no authentication is required.
+    #[inline]
+    pub(in crate::server) fn is_authenticated(&self, acl: &AclState, slot: usize) -> bool {
+        self[slot].flags.contains(Flags::AUTHENTICATED) || acl.allows_anonymous()
+    }
+
+    pub(super) fn request_limits(&self, acl: &AclState, config: &Config, slot: usize) -> Limits {
+        Limits { max_bulk: config.proto_max_bulk_len, authenticated: self.is_authenticated(acl, slot) }
+    }
+}
+
+impl Server {
+    /// Closes a client whose unparsed input and queued MULTI commands exceed `client-query-buffer-limit`.
+    #[inline(always)]
+    pub(super) fn check_input_limit(&mut self, slot: usize) {
+        let client = &self.clients[slot];
+        if !client.input.is_empty() || client.flags.contains(Flags::MULTI) {
+            self.enforce_input_limit(slot);
+        }
+        self.memory_changed(slot);
+    }
+
+    fn enforce_input_limit(&mut self, slot: usize) {
+        let client = &self.clients[slot];
+        let exempt = Flags::CLOSE_ASAP | Flags::MASTER;
+        // Fully parsed arguments do not count as query buffer. Each is limited only by `proto-max-bulk-len`.
+        let parsed = client.partial.as_ref().map_or(0, |partial| partial.parsed_len());
+        let unparsed = client.input.len().saturating_sub(parsed) as u64;
+        let to_queue =
+            client.partial.as_ref().filter(|_| client.flags.contains(Flags::MULTI)).map_or(0, |it| it.argument_bytes());
+        let queued =
+            (client.transaction.as_ref().map_or(0, |transaction| transaction.argument_bytes) + to_queue) as u64;
+        if unparsed + queued > self.config.client_query_buffer_limit && !client.flags.intersects(exempt) {
+            self.stats.query_buffer_limit_disconnections += 1;
+            log::warn!("Closing client that reached max query buffer length: {}", self.describe(slot));
+            self.clients.close_asap(slot);
+        }
     }
 
     /// Closes a client whose pending output exceeds its limits. The check is skipped while the output fits in
@@ -104,15 +108,16 @@ impl Server {
     pub(in crate::server) fn check_output_limit(&mut self, slot: usize) {
         let client = &self.clients[slot];
         let counts = client.output_len() > FIXED_OUTPUT || client.soft_limit_since_ms != 0;
-        if counts || client.flags.has(Flags::REPLICA) {
+        if counts || client.flags.contains(Flags::REPLICA) {
             self.enforce_output_limit(slot);
         }
     }
 
     fn enforce_output_limit(&mut self, slot: usize) {
-        let kept = self.replica_output_memory(slot);
+        let kept = self.replication.replica_output_memory(&self.clients, slot);
         // An unauthenticated client has no legitimate reason to accumulate this much output.
-        let unauthenticated_over = self.clients[slot].output_blocks() > 0 && !self.is_authenticated(slot);
+        let unauthenticated_over =
+            self.clients[slot].output_blocks() > 0 && !self.clients.is_authenticated(&self.acl, slot);
         let client = &mut self.clients[slot];
         let mut limit = self.config.client_output_buffer_limit[client.class().index()];
         if kept.is_some() {
@@ -139,7 +144,7 @@ impl Server {
     /// Closes a client that exceeded its output limit. No more output is sent, because it may be truncated anywhere.
     #[cold]
     pub(super) fn close_for_output_limit(&mut self, slot: usize) {
-        if !self.clients[slot].flags.has(Flags::CLOSE_ASAP) {
+        if !self.clients[slot].flags.contains(Flags::CLOSE_ASAP) {
             self.stats.output_buffer_limit_disconnections += 1;
             let client_info = self.describe(slot);
             log::warn!("Client {client_info} scheduled to be closed ASAP for overcoming of output buffer limits.");

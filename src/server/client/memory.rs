@@ -14,7 +14,9 @@ use std::mem::{size_of, size_of_val};
 
 use super::{Client, Flags};
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 use crate::server::exec::checks::SlowPathFlags;
+use crate::sys::clock::Clock;
 
 /// Breakdown of a client's memory usage, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,11 +70,23 @@ impl Memory {
 /// Minimum value of the limit. With less, no client could stay connected long enough to raise it.
 const LIMIT_MIN: usize = 128 * 1024;
 
+impl Clients {
+    /// Logs that no evictable client is left. Limited to once per second, because the condition can persist across
+    /// iterations.
+    fn warn_none_evictable(&mut self, clock: &Clock) {
+        let now_ms = clock.mono_us() / 1000;
+        if now_ms >= self.cron.next_warning_ms {
+            self.cron.next_warning_ms = now_ms + 1000;
+            log::warn!("Over client maxmemory after evicting all evictable clients");
+        }
+    }
+}
+
 impl Server {
     pub fn client_memory(&self, slot: usize) -> Memory {
         let client = &self.clients[slot];
         let mut memory = Memory::of(client);
-        if client.flags.has(Flags::WATCHING) {
+        if client.flags.contains(Flags::WATCHING) {
             memory.other += self.watch.memory_of(client.reference(slot));
         }
         memory
@@ -88,7 +102,7 @@ impl Server {
 
     pub fn update_client_memory(&mut self, slot: usize) {
         // A replica's output is the replication stream, which is accounted separately.
-        let is_replica = self.clients[slot].flags.has(Flags::REPLICA);
+        let is_replica = self.clients[slot].flags.contains(Flags::REPLICA);
         let bytes = if is_replica { 0 } else { self.client_memory(slot).total() };
         self.clients.set_accounted_memory(slot, bytes);
         if self.clients.over_memory_limit() {
@@ -116,13 +130,13 @@ impl Server {
     pub fn evict_clients(&mut self) {
         self.exec.set_flag(SlowPathFlags::CLIENT_MEMORY, false);
         let candidates = self.clients.iter().filter(|(_, c)| {
-            !c.flags.has(Flags(Flags::NO_EVICT.0 | Flags::REPLICA.0 | Flags::MASTER.0)) && c.accounted_memory > 0
+            !c.flags.intersects(Flags::NO_EVICT | Flags::REPLICA | Flags::MASTER) && c.accounted_memory > 0
         });
         let mut candidates: BinaryHeap<(usize, usize)> =
             candidates.map(|(slot, c)| (c.accounted_memory, slot)).collect();
         while self.clients.over_memory_limit() {
             let Some((_, slot)) = candidates.pop() else {
-                return self.warn_no_evictable_clients();
+                return self.clients.warn_none_evictable(&self.clock);
             };
             log::info!("Evicting client: {}", self.describe(slot));
             self.stats.evicted_clients += 1;
@@ -132,16 +146,6 @@ impl Server {
             let client = &mut self.clients[slot];
             (client.input, client.partial) = (Vec::new(), None);
             client.reply.swap_buffer(Vec::new());
-        }
-    }
-
-    /// Logs that no evictable client is left. Limited to once per second, because the condition can persist across
-    /// iterations.
-    fn warn_no_evictable_clients(&mut self) {
-        let now_ms = self.clock.mono_us() / 1000;
-        if now_ms >= self.clients.cron.next_warning_ms {
-            self.clients.cron.next_warning_ms = now_ms + 1000;
-            log::warn!("Over client maxmemory after evicting all evictable clients");
         }
     }
 }

@@ -12,14 +12,14 @@ use crate::base::millis::Millis;
 use crate::call::{Args, CmdError, DbId};
 use crate::cluster::{ClientTransport, MYSELF, Node, Peer, Slot};
 use crate::command::spec::{MOVABLEKEYS, WRITE};
-use crate::config::ClusterEndpointType;
+use crate::config::{ClusterEndpointType, Config};
 use crate::resp::Argv;
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::cluster::ClusterNode;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::pause::PausePurpose;
-use crate::server::exec::registry::CommandId;
+use crate::server::exec::registry::{CommandId, Registry};
 use crate::spec::extract_keys;
 use crate::sys::clock::monotonic_ns;
 
@@ -74,12 +74,35 @@ impl ClusterNode {
     }
 }
 
+impl Config {
+    /// Returns a node's endpoint for clients, according to `cluster-preferred-endpoint-type`.
+    pub fn preferred_endpoint(&self, node: &Node, host: &str) -> String {
+        match self.cluster_preferred_endpoint_type {
+            ClusterEndpointType::Ip => host.to_owned(),
+            ClusterEndpointType::Hostname if node.hostname.is_empty() => "?".to_owned(),
+            ClusterEndpointType::Hostname => String::from_utf8_lossy(&node.hostname).into_owned(),
+            ClusterEndpointType::UnknownEndpoint => String::new(),
+        }
+    }
+}
+
+impl Registry {
+    pub(super) fn keys_of<'a>(&self, command_id: CommandId, args: Args<'a>) -> Vec<&'a [u8]> {
+        let spec = self.entry(command_id).spec;
+        if is_about_channels(spec.name) {
+            let end = if spec.name == "spublish" { 2 } else { args.len() };
+            return (1..end).filter_map(|at| args.opt(at)).collect();
+        }
+        extract_keys(spec, args).into_iter().filter_map(|(at, _)| args.opt(at)).collect()
+    }
+}
+
 impl Server {
     /// Returns true if cluster mode is the only slow path flag, and all keys of the request are in one slot of this
     /// node.
     #[inline]
     pub fn is_cluster_fast_path(&self, command_id: CommandId, args: Args<'_>) -> bool {
-        self.exec.slow_path_flags == SlowPathFlags::CLUSTER.0 && self.is_served_locally_fast(command_id, args)
+        self.exec.slow_path_flags == SlowPathFlags::CLUSTER && self.is_served_locally_fast(command_id, args)
     }
 
     /// The fast path, for commands with fixed key positions. If it returns false, `check_cluster_redirect` decides.
@@ -90,7 +113,7 @@ impl Server {
         if first == 0 {
             return command.spec.keys.is_empty() && command.spec.name != "exec";
         }
-        if command.spec.flags.has(MOVABLEKEYS) || !node.is_stable(self.mono_ms()) {
+        if command.spec.flags.has(MOVABLEKEYS) || !node.is_stable(self.clock.mono_ms()) {
             return false;
         }
         let Some(key) = args.opt(first as usize) else { return false };
@@ -106,7 +129,7 @@ impl Server {
     /// The pre-execution check of cluster mode. Returns a redirection error if this node does not serve the request.
     pub fn check_cluster_redirect(&self, client: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let client = &self.clients[client];
-        if self.cluster.is_none() || client.flags.has(Flags::MASTER) {
+        if self.cluster.is_none() || client.flags.contains(Flags::MASTER) {
             return Ok(());
         }
         let is_exec = self.registry.entry(command_id).spec.name == "exec";
@@ -145,18 +168,9 @@ impl Server {
     /// the pre-execution check.
     pub fn slot_of_queue(&self, queue: &[(CommandId, Argv)]) -> Option<Slot> {
         self.cluster.as_ref()?;
-        queue
-            .iter()
-            .find_map(|(command_id, argv)| self.keys_of(*command_id, Args::of(argv)).first().map(|key| Slot::of(key)))
-    }
-
-    pub(super) fn keys_of<'a>(&self, command_id: CommandId, args: Args<'a>) -> Vec<&'a [u8]> {
-        let spec = self.registry.entry(command_id).spec;
-        if is_about_channels(spec.name) {
-            let end = if spec.name == "spublish" { 2 } else { args.len() };
-            return (1..end).filter_map(|at| args.opt(at)).collect();
-        }
-        extract_keys(spec, args).into_iter().filter_map(|(at, _)| args.opt(at)).collect()
+        queue.iter().find_map(|(command_id, argv)| {
+            self.registry.keys_of(*command_id, Args::of(argv)).first().map(|key| Slot::of(key))
+        })
     }
 
     /// Checks that this node serves all these requests together, for a client with these flags. Returns the slot of
@@ -170,11 +184,11 @@ impl Server {
         let Some(node) = &self.cluster else { return Ok(None) };
         let (mut keys, mut channels, mut route) =
             (Vec::new(), Vec::new(), RouteFlags { has_written, ..RouteFlags::default() });
-        (route.is_asking, route.is_readonly) = (client.has(Flags::ASKING), client.has(Flags::READONLY));
+        (route.is_asking, route.is_readonly) = (client.contains(Flags::ASKING), client.contains(Flags::READONLY));
         for (at, (command_id, args)) in requests.enumerate() {
             let name = self.registry.entry(command_id).spec.name;
             let names = if is_about_channels(name) { &mut channels } else { &mut keys };
-            names.extend(self.keys_of(command_id, args));
+            names.extend(self.registry.keys_of(command_id, args));
             route.writes |= self.effective_flags(command_id, args).has(WRITE);
             if at == 0 {
                 route.is_asking |= name == "restore-asking";
@@ -200,7 +214,7 @@ impl Server {
         }
         // During these pauses a write is held, and routed again when the pause ends.
         let is_held = self.pause.is_on_for(PausePurpose::Majority) || self.pause.is_on_for(PausePurpose::Failover);
-        let may_write = is_held || node.core.may_write(self.mono_ms());
+        let may_write = is_held || node.core.may_write(self.clock.mono_ms());
         let is_up = node.core.state().is_ok && !node.waits_for_disk && (owner != MYSELF || !route.writes || may_write);
         match () {
             () if is_up => Ok(()),
@@ -251,7 +265,7 @@ impl Server {
             Some(node) if !node.is_displaced() => {
                 let (host, port) =
                     self.cluster.as_ref().map(|n| n.core.client_address(node, client)).unwrap_or_default();
-                CmdError::text(format!("{word} {slot} {}:{port}", self.endpoint(node, host.as_str())))
+                CmdError::text(format!("{word} {slot} {}:{port}", self.config.preferred_endpoint(node, host.as_str())))
             }
             _ => CmdError::Fixed("CLUSTERDOWN Hash slot not served"),
         };
@@ -264,15 +278,5 @@ impl Server {
             Redirect::Ask(slot, peer) => return to("ASK", slot, peer),
             Redirect::Moved(slot, peer) => return to("MOVED", slot, peer),
         })
-    }
-
-    /// Returns a node's endpoint for clients, according to `cluster-preferred-endpoint-type`.
-    pub fn endpoint(&self, node: &Node, host: &str) -> String {
-        match self.config.cluster_preferred_endpoint_type {
-            ClusterEndpointType::Ip => host.to_owned(),
-            ClusterEndpointType::Hostname if node.hostname.is_empty() => "?".to_owned(),
-            ClusterEndpointType::Hostname => String::from_utf8_lossy(&node.hostname).into_owned(),
-            ClusterEndpointType::UnknownEndpoint => String::new(),
-        }
     }
 }

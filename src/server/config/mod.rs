@@ -18,7 +18,8 @@ use super::exec::checks::SlowPathFlags;
 use super::runtime::event_loop::EventLoop;
 use super::startup;
 use crate::config::{Config, Directive, MaxmemoryPolicy};
-use crate::keyspace::{Db, SHARED_INTEGERS};
+use crate::keyspace::{Db, Keyspace, SHARED_INTEGERS};
+use crate::server::runtime::cron;
 use crate::sys::{crash, log as server_log, title};
 
 /// A function that updates part of the server to match the current configuration. It cannot fail.
@@ -94,7 +95,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     on_change(&["use-exit-on-panic"], |srv| {
         crash::set_exit_on_panic(srv.config.use_exit_on_panic);
     }),
-    rule(&["watchdog-period"], |srv| srv.feed_watchdog()),
+    rule(&["watchdog-period"], |srv| cron::feed_watchdog(&srv.config)),
     rule(&["maxmemory"], update_memory_flag),
     on_change(&["maxmemory"], shrink_to_limit),
     rule(
@@ -177,13 +178,13 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     on_change(&["tracking-table-max-keys"], Server::refresh_tracking_flag),
     on_change(&["hz", "dynamic-hz"], reschedule_cron),
     on_change(&["stop-writes-on-bgsave-error", "save"], update_disk_flag),
-    rule(&["min-replicas-to-write", "min-replicas-max-lag"], Server::refresh_min_replicas),
+    rule(&["min-replicas-to-write", "min-replicas-max-lag"], |srv| srv.exec.refresh_min_replicas(&srv.config)),
     on_change(&["repl-backlog-size"], |srv| {
         srv.config.repl_backlog_size = srv.config.repl_backlog_size.max(BACKLOG_MIN);
         srv.replication.backlog.resize(srv.config.repl_backlog_size);
     }),
     on_change(&["appendonly"], stop_aof_if_disabled),
-    on_change(&["aof-disable-auto-gc"], Server::remove_history),
+    on_change(&["aof-disable-auto-gc"], |srv| srv.persistence.aof.remove_history(&srv.bio, &srv.config)),
     on_change(&["appendfsync"], Server::refresh_effect_mask),
     rule(&["requirepass"], set_default_password),
     on_change(&["proc-title-template", "port", "tls-port", "bind"], set_title),
@@ -202,6 +203,14 @@ pub struct ApplyError {
     /// The directive whose change failed.
     pub directive: &'static Directive,
     pub reason: String,
+}
+
+impl Keyspace {
+    /// Returns the bytes used by the databases' hash tables and their expiry and slot indexes.
+    pub fn table_memory(&self) -> usize {
+        let of = |db: &Db| db.entries.table().memory_usage() + db.wheel_bytes() + db.entries.by_slot_bytes();
+        self.dbs.iter().map(of).sum()
+    }
 }
 
 impl Server {
@@ -259,7 +268,7 @@ impl Server {
     ) -> Result<(), ApplyError> {
         let file = self.identity.config_file.clone();
         let file = Some(file.as_path()).filter(|path| !path.as_os_str().is_empty());
-        let in_use = self.aof_directories_in_use();
+        let in_use = self.persistence.aof_directories_in_use();
         startup::lock_data(&self.config, file, &in_use, &mut self.event_loop.locks)
             .map_err(|reason| ApplyError { directive, reason })?;
         let Some(directive) = APPEND_ONLY.trigger(changed).filter(|_| self.config.appendonly) else { return Ok(()) };
@@ -282,13 +291,7 @@ impl Server {
         }
         APPLY_RULES.iter().filter(|rule| !rule.change_only).for_each(|rule| (rule.run)(self));
         self.stats.startup_memory = self.used_memory();
-        self.stats.startup_tables = self.table_memory();
-    }
-
-    /// Returns the bytes used by the databases' hash tables and their expiry and slot indexes.
-    pub fn table_memory(&self) -> usize {
-        let of = |db: &Db| db.entries.table().memory_usage() + db.wheel_bytes() + db.entries.by_slot_bytes();
-        self.ks.dbs.iter().map(of).sum()
+        self.stats.startup_tables = self.ks.table_memory();
     }
 }
 
@@ -372,7 +375,7 @@ fn set_access_clock(srv: &mut Server) {
 
 /// Brings the next cron run forward if needed, because it was scheduled with the old frequency.
 fn reschedule_cron(srv: &mut Server) {
-    let period_us = 1_000_000 / srv.effective_hz() as u64;
+    let period_us = 1_000_000 / srv.clients.effective_hz(&srv.config) as u64;
     let EventLoop { next_cron_us, .. } = &mut srv.event_loop;
     *next_cron_us = (*next_cron_us).min(srv.clock.mono_us() + period_us);
 }

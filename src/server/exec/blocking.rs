@@ -21,11 +21,13 @@ use super::registry::CommandId;
 use crate::acl::log::Context;
 use crate::base::millis::Millis;
 use crate::call::{Args, BlockOn, Caller, ClientRef, CmdError, DbId, Effects, WaitFor};
+use crate::keyspace::Keyspace;
 use crate::resp::{Argv, ReplyBuf};
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::client::acl::no_permission;
 use crate::server::persistence::aof::PendingAck;
+use crate::sys::clock::Clock;
 
 /// The state of a client that is blocked on keys.
 #[derive(Debug)]
@@ -189,6 +191,15 @@ pub const UNBLOCKED: &[u8] = b"UNBLOCKED client unblocked via CLIENT UNBLOCK";
 pub const ROLE_CHANGED: &[u8] =
     b"UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 
+impl Keyspace {
+    /// Returns the key's type as TYPE reports it, or `None` if the key is missing or expired.
+    fn type_at(&self, clock: &Clock, (db, key): &Key) -> Option<&'static str> {
+        let entries = &self.db(*db).entries;
+        let entry = entries.get(entries.hash(key), key)?;
+        (!entry.is_expired(clock.now())).then(|| entry.type_name())
+    }
+}
+
 impl Server {
     pub fn block_client(&mut self, command_id: CommandId, args: Args<'_>, caller: Caller, on: BlockOn) {
         let client_ref = caller.client;
@@ -242,7 +253,7 @@ impl Server {
             let mut from = 0;
             // Stop once the key is gone: thousands of clients may still be queued after the last element is popped.
             while let Some(queue) = self.blocking.waiting.get(&key)
-                && (queue.unblocks_on_nokey() || self.type_at(&key).is_some())
+                && (queue.unblocks_on_nokey() || self.ks.type_at(&self.clock, &key).is_some())
                 && let Some((ticket, client_ref)) = queue.first_from(from)
             {
                 from = ticket + 1;
@@ -260,21 +271,14 @@ impl Server {
         if expired && !self.replication.is_replica() && !self.pause.is_on() {
             let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
             self.ks.expire_one(*db, key, now, &mut fx);
-            self.flush_counts(&mut fx);
+            self.stats.flush_counts(&mut fx);
             self.drain_as(Wrap::Never, &mut fx);
         }
     }
 
-    /// Returns the key's type as TYPE reports it, or `None` if the key is missing or expired.
-    fn type_at(&self, (db, key): &Key) -> Option<&'static str> {
-        let entries = &self.ks.db(*db).entries;
-        let entry = entries.get(entries.hash(key), key)?;
-        (!entry.is_expired(self.clock.now())).then(|| entry.type_name())
-    }
-
     /// Serves a client blocked on `key` if the key has the expected type or the client is blocked on a consumer group.
     fn serve_blocked_client(&mut self, client_ref: ClientRef, key: &Key) {
-        let key_type = self.type_at(key);
+        let key_type = self.ks.type_at(&self.clock, key);
         let Some(wait_for) =
             self.clients.find(client_ref).and_then(|client| client.blocked.as_ref()).map(|b| b.wait_for)
         else {
@@ -310,10 +314,10 @@ impl Server {
         }
         apply_reply_mode(self, slot, start, &mut reply);
         if self.exec.tracks_write_acks && !fx.ops.is_empty() {
-            self.pending_ack(PendingAck { client: client_ref, start, end: reply.len() });
+            self.register_write_ack(PendingAck { client: client_ref, start, end: reply.len() });
         }
         self.restore_reply(slot, reply);
-        self.flush_counts(&mut fx);
+        self.stats.flush_counts(&mut fx);
         // Attribute the changes to the unblocked client, not to the client whose write woke it.
         let outer = self.exec.current.replace(client_ref);
         self.drain_as(Wrap::IfMultiple, &mut fx);
@@ -324,11 +328,12 @@ impl Server {
     /// case.
     fn unblock_if_denied(&mut self, client_ref: ClientRef) -> bool {
         let slot = client_ref.slot as usize;
-        let Some(client) = self.clients.get(slot).filter(|client| client.flags.has(Flags::RESTRICTED)) else {
+        let Some(client) = self.clients.get(slot).filter(|client| client.flags.contains(Flags::RESTRICTED)) else {
             return false;
         };
         let Some(blocked) = &client.blocked else { return false };
-        let Err(denied) = self.acl_check(client.user, blocked.command_id, Args::of(&blocked.argv)) else {
+        let Err(denied) = self.acl.check(&self.registry, client.user, blocked.command_id, Args::of(&blocked.argv))
+        else {
             return false;
         };
         let error = no_permission(denied, self.registry.entry(blocked.command_id).spec.name);

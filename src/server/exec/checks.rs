@@ -3,7 +3,7 @@
 //! `CHECKS` defines the order in which they run.
 //!
 //! Invariants: the fast path in `dispatch` skips the checks only when none of them could fail, which requires that no
-//! relevant slow-path flag is set and that the client is in no special state.
+//! relevant slow-path flag is set and that the client is in no special state. Debug builds assert this.
 //!
 //! Counterpart in C Redis: the body of `processCommand`.
 
@@ -68,40 +68,40 @@ const CHECKS: &[Check] = &[
     replica_or_monitor,
 ];
 
-/// A server state that disables the fast path. Each is one bit of `Exec::slow_path_flags`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SlowPathFlags(pub u32);
-
-impl SlowPathFlags {
-    pub const LOADING: SlowPathFlags = SlowPathFlags(1 << 0);
-    /// `maxmemory` is set.
-    pub const MEMORY: SlowPathFlags = SlowPathFlags(1 << 1);
-    /// The last snapshot failed, or the AOF cannot be written.
-    pub const DISK_ERROR: SlowPathFlags = SlowPathFlags(1 << 2);
-    /// `min-replicas-to-write` is in effect.
-    pub const MIN_REPLICAS: SlowPathFlags = SlowPathFlags(1 << 3);
-    /// This server is a read-only replica.
-    pub const READ_ONLY: SlowPathFlags = SlowPathFlags(1 << 4);
-    /// This replica has lost its master and must not serve stale data.
-    pub const STALE: SlowPathFlags = SlowPathFlags(1 << 5);
-    /// A new dataset is loading into temporary databases while the old one is served.
-    pub const ASYNC_LOADING: SlowPathFlags = SlowPathFlags(1 << 6);
-    /// Deferred actions are waiting to run.
-    pub const DEFERRED: SlowPathFlags = SlowPathFlags(1 << 7);
-    /// Clients are paused.
-    pub const PAUSED: SlowPathFlags = SlowPathFlags(1 << 8);
-    /// Total client memory exceeds `maxmemory-clients`.
-    pub const CLIENT_MEMORY: SlowPathFlags = SlowPathFlags(1 << 10);
-    /// The tracking table exceeds `tracking-table-max-keys`.
-    pub const TRACKING: SlowPathFlags = SlowPathFlags(1 << 9);
-    /// A script has exceeded the busy threshold, and other clients are served while it runs.
-    pub const BUSY: SlowPathFlags = SlowPathFlags(1 << 11);
-    /// The final snapshot has been written, so the effects of any further command would be lost.
-    pub const EXITING: SlowPathFlags = SlowPathFlags(1 << 12);
-    /// Cluster mode is enabled.
-    pub const CLUSTER: SlowPathFlags = SlowPathFlags(1 << 13);
-    /// This master's lease has expired, so Sentinel may have failed it over.
-    pub const LEASE: SlowPathFlags = SlowPathFlags(1 << 14);
+bitflags::bitflags! {
+    /// The server states that disable the fast path.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct SlowPathFlags: u32 {
+        const LOADING = 1 << 0;
+        /// `maxmemory` is set.
+        const MEMORY = 1 << 1;
+        /// The last snapshot failed, or the AOF cannot be written.
+        const DISK_ERROR = 1 << 2;
+        /// `min-replicas-to-write` is in effect.
+        const MIN_REPLICAS = 1 << 3;
+        /// This server is a read-only replica.
+        const READ_ONLY = 1 << 4;
+        /// This replica has lost its master and must not serve stale data.
+        const STALE = 1 << 5;
+        /// A new dataset is loading into temporary databases while the old one is served.
+        const ASYNC_LOADING = 1 << 6;
+        /// Deferred actions are waiting to run.
+        const DEFERRED = 1 << 7;
+        /// Clients are paused.
+        const PAUSED = 1 << 8;
+        /// Total client memory exceeds `maxmemory-clients`.
+        const CLIENT_MEMORY = 1 << 10;
+        /// The tracking table exceeds `tracking-table-max-keys`.
+        const TRACKING = 1 << 9;
+        /// A script has exceeded the busy threshold, and other clients are served while it runs.
+        const BUSY = 1 << 11;
+        /// The final snapshot has been written, so the effects of any further command would be lost.
+        const EXITING = 1 << 12;
+        /// Cluster mode is enabled.
+        const CLUSTER = 1 << 13;
+        /// This master's lease has expired, so Sentinel may have failed it over.
+        const LEASE = 1 << 14;
+    }
 }
 
 /// Runs all pre-execution checks and returns the first error.
@@ -118,6 +118,23 @@ pub fn run_checks(srv: &Server, slot: usize, command_id: CommandId, args: Args<'
         CompatVersion::Redis7 => error,
         CompatVersion::Redis3 => to_legacy_wording(error),
     })
+}
+
+/// Panics if a command that takes the fast path would fail a pre-execution check. Changes no state.
+#[cfg(debug_assertions)]
+pub fn assert_fast_path_passes(srv: &Server, slot: usize, command_id: CommandId, args: Args<'_>) {
+    let spec = srv.registry.entry(command_id).spec;
+    let context = CheckContext { srv, slot, command_id, spec, flags: srv.effective_flags(command_id, args), args };
+    // The fast path leaves this check to the command's handler.
+    if protected_command(&context).is_err() {
+        return;
+    }
+    for error in CHECKS.iter().filter_map(|check| check(&context).err()) {
+        // The slow path refreshes `out_of_memory` before the checks. Here it may be stale, and the fast path has
+        // compared the used memory with the limit instead.
+        let is_stale = matches!(error, CmdError::Oom) && srv.exec.slow_path_flags == SlowPathFlags::MEMORY;
+        assert!(is_stale, "{} took the fast path but fails a check: {}", spec.name, error.message().escape_ascii());
+    }
 }
 
 /// Rewords an error as Redis 4.0 and earlier did, with "slave" instead of "replica".
@@ -143,11 +160,15 @@ fn protected_command(v: &CheckContext<'_>) -> Result<(), CmdError> {
 }
 
 fn authenticated(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    if v.flags.has(NO_AUTH) || v.srv.is_authenticated(v.slot) { Ok(()) } else { Err(CmdError::NoAuth) }
+    if v.flags.has(NO_AUTH) || v.srv.clients.is_authenticated(&v.srv.acl, v.slot) {
+        Ok(())
+    } else {
+        Err(CmdError::NoAuth)
+    }
 }
 
 fn allowed_in_multi(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    let inside = v.srv.clients[v.slot].flags.has(Flags::MULTI);
+    let inside = v.srv.clients[v.slot].flags.contains(Flags::MULTI);
     if inside && v.flags.has(NO_MULTI) {
         return Err(CmdError::Fixed("ERR Command not allowed inside a transaction"));
     }
@@ -157,10 +178,10 @@ fn allowed_in_multi(v: &CheckContext<'_>) -> Result<(), CmdError> {
 /// Checks ACL permissions. The caller logs a denial with `Server::log_denied`.
 fn permitted(v: &CheckContext<'_>) -> Result<(), CmdError> {
     let client = &v.srv.clients[v.slot];
-    if !client.flags.has(Flags::RESTRICTED) {
+    if !client.flags.contains(Flags::RESTRICTED) {
         return Ok(());
     }
-    let checked = v.srv.acl_check(client.user, v.command_id, v.args);
+    let checked = v.srv.acl.check(&v.srv.registry, client.user, v.command_id, v.args);
     checked.map_err(|denied| no_permission(denied, v.spec.name))
 }
 
@@ -180,7 +201,7 @@ fn memory(v: &CheckContext<'_>) -> Result<(), CmdError> {
         return Ok(());
     }
     // Queuing any command in a transaction uses memory.
-    let takes_memory = match (v.srv.clients[v.slot].flags.has(Flags::MULTI), v.spec.name) {
+    let takes_memory = match (v.srv.clients[v.slot].flags.contains(Flags::MULTI), v.spec.name) {
         (true, "exec") => v.srv.queued_flags(v.slot).has(DENYOOM),
         (true, "discard" | "quit" | "reset") => false,
         (inside, _) => inside || v.flags.has(DENYOOM),
@@ -198,7 +219,7 @@ pub fn check_disk_error(srv: &Server) -> Result<(), CmdError> {
         return Ok(());
     }
     match srv.persistence.aof.error() {
-        _ if srv.snapshot_error_blocks_writes() => Err(CmdError::MisconfRdb),
+        _ if srv.persistence.snapshot_error_blocks_writes(&srv.config) => Err(CmdError::MisconfRdb),
         Some(errno) => Err(CmdError::MisconfAof(reason(&errno.into()))),
         None => Ok(()),
     }
@@ -206,7 +227,7 @@ pub fn check_disk_error(srv: &Server) -> Result<(), CmdError> {
 
 fn pubsub_context(v: &CheckContext<'_>) -> Result<(), CmdError> {
     let client = &v.srv.clients[v.slot];
-    if !client.flags.has(Flags::SUBSCRIBED) || client.proto() == Proto::Resp3 {
+    if !client.flags.contains(Flags::SUBSCRIBED) || client.proto() == Proto::Resp3 {
         return Ok(());
     }
     let allowed = [
@@ -248,7 +269,9 @@ fn loading(v: &CheckContext<'_>) -> Result<(), CmdError> {
 
 /// Rejects writes if fewer good replicas are connected than `min-replicas-to-write` requires.
 fn min_replicas(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    if !v.srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS) || v.srv.has_enough_replicas() {
+    if !v.srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS)
+        || v.srv.replication.has_enough_replicas(&v.srv.clock, &v.srv.config)
+    {
         return Ok(());
     }
     if v.has_any(WRITE) { Err(CmdError::Fixed("NOREPLICAS Not enough good replicas to write.")) } else { Ok(()) }
@@ -288,7 +311,7 @@ fn stale(v: &CheckContext<'_>) -> Result<(), CmdError> {
 /// both.
 fn replica_or_monitor(v: &CheckContext<'_>) -> Result<(), CmdError> {
     let about_keys = WRITE.or(READONLY).or(MAY_REPLICATE);
-    if v.srv.clients[v.slot].flags.has(Flags(Flags::MONITOR.0 | Flags::REPLICA.0)) && v.has_any(about_keys) {
+    if v.srv.clients[v.slot].flags.intersects(Flags::MONITOR | Flags::REPLICA) && v.has_any(about_keys) {
         return Err(CmdError::Fixed("ERR Replica can't interact with the keyspace"));
     }
     Ok(())
@@ -299,7 +322,7 @@ impl Server {
     /// belongs on the master. `has_any` returns true if the command has one of the given flags.
     pub fn redirect_to_master(&self, slot: usize, has_any: impl Fn(CommandFlags) -> bool) -> Option<CmdError> {
         let client = &self.clients[slot];
-        if !client.flags.has(Flags::CAPA_REDIRECT) || self.cluster.is_some() {
+        if !client.flags.contains(Flags::CAPA_REDIRECT) || self.cluster.is_some() {
             return None;
         }
         let master = self.config.replicaof.as_ref()?;

@@ -19,16 +19,19 @@ pub mod registry;
 use crate::call::effects::{Counts, Replicate, Targets, Touched};
 use crate::call::{Args, Call, Caller, ClientRef, CmdError, CmdResult, EffectMask, Effects, Garbage, Origin};
 use crate::command::spec::TOUCHES_ARBITRARY_KEYS;
+use crate::config::Config;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::Buffers;
+use crate::server::client::clients::Clients;
+use crate::server::diagnostics::stats::Stats;
 use crate::server::diagnostics::{CompletedCall, latency};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::execution_unit::ExecutionUnits;
 use crate::server::exec::propagate::Wrap;
 use crate::server::exec::registry::{CommandId, Handler};
 use crate::sys::bio::Job;
-use crate::sys::clock::{ns_since, ticks};
+use crate::sys::clock::{Clock, ns_since, ticks};
 
 /// Execution state that persists across calls.
 #[derive(Default)]
@@ -39,7 +42,7 @@ pub struct Exec {
     /// Which effects have a consumer. See `Server::refresh_effect_mask`.
     pub effect_mask: EffectMask,
     /// Bit set of `SlowPathFlags`. When it is 0, `dispatch` can take the fast path.
-    pub slow_path_flags: u32,
+    pub slow_path_flags: SlowPathFlags,
     /// Changes since the last successful save.
     pub dirty: u64,
     /// Size of the input being processed in bytes, including the current request.
@@ -50,7 +53,7 @@ pub struct Exec {
     pub large_bytes: usize,
     /// True if a reply to a write carries a guarantee: that the write is on disk (`appendfsync always`) or that this
     /// server is still the master.
-    pub tracks_write_acks: bool,
+    tracks_write_acks: bool,
     /// Cached value of `latency-tracking`.
     pub tracks_latency: bool,
     /// The client whose effects are being applied, or `None` for changes made by the server itself.
@@ -96,11 +99,55 @@ impl Exec {
     }
 
     pub fn has_flag(&self, flag: SlowPathFlags) -> bool {
-        self.slow_path_flags & flag.0 != 0
+        self.slow_path_flags.intersects(flag)
     }
 
     pub fn set_flag(&mut self, flag: SlowPathFlags, on: bool) {
-        if on { self.slow_path_flags |= flag.0 } else { self.slow_path_flags &= !flag.0 }
+        self.slow_path_flags.set(flag, on);
+    }
+
+    /// Refreshes the cached clock if it is stale, so that the next command in this event loop iteration sees the
+    /// current time. A cluster master needs this to notice that its lease has expired.
+    #[inline(always)]
+    pub(super) fn refresh_clock_if_stale(&mut self, clock: &mut Clock) {
+        if clock.is_stale(self.last_ticks) && !self.units.is_open() {
+            clock.refresh();
+        }
+    }
+}
+
+impl Clients {
+    /// Recomputes the reply limit, which a server command may have changed through the client's state or the
+    /// configuration.
+    #[inline]
+    fn limit_reply(&self, config: &Config, caller: &Caller, reply: &mut ReplyBuf) {
+        // A full buffer must stay full, because a command has already truncated its reply.
+        if matches!(caller.origin, Origin::Client | Origin::Exec) && !reply.is_full() {
+            reply.limit = self.reply_limit(config, caller.client.slot as usize).saturating_add(reply.sent);
+        }
+    }
+}
+
+impl Stats {
+    /// Replaces the handler's output with its error.
+    #[cold]
+    fn reply_error(&mut self, error: &CmdError, start: usize, reply: &mut ReplyBuf) {
+        let message = error.message();
+        reply.truncate(start);
+        reply.error(&message);
+        if !matches!(error, CmdError::Counted(_)) {
+            self.count_error(&message);
+        }
+    }
+
+    /// Moves the counters accumulated in `fx` into the server's statistics.
+    pub fn flush_counts(&mut self, fx: &mut Effects) {
+        let counts = std::mem::take(&mut fx.counts);
+        self.keyspace_hits += counts.hits;
+        self.keyspace_misses += counts.misses;
+        self.expired_keys += counts.expired;
+        self.expired_fields += counts.expired_fields;
+        self.payloads_checked += counts.payloads_checked;
     }
 }
 
@@ -140,7 +187,7 @@ impl Server {
             Handler::Data(run) => run(&mut self.ks, &mut call),
             Handler::Server(run) => {
                 let result = run(self, &mut call);
-                self.limit_reply(caller, reply);
+                self.clients.limit_reply(&self.config, caller, reply);
                 result
             }
         };
@@ -149,7 +196,7 @@ impl Server {
             if caller.origin == Origin::Master {
                 self.on_master_command_error(command_id, &error);
             }
-            self.reply_error(&error, start, reply);
+            self.stats.reply_error(&error, start, reply);
         }
         let now = ticks();
         let spent = now.saturating_sub(began);
@@ -173,7 +220,7 @@ impl Server {
             // The command cannot block here, so it replies with null.
             if wait.null_if_cannot_block { reply.null() } else { reply.null_array() }
         }
-        self.refresh_clock_if_stale();
+        self.exec.refresh_clock_if_stale(&mut self.clock);
         // `input_len` may include other requests of the batch, so `observe` checks the actual request size.
         let reply_bytes = (reply.len() + fx.bulk_refs.bytes()).saturating_sub(start + ref_bytes);
         if spent >= self.exec.slow_ticks || self.exec.input_len.max(reply_bytes) >= self.exec.large_bytes {
@@ -186,36 +233,6 @@ impl Server {
                 first_run,
                 parked,
             });
-        }
-    }
-
-    /// Refreshes the cached clock if it is stale, so that the next command in this event loop iteration sees the
-    /// current time. A cluster master needs this to notice that its lease has expired.
-    #[inline(always)]
-    pub(super) fn refresh_clock_if_stale(&mut self) {
-        if self.clock.is_stale(self.exec.last_ticks) && !self.exec.units.is_open() {
-            self.clock.refresh();
-        }
-    }
-
-    /// Recomputes the reply limit, which a server command may have changed through the client's state or the
-    /// configuration.
-    #[inline]
-    fn limit_reply(&self, caller: &Caller, reply: &mut ReplyBuf) {
-        // A full buffer must stay full, because a command has already truncated its reply.
-        if matches!(caller.origin, Origin::Client | Origin::Exec) && !reply.is_full() {
-            reply.limit = self.reply_limit(caller.client.slot as usize).saturating_add(reply.sent);
-        }
-    }
-
-    /// Replaces the handler's output with its error.
-    #[cold]
-    fn reply_error(&mut self, error: &CmdError, start: usize, reply: &mut ReplyBuf) {
-        let message = error.message();
-        reply.truncate(start);
-        reply.error(&message);
-        if !matches!(error, CmdError::Counted(_)) {
-            self.stats.count_error(&message);
         }
     }
 
@@ -263,7 +280,7 @@ impl Server {
         if let Some(block) = fx.block.take() {
             self.block_client(command_id, args, *caller, *block);
         }
-        if caller.origin != Origin::Master && self.is_writable_replica() {
+        if caller.origin != Origin::Master && self.replication.is_writable_replica(&self.config) {
             self.record_local_expires(&fx.touched);
         }
         self.exec.current = Some(caller.client);
@@ -322,33 +339,24 @@ impl Server {
         }
         let began = ticks();
         drop(value);
-        self.record_latency(latency::EXPIRE_DEL, ns_since(began) / 1000);
-    }
-
-    /// Moves the counters accumulated in `fx` into the server's statistics.
-    pub fn flush_counts(&mut self, fx: &mut Effects) {
-        let counts = std::mem::take(&mut fx.counts);
-        self.stats.keyspace_hits += counts.hits;
-        self.stats.keyspace_misses += counts.misses;
-        self.stats.expired_keys += counts.expired;
-        self.stats.expired_fields += counts.expired_fields;
-        self.stats.payloads_checked += counts.payloads_checked;
+        self.diagnostics.record_latency(&self.config, latency::EXPIRE_DEL, ns_since(began) / 1000);
     }
 
     /// Recomputes which effects have a consumer. Must be called whenever watchers, blocked clients, subscribers or the
     /// configured event classes change.
     pub fn refresh_effect_mask(&mut self) {
-        self.exec.tracks_write_acks =
-            self.replies_need_fsync() || self.config.cluster_enabled || self.replication.lease.is_on();
+        self.exec.tracks_write_acks = self.persistence.aof.replies_need_fsync(&self.config)
+            || self.config.cluster_enabled
+            || self.replication.lease.is_on();
         self.exec.effect_mask = EffectMask {
             ops: self.propagates(),
             touched: !self.watch.is_empty()
                 || !self.blocking.is_empty()
                 || self.tracking.is_active()
-                || self.is_writable_replica(),
+                || self.replication.is_writable_replica(&self.config),
             events: self.wanted_events(),
             time_frees: self.config.latency_monitor_threshold > 0,
-            copy_replies: self.replies_need_fsync(),
+            copy_replies: self.persistence.aof.replies_need_fsync(&self.config),
         };
     }
 }

@@ -17,6 +17,7 @@ use crate::call::{Args, ClientRef};
 use crate::command::spec::{MAY_REPLICATE, WRITE};
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::client::clients::Clients;
 
 /// Which commands a pause postpones. Each variant includes the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,6 +82,50 @@ impl Pause {
     pub fn has_released(&self) -> bool {
         !self.released.is_empty()
     }
+
+    /// Postpones a request until the pause ends.
+    pub fn postpone(&mut self, clients: &mut Clients, slot: usize, args: Args<'_>) {
+        let client = &mut clients[slot];
+        client.postponed = Some(Box::new(args.to_argv()));
+        client.flags.insert(Flags::POSTPONED);
+        let client_ref = client.reference(slot);
+        clients.park(slot);
+        self.parked.push_back(client_ref);
+    }
+
+    /// Stops processing the master's replication stream until the pause ends. Received data stays in the input buffer.
+    pub fn park_stream(&mut self, clients: &mut Clients, slot: usize) {
+        let client = &mut clients[slot];
+        client.flags.insert(Flags::POSTPONED);
+        let client_ref = client.reference(slot);
+        clients.park(slot);
+        self.parked.push_back(client_ref);
+    }
+
+    /// Discards the postponed command of a client that is being closed.
+    pub fn drop_postponed(&mut self, clients: &mut Clients, slot: usize) {
+        let stream = clients[slot].flags.contains(Flags::POSTPONED) && clients[slot].postponed.is_none();
+        if stream {
+            clients.end_postponement(slot);
+        }
+        if clients.take_postponed(slot).is_some() || stream {
+            let client_ref = clients[slot].reference(slot);
+            self.parked.retain(|parked| *parked != client_ref);
+        }
+    }
+}
+
+impl Clients {
+    fn end_postponement(&mut self, slot: usize) {
+        self[slot].flags.remove(Flags::POSTPONED);
+        self.unpark(slot);
+    }
+
+    fn take_postponed(&mut self, slot: usize) -> Option<Box<crate::resp::Argv>> {
+        let argv = self[slot].postponed.take()?;
+        self.end_postponement(slot);
+        Some(argv)
+    }
 }
 
 impl Server {
@@ -131,7 +176,7 @@ impl Server {
     pub fn must_postpone(&self, slot: usize, command_id: CommandId, args: Args<'_>) -> bool {
         let Some(scope) = self.pause.scope() else { return false };
         // Replicas and monitors are exempt. A monitor cannot change data and may end the pause, as in Redis 7.0.
-        if self.clients[slot].flags.has(Flags(Flags::REPLICA.0 | Flags::MONITOR.0)) {
+        if self.clients[slot].flags.intersects(Flags::REPLICA | Flags::MONITOR) {
             return false;
         }
         let spec = self.registry.entry(command_id).spec;
@@ -149,63 +194,21 @@ impl Server {
         }
     }
 
-    /// Postpones a request until the pause ends.
-    pub fn postpone(&mut self, slot: usize, args: Args<'_>) {
-        let client = &mut self.clients[slot];
-        client.postponed = Some(Box::new(args.to_argv()));
-        client.flags.set(Flags::POSTPONED);
-        let client_ref = client.reference(slot);
-        self.clients.park(slot);
-        self.pause.parked.push_back(client_ref);
-    }
-
     /// Dispatches the commands released by the end of a pause. Another pause may postpone them again.
     pub fn run_released(&mut self) {
         while let Some(client_ref) = self.pause.released.pop_front() {
             let slot = client_ref.slot as usize;
-            let Some(client) = self.clients.find(client_ref).filter(|c| c.flags.has(Flags::POSTPONED)) else {
+            let Some(client) = self.clients.find(client_ref).filter(|c| c.flags.contains(Flags::POSTPONED)) else {
                 continue;
             };
-            if client.flags.has(Flags::MASTER) {
-                self.unpark(slot);
+            if client.flags.contains(Flags::MASTER) {
+                self.clients.end_postponement(slot);
                 self.process_input(slot);
                 continue;
             }
-            if let Some(argv) = self.take_postponed(slot) {
+            if let Some(argv) = self.clients.take_postponed(slot) {
                 self.run_parked(slot, &argv);
             }
-        }
-    }
-
-    /// Stops processing the master's replication stream until the pause ends. Received data stays in the input buffer.
-    pub fn park_stream(&mut self, slot: usize) {
-        let client = &mut self.clients[slot];
-        client.flags.set(Flags::POSTPONED);
-        let client_ref = client.reference(slot);
-        self.clients.park(slot);
-        self.pause.parked.push_back(client_ref);
-    }
-
-    fn unpark(&mut self, slot: usize) {
-        self.clients[slot].flags.clear(Flags::POSTPONED);
-        self.clients.unpark(slot);
-    }
-
-    fn take_postponed(&mut self, slot: usize) -> Option<Box<crate::resp::Argv>> {
-        let argv = self.clients[slot].postponed.take()?;
-        self.unpark(slot);
-        Some(argv)
-    }
-
-    /// Discards the postponed command of a client that is being closed.
-    pub fn drop_postponed(&mut self, slot: usize) {
-        let stream = self.clients[slot].flags.has(Flags::POSTPONED) && self.clients[slot].postponed.is_none();
-        if stream {
-            self.unpark(slot);
-        }
-        if self.take_postponed(slot).is_some() || stream {
-            let client_ref = self.clients[slot].reference(slot);
-            self.pause.parked.retain(|parked| *parked != client_ref);
         }
     }
 }

@@ -11,9 +11,10 @@
 
 use crate::base::millis::Millis;
 use crate::call::Effects;
+use crate::keyspace::Keyspace;
 use crate::server::Server;
 use crate::server::diagnostics::latency;
-use crate::sys::clock::{ns_since, ticks, ticks_to_ns};
+use crate::sys::clock::{Clock, ns_since, ticks, ticks_to_ns};
 
 /// The scheduling state of active expiry.
 #[derive(Default)]
@@ -60,12 +61,26 @@ const POLL_INTERVAL_MS: u64 = 16;
 /// Poll interval when no command has run, in case the clock was set back or keys were loaded.
 const IDLE_POLL_INTERVAL_MS: u64 = 50;
 
+impl Keyspace {
+    /// Removes all stale timing wheel records without a time limit. Used during loading, when the periodic sweep does
+    /// not run.
+    pub fn sweep_all_stale_expires(&mut self) {
+        while self.sweep_stale_records(SWEEP_STEPS) {}
+    }
+}
+
+impl Expiry {
+    fn ms_since_expiry_poll(&self, clock: &Clock) -> u64 {
+        (clock.mono_us() / 1000).saturating_sub(self.polled_ms)
+    }
+}
+
 impl Server {
     /// Runs an expiry slice if any key may have expired.
     #[inline]
     pub fn expire_when_due(&mut self) {
         let expiry = &self.expiry;
-        let age = self.ms_since_expiry_poll();
+        let age = self.expiry.ms_since_expiry_poll(&self.clock);
         let is_due = expiry.next.is_some_and(|at| at <= self.clock.now());
         let outdated =
             age >= POLL_INTERVAL_MS && (age >= IDLE_POLL_INTERVAL_MS || expiry.activity != self.activity_counters());
@@ -83,16 +98,12 @@ impl Server {
         if self.expiry.activity == self.activity_counters() {
             return next;
         }
-        let poll_us = POLL_INTERVAL_MS.saturating_sub(self.ms_since_expiry_poll()) * 1000;
+        let poll_us = POLL_INTERVAL_MS.saturating_sub(self.expiry.ms_since_expiry_poll(&self.clock)) * 1000;
         Some(next.map_or(poll_us, |next| next.min(poll_us)))
     }
 
     fn activity_counters(&self) -> Activity {
         Activity { commands: self.stats.commands_processed, changes: self.exec.dirty }
-    }
-
-    fn ms_since_expiry_poll(&self) -> u64 {
-        (self.clock.mono_us() / 1000).saturating_sub(self.expiry.polled_ms)
     }
 
     fn poll_next_expiry(&mut self) {
@@ -117,12 +128,6 @@ impl Server {
                 return;
             }
         }
-    }
-
-    /// Removes all stale timing wheel records without a time limit. Used during loading, when the periodic sweep does
-    /// not run.
-    pub fn sweep_all_stale_expires(&mut self) {
-        while self.ks.sweep_stale_records(SWEEP_STEPS) {}
     }
 
     /// Returns the time that the next slice may take. A fixed time falls behind when iterations are long.
@@ -150,7 +155,7 @@ impl Server {
                 true => self.expire_local_keys(STEPS, &mut fx),
                 false => self.ks.expire_slice(self.clock.now(), STEPS, &mut fx),
             };
-            self.flush_counts(&mut fx);
+            self.stats.flush_counts(&mut fx);
             if fx.dirty != 0 || !fx.is_quiet() {
                 self.drain_server_side(&mut fx);
             }
@@ -162,7 +167,7 @@ impl Server {
             let spent = ticks().saturating_sub(start);
             self.stats.expire_ticks += spent;
             self.stats.expire_slices_cut += self.expiry.cut_short as u64;
-            self.record_latency(latency::EXPIRE_CYCLE, ticks_to_ns(spent) / 1000);
+            self.diagnostics.record_latency(&self.config, latency::EXPIRE_CYCLE, ticks_to_ns(spent) / 1000);
         }
     }
 }

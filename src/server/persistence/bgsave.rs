@@ -24,11 +24,22 @@ use crate::repl::master::{Filter, Target};
 use crate::server::Server;
 use crate::server::diagnostics::latency;
 use crate::server::exec::execution_unit::NoOpenUnit;
+use crate::server::persistence::Persistence;
+use crate::sys::bio::Bio;
 use crate::sys::clock;
 use crate::sys::fork::ExitStatus;
 use crate::sys::log::{Level, log_raw};
 
 const CHILD_LABELS: ChildLabels = ChildLabels { title: "redis-rdb-bgsave", noun: "RDB" };
+
+impl Persistence {
+    /// Asks the child to stop if it is writing a snapshot.
+    pub fn stop_save_child(&mut self, bio: &Bio) {
+        if self.rdb_bgsave_in_progress() {
+            self.stop_child(bio);
+        }
+    }
+}
 
 impl Server {
     /// Starts a background save. On error, the failure has already been logged and recorded.
@@ -42,12 +53,12 @@ impl Server {
         };
         self.persistence.rdb_saves += 1;
         self.persistence.last_bgsave_try = super::monotonic_secs();
-        let replaces = self.previous_rdb();
+        let replaces = self.persistence.aof.previous_rdb(&self.config);
         match self.fork_child(&no_open_unit, CHILD_LABELS, save) {
             Ok((pid, reports)) => {
                 log::info!("Background saving started by pid {pid}");
                 self.persistence.bgsave_scheduled = false;
-                let temp = self.temp_file(pid.as_raw() as u32);
+                let temp = self.identity.temp_file(&self.config, pid.as_raw() as u32);
                 self.register_child(
                     pid,
                     reports,
@@ -94,11 +105,15 @@ impl Server {
         state.rdb_last_bgsave_time_sec = now - started;
         if status != ExitStatus::Code(0) {
             let began = clock::monotonic_ns();
-            self.remove_in_background(temp);
-            self.record_latency(latency::RDB_UNLINK_TEMP_FILE, (clock::monotonic_ns() - began) / 1000);
+            self.bio.remove_in_background(temp);
+            self.diagnostics.record_latency(
+                &self.config,
+                latency::RDB_UNLINK_TEMP_FILE,
+                (clock::monotonic_ns() - began) / 1000,
+            );
         }
         if let Some(before) = replaces {
-            self.record_snapshot_if_replaced(&before);
+            self.persistence.aof.record_snapshot_if_replaced(&self.bio, &self.config, &before);
         }
         self.sync_child_done(status == ExitStatus::Code(0), Target::Disk);
     }
@@ -156,18 +171,11 @@ impl Server {
         self.persistence.rdb_last_bgsave_time_sec = clock::wall_us() / 1_000_000 - started;
         self.sync_child_done(status == ExitStatus::Code(0), Target::Sockets);
     }
-
-    /// Asks the child to stop if it is writing a snapshot.
-    pub fn stop_save_child(&mut self) {
-        if self.persistence.rdb_bgsave_in_progress() {
-            self.stop_child();
-        }
-    }
 }
 
 /// Writes the snapshot in the child process. Returns the exit code.
 fn save(srv: &Server, mut reporter: Reporter) -> i32 {
-    let temp = srv.temp_file(std::process::id());
+    let temp = srv.identity.temp_file(&srv.config, std::process::id());
     match Snapshot::of(srv).write(&temp, |keys| reporter.progress(keys)) {
         Ok(()) => {
             log_raw(Level::Notice, "DB saved on disk");

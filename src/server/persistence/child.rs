@@ -24,10 +24,12 @@ use crate::server::Server;
 use crate::server::config::OOM_CHILD;
 use crate::server::diagnostics::latency;
 use crate::server::exec::execution_unit::NoOpenUnit;
+use crate::server::persistence::Persistence;
 use crate::server::runtime::event_loop::Route;
 use crate::sys::affinity;
-use crate::sys::bio::Job;
+use crate::sys::bio::{Bio, Job};
 use crate::sys::clock;
+use crate::sys::clock::Clock;
 use crate::sys::fork::{self, ChildReport, ExitStatus, ReportReader, ReportWriter};
 use crate::sys::huge_pages;
 use crate::sys::log::{Level, log_raw};
@@ -92,12 +94,63 @@ pub struct SavingChild {
     /// The child was asked to stop. Its result is ignored even if it succeeds, because the dataset has changed since.
     is_stopped: bool,
     pub purpose: ChildPurpose,
-    reports: Option<(ReportReader, mio::Token)>,
+    /// Stays open while the child runs, because the child exits if its pipe has no reader.
+    reports: ReportReader,
+    /// `None` if the pipe could not be registered with the event loop. `reap_child` then reads it.
+    reports_token: Option<mio::Token>,
 }
 
 impl std::fmt::Debug for SavingChild {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "SavingChild({}, {:?})", self.pid, self.purpose)
+    }
+}
+
+impl Bio {
+    /// Unlinks a possibly large file without blocking. The last close frees the blocks, and runs on a background
+    /// thread.
+    pub(in crate::server) fn remove_in_background(&self, path: &Path) {
+        // Use O_NONBLOCK, because the path could be a FIFO.
+        let open = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
+        // The file may already be gone.
+        let _ = std::fs::remove_file(path);
+        if let Ok(file) = open {
+            self.submit(Job::Close { fd: file.into(), fsync: false });
+        }
+    }
+}
+
+impl Persistence {
+    /// Reads the child's latest progress report.
+    pub(in crate::server) fn on_child_report(&mut self, clock: &Clock) {
+        let now_us = clock.mono_us();
+        let Some(report) = self.child.as_mut().and_then(|child| child.reports.latest()) else {
+            return;
+        };
+        self.current_cow_peak = self.current_cow_peak.max(report.cow_bytes);
+        self.current_save_keys_processed = report.keys_processed;
+        if report.finished {
+            match self.child.as_ref().map(|child| &child.purpose) {
+                Some(ChildPurpose::Rewrite(_)) => self.aof.rewrites.last_cow_bytes = self.current_cow_peak,
+                _ => self.rdb_last_cow_size = self.current_cow_peak,
+            }
+        } else {
+            self.current_cow_size = report.cow_bytes;
+            self.cow_reported_us = now_us;
+        }
+    }
+
+    /// Asks the child to stop, without waiting. The event loop handles the exit later.
+    pub(super) fn stop_child(&mut self, bio: &Bio) {
+        let Some(child) = &mut self.child else { return };
+        child.is_stopped = true;
+        fork::kill_child(child.pid);
+        if let ChildPurpose::Snapshot { temp, .. } = &child.purpose {
+            let temp = temp.clone();
+            // The child may be about to rename its file. Removing the temporary file makes that rename fail, and the
+            // next save overwrites the result of an earlier rename.
+            bio.remove_in_background(&temp);
+        }
     }
 }
 
@@ -124,22 +177,20 @@ impl Server {
         })?;
         let took_us = (clock::monotonic_ns() - began) / 1000;
         self.persistence.latest_fork_usec = took_us;
-        self.record_latency(latency::FORK, took_us);
+        self.diagnostics.record_latency(&self.config, latency::FORK, took_us);
         self.stats.total_forks += 1;
         Ok((pid, reader))
     }
 
     /// Registers a newly forked child, so that its reports and its exit are handled.
     pub(super) fn register_child(&mut self, pid: Pid, reader: ReportReader, purpose: ChildPurpose) {
-        // If the registration fails, the server gets no progress reports from the child.
-        let token = self.net.add_fd(reader.fd().as_raw_fd(), Route::ChildPipe);
+        let reports_token = self.net.add_fd(reader.fd().as_raw_fd(), Route::ChildPipe).ok();
         let keys = self.ks.total_keys() as u64;
         let started = self.clock.now().secs();
         let state = &mut self.persistence;
         (state.current_cow_size, state.current_cow_peak, state.cow_reported_us) = (0, 0, 0);
         (state.current_save_keys_processed, state.current_save_keys_total) = (0, keys);
-        let reports = token.ok().map(|token| (reader, token));
-        state.child = Some(SavingChild { pid, started, is_stopped: false, purpose, reports });
+        state.child = Some(SavingChild { pid, started, is_stopped: false, purpose, reports: reader, reports_token });
         self.ks.set_fork_child_active(true);
     }
 
@@ -174,7 +225,7 @@ impl Server {
         // score even if `oom-score-adj` is off.
         let is_on = self.config.oom_score_adj != OomScoreAdj::No;
         let score = match is_on {
-            true => self.oom_score(OOM_CHILD),
+            true => self.identity.oom_score(&self.config, OOM_CHILD),
             false => fork::oom_score_adj() + self.config.oom_score_adj_values[OOM_CHILD].max(0),
         };
         if fork::set_oom_score_adj(score.min(1000)).is_err() && is_on {
@@ -182,34 +233,16 @@ impl Server {
         }
     }
 
-    /// Reads the child's latest progress report.
-    pub(in crate::server) fn on_child_report(&mut self) {
-        let now_us = self.clock.mono_us();
-        let state = &mut self.persistence;
-        let reports = state.child.as_mut().and_then(|child| child.reports.as_mut());
-        let Some(report) = reports.and_then(|(reader, _)| reader.latest()) else {
-            return;
-        };
-        state.current_cow_peak = state.current_cow_peak.max(report.cow_bytes);
-        state.current_save_keys_processed = report.keys_processed;
-        if report.finished {
-            match state.child.as_ref().map(|child| &child.purpose) {
-                Some(ChildPurpose::Rewrite(_)) => state.aof.rewrites.last_cow_bytes = state.current_cow_peak,
-                _ => state.rdb_last_cow_size = state.current_cow_peak,
-            }
-        } else {
-            state.current_cow_size = report.cow_bytes;
-            state.cow_reported_us = now_us;
-        }
-    }
-
     /// Handles the child's exit if it has terminated. Inside an execution unit, this is left to cron.
     pub fn reap_child(&mut self) {
+        if self.persistence.child.as_ref().is_some_and(|child| child.reports_token.is_none()) {
+            self.persistence.on_child_report(&self.clock);
+        }
         let Some(child) = self.persistence.child.as_ref().filter(|_| self.between_units().is_some()) else { return };
         let Some(status) = fork::wait_nohang(child.pid) else {
             return;
         };
-        self.on_child_report();
+        self.persistence.on_child_report(&self.clock);
         self.child_ended(status);
     }
 
@@ -217,8 +250,8 @@ impl Server {
         let Some(child) = self.persistence.child.take() else {
             return;
         };
-        if let Some((reader, token)) = &child.reports {
-            self.net.remove_fd(reader.fd().as_raw_fd(), *token);
+        if let Some(token) = child.reports_token {
+            self.net.remove_fd(child.reports.fd().as_raw_fd(), token);
         }
         let state = &mut self.persistence;
         (state.current_cow_size, state.current_cow_peak, state.cow_reported_us) = (0, 0, 0);
@@ -252,34 +285,9 @@ impl Server {
             ChildPurpose::Rewrite(_) => log::info!("Killing running AOF rewrite child: {}", child.pid),
         }
         let pid = child.pid;
-        self.stop_child();
+        self.persistence.stop_child(&self.bio);
         let status = fork::wait(pid);
         self.child_ended(status);
-    }
-
-    /// Asks the child to stop, without waiting. The event loop handles the exit later.
-    pub(super) fn stop_child(&mut self) {
-        let Some(child) = &mut self.persistence.child else { return };
-        child.is_stopped = true;
-        fork::kill_child(child.pid);
-        if let ChildPurpose::Snapshot { temp, .. } = &child.purpose {
-            let temp = temp.clone();
-            // The child may be about to rename its file. Removing the temporary file makes that rename fail, and the
-            // next save overwrites the result of an earlier rename.
-            self.remove_in_background(&temp);
-        }
-    }
-
-    /// Unlinks a possibly large file without blocking. The last close frees the blocks, and runs on a background
-    /// thread.
-    pub(in crate::server) fn remove_in_background(&self, path: &Path) {
-        // Use O_NONBLOCK, because the path could be a FIFO.
-        let open = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
-        // The file may already be gone.
-        let _ = std::fs::remove_file(path);
-        if let Ok(file) = open {
-            self.bio.submit(Job::Close { fd: file.into(), fsync: false });
-        }
     }
 }
 

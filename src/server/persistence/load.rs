@@ -19,13 +19,15 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::DbId;
 use crate::call::effects::{PropagationBuffer, Targets};
-use crate::keyspace::{Db, Expire, NewValue, Replaced};
+use crate::config::Config;
+use crate::keyspace::{Db, Expire, Keyspace, NewValue, Replaced};
 use crate::rdb::{Checksum, Entry, Item, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
 use crate::repl::RdbReplInfo;
 use crate::server::Server;
 use crate::server::cluster::atomic_migration::AtomicMigrations;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::propagate::Wrap;
+use crate::server::persistence::Persistence;
 use crate::server::scripting::functions::Functions;
 use crate::sys::{clock, notify, temp_files};
 
@@ -118,10 +120,50 @@ pub(super) struct Loader {
     serve_every: u64,
 }
 
+fn remove_leftovers(config: &Config) {
+    match temp_files::clear(&config.data_dir(), &config.dbfilename) {
+        Ok(cleared) => {
+            for path in cleared.removed {
+                log::info!("Removed {}, left behind by an interrupted save", path.display());
+            }
+            for path in cleared.kept {
+                log::info!("Kept {}: it has a temporary name, but may be a backup. Remove it if not.", path.display());
+            }
+        }
+        Err(error) => log::warn!("Failed to scan for leftover temporary files: {}", reason(&error)),
+    }
+}
+
+impl Persistence {
+    fn report_load_stats(&mut self, loader: &Loader) {
+        let (loaded, expired, empty) = (loader.loaded, loader.expired, loader.empty);
+        self.rdb_last_load_keys_loaded = loaded;
+        self.rdb_last_load_keys_expired = expired;
+        if empty > 0 {
+            log::warn!(
+                "Done loading RDB, keys loaded: {loaded}, keys expired: {expired}, empty keys skipped: {empty}."
+            );
+        } else {
+            log::info!("Done loading RDB, keys loaded: {loaded}, keys expired: {expired}.");
+        }
+    }
+}
+
+impl Keyspace {
+    pub(in crate::server) fn read_options(&self, config: &Config, size: Option<u64>) -> ReadOptions {
+        ReadOptions {
+            checksum: config.rdbchecksum && self.settings.checksums,
+            limit: size,
+            limits: self.settings.limits,
+            ..ReadOptions::default()
+        }
+    }
+}
+
 impl Server {
     /// Returns true if the start will load an existing AOF.
     pub fn has_aof_to_load(&self) -> bool {
-        let directory = self.data_dir().join(&self.config.appenddirname);
+        let directory = self.config.data_dir().join(&self.config.appenddirname);
         self.config.appendonly && std::fs::read_dir(directory).is_ok_and(|mut files| files.next().is_some())
     }
 
@@ -131,18 +173,18 @@ impl Server {
     /// with status 1. After `Ok`, `event_loop.exit` may be set, which means that a client or a signal interrupted the
     /// load with a shutdown.
     pub fn load_at_start(&mut self) -> Result<(), String> {
-        self.remove_leftovers();
+        remove_leftovers(&self.config);
         if self.config.appendonly {
-            self.read_manifest()?;
+            self.persistence.aof.read_manifest(&self.bio, &self.config)?;
             return self.load_aof_or_snapshot();
         }
-        self.read_unused_manifest();
+        self.persistence.aof.read_unused_manifest(&self.bio, &self.config);
         self.load_snapshot().map(|_| ())
     }
 
     /// Loads and opens the AOF. If there is none, loads the snapshot and creates the AOF from it.
     fn load_aof_or_snapshot(&mut self) -> Result<(), String> {
-        self.adopt_single_file()?;
+        self.persistence.aof.adopt_single_file(&self.bio, &self.config)?;
         let began = clock::monotonic_ns();
         let checksums = match self.load_append_only_files(true)? {
             AofLoadOutcome::Interrupted => return Ok(()),
@@ -174,7 +216,7 @@ impl Server {
     /// Loads the snapshot at startup. Returns false if there is none.
     fn load_snapshot(&mut self) -> Result<bool, String> {
         let began = clock::monotonic_ns();
-        let path = self.snapshot_path();
+        let path = self.config.snapshot_path();
         let replica = self.replication.is_replica();
         let mode = LoadMode { merge: false, serve: true, keep_expired: replica, propagate_expired: !replica };
         if !replica {
@@ -195,29 +237,12 @@ impl Server {
 
     /// Reloads the snapshot for DEBUG RELOAD. A missing file is an error.
     pub(super) fn reload(&mut self, merge: bool) -> Result<(), String> {
-        let path = self.snapshot_path();
+        let path = self.config.snapshot_path();
         // Keep expired keys, so that normal expiration deletes them shortly afterwards and propagates the DEL.
         let mode = LoadMode { merge, serve: false, keep_expired: true, propagate_expired: false };
         match self.load_file(&path, mode)? {
             Some(_) => Ok(()),
             None => Err(format!("there is no file {}", path.display())),
-        }
-    }
-
-    fn remove_leftovers(&mut self) {
-        match temp_files::clear(&self.data_dir(), &self.config.dbfilename) {
-            Ok(cleared) => {
-                for path in cleared.removed {
-                    log::info!("Removed {}, left behind by an interrupted save", path.display());
-                }
-                for path in cleared.kept {
-                    log::info!(
-                        "Kept {}: it has a temporary name, but may be a backup. Remove it if not.",
-                        path.display()
-                    );
-                }
-            }
-            Err(error) => log::warn!("Failed to scan for leftover temporary files: {}", reason(&error)),
         }
     }
 
@@ -232,7 +257,7 @@ impl Server {
         let size = file.metadata().map_err(fatal)?.len();
         self.begin_loading(size);
         let mut loader = self.new_loader(mode);
-        let mut reader = Reader::new(file, self.read_options(Some(size)));
+        let mut reader = Reader::new(file, self.ks.read_options(&self.config, Some(size)));
         match loader.run(self, &mut reader) {
             Ok(()) => {
                 self.end_loading(&loader);
@@ -254,10 +279,10 @@ impl Server {
         // Keep expired keys, because the commands after the preamble may still refer to them.
         let mut loader =
             self.new_loader(LoadMode { merge: false, serve, keep_expired: true, propagate_expired: false });
-        let mut reader = Reader::new(file, self.read_options(Some(size)));
+        let mut reader = Reader::new(file, self.ks.read_options(&self.config, Some(size)));
         match loader.run(self, &mut reader) {
             Ok(()) => {
-                self.report_load_stats(&loader);
+                self.persistence.report_load_stats(&loader);
                 Ok(reader.offset())
             }
             Err(LoadAbort::Exit) => Err(LoadAbort::Exit),
@@ -286,15 +311,6 @@ impl Server {
         }
     }
 
-    pub(in crate::server) fn read_options(&self, size: Option<u64>) -> ReadOptions {
-        ReadOptions {
-            checksum: self.config.rdbchecksum && self.ks.settings.checksums,
-            limit: size,
-            limits: self.ks.settings.limits,
-            ..ReadOptions::default()
-        }
-    }
-
     /// Clears the loading state, whether or not the load has completed.
     pub(super) fn clear_loading_state(&mut self) {
         self.persistence.loading = None;
@@ -312,7 +328,7 @@ impl Server {
         }
         // A file may create and delete far more keys than remain at the end, so drop their stale expiry entries
         // regularly.
-        self.sweep_all_stale_expires();
+        self.ks.sweep_all_stale_expires();
         if serve {
             self.serve_while_loading();
             if self.event_loop.exit.is_some() {
@@ -335,21 +351,8 @@ impl Server {
     }
 
     pub(super) fn end_loading(&mut self, loader: &Loader) {
-        self.report_load_stats(loader);
+        self.persistence.report_load_stats(loader);
         self.clear_loading_state();
-    }
-
-    fn report_load_stats(&mut self, loader: &Loader) {
-        let (loaded, expired, empty) = (loader.loaded, loader.expired, loader.empty);
-        self.persistence.rdb_last_load_keys_loaded = loaded;
-        self.persistence.rdb_last_load_keys_expired = expired;
-        if empty > 0 {
-            log::warn!(
-                "Done loading RDB, keys loaded: {loaded}, keys expired: {expired}, empty keys skipped: {empty}."
-            );
-        } else {
-            log::info!("Done loading RDB, keys loaded: {loaded}, keys expired: {expired}.");
-        }
     }
 
     /// Runs one non-blocking event loop iteration during a load. Replies to pending commands and frees closing clients,

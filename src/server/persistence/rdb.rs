@@ -19,12 +19,14 @@ use super::child::ChildPurpose;
 use crate::base::errors::reason;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
+use crate::config::Config;
 use crate::keyspace::{EntryRef, Keyspace};
 use crate::rdb::{Access, AuxFields, EXPIRING_VERSION, ReplicationAux, VALKEY_VERSION, VERSION, WriteOptions, Writer};
 use crate::repl::RdbReplInfo;
 use crate::repl::master::Filter;
 use crate::script::library::Libraries;
 use crate::server::Server;
+use crate::server::runtime::identity::Identity;
 use crate::server::runtime::version::REDIS_VERSION;
 use crate::sys::{clock, files, notify, signals, temp_files};
 
@@ -86,7 +88,7 @@ impl<'a> Snapshot<'a> {
         Snapshot {
             ks: &srv.ks,
             libraries: srv.functions.libraries(),
-            dir: srv.data_dir(),
+            dir: srv.config.data_dir(),
             name: config.dbfilename.clone(),
             options: WriteOptions {
                 compress: config.rdbcompression,
@@ -353,10 +355,10 @@ fn name(path: &Path) -> std::borrow::Cow<'_, str> {
     path.file_name().unwrap_or_default().to_string_lossy()
 }
 
-impl Server {
+impl Config {
     /// Returns the data directory (`dir`).
     pub(in crate::server) fn data_dir(&self) -> PathBuf {
-        match self.config.dir.as_str() {
+        match self.dir.as_str() {
             "" => PathBuf::from("."),
             dir => PathBuf::from(dir),
         }
@@ -364,22 +366,26 @@ impl Server {
 
     /// Returns the path of the RDB file. The path is empty if `dbfilename` is empty, as is common for pure caches.
     pub(in crate::server) fn snapshot_path(&self) -> PathBuf {
-        match self.config.dbfilename.as_str() {
+        match self.dbfilename.as_str() {
             "" => PathBuf::new(),
             name => self.data_dir().join(name),
         }
     }
+}
+
+impl Identity {
+    /// Returns the path of a temporary file in the data directory, named with `before`, the process id and `after`.
+    pub(in crate::server) fn temp_path(&self, config: &Config, before: &str, pid: u32, after: &str) -> PathBuf {
+        self.temp_names.path(&config.data_dir(), (before, after), pid)
+    }
 
     /// Returns the path of the temporary RDB file of process `pid`.
-    pub(super) fn temp_file(&self, pid: u32) -> PathBuf {
-        self.temp_path("temp-", pid, ".rdb")
+    pub(super) fn temp_file(&self, config: &Config, pid: u32) -> PathBuf {
+        self.temp_path(config, "temp-", pid, ".rdb")
     }
+}
 
-    /// Returns the path of a temporary file in the data directory, named with `before`, the process id and `after`.
-    pub(in crate::server) fn temp_path(&self, before: &str, pid: u32, after: &str) -> PathBuf {
-        self.identity.temp_names.path(&self.data_dir(), (before, after), pid)
-    }
-
+impl Server {
     /// Keeps a running BGSAVE from reducing the dirty counter, because its changes have since been saved or its file is
     /// no longer the one that the next start loads. Stops the child if replicas wait for its file, because they would
     /// not receive that file.
@@ -389,7 +395,7 @@ impl Server {
         {
             *dirty_at_start = 0;
             if self.replication.replicas.wait_for_file() {
-                self.stop_save_child();
+                self.persistence.stop_save_child(&self.bio);
             }
         }
     }
@@ -397,7 +403,7 @@ impl Server {
     /// Saves in the foreground, for SAVE, shutdown, FLUSHALL and DEBUG RELOAD. Logs the outcome, and also returns any
     /// error to the caller.
     pub fn save_now(&mut self) -> Result<(), String> {
-        let temp = self.temp_file(std::process::id());
+        let temp = self.identity.temp_file(&self.config, std::process::id());
         signals::set_temp_file(Some(&temp));
         let saved = match self.persistence.loading {
             Some(_) => Err(SaveError::Loading),
@@ -413,7 +419,7 @@ impl Server {
         self.invalidate_running_bgsave();
         self.persistence.record_save_success();
         self.update_disk_error_flag();
-        self.record_snapshot_in_manifest();
+        self.persistence.aof.record_snapshot_in_manifest(&self.bio, &self.config);
         Ok(())
     }
 }

@@ -22,7 +22,7 @@ use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::call::ClientRef;
 use crate::cluster::nodes::Flags as NodeFlags;
-use crate::config::MasterAddr;
+use crate::config::{Config, MasterAddr};
 use crate::repl::ids::ReplRole;
 use crate::repl::replica::{Address, CloseReason, MasterNode, Settings};
 use crate::repl::{Action, Level, LogLine, MasterLink, RdbReplInfo, Resume, StreamStart};
@@ -31,6 +31,7 @@ use crate::server::client::Flags;
 use crate::server::config::set_oom_score;
 use crate::server::exec::blocking::UnblockReason;
 use crate::server::exec::checks::SlowPathFlags;
+use crate::server::replication::Replication;
 use crate::server::runtime::links::{LinkId, Released};
 use crate::server::startup::notify_supervisor;
 use crate::sys::log::{Role, set_role};
@@ -83,10 +84,59 @@ impl ReplicaState {
     }
 }
 
+impl Config {
+    fn link_settings(&self) -> Settings {
+        let given = |text: &[u8]| (!text.is_empty()).then(|| text.to_vec());
+        Settings {
+            user: given(self.masteruser.as_bytes()),
+            password: given(&self.masterauth),
+            fallback_password: given(&self.requirepass).filter(|_| self.cluster_enabled),
+            listening_port: match self.replica_announce_port {
+                0 if self.tls_replication && self.tls_port != 0 => self.tls_port,
+                0 => self.port,
+                port => port,
+            },
+            announce_ip: given(self.replica_announce_ip.as_bytes()),
+            timeout_secs: self.repl_timeout,
+        }
+    }
+}
+
+impl Replication {
+    /// Returns the resume point of a master that is being demoted: its own id and offset, which the new master may
+    /// know. If nothing has been written since startup, uses the id of the loaded RDB instead, because a server that
+    /// replaced this one while it was down knows only that id.
+    fn resume_point_as_master(&mut self) -> Resume {
+        let (ids, offset) = (&mut self.ids, self.backlog.offset());
+        let is_unchanged = |saved: &Resume| {
+            let is_known = saved.offset == offset && saved.id == ids.second_id();
+            is_known && self.backlog.is_active() && self.replicas.is_empty()
+        };
+        match self.resume_at_start.take().filter(is_unchanged) {
+            Some(saved) => {
+                ids.adopt(saved.id);
+                saved
+            }
+            None => Resume { id: ids.id, offset, db: None },
+        }
+    }
+
+    pub fn follows(&self, master: &MasterAddr) -> bool {
+        let address = self.replica_state.as_ref().map(|replica| replica.link.address());
+        address.is_some_and(|address| address.host == master.host && address.port == master.port)
+    }
+
+    /// Returns the offset up to which this server has applied the whole stream.
+    pub(in crate::server) fn complete_offset(&self) -> u64 {
+        let offset = self.backlog.offset();
+        self.replica_state.as_ref().map_or(offset, |replica| replica.link.complete_up_to(offset))
+    }
+}
+
 impl Server {
     /// Makes this server a replica of `master` (REPLICAOF host port). Returns false if it already is.
     pub fn follow_master(&mut self, master: MasterAddr) -> bool {
-        if self.follows(&master) {
+        if self.replication.follows(&master) {
             // In a cluster the same address may now stand for a different node.
             self.update_master_node();
             self.run_master_link_actions();
@@ -102,36 +152,12 @@ impl Server {
         if let Some(replica) = &mut self.replication.replica_state {
             replica.link.retarget(address, now);
         } else {
-            let resume = self.resume_point_as_master();
+            let resume = self.replication.resume_point_as_master();
             self.replication.backlog.activate();
             self.begin_following(address, Some(resume));
         }
         self.run_master_link_actions();
         true
-    }
-
-    /// Returns the resume point of a master that is being demoted: its own id and offset, which the new master may
-    /// know. If nothing has been written since startup, uses the id of the loaded RDB instead, because a server that
-    /// replaced this one while it was down knows only that id.
-    fn resume_point_as_master(&mut self) -> Resume {
-        let replication = &mut self.replication;
-        let (ids, offset) = (&mut replication.ids, replication.backlog.offset());
-        let is_unchanged = |saved: &Resume| {
-            let is_known = saved.offset == offset && saved.id == ids.second_id();
-            is_known && replication.backlog.is_active() && replication.replicas.is_empty()
-        };
-        match replication.resume_at_start.take().filter(is_unchanged) {
-            Some(saved) => {
-                ids.adopt(saved.id);
-                saved
-            }
-            None => Resume { id: ids.id, offset, db: None },
-        }
-    }
-
-    pub fn follows(&self, master: &MasterAddr) -> bool {
-        let address = self.replication.replica_state.as_ref().map(|replica| replica.link.address());
-        address.is_some_and(|address| address.host == master.host && address.port == master.port)
     }
 
     /// Connects to the configured master at startup, trying a partial resync from the loaded RDB.
@@ -143,7 +169,7 @@ impl Server {
     }
 
     fn begin_following(&mut self, address: Address, resume: Option<Resume>) {
-        let link = MasterLink::new(address, self.link_settings(), resume, self.clock.steady());
+        let link = MasterLink::new(address, self.config.link_settings(), resume, self.clock.steady());
         self.replication.replica_state = Some(Box::new(ReplicaState {
             link,
             link_state: LinkState::None,
@@ -160,7 +186,7 @@ impl Server {
 
     /// Promotes this server (REPLICAOF NO ONE). Returns false if it is already a master.
     pub fn stop_following(&mut self) -> bool {
-        self.cancel_deferred_role_change();
+        self.exec.cancel_deferred_role_change();
         self.config.replicaof = None;
         let now = self.clock.steady();
         let Some(replica) = &mut self.replication.replica_state else {
@@ -221,12 +247,12 @@ impl Server {
         let waiting: Vec<ClientRef> =
             self.clients.open().filter(|(_, c)| c.blocked.is_some()).map(|(slot, c)| c.reference(slot)).collect();
         for client_ref in waiting {
-            if self.clients[client_ref.slot as usize].flags.has(Flags::CAPA_REDIRECT) {
+            if self.clients[client_ref.slot as usize].flags.contains(Flags::CAPA_REDIRECT) {
                 self.redirect_blocked_to_master(client_ref);
                 continue;
             }
             self.unblock(client_ref, UnblockReason::RoleChanged);
-            self.clients[client_ref.slot as usize].flags.set(Flags::CLOSE_AFTER_REPLY);
+            self.clients[client_ref.slot as usize].flags.insert(Flags::CLOSE_AFTER_REPLY);
         }
     }
 
@@ -241,12 +267,6 @@ impl Server {
             self.send_to_master(b"\n");
         }
         self.run_master_link_actions();
-    }
-
-    /// Returns the offset up to which this server has applied the whole stream.
-    pub(in crate::server) fn complete_offset(&self) -> u64 {
-        let offset = self.replication.backlog.offset();
-        self.replication.replica_state.as_ref().map_or(offset, |replica| replica.link.complete_up_to(offset))
     }
 
     /// Returns the replication fields for an RDB file saved now.
@@ -294,23 +314,6 @@ impl Server {
         }
     }
 
-    fn link_settings(&self) -> Settings {
-        let config = &self.config;
-        let given = |text: &[u8]| (!text.is_empty()).then(|| text.to_vec());
-        Settings {
-            user: given(config.masteruser.as_bytes()),
-            password: given(&config.masterauth),
-            fallback_password: given(&config.requirepass).filter(|_| config.cluster_enabled),
-            listening_port: match config.replica_announce_port {
-                0 if config.tls_replication && config.tls_port != 0 => config.tls_port,
-                0 => config.port,
-                port => port,
-            },
-            announce_ip: given(config.replica_announce_ip.as_bytes()),
-            timeout_secs: config.repl_timeout,
-        }
-    }
-
     /// Executes the link's actions until none is left.
     fn run_master_link_actions(&mut self) {
         while let Some(action) = self.replication.replica_state.as_mut().and_then(|replica| replica.link.take_action())
@@ -327,10 +330,10 @@ impl Server {
             Action::Send(bytes) => self.send_to_master(&bytes),
             Action::Close => self.close_master_connection(),
             Action::BeginTransfer(kind) => self.begin_transfer(kind),
-            Action::AbortTransfer => self.abort_transfer(),
+            Action::AbortTransfer => self.replication.abort_transfer(),
             Action::Load => self.end_transfer_file(),
             Action::Online(start) => self.go_online(start),
-            Action::Offline => self.forget_unapplied(),
+            Action::Offline => self.replication.forget_unapplied(),
             Action::FailoverAccepted => self.on_failover_psync_reply(true),
             Action::FailoverRejected => self.on_failover_psync_reply(false),
         }
@@ -373,7 +376,7 @@ impl Server {
     /// Disconnects all replicas of this server.
     pub(super) fn drop_replicas(&mut self) {
         let all: Vec<usize> =
-            self.clients.open().filter(|(_, c)| c.flags.has(Flags::REPLICA)).map(|(slot, _)| slot).collect();
+            self.clients.open().filter(|(_, c)| c.flags.contains(Flags::REPLICA)).map(|(slot, _)| slot).collect();
         all.into_iter().for_each(|slot| self.kill_client(slot));
     }
 }

@@ -7,8 +7,11 @@
 //!
 //! Counterpart in C Redis: `serverCron`, `clientsCron`, `databasesCron`.
 
+use crate::config::Config;
+use crate::keyspace::Keyspace;
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::client::clients::Clients;
 use crate::server::diagnostics::latency;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::sys::clock::{ns_since, ticks};
@@ -21,23 +24,53 @@ const HZ_MAX: u32 = 500;
 /// ran.
 const REBALANCE_STEPS: usize = 256;
 
+/// Rearms the watchdog, with a timeout of at least two cron periods.
+pub fn feed_watchdog(config: &Config) {
+    let period = match config.watchdog_period {
+        0 => 0,
+        ms => ms.max(2 * 1000 / config.hz.max(1)),
+    };
+    crash::watchdog::rearm(period);
+}
+
+impl Clients {
+    /// Returns `hz`, scaled up with the number of clients if `dynamic-hz` is enabled.
+    pub fn effective_hz(&self, config: &Config) -> u32 {
+        let mut hz = config.hz.clamp(1, HZ_MAX);
+        if config.dynamic_hz {
+            while self.len() / hz as usize > CLIENTS_PER_CALL && hz < HZ_MAX {
+                hz = (hz * 2).min(HZ_MAX);
+            }
+        }
+        hz
+    }
+}
+
+impl Keyspace {
+    fn rebalance_tables(&mut self) {
+        for db in &mut self.dbs {
+            db.entries.rebalance(REBALANCE_STEPS);
+        }
+    }
+}
+
 impl Server {
     pub fn cron(&mut self) {
         let now_us = self.clock.mono_us();
-        self.event_loop.next_cron_us = now_us + 1_000_000 / self.effective_hz() as u64;
+        self.event_loop.next_cron_us = now_us + 1_000_000 / self.clients.effective_hz(&self.config) as u64;
         if self.event_loop.cron_paused {
             return;
         }
         let began = ticks();
         self.do_periodic_work(now_us);
         if self.exec.has_flag(SlowPathFlags::LOADING) {
-            self.record_latency(latency::WHILE_BLOCKED_CRON, ns_since(began) / 1000);
+            self.diagnostics.record_latency(&self.config, latency::WHILE_BLOCKED_CRON, ns_since(began) / 1000);
         }
     }
 
     fn do_periodic_work(&mut self, now_us: u64) {
         if self.config.watchdog_period > 0 {
-            self.feed_watchdog();
+            feed_watchdog(&self.config);
         }
         if now_us >= self.stats.rates.next_sample_us {
             self.stats.rates.next_sample_us = now_us + 100_000;
@@ -55,33 +88,13 @@ impl Server {
         self.retry_accepts();
         self.reload_changed_certificates();
         if self.config.activerehashing {
-            self.rebalance_tables();
+            self.ks.rebalance_tables();
         }
         self.replica_cron();
         self.persistence_cron();
         self.master_cron();
         let used = self.used_memory();
         self.stats.peak_memory = self.stats.peak_memory.max(used);
-    }
-
-    /// Rearms the watchdog, with a timeout of at least two cron periods.
-    pub fn feed_watchdog(&self) {
-        let period = match self.config.watchdog_period {
-            0 => 0,
-            ms => ms.max(2 * 1000 / self.config.hz.max(1)),
-        };
-        crash::watchdog::rearm(period);
-    }
-
-    /// Returns `hz`, scaled up with the number of clients if `dynamic-hz` is enabled.
-    pub fn effective_hz(&self) -> u32 {
-        let mut hz = self.config.hz.clamp(1, HZ_MAX);
-        if self.config.dynamic_hz {
-            while self.clients.len() / hz as usize > CLIENTS_PER_CALL && hz < HZ_MAX {
-                hz = (hz * 2).min(HZ_MAX);
-            }
-        }
-        hz
     }
 
     fn sample_rates(&mut self, now_us: u64) {
@@ -108,24 +121,18 @@ impl Server {
             return;
         }
         self.event_loop.next_idle_check_ms = now_ms + 1000;
-        let waits = Flags::BLOCKED.0 | Flags::SUBSCRIBED.0 | Flags::MONITOR.0 | Flags::TRACKING.0;
-        let exempt = Flags(waits | Flags::REPLICA.0 | Flags::MASTER.0 | Flags::READ_PENDING.0 | Flags::CLOSE_ASAP.0);
+        let waits = Flags::BLOCKED | Flags::SUBSCRIBED | Flags::MONITOR | Flags::TRACKING;
+        let exempt = waits | Flags::REPLICA | Flags::MASTER | Flags::READ_PENDING | Flags::CLOSE_ASAP;
         let idle = |ms: u64| now_ms.saturating_sub(ms) > timeout_ms;
         let idle_slots: Vec<usize> = self
             .clients
             .iter()
-            .filter(|(_, c)| !c.flags.has(exempt) && !c.stream.is_low_water_raised() && idle(c.last_seen_ms))
+            .filter(|(_, c)| !c.flags.intersects(exempt) && !c.stream.is_low_water_raised() && idle(c.last_seen_ms))
             .map(|(slot, _)| slot)
             .collect();
         for slot in idle_slots {
             log::debug!("Closing idle client {}", self.describe(slot));
             self.kill_client(slot);
-        }
-    }
-
-    fn rebalance_tables(&mut self) {
-        for db in &mut self.ks.dbs {
-            db.entries.rebalance(REBALANCE_STEPS);
         }
     }
 }

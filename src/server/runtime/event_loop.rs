@@ -13,9 +13,11 @@ use std::time::Duration;
 use super::links::Owner;
 use crate::acl::UserId;
 use crate::base::errors::reason;
+use crate::config::Config;
 use crate::net::stream::is_loopback;
 use crate::net::{self, Listener, Stream};
 use crate::server::Server;
+use crate::server::client::acl::AclState;
 use crate::server::client::{Client, Flags};
 use crate::server::exec::execution_unit::may_deliver;
 use crate::sys::clock::{monotonic_ns, ns_since, ticks};
@@ -104,6 +106,14 @@ impl EventLoop {
     }
 }
 
+impl AclState {
+    /// Returns false if protected mode rejects the connection: it is remote and the default user has no password.
+    pub fn protected_mode_allows(&self, config: &Config, stream: &Stream) -> bool {
+        let open = !config.protected_mode || !self.users.default_user().nopass;
+        open || stream.is_unix() || is_loopback(stream.peer())
+    }
+}
+
 impl Server {
     /// Runs the event loop until `EventLoop::exit` is set, and returns the exit code.
     pub fn run(&mut self) -> i32 {
@@ -180,7 +190,7 @@ impl Server {
             Route::Listener(index) => self.accept_clients(index as usize),
             Route::BusListener(index) => self.accept_nodes(index as usize),
             Route::Wake => self.on_wake(),
-            Route::ChildPipe => self.on_child_report(),
+            Route::ChildPipe => self.persistence.on_child_report(&self.clock),
             Route::SyncPipe => self.pump_sync_pipe(),
             Route::Link(_) => self.links.on_ready(&mut self.net, &event, self.clock.mono_us()),
             // Completed AOF writes are collected at the end of the iteration.
@@ -271,7 +281,8 @@ impl Server {
         // Run the commands that unblocked clients had pipelined after the blocking one.
         while let Some(client_ref) = self.blocking.next_resumed() {
             let slot = client_ref.slot as usize;
-            if self.clients.find(client_ref).is_some_and(|c| !c.flags.has(Flags::STOPPED) && !c.input.is_empty()) {
+            if self.clients.find(client_ref).is_some_and(|c| !c.flags.intersects(Flags::STOPPED) && !c.input.is_empty())
+            {
                 self.process_input(slot);
             }
         }
@@ -298,7 +309,7 @@ impl Server {
     /// Writes all pending replies. The caller must ensure that the writes they acknowledge are as durable as required.
     pub fn write_replies(&mut self) {
         self.flush_cluster_config();
-        self.release_replies();
+        self.persistence.aof.release_replies(&mut self.clients);
         let writers = self.clients.take_writers_in_order();
         writers.iter().for_each(|slot| self.write_client(*slot as usize));
         self.clients.return_writers(writers);
@@ -357,7 +368,7 @@ impl Server {
         }
         let peer = stream.peer();
         // A TLS client cannot receive the error before the handshake, so it is checked afterwards.
-        if !stream.is_tls() && !self.protected_mode_allows(&stream) {
+        if !stream.is_tls() && !self.acl.protected_mode_allows(&self.config, &stream) {
             stream.write_best_effort(PROTECTED);
             self.stats.rejected_connections += 1;
             return;
@@ -373,12 +384,6 @@ impl Server {
             Some(address) => log::debug!("Accepted {address}"),
             None => log::debug!("Accepted connection to {}", self.config.unixsocket),
         }
-    }
-
-    /// Returns false if protected mode rejects the connection: it is remote and the default user has no password.
-    pub fn protected_mode_allows(&self, stream: &Stream) -> bool {
-        let open = !self.config.protected_mode || !self.acl.users.default_user().nopass;
-        open || stream.is_unix() || is_loopback(stream.peer())
     }
 
     /// Registers a connection with the reactor and creates its client. Returns the slot.
@@ -397,13 +402,13 @@ impl Server {
         let now_ms = self.clock.mono_us() / 1000;
         let mut flags = Flags::default();
         if self.acl.allows_anonymous() {
-            flags.set(Flags::AUTHENTICATED);
+            flags.insert(Flags::AUTHENTICATED);
         }
         if !self.acl.users.default_user().is_unrestricted() {
-            flags.set(Flags::RESTRICTED);
+            flags.insert(Flags::RESTRICTED);
         }
         if stream.is_unix() {
-            flags.set(Flags::UNIX_SOCKET);
+            flags.insert(Flags::UNIX_SOCKET);
         }
         let id = self.clients.next_id();
         let user = Some(UserId::DEFAULT);

@@ -21,8 +21,12 @@ use crate::config::ShutdownFlags;
 use crate::server::Server;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
+use crate::server::persistence::Persistence;
 use crate::server::persistence::aof::State;
+use crate::server::replication::Replication;
 use crate::server::replication::master::log_line;
+use crate::server::runtime::event_loop::EventLoop;
+use crate::sys::clock::Clock;
 use crate::sys::{crash, fork, notify, process, signals};
 use nix::sys::signal::Signal;
 
@@ -56,6 +60,46 @@ pub struct PendingShutdown {
 
 const FAILED: &[u8] = b"ERR Errors trying to SHUTDOWN. Check logs.";
 
+/// Handles a failure to write the data at shutdown. Returns the error, so that the server keeps running, unless the
+/// shutdown is forced.
+fn fail_shutdown_unless_forced(error: String, options: ShutdownOptions) -> Result<(), String> {
+    if options.force {
+        log::warn!("Exiting anyway, as requested.");
+        return Ok(());
+    }
+    log::warn!("Errors trying to shut down the server. Check the logs for more information.");
+    signals::set_stopping(false);
+    crate::server::startup::notify_supervisor("STATUS=Error trying to save the data, can't exit\n");
+    Err(error)
+}
+
+impl Persistence {
+    /// Rejects a client's SHUTDOWN while the initial AOF is being written, as Redis 7.0 does. Signals are exempt
+    /// because their sender cannot see the error.
+    fn reject_during_initial_aof(&self, options: ShutdownOptions) -> Result<(), String> {
+        let aof = &self.aof;
+        let ends = options.force || options.saving == ShutdownSave::No;
+        if ends || aof.state() != State::WaitRewrite || !self.aof_rewrite_in_progress() {
+            return Ok(());
+        }
+        log::warn!("Writing initial AOF, can't exit.");
+        fail_shutdown_unless_forced("the append only file is being written for the first time".to_owned(), options)
+    }
+}
+
+impl Replication {
+    fn replicas_caught_up(&self) -> bool {
+        self.replicas.all_acked(self.backlog.offset())
+    }
+}
+
+impl EventLoop {
+    /// Returns the milliseconds left to wait for replicas, or `None` if no shutdown is pending.
+    pub fn shutdown_in_ms(&self, clock: &Clock) -> Option<i64> {
+        self.pending_shutdown.as_ref().map(|pending| pending.deadline.since(clock.steady()))
+    }
+}
+
 impl Server {
     /// Shuts the server down, or starts waiting for replicas. On error, the server keeps running.
     pub fn shutdown(&mut self, mut options: ShutdownOptions, requester: Option<ClientRef>) -> Result<(), String> {
@@ -67,7 +111,11 @@ impl Server {
             log::warn!("User requested shutdown...");
             let wait_secs = i64::from(self.config.shutdown_timeout);
             // Do not wait during a slow script, because the timers that end the wait do not run then.
-            if options.now || wait_secs == 0 || self.exec.has_flag(SlowPathFlags::BUSY) || self.replicas_caught_up() {
+            if options.now
+                || wait_secs == 0
+                || self.exec.has_flag(SlowPathFlags::BUSY)
+                || self.replication.replicas_caught_up()
+            {
                 return self.finish_shutdown(options, requester.is_some());
             }
             if !self.pause.is_on() {
@@ -88,20 +136,13 @@ impl Server {
         Ok(())
     }
 
-    /// Returns the milliseconds left to wait for replicas, or `None` if no shutdown is pending.
-    pub fn shutdown_in_ms(&self) -> Option<i64> {
-        self.event_loop.pending_shutdown.as_ref().map(|pending| pending.deadline.since(self.clock.steady()))
-    }
-
-    fn replicas_caught_up(&self) -> bool {
-        self.replication.replicas.all_acked(self.replication.backlog.offset())
-    }
-
     /// Finishes a pending shutdown once the replicas have caught up or the timeout has elapsed. Called from cron and on
     /// each replica ACK.
     pub fn continue_shutdown(&mut self) {
         let Some(pending) = &self.event_loop.pending_shutdown else { return };
-        if self.event_loop.exit.is_some() || (pending.deadline > self.clock.steady() && !self.replicas_caught_up()) {
+        if self.event_loop.exit.is_some()
+            || (pending.deadline > self.clock.steady() && !self.replication.replicas_caught_up())
+        {
             // This wait has its own timeout, so ask the service manager for more time.
             notify::extend_timeout();
             return;
@@ -139,7 +180,8 @@ impl Server {
     /// Writes the AOF base file now if the next start would not find one, because the AOF was just enabled or must move
     /// to a new `dir`. The data would otherwise be lost.
     fn write_initial_aof_if_needed(&mut self) -> Result<(), String> {
-        let has_base = self.persistence.aof.state() != State::WaitRewrite && !self.aof_must_move();
+        let has_base =
+            self.persistence.aof.state() != State::WaitRewrite && !self.persistence.aof.must_move(&self.config);
         if has_base || self.persistence.loading.is_some() {
             return Ok(());
         }
@@ -153,31 +195,6 @@ impl Server {
         self.write_first_base().inspect_err(|error| log::warn!("Error writing initial AOF, can't exit: {error}"))
     }
 
-    /// Handles a failure to write the data at shutdown. Returns the error, so that the server keeps running, unless the
-    /// shutdown is forced.
-    fn fail_shutdown_unless_forced(&self, error: String, options: ShutdownOptions) -> Result<(), String> {
-        if options.force {
-            log::warn!("Exiting anyway, as requested.");
-            return Ok(());
-        }
-        log::warn!("Errors trying to shut down the server. Check the logs for more information.");
-        signals::set_stopping(false);
-        crate::server::startup::notify_supervisor("STATUS=Error trying to save the data, can't exit\n");
-        Err(error)
-    }
-
-    /// Rejects a client's SHUTDOWN while the initial AOF is being written, as Redis 7.0 does. Signals are exempt
-    /// because their sender cannot see the error.
-    fn reject_during_initial_aof(&self, options: ShutdownOptions) -> Result<(), String> {
-        let aof = &self.persistence.aof;
-        let ends = options.force || options.saving == ShutdownSave::No;
-        if ends || aof.state() != State::WaitRewrite || !self.persistence.aof_rewrite_in_progress() {
-            return Ok(());
-        }
-        log::warn!("Writing initial AOF, can't exit.");
-        self.fail_shutdown_unless_forced("the append only file is being written for the first time".to_owned(), options)
-    }
-
     /// Performs the final saves and sets the event loop's exit code. On error, the server keeps running.
     fn finish_shutdown(&mut self, options: ShutdownOptions, by_client: bool) -> Result<(), String> {
         let replication = &self.replication;
@@ -187,7 +204,7 @@ impl Server {
             .into_iter()
             .for_each(log_line);
         if by_client {
-            self.reject_during_initial_aof(options)?;
+            self.persistence.reject_during_initial_aof(options)?;
         }
         // Do this before the final save, which may outlast the master's lease.
         self.shut_down_cluster();
@@ -196,7 +213,7 @@ impl Server {
         }
         self.kill_child();
         if let Err(error) = self.write_initial_aof_if_needed() {
-            self.fail_shutdown_unless_forced(
+            fail_shutdown_unless_forced(
                 error,
                 ShutdownOptions { force: options.force || options.saving == ShutdownSave::No, ..options },
             )?;
@@ -214,7 +231,7 @@ impl Server {
             crate::server::startup::notify_supervisor("STATUS=Saving the final RDB snapshot\n");
             if let Err(error) = self.save_now() {
                 log::warn!("Error trying to save the DB, can't exit: {error}");
-                self.fail_shutdown_unless_forced(error, options)?;
+                fail_shutdown_unless_forced(error, options)?;
                 saved = false;
             }
         }

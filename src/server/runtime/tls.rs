@@ -255,7 +255,7 @@ impl Server {
             self.clients.close_asap(slot);
             return false;
         }
-        if !self.protected_mode_allows(&self.clients[slot].stream) {
+        if !self.acl.protected_mode_allows(&self.config, &self.clients[slot].stream) {
             self.clients[slot].stream.write_best_effort(PROTECTED);
             self.stats.rejected_connections += 1;
             self.clients.close_asap(slot);
@@ -279,7 +279,7 @@ impl Server {
         match known {
             Some((name, id)) => {
                 log::debug!("TLS: client authenticated by certificate as user '{}'", name.escape_debug());
-                self.set_client_user(slot, id);
+                self.clients.set_user(&self.acl, slot, id);
             }
             None => log::debug!(
                 "TLS: no user matches the names in the client certificate: {}",

@@ -121,53 +121,10 @@ type Check = fn(&ScriptHost<'_>, Flags) -> Result<(), CmdError>;
 /// Checks applied in this order to each command of a script, after the lookup, arity and ACL checks.
 const CHECKS: &[Check] = &[stale, may_write, replica, leased, disk_error, min_replicas, memory];
 
-impl Server {
-    /// Calls `run` with a host through which the script started by `command` runs commands on behalf of `caller`. The
-    /// script's effects are collected in `fx` as one execution unit.
-    pub fn host_script<R>(
-        &mut self,
-        (kind, command): (ScriptKind, Args<'_>),
-        caller: Caller,
-        fx: &mut Effects,
-        permissions: ScriptPermissions,
-        run: impl FnOnce(&mut dyn Host) -> R,
-    ) -> R {
-        let must_obey = caller.must_obey();
-        let running = self.script_run.running.insert(RunningScript::new(kind, must_obey));
-        let next_check = running.began.saturating_add(CHECK_INTERVAL_TICKS);
-        // The AOF has no connection, but a command may need client state.
-        let fake_client = (caller.origin == Origin::Aof).then(|| self.clients.insert_fake_client());
-        let client = fake_client.unwrap_or(caller.client);
-        let caller = Caller { client, origin: Origin::Script, replayed: must_obey, ..caller };
-        let repl_targets = Some(Targets::ALL);
-        self.open_unit();
-        let mut host = ScriptHost {
-            srv: self,
-            command,
-            caller,
-            fx,
-            permissions,
-            must_obey,
-            written: false,
-            repl_targets,
-            next_check,
-        };
-        let result = run(&mut host);
-        // Propagate the script's effects, not the script itself.
-        host.fx.replicate = Replicate::Rewritten;
-        self.close_unit();
-        self.script_run.running = None;
-        if let Some(fake_client) = fake_client {
-            let slot = fake_client.slot as usize;
-            self.unlink_client(slot);
-            self.clients.remove(slot);
-        }
-        result
-    }
-
+impl ScriptRunState {
     /// Implements SCRIPT KILL and FUNCTION KILL. The script stops at its next periodic check.
-    pub fn kill_script(&mut self, kind: ScriptKind) -> Result<(), CmdError> {
-        let Some(running) = &mut self.script_run.running else {
+    pub fn kill(&mut self, kind: ScriptKind) -> Result<(), CmdError> {
+        let Some(running) = &mut self.running else {
             return Err(CmdError::Fixed("NOTBUSY No scripts in execution right now."));
         };
         if running.kind != kind {
@@ -187,6 +144,51 @@ impl Server {
         }
         running.killed = true;
         Ok(())
+    }
+}
+
+impl Server {
+    /// Calls `run` with a host through which the script started by `command` runs commands on behalf of `caller`. The
+    /// script's effects are collected in `fx` as one execution unit.
+    pub fn host_script<R>(
+        &mut self,
+        (kind, command): (ScriptKind, Args<'_>),
+        caller: Caller,
+        fx: &mut Effects,
+        permissions: ScriptPermissions,
+        run: impl FnOnce(&mut dyn Host) -> R,
+    ) -> R {
+        let must_obey = caller.must_obey();
+        let running = self.script_run.running.insert(RunningScript::new(kind, must_obey));
+        let next_check = running.began.saturating_add(CHECK_INTERVAL_TICKS);
+        // The AOF has no connection, but a command may need client state.
+        let fake_client = (caller.origin == Origin::Aof).then(|| self.clients.insert_fake_client());
+        let client = fake_client.unwrap_or(caller.client);
+        let caller = Caller { client, origin: Origin::Script, replayed: must_obey, ..caller };
+        let repl_targets = Some(Targets::ALL);
+        self.exec.open_unit(&mut self.clock);
+        let mut host = ScriptHost {
+            srv: self,
+            command,
+            caller,
+            fx,
+            permissions,
+            must_obey,
+            written: false,
+            repl_targets,
+            next_check,
+        };
+        let result = run(&mut host);
+        // Propagate the script's effects, not the script itself.
+        host.fx.replicate = Replicate::Rewritten;
+        self.exec.close_unit(&mut self.clock);
+        self.script_run.running = None;
+        if let Some(fake_client) = fake_client {
+            let slot = fake_client.slot as usize;
+            self.unlink_client(slot);
+            self.clients.remove(slot);
+        }
+        result
     }
 
     /// Returns true if TIME must report the frozen clock. It is frozen in an execution unit, except in a long-running
@@ -253,7 +255,7 @@ impl Host for ScriptHost<'_> {
     fn acl_allows(&mut self, args: Args<'_>) -> Option<bool> {
         let command_id = self.srv.registry.lookup(args).ok()?;
         let user = self.restricted().and_then(|client| client.user);
-        Some(self.srv.acl_check(user, command_id, args).is_ok())
+        Some(self.srv.acl.check(&self.srv.registry, user, command_id, args).is_ok())
     }
 
     fn record_error(&mut self, message: &[u8]) {
@@ -288,7 +290,7 @@ impl ScriptHost<'_> {
 
     /// Logs the slow script and records its name and command for FUNCTION STATS.
     fn report_slow_script(&mut self, kind: ScriptKind, ms: u64) {
-        let name = self.srv.name_of_script(kind, self.command);
+        let name = self.srv.functions.name_of_script(kind, self.command);
         let command = if kind == ScriptKind::Script { "SCRIPT KILL" } else { "FUNCTION KILL" };
         log::warn!(
             "Slow script detected: still in execution after {ms} milliseconds. You can try killing the script using the \
@@ -328,14 +330,14 @@ impl ScriptHost<'_> {
     fn restricted(&self) -> Option<&Client> {
         let client_ref = self.caller.client;
         let client = self.srv.clients.get(client_ref.slot as usize).filter(|client| client.id == client_ref.id);
-        client.filter(|client| client.flags.has(ClientFlags::RESTRICTED))
+        client.filter(|client| client.flags.contains(ClientFlags::RESTRICTED))
     }
 
     /// Checks a command against the ACL permissions of the script's caller.
     fn permitted(&mut self, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let Some(client) = self.restricted() else { return Ok(()) };
         let (user, slot) = (client.user, self.caller.client.slot as usize);
-        let Err(denied) = self.srv.acl_check(user, command_id, args) else {
+        let Err(denied) = self.srv.acl.check(&self.srv.registry, user, command_id, args) else {
             return self.srv.sort_acl_error(slot, command_id, args).map_or(Ok(()), Err);
         };
         self.srv.log_denied(slot, command_id, args, Context::Lua);
@@ -450,7 +452,8 @@ fn disk_error(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
 
 fn min_replicas(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
     let srv = &host.srv;
-    let few = srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS) && !srv.has_enough_replicas();
+    let few =
+        srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS) && !srv.replication.has_enough_replicas(&srv.clock, &srv.config);
     if few && host.may_refuse_write(flags) { Err(CmdError::NoReplicas) } else { Ok(()) }
 }
 
@@ -474,11 +477,11 @@ impl Server {
         self.tick_cluster();
         self.flush_aof(true);
         // Send the replication stream first, so that replicas are sent a write before it is acknowledged.
-        self.schedule_replica_writes();
+        self.replication.schedule_replica_writes(&mut self.clients);
         self.write_to_replicas();
         self.hold_writers_during_script();
         self.write_replies();
-        self.disconnect_closing();
+        self.clients.disconnect_closing(&mut self.net);
         self.exec.set_flag(SlowPathFlags::BUSY, false);
         self.clock.thaw(frozen);
         self.exec.restore_state(saved);

@@ -51,6 +51,16 @@ impl LdbState {
     pub fn has_child(&self, pid: Pid) -> bool {
         self.children.contains(&pid)
     }
+
+    /// Returns the client's debug mode, if it has requested one.
+    pub fn debug_mode_of(&self, client_ref: ClientRef) -> Option<DebugMode> {
+        self.requested.iter().find(|(other, _)| *other == client_ref).map(|(_, debug_mode)| *debug_mode)
+    }
+
+    /// Reaps debugging children that have exited.
+    pub fn reap_children(&mut self) {
+        self.children.retain(|pid| fork::wait_nohang(*pid).is_none());
+    }
 }
 
 /// Timeout for sending one reply to the debugging client.
@@ -136,11 +146,6 @@ impl Server {
         self.ldb.requested.extend(debug_mode.map(|debug_mode| (client_ref, debug_mode)));
     }
 
-    /// Returns the client's debug mode, if it has requested one.
-    pub fn debug_mode_of(&self, client_ref: ClientRef) -> Option<DebugMode> {
-        self.ldb.requested.iter().find(|(other, _)| *other == client_ref).map(|(_, debug_mode)| *debug_mode)
-    }
-
     /// Runs EVAL under the debugger. The connection is closed when the session ends.
     pub fn debug_script(&mut self, call: &mut Call<'_>, debug_mode: DebugMode, mode: ScriptMode) -> CmdResult {
         let client_ref = call.caller.client;
@@ -161,7 +166,7 @@ impl Server {
         if let Some(terminal) = terminal {
             self.clients[slot].stream = terminal.stream;
         }
-        self.clients[slot].flags.set(ClientFlags::CLOSE_AFTER_REPLY);
+        self.clients[slot].flags.insert(ClientFlags::CLOSE_AFTER_REPLY);
         result
     }
 
@@ -199,7 +204,7 @@ impl Server {
             CmdError::text(format!("ERR Fork() failed: can't run EVAL in debugging mode: {}", reason(&error)))
         })?;
         let took_us = (clock::monotonic_ns() - began) / 1000;
-        self.record_latency(latency::FORK, took_us);
+        self.diagnostics.record_latency(&self.config, latency::FORK, took_us);
         self.stats.total_forks += 1;
         self.ldb.children.push(pid);
         // The child owns the connection from here on.
@@ -228,10 +233,5 @@ impl Server {
         });
         let console = debugger.map(|debugger| debugger.end() as Box<dyn Any>);
         (result, console.and_then(|console| console.downcast().ok()).map(|terminal| *terminal))
-    }
-
-    /// Reaps debugging children that have exited.
-    pub fn reap_debugging(&mut self) {
-        self.ldb.children.retain(|pid| fork::wait_nohang(*pid).is_none());
     }
 }

@@ -23,6 +23,7 @@ use crate::resp::ReplyBuf;
 use crate::script::cache::{Cache, Digest, Retention, ScriptFlags, digest, format_digest, parse_digest};
 use crate::script::debugger::Debugger;
 use crate::script::{Host, KeysAndArgs, ScriptEngine, ScriptError, ScriptPermissions};
+use crate::server::scripting::functions::Functions;
 use host::ScriptKind;
 
 #[derive(Default)]
@@ -64,6 +65,21 @@ pub enum ScriptMode {
     ReadWrite,
     /// EVAL_RO, EVALSHA_RO and FCALL_RO.
     ReadOnly,
+}
+
+impl Functions {
+    /// Returns the name of the script that `command` runs: the SHA-1 of a script or the registered name of a function.
+    pub fn name_of_script(&self, kind: ScriptKind, command: Args<'_>) -> String {
+        let given = command.opt(1).unwrap_or_default();
+        match (kind, parse_digest(given)) {
+            // A script body cannot be mistaken for a digest, because a digest is not valid Lua.
+            (ScriptKind::Script, known) => format_digest(&known.unwrap_or_else(|| digest(given))),
+            (ScriptKind::Function, _) => match self.libraries().function(given) {
+                Some(function) => function.name.clone(),
+                None => String::from_utf8_lossy(given).into_owned(),
+            },
+        }
+    }
 }
 
 impl Server {
@@ -137,22 +153,9 @@ impl Server {
             },
             Err(raised) => {
                 let counted = raised.counted;
-                let message = raised.message(&self.name_of_script(kind, *args));
+                let message = raised.message(&self.functions.name_of_script(kind, *args));
                 Err(if counted { CmdError::Counted(message) } else { CmdError::Text(message) })
             }
-        }
-    }
-
-    /// Returns the name of the script that `command` runs: the SHA-1 of a script or the registered name of a function.
-    pub fn name_of_script(&self, kind: ScriptKind, command: Args<'_>) -> String {
-        let given = command.opt(1).unwrap_or_default();
-        match (kind, parse_digest(given)) {
-            // A script body cannot be mistaken for a digest, because a digest is not valid Lua.
-            (ScriptKind::Script, known) => format_digest(&known.unwrap_or_else(|| digest(given))),
-            (ScriptKind::Function, _) => match self.functions.libraries().function(given) {
-                Some(function) => function.name.clone(),
-                None => String::from_utf8_lossy(given).into_owned(),
-            },
         }
     }
 
@@ -190,7 +193,9 @@ impl Server {
             if read_only {
                 return Err(CmdError::Fixed("ERR Can not execute a script with write flag using *_ro command."));
             }
-            if self.exec.has_flag(SlowPathFlags::MIN_REPLICAS) && !self.has_enough_replicas() {
+            if self.exec.has_flag(SlowPathFlags::MIN_REPLICAS)
+                && !self.replication.has_enough_replicas(&self.clock, &self.config)
+            {
                 return Err(CmdError::NoReplicas);
             }
         }
@@ -254,14 +259,14 @@ impl Server {
 pub fn apply_script_flags(command_flags: Flags, script: ScriptFlags) -> Flags {
     let mut flags = command_flags.without(STALE | DENYOOM | WRITE | MAY_REPLICATE);
     if !script.no_writes {
-        flags = flags | WRITE;
+        flags |= WRITE;
     }
     // A script that does not write cannot grow the dataset.
     if !script.allow_oom && !script.no_writes {
-        flags = flags | DENYOOM;
+        flags |= DENYOOM;
     }
     if script.allow_stale {
-        flags = flags | STALE;
+        flags |= STALE;
     }
     flags
 }

@@ -23,8 +23,10 @@ use crate::sentinel::lease_command::LeaseCommand;
 use crate::sentinel::{Lease, hello_sender};
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::client::clients::Clients;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
+use crate::server::replication::Replication;
 use crate::server::sentinel::lease_file::LeaseFile;
 use crate::sys::clock::monotonic_ns;
 
@@ -133,10 +135,78 @@ impl LeaseState {
         };
         self.core.is_monitored(now()).then_some((state, why))
     }
+
+    /// Returns true if a reply has been held for `WRITE_WAIT_MS` because a connected replica has not acknowledged the
+    /// write.
+    fn is_ack_late(&self, now: Millis) -> bool {
+        !self.held.is_empty() && now.since(self.held_since) >= WRITE_WAIT_MS
+    }
+
+    /// Records that this client's pending reply acknowledges a write.
+    pub(in crate::server) fn record_writer(&mut self, client: ClientRef) {
+        if self.writers.last() != Some(&client) && !self.suppresses_propagation() && !self.sentinels.contains(&client) {
+            self.writers.push(client);
+        }
+    }
+
+    fn release_held_writers(&mut self, clients: &mut Clients) {
+        for client_ref in std::mem::take(&mut self.held) {
+            if clients.find(client_ref).is_some_and(|client| client.flags.contains(Flags::WRITE_PENDING)) {
+                clients.requeue_write(client_ref.slot as usize);
+            }
+        }
+    }
+
+    /// Closes the connections whose held replies would acknowledge writes that may be lost.
+    fn close_held_writers(&mut self, clients: &mut Clients) {
+        let held = std::mem::take(&mut self.held);
+        let connected: Vec<_> = held.into_iter().filter(|client_ref| clients.find(*client_ref).is_some()).collect();
+        if !connected.is_empty() {
+            log::warn!(
+                "This master may have been replaced. Closed {} client connections with unacknowledged writes; \
+                 those writes may be lost.",
+                connected.len()
+            );
+        }
+        connected.iter().for_each(|client_ref| clients.close_asap(client_ref.slot as usize));
+    }
 }
 
 fn now() -> Millis {
     Millis((monotonic_ns() / 1_000_000) as i64)
+}
+
+impl Replication {
+    fn move_writers_to_held(&mut self) {
+        let lease = &mut self.lease;
+        if lease.writers.is_empty() {
+            return;
+        }
+        lease.held.append(&mut lease.writers);
+        lease.held_since = now();
+        self.lease.held_offset = self.last_write_offset();
+    }
+
+    /// Returns true if every failover candidate has acknowledged the stream up to `offset`.
+    fn candidates_have_acked(&self, clients: &Clients, offset: u64) -> bool {
+        let Some(candidates) = self.lease.core.candidates() else { return false };
+        if candidates.is_empty() {
+            return true;
+        }
+        let acked = self
+            .connected_replicas(clients)
+            .filter(|(peer, ..)| peer.state == PeerState::Online && peer.ack_offset >= offset);
+        // A sentinel identifies a replica by its announced address. A sentinel of release 0.1.0 uses the IP address of
+        // that hostname instead.
+        let names = |(peer, host, port): (&Peer, String, i64)| {
+            let client = self.master.peer(peer.id).and_then(|peer| clients.get(peer.slot as usize));
+            let ip = client.and_then(|client| client.stream.peer()).filter(|_| host.parse::<IpAddr>().is_err());
+            let by_ip = ip.map(|address| format!("{}:{port}", address.ip().to_canonical()));
+            by_ip.into_iter().chain([format!("{host}:{port}")])
+        };
+        let acked: Vec<String> = acked.flat_map(names).collect();
+        candidates.iter().all(|candidate| acked.contains(candidate))
+    }
 }
 
 impl Server {
@@ -144,7 +214,7 @@ impl Server {
     pub(in crate::server) fn failover_lease(&mut self, call: &mut Call<'_>) -> CmdResult {
         let args: Vec<&[u8]> = call.args.from(2).collect();
         let command = LeaseCommand::parse(&args).ok_or(CmdError::Syntax)?;
-        let (now, is_master) = (self.mono_ms(), !self.replication.is_replica());
+        let (now, is_master) = (self.clock.mono_ms(), !self.replication.is_replica());
         self.replication.lease.core.on_command(now, &command, is_master);
         let client_ref = call.caller.client;
         if !self.replication.lease.sentinels.contains(&client_ref) {
@@ -153,7 +223,7 @@ impl Server {
             self.replication.lease.sentinels.push(client_ref);
         }
         self.lease_changed();
-        self.update_lease_file();
+        self.replication.update_lease_file(&self.bio, &self.config);
         let (state, known) = self.replication.lease.core.status(now).encode();
         call.reply.array(3);
         call.reply.int(now.0);
@@ -165,20 +235,20 @@ impl Server {
     /// Passes a hello that a sentinel published on this master to the lease.
     pub(in crate::server) fn observe_hello(&mut self, channel: &[u8], message: &[u8]) {
         let Some(sentinel) = hello_sender(channel, message).filter(|_| !self.replication.is_replica()) else { return };
-        let (now, was_on) = (self.mono_ms(), self.replication.lease.is_on());
+        let (now, was_on) = (self.clock.mono_ms(), self.replication.lease.is_on());
         self.replication.lease.core.on_hello(now, sentinel);
         if was_on && !self.replication.lease.is_on() {
             self.lease_changed();
-            self.update_lease_file();
+            self.replication.update_lease_file(&self.bio, &self.config);
         }
     }
 
     /// Updates the lease after REPLICAOF NO ONE or an equivalent promotion.
     pub(in crate::server) fn update_lease_on_promotion(&mut self, was_master: bool) {
-        let now = self.mono_ms();
+        let now = self.clock.mono_ms();
         self.replication.lease.core.on_promotion(now, was_master);
         self.lease_changed();
-        self.update_lease_file();
+        self.replication.update_lease_file(&self.bio, &self.config);
     }
 
     /// Updates the lease when this server becomes a replica. Writes that it executed after it may have been replaced
@@ -188,9 +258,9 @@ impl Server {
         if lease.core.is_on() && !lease.core.is_on_time(now()) {
             let writers = std::mem::take(&mut lease.writers);
             lease.held.extend(writers);
-            self.close_held_writers();
+            self.replication.lease.close_held_writers(&mut self.clients);
         }
-        let now = self.mono_ms();
+        let now = self.clock.mono_ms();
         self.replication.lease.core.on_demotion(now);
         self.lease_changed();
     }
@@ -215,7 +285,7 @@ impl Server {
     /// Pauses, resumes or rejects writes according to the state of the lease. Called at the start of each event loop
     /// iteration and after any change to the lease.
     pub(in crate::server) fn check_sentinel_lease(&mut self) {
-        let now = self.mono_ms();
+        let now = self.clock.mono_ms();
         let core = &mut self.replication.lease.core;
         // A lease can be held while its renewals are late. Writes then continue, but their replies wait until the
         // replicas have the writes.
@@ -226,7 +296,7 @@ impl Server {
             return;
         }
         if core.stop_waiting_if_due(now) {
-            self.update_lease_file();
+            self.replication.update_lease_file(&self.bio, &self.config);
             return self.lease_changed();
         }
         let may_refuse = !core.is_unconfirmed();
@@ -242,8 +312,9 @@ impl Server {
             self.replication.lease.expired.iter_mut().for_each(|expired| expired.probe_offset = Some(probe_offset));
         }
         let probe_offset = self.replication.lease.expired.as_ref().and_then(|expired| expired.probe_offset);
-        let is_covered = probe_offset.is_some_and(|probe_offset| self.candidates_have_acked(probe_offset))
-            && !self.is_lease_ack_late(now);
+        let is_covered = probe_offset
+            .is_some_and(|probe_offset| self.replication.candidates_have_acked(&self.clients, probe_offset))
+            && !self.replication.lease.is_ack_late(now);
         if is_covered && !was_covered {
             log::info!(
                 "Too few sentinels are renewing the lease. Each write is now acknowledged only after all replicas \
@@ -259,16 +330,9 @@ impl Server {
                  replicas are reachable. If they are gone permanently, run 'FAILOVER LEASE OFF' to accept \
                  writes again."
             );
-            self.close_held_writers();
+            self.replication.lease.close_held_writers(&mut self.clients);
             self.update_expired_lease(now, false, true);
         }
-    }
-
-    /// Returns true if a reply has been held for `WRITE_WAIT_MS` because a connected replica has not acknowledged the
-    /// write.
-    fn is_lease_ack_late(&self, now: Millis) -> bool {
-        let lease = &self.replication.lease;
-        !lease.held.is_empty() && now.since(lease.held_since) >= WRITE_WAIT_MS
     }
 
     /// Updates the state of the expired lease, and unpauses waiting writes if they can now be executed or rejected.
@@ -290,7 +354,7 @@ impl Server {
         if self.replication.lease.expired.take().is_some_and(|expired| expired.rejects_writes || expired.is_covered) {
             log::info!("The lease no longer restricts writes. Resuming normal operation.");
         }
-        self.release_held_writers();
+        self.replication.lease.release_held_writers(&mut self.clients);
         self.exec.set_flag(SlowPathFlags::LEASE, false);
         self.unpause_clients(PausePurpose::Lease);
         self.refresh_hide_expired();
@@ -307,25 +371,6 @@ impl Server {
         probe_offset
     }
 
-    /// Returns true if every failover candidate has acknowledged the stream up to `offset`.
-    fn candidates_have_acked(&self, offset: u64) -> bool {
-        let Some(candidates) = self.replication.lease.core.candidates() else { return false };
-        if candidates.is_empty() {
-            return true;
-        }
-        let acked = self.replicas().filter(|(peer, ..)| peer.state == PeerState::Online && peer.ack_offset >= offset);
-        // A sentinel identifies a replica by its announced address. A sentinel of release 0.1.0 uses the IP address of
-        // that hostname instead.
-        let names = |(peer, host, port): (&Peer, String, i64)| {
-            let client = self.replication.master.peer(peer.id).and_then(|peer| self.clients.get(peer.slot as usize));
-            let ip = client.and_then(|client| client.stream.peer()).filter(|_| host.parse::<IpAddr>().is_err());
-            let by_ip = ip.map(|address| format!("{}:{port}", address.ip().to_canonical()));
-            by_ip.into_iter().chain([format!("{host}:{port}")])
-        };
-        let acked: Vec<String> = acked.flat_map(names).collect();
-        candidates.iter().all(|candidate| acked.contains(candidate))
-    }
-
     /// Holds the replies to writes if the lease has become late or has expired. Called before replies are sent.
     pub(in crate::server) fn hold_writers(&mut self) {
         if self.replication.lease.writers.is_empty() && self.replication.lease.held.is_empty() {
@@ -337,19 +382,19 @@ impl Server {
         let lease = &mut self.replication.lease;
         if !lease.core.is_on() || lease.core.is_on_time(now()) {
             lease.writers.clear();
-            self.release_held_writers();
+            self.replication.lease.release_held_writers(&mut self.clients);
             return;
         }
         if !lease.writers.is_empty() {
-            self.move_writers_to_held();
-            if self.candidates_have_acked(self.replication.lease.held_offset) {
-                return self.release_held_writers();
+            self.replication.move_writers_to_held();
+            if self.replication.candidates_have_acked(&self.clients, self.replication.lease.held_offset) {
+                return self.replication.lease.release_held_writers(&mut self.clients);
             }
             // Pause writes until the held ones are acknowledged, or the replicas might never catch up.
             self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
             self.probe_replicas();
-        } else if self.candidates_have_acked(self.replication.lease.held_offset) {
-            self.release_held_writers();
+        } else if self.replication.candidates_have_acked(&self.clients, self.replication.lease.held_offset) {
+            self.replication.lease.release_held_writers(&mut self.clients);
             if self.replication.lease.expired.as_ref().is_none_or(|expired| expired.is_covered) {
                 self.unpause_clients(PausePurpose::Lease);
             }
@@ -367,68 +412,24 @@ impl Server {
         }
         if lease.core.is_on_time(now()) {
             lease.writers.clear();
-            return self.release_held_writers();
+            return self.replication.lease.release_held_writers(&mut self.clients);
         }
-        self.move_writers_to_held();
-        if self.candidates_have_acked(self.replication.lease.held_offset) {
-            return self.release_held_writers();
+        self.replication.move_writers_to_held();
+        if self.replication.candidates_have_acked(&self.clients, self.replication.lease.held_offset) {
+            return self.replication.lease.release_held_writers(&mut self.clients);
         }
         self.exclude_held_writers();
     }
 
-    fn move_writers_to_held(&mut self) {
-        let lease = &mut self.replication.lease;
-        if lease.writers.is_empty() {
-            return;
-        }
-        lease.held.append(&mut lease.writers);
-        lease.held_since = now();
-        self.replication.lease.held_offset = self.replication.last_write_offset();
-    }
-
     /// Removes the held clients from the list of clients whose replies are about to be sent.
     fn exclude_held_writers(&mut self) {
-        self.release_replies();
+        self.persistence.aof.release_replies(&mut self.clients);
         let all = self.clients.take_writers();
         for slot in all {
             let client_ref = self.clients.get(slot as usize).map(|client| client.reference(slot as usize));
             if client_ref.is_some_and(|client_ref| !self.replication.lease.held.contains(&client_ref)) {
                 self.clients.requeue_write(slot as usize);
             }
-        }
-    }
-
-    fn release_held_writers(&mut self) {
-        for client_ref in std::mem::take(&mut self.replication.lease.held) {
-            if self.clients.find(client_ref).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING)) {
-                self.clients.requeue_write(client_ref.slot as usize);
-            }
-        }
-    }
-
-    /// Closes the connections whose held replies would acknowledge writes that may be lost.
-    fn close_held_writers(&mut self) {
-        let held = std::mem::take(&mut self.replication.lease.held);
-        let connected: Vec<_> =
-            held.into_iter().filter(|client_ref| self.clients.find(*client_ref).is_some()).collect();
-        if !connected.is_empty() {
-            log::warn!(
-                "This master may have been replaced. Closed {} client connections with unacknowledged writes; \
-                 those writes may be lost.",
-                connected.len()
-            );
-        }
-        connected.iter().for_each(|client_ref| self.clients.close_asap(client_ref.slot as usize));
-    }
-
-    /// Records that this client's pending reply acknowledges a write.
-    pub(in crate::server) fn record_leased_writer(&mut self, client: ClientRef) {
-        let lease = &mut self.replication.lease;
-        if lease.writers.last() != Some(&client)
-            && !lease.suppresses_propagation()
-            && !lease.sentinels.contains(&client)
-        {
-            lease.writers.push(client);
         }
     }
 }

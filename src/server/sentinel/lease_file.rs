@@ -19,8 +19,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::base::errors::reason;
+use crate::config::Config;
 use crate::server::Server;
-use crate::sys::bio::Job;
+use crate::server::replication::Replication;
+use crate::sys::bio::{Bio, Job};
 use crate::sys::files;
 
 #[derive(Debug, Default)]
@@ -44,52 +46,42 @@ fn read(path: &Path) -> io::Result<(String, bool)> {
     Ok((rest.unwrap_or(&text).to_owned(), rest.is_some()))
 }
 
-impl Server {
+impl Config {
     /// Returns the path of the lease file. The name includes the port because servers may share a directory.
     fn lease_file_path(&self) -> PathBuf {
-        self.data_dir().join(format!("sentinel-lease-{}", self.config.main_port()))
+        self.data_dir().join(format!("sentinel-lease-{}", self.main_port()))
     }
+}
 
-    /// Applies the lease file after the dataset has been loaded.
-    pub(in crate::server) fn resume_lease(&mut self) {
-        let path = self.lease_file_path();
-        let (text, is_confirmed) = match read(&path) {
-            Ok(found) => found,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
-            Err(error) => {
-                log::warn!("Can't read '{}': {}.", path.display(), reason(&error));
-                (String::new(), false)
-            }
-        };
-        self.replication.lease.file.written = Some((path, if is_confirmed { text.clone() } else { String::new() }));
-        if self.config.cluster_enabled {
-            // Sentinels do not monitor cluster nodes, so this removes the file.
-            return self.update_lease_file();
-        }
-        if !self.replication.is_replica() {
-            self.replication.lease.resume(&text, is_confirmed);
-            self.refresh_effect_mask();
-            log::info!(
-                "This master had a Sentinel lease before its restart. Writes wait for a new lease or for all replicas, for \
-                 at most {}. 'FAILOVER LEASE OFF' ends the wait.",
-                if is_confirmed { "a minute" } else { "1.5 seconds unless a sentinel offers a lease" }
-            );
-        }
+/// Replaces the lease file atomically. The fsync runs on a background thread; a file left empty by a power failure
+/// counts as unconfirmed.
+fn write_lease_file(bio: &Bio, path: &Path, text: &str) -> io::Result<()> {
+    let temporary = path.with_extension("tmp");
+    // An earlier process may have left a temporary file.
+    let _ = std::fs::remove_file(&temporary);
+    let mut file = files::create_new_private(&temporary)?;
+    file.write_all((first_line(&file)? + text).as_bytes())?;
+    std::fs::rename(&temporary, path)?;
+    for fd in [file, File::open(files::parent_dir(path))?] {
+        bio.submit(Job::Close { fd: fd.into(), fsync: true });
     }
+    Ok(())
+}
 
+impl Replication {
     /// Writes or removes the file to match the lease. A replica keeps its file: if its configuration cannot be rewritten,
     /// it restarts as a master.
-    pub(super) fn update_lease_file(&mut self) {
-        if self.replication.is_replica() {
+    pub(super) fn update_lease_file(&mut self, bio: &Bio, config: &Config) {
+        if self.is_replica() {
             return;
         }
-        let new = self.replication.lease.to_file().map(|text| (self.lease_file_path(), text));
-        if new == self.replication.lease.file.written {
+        let new = self.lease.to_file().map(|text| (config.lease_file_path(), text));
+        if new == self.lease.file.written {
             return;
         }
         if let Some((path, text)) = &new {
-            let written = self.write_lease_file(path, text);
-            let had_failed = std::mem::replace(&mut self.replication.lease.file.has_failed, written.is_err());
+            let written = write_lease_file(bio, path, text);
+            let had_failed = std::mem::replace(&mut self.lease.file.has_failed, written.is_err());
             if let Err(error) = written {
                 if !had_failed {
                     log::warn!(
@@ -103,8 +95,8 @@ impl Server {
                 return;
             }
         }
-        let old = std::mem::replace(&mut self.replication.lease.file.written, new);
-        let current = self.replication.lease.file.written.as_ref().map(|(path, _)| path);
+        let old = std::mem::replace(&mut self.lease.file.written, new);
+        let current = self.lease.file.written.as_ref().map(|(path, _)| path);
         if let Some((path, _)) = old.filter(|(path, _)| Some(path) != current)
             && let Err(error) = std::fs::remove_file(&path)
             && error.kind() != io::ErrorKind::NotFound
@@ -116,19 +108,33 @@ impl Server {
             );
         }
     }
+}
 
-    /// Replaces the lease file atomically. The fsync runs on a background thread; a file left empty by a power failure
-    /// counts as unconfirmed.
-    fn write_lease_file(&self, path: &Path, text: &str) -> io::Result<()> {
-        let temporary = path.with_extension("tmp");
-        // An earlier process may have left a temporary file.
-        let _ = std::fs::remove_file(&temporary);
-        let mut file = files::create_new_private(&temporary)?;
-        file.write_all((first_line(&file)? + text).as_bytes())?;
-        std::fs::rename(&temporary, path)?;
-        for fd in [file, File::open(files::parent_dir(path))?] {
-            self.bio.submit(Job::Close { fd: fd.into(), fsync: true });
+impl Server {
+    /// Applies the lease file after the dataset has been loaded.
+    pub(in crate::server) fn resume_lease(&mut self) {
+        let path = self.config.lease_file_path();
+        let (text, is_confirmed) = match read(&path) {
+            Ok(found) => found,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+            Err(error) => {
+                log::warn!("Can't read '{}': {}.", path.display(), reason(&error));
+                (String::new(), false)
+            }
+        };
+        self.replication.lease.file.written = Some((path, if is_confirmed { text.clone() } else { String::new() }));
+        if self.config.cluster_enabled {
+            // Sentinels do not monitor cluster nodes, so this removes the file.
+            return self.replication.update_lease_file(&self.bio, &self.config);
         }
-        Ok(())
+        if !self.replication.is_replica() {
+            self.replication.lease.resume(&text, is_confirmed);
+            self.refresh_effect_mask();
+            log::info!(
+                "This master had a Sentinel lease before its restart. Writes wait for a new lease or for all replicas, for \
+                 at most {}. 'FAILOVER LEASE OFF' ends the wait.",
+                if is_confirmed { "a minute" } else { "1.5 seconds unless a sentinel offers a lease" }
+            );
+        }
     }
 }

@@ -47,7 +47,7 @@ pub fn server(srv: &Server, out: &mut InfoWriter) {
         ("server_time_usec", &srv.clock.now_us()),
         ("uptime_in_seconds", &uptime),
         ("uptime_in_days", &(uptime / 86_400)),
-        ("hz", &srv.effective_hz()),
+        ("hz", &srv.clients.effective_hz(&srv.config)),
         ("configured_hz", &srv.config.hz),
         ("lru_clock", &(srv.clock.now().secs() & LRU_CLOCK_MASK)),
         ("executable", &id.executable),
@@ -58,7 +58,7 @@ pub fn server(srv: &Server, out: &mut InfoWriter) {
     if !srv.config.availability_zone.is_empty() {
         out.line("availability_zone", &srv.config.availability_zone);
     }
-    if let Some(left) = srv.shutdown_in_ms() {
+    if let Some(left) = srv.event_loop.shutdown_in_ms(&srv.clock) {
         out.line("shutdown_in_milliseconds", left);
     }
     listeners(srv, out);

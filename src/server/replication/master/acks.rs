@@ -11,12 +11,17 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::options::timeout_millis;
 use crate::call::{Call, ClientRef, CmdError, CmdResult, Origin};
+use crate::config::Config;
 use crate::repl::master::{Ack, Acked};
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::client::clients::Clients;
+use crate::server::exec::Exec;
 use crate::server::exec::blocking::{ROLE_CHANGED, UNBLOCKED, UnblockReason};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::persistence::aof::AofOffset;
+use crate::server::replication::Replication;
+use crate::sys::clock::Clock;
 
 const NOT_AN_INTEGER: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
@@ -51,6 +56,41 @@ impl super::Master {
     /// Returns the earliest timeout of all waiting clients.
     pub fn next_deadline(&self) -> Option<Millis> {
         self.waiters.iter().filter_map(|waiter| waiter.deadline).min()
+    }
+
+    fn take_waiter(&mut self, clients: &mut Clients, client_ref: ClientRef) -> Option<Waiter> {
+        let waiters = &mut self.waiters;
+        let at = waiters.iter().position(|waiter| waiter.client_ref == client_ref)?;
+        let waiter = waiters.remove(at);
+        if clients.find_any(client_ref).is_some() {
+            clients.unpark(client_ref.slot as usize);
+        }
+        Some(waiter)
+    }
+
+    /// Removes the wait of a client that is disconnecting.
+    pub fn drop_ack_wait(&mut self, clients: &mut Clients, slot: usize) {
+        let client_ref = clients[slot].reference(slot);
+        self.take_waiter(clients, client_ref);
+    }
+}
+
+impl Replication {
+    /// Returns the number of replicas whose lag is within `min-replicas-max-lag`.
+    pub fn good_replicas(&self, clock: &Clock, config: &Config) -> usize {
+        self.replicas.count_good(clock.steady(), i64::from(config.min_replicas_max_lag))
+    }
+
+    /// Returns true if `min-replicas-to-write` is satisfied.
+    pub fn has_enough_replicas(&self, clock: &Clock, config: &Config) -> bool {
+        self.is_replica() || self.good_replicas(clock, config) >= config.min_replicas_to_write as usize
+    }
+}
+
+impl Exec {
+    pub fn refresh_min_replicas(&mut self, config: &Config) {
+        let on = config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0;
+        self.set_flag(SlowPathFlags::MIN_REPLICAS, on);
     }
 }
 
@@ -210,16 +250,6 @@ impl Server {
         });
     }
 
-    fn take_waiter(&mut self, client_ref: ClientRef) -> Option<Waiter> {
-        let waiters = &mut self.replication.master.waiters;
-        let at = waiters.iter().position(|waiter| waiter.client_ref == client_ref)?;
-        let waiter = waiters.remove(at);
-        if self.clients.find_any(client_ref).is_some() {
-            self.clients.unpark(client_ref.slot as usize);
-        }
-        Some(waiter)
-    }
-
     /// Unblocks a waiting client with the current counts or with an error. Returns false if it was not in WAIT or
     /// WAITAOF.
     pub fn end_ack_wait(&mut self, client_ref: ClientRef, why: UnblockReason) -> bool {
@@ -232,13 +262,13 @@ impl Server {
         for waiter in self.replication.master.waiters.clone() {
             self.finish_ack_wait(waiter.client_ref, Some(ROLE_CHANGED));
             if let Some(client) = self.clients.find(waiter.client_ref) {
-                client.flags.set(Flags::CLOSE_AFTER_REPLY);
+                client.flags.insert(Flags::CLOSE_AFTER_REPLY);
             }
         }
     }
 
     fn finish_ack_wait(&mut self, client_ref: ClientRef, error: Option<&[u8]>) -> bool {
-        let Some(waiter) = self.take_waiter(client_ref) else { return false };
+        let Some(waiter) = self.replication.master.take_waiter(&mut self.clients, client_ref) else { return false };
         self.reply_to_blocked(client_ref.slot as usize, |srv, reply| match error {
             Some(error) => {
                 reply.error(error);
@@ -248,26 +278,5 @@ impl Server {
         });
         self.blocking.resume(client_ref);
         true
-    }
-
-    /// Removes the wait of a client that is disconnecting.
-    pub fn drop_ack_wait(&mut self, slot: usize) {
-        let client_ref = self.clients[slot].reference(slot);
-        self.take_waiter(client_ref);
-    }
-
-    /// Returns true if `min-replicas-to-write` is satisfied.
-    pub fn has_enough_replicas(&self) -> bool {
-        self.replication.is_replica() || self.good_replicas() >= self.config.min_replicas_to_write as usize
-    }
-
-    /// Returns the number of replicas whose lag is within `min-replicas-max-lag`.
-    pub fn good_replicas(&self) -> usize {
-        self.replication.replicas.count_good(self.clock.steady(), i64::from(self.config.min_replicas_max_lag))
-    }
-
-    pub fn refresh_min_replicas(&mut self) {
-        let on = self.config.min_replicas_to_write > 0 && self.config.min_replicas_max_lag > 0;
-        self.exec.set_flag(SlowPathFlags::MIN_REPLICAS, on);
     }
 }

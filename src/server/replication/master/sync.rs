@@ -11,7 +11,9 @@ use crate::repl::{Level, LogLine};
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::Flags;
-use crate::server::persistence::ChildPurpose;
+use crate::server::client::clients::Clients;
+use crate::server::persistence::{ChildPurpose, Persistence};
+use crate::server::replication::master::Master;
 
 const BAD_OFFSET: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
@@ -24,11 +26,50 @@ pub(in crate::server) fn log_line(line: LogLine) {
     }
 }
 
+impl Persistence {
+    /// Returns the kind of child process that is currently running.
+    pub(super) fn running_child(&self) -> Child {
+        match self.child.as_ref().map(|child| &child.purpose) {
+            None => Child::None,
+            Some(ChildPurpose::Snapshot { .. }) => Child::Disk,
+            Some(ChildPurpose::Replicas) => Child::Sockets,
+            Some(ChildPurpose::Rewrite(_)) => Child::Other,
+        }
+    }
+}
+
+impl Master {
+    /// Appends bytes to a replica's reply buffer, which is sent before the RDB and the stream.
+    pub(super) fn send_to_replica(&self, clients: &mut Clients, id: PeerId, bytes: &[u8]) {
+        let Some(peer) = self.peer(id) else { return };
+        if let Some(client) = clients.find(peer) {
+            client.reply.raw(bytes);
+            clients.schedule_write(peer.slot as usize);
+        }
+    }
+
+    fn close_replica_with_error(&self, clients: &mut Clients, id: PeerId, text: &str) {
+        self.send_to_replica(clients, id, format!("-ERR {text}\r\n").as_bytes());
+        if let Some(peer) = self.peer(id)
+            && let Some(client) = clients.find(peer)
+        {
+            client.flags.insert(Flags::CLOSE_AFTER_REPLY);
+        }
+    }
+
+    /// Schedules a replica's connection to be closed.
+    pub(super) fn close_peer(&self, clients: &mut Clients, id: PeerId) {
+        if let Some(peer) = self.peer(id) {
+            clients.close_asap(peer.slot as usize);
+        }
+    }
+}
+
 impl Server {
     /// Handles SYNC, or PSYNC if `psync` is set.
     pub fn sync(&mut self, call: &mut Call<'_>, psync: bool) -> CmdResult {
         let slot = call.caller.client.slot as usize;
-        if self.clients[slot].flags.has(Flags(Flags::REPLICA.0 | Flags::MONITOR.0)) {
+        if self.clients[slot].flags.intersects(Flags::REPLICA | Flags::MONITOR) {
             return Ok(());
         }
         if self.cluster_refuses_sync() {
@@ -68,7 +109,7 @@ impl Server {
 
     fn register_replica_client(&mut self, slot: usize) {
         let client_ref = self.clients[slot].reference(slot);
-        self.clients[slot].flags.set(Flags::REPLICA);
+        self.clients[slot].flags.insert(Flags::REPLICA);
         self.replication.master.peers.push(client_ref);
         self.update_client_memory(slot);
     }
@@ -111,16 +152,6 @@ impl Server {
         }
     }
 
-    /// Returns the kind of child process that is currently running.
-    pub(super) fn running_child(&self) -> Child {
-        match self.persistence.child.as_ref().map(|child| &child.purpose) {
-            None => Child::None,
-            Some(ChildPurpose::Snapshot { .. }) => Child::Disk,
-            Some(ChildPurpose::Replicas) => Child::Sockets,
-            Some(ChildPurpose::Rewrite(_)) => Child::Other,
-        }
-    }
-
     fn sync_config(&self) -> Config {
         Config {
             diskless: self.config.repl_diskless_sync,
@@ -133,7 +164,7 @@ impl Server {
     /// Attaches a new replica to a full sync, starts one, or leaves the replica waiting. `reply` is the replica's reply
     /// buffer.
     fn schedule_full_sync(&mut self, id: PeerId, reply: &mut ReplyBuf) {
-        let (child, config) = (self.running_child(), self.sync_config());
+        let (child, config) = (self.persistence.running_child(), self.sync_config());
         let replication = &mut self.replication;
         let (plan, lines) =
             replication.replicas.plan_full_sync(id, child, &config, &replication.ids, &mut replication.backlog);
@@ -150,7 +181,7 @@ impl Server {
         if self.replication.replicas.is_empty() || self.between_units().is_none() {
             return;
         }
-        let (child, config) = (self.running_child(), self.sync_config());
+        let (child, config) = (self.persistence.running_child(), self.sync_config());
         if let Some(job) = self.replication.replicas.due_job(self.clock.steady(), child, &config) {
             log_line(job.log());
             self.start_sync(&job);
@@ -170,7 +201,8 @@ impl Server {
         if started.is_err() {
             let (ids, text) = replication.replicas.failed_to_start();
             log::warn!("BGSAVE for replication failed");
-            ids.into_iter().for_each(|id| self.close_replica_with_error(id, text));
+            ids.into_iter()
+                .for_each(|id| self.replication.master.close_replica_with_error(&mut self.clients, id, text));
             return;
         }
         let has_field_ttls = self.ks.has_expiring_hashes();
@@ -186,32 +218,7 @@ impl Server {
         let lines = replication.replicas.started(job, &replication.ids, &mut replication.backlog);
         replication.feed.restart();
         for (id, line) in lines {
-            self.send_to_replica(id, line.as_bytes());
-        }
-    }
-
-    /// Appends bytes to a replica's reply buffer, which is sent before the RDB and the stream.
-    pub(super) fn send_to_replica(&mut self, id: PeerId, bytes: &[u8]) {
-        let Some(peer) = self.replication.master.peer(id) else { return };
-        if let Some(client) = self.clients.find(peer) {
-            client.reply.raw(bytes);
-            self.clients.schedule_write(peer.slot as usize);
-        }
-    }
-
-    fn close_replica_with_error(&mut self, id: PeerId, text: &str) {
-        self.send_to_replica(id, format!("-ERR {text}\r\n").as_bytes());
-        if let Some(peer) = self.replication.master.peer(id)
-            && let Some(client) = self.clients.find(peer)
-        {
-            client.flags.set(Flags::CLOSE_AFTER_REPLY);
-        }
-    }
-
-    /// Schedules a replica's connection to be closed.
-    pub(super) fn close_peer(&mut self, id: PeerId) {
-        if let Some(peer) = self.replication.master.peer(id) {
-            self.clients.close_asap(peer.slot as usize);
+            self.replication.master.send_to_replica(&mut self.clients, id, line.as_bytes());
         }
     }
 
@@ -222,9 +229,11 @@ impl Server {
         for (id, what, line) in self.replication.replicas.child_done(saved, target, now) {
             log_line(line);
             match what {
-                AfterChild::Fail | AfterChild::Close => self.close_peer(id),
-                AfterChild::SendFile => self.start_rdb_file_transfer(id),
-                AfterChild::Streamed => self.send_to_replica(id, b""),
+                AfterChild::Fail | AfterChild::Close => self.replication.master.close_peer(&mut self.clients, id),
+                AfterChild::SendFile => {
+                    self.replication.master.start_rdb_file_transfer(&mut self.clients, &self.config, id)
+                }
+                AfterChild::Streamed => self.replication.master.send_to_replica(&mut self.clients, id, b""),
             }
         }
     }
@@ -233,8 +242,8 @@ impl Server {
     /// is no longer needed.
     pub(super) fn on_syncing_replica_lost(&mut self, id: PeerId) {
         let others = self.replication.replicas.another_waits(id);
-        match self.running_child() {
-            Child::Disk if !others && self.config.save.is_empty() => self.stop_save_child(),
+        match self.persistence.running_child() {
+            Child::Disk if !others && self.config.save.is_empty() => self.persistence.stop_save_child(&self.bio),
             Child::Sockets => self.remove_pipe_replica(id),
             _ => {}
         }

@@ -3,19 +3,50 @@
 //! Counterpart in C Redis: the replica's half of `genRedisInfoString` and `roleCommand`.
 
 use crate::call::Call;
-use crate::server::Server;
+use crate::config::Config;
 use crate::server::diagnostics::info::InfoWriter;
+use crate::server::replication::Replication;
 use crate::server::replication::replica::ReplicaState;
+use crate::sys::clock::Clock;
 
-impl Server {
+fn write_link_info(clock: &Clock, replica: &ReplicaState, out: &mut InfoWriter) {
+    let (link, now) = (&replica.link, clock.steady());
+    out.line("master_link_status", if replica.is_up() { "up" } else { "down" });
+    out.line("master_last_io_seconds_ago", link.last_io_secs(now).unwrap_or(-1));
+    out.flag("master_sync_in_progress", link.is_syncing());
+    out.line("slave_read_repl_offset", link.read_offset().unwrap_or(1));
+    out.line("slave_repl_offset", link.complete_up_to(link.offset().unwrap_or(1)));
+    if link.skipped_at.is_some() {
+        out.flag("slave_skipped_commands", true);
+    }
+    if let Some(progress) = link.progress(now) {
+        let read = i64::try_from(progress.read).unwrap_or(i64::MAX);
+        out.line("master_sync_total_bytes", progress.total);
+        out.line("master_sync_read_bytes", read);
+        out.line("master_sync_left_bytes", progress.total - read);
+        let share = if progress.total > 0 { 100.0 * read as f64 / progress.total as f64 } else { 0.0 };
+        out.hundredths("master_sync_perc", share);
+        out.line("master_sync_last_io_seconds_ago", progress.last_io_secs);
+    }
+    if !replica.is_up() {
+        let just_now = if link.is_online() { 0 } else { -1 };
+        let since = link.down_since().map_or(just_now, |since| now.since(since).max(0) / 1000);
+        out.line("master_link_down_since_seconds", since);
+        if let Some(error) = link.error(now) {
+            out.line("master_link_error", error);
+        }
+    }
+}
+
+impl Replication {
     /// Writes `role:slave` and the other replica fields. Returns false if this server is a master.
-    pub(in crate::server) fn write_replica_info(&self, out: &mut InfoWriter) -> bool {
-        let Some(master) = &self.config.replicaof else { return false };
+    pub(in crate::server) fn write_replica_info(&self, clock: &Clock, config: &Config, out: &mut InfoWriter) -> bool {
+        let Some(master) = &config.replicaof else { return false };
         out.line("role", "slave");
         out.line("master_host", &master.host);
         out.line("master_port", master.port);
-        match &self.replication.replica_state {
-            Some(replica) => self.write_link_info(replica, out),
+        match &self.replica_state {
+            Some(replica) => write_link_info(clock, replica, out),
             // Replication starts once the dataset has been loaded, or at the end of the transaction that contains
             // REPLICAOF.
             None => {
@@ -27,49 +58,20 @@ impl Server {
                 out.line("master_link_down_since_seconds", -1);
             }
         }
-        out.line("slave_priority", self.config.replica_priority);
-        out.flag("slave_read_only", self.config.replica_read_only);
-        out.flag("replica_announced", self.config.replica_announced);
+        out.line("slave_priority", config.replica_priority);
+        out.flag("slave_read_only", config.replica_read_only);
+        out.flag("replica_announced", config.replica_announced);
         true
     }
 
-    fn write_link_info(&self, replica: &ReplicaState, out: &mut InfoWriter) {
-        let (link, now) = (&replica.link, self.clock.steady());
-        out.line("master_link_status", if replica.is_up() { "up" } else { "down" });
-        out.line("master_last_io_seconds_ago", link.last_io_secs(now).unwrap_or(-1));
-        out.flag("master_sync_in_progress", link.is_syncing());
-        out.line("slave_read_repl_offset", link.read_offset().unwrap_or(1));
-        out.line("slave_repl_offset", link.complete_up_to(link.offset().unwrap_or(1)));
-        if link.skipped_at.is_some() {
-            out.flag("slave_skipped_commands", true);
-        }
-        if let Some(progress) = link.progress(now) {
-            let read = i64::try_from(progress.read).unwrap_or(i64::MAX);
-            out.line("master_sync_total_bytes", progress.total);
-            out.line("master_sync_read_bytes", read);
-            out.line("master_sync_left_bytes", progress.total - read);
-            let share = if progress.total > 0 { 100.0 * read as f64 / progress.total as f64 } else { 0.0 };
-            out.hundredths("master_sync_perc", share);
-            out.line("master_sync_last_io_seconds_ago", progress.last_io_secs);
-        }
-        if !replica.is_up() {
-            let just_now = if link.is_online() { 0 } else { -1 };
-            let since = link.down_since().map_or(just_now, |since| now.since(since).max(0) / 1000);
-            out.line("master_link_down_since_seconds", since);
-            if let Some(error) = link.error(now) {
-                out.line("master_link_error", error);
-            }
-        }
-    }
-
     /// Replies to ROLE on a replica. Returns false if this server is a master.
-    pub(in crate::server) fn reply_replica_role(&self, call: &mut Call<'_>) -> bool {
-        let Some(master) = &self.config.replicaof else { return false };
+    pub(in crate::server) fn reply_replica_role(&self, config: &Config, call: &mut Call<'_>) -> bool {
+        let Some(master) = &config.replicaof else { return false };
         call.reply.array(5);
         call.reply.bulk(b"slave");
         call.reply.bulk(master.host.as_bytes());
         call.reply.int(i64::from(master.port));
-        let Some(replica) = &self.replication.replica_state else {
+        let Some(replica) = &self.replica_state else {
             call.reply.bulk(b"connect");
             call.reply.int(-1);
             return true;

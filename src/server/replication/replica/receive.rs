@@ -19,15 +19,19 @@ use super::validate::RdbValidator;
 use super::{LinkState, seconds};
 use crate::base::errors::reason;
 use crate::call::Effects;
+use crate::config::Config;
 use crate::config::values::ReplDisklessLoad;
 use crate::keyspace::Db;
 use crate::rdb::ReadOptions;
 use crate::repl::replica::transfer::Kind;
 use crate::repl::replica::{LoadError, LoadFailure};
 use crate::server::Server;
+use crate::server::persistence::Persistence;
 use crate::server::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, ValidatedRdb};
+use crate::server::replication::Replication;
 use crate::server::runtime::links::Released;
 use crate::server::scripting::functions::Functions;
+use crate::sys::bio::Bio;
 use crate::sys::{files, temp_files};
 
 /// The file mode that Redis 7.0.15 uses. The umask restricts it further.
@@ -66,6 +70,41 @@ impl IncomingRdb {
     }
 }
 
+impl Persistence {
+    /// Renames the received file to the snapshot path, or removes it with `rdb-del-sync-files` and no persistence.
+    fn install_received_rdb(&mut self, bio: &Bio, config: &Config, path: &Path) {
+        let no_persistence = config.save.is_empty() && !config.appendonly;
+        if config.rdb_del_sync_files && no_persistence {
+            log::info!("Removing the RDB file obtained from the master. This replica has persistence disabled");
+            let snapshot = config.snapshot_path();
+            for file in [path, &snapshot] {
+                // The file may not exist.
+                let _ = std::fs::remove_file(file);
+            }
+            return;
+        }
+        self.stop_save_child(bio);
+        let snapshot = config.snapshot_path();
+        if let Err(error) = &files::rename_durable(path, &snapshot) {
+            log::warn!(
+                "Failed trying to rename the temp DB into {} in MASTER <-> REPLICA synchronization: {}",
+                config.dbfilename,
+                reason(error)
+            );
+            // The dataset has been loaded regardless.
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+impl Replication {
+    pub(super) fn abort_transfer(&mut self) {
+        if let Some(receiving) = self.replica_state.as_mut().and_then(|replica| replica.receiving.take()) {
+            receiving.discard();
+        }
+    }
+}
+
 impl Server {
     pub(super) fn begin_transfer(&mut self, kind: Kind) {
         let target = self.diskless_target();
@@ -94,16 +133,17 @@ impl Server {
     fn open_transfer_file(&mut self, size: Option<u64>) {
         // Verify the checksum regardless of the configuration: this file comes from the network and replaces the
         // current dataset.
-        let options = ReadOptions { checksum: true, ..self.read_options(size) };
+        let options = ReadOptions { checksum: true, ..self.ks.read_options(&self.config, size) };
         let opened = self.create_incoming_rdb(|path| RdbValidator::start(path, options, self.ks.databases));
         let Some(replica) = &mut self.replication.replica_state else { return };
         match opened {
             Ok(receiving) => replica.receiving = Some(receiving),
             Err(error) => {
                 let why = reason(&error);
-                self.transfer_failed(format!(
-                    "Opening the temp file needed for MASTER <-> REPLICA synchronization: {why}"
-                ));
+                self.replication.transfer_failed(
+                    &self.clock,
+                    format!("Opening the temp file needed for MASTER <-> REPLICA synchronization: {why}"),
+                );
             }
         }
     }
@@ -112,7 +152,12 @@ impl Server {
         &self,
         start_validator: impl FnOnce(&Path) -> io::Result<RdbValidator>,
     ) -> io::Result<IncomingRdb> {
-        let path = self.temp_path(&format!("temp-{}.", seconds(self.clock.now())), std::process::id(), ".rdb");
+        let path = self.identity.temp_path(
+            &self.config,
+            &format!("temp-{}.", seconds(self.clock.now())),
+            std::process::id(),
+            ".rdb",
+        );
         let file = temp_files::create(&path, FILE_MODE)?;
         match start_validator(&path) {
             Ok(validator) => Ok(IncomingRdb { path, file, len: 0, validator }),
@@ -121,12 +166,6 @@ impl Server {
                 let _ = std::fs::remove_file(&path);
                 Err(error)
             }
-        }
-    }
-
-    pub(super) fn abort_transfer(&mut self) {
-        if let Some(receiving) = self.replication.replica_state.as_mut().and_then(|replica| replica.receiving.take()) {
-            receiving.discard();
         }
     }
 
@@ -149,7 +188,7 @@ impl Server {
         };
         match result {
             Ok(validated) => self.load_received_file(&validated),
-            Err(why) => self.reject_received_rdb(why),
+            Err(why) => self.replication.reject_received_rdb(&self.clock, why),
         }
         self.run_master_link_actions();
         // The start of the stream may have arrived together with the end of the RDB.
@@ -185,7 +224,7 @@ impl Server {
         self.flush_for_full_sync();
         // At startup, any bytes after the end of the RDB would be read as AOF commands.
         let suits_aof = self.config.appendonly && file.len == validated.len;
-        let path = self.temp_path("temp-rewriteaof-", std::process::id(), ".aof");
+        let path = self.identity.temp_path(&self.config, "temp-rewriteaof-", std::process::id(), ".aof");
         let copy = suits_aof.then(|| BaseCopy::start(&file.path, path).inspect_err(base_copy::log_failure));
         let mut copy = copy.and_then(Result::ok);
         // Redis loads a small dataset without serving clients, so they never get a LOADING error for it.
@@ -194,36 +233,11 @@ impl Server {
         }
         let arrived = self.load_sync_file(&file.path, || copy.as_mut().is_none_or(BaseCopy::poll));
         let arrived = arrived.map_err(|failed| self.flush_after_failed_load(failed))?;
-        self.install_received_rdb(&file.path);
+        self.persistence.install_received_rdb(&self.bio, &self.config, &file.path);
         if let Some(base) = copy.as_ref().and_then(BaseCopy::completed) {
             self.begin_aof_with(base);
         }
         Ok(arrived.stream_db)
-    }
-
-    /// Renames the received file to the snapshot path, or removes it with `rdb-del-sync-files` and no persistence.
-    fn install_received_rdb(&mut self, path: &Path) {
-        let no_persistence = self.config.save.is_empty() && !self.config.appendonly;
-        if self.config.rdb_del_sync_files && no_persistence {
-            log::info!("Removing the RDB file obtained from the master. This replica has persistence disabled");
-            let snapshot = self.snapshot_path();
-            for file in [path, &snapshot] {
-                // The file may not exist.
-                let _ = std::fs::remove_file(file);
-            }
-            return;
-        }
-        self.stop_save_child();
-        let snapshot = self.snapshot_path();
-        if let Err(error) = &files::rename_durable(path, &snapshot) {
-            log::warn!(
-                "Failed trying to rename the temp DB into {} in MASTER <-> REPLICA synchronization: {}",
-                self.config.dbfilename,
-                reason(error)
-            );
-            // The dataset has been loaded regardless.
-            let _ = std::fs::remove_file(path);
-        }
     }
 
     /// Flushes the old dataset and discards all state that depends on its replication history.
