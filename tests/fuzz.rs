@@ -150,7 +150,7 @@ fn corrupted_rdb_file_is_parsed_or_rejected() {
             match reader.next_item() {
                 Ok(Item::Entry(entry)) => {
                     let value = entry.value.into_owned();
-                    // Check only a sample of the values, because the payload target covers them.
+                    // Check only a sample of the values, because the fuzz test of DUMP payloads already covers them.
                     if rng.below(16) == 0 {
                         invariants::check(value, &limits, rng);
                     }

@@ -2,7 +2,7 @@
 //!
 //! Rules refer to commands by their original names, regardless of `rename-command`.
 //!
-//! Invariants: a command's id is its index in the command registry, so the shell needs no extra lookup.
+//! Invariants: a command's id is its index in the command registry, so the server needs no extra lookup to find the id.
 //!
 //! Counterpart in C Redis: `server.orig_commands`, `cmd->id`.
 
@@ -14,7 +14,7 @@ use crate::spec::{Categories, Spec};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CmdId(pub u16);
 
-/// Maximum number of command ids, including the one reserved for future commands.
+/// Maximum number of command ids. The last id is reserved: it stands for all commands that may be added in the future.
 pub const MAX_COMMANDS: usize = 1024;
 
 struct Entry {

@@ -8,7 +8,7 @@
 
 use super::selector::{Access, KeyPattern, Selector};
 
-/// Each of these methods appends its output to `out`.
+/// Formatting as ACL rules. Each method appends its output to `out`.
 impl Selector {
     /// Appends the key, channel and command rules in the format of ACL LIST.
     pub fn describe(&self, out: &mut Vec<u8>) {

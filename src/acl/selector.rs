@@ -139,8 +139,8 @@ pub struct Request<'a> {
     pub channels: Vec<ChannelArg<'a>>,
 }
 
-/// The reason why a request was denied, with the index of the offending argument. A greater value means that more
-/// checks passed.
+/// The reason why a request was denied, with the index of the offending argument. The variants are ordered so that a
+/// denial compares greater if the request passed more checks before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
     Command,
@@ -185,7 +185,7 @@ impl Selector {
     /// Applies one rule.
     pub fn apply(&mut self, commands: &Commands, rule: &[u8]) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
-        // Valkey 9.1 writes `alldbs` for every user without database restrictions.
+        // `alldbs` is accepted and ignored, because Valkey 9.1 writes it for every user without database restrictions.
         if rule.is_empty() || is("alldbs") {
         } else if is("resetdbs") || rule.get(..3).is_some_and(|word| word.eq_ignore_ascii_case(b"db=")) {
             return Err(RuleError::Databases);
@@ -398,8 +398,8 @@ fn parse_access(letters: &[u8]) -> Option<Access> {
     (!letters.is_empty()).then_some(access)
 }
 
-/// Returns true if the allowed patterns in `channels` permit `name`. A subscription pattern must appear in the list
-/// literally.
+/// Returns true if the allowed patterns in `channels` permit `name`. If `name` is itself a pattern (`is_pattern`), it
+/// must equal one of them exactly.
 pub fn allows_channel(channels: &[Box<[u8]>], name: &[u8], is_pattern: bool) -> bool {
     channels.iter().any(|known| if is_pattern { &**known == name } else { glob::matches(known, name, Case::Sensitive) })
 }

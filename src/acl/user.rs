@@ -159,8 +159,8 @@ impl User {
         self.selectors.iter().any(|s| s.reads_all_keys() && s.check(commands, request).is_ok())
     }
 
-    /// Returns the channel patterns that `after` allows if the change may have revoked any channel, or `None` if it
-    /// revoked none.
+    /// Compares a user before and after a change. If the user may have lost access to a channel, returns the channel
+    /// patterns that are still allowed. Otherwise returns `None`.
     pub fn channels_after_revocation(before: &User, after: &User) -> Option<Vec<Box<[u8]>>> {
         if after.selectors.iter().any(|selector| selector.all_channels) {
             return None;

@@ -229,11 +229,11 @@ impl Checksums {
         Ok(Checksums { records, has_header: true })
     }
 
-    /// Returns true if the original data continues after `damage`, which indicates local corruption. `rest` must read
-    /// the AOF from `damage.from` on.
+    /// Returns true if the bytes after `damage` are still the ones that were checksummed, so that the corruption is
+    /// confined to one place. `rest` must read the AOF from `damage.from` on.
     ///
-    /// Returns false if no later group of bytes matches its own record. In that case another program has replaced the
-    /// file, or has truncated it and appended other data.
+    /// Returns false if no later range of bytes matches the record that covers it. In that case another program has
+    /// replaced the file, or has truncated it and appended other data.
     pub fn matches_after(&self, damage: Damage, mut rest: impl Read) -> io::Result<bool> {
         let mut before = Record { end: 0, crc: 0 };
         let mut piece = vec![0; 64 * 1024];
@@ -296,8 +296,10 @@ impl Checksums {
     }
 }
 
-/// Returns true if the CRC `difference` between two strings of `length` bytes can be explained by a change of at most
-/// four consecutive bytes. CRC is linear, so undoing the bytes after such a change reduces the difference to 32 bits.
+/// Returns true if a change of at most four consecutive bytes can explain `difference`, the XOR of the CRCs of two
+/// strings of `length` bytes. Such a change alters only the low 32 bits of the CRC state, and each later byte
+/// transforms that difference as a zero byte would. This function undoes those steps one by one, until the difference
+/// fits in 32 bits.
 fn is_short_burst_error(mut difference: u64, length: u64) -> bool {
     (0..length).any(|_| {
         difference = crc64::undo_zero_byte(difference);

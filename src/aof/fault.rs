@@ -112,7 +112,8 @@ impl Scanner<'_> {
                 return kind;
             }
         }
-        // The command is complete and valid, so the parser can only have stopped because it does not fit in the buffer.
+        // The command is complete and valid, so the parser can only have stopped because the command does not fit in
+        // the read buffer.
         FaultKind::TooLong
     }
 

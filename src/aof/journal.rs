@@ -120,7 +120,7 @@ pub struct Journal<F> {
     /// Set if the manifest was replaced but the directory is not fsynced yet. Holds the value that `base_end` takes
     /// after that fsync.
     pending_dir_sync: Option<u64>,
-    /// The next write may be the first one that a loader reads in a file, so it must start with SELECT.
+    /// The next append must start with SELECT, because it may be the first command that is loaded from its file.
     needs_select: bool,
 }
 
@@ -170,8 +170,8 @@ impl<F> Journal<F> {
         AofOffset(self.end_offset)
     }
 
-    /// Returns the log offset at which the buffer starts. Everything before it has been written or handed to the
-    /// writer.
+    /// Returns the log offset at which the buffer starts. Everything before it has been written, or has been taken for
+    /// writing with `take_buffer`.
     pub fn written_offset(&self) -> AofOffset {
         AofOffset(self.end_offset - self.buffer.len() as u64)
     }
@@ -383,7 +383,8 @@ impl<F> Journal<F> {
         }
         self.rewrite_offset = None;
         self.state = State::Off;
-        // Later changes are not logged, so they must not share an offset with durable ones.
+        // Changes made while the AOF is disabled are not logged. Advance the offset, so that they are not mistaken for
+        // durable changes.
         self.end_offset += 1;
     }
 
@@ -398,7 +399,8 @@ impl<F> Journal<F> {
                 let file = dir.create(&name).map_err(failed(Step::Create, &name))?;
                 self.current = Some(IncrState::new(file, self.end_offset));
             }
-            // The current file is still empty, so reuse it. Everything buffered so far goes to the previous file.
+            // The previous file still has unwritten bytes, so nothing has been written to the current file yet. Reuse
+            // it as the new INCR file, and assign everything buffered so far to the previous file.
             State::On if self.has_previous_tail() => {
                 if let Some(incr) = &mut self.current {
                     incr.start = self.end_offset;
@@ -409,7 +411,8 @@ impl<F> Journal<F> {
         self.needs_select = true;
         self.rewrite_offset = Some(self.end_offset);
         if self.state == State::Off {
-            // Later changes are neither in the base nor logged, so they need a higher offset.
+            // The AOF is disabled, so changes made after the fork are neither in the base file nor logged. Advance the
+            // offset past the end of the base file, so that they are not mistaken for durable changes.
             self.end_offset += 1;
         }
         Ok(())
@@ -503,7 +506,8 @@ impl<F> Journal<F> {
             return Ok(Vec::new());
         }
         self.write_manifest(manifest, dir)?;
-        // If the directory fsync failed, the files are leaked. This only wastes disk space.
+        // If the directory fsync failed, the old manifest may still be the one on disk, so the history files are not
+        // deleted. This only wastes disk space.
         Ok(if self.needs_dir_sync() { Vec::new() } else { history })
     }
 }

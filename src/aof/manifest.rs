@@ -25,17 +25,18 @@ use crate::base::{num, quote};
 
 /// Maximum line length, including the terminator.
 const MAX_LINE: usize = 1024;
-/// Redis 7.0 treats this line as a comment.
+/// Prefixes of the lines that name a newer or an equal snapshot. Redis 7.0 treats these lines as comments.
 const NEWER: &[u8] = b"#newer-snapshot ";
 const EQUAL: &[u8] = b"#equal-snapshot ";
 /// Contents of a manifest without files. An empty manifest is rejected, both here and by Redis 7.0.
 const NO_FILES: &[u8] = b"#no files yet\n";
-/// Placeholder manifest for an unfinished move. It is deliberately invalid, so that any server prints the line and
-/// refuses to start.
+/// Placeholder manifest that is written while the AOF is being moved to another directory. It is deliberately invalid,
+/// so that any server that reads it prints the line and refuses to start.
 pub const MOVE_IN_PROGRESS: &[u8] =
     b"These files were being moved here. They are whole in the folder where they were before.\n";
 
-/// Returns true if `text` is a placeholder manifest, so that a new AOF in its directory overwrites no data.
+/// Returns true if `text` is a placeholder manifest. A new AOF can be created in such a directory without overwriting
+/// any data.
 pub fn is_placeholder(text: &[u8]) -> bool {
     text == NO_FILES || text == MOVE_IN_PROGRESS
 }

@@ -207,7 +207,7 @@ impl<R: Read> Reader<R> {
                             first,
                         }));
                     }
-                    // An annotation ends a run of commands.
+                    // The parser also stops at an annotation (`#`), which is not an error.
                     if end == StrictEnd::NotACommand && self.buf[self.at] != b'#' {
                         return Err(self.classify_error()?);
                     }
@@ -331,7 +331,7 @@ impl<R: Read> Reader<R> {
         {
             self.damage = verifier.feed(bytes).err();
             if self.damage.is_some() {
-                // The partially parsed command may extend into the corrupt range.
+                // Discard the partially parsed command, because it may extend into the corrupt range.
                 self.partial = None;
             }
         }

@@ -126,7 +126,8 @@ fn from_binary(mantissa: u128, exponent: i64) -> f64 {
         Ok(shift) => shift_right_half_even(mantissa, shift),
         Err(_) => mantissa << (exponent - last_bit),
     };
-    // The leading bit of a normal number, and any carry from rounding up, each add one to the exponent field.
+    // No bias is added here: adding `significand` carries its leading bit into the exponent field, which adds one for a
+    // normal number, and one more if rounding up overflowed the significand.
     let exponent_field = (last_bit - MIN_LAST_BIT) as u64;
     f64::from_bits((exponent_field << FRACTION_BITS) + significand as u64)
 }

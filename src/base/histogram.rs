@@ -98,8 +98,8 @@ impl Histogram {
     }
 
     /// Returns the value at the given percentile, or 0 if the histogram is empty. `values` maps a bucket to its value
-    /// range. INFO requests three percentiles for every command that has been called, so whole pages and rows are
-    /// skipped by their sums.
+    /// range. The search skips whole pages, and groups of `ROW` buckets, by their total counts. It must be fast,
+    /// because INFO requests three percentiles for every command that has been called.
     fn value_at_percentile(&self, pages: &[u64; PAGES], percent: f64, values: impl Fn(usize) -> (u64, u64)) -> u64 {
         let total: u64 = pages.iter().sum();
         let mut rank = ((percent.min(100.0) / 100.0 * total as f64 + 0.5) as u64).max(1);
@@ -119,9 +119,9 @@ impl Histogram {
         if percent == 0.0 { least } else { greatest }
     }
 
-    /// Returns the cumulative distribution of a histogram in nanoseconds. For each power of two from 1,024 upwards, the
-    /// entry is the upper bound of that power's bucket and the number of values up to that bound. Entries that add no
-    /// values are omitted.
+    /// Returns the cumulative distribution of a histogram in nanoseconds, with one entry for each power of two from
+    /// 1,024 upwards. An entry holds the upper bound of the bucket that contains the power, and the number of values up
+    /// to that bound. An entry with the same count as the previous one is omitted.
     pub fn cumulative_counts(&self) -> Vec<(u64, u64)> {
         let mut counted = self.nonempty_buckets().peekable();
         let (mut found, mut upto) = (Vec::new(), 0);

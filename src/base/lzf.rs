@@ -175,8 +175,8 @@ fn compress_records(stream: &mut Stream, distance: usize, mut at: usize) -> Opti
     Some(at)
 }
 
-/// The minimum length of a match that is accepted without a search. For a shorter one, a search may find a longer
-/// match.
+/// The minimum length of a match that `compress_records` accepts. At a shorter match it returns to the normal search,
+/// which may find a longer one.
 const MIN_RECORD_MATCH: usize = 5;
 
 /// Mask of the four bytes of a [`word_at`] word that must be equal for a match. A three-byte match between literals

@@ -46,7 +46,8 @@ impl Call<'_> {
         let bulk_refs = &mut self.fx.bulk_refs;
         let has_room =
             key.len() <= KEY_MAX && bulk_refs.refs.len() < REFS_MAX && bulk_refs.bytes + value.len() <= REF_BYTES_MAX;
-        // An output limit counts only the bytes in the buffer.
+        // Copy the value if the reply has a size limit, because the limit counts only the bytes in the buffer and would
+        // miss a referenced value.
         if !is_sent || !bulk_refs.enabled || !has_room || self.reply.limit != usize::MAX {
             return self.reply.bulk(value);
         }
@@ -64,7 +65,8 @@ impl BulkRefs {
         self.bytes
     }
 
-    /// Returns true if a read could lazily expire a referenced key. Calls `expiry_of` once for each reference.
+    /// Returns true if a referenced key has expired at `now`, so that the next read of it could delete it. Calls
+    /// `expiry_of` only for the references that were added since the last call.
     pub fn has_expired(&mut self, now: Millis, expiry_of: impl Fn(&BulkRef) -> Option<Millis>) -> bool {
         self.first_expiry = self.refs[self.checked..].iter().filter_map(expiry_of).chain(self.first_expiry).min();
         self.checked = self.refs.len();

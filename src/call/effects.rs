@@ -24,7 +24,8 @@ pub struct EffectMask {
     pub events: Class,
     /// Measure the time to free expired values, for the latency monitor.
     pub time_frees: bool,
-    /// Disable zero-copy replies, because the AOF records the offsets of replies in their buffers.
+    /// Disable zero-copy replies, because the AOF code remembers byte offsets into the reply buffers, and a referenced
+    /// value has no bytes there.
     pub copy_replies: bool,
 }
 
@@ -300,7 +301,8 @@ pub struct Effects {
     pub events: Vec<KeyspaceEvent>,
     /// Pairs of swapped databases, whose watched keys and blocked clients must be rechecked.
     pub swapped: Vec<(DbId, DbId)>,
-    /// Boxed because it is taken after every call, which moves the whole value even when it is `None`.
+    /// A request to block the caller. Boxed because the field is taken after every command, and taking a large `Option`
+    /// copies all of it even when it is `None`.
     pub block: Option<Box<BlockOn>>,
     /// Databases and large values to free.
     pub garbage: Vec<Garbage>,

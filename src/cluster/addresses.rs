@@ -45,8 +45,9 @@ impl Cluster {
         if is_primary { address.port } else { address.secondary_port }
     }
 
-    /// Removes the TLS port from a message on a non-TLS bus if a receiver may run protocol revision 1, which treats
-    /// every secondary port as a non-TLS port. `sender` is the node at the other end of an incoming link.
+    /// Removes the TLS port from a message on a non-TLS bus if a receiver may run protocol revision 1 (Redstart 0.1.0),
+    /// which treats every secondary port as a non-TLS port. If `to` is an incoming link, `sender` is the node at its
+    /// other end.
     pub(super) fn hide_tls_port(&self, message: &mut Message, to: &To, sender: Option<Peer>) {
         let understands = |peer: &Peer| {
             self.nodes.get(*peer).is_some_and(|node| node.data_received.is_some() && !node.is_revision_1())
@@ -89,8 +90,8 @@ impl Cluster {
         self.connect(facts, peer);
     }
 
-    /// Records that the connection to `peer` was established at `host`. A node that was met by host name keeps that
-    /// address.
+    /// Records that the connection to `peer` was established at `host`. If the node was met by host name and is still
+    /// in handshake, `host` becomes its recorded address.
     pub fn on_resolved(&mut self, peer: Peer, host: Host) {
         if let Some(node) = self.nodes.get_mut(peer).filter(|node| node.is_in_handshake() && node.is_by_name) {
             (node.address.host, node.is_by_name) = (host, false);

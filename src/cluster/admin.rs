@@ -31,7 +31,8 @@ pub enum SetSlotAction {
 impl Cluster {
     pub fn meet(&mut self, facts: &Facts, address: Address) {
         self.start_handshake(facts, address, None);
-        // The new node will have to be persisted. Saving now reports a disk error to the caller.
+        // nodes.conf must be written once the handshake completes. Write it now too, so that a disk error is reported
+        // to the client that sent CLUSTER MEET.
         self.save_later();
     }
 
@@ -205,8 +206,8 @@ impl Cluster {
             if let Some(epoch) = self.bump_epoch() {
                 self.log(Level::Notice, format!("configEpoch updated after importing slot {slot}: {epoch}"));
             }
-            // Write the file before broadcasting, so that the claim survives if the process is killed. Only a new epoch
-            // is worth an fsync.
+            // Write nodes.conf before broadcasting, so that the claim survives if the process is killed. No fsync is
+            // requested here: only a change of the epoch is worth one.
             self.push_action(Action::SaveConfig { sync: false });
             self.broadcast_pong(facts, |_| true);
             if self.nodes.me().slots == 1 {
@@ -266,7 +267,8 @@ impl Cluster {
         if me.is_master() && (me.slots > 0 || has_keys) {
             return Err("To set a master the node must be empty and without assigned slots.".to_owned());
         }
-        // A replica that has missed a failover is pointed to the new master of its own shard.
+        // The new master may belong to this replica's own shard, for example if the replica has missed a failover. That
+        // master then continues the same dataset.
         let is_same_shard = me.master.is_some() && me.shard.is_some() && me.shard == self.nodes[master].shard;
         self.become_replica_of(facts, master, is_same_shard);
         // Broadcast the new role, because periodic pings would spread it slowly.

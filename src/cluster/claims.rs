@@ -191,8 +191,9 @@ impl Cluster {
         // Ignore a master that has not completed its handshake.
         let is_known = |master: &Peer| *master != sender && !self.nodes[*master].is_in_handshake();
         let master = self.nodes.find(master).filter(is_known);
-        // The header carries the new master's claim, and that master's own message may arrive later. Applying the claim
-        // now keeps the slots covered.
+        // If the sender is a master that has become a replica, its header carries the slots and config epoch of its new
+        // master. Apply them now: the new master's own message may arrive later, and the slots would be unassigned
+        // until then.
         let node = &self.nodes[sender];
         if let Some(master) = master.filter(|_| node.owns_slots() && message.config_epoch > node.config_epoch) {
             self.on_update(facts, self.nodes[master].id, message.config_epoch, &message.slots);
@@ -203,7 +204,8 @@ impl Cluster {
             node.flags.set(Flags::REPLICA, true);
             let text = format!("Node {} is a replica now.", node.display_name());
             self.log(Level::Debug, text);
-            // The new owner will claim these slots shortly. The cluster state is not re-evaluated until the next tick.
+            // The new owner will claim these slots shortly, so the cluster state is not re-evaluated until the next
+            // tick.
             self.unassign_slots_of(sender);
             self.save_later();
         }
@@ -219,7 +221,7 @@ impl Cluster {
             return;
         }
         node.promoted_at = Some(self.stall_detector.last_tick);
-        // These votes concerned the node's previous term as a master.
+        // Forget any votes to replace this peer: they date from an earlier time when it was a master.
         (node.voted_at, node.failover_vote) = (None, None);
         node.flags.set(Flags::REPLICA, false);
         node.flags.set(Flags::MASTER.or(Flags::MIGRATE_TO), true);
@@ -246,8 +248,8 @@ impl Cluster {
             }
         }
         let me = self.nodes.me();
-        // Of two masters with the same config epoch, the one with the smaller id takes a new epoch. A master without a
-        // lease must not do so, and then the other master does.
+        // Of two masters with the same config epoch, the one with the smaller id takes a new epoch. If that master has
+        // no lease it must not take one, so the other master does instead.
         let lacks_lease = self.has_voter_config()
             && !message.slots.is_empty()
             && message.lease_header.is_some_and(|stamp| !stamp.is_leased);
@@ -266,7 +268,8 @@ impl Cluster {
 
     pub(super) fn on_update(&mut self, facts: &Facts, id: NodeId, epoch: u64, slots: &SlotSet) {
         let Some(peer) = self.nodes.find(id).filter(|peer| !self.nodes[*peer].is_in_handshake()) else { return };
-        // An equal epoch is accepted, because it may have been learned from a message that did not update the slots.
+        // Accept an epoch equal to the recorded one, because the recorded epoch may have come from a message that did
+        // not update the node's slots.
         if peer == MYSELF || self.nodes[peer].config_epoch > epoch {
             return;
         }

@@ -78,7 +78,8 @@ impl Cluster {
         if !slots.is_empty() {
             let _ = write!(text, " {slots}");
         }
-        // A replica's copy of the open slots lags behind, and tools would mistake it for an unfinished migration.
+        // A replica omits open slot migrations from CLUSTER NODES. Its copy of them lags behind its master's, and tools
+        // would mistake a stale entry for an unfinished migration.
         if peer == MYSELF && (node.is_master() || client.is_none()) {
             for (moves, arrow) in [(&self.owners().migrating, "->-"), (&self.owners().importing, "-<-")] {
                 for (slot, other) in moves {
@@ -148,7 +149,8 @@ impl Cluster {
         }
         let me = cluster.nodes.me_mut();
         me.shard = vars.shard.or(me.shard);
-        // Process this node's line last, because a manual edit may have given this node a slot that another node owns.
+        // Process this node's own line last. If a manual edit has given it a slot that another node also lists, the
+        // other node keeps the slot.
         let mut duplicates = SlotSet::default();
         for (line, node) in all.iter().skip(1).chain(&all[..1]) {
             cluster

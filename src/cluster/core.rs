@@ -250,15 +250,16 @@ impl Cluster {
                 self.learn_role(facts, sender, message);
                 self.learn_claims(facts, via, sender, message);
             }
-            // A broadcast PONG lacks the extensions that depend on the receiver.
+            // A PONG on an incoming link is a broadcast, which lacks the extensions that depend on the receiver. Keep
+            // the known client address in that case.
             if !matches!((via, &message.body), (Via::Incoming { .. }, Body::Pong(_))) {
                 self.nodes[sender].client_address = payload.client_address;
             }
             self.process_ping_extensions(facts, sender, payload);
             self.learn_gossip(facts, sender, payload);
         }
-        // Reply last, so that a replaced master receives the UPDATE first. With only the PONG it might keep accepting
-        // writes.
+        // Reply last, so that a master that has been replaced receives the UPDATE before the PONG. The PONG alone could
+        // renew its lease and let it keep accepting writes.
         if let (Via::Incoming { link, .. }, Body::Ping(_) | Body::Meet(_)) = (via, &message.body) {
             let header =
                 self.handle_lease_request(facts, known.filter(|peer| self.nodes.get(*peer).is_some()), message);
@@ -293,8 +294,8 @@ impl Cluster {
         node.offset = message.offset;
         node.flags.set(Flags::NO_FAILOVER, message.flags.has(Flags::NO_FAILOVER));
         node.is_valkey = message.flags.has(Flags::VALKEY);
-        // A replica's header carries its master's config epoch, which must not apply to the slots that the sender has
-        // just lost.
+        // A replica's header carries its master's config epoch. If the sender has just become a replica and is still
+        // recorded as owning slots, do not adopt that epoch: it would strengthen the sender's stale claim.
         let is_demoted = node.owns_slots() && message.master.is_some();
         if message.config_epoch > node.config_epoch && !is_demoted {
             node.config_epoch = message.config_epoch;
@@ -360,7 +361,8 @@ impl Cluster {
             self.complete_handshake(facts, peer, message);
         } else if node.id != message.sender {
             if node.is_by_name {
-                // The DNS record may be stale, or may have changed before the node moved.
+                // The host name led to a different node. Only disconnect, because the DNS record may be stale, or may
+                // have changed before the node moved.
                 self.nodes[peer].link = Link::Down;
                 self.push_action(Action::Disconnect(peer));
                 return None;

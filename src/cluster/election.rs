@@ -29,7 +29,8 @@ const EPOCH_MS: i64 = 500;
 /// The minimum election timeout. An election times out after this or after two node timeouts, whichever is longer.
 const ELECTION_TIMEOUT_MIN_MS: i64 = 2_000;
 
-/// A manual failover is refused for this long after a vote for another replica of the same master, which may be winning.
+/// After voting for one replica, a voter refuses for this long to vote in a manual failover of another replica of the
+/// same master, because the first replica may be about to win.
 pub(super) const FORCED_VOTE_GAP_MS: i64 = 500;
 
 /// The state of this node as a candidate.
@@ -81,7 +82,8 @@ impl Cluster {
             Some(begins) if facts.now.since(begins) <= self.election_ms() => {}
             _ => return self.schedule_election(facts, master, is_manual),
         }
-        // Siblings with more data go first, even if they have only just announced their offset.
+        // Recompute the rank until the first vote request is sent, so that a sibling replica with more data goes first
+        // even if its offset has only just arrived.
         let rank = if is_manual || self.election.requested_at.is_some() { 0 } else { self.rank(facts, master) };
         if rank > self.election.rank {
             let delay = (rank - self.election.rank) as i64 * DELAY_PER_RANK_MS;
@@ -108,17 +110,19 @@ impl Cluster {
             return Some("This replica is loading its data.");
         }
         let (factor, timeout) = (self.settings.validity_factor, self.settings.node_timeout);
-        // With a validity factor of 0, Redis promotes any replica. Redis has no failover in the topologies that need a
-        // voter configuration, so in those an empty replica is not promoted.
+        // With a validity factor of 0, Redis promotes even an empty replica. Redstart does that only under the masters'
+        // rule. Redis cannot fail over the clusters that need a voter configuration, so there is no behaviour to match
+        // in those.
         let is_any_age_accepted =
             factor == 0 && if facts.has_keys { !self.data.is_foreign } else { !self.has_voter_config() };
         let age = match facts.data_age {
             Some(age) if !self.data.is_foreign => age,
             _ if is_any_age_accepted => 0,
-            // The age of the replica's files does not show how many writes the master has accepted since.
+            // Data loaded from this replica's own files may be arbitrarily far behind the master, however recent the
+            // files are.
             _ => return Some("This replica has not synchronized with its master since it started or changed masters."),
         };
-        // The time that it takes to detect the failure does not count.
+        // One node timeout is subtracted from the data age, because detecting the master's failure takes that long.
         let limit = self.settings.replica_ping_ms.saturating_add(timeout.saturating_mul(factor));
         (factor > 0 && age - timeout.min(age) > limit).then_some(
             "Disconnected from master for longer than allowed. Please check the 'cluster-replica-validity-factor' \
@@ -245,7 +249,8 @@ impl Cluster {
         if !message.is_forced && self.no_vote_until.is_some_and(|until| facts.now < until) {
             return Some("this node has lost the record of its last vote");
         }
-        // The times of this node's last PONGs and votes are not persisted, so wait for them to expire after a restart.
+        // The times of this node's last PONGs and votes are not persisted. After a restart, wait one node timeout, so
+        // that any lease based on them has expired.
         if !message.is_forced && facts.now.since(self.stall_detector.started) <= self.settings.node_timeout {
             return Some("this node has just started");
         }

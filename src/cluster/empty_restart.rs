@@ -9,7 +9,8 @@ use super::nodes::{Flags, MYSELF, Node, Peer};
 use super::wire::{Body, LeaseHeader};
 use crate::base::millis::Millis;
 
-/// How long the master waits for a replica with data. A Redis master refuses writes for as long after its start.
+/// How long the master waits for a replica with data. This equals the time for which a Redis master refuses writes
+/// after it starts.
 const DISCOVERY_MS: i64 = 2_000;
 /// How long the master waits for the remaining replicas, which may have more data, before it chooses one.
 const CHOICE_MS: i64 = 500;
@@ -49,7 +50,7 @@ impl Cluster {
     pub(super) fn check_empty_restart(&mut self, facts: &Facts) {
         let Some(mut restart) = self.empty_restart else { return };
         let must_appear_failed = self.must_appear_failed();
-        // Without a quorum the cluster is down anyway, and no election could succeed.
+        // Restart the wait while no quorum responds: the cluster is down anyway, and no election could succeed.
         let is_present = |peer| self.is_responsive(facts, peer) || self.nodes[peer].is_displaced();
         if !must_appear_failed && !self.is_majority(is_present) {
             restart.since = facts.now;

@@ -127,7 +127,8 @@ impl Cluster {
         }
         self.clear_failure_if_needed(facts, peer);
         self.renew_lease(facts);
-        // Leases count from the oldest unanswered ping, so the first reply after an outage renews nothing.
+        // A reply extends the lease from the send time of the oldest unanswered ping. After an outage that time is too
+        // old to be useful, so ping again at once.
         if self.nodes[peer].acked_ping_sent.is_some_and(|at| facts.now.since(at) > self.settings.node_timeout / 2) {
             self.ping(facts, peer);
         }
@@ -150,7 +151,8 @@ impl Cluster {
         if self.has_voter_config() || self.is_awaiting_voter_config() {
             return self.renew_lease_from_grants(facts);
         }
-        // A master that this node's own vote may have replaced no longer counts towards the majority.
+        // Do not count a master that this node has voted to replace while the outcome is unknown, because it may no
+        // longer be a master.
         let reached = |(peer, node): (Peer, &Node)| match peer {
             MYSELF => Some(facts.now),
             _ if node.is_displaced() => Some(facts.now),
@@ -159,7 +161,8 @@ impl Cluster {
         let mut times: Vec<Millis> = self.nodes.slot_owners().filter_map(reached).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
         let newest = times.get(self.nodes.quorum() - 1).filter(|_| !self.awaits_successor_lease(facts));
-        // A change of masters can end the lease early. It then ends now, so that writes wait for the next replies.
+        // A change in the set of masters can shorten the lease. Do not move its end into the past: if it ends now,
+        // writes are paused until the next replies arrive instead of being rejected.
         let ended = self.state.writable_until.map(|until| until.min(facts.now));
         self.state.writable_until = newest.map(|at| at.plus(self.settings.node_timeout)).max(ended);
     }
@@ -167,7 +170,8 @@ impl Cluster {
     /// Marks as PFAIL the nodes that have not responded for `cluster-node-timeout`.
     pub(super) fn check_node_timeouts(&mut self, facts: &Facts) {
         let limit = self.settings.node_timeout;
-        // After a stall, this node has not sent pings recently and may have unread replies.
+        // Mark no node right after this node has stalled: it has not sent pings recently, and replies may be waiting
+        // unread.
         if self.stall_detector.stall_ms > limit / 2 && facts.now.since(self.stall_detector.resumed_at) < REVALIDATION_MS
         {
             return;
@@ -309,7 +313,8 @@ impl Cluster {
         if self.has_restarted_empty() {
             return DownReason::RestartedEmpty;
         }
-        // A node that is serving continues until its lease ends. The new voters wait that long before they vote.
+        // If the cluster state is still ok, this node keeps serving until its lease ends. That is safe, because the new
+        // voters wait at least that long before they vote.
         if self.is_awaiting_voter_config() && !self.state.is_ok {
             return DownReason::AwaitingVoterConfig;
         }

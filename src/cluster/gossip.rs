@@ -26,12 +26,13 @@ const GOSSIP_MIN: usize = 3;
 const MAX_CLOCK_SKEW_MS: i64 = 500;
 /// The minimum handshake timeout.
 const HANDSHAKE_MIN_MS: i64 = 1_000;
-/// A replica pings its master often and reports a late reply. The voters then ping the master at once, so the node timeout
-/// starts to run soon after the master has frozen.
+/// The interval at which a replica pings its master. The replica reports a reply that takes longer than
+/// `LATE_REPLY_MS`, and the voters then ping the master at once. Their node timeout therefore starts soon after the
+/// master has frozen.
 const MASTER_PING_MS: i64 = 350;
 const LATE_REPLY_MS: i64 = 150;
-/// The longest interval between pings to the members of the voter configuration, which is changed when a member stops
-/// responding.
+/// The longest interval between pings to the members of the voter configuration. It is short so that an unresponsive
+/// voter is noticed and replaced quickly.
 const VOTER_PING_MS: i64 = 500;
 
 pub fn is_hostname(name: &[u8]) -> bool {
@@ -165,7 +166,8 @@ impl Cluster {
         let gossip = gossip.collect();
         let me = self.nodes.me();
         let named = |name: &Vec<u8>| (!name.is_empty()).then(|| name.clone());
-        // Redis 7.0 logs a line for every unknown extension.
+        // Send the extensions of Redis 7.2 only to nodes that support them, because Redis 7.0 logs a line for every
+        // unknown extension.
         let supports_7_2 = to.is_some_and(|to| self.nodes[to].supports_7_2_extensions());
         let reads_client_address =
             to.is_some_and(|to| self.nodes[to].supports_extensions() || self.nodes[to].is_valkey);
@@ -324,7 +326,8 @@ impl Cluster {
     pub(super) fn report_late_master(&mut self, facts: &Facts) {
         let late = self.late_master_ping(facts);
         if late.is_some() && std::mem::replace(&mut self.ping_state.reported_ping, late) != late {
-            // The siblings rank themselves by the offset in this message.
+            // The sibling replicas receive this message too, because they compute their election rank from the
+            // replication offset in it.
             let master = self.nodes.me().master;
             self.broadcast_pong(facts, |node| node.owns_slots() && node.is_revision_2() || node.master == master);
         }

@@ -164,8 +164,8 @@ impl Cluster {
                 self.log(Level::Warning, "Manual failover timed out.");
                 self.reset_manual_failover(facts);
             }
-            // The offset is meaningful only once this replica is in sync: it may have been assigned to this master a
-            // moment ago.
+            // Compare offsets only once this replica is in sync. If it was assigned to this master a moment ago, its
+            // offset still refers to another replication stream.
             ManualFailover::CatchingUp { ends, offset: Some(offset) } if facts.is_in_sync && facts.offset >= offset => {
                 self.log(Level::Notice, "All master replication stream processed, manual failover can start.");
                 self.manual_failover = ManualFailover::Ready { ends };

@@ -287,9 +287,10 @@ impl Node {
         self.looked_up_at.is_none_or(|at| now.since(at) > node_timeout / 2)
     }
 
-    /// Returns true if another node has taken this node's address. Redis keeps serving the other slots in that case, so
-    /// such a master is replaced if possible but never takes the cluster down. An address that was wrong from the start
-    /// does not count, because all nodes may have restarted with new addresses.
+    /// Returns true if a different node now responds at the node's address. Redis keeps serving the other slots in that
+    /// case, so a displaced master is replaced if possible but never takes the cluster down. A node that has not
+    /// answered since startup does not count as displaced, unless nodes.conf already flagged it `noaddr`, because all
+    /// nodes may have restarted with new addresses.
     pub fn is_displaced(&self) -> bool {
         self.flags.has(Flags::NO_ADDRESS) && (self.acked_ping_sent.is_some() || self.had_no_address)
     }

@@ -39,8 +39,8 @@ impl Cluster {
         self.nodes.slot_owners().filter(|(peer, _)| includes(*peer)).count() >= self.nodes.quorum()
     }
 
-    /// Returns false if an election cannot get a quorum, because too many voters are disconnected, late or have left. A node
-    /// that has not been pinged yet may answer.
+    /// Returns false if an election cannot get a quorum, because too many voters are disconnected, are late to reply or
+    /// have left. A node that has not been pinged yet is assumed to be reachable.
     pub(super) fn may_reach_quorum(&self, facts: &Facts) -> bool {
         let may_answer = |peer: Peer| {
             let node = &self.nodes[peer];
@@ -54,8 +54,8 @@ impl Cluster {
         self.is_majority(may_vote) || self.masters_override_voters() && self.is_master_majority(may_answer)
     }
 
-    /// Returns true if a manual failover needs voters of protocol revision 1, which refuse it just after a change of
-    /// the voter configuration.
+    /// Returns true if a manual failover cannot get a quorum yet: the voter configuration has just changed, and the
+    /// quorum depends on voters of protocol revision 1, which refuse to vote for a while after such a change.
     pub(super) fn older_voters_must_wait(&self, facts: &Facts) -> bool {
         let votes_now = |peer: Peer| !self.nodes[peer].is_revision_1();
         self.has_voter_config() && self.config_changed_recently(facts) && !self.is_majority(votes_now)
@@ -88,7 +88,8 @@ impl Cluster {
             .map(|(peer, _)| peer)
             .filter(|peer| self.is_valid_voter(*peer) && self.is_responsive(facts, *peer))
             .collect();
-        // With the masters' rule it does not matter which of the responsive masters fails.
+        // Checks whether the responsive voters form a quorum without this master. Under the masters' rule, counting
+        // them is enough.
         let has_quorum_without = |master: &Peer| match self.has_voter_config() {
             true => self.is_majority(|peer| peer != *master && responsive.contains(&peer)),
             false => responsive.len() > masters.len() / 2 + usize::from(responsive.binary_search(master).is_ok()),

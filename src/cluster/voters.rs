@@ -42,7 +42,7 @@ pub struct Voters {
     is_unconfirmed_takeover: bool,
     takeover_at: Option<Millis>,
     stored_at: Option<Millis>,
-    /// Grants for lease requests sent up to this time are void.
+    /// When this master last released its lease. Grants for lease requests sent up to this time are void.
     released_at: Option<Millis>,
     /// The highest configuration version seen in other nodes' messages.
     newest_seen: ConfigVersion,
@@ -121,8 +121,8 @@ impl Cluster {
     }
 
     /// Returns true if other nodes have a voter configuration and this node has none. Until it arrives, this node
-    /// neither renews its lease nor votes. A node with an outdated configuration still serves peers that have the same
-    /// one.
+    /// neither renews its lease nor votes. A node that has an outdated configuration does not wait: it still acts as a
+    /// voter for peers that have the same version.
     pub fn is_awaiting_voter_config(&self) -> bool {
         !self.has_voter_config() && self.voters.newest_seen > self.voters.config.version
     }
@@ -155,7 +155,8 @@ impl Cluster {
             is_leased: self.may_write(facts.now),
             is_revision_2: true,
             is_eligible: self.is_eligible(facts),
-            // Keys from a file may be of any age: a replica keeps the RDB of its last full sync even without persistence.
+            // Report keys only if this replica has synchronized since it started. Keys loaded from a file may be of any
+            // age, because a replica keeps the RDB of its last full sync even with persistence disabled.
             has_keys: facts.has_keys && facts.data_age.is_some() && !facts.is_loading && !self.data.is_foreign,
             needs_new_epoch: false,
         }
@@ -223,8 +224,8 @@ impl Cluster {
         self.tick_voter_config(facts);
     }
 
-    /// Returns false for a master without a lease. That master may have been replaced, and a new epoch would take its
-    /// slots back.
+    /// Returns true if this node may take a new config epoch. Under a voter configuration, a master without a lease may
+    /// not: it may have been replaced, and a new epoch would take the slots back from its successor.
     pub(super) fn may_take_epoch(&self, facts: &Facts) -> bool {
         !self.has_voter_config() || !self.nodes.me().owns_slots() || self.may_write(facts.now)
     }

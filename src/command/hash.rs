@@ -69,8 +69,8 @@ fn delete_expired_fields<'f>(
     }
     if any {
         call.modified(key, event::FIELD_EXPIRED, 0);
-        // On a replica or in the AOF, the HDEL of the last field also deletes the key and its TTL. Clear the TTL here
-        // to match.
+        // On a replica or during an AOF load, the HDEL of the last field deletes the key together with its TTL. Clear
+        // the key's TTL here too, so that fields added afterwards give the same result on both sides.
         if hash.is_empty() {
             hash.clear_expire();
         }

@@ -103,7 +103,7 @@ impl Checker<'_> {
 
     fn check_replication(&mut self) {
         let config = self.config();
-        // A cluster node falls back to its own requirepass.
+        // Only `replicaof` is checked. A cluster replica without `masterauth` authenticates with its own `requirepass`.
         if config.replicaof.is_some() && !config.requirepass.is_empty() && config.masterauth.is_empty() {
             let reason = "requirepass is set and masterauth is not: \
                           if the master has the same password, this server cannot replicate from it";

@@ -32,7 +32,8 @@ bitflags::bitflags! {
         const DENY_LOADING = 1 << 5;
         /// Corresponds to `DEBUG_CONFIG` in Redis. Test suite runs vary the value.
         const DEBUG = 1 << 6;
-        /// Setting the same value again counts as a change, because it names a file whose contents may have changed.
+        /// Setting the same value again counts as a change, because the value names a file whose contents may have
+        /// changed.
         const VOLATILE = 1 << 7;
         /// Setting the current value again reapplies its effect.
         const REPEATABLE = 1 << 8;

@@ -69,8 +69,8 @@ impl Finding {
     /// which is omitted after the line number. `version` is the Redis version to print.
     pub fn fatal_block(&self, main: &str, version: &str) -> String {
         let mut block = format!("\n*** FATAL CONFIG FILE ERROR (Redis {version}) ***\n");
-        // Scripts match the other lines as Redis prints them and read the last line as the reason, so this line comes
-        // first.
+        // Redis does not print a `Location` line. It comes first here, because scripts match the lines that Redis
+        // prints and read the last line as the reason.
         if self.is_in_file() {
             block += &format!("Location: {}:{}\n", self.source, self.line);
         }

@@ -75,7 +75,8 @@ pub fn parse_memory(text: &[u8]) -> Option<i128> {
         _ => (&b""[..], rest),
     };
     let scale = unit_scale(unit)?;
-    // These lengths exceed every directive's bounds and keep the products below `i128::MAX`.
+    // Reject longer numbers: they are beyond every directive's bounds or precision, and the multiplications below could
+    // overflow an `i128`.
     if whole.len() > 24 || fraction.len() > 18 {
         return None;
     }

@@ -58,7 +58,8 @@ fn without_comment(line: &[u8], name: &[u8], values: &[Vec<u8>]) -> Option<Repai
     let blank_then_hash = |pair: &[u8]| pair[0].is_ascii_whitespace() && pair[1] == b'#';
     let hash = line.windows(2).position(blank_then_hash)?;
     let kept = String::from_utf8(line[..hash].trim_ascii_end().to_vec()).ok()?;
-    // A quoted `#` earlier in the line would make the cut wrong, so verify the result.
+    // The line was cut at the first `#` after whitespace, which is wrong if that `#` is inside quotes. Verify that the
+    // cut line still has the same values.
     let values_match = quote::split_args(kept.as_bytes())?.get(1..)? == &values[..comment];
     values_match.then_some(Repair { line: kept, why: "a comment needs a line of its own" })
 }

@@ -147,8 +147,9 @@ impl RewriteState {
         text
     }
 
-    /// Returns true if an included file sets a different value, so that the new line must follow the `include`.
-    /// Included save points always count as different, because they cannot be distinguished from the main file's.
+    /// Returns true if an included file sets the directive to a value other than the current one, so that the rewritten
+    /// line must come after the `include`. Included save points always count as different, because they cannot be
+    /// distinguished from the main file's.
     fn is_overridden_by_include(&self, directive: &Directive, config: &Config) -> bool {
         let included = self.last_include.and_then(|_| config.included.get(directive.name));
         included.is_some_and(|value| directive.name == "save" || *value != directive.get(config))

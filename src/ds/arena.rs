@@ -27,7 +27,8 @@ pub struct Arena {
     unreclaimed: usize,
 }
 
-/// A defragmentation pass. It scans the table twice: first to fill pages, then to evacuate chunks.
+/// A defragmentation pass. It scans the table twice: first to move records from sparse pages into fuller ones, then to
+/// move them out of the chunks that are to be released.
 struct Pass {
     /// The SCAN cursor, or `None` after the last bucket.
     cursor: Option<u64>,
@@ -42,7 +43,7 @@ struct Pass {
 impl Pass {
     #[inline]
     fn record_usage(&mut self, used: usize) {
-        // `SMALL_MAX` allows for the temporary copy of a block that is being moved.
+        // Allow a change of one sixteenth, plus `SMALL_MAX` for the temporary copy of a block that is being moved.
         self.is_disturbed |= self.used.abs_diff(used) > self.used / 16 + SMALL_MAX;
     }
 }

@@ -127,7 +127,8 @@ impl Dict {
         self.slot(hash, key).is_some()
     }
 
-    /// Returns the first record with this hash that `predicate` accepts. For indexes that store only hashes.
+    /// Returns the first record with this hash that `predicate` accepts. For callers that have stored only a key's
+    /// hash, not the key.
     pub fn find_by_hash(&self, hash: u64, mut predicate: impl FnMut(&[u8], &[u8]) -> bool) -> Option<(&[u8], &[u8])> {
         let mut is_match = |h| {
             let (key, payload) = self.record(h).parts(self.has_payloads);
@@ -345,7 +346,8 @@ impl Dict {
             return unsafe { arena.free(at, len) };
         }
         self.small_bytes -= size;
-        // SAFETY: allocated by `allocate_globally` for this size: a record keeps its class while it is overwritten.
+        // SAFETY: the block was allocated by `allocate_globally` with this size. Overwriting a record in place never
+        // changes its size class.
         unsafe { dealloc(at.as_ptr(), layout(size)) }
     }
 

@@ -347,7 +347,8 @@ fn skip_long(head: u8, bytes: &[u8]) -> usize {
 #[inline(always)]
 pub(super) fn canonical_len(bytes: &[u8; 32]) -> Option<usize> {
     let word = i64::from_le_bytes(*bytes.first_chunk().expect("32 bytes contain an 8-byte chunk"));
-    // Whether the `bits`-bit integer after the header does not fit in `fewer` bits.
+    // Returns true if the `bits`-bit integer after the header byte is too large for `fewer` bits, so that no shorter
+    // encoding exists.
     let needs = |bits: u32, fewer: u32| !matches!(word << (56 - bits) >> (64 - bits) >> (fewer - 1), 0 | -1);
     match bytes[0] {
         head @ 0x80..=0x9e => {

@@ -202,7 +202,8 @@ impl Quicklist {
             self.push(End::Right, elem);
             run = &run[len..];
             if limits.plain_threshold <= limits.bytes() {
-                // Any element might need a plain node, so each must be pushed individually.
+                // The plain-node threshold is so low that any element might need a node of its own. Skip the bulk copy
+                // and push the elements one by one.
                 continue;
             }
             let (mut bytes, mut count) = (0, 0);
@@ -227,7 +228,8 @@ impl Quicklist {
     fn add_node(&mut self, end: End, elem: Elem<'_>) {
         let node =
             if element::encoded_len(elem) < self.target_node_bytes() { self.fresh_node() } else { Node::default() };
-        // The old front node may also be the last node, and shrinking it invalidates the cached offsets.
+        // Clear the offsets cached in `tail` even when adding at the front: the old front node may also be the last
+        // node, and shrinking it can move its elements.
         if self.nodes.edit_end(end, Node::shrink).is_some() || end == End::Right {
             self.tail.clear();
         }

@@ -547,7 +547,8 @@ impl Table {
         let new = self.buckets as usize;
         if new < SEGMENT {
             if new == self.first_capacity as usize {
-                // Steps of an eighth to a quarter, like the allocator's size classes.
+                // Grow the first segment by an eighth to a quarter of its size, which matches the allocator's size
+                // classes.
                 let step = if new < 8 { 1 } else { (1 << new.ilog2()) / 4 };
                 self.resize_first(new + step);
             }
@@ -811,8 +812,8 @@ fn tag_of(hash: u64) -> u8 {
     ((hash >> 32) as u8).max(1)
 }
 
-/// Returns the number of entries at which a table with this many buckets splits one. The extra 2 lets the first bucket
-/// fill up.
+/// Returns the number of entries at which a table with this many buckets splits a bucket. Adding 2 lets a table with a
+/// single bucket fill all nine lanes before it splits.
 #[inline]
 fn split_point(buckets: usize) -> usize {
     if buckets == 0 { 0 } else { buckets * LOAD_EIGHTHS / 8 + 2 }

@@ -41,7 +41,7 @@ pub struct Fired {
     pub id: SlotId,
 }
 
-/// The result of a budgeted operation: whether work remains that a larger budget would have covered.
+/// The result of an operation with a work budget. `more` is true if the budget ran out before the work was done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     pub more: bool,
@@ -51,8 +51,8 @@ pub struct Progress {
 #[derive(Default)]
 pub struct Wheel {
     levels: Levels,
-    /// Wheels that were in use when the clock was set back. Their position is ahead of new deadlines, so their records
-    /// are moved to `levels` incrementally.
+    /// Earlier `Levels` that were in use when the clock was set back. They cannot accept deadlines before their current
+    /// time, so a new `levels` replaced them, and their records are moved to it incrementally.
     draining: Vec<Levels>,
     stale: usize,
     sweep: Option<levels::Sweep>,
@@ -153,7 +153,8 @@ impl Wheel {
         });
         self.stale = self.stale.saturating_sub(dropped);
         if !more {
-            // The sweep is complete. Correct the count, so that an overestimate cannot make the caller sweep forever.
+            // The sweep is complete, so only records that became stale during it can remain. Cap the count at their
+            // number, so that an overestimate cannot make the caller sweep forever.
             self.stale = self.stale.min(self.stale_since_sweep);
         }
         self.sweep = more.then_some(sweep);

@@ -30,8 +30,9 @@ impl AccessClock {
         AccessClock { lfu: false, log_factor: 10, decay_minutes: 1, seconds: 0, minutes: 0 }
     }
 
-    /// Updates the clock, once per event loop iteration. `now` must not jump when the wall clock is set: recently used
-    /// keys would appear idle for 194 days and be evicted first.
+    /// Updates the clock, once per event loop iteration. `now` must not jump when the wall clock is set. After a jump
+    /// backwards the idle time would wrap around, so recently used keys would appear idle for 194 days and be evicted
+    /// first.
     pub fn tick(&mut self, now: Millis) {
         self.seconds = (now.secs() as u32) & CLOCK_MAX;
         self.minutes = (now.secs() / 60) as u32 & 0xffff;

@@ -31,7 +31,8 @@ pub struct Compaction {
 struct Pass {
     db: usize,
     cursor: u64,
-    /// `NONE` during the first scan, which fills pages. During the second scan, the first chunk to evacuate.
+    /// `NONE` during the first scan, which moves entries from sparse pages into fuller ones. During the second scan,
+    /// the first chunk to evacuate.
     boundary: EvacuationBoundary,
     /// `idle` is the number of unused bytes at the start of the pass, `least` the minimum since then, and `freed` the
     /// number of bytes released.
@@ -86,7 +87,8 @@ impl Keyspace {
         if next == Some(0) && *boundary == EvacuationBoundary::NONE {
             *boundary = entries.evacuation_boundary();
         } else if next == Some(0) {
-            // Memory that became unused during the pass does not count as unreclaimable: this pass may have missed it.
+            // If the pass freed less than a quarter of the unused memory, record the rest as unreclaimable. Memory that
+            // became unused during the pass is left out, because the pass may simply have missed it.
             unreclaimed[*db] = if *freed < *idle / 4 { (*idle - *freed).min(*least) } else { 0 };
             *pass = None;
         }

@@ -276,7 +276,8 @@ impl Db {
     /// Each stale record is dropped once, so the amortized cost is constant.
     pub fn prepare_sampling(&mut self) {
         let Db { entries, wheel, volatile, .. } = self;
-        // Twice the background sweep's threshold, so that a large wheel is left to that sweep.
+        // The background sweep starts at one stale record per live record. The threshold here is twice that, so that
+        // the background sweep normally cleans a large wheel first.
         while *volatile > 0 && wheel.stale() > 2 * *volatile + SAMPLING_STALE {
             wheel.compact(STALE_FLOOR, |hash40, id| entries.by_record(hash40, id.0).is_some());
         }

@@ -112,7 +112,7 @@ impl Entries {
     /// Returns all entries in the hash slot of `key`. Returns `None` outside cluster mode, or if scanning the whole
     /// database would be faster.
     pub fn entries_in_slot_if_few(&self, key: &[u8]) -> Option<Vec<EntryRef<'_>>> {
-        /// The cost of finding one key through the slot index, in keys visited by a full scan.
+        /// Finding one key through the slot index takes about as long as visiting this many keys in a full scan.
         const LOOKUP_COST: usize = 32;
         let slot = self.by_slot.as_ref()?.0(key);
         (LOOKUP_COST * self.count_in_slot(slot) <= self.len()).then(|| self.entries_in_slot(slot, usize::MAX))
@@ -160,7 +160,8 @@ impl Entries {
         }
     }
 
-    /// Returns the entry whose hash has the low 40 bits `partial` and whose timing wheel record has the id `record`.
+    /// Returns the entry that a timing wheel record refers to. `partial` is the low 40 bits of the key's hash, and
+    /// `record` is the record's id.
     pub fn by_record(&mut self, partial: u64, record: u16) -> Option<EntryMut<'_>> {
         // SAFETY: the handles come from this table, so they point to live entries.
         let predicate = |h| unsafe { entry_of(h) }.expire_meta().is_some_and(|s| s.record == record);
@@ -169,8 +170,8 @@ impl Entries {
         Some(EntryMut { entries: self, slot, at })
     }
 
-    /// Returns any entry with a TTL whose bucket and tag match the partial hash of a timing wheel record. The record's
-    /// id is not checked.
+    /// Returns any entry with a TTL whose table bucket and hash tag bits match `partial`, the partial key hash in a
+    /// timing wheel record. The record's id is not checked.
     pub fn find_volatile(&self, partial: u64) -> Option<EntryRef<'_>> {
         // SAFETY: the handles come from this table, so they point to live entries.
         let slot = self.table.find(partial, |h| unsafe { entry_of(h) }.expire_meta().is_some())?;
@@ -178,7 +179,7 @@ impl Entries {
         Some(unsafe { entry_of(slot.handle()) })
     }
 
-    /// Returns the entry whose hash has the low 40 bits `partial` and that satisfies `predicate`.
+    /// Returns the entry that satisfies `predicate`, given the low 40 bits of its key's hash (`partial`).
     pub fn find_by_hash(&mut self, partial: u64, predicate: impl Fn(EntryRef<'_>) -> bool) -> Option<EntryMut<'_>> {
         // SAFETY: the handles come from this table, so they point to live entries.
         let slot = self.table.find(partial, |h| predicate(unsafe { entry_of(h) }))?;

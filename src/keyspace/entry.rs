@@ -287,7 +287,7 @@ impl<'a> EntryRef<'a> {
         self.flags() & HAS_TTL != 0 && self.expires_at().is_some_and(|at| at <= now)
     }
 
-    /// Returns the 24 access bits.
+    /// Returns the 24 access bits: the LRU clock, or the LFU time and counter.
     #[inline]
     pub fn access(self) -> u32 {
         u32::from_ne_bytes(self.load(0)) >> 8
@@ -594,8 +594,8 @@ pub(super) unsafe fn overwrite_plain(at: NonNull<u8>, capacity: usize, access: u
         _ => return false,
     };
     let total = value_at + len;
-    // A block is freed using its entry's current length, so the size class must not change. For a large block, the
-    // class is its exact size.
+    // When a block is freed, its size class is computed from the entry's length at that time, so the new length must be
+    // in the same class. For a large block, the class is its exact size.
     let same_class = if capacity <= SMALL_MAX { total <= capacity && total + 8 > capacity } else { total == capacity };
     if !same_class {
         return false;

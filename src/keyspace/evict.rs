@@ -167,7 +167,8 @@ fn score(entry: EntryRef<'_>, rank: Rank, clock: &AccessClock) -> u64 {
     }
 }
 
-/// Scans the keyspace. This is only a guarantee of progress: sampling practically never fails.
+/// Returns the first evictable entry by scanning the database. This fallback guarantees that eviction makes progress if
+/// sampling finds no key, which practically never happens.
 fn first_eligible(db: &Db, scope: KeyScope) -> Option<EntryRef<'_>> {
     db.entries.iter().find(|entry| scope == KeyScope::All || entry.expire_meta().is_some())
 }
@@ -215,7 +216,7 @@ mod tests {
         }
     }
 
-    /// Evicts 10% of the keys and returns their mean rank in the exact order, scaled to the range 0 to 1.
+    /// Evicts 10% of the keys and returns their mean position in the ideal eviction order, from 0 (first) to 1 (last).
     fn mean_rank(scope: KeyScope, rank: Rank, make: impl Fn(&Fixture, u64) -> (Expire, u32)) -> f64 {
         let mut fixture = Fixture::new();
         let count = 10_000;
@@ -276,8 +277,8 @@ mod tests {
         }
     }
 
-    /// Dense cases are sampled through the table and sparse cases through the timing wheel. In the last case most wheel
-    /// records are stale.
+    /// If many keys are eligible, they are sampled through the hash table; if few are, through the timing wheel. In the
+    /// last test case, most wheel records belong to deleted keys.
     #[test]
     fn eviction_samples_eligible_keys_uniformly() {
         for (scope, every, stale) in [
@@ -301,7 +302,7 @@ mod tests {
                 (0..5).for_each(|_| count(&mut drawn, db.random(scope, rng).unwrap().key()));
             }
             for counts in [sampled, drawn] {
-                // 400 expected, standard deviation 20.
+                // Each key is expected to be picked 400 times, with a standard deviation of 20.
                 assert_eq!(counts.len(), eligible);
                 assert!(counts.values().all(|n| (290..=510).contains(n)), "one in {every}: {:?}", counts.values());
             }

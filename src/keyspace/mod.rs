@@ -115,7 +115,8 @@ pub struct Keyspace {
     scratch: Vec<u8>,
 }
 
-/// The number of databases allocated at startup. Each costs about 2 KB and is polled 20 times per second.
+/// The number of databases allocated at startup. Each takes about 2 KB and is visited by periodic tasks 20 times per
+/// second.
 const INITIAL_DATABASES: usize = 16;
 
 /// A value that takes more calls to `free` than this is freed on the background thread. `LAZY_EFFORT` applies when lazy
@@ -186,8 +187,8 @@ impl Keyspace {
     }
 
     /// Looks up a key for reading. Counts the hit or miss, deletes the key if it has expired, and records the access.
-    // The whole lookup is inlined into this function: its result fits in a register, while the intermediate results do
-    // not.
+    // Not inlined into callers. The lookup is inlined here instead, because this function's result fits in a register,
+    // while the lookup's intermediate results do not.
     #[inline(never)]
     pub fn read(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<EntryRef<'_>> {
         match self.lookup(call.db(), key, call, LookupMode::Read) {
@@ -333,8 +334,9 @@ impl Keyspace {
         }
     }
 
-    /// Sets the value of a key with SET semantics, in a single lookup. An expired key is expired first, a new key
-    /// raises `new`, and overwriting a live key counts as an access. The caller raises the event for the write itself.
+    /// Sets the value of a key with SET semantics, in a single lookup. If the old key has expired, its expiry is
+    /// processed first. A new key raises the `new` event, and overwriting a live key counts as an access. The caller
+    /// raises the event for the write itself.
     #[inline]
     pub fn set(&mut self, key: &[u8], value: NewValue<'_>, expire: Expire, call: &mut Call<'_>) {
         // KEEPTTL must not keep the TTL of an expired key.
@@ -414,7 +416,8 @@ impl Keyspace {
         Some(key_entry)
     }
 
-    /// Deletes a key if it has expired, also on a replica. Returns its expire time if it still has one.
+    /// Deletes a key if it has expired, even on a replica. Returns the key's expire time if the key still exists and
+    /// has a TTL.
     pub fn expire_one(&mut self, db: DbId, key: &[u8], now: Millis, fx: &mut Effects) -> Option<Millis> {
         let lazy = self.settings.lazy_expire;
         let db_of = &mut self.dbs[db.0 as usize];
@@ -435,7 +438,8 @@ impl Keyspace {
         self.settings.active_expire && !self.settings.hide_expired && any()
     }
 
-    /// Runs one slice of active expiry over all databases. Returns true if more work is already due.
+    /// Performs a bounded amount of active expiry of keys and hash fields in each database, limited by `budget`.
+    /// Returns true if more work is already due.
     pub fn expire_slice(&mut self, now: Millis, budget: usize, fx: &mut Effects) -> bool {
         if self.settings.hide_expired || !self.settings.active_expire {
             return false;

@@ -114,14 +114,15 @@ impl Listener {
 fn bind_socket(address: SocketAddr) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let fd = open(family)?;
-    // Without `SO_REUSEADDR`, the port may be busy for a minute after a restart. `bind` would report that error.
+    // Without `SO_REUSEADDR`, the port may be busy for a minute after a restart. A failure to set the option is
+    // ignored, because `bind` reports a busy port.
     let _ = setsockopt(&fd, sockopt::ReuseAddr, &true);
     match address {
         SocketAddr::V4(a) => bind(fd.as_raw_fd(), &SockaddrIn::from(a))?,
         SocketAddr::V6(a) => {
             let v6_only = setsockopt(&fd, sockopt::Ipv6V6Only, &true);
-            // Without `IPV6_V6ONLY`, the bind conflicts with the IPv4 listener. Report that case as IPv6 being
-            // unsupported.
+            // If `IPV6_V6ONLY` could not be set, the bind conflicts with the IPv4 listener. Report that case as IPv6
+            // being unsupported.
             bind(fd.as_raw_fd(), &SockaddrIn6::from(a))
                 .map_err(|error| v6_only.map_or(Errno::EAFNOSUPPORT, |()| error))?;
         }
@@ -201,7 +202,8 @@ fn has_listener(path: &Path) -> bool {
 const SOCKETS: &str = "/proc/net/unix";
 const LISTENING_FLAG: &str = "00010000";
 
-/// Returns true if the `sockets` table has a listener at `path`, or at a relative path that may be the same file.
+/// Returns true if `sockets`, the text of `/proc/net/unix`, lists a listener at `path`, or at a relative path that may
+/// be the same file.
 fn is_listed(path: &Path, sockets: &str) -> bool {
     sockets.lines().any(|line| {
         let mut fields = line.split(' ').filter(|field| !field.is_empty());

@@ -26,8 +26,8 @@ const KEEPALIVE_MAX: u32 = 32_767;
 /// The number of plaintext bytes requested per read during a large TLS read.
 const TLS_READ_CHUNK: usize = 64 * 1024;
 
-/// The receive low-water mark (`SO_RCVLOWAT`) used while at least this many bytes are expected. Waking up for each
-/// packet costs as much as copying it.
+/// The receive low-water mark (`SO_RCVLOWAT`) used while at least this many bytes are expected. It avoids a wakeup for
+/// each packet, which costs as much as copying the packet.
 const LOW_WATER_MARK: usize = 256 * 1024;
 
 pub struct Stream {
@@ -130,7 +130,8 @@ impl Stream {
     /// read periodically in case the peer is slow.
     pub fn expect_bytes(&mut self, missing: usize) {
         let Socket::Tcp(tcp) = &self.socket else { return };
-        // The receive buffer must be well above the mark, even on kernels that do not enlarge it automatically.
+        // Raise the low-water mark only if the socket's receive buffer is well above it. Some kernels do not enlarge
+        // the buffer automatically.
         let has_room = || getsockopt(&tcp.as_fd(), sockopt::RcvBuf).is_ok_and(|room| room >= 4 * LOW_WATER_MARK);
         self.set_low_water_raised(missing >= LOW_WATER_MARK && (self.low_water_raised || has_room()));
     }

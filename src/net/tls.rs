@@ -208,7 +208,8 @@ impl Tls {
             self.plaintext_pos += count;
             if self.plaintext_pos == self.plaintext.len() {
                 (self.plaintext, self.plaintext_pos) = (Vec::new(), 0);
-                // This read did not touch the socket, so it may have consumed an event for new data.
+                // This call returned buffered plaintext without reading the socket. The caller may have been handling a
+                // readable event, which is not repeated, so it must read again.
                 self.more = true;
             }
             return Ok(IoStatus::Bytes(count));
@@ -270,8 +271,8 @@ impl Tls {
     /// Processes the complete records and returns the number of plaintext bytes written to `buf`. Plaintext that does
     /// not fit is kept in `self.plaintext`.
     fn decrypt(&mut self, records: &mut [u8], buf: &mut [u8]) -> io::Result<usize> {
-        // In TLS 1.3 the client certificate arrives encrypted, in a record of another type, so the first byte alone is
-        // not enough.
+        // Determine whether the peer speaks TLS and should get an alert on failure. The first byte alone is not enough:
+        // in TLS 1.3 the client certificate arrives encrypted, in a record whose type is not `HANDSHAKE`.
         let is_tls = self.session.has_version() || records.first() == Some(&HANDSHAKE);
         let (mut at, mut decrypted) = (0, 0);
         let outcome = loop {
@@ -437,8 +438,8 @@ impl Tls {
         }
     }
 
-    /// Stops sending on a session that a child process has taken over. A record from this process would use the
-    /// sequence number of the child's next record.
+    /// Stops sending on a session that a child process has taken over. If this process sent another record, it would
+    /// have the same sequence number as the child's next record.
     pub fn hand_off(&mut self) {
         self.close_notify_done = true;
         self.outgoing = Vec::new();

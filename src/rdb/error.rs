@@ -29,7 +29,8 @@ pub enum RdbErrorKind {
     BadSignature([u8; 9]),
     UnsupportedVersion(u32),
     UnknownOpcode(u8),
-    /// An unknown type or opcode in a file of the newest version, not all of whose records are supported.
+    /// An unknown type or opcode in a file of version `MAX_VERSION`. The file may be intact, because this server does
+    /// not support all record types of that version.
     NewerRecord(u8),
     /// A key of a module-defined type.
     ModuleType {

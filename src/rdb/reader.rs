@@ -32,7 +32,7 @@ const MAX_SIZE_HINT: u64 = 1 << 20;
 /// `<id> <first>-<last> ...`.
 pub const SLOT_IMPORT_FIELD: &[u8] = b"slot-import";
 
-/// The number of cluster slots, which bounds the number of ranges.
+/// The maximum number of slot ranges in a slot import record, which is the number of cluster slots.
 const MAX_SLOT_RANGES: u64 = 16_384;
 
 pub struct Reader<R> {
@@ -138,12 +138,12 @@ impl<R: Read> Reader<R> {
         self.source.offset()
     }
 
-    /// Returns the phase in which the last call ended, for error reports.
+    /// Returns the phase that the reader was in when it last returned, for error reports.
     pub fn phase(&self) -> ReadPhase {
         self.phase
     }
 
-    /// Returns the type of the entry that the last call was reading, and its key if that had been read.
+    /// Returns the type of the entry that `next_item` was last reading, and its key if that had been read.
     pub fn current_entry(&self) -> Option<(u8, Option<&[u8]>)> {
         let key = (self.phase == ReadPhase::ReadValue).then_some(&self.key[..]);
         self.code.map(|code| (code, key))

@@ -137,7 +137,8 @@ impl<W: Write> Output<W> {
             return self.listpack(|listpack| write_listpack(pack, listpack));
         }
         self.length(zset.len() as u64)?;
-        // Write in descending order, so that a loader always inserts at the front.
+        // Write the members in descending order, so that the server that loads them always inserts at the front of its
+        // sorted set.
         zset.range(0..zset.len(), true).try_for_each(|(member, score)| {
             self.element(member)?;
             self.put(&score.to_le_bytes())
@@ -187,7 +188,8 @@ impl<W: Write> Output<W> {
     }
 }
 
-/// Returns true if the list must be written without listpacks, because releases disagree on the encoding of an element.
+/// Returns true if the list must be written without listpacks, because it has an element that Redis and Valkey releases
+/// encode differently in a listpack (see `AMBIGUOUS_LENGTHS`).
 fn has_ambiguous_node(list: ListRef<'_>) -> bool {
     match list {
         ListRef::Quick(list) => list.any_large_node(AMBIGUOUS_LENGTHS[0], has_ambiguous_element),

@@ -123,8 +123,8 @@ impl Backlog {
         self.end = offset;
     }
 
-    /// Shifts all offsets by `by` bytes. Data appended while an RDB file was loading must follow the file's offset,
-    /// which is known only after the load.
+    /// Adds `by` to all offsets. Used when a master loads an RDB file: data appended during the load must come after
+    /// the replication offset stored in the file, which is known only once the load has ended.
     pub fn rebase(&mut self, by: u64) {
         self.first += by;
         self.end += by;
@@ -266,8 +266,8 @@ impl Backlog {
         self.end - self.position(cursor)
     }
 
-    /// Returns the memory from the cursor's block to the end. It counts as the replica's output buffer size, although
-    /// it is shared.
+    /// Returns the memory used by the cursor's block and all later blocks. It counts as the replica's output buffer
+    /// size, although the blocks are shared.
     pub fn output_memory(&self, cursor: Cursor) -> u64 {
         let at = self.position(cursor);
         self.blocks.range(self.block_of(at)..).map(|block| block.capacity() + BLOCK_OVERHEAD).sum()
@@ -308,7 +308,8 @@ impl Backlog {
     }
 
     /// Returns the effective hard limit of a replica's output buffer; 0 means no limit. A limit below the backlog size
-    /// is raised to it: such a limit would disconnect replicas right after a partial resync and save no memory.
+    /// is raised to the backlog size, because a lower one would disconnect replicas right after a partial resync and
+    /// save no memory.
     pub fn output_limit(&self, hard: u64) -> u64 {
         if hard == 0 { 0 } else { hard.max(self.size) }
     }

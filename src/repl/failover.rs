@@ -144,7 +144,8 @@ impl Failover {
         }
     }
 
-    /// Returns true if no PING may be added to the stream, so that the target's offset can reach the master's.
+    /// Returns true if no PING may be added to the replication stream, so that the master's offset stays fixed while
+    /// the failover target catches up.
     pub fn holds_stream(&self) -> bool {
         matches!(self.phase, Phase::WaitForSync { deadline: Some(_), .. })
     }

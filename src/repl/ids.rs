@@ -29,11 +29,11 @@ pub struct Ids {
     second: Option<SecondId>,
 }
 
-/// The previous replication id and the extent of its history.
+/// The previous replication id, and the offset up to which it is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SecondId {
     id: RunId,
-    /// The number of bytes of that history that this server has.
+    /// The replication offset that this server had reached under the previous id.
     offset: u64,
 }
 

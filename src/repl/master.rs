@@ -330,8 +330,9 @@ impl Replicas {
         }
     }
 
-    /// Attaches a replica to the running child of another replica. That replica must use the same filter and compatible
-    /// capabilities, and its stream must be retained from the snapshot's offset if this replica needs the stream.
+    /// Lets a replica share the snapshot that the running child is writing for another replica. The other replica must
+    /// use the same filter and compatible capabilities. If the new replica needs the stream, the other one must need it
+    /// too, so that the stream has been retained since the snapshot's offset.
     fn join(&mut self, id: PeerId, ids: &Ids, backlog: &mut Backlog) -> Option<FullSyncPlan> {
         let wanted = self.get(id)?.options.clone();
         let fits = |peer: &&Peer| {
@@ -340,7 +341,8 @@ impl Replicas {
                 && (wanted.eof || !peer.options.eof)
                 && (wanted.psync2 || !peer.options.psync2)
                 && peer.options.filter == wanted.filter
-                // A file that is being written for a Valkey replica uses an encoding that all servers can read.
+                // A Valkey replica may share only a file that is being written for another Valkey replica, because such
+                // a file uses an encoding that all servers can read.
                 && (peer.options.valkey || !wanted.valkey)
         };
         let offset = self.peers.iter().find(fits)?.initial_offset;
@@ -515,7 +517,8 @@ impl Replicas {
     }
 
     /// Frees the backlog after `repl-backlog-ttl` seconds without replicas, and returns a log line if it did. The
-    /// replication id must change too, because later writes do not advance the offset.
+    /// replication id changes too: without a backlog, writes do not advance the offset, so the old id and offset would
+    /// no longer identify the dataset.
     pub fn expire_backlog(
         &self,
         now: Millis,
@@ -543,8 +546,9 @@ impl Replicas {
 impl Replicas {
     /// Returns the number of replicas that have applied the stream up to `offset`, for WAIT.
     pub fn count_acks(&self, offset: u64) -> usize {
-        // Writes made before the backlog existed have offset 0, so an actual ACK is required: a replica is online as
-        // soon as its RDB has been sent, and may still have its old dataset.
+        // Comparing offsets is not enough, because writes made before the backlog existed have offset 0, like a replica
+        // that has sent no ACK. Such a replica is online as soon as its RDB has been sent, and may still have its old
+        // dataset.
         let has = |peer: &&Peer| peer.state == PeerState::Online && peer.has_acked && peer.ack_offset >= offset;
         self.peers.iter().filter(has).count()
     }
@@ -616,7 +620,7 @@ impl Peer {
         if !stays {
             return (self.id, AfterChild::Close, line);
         }
-        // A replica that used SYNC never sends an ACK, so it would wait forever.
+        // A replica that used SYNC never sends an ACK, so the stream must start without one.
         self.waits_for_ack = !self.old_protocol && !self.loaded;
         let waits = if self.waits_for_ack { ". Waiting for REPLCONF ACK from slave to enable streaming" } else { "" };
         let text = format!("Streamed RDB transfer with replica {} succeeded (socket){waits}", self.name);

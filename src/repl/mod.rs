@@ -33,7 +33,7 @@ pub enum Level {
     Warning,
 }
 
-/// A log line that the driver writes on behalf of a core.
+/// A log line that one of the replication state machines produces and the driver writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLine {
     pub level: Level,

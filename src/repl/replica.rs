@@ -41,8 +41,9 @@ const MAX_IMMEDIATE_RETRIES: u32 = 3;
 /// A link that has been online for this long is considered stable, which resets the retry counters.
 const STABLE_MS: i64 = 10_000;
 const ACK_MS: i64 = 1_000;
-/// The ACK interval right after a diskless sync, which doubles up to `ACK_MS`. Redis 7.0.15 ignores an ACK that arrives
-/// before its child has exited, and sends nothing until the next one.
+/// The ACK interval right after a diskless sync, which doubles up to `ACK_MS`. It starts short because a Redis 7.0.15
+/// master ignores an ACK that arrives before its child process has exited, and does not start the stream until the next
+/// ACK.
 const FIRST_ACK_MS: i64 = 50;
 
 /// A host name or address, and a port.
@@ -83,7 +84,8 @@ pub struct Settings {
     pub timeout_secs: u32,
 }
 
-/// The cluster node that this replica follows. Another server may come to listen at its address.
+/// The identity of the cluster node that this replica follows. It is verified because a different server may later
+/// listen at the same address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MasterNode {
     pub id: RunId,
@@ -118,8 +120,8 @@ pub enum Action {
     Online(StreamStart),
     /// The stream has ended: discard any incomplete command or transaction.
     Offline,
-    /// The FAILOVER target has taken over (see `failover.rs`). With `FailoverRejected` it has refused, and this link is
-    /// dropped.
+    /// The FAILOVER target has taken over as master (see `failover.rs`). The next variant, `FailoverRejected`, means
+    /// that the target refused and this link is dropped.
     FailoverAccepted,
     FailoverRejected,
     Log(LogLine),
@@ -228,7 +230,8 @@ enum State {
 struct Online {
     /// `None` for a master that supports only SYNC. Such a master allows no partial resync and accepts no ACKs.
     id: Option<RunId>,
-    /// The offset applied. `read` is the offset received.
+    /// The replication offset up to which commands have been applied. The next field, `read`, is the offset up to which
+    /// the stream has been received.
     offset: u64,
     read: u64,
     db: Option<u32>,
@@ -331,8 +334,8 @@ impl MasterLink {
         self.connect(now, "Connecting to MASTER", "");
     }
 
-    /// Records which cluster node must answer at the address. A connection that was accepted earlier is checked again
-    /// when the id changes or the bus finds a different node there.
+    /// Records which cluster node is expected at the master's address. If the node id changes, or the cluster bus finds
+    /// a different node at that address, the link reconnects to verify the node again.
     pub fn expect_node(&mut self, node: MasterNode, now: Millis) {
         let Some(before) = self.node.replace(node) else { return };
         let needs_recheck = node.id != before.id || node.address_lost && !before.address_lost;
@@ -460,8 +463,8 @@ impl MasterLink {
         }
     }
 
-    /// Starts the load if a transfer with a known length is complete. No bytes follow the payload, so `on_bytes` would
-    /// not be called again.
+    /// Starts the load if a transfer with a known length is complete. This cannot wait for the next call to `on_bytes`,
+    /// because no further bytes may arrive after the payload.
     fn begin_load_if_complete(&mut self) {
         if let State::Transfer { transfer, .. } = &self.state
             && transfer.kind() == Kind::Size(transfer.read())
@@ -753,7 +756,7 @@ impl MasterLink {
         }
     }
 
-    /// Limits an offset to the part of the stream that was applied without skipping a command.
+    /// Returns `offset`, or the offset before the first command that this replica could not execute if that is lower.
     pub fn complete_up_to(&self, offset: u64) -> u64 {
         self.skipped_at.map_or(offset, |at| at.min(offset))
     }

@@ -32,8 +32,8 @@ pub struct ReplyBuf {
     pub proto: Proto,
     /// Number of leading bytes that have already been sent. Stored here so that it moves with the buffer.
     pub sent: usize,
-    /// Length at which the output will be discarded instead of sent. Writes are not rejected, but a command with a very
-    /// large reply should poll `ReplyBuf::is_full`.
+    /// The output length at which the connection is closed and its output discarded. Appending beyond it still
+    /// succeeds, but a command with a very large reply should poll `ReplyBuf::is_full` and stop early.
     pub limit: usize,
 }
 
@@ -58,7 +58,8 @@ static BULK_HEADERS: [[u8; 8]; 100] = {
     heads
 };
 
-/// Upper bound on the length of a header or a double. Both are edited in place, so each must fit in one block.
+/// Upper bound on the encoded length of a header or a double. Both are edited in place after they are appended, so each
+/// must fit in one block.
 const SHORT_MAX: usize = 48;
 
 /// Position of an aggregate header that is written once its length is known.

@@ -40,8 +40,8 @@ pub struct Span {
 }
 
 impl Span {
-    /// Returns the span for big argument `index`. Its range is out of bounds for any buffer, so code that tries the
-    /// buffer first needs no extra check for big arguments.
+    /// Returns the span for big argument `index`. Its range is out of bounds for any buffer, so the bounds check of a
+    /// lookup in the read buffer also detects big arguments, at no extra cost.
     fn big_arg(index: usize) -> Span {
         Span { at: !(index as u32), len: u32::MAX }
     }
@@ -77,8 +77,8 @@ pub struct Parsed {
 pub struct Batch {
     spans: Vec<Span>,
     commands: Vec<Parsed>,
-    /// Big arguments of the first command, if it was resumed from a `Partial`. A caller that detaches big arguments
-    /// takes them from here.
+    /// The big arguments of the first command, if that command was resumed from a `Partial` that had moved them out of
+    /// the read buffer. The caller takes them from here.
     pub big_args: BigArgs,
 }
 
@@ -416,7 +416,8 @@ fn parse_args(
         // The header's `\n` is not checked, so `at` may be one byte past the received input.
         match line_end(buf, state.at + len as usize) {
             Some(b"\r\n") => {}
-            // If parsing continued, the rest of the value would be interpreted as commands.
+            // The declared length is wrong. If parsing continued, the rest of the value would be interpreted as
+            // commands.
             Some(_) => return Err(ProtocolError::WrongBulkLength),
             None => return Ok(()),
         }

@@ -45,7 +45,8 @@ pub struct RunContext {
 pub const MAX_RETAINED_BYTES: usize = 64 * 1024;
 /// Maximum total size of a command's arguments, because argument offsets are 32 bits wide.
 pub const ARGV_MAX: usize = u32::MAX as usize;
-/// Bytes hashed between two charges to the step budget.
+/// The number of bytes that `redis.sha1hex` hashes at a time. Each chunk is charged to the `StepBudget`, so that a
+/// timeout check can run in between.
 const HASH_CHUNK_LEN: usize = 1024 * 1024;
 pub const NO_ARGUMENT: &str = "ERR Please specify at least one argument for this redis lib call";
 pub const NO_HOST: &str = "ERR redis.call/pcall can only be called inside a script invocation";
@@ -206,7 +207,8 @@ unsafe extern "C-unwind" fn log(state: *mut ffi::lua_State) -> c_int {
             return raise_argument_error(state, "ERR Invalid debug level.");
         }
         for at in 2..=ffi::lua_gettop(state) {
-            // Converts numbers in place as `tostring` does. Command arguments get more digits.
+            // Convert numbers to strings in place, as `tostring` does. Otherwise `push_argument` would format them as
+            // command arguments, with more digits.
             bytes_at(state, at);
         }
         with_context(lua_of(state), |run| {
@@ -338,7 +340,7 @@ fn error_location(lua: &Lua) -> (Option<String>, i64) {
         level += 1;
         found = frame_at(level);
     }
-    // Skip sandbox frames: in Redis these are C functions.
+    // Skip the frames of functions defined in `sandbox.lua`: in Redis these are C functions.
     while in_sandbox(&found) {
         level += 1;
         found = frame_at(level);

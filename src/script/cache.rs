@@ -67,7 +67,8 @@ impl ScriptFlags {
 pub struct Script {
     /// Index of the script in the engine's function table.
     pub number: usize,
-    /// `None` if the script has no shebang line. Each of its commands is then checked when it is called.
+    /// `None` if the script has no shebang line. The script is then not checked up front; each of its commands is
+    /// checked when it is called.
     pub flags: Option<ScriptFlags>,
     /// Memory used outside the Lua state.
     bytes: usize,
@@ -308,7 +309,8 @@ mod tests {
         add(&engine, &mut cache, 1_000, Retention::Permanent);
         [5, 0, 1].iter().for_each(|i| assert!(cache.get_and_touch(&nth(*i)).is_some()));
         cache.make_permanent(&nth(2));
-        // Making script 2 permanent freed one LRU slot. After that, scripts 3, 4, 6 and 7 are evicted.
+        // Making script 2 permanent left room for one more evictable script, so the first addition evicts nothing. The
+        // next four evict scripts 3, 4, 6 and 7.
         let evicted: Vec<bool> = (2_000..2_005).map(|i| add(&engine, &mut cache, i, Retention::Evictable)).collect();
         assert_eq!(evicted, [false, true, true, true, true]);
         let known = |i: &usize| cache.get(&nth(*i)).is_some();

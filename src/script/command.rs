@@ -56,7 +56,8 @@ unsafe fn call_and_push_reply(state: *mut ffi::lua_State) -> bool {
     unsafe {
         let (outcome, verdict) = run(lua_of(state), state);
         if verdict == Verdict::Stop {
-            // The timeout check arms the hook so that the script fails at its next instruction.
+            // The host has asked to abort the script. Running the timeout check sets the instruction hook to fire at
+            // the next instruction, where the script then fails.
             if !StepBudget::of(state).check_timeout() {
                 ffi::lua_settop(state, -2);
             }

@@ -28,10 +28,11 @@ const LARGE_HEAP_TICK_INSTRUCTIONS: u32 = 1000;
 const LARGE_HEAP: usize = 64 * 1024 * 1024;
 /// Bytes that library functions may read or write between two timeout checks.
 const TICK_BYTES: usize = 4 * 1024 * 1024;
-/// Heap size from which the engine runs a GC step after each script. By default Lua waits until the heap is twice its
-/// live size; the engine's threshold approaches that for much larger heaps.
+/// Minimum Lua heap size at which the engine starts a GC cycle, which advances by one step after each script. For much
+/// larger heaps the threshold approaches Lua's default of twice the live size.
 const GC_MIN_THRESHOLD: usize = 92 * 1024;
-/// Heap size that is too large to be just the garbage of short scripts.
+/// A heap larger than this holds more than the garbage of short scripts, so `collect` drops `KEYS` and `ARGV` and runs
+/// extra GC cycles.
 const GC_HIGH_WATERMARK: usize = 4 * GC_MIN_THRESHOLD;
 /// Minimum heap growth between two GC cycles.
 const GC_MIN_GROWTH: usize = 16 * 1024;
@@ -173,7 +174,8 @@ impl ScriptEngine {
 
     /// Restores the default instruction hook after an aborted or debugged run.
     fn reset_hook(&self) {
-        // This call has succeeded before and should not fail. If it did, timeout checks would only run more often.
+        // Setting the hook has succeeded before and should not fail now. If it did, timeout checks would only run more
+        // often.
         let _ = set_tick_hook(&self.sandbox.lua, TICK_INSTRUCTIONS);
     }
 }
@@ -282,8 +284,8 @@ pub fn spend(lua: &Lua, bytes: usize) -> mlua::Result<()> {
     if due { tick(lua).map(|_| ()) } else { Ok(()) }
 }
 
-/// Runs the hook on every instruction after an abort. Code that catches the error immediately gets another one, until
-/// no `pcall` is left.
+/// Makes the instruction hook fire on every instruction, once the script must be aborted. A script that catches the
+/// abort error with `pcall` gets the error again at its next instruction, until no `pcall` is left.
 pub fn stop_soon(lua: &Lua) -> mlua::Result<()> {
     set_tick_hook(lua, 1)
 }

@@ -90,7 +90,7 @@ impl ScriptError {
     }
 }
 
-/// Token for a return value on the Lua stack. Holds the stack height before the run.
+/// Proof that a script's return value is on the Lua stack. Holds the height that the stack had before the run.
 #[must_use]
 pub struct Returned {
     base: c_int,

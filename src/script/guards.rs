@@ -64,7 +64,8 @@ unsafe fn find(state: *mut ffi::lua_State, map: c_int) -> bool {
 /// # Safety
 /// Same requirements as `find`.
 unsafe fn table_and_key(state: *mut ffi::lua_State) {
-    // SAFETY: the caller meets the requirements of `find`. The nil that `find` pushes stands in for a missing key.
+    // SAFETY: the caller meets the requirements of `find`. If the second argument is missing, the nil that `find`
+    // pushes takes its place.
     unsafe {
         if find(state, REAL) {
             ffi::lua_replace(state, 1);
@@ -104,7 +105,7 @@ unsafe extern "C-unwind" fn next(state: *mut ffi::lua_State) -> c_int {
 
 /// Implements `pairs`. Ordinary tables use Lua's built-in `next`, which avoids the proxy lookup.
 unsafe extern "C-unwind" fn pairs(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the new `next` closure gets the only upvalue it uses.
+    // SAFETY: `next` uses only the upvalue `REAL`, which the new closure is given.
     unsafe {
         if find(state, REAL) {
             ffi::lua_pushvalue(state, REAL);
@@ -127,7 +128,8 @@ unsafe extern "C-unwind" fn rawget(state: *mut ffi::lua_State) -> c_int {
     1
 }
 
-/// Implements `rawset`. Ignores attempts to set `__gc` on a table listed in `bare`.
+/// Implements `rawset`. Ignores attempts to set `__gc` on a metatable created by `newproxy`; these are listed in the
+/// table `bare`.
 unsafe extern "C-unwind" fn rawset(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: the key and value are directly above the table when they are set.
     unsafe {
@@ -175,8 +177,8 @@ unsafe extern "C-unwind" fn setmetatable(state: *mut ffi::lua_State) -> c_int {
 
 /// Implements `pcall`. An error raised by a command or a Rust function is returned as its message string.
 unsafe extern "C-unwind" fn pcall(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the status result is pushed before the call, which may fill the stack. After an error, two values are on
-    // the stack.
+    // SAFETY: the status `true` is pushed before the protected call, because the call's results may fill the stack.
+    // After an error, only the status and the error are on the stack.
     unsafe {
         if ffi::lua_gettop(state) == 0 {
             ffi::lua_pushnil(state);

@@ -15,7 +15,8 @@ use std::os::raw::c_void;
 
 use mlua::{Lua, ffi};
 
-/// Allocations of at least this size may fail. The Lua stack of a C function is far smaller.
+/// Allocations of at least this size may fail. Growing the Lua stack for a C function needs far less, so it never
+/// fails.
 const MIN_FALLIBLE_SIZE: usize = 1024 * 1024;
 /// Maximum allocation size. With overcommit, a larger allocation could succeed and get the server killed when the
 /// script fills it. No command accepts a string this long.
@@ -23,9 +24,9 @@ const MAX_ALLOCATION_SIZE: usize = 4 << 30;
 
 /// Guard that installs `allocate` as the allocator of a Lua state.
 ///
-/// mlua's own allocator aborts the process when an allocation fails. With a foreign allocator, mlua expects memory
-/// errors from every Lua call. The guard must be dropped before the state, because mlua only frees its allocator's data
-/// if that allocator is installed.
+/// mlua's own allocator aborts the process when an allocation fails. With any other allocator, mlua is prepared for a
+/// memory error from every Lua call. The guard must be dropped before the state: dropping it reinstalls mlua's
+/// allocator, and mlua frees that allocator's data only if it is installed.
 pub struct AllocatorGuard {
     state: *mut ffi::lua_State,
     previous: (ffi::lua_Alloc, *mut c_void),

@@ -22,7 +22,8 @@ use mlua::{Function, IntoLua, IntoLuaMulti, Lua, MultiValue, Result, Table, Valu
 /// rest.
 const MAX_DIRECT_ARGS: c_int = 250;
 
-/// String arguments up to this total size are not counted towards the timeout check.
+/// String arguments up to this total size do not count toward the number of processed bytes that triggers a timeout
+/// check.
 const MAX_UNCOUNTED_BYTES: usize = 1024;
 
 /// The error of a wrapped Rust function.

@@ -104,8 +104,9 @@ pub unsafe fn register_functions(
     Ok(())
 }
 
-/// Makes the instruction hook also fire at the end of each GC cycle. A few instructions can concatenate or copy strings
-/// for minutes, but not without producing garbage.
+/// Makes the instruction hook, which runs the timeout check, also fire at the end of each GC cycle. Counting
+/// instructions is not enough: a few instructions can spend minutes concatenating or copying strings. Such work always
+/// produces garbage, so it triggers GC cycles.
 pub fn hook_gc_cycles(lua: &Lua) -> mlua::Result<()> {
     // SAFETY: the closure leaves nothing on the stack.
     unsafe {
@@ -164,8 +165,8 @@ pub fn schedule_hook(lua: &Lua, instructions: u32) -> mlua::Result<()> {
     unsafe { lua.exec_raw((), |state| set_hook_count(state, instructions as c_int)) }
 }
 
-/// The number of work steps left until the next timeout check. The counter is the first upvalue of each function, and
-/// the check function is the second.
+/// The number of work steps left until the next timeout check. In each function created by `closure`, this counter is
+/// the first upvalue and the timeout check function is the second.
 #[derive(Clone, Copy)]
 pub struct StepBudget {
     state: *mut ffi::lua_State,

@@ -40,8 +40,8 @@ pub struct Sandbox {
 
 pub fn new(version: (&str, u32), seed: u32, deprecated: bool) -> mlua::Result<Sandbox> {
     let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
-    // With `false`, mlua would install its own `pcall`, which aborts the process at the C call nesting limit instead of
-    // raising an error.
+    // With `catch_rust_panics(false)`, mlua would install its own `pcall`, which aborts the process at the C call
+    // nesting limit instead of raising an error.
     let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(true))?;
     let allocator = AllocatorGuard::install(&lua)?;
     let globals = lua.globals();

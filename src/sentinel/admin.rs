@@ -41,7 +41,7 @@ impl Sentinel {
         }
     }
 
-    /// Notifies all masters that this sentinel is shutting down, so that they do not wait for its grants.
+    /// Notifies all masters that this sentinel is shutting down, so that they do not wait for its lease grants.
     pub fn stop(&mut self) {
         for key in self.masters.keys().copied().collect::<Vec<_>>() {
             self.send_lease_leave(key);

@@ -244,7 +244,8 @@ impl Sentinel {
         }
         lines.add("config-epoch", &[name, master.config_epoch.to_string().as_bytes()]);
         lines.add("leader-epoch", &[name, master.vote.epoch.to_string().as_bytes()]);
-        // During a failover the old master is written as a replica. Redis refuses a file that has an address twice.
+        // During a failover the old master is written as a replica. Each address is written only once, because Redis
+        // refuses a file with duplicates.
         let mut written = BTreeSet::from([(host, port)]);
         for server in master.replicas.values().map(|replica| &replica.server).chain([&master.server]) {
             let (host, port) = host_and_port(&server.address);

@@ -44,7 +44,7 @@ impl Address {
         self.port == other.port && (has_same_ip || self.host.eq_ignore_ascii_case(&other.host))
     }
 
-    /// Returns false for a host name from the file that has not been resolved yet.
+    /// Returns false for a host name from sentinel.conf that has not been resolved yet.
     pub(super) fn is_resolved(&self) -> bool {
         !self.ip.is_unspecified()
     }
@@ -108,8 +108,8 @@ pub enum Action {
     Send(LinkId, Vec<Vec<u8>>),
     /// Resolve this hostname and pass the result to [`Sentinel::set_address`].
     Resolve(String),
-    /// Write the configuration file. With `sync`, write it before the next action. If that fails while
-    /// [`Sentinel::grants_leases`], the core's replies and requests must not be sent.
+    /// Write the configuration file. With `sync`, write it before the next action. If that write fails and
+    /// [`Sentinel::grants_leases`] is true, the driver must not send this sentinel's replies and requests.
     Save {
         sync: bool,
     },
@@ -260,8 +260,8 @@ impl Sentinel {
         self.id_counter
     }
 
-    /// Returns the host to announce for an address: the hostname with `announce-hostnames` or if it is unresolved,
-    /// otherwise the IP address.
+    /// Returns the host to announce for an address: the hostname if `announce-hostnames` is set or the name is
+    /// unresolved, and otherwise the IP address.
     pub(super) fn display_host<'a>(&self, address: &'a Address) -> std::borrow::Cow<'a, str> {
         match self.settings.announce_hostnames || !address.is_resolved() {
             true => address.host.as_str().into(),
@@ -340,7 +340,8 @@ impl Sentinel {
         let is_new = self.resolved_hosts.insert(host.to_string(), ip).is_none();
         for master in self.masters.values_mut() {
             if is_new && master.server.info.replicas.iter().any(|(listed, _)| listed == host) {
-                // The last INFO listed a replica that could not be added without its address.
+                // The master's last INFO listed a replica under this hostname, which could not be added while the name
+                // was unresolved. Request INFO again.
                 master.server.info_sent_at = None;
             }
             let servers = master.replicas.values_mut().map(|replica| &mut replica.server.address);

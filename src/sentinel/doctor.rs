@@ -134,8 +134,8 @@ impl Sentinel {
         Ok(text)
     }
 
-    /// Logs the diagnosis once it has changed and stayed the same for `LOG_DELAY_MS`. A change of the best replica is
-    /// ignored, because it happens all the time.
+    /// Logs the diagnosis once it has changed and then stayed the same for `LOG_DELAY_MS`. A change in which replica
+    /// would be promoted is ignored, because it happens all the time.
     pub(super) fn check_health(&mut self, facts: &Facts, key: Key) {
         let health = &self.masters[&key].health;
         if health.checked_at.is_some_and(|at| facts.now.since(at) < PERIOD_MS) {

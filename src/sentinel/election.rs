@@ -88,8 +88,8 @@ impl Sentinel {
             .filter(|vote| vote.epoch == epoch)
             .filter_map(|vote| vote.leader.as_deref())
             .collect();
-        // A peer that is down is not expected to vote. If it has already voted without this sentinel's knowledge, any
-        // resulting win is superseded by the next epoch.
+        // Count the votes that may still be cast. A peer that is down is not expected to vote. If it did vote without
+        // this sentinel's knowledge and so produced a winner, the election in the next epoch supersedes that result.
         let may_vote = |vote: &Vote| vote.epoch != epoch || vote.leader.is_none();
         let outstanding =
             master.peers.values().filter(|peer| peer.down_since.is_none() && may_vote(&peer.vote)).count()
@@ -105,8 +105,8 @@ impl Sentinel {
         }
     }
 
-    /// Returns this sentinel's position by id among the reachable sentinels. Rank 0 starts an election immediately; the
-    /// others wait in case it does not.
+    /// Returns this sentinel's position among the reachable sentinels, sorted by id. The sentinel of rank 0 starts an
+    /// election immediately; the others wait, and start one only if it has not.
     pub(super) fn rank(&self, master: &Master) -> i64 {
         let is_before = |id: &str| id < self.id.as_str();
         master.peers.values().filter(|peer| peer.down_since.is_none() && is_before(&peer.id)).count() as i64

@@ -18,14 +18,15 @@ use super::selection::is_ahead;
 use crate::base::millis::Millis;
 use crate::resp::reader::Element;
 
-/// The delay per rank before a sentinel starts an election. It exceeds the spread of the times at which the sentinels
-/// reach ODOWN.
+/// A sentinel waits this long, multiplied by its rank, before it starts an election. The delay exceeds the differences
+/// between the times at which the sentinels reach ODOWN.
 pub(super) const RANK_MS: i64 = 250;
 /// The time that a master has to reply to FAILOVER TO.
 const REPLY_MS: i64 = 1_000;
-/// SENTINEL FAILOVER waits this long for a replica of a healthy master to connect to it.
+/// When SENTINEL FAILOVER replaces a healthy master, it waits this long for a replica to connect to that master.
 const LINK_MS: i64 = 10_000;
-/// The selection waits this long for a current INFO from each server; longer while the master still accepts writes.
+/// Replica selection waits this long for a current INFO from each server. The longer `HEALTHY_CHOICE_MS` applies while
+/// the master still accepts writes.
 const CHOICE_MS: i64 = 500;
 const HEALTHY_CHOICE_MS: i64 = 2_000;
 /// How long a master that has stepped down is given to promote its replica.
@@ -124,7 +125,8 @@ impl Sentinel {
         let usable = 1 + master.peers.values().filter(|peer| peer.down_since.is_none()).count();
         let cannot_succeed =
             usable < master.majority() || (master.failures > 0 && self.select_replica(facts, master).is_none());
-        // A sentinel that reaches no replica goes last, because winning would only delay the others.
+        // A sentinel that reaches no replica gets the last rank: it could not promote one, so its winning the election
+        // would only delay the failover.
         let is_reachable = |replica: &Replica| replica.server.down_since.is_none() && self.is_up(&replica.server);
         let is_last = !master.replicas.values().any(is_reachable);
         let rank = self.rank(master) + if is_last { master.peers.len() as i64 + 1 } else { 0 };
@@ -168,7 +170,7 @@ impl Sentinel {
         master.peers.values_mut().for_each(|peer| peer.asked_at = None);
         self.emit(Level::Warning, "+try-failover", InstanceId::Master(key), "");
         if is_forced {
-            // The hello carries the new epoch, on which the other sentinels poll more often.
+            // The hello carries the new epoch. When the other sentinels see it, they request INFO more often.
             self.broadcast_hello(facts, key);
             self.poll(facts, InstanceId::Master(key));
         } else {
@@ -399,7 +401,8 @@ impl Sentinel {
         let Some(replica) = failover.promoted else { return };
         let waited = facts.now.since(failover.since);
         let master = &self.masters[&key];
-        // A master that has stepped down has sent all its writes, but may be unable to log in to the replica.
+        // A master that has stepped down has sent all its writes, but its handover can still stall, for example if it
+        // cannot authenticate to the replica.
         let is_stuck = master.server.role == Role::Replica && facts.now.since(master.server.role_since) > TAKEOVER_MS;
         let is_late = waited > handover_ms(master) + REPLY_MS || !self.is_up(&master.server);
         if failover.is_handed_over && (is_stuck || is_late) {
@@ -444,8 +447,9 @@ impl Sentinel {
         }
     }
 
-    /// Handles an INFO in which the selected replica reports the master role. The server may have been a master already
-    /// and not have received REPLICAOF NO ONE yet, so the failover waits for that reply before it ends.
+    /// Handles an INFO in which the selected replica reports the master role. This does not prove that it has received
+    /// REPLICAOF NO ONE, because it may have been a master already. The failover therefore does not end until that
+    /// command has been acknowledged.
     pub(super) fn on_promoted(&mut self, facts: &Facts, key: Key, replica: Key) {
         let master = self.masters.get_mut(&key).expect("master exists");
         let Some(failover) = master.failover.as_mut().filter(|it| it.state == State::WaitPromotion) else { return };
@@ -463,8 +467,8 @@ impl Sentinel {
         self.run_reconfig_script(key, "leader", &old, &new);
         self.begin_lease(facts, InstanceId::Replica(key, replica));
         if is_old_reachable {
-            // Demote the old master so that it accepts no writes that would be lost. This precedes the hello, which
-            // blocks on a paused master.
+            // Demote the old master so that it accepts no writes that would be lost. Do this before sending the hello,
+            // because PUBLISH blocks on a paused master and would delay the demotion.
             self.send_replicaof(InstanceId::Master(key), Some(&new));
         }
         self.broadcast_hello(facts, key);
@@ -521,8 +525,8 @@ impl Sentinel {
         let is_pending = |(key, replica): (&Key, &Replica)| {
             *key != promoted && replica.reconf != Some(Reconf::Done) && replica.server.down_since.is_none()
         };
-        // If the new master is down too, end the failover: the server can be failed over only once it is monitored as
-        // the master.
+        // If the new master is down too, end this failover now: the new master can itself be failed over only once it
+        // is monitored as the master.
         let is_down = master.replicas[&promoted].server.down_since.is_some();
         // The new master must have executed REPLICAOF NO ONE and rewritten its configuration first, because ending the
         // failover closes this connection.

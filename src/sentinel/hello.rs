@@ -118,7 +118,8 @@ impl Sentinel {
         let Some(peer) = self.learn_peer(facts, key, &hello) else { return };
         self.learn_epoch(key, hello.current_epoch);
         self.learn_config(facts, key, peer, &hello);
-        // A switch of the master recreates the replicas but keeps the peers, so `peer` is still valid.
+        // `learn_config` may have switched the master. That recreates the replicas but keeps the peers, so `peer` is
+        // still valid.
         if let Some(peer) = self.masters.get_mut(&key).and_then(|master| master.peers.get_mut(&peer)) {
             (peer.hello_received_at, peer.has_received_hello) = (facts.now, true);
         }
@@ -226,12 +227,14 @@ impl Sentinel {
         if hello.config_epoch <= master.config_epoch {
             return self.record_epoch_conflict(facts, key, hello);
         }
-        // Do not adopt the epoch without the master's address. The next hello carries both again.
+        // If the master's hostname is not resolved yet, do not adopt the configuration epoch either. The next hello
+        // carries both again.
         let Some(address) = self.resolve_cached(hello.master_host, hello.master_port) else { return };
         let master = self.masters.get_mut(&key).expect("master exists");
         master.config_epoch = hello.config_epoch;
         if master.server.address.is_same(&address) {
-            // The cached IP address of the old name may have been reassigned to the new master.
+            // Adopt the announced hostname. The addresses may match only because the IP address cached for the old
+            // hostname has been reassigned to the new master.
             if address.host.parse::<IpAddr>().is_err() {
                 master.server.address = address;
             }

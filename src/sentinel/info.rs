@@ -33,7 +33,7 @@ pub struct Info {
     pub is_cluster_node: bool,
     /// The number of keys in all databases.
     pub keys: u64,
-    /// An earlier INFO of this process showed keys under the same replication id.
+    /// True if an earlier INFO showed keys, and the server has neither restarted nor changed its replication id since.
     pub had_keys: bool,
     pub is_loading: bool,
     /// The replica could not execute a command of its master.

@@ -21,7 +21,8 @@ impl Sentinel {
         replica.role == Role::Master && master.server.info.master.as_ref().is_some_and(is_followed)
     }
 
-    /// Returns true if the master is in sync with a successor that no sentinel has announced. It then counts as down.
+    /// Returns true if the master has handed its role over to a replica and now replicates from it, but no sentinel has
+    /// announced that replica as the new master. The master then counts as down.
     pub(super) fn has_unannounced_successor(&self, facts: &Facts, master: &Master) -> bool {
         let is_eligible =
             |it: &Replica| self.is_successor(master, &it.server) && self.ineligible_reason(facts, master, it).is_none();
@@ -43,7 +44,8 @@ impl Sentinel {
             && self.replicates_from_replica(master, server, host, *port)
     }
 
-    /// Returns true if the group has no leader and a replica should replace the master, which then counts as down.
+    /// Returns true if no server in the group is a master and a replica may have newer data than the monitored master.
+    /// The monitored master then counts as down, so that it is replaced.
     pub(super) fn is_behind_replica(&self, facts: &Facts, master: &Master) -> bool {
         let is_better = |replica: &Replica| {
             let server = &replica.server;
@@ -52,12 +54,14 @@ impl Sentinel {
         self.has_no_leader(facts, master) && master.replicas.values().any(is_better)
     }
 
-    /// Sends REPLICAOF NO ONE to the master of a group without a leader if it has the newest data.
+    /// If no server in the group is a master, sends REPLICAOF NO ONE to the monitored master, provided that it has the
+    /// newest data.
     pub(super) fn restore_master_role(&mut self, facts: &Facts, key: Key) {
         let master = &self.masters[&key];
         let is_better = |replica: &Replica| is_ahead(&replica.server.info, &master.server.info);
         let has_newest_data = master.server.info.keys > 0 && !master.replicas.values().any(is_better);
-        // After a vote, the master may just have copied the replica that another sentinel is promoting.
+        // Wait after voting for a failover: the master may have the newest data only because it has just synchronized
+        // with the replica that another sentinel is promoting.
         let has_voted = master.backoff.as_ref().is_some_and(|backoff| facts.now < backoff.until);
         let is_undecided = master.failover.is_some() || master.epoch_conflict_since().is_some() || has_voted;
         if self.has_no_leader(facts, master)

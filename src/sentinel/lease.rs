@@ -22,16 +22,17 @@ use crate::base::millis::Millis;
 const PRESENT_MS: i64 = 10_000;
 /// A sentinel is assumed to grant no leases if it publishes hellos for this long without sending a lease command.
 const HELLOS_ONLY_MS: i64 = 1_500;
-/// A promotion follows its announcement within this time.
+/// The maximum time between a sentinel's announcement that this server will be promoted and the promotion itself.
 const PROMOTION_MS: i64 = 30_000;
 /// The longest wait for the first lease after a restart or a promotion.
 const FIRST_LEASE_MS: i64 = 60_000;
-/// How long to wait for any granting sentinel when the lease file may not belong to this server. Sentinels reconnect
-/// every second.
+/// How long a restarted master waits for any sentinel that grants leases, if its lease file may belong to another
+/// server. Sentinels reconnect every second.
 const UNCONFIRMED_MS: i64 = 1_500;
 /// Bounds the memory that clients can occupy with invented sentinel ids.
 const SENTINELS_MAX: usize = 100;
-/// A renewal is late after this many periods. The timestamp that it carries is already one or two periods old.
+/// A renewal is late after this many renewal periods, counted from the timestamp in the last grant. That timestamp is
+/// already one or two periods old when the grant arrives.
 const LATE_PERIODS: i64 = 5;
 
 /// Delimiters of the list of failover candidates in the lease file, so that a truncated list is detected.
@@ -61,13 +62,14 @@ struct Term {
     until: Option<Millis>,
     on_time_until: Option<Millis>,
     has_held: bool,
-    /// `None` while the master cannot know all replicas that could be promoted.
+    /// The failover candidates: the replicas that could be promoted. `None` while the master cannot know all of them.
     candidates: Option<BTreeSet<String>>,
     /// The number of sentinels from which the majority is computed.
     group_size: usize,
     /// True if the group size was reported by the sentinel that won the election.
     is_elected: bool,
-    /// True if no sentinel of the last granting majority reported a larger group, so half of the grants keep the lease.
+    /// True if grants from half of the sentinels are enough to keep the lease. This requires that no sentinel reported
+    /// a group larger than `group_size` when a majority last granted.
     keeps_with_half: bool,
     /// When a sentinel began to report a group smaller than `group_size`.
     smaller_since: Option<Millis>,
@@ -100,9 +102,9 @@ impl Default for Lease {
 }
 
 impl Lease {
-    /// Restores the state of a restarted master, which may have been replaced while it was down, from the output of
-    /// [`Lease::to_file`]. Unless `is_confirmed` is set, the file applies only if a granting sentinel connects
-    /// promptly.
+    /// Restores the state of a restarted master from the output of [`Lease::to_file`]. The master may have been
+    /// replaced while it was down, so it first waits for a lease. If `is_confirmed` is false, the file may belong to
+    /// another server, and it applies only if a sentinel that grants leases connects within `UNCONFIRMED_MS`.
     pub fn resume(now: Millis, text: &str, is_confirmed: bool) -> Lease {
         let list = text.strip_suffix(LIST_END).and_then(|text| text.rsplit('\n').next()?.strip_prefix(LIST_START));
         let term = Term {
@@ -146,7 +148,8 @@ impl Lease {
         self.is_held(now) && self.term.on_time_until.is_some_and(|until| now < until)
     }
 
-    /// Returns true during the short wait in which only an unconfirmed lease file requires the lease.
+    /// Returns true during the short wait after a restart in which the only reason to require a lease is a lease file
+    /// that may belong to another server.
     pub fn is_unconfirmed(&self) -> bool {
         self.term.is_unconfirmed
     }
@@ -172,7 +175,8 @@ impl Lease {
         is_due
     }
 
-    /// Handles REPLICAOF NO ONE. A replaced master that has not been demoted yet can be promoted again.
+    /// Handles REPLICAOF NO ONE. The server may be a master already (`was_master`): a master that was replaced but not
+    /// demoted yet can be promoted again.
     pub fn on_promotion(&mut self, now: Millis, was_master: bool) {
         let announced = self.promotion.take().filter(|(until, _)| now < *until);
         if was_master && (self.is_held(now) || announced.is_none()) {
@@ -290,9 +294,10 @@ impl Lease {
         observed.chain(reported).next().cloned().map(OffReason::Unsupported)
     }
 
-    /// Updates the group size to the smallest reported size, because sentinels remember dead peers until SENTINEL
-    /// RESET. A sentinel that was just reset or lost its file reports too few, so the size shrinks only after
-    /// `PRESENT_MS`, and only if that many sentinels are granting.
+    /// Updates the group size to the smallest size that a sentinel reports. Larger reports may include dead peers,
+    /// which sentinels remember until SENTINEL RESET. However, a sentinel that was just reset or lost its configuration
+    /// file reports too few. The size therefore shrinks only after `PRESENT_MS`, and only if at least as many sentinels
+    /// as the new size are granting.
     fn update_group_size(&mut self, now: Millis) {
         let sizes = || self.present(now).map(|grantor| grantor.last.sentinels);
         let (smallest, largest, present) = (sizes().min().unwrap_or(0), sizes().max().unwrap_or(0), sizes().count());

@@ -8,11 +8,12 @@
 
 use crate::base::num;
 
-/// Replaces the timestamp in [`LeaseCommand::Promote`].
+/// The word that is sent in place of the timestamp argument to mark a [`LeaseCommand::Promote`].
 const NEXT: &str = "next";
 const ON: &str = "on";
 const RESTARTED: &str = "back";
-/// An extra entry in the list of grantors. Release 0.1.0 ignores it as an unknown sentinel id.
+/// An extra entry in the reply's list of grantors, which means that the master holds the lease. Release 0.1.0 ignores
+/// it as an unknown sentinel id.
 const HELD: &str = "held";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +32,7 @@ pub struct Renewal {
     pub sentinel: String,
     /// The duration of a grant; 0 if leases are disabled on this sentinel.
     pub ms: i64,
-    /// The timestamp of the server's last reply; 0 grants nothing.
+    /// The timestamp from the server's last reply, from which the grant runs. With 0, the command grants nothing.
     pub stamp: i64,
     /// The number of sentinels that the sender knows, alive or not.
     pub sentinels: usize,
@@ -87,7 +88,7 @@ impl LeaseCommand {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OffReason {
     NotOffered,
-    /// A single sentinel cannot distinguish its own partition from the master's.
+    /// There is only one sentinel, which cannot distinguish whether it or the master is cut off from the network.
     SingleSentinel,
     NoMajority,
     /// The sentinel with this id sends no lease commands.

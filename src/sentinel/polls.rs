@@ -46,7 +46,8 @@ impl Sentinel {
     }
 
     fn info_period(&self, facts: &Facts, instance: InstanceId) -> i64 {
-        // A new epoch means that a failover has begun somewhere, and its sentinel may stop before announcing the result.
+        // Request INFO more often after a new epoch: a failover has begun somewhere, and the sentinel that runs it may
+        // stop before announcing the result.
         let is_new_epoch = self.epoch_change.1.is_some_and(|at| facts.now.since(at) < self.times.info_period);
         let normal = if is_new_epoch { self.times.info_period.min(1_000) } else { self.times.info_period };
         let Some(master) = self.masters.get(&instance.master()) else { return normal };

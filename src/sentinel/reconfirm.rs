@@ -102,7 +102,8 @@ impl Sentinel {
             return false;
         }
         let delay = self.rank(master) * RANK_MS;
-        // Sentinels that follow the other master do not know this master's address, and do not vote.
+        // An epoch conflict calls for a reconfirmation. The sentinels that follow the other master will not vote in it,
+        // because they do not monitor a master at this address.
         let is_conflict_due = |since: Millis| facts.now.since(since) >= delay;
         // The master's INFO must be newer than the end of the election, because the master may already have been
         // demoted.

@@ -159,8 +159,8 @@ impl Sentinel {
     }
 
     /// Sends a lease command without a grant to a server other than the current master. The reply shows whether the
-    /// server supports leases. A replaced master learns from the command that its successor is a candidate that lacks
-    /// its writes.
+    /// server supports leases. The command also lists the current master as a failover candidate, so a replaced master
+    /// learns that a candidate lacks its writes.
     fn offer_without_grant(&mut self, instance: InstanceId) {
         let master = &self.masters[&instance.master()];
         if !master.config.lease {
@@ -173,7 +173,8 @@ impl Sentinel {
                 offer.replicas.retain(|other| *other != own);
                 offer.replicas.push(format!("{}:{}", master.server.address.host, master.server.address.port));
             }
-            // The old master, while this sentinel finishes its failover.
+            // The instance is the old master, and this sentinel is still finishing the failover. Send the offer
+            // unchanged.
             InstanceId::Master(_) => {}
             _ => return,
         }
@@ -254,7 +255,8 @@ impl Sentinel {
     /// Stops the grants to the master after a vote for a failover.
     pub(super) fn withhold_lease(&mut self, facts: &Facts, key: Key) {
         let master = self.masters.get_mut(&key).expect("master exists");
-        // If this sentinel still reaches the master, the winner first waits for its last grant to expire.
+        // If this sentinel still reaches the master, allow extra time: the winner of the election first waits for this
+        // sentinel's last grant to expire.
         let grant_ms = if master.server.down_since.is_some() { 0 } else { lease_with_drift_ms(master) };
         let until = facts.now.plus(grant_ms + ELECTION_MS + RECONFIRM_MS);
         master.grants.withheld = Some((endpoint(&master.server.address), until));
@@ -264,13 +266,16 @@ impl Sentinel {
     pub(super) fn election_deadline(&self, master: &Master) -> Option<Millis> {
         let grants = &master.grants;
         let has_open_vote = master.vote.epoch > master.config_epoch && master.config.lease && grants.was_on;
-        // The file has only the epoch of a vote, not its time.
+        // After a restart the time of the vote is unknown, because sentinel.conf stores only its epoch. Count from the
+        // start of monitoring instead.
         let over = grants.withheld.map_or(grants.created_at.plus(ELECTION_MS), |(_, until)| until.plus(-RECONFIRM_MS));
         has_open_vote.then_some(over)
     }
 
-    /// Returns true if the master's lease has expired, `waited` ms after the election of `epoch`. A peer counts only if
-    /// it sees the master down and has voted: without the vote it could grant again at any moment.
+    /// Returns true if the master's lease has certainly expired, `waited` ms after the election of `epoch`. That is the
+    /// case once a full lease duration has passed, or once too few sentinels are still granting. A peer is known to
+    /// have stopped granting only if it sees the master down and has voted: without the vote it could grant again at
+    /// any moment.
     pub(super) fn is_lease_over(&self, master: &Master, epoch: u64, waited: i64) -> bool {
         let is_bound = |peer: &&Peer| peer.sees_master_down && peer.vote.epoch >= epoch;
         let missing = 1 + master.peers.values().filter(is_bound).count();
@@ -280,14 +285,16 @@ impl Sentinel {
 
     fn lease_offer(&self, master: &Master, stamp: i64) -> Renewal {
         let is_non_granting = |peer: &&Peer| peer.supports_leases == Some(false) && peer.down_since.is_none();
-        // A replica that is down can return and be promoted. Port 0 is a backup client that used SYNC.
+        // Replicas that are down are candidates too, because they can return and be promoted. A replica with port 0 is
+        // not: it is a backup client that used SYNC.
         let is_candidate = |replica: &&Replica| replica.server.info.priority != 0 && replica.server.address.port != 0;
         let candidates = master.replicas.values().filter(is_candidate);
         Renewal {
             sentinel: self.id.clone(),
             ms: if master.config.lease { lease_ms(master) } else { 0 },
             stamp,
-            // A sentinel without its file may not have discovered its peers yet.
+            // Report at least the quorum, because a sentinel that lost its configuration file may not have discovered
+            // its peers yet.
             sentinels: (master.peers.len() + 1).max(master.config.quorum as usize),
             non_granting: master.peers.values().filter(is_non_granting).map(|peer| peer.id.clone()).collect(),
             replicas: candidates.map(|replica| self.candidate_name(master, replica)).collect(),
@@ -400,7 +407,8 @@ impl Sentinel {
         }
     }
 
-    /// Returns true if this server may still hold the grant that the new master waits for.
+    /// Returns true if this server may still hold this sentinel's grant, which cannot go to the new master until it is
+    /// released or has expired.
     pub(super) fn awaits_release(&self, facts: &Facts, instance: InstanceId) -> bool {
         let Some(master) = self.masters.get(&instance.master()) else { return false };
         let from = self.server(instance).map(|server| endpoint(&server.address));

@@ -119,7 +119,8 @@ impl Sentinel {
     fn is_former_master(&self, facts: &Facts, key: Key, replica: &Replica) -> bool {
         let master = &self.masters[&key];
         let (old, new) = (&replica.server.info, &master.server.info);
-        // The current master branched off from the history that this server is still on, or has restarted from.
+        // If one of this server's replication ids is the current master's previous id, the current master branched off
+        // from the history that this server is still on, or has restarted from.
         let is_past = |replid: &str| is_replid_set(replid) && replid == new.replid2;
         // The server may also have lost its data and have no previous replication id, or have restarted from an even
         // older snapshot.

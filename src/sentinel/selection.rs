@@ -29,7 +29,8 @@ enum DataOrigin {
 fn data_origin(master: &Server, replica: &Server) -> DataOrigin {
     let (master_info, info) = (&master.info, &replica.info);
     let followed_ms = replica.info_at.map_or(0, |at| at.since(replica.followed_since));
-    // INFO reports whole seconds.
+    // The replica has synchronized if its link is up, or went down after it began to follow this master. The margin of
+    // one second is needed because INFO reports the downtime in whole seconds.
     let has_synced = info.is_link_up || (0..followed_ms - 1_000).contains(&info.link_down_ms);
     let has_replid = |replid: &str| [&info.replid, &info.replid2].into_iter().any(|known| known == replid);
     match () {
@@ -42,7 +43,8 @@ fn data_origin(master: &Server, replica: &Server) -> DataOrigin {
     }
 }
 
-/// Returns true if `info` is empty while `other` has keys, unless it is known to have replicated their deletion.
+/// Returns true if the server described by `info` has no keys while `other` has some, unless it is known to be empty
+/// because it replicated their deletion.
 fn lacks_data_of(info: &Info, other: &Info) -> bool {
     let continues = [&info.replid, &info.replid2].contains(&&other.replid) && info.offset >= other.offset;
     !info.has_data() && other.has_data() && !continues && !info.had_keys
@@ -68,12 +70,14 @@ impl Sentinel {
         let info_max = if is_master_down { times.ping_period * 5 } else { times.info_period * 3 };
         let silence =
             self.instance_links.get(&server.instance_link).map_or(i64::MAX, |link| facts.now.since(link.available_at));
-        // A master has accepted no writes since it began to report the replica role.
+        // A master that reports the replica role has accepted no writes since then, so that time counts like downtime
+        // when a replica's staleness is judged.
         let demoted_at = (master.server.role == Role::Replica).then_some(master.server.role_since);
         let missed_since = master.server.down_since.into_iter().chain(demoted_at).min();
         let down_ms = missed_since.map_or(0, |since| facts.now.since(since));
         let link_down_max = master.config.down_after.saturating_mul(10).saturating_add(down_ms);
-        // After a partition an old master may answer first. The current one answers within this time if it is alive.
+        // After a partition, a former master may become reachable before the current master does. Do not promote it
+        // until it has been connected for four ping periods, within which the current master replies if it is alive.
         let is_old_master = info.role == Some(Role::Master) && !replica.has_followed;
         let is_recent = |at: Millis| facts.now.since(at) < times.ping_period * 4;
         let is_new =
@@ -117,7 +121,7 @@ impl Sentinel {
                 data_origin(&master.server, server),
                 info.has_skipped,
             );
-            // Replicas that restarted from an AOF all report the offset 1.
+            // Replicas that restarted from an AOF all report the offset 1, so rank them by their number of keys.
             let keys = if info.offset <= 1 { info.keys } else { 0 };
             (data, info.priority, Reverse((info.offset, keys)), info.run_id.is_none(), info.run_id.clone())
         };

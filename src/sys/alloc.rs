@@ -171,7 +171,7 @@ fn small_class(size: usize) -> usize {
     (size + step_mask) & !step_mask
 }
 
-/// Blocks up to this size are allocated from slabs for every page size.
+/// Blocks up to this size are allocated from slabs, whatever the page size.
 const SMALL_EVERYWHERE: usize = 14 * 1024;
 
 fn large_class(size: usize) -> usize {

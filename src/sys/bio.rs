@@ -77,7 +77,7 @@ impl Bio {
         let list = cpu_list.to_owned();
         let blocked = SignalsBlocked::now();
         std::thread::Builder::new().name("bio".to_string()).stack_size(256 << 10).spawn(move || {
-            // The receiver does not wait for this if the list is empty.
+            // Sending may fail, because the caller does not wait for the result if the CPU list is empty.
             let _ = bind_tx.send(affinity::bind_thread(&list));
             work(jobs);
         })?;
@@ -132,7 +132,8 @@ impl Bio {
 
     /// Returns the fsynced offset and any fsync error that has not been cleared.
     pub fn fsync_state(&self) -> FsyncState {
-        // Load in this order, so that a success is never observed without an earlier failure.
+        // Load the offset before the errno. In the opposite order, the offset of a successful fsync could be returned
+        // without the error of an earlier fsync that failed.
         let synced_upto = SYNCED_UPTO.load(Ordering::Acquire);
         let errno = FSYNC_ERRNO.load(Ordering::Acquire);
         FsyncState { synced_upto, errno, failed_upto: FAILED_UPTO.load(Ordering::Acquire) }

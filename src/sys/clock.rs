@@ -22,10 +22,12 @@ static NS_PER_TICK: AtomicU64 = AtomicU64::new(1 << 32);
 /// Whether ticks come from the time-stamp counter. Set once, by the first [`Clock::new`].
 static TSC: AtomicBool = AtomicBool::new(false);
 
-/// How long the first calibration spins. The error of two readings is some 50 ns, so this gives 1 part in 20,000.
+/// How long the first calibration spins. Two clock readings have a combined error of about 50 ns, so the measured tick
+/// rate is accurate to 1 part in 20,000.
 const FIRST_SPIN_NS: u64 = 1_000_000;
 
-/// Calibration is refined each time the span since the start has doubled, until it is this long (1 part in 10^9).
+/// The calibration is repeated each time the time since startup has doubled, until it reaches this value. The tick rate
+/// is then accurate to 1 part in 10^9.
 const LONGEST_SPAN_NS: u64 = 64_000_000_000;
 
 /// Interval between reads of the kernel clocks. In between, time is extrapolated from ticks, which costs a quarter as

@@ -44,7 +44,8 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Reports that startup has succeeded so far and that loading begins, which the parent does not wait out.
+    /// Reports that startup has succeeded so far and that loading begins. The parent then waits at most `LOADING_WAIT`
+    /// longer.
     pub fn loading(&mut self) {
         // The write fails only if the parent is gone.
         let _ = self.parent.write_all(&[LOADING]);

@@ -169,8 +169,8 @@ impl FileLock {
             return Ok(());
         }
         if try_lock(&self.guard.0, mode).is_err() {
-            // A failed conversion releases the lock, so take it again. The other shared holders keep exclusive lockers
-            // out meanwhile.
+            // A failed `flock` conversion releases the lock, so take it again in the previous mode. No process can take
+            // an exclusive lock meanwhile, because the shared holders that made the conversion fail still have theirs.
             let _ = try_lock(&self.guard.0, self.mode);
             return Err(LockError::Held { holder: None, lock_file: self.path.clone() });
         }
@@ -401,7 +401,8 @@ mod tests {
                         let Ok(lock) = FileLock::acquire(&data, LockMode::Exclusive, &info(1, "")) else {
                             continue;
                         };
-                        // Creating the marker fails if two processes hold the lock at once.
+                        // Only the lock holder creates the file `inside`, so creating it fails if two processes hold
+                        // the lock at once.
                         if crate::sys::files::create_new_private(&inside).is_err() {
                             return 1;
                         }

@@ -44,7 +44,7 @@ pub fn may_create(path: &Path) -> io::Result<()> {
 pub fn fsync_dir(dir: &Path) -> io::Result<()> {
     let dir = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
     match dir.sync_all() {
-        // Some file systems do not support this, and keep directory entries durable by themselves.
+        // Some file systems do not support fsync on a directory, and keep directory entries durable by themselves.
         Err(e) if matches!(e.raw_os_error(), Some(libc::EINVAL | libc::EBADF)) => Ok(()),
         other => other,
     }

@@ -38,7 +38,8 @@ pub fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
             file_lock::close_in_child();
             // A crashing child must not remove the pid file of the running server.
             crash::set_pidfile(None);
-            // The memory test would copy every page that is shared with the parent.
+            // Disable the crash report's memory test: it writes to every page, which would copy all pages shared with
+            // the parent.
             crash::memory::set_enabled(false);
             let status = work();
             std::mem::forget(never_unwind);
@@ -108,7 +109,8 @@ pub fn wait(pid: Pid) -> ExitStatus {
 pub fn reap_unknown_children(is_ours: impl Fn(Pid) -> bool) {
     let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     let ended = || waitid(Id::All, flags).ok().and_then(|status| status.pid());
-    // Stop at one of the server's own children. Its SIGCHLD wakes the event loop again.
+    // Stop at the first child that the server started itself, because its exit status is collected elsewhere. Its
+    // SIGCHLD wakes the event loop again.
     while let Some(pid) = ended().filter(|pid| !is_ours(*pid)) {
         wait_nohang(pid);
     }

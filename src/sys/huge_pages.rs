@@ -29,7 +29,7 @@ const MAX_MISSING_BYTES: usize = 32 << 10;
 const MAX_HUGE_PAGE_BYTES: usize = 2 << 20;
 /// Size of a `/proc/self/pagemap` entry.
 const PAGEMAP_ENTRY_BYTES: usize = 8;
-/// A collapse faster than this means that the range was already a huge page.
+/// If `MADV_COLLAPSE` returns in less than this time, the range was already a huge page.
 const MIN_COLLAPSE_TIME: Duration = Duration::from_micros(50);
 /// Sleep time after a collapse, as a multiple of its duration.
 const SLEEP_FACTOR: u32 = 2;

@@ -23,8 +23,8 @@ static READY_DUE: AtomicBool = AtomicBool::new(false);
 /// Monotonic time of the last timeout extension.
 static EXTENDED_NS: AtomicU64 = AtomicU64::new(0);
 
-/// Extends systemd's start or stop timeout until the next progress message. The period must cover the longest single
-/// step, such as the final fsync of a file.
+/// The notification that extends systemd's start or stop timeout by 90 seconds. It is repeated as work progresses, so
+/// the period must cover the longest single step, such as the final fsync of a file.
 const EXTENSION: &str = "EXTEND_TIMEOUT_USEC=90000000";
 const EXTEND_EVERY_NS: u64 = 1_000_000_000;
 
@@ -66,7 +66,7 @@ pub fn send_state(state: &str) -> io::Result<()> {
 /// Resends `READY=1` if it could not be delivered. Call this periodically.
 pub fn retry_ready() {
     if READY_DUE.load(Relaxed) {
-        // The first failure has been reported, and the next call retries.
+        // Ignore the error: the first failure has already been reported, and the next call retries.
         let _ = send_state(READY);
     }
 }
@@ -81,7 +81,7 @@ pub fn extend_timeout() {
     let last = EXTENDED_NS.load(Relaxed);
     if last == 0 || now - last >= EXTEND_EVERY_NS {
         EXTENDED_NS.store(now, Relaxed);
-        // A lost message is made up for by the next one.
+        // Ignore the error, because the next extension replaces a lost one.
         let _ = send(EXTENSION);
     }
 }

@@ -23,7 +23,7 @@ impl PathSlot {
     }
 
     /// Stores `path`, or leaves the slot empty if it does not fit. The caller must pass a path that stays valid if the
-    /// working directory changes; otherwise the unlink finds nothing.
+    /// working directory changes; otherwise `unlink` does not find the file.
     pub fn set(&self, path: &Path) {
         self.clear();
         let bytes = path.as_os_str().as_bytes();

@@ -22,7 +22,8 @@ use super::lookup::BackgroundTask;
 /// The naming scheme for this process's temporary files.
 #[derive(Debug, Default)]
 pub struct TempNames {
-    /// The locked directory in which this server may use pid-only names.
+    /// The directory in which this server may use names that contain only the pid, and the lock that it holds on that
+    /// directory.
     plain: Option<(PathBuf, FlockGuard)>,
     /// The random number that precedes the process id in all other directories.
     number: u32,
@@ -128,7 +129,8 @@ fn is_held(file: &File) -> bool {
 
 fn remove_later(file: File, path: PathBuf) {
     let wait_and_remove = move || {
-        // A completed file has been renamed by the time that the lock is released.
+        // A writer that completes its file renames it before it releases the lock. Remove the file only if it still has
+        // its temporary name.
         if lock(&file).is_ok() && has_name(&file, &path) && is_disposable(&file, &path) {
             let _ = std::fs::remove_file(&path);
         }
@@ -144,7 +146,7 @@ fn open(path: &Path) -> io::Result<File> {
 /// Extracts the writer's pid from a temporary file name: `temp-PID.rdb` (a save), `temp-TIME.PID.rdb` (a transfer),
 /// `temp-rewriteaof-PID.aof` or `temp-rewriteaof-bg-PID.aof`, each with an optional number before the pid.
 fn writer_pid(name: &str) -> Option<i32> {
-    // A base file in AOF format has a checksum file with the same stem.
+    // An AOF base file that consists of commands has a checksum file, `NAME.aof.sum`. Parse that name like `NAME.aof`.
     let name = name.strip_suffix(".aof.sum").map_or(name, |stem| &name[..stem.len() + ".aof".len()]);
     let (stem, kind) = name.strip_prefix("temp-")?.rsplit_once('.')?;
     let numbers = match kind {
@@ -268,7 +270,8 @@ mod tests {
         while made.latest().is_none() {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
-        // This is the view from another container, where the pid in the name does not identify the writer.
+        // As seen from another container, the pid in the name does not identify the writer, so only the lock protects
+        // the file.
         assert_eq!(clear(&dir, "dump.rdb").unwrap().removed, Vec::<PathBuf>::new());
         assert_eq!(create(&path, 0o644).unwrap_err().kind(), io::ErrorKind::WouldBlock);
         assert!(path.exists());

@@ -150,7 +150,8 @@ const OUT_OF_MEMORY: VerifyError = VerifyError::Other("out of memory");
 #[derive(Debug)]
 pub struct Anchor {
     certificate: X509,
-    /// Holds this certificate only, so that two CAs with the same name do not hide each other.
+    /// A trust store that holds only this certificate. In a shared store, one CA could hide another CA with the same
+    /// name.
     store: Owned<lc::X509_STORE>,
 }
 
@@ -242,7 +243,7 @@ fn verify_error(code: c_int) -> VerifyError {
         | lc::X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY
         | lc::X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT
         | lc::X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN
-        // Another CA with the same name has signed the certificate.
+        // An invalid signature is taken to mean that another CA with the same name has signed the certificate.
         | lc::X509_V_ERR_CERT_SIGNATURE_FAILURE => VerifyError::UnknownIssuer,
         lc::X509_V_ERR_CERT_HAS_EXPIRED => VerifyError::Expired,
         lc::X509_V_ERR_CERT_NOT_YET_VALID => VerifyError::NotYetValid,
@@ -259,7 +260,8 @@ fn verify_error(code: c_int) -> VerifyError {
 /// the encryption scheme is unknown; AWS-LC does not distinguish the two reliably.
 pub fn decrypt_private_key(pem: &[u8], password: &str) -> Option<Vec<u8>> {
     let password = CString::new(password).ok()?;
-    // The DER form is shorter than its Base64 form, but an EC key may gain its public point.
+    // The DER form is shorter than its Base64 form, but re-encoding an EC key may add its public point, so leave extra
+    // space.
     let mut der = vec![0; pem.len() + 256];
     // SAFETY: `pem`, `password` and `der` outlive the objects that point to them. Without a callback AWS-LC reads the
     // last argument as the password. An all-zero CBB is its documented initial state, and a fixed one owns no memory.

@@ -315,7 +315,7 @@ fn print_failure(failure: &CheckFailure, out: &mut dyn Write) -> io::Result<()> 
     if known.is_some() {
         writeln!(out, "[additional info] Which means: {kind}")?;
     }
-    // The damaged key counts as read.
+    // Include the damaged key in the number of keys read.
     generic_info(&failure.stats, failure.stats.keys + u64::from(failure.key.is_some()), out)
 }
 

@@ -70,8 +70,8 @@ impl ResolvedAddr {
                     Some(connector) => stream.connect_tls(connector),
                 }
             }
-            // Connect in blocking mode. This is immediate unless the backlog is full, and in that case no event would
-            // signal free space.
+            // Connect in blocking mode, which is immediate unless the listen backlog is full. A non-blocking connect
+            // would fail in that case, and no event would signal when to retry.
             ResolvedAddr::Unix(path) => UnixStream::connect(path).and_then(|stream| {
                 stream.set_nonblocking(true)?;
                 Ok(mio::net::UnixStream::from_std(stream).into())

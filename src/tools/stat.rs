@@ -272,8 +272,9 @@ fn checks(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     write_report(format!("{} {lines}", status.word()).as_bytes(), status, out)
 }
 
-/// Returns true if a replica still lacks data from the first sample, so that the lag is only a lower bound, and a
-/// larger lag would change the result of a check.
+/// Returns true if more samples are needed to decide a lag check. That is the case if a replica still lacks data that
+/// existed at the first sample, so that the measured lag is only a lower bound, and a larger lag would change the
+/// result of the check.
 fn lag_is_undecided(checks: &[Check], pair: &SamplePair<'_>, first_sampled: Instant) -> bool {
     let could_change = |check: &Check| match check {
         Check::Limit(limit) if limit.is_on_lag() => {

@@ -66,7 +66,8 @@ impl Options {
         if self.enabled {
             let context = self.settings.read()?;
             if context.trusted.is_empty() && !self.insecure {
-                // No server can be verified, and the warnings give the reason.
+                // Without a trusted CA no server can be verified. Print the warnings, which explain why none was
+                // loaded.
                 context.warnings.iter().for_each(|warning| eprintln!("{warning}."));
             }
             let certified_key =

@@ -228,8 +228,8 @@ impl Hash {
         }
     }
 
-    /// Stores the timing wheel record that `HashRef::wheel_record` returns. Does nothing if the hash has no storage for
-    /// field TTLs.
+    /// Stores the firing time and id of the hash's record in the timing wheel, for `HashRef::wheel_record`. Does
+    /// nothing if the hash has no storage for field TTLs.
     pub fn set_wheel_record(&mut self, record: Option<(Millis, u16)>) {
         match self {
             Hash::Packed(_) => {}

@@ -156,7 +156,7 @@ impl Set {
                 Set::Packed(_) => true,
             };
             if searches && members.len() >= MIN_BATCH && self.len() <= MAX_BATCH / 2 {
-                // If they are all new, this many members convert the set to a hash table.
+                // The number of new members that would make the set exceed the listpack limit and become a hash table.
                 let batch_len = (limits.set_max_listpack_entries + 1).saturating_sub(self.len());
                 let batch_len = batch_len.clamp(MIN_BATCH, MAX_BATCH / 2).min(members.len() + 1);
                 let capacity = self.len() + members.len() + 1;
@@ -405,7 +405,7 @@ impl<'a> SetRef<'a> {
                 let mut drawn = BTreeSet::new();
                 while members.len() < count {
                     let (member, _) = dict.random(rng).expect("the set has at least three times the requested members");
-                    // The address identifies a member.
+                    // Detect a member that was already drawn by its address, which is unique.
                     if drawn.insert(member.as_ptr() as usize) {
                         members.push(Elem::Str(member));
                     }

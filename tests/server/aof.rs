@@ -46,7 +46,8 @@ fn startup_removes_orphaned_checksum_files() {
     assert!(server.dir.join(&checksum_path(1)).exists() && server.dir.join("appendonlydir/mine.sum").exists());
 }
 
-/// Redis 8.6 records the producer of a stream entry (IDMP), and also logs an XADD that it has deduplicated.
+/// Redis 8.6 writes XADD to the AOF with the entry's producer (IDMP), and does so even for an XADD that it has
+/// discarded as a duplicate.
 #[test]
 fn idempotent_xadd_in_an_aof_is_loaded_once() {
     let dir = TempDir::new();
@@ -287,7 +288,8 @@ int fdatasync(int fd) { count(); return syscall(SYS_fdatasync, fd); }
 int rename(const char *from, const char *to) { count(); return syscall(SYS_rename, from, to); }
 "#;
 
-/// Until a complete AOF exists, the RDB is authoritative, even if it gains keys before the next attempt.
+/// Kills the server at each step of creating its first AOF from an RDB. Until a complete AOF exists, the RDB must be
+/// loaded, even if keys were added to it before the next attempt.
 #[test]
 fn rdb_stays_authoritative_wherever_aof_bootstrap_is_killed() {
     let server = start(TempDir::new(), "save \"\"\n");
@@ -376,14 +378,14 @@ fn two_servers_cannot_share_an_aof() {
     assert_eq!(refused.code, Some(1));
     assert!(refused.output.contains("Another running instance writes"), "{}", refused.output);
     assert!(refused.output.contains("appendfilename"), "{}", refused.output);
-    // With another AOF name the servers may share the RDB file, because neither would load it.
+    // With different AOF names, both servers may use the same RDB file, because each loads its AOF and not the RDB.
     let config = format!("dir {dir_path}\nsave 3600 1\nappendonly yes\nappendfilename other.aof\n");
     assert_eq!(start(other, &config).client().call(&["PING"]), status("PONG"));
     assert_eq!(server.client().call(&["CONFIG", "SET", "save", "3600 1"]), status("OK"));
 }
 
-/// The dataset from the master becomes the AOF base in every load mode, so durability does not wait for a rewrite
-/// child.
+/// For every value of `repl-diskless-load`, the dataset from the master becomes the AOF base, so new writes are durable
+/// without waiting for an AOF rewrite.
 #[test]
 fn promoted_replica_persists_new_writes_in_its_aof() {
     let master = start(TempDir::new(), "save \"\"\nrepl-diskless-sync-delay 0\n");
@@ -425,7 +427,7 @@ fn aof_loading_retains_no_memory_for_deleted_keys() {
     let server = start(dir, &format!("{ON}loading-process-events-interval-bytes 65536\n"));
     let mut client = server.client();
     let peak: u64 = client.info("used_memory_peak").parse().unwrap();
-    // Retaining all entries would take 650,000 bytes, on top of about 1 MB for reading the file.
+    // Retaining all expiry entries would take 650,000 bytes, on top of about 1 MB for reading the file.
     assert!(peak < 1_700_000, "{peak}");
 }
 

@@ -156,7 +156,8 @@ fn aof_modified_by_another_server_is_not_treated_as_corrupt() {
         assert!(checked.status.success(), "{checked:?}");
         expected_warnings += usize::from(!added.is_empty());
         let mut known = 0;
-        // At the second start, the checksums match the modified file.
+        // Start twice. The first start updates the checksums to match the modified file, so the second logs no further
+        // warning.
         for round in ["one", "two"] {
             let Ok(mut server) = Server::try_start(dir, &config, &[]) else { panic!("{kept} kept: {round}") };
             assert_eq!(

@@ -179,7 +179,7 @@ fn waitaof_succeeds_across_a_rewrite_but_not_before_the_aof_exists() {
     client.call(&["BGSAVE"]);
     client.call(&["CONFIG", "SET", "appendonly", "yes"]);
     client.call(&["SET", "b", "2"]);
-    // A restart would not load this write yet.
+    // The first AOF is not complete yet, so a restart would not load this write and WAITAOF must not confirm it.
     assert_eq!(client.call(&["WAITAOF", "1", "0", "300"]), Reply::Array(vec![Reply::Int(0), Reply::Int(0)]));
     client.send(&["WAITAOF", "1", "0", "0"]);
     let mut other = server.client();
@@ -201,7 +201,8 @@ fn wait_covers_writes_of_other_clients() {
     assert_eq!(other.call(&["WAIT", "1", "200"]), Reply::Int(0));
     replica.signal(Signal::SIGCONT);
     assert_eq!(other.call(&["WAIT", "1", "0"]), Reply::Int(1));
-    // There has been no write since, so WAIT succeeds at once, even with an unacknowledged PING in the stream.
+    // There has been no write since the last WAIT, so the next WAIT succeeds at once, even with an unacknowledged PING
+    // in the replication stream.
     replica.signal(Signal::SIGSTOP);
     master.client().call(&["CONFIG", "SET", "repl-ping-replica-period", "1"]);
     let offset = other.info("master_repl_offset");
@@ -342,7 +343,7 @@ fn directory_fsync_failure_keeps_the_files_listed_in_the_manifest() {
     assert_eq!(server.client().call(&["GET", "a"]), bulk("1"));
 }
 
-/// This state arises if writing the end of an INCR file fails after the next one has been created.
+/// An INCR file can be left truncated if the write of its last bytes fails after the next INCR file has been created.
 #[test]
 fn truncated_incr_file_loads_if_later_incr_files_are_empty() {
     let server = start(TempDir::new(), ON);
@@ -422,7 +423,7 @@ fn rdb_saved_after_appendonly_no_supersedes_the_aof() {
     wait_until("the snapshot", || {
         server.dir().join("dump.rdb").exists() && client.info("rdb_bgsave_in_progress") == "0"
     });
-    // The same holds after an intermediate restart with the AOF disabled.
+    // The RDB also supersedes the AOF after an intermediate restart with the AOF disabled.
     let server = start(kill(server), OFF);
     let mut client = server.client();
     assert_eq!(client.call(&["EXISTS", "a", "b"]), Reply::Int(2));
@@ -500,7 +501,8 @@ fn aof_move_can_be_retried_after_the_target_ran_out_of_space() {
     assert_eq!(client.call(&move_there), status("OK"));
 }
 
-/// The previous RDB still exists and was written within the same second.
+/// The previous RDB still exists and was written within the same second, but must not be mistaken for the result of the
+/// cancelled BGSAVE.
 #[test]
 fn cancelled_bgsave_does_not_supersede_the_aof() {
     let server = start(TempDir::new(), &format!("{ON}enable-protected-configs yes\nrdb-key-save-delay 10000\n"));

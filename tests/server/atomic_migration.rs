@@ -141,7 +141,7 @@ fn redis_migration_reaches_the_replica_its_aof_and_its_sub_replica() {
         assert_eq!(replica.call(&["DEBUG", "LOADAOF"]), status("OK"));
         assert_eq!(replica.call(&["DEBUG", "DIGEST"]), digest);
 
-        // Older servers can read the file too.
+        // The AOF must contain no slot migration commands, so that older servers can load it too.
         let files = std::fs::read_dir(server.dir().join("appendonlydir")).unwrap().map(|file| file.unwrap().path());
         let incr_files = files.filter(|path| path.to_str().unwrap().ends_with(".incr.aof"));
         let aof: Vec<u8> = incr_files.flat_map(|path| std::fs::read(path).unwrap()).collect();
@@ -165,7 +165,8 @@ fn takeover_deletes_the_keys_of_an_unfinished_import() {
         (&redis_snapshot, &[import], false),
         (VALKEY_HEADER, &[&establish, "CLUSTER SYNCSLOTS ACK", import, "CLUSTER SYNCSLOTS SNAPSHOT-EOF"], false),
         (&valkey_snapshot, &[import], false),
-        // After a finished import these are the only copies, even if gossip has not reported the new owner yet.
+        // After a finished import the imported keys are the only copies, so the replica must keep them even if gossip
+        // has not reported the slot's new owner yet.
         (&redis_snapshot, &[import, &completed], true),
         (&valkey_snapshot, &[import, "CLUSTER SYNCSLOTS FINISH STATE SUCCESS NAME job"], true),
     ];

@@ -214,7 +214,7 @@ fn a_base_that_is_a_hard_link_to_the_snapshot_is_rewritten_at_startup() {
 
 #[test]
 fn startup_removes_only_unfinished_files_with_a_temporary_name() {
-    // The numbers in the file names are above the largest possible process id.
+    // The numbers in the file names are above the largest possible process id, so they never match a running process.
     let config = format!("{ON}dbfilename temp-20240130.rdb\n");
     let server = start(TempDir::new(), &config);
     server.client().call(&["SET", "key", "value"]);

@@ -49,7 +49,8 @@ fn check_config_reports_a_port_of_another_program_or_of_a_server_without_locks()
     assert_result(&check(&format!("port {}", listener.local_addr().unwrap().port())), 1, "already in use");
     let cache = started("save \"\"\n");
     assert_result(&check(&format!("port {}", cache.port)), 1, "already in use");
-    // Without locks and INFO, the configuration file of the running server is unknown.
+    // This server holds no file lock and refuses INFO, so `--check-config` cannot find out which configuration file it
+    // uses and only warns.
     let protected = started("save \"\"\nrequirepass secret\n");
     assert_result(&check(&format!("port {}", protected.port)), 0, "warning: Port");
 }
@@ -68,7 +69,8 @@ fn check_config_passes_the_file_of_a_running_server_also_when_edited_or_copied()
     for config in ["", "save \"\"\n", "appendonly yes\nrequirepass 0123456789abcdef\npidfile redis.pid\n"] {
         let server = started(config);
         let (text, other_dir) = (server.dir.read("redis.conf"), TempDir::new());
-        // Configuration management tools validate a temporary copy.
+        // Configuration management tools validate a temporary copy of a running server's file, so its port being in use
+        // is not an error.
         assert_result(&check(&text), 0, "note: Port");
         for edit in [String::new(), format!("port {}", free_port()), format!("dir {}", other_dir.path().display())] {
             server.dir.write("redis.conf", &format!("{text}{edit}\n"));

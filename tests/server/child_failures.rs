@@ -45,7 +45,8 @@ fn child_crash_keeps_the_pid_file_of_the_server() {
     assert_eq!(server.dir().read("server.pid").trim(), server.pid().to_string());
 }
 
-/// Otherwise the OOM killer would choose the process with more memory, which is the server.
+/// With the same score as the server, the OOM killer would choose the server instead of the child, because the server
+/// has more memory.
 #[test]
 fn child_raises_its_oom_score() {
     let (server, mut client) = start_with_slow_save("\"\"");

@@ -249,7 +249,8 @@ fn cluster_failover_swaps_roles_in_all_three_modes() {
     }
 }
 
-/// Until the full sync completes, the replica still holds the data of its previous shard, and more of it.
+/// The replica is moved to another shard. Until its full sync completes, it still holds the data of its previous shard,
+/// which has had more writes than the new one.
 #[test]
 fn cluster_failover_never_promotes_the_data_of_a_previous_shard() {
     let cluster = Cluster::form(vec![binary(); 3], 2);
@@ -568,7 +569,8 @@ fn node_keeps_its_identity_unless_nodes_conf_is_removed() {
         started.unwrap_or_else(|(_, exited)| panic!("the node did not start: {}", exited.output))
     };
     let id = |server: &Server| server.client().call(&["CLUSTER", "MYID"]).text();
-    // With a new incarnation, the node would no longer count as a voter if it had become one in the meantime.
+    // The incarnation in the voter state file must not change. With a new one, a node that had become a voter would no
+    // longer count as one.
     let incarnation = |server: &Server| server.dir().read("nodes.conf.voters").lines().next().map(str::to_owned);
     let mut server = start(TempDir::new());
     let (own, first) = (id(&server), incarnation(&server));

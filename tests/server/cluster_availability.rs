@@ -31,7 +31,7 @@ use Outcome::{FailedOver, MasterKept, Unavailable};
 
 enum Fault {
     Kill(&'static [usize]),
-    /// Kills the second node after the first has been replaced, also as a voter.
+    /// Kills the first node, waits until it has been replaced (also as a voter), and then kills the second.
     KillInSequence(usize, usize),
     /// Partitions these nodes from the others.
     Split(&'static [usize]),
@@ -113,8 +113,8 @@ impl Fixture {
         let ids = [M1, M2, S1].map(|role| self.node(role).id());
         let mut wanted = ids.to_vec();
         wanted.sort_unstable();
-        // A failure flag from the previous scenario makes the masters replace that voter. A partition during the change
-        // leaves neither side with a quorum, so the voter set has to be stable first.
+        // A `fail` flag left from the previous scenario makes the masters replace the flagged voter. A partition during
+        // that change would leave neither side with a quorum, so wait until the voter configuration is stable.
         let sees_failure = |node: &Node| node.call(&["CLUSTER", "NODES"]).text().contains("fail");
         let is_unstable = || nodes.iter().any(|node| sees_failure(node) || voters_at(node) != wanted);
         wait_until("both masters and the first replica to be the voters", || {

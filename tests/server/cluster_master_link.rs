@@ -64,7 +64,7 @@ fn a_replica_keeps_its_data_when_another_server_takes_its_masters_address() {
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(1));
     assert!(replica.log().contains("this replica keeps its data"), "{}", replica.log());
 
-    // The administrator may choose the new node, although its address is the old one.
+    // An explicit CLUSTER REPLICATE of the new node works, although that node has the old master's address.
     replicate(&mut client, &mut fresh.client());
     wait_for_link(&mut client);
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(0));

@@ -336,7 +336,7 @@ fn topology_commands_work_while_loading() {
     assert!(matches!(replica.call(&["DBSIZE"]), Reply::Error(_)), "loading finished too early for the test");
 }
 
-/// Otherwise the incoming dataset would be installed after the node has forgotten its master.
+/// If CLUSTER RESET were allowed, the dataset being loaded would be installed after the node has forgotten its master.
 #[test]
 fn cluster_reset_is_rejected_during_async_loading() {
     let nodes = Nodes::start(true);

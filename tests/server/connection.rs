@@ -303,7 +303,7 @@ fn flush_aborts_watch_only_if_the_key_existed() {
     assert!(!commits(&["SET", "a", "1"], "FLUSHALL"));
     assert!(!commits(&["SET", "a", "1"], "FLUSHDB"));
     assert!(commits(&["SET", "b", "1"], "FLUSHALL"));
-    // The key had already expired when WATCH ran.
+    // The key had already expired when WATCH ran, so FLUSHALL does not abort the transaction.
     assert!(commits(&["SET", "a", "1", "PX", "1"], "FLUSHALL"));
 }
 
@@ -428,8 +428,8 @@ fn input_after_tcp_urgent_data_is_read_immediately() {
     let server = Server::with_config(DEBUG);
     let mut client = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    // Keep the server asleep until all bytes have arrived, so that no later readiness event announces the bytes after
-    // the urgent mark.
+    // Keep the server asleep until all bytes have arrived. A read stops at the TCP urgent mark, and no later readiness
+    // event then announces the bytes after it.
     let mut sleeper = server.client();
     sleeper.send(&["DEBUG", "SLEEP", "0.3"]);
     sleeper.wait_until_read();

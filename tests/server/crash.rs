@@ -235,7 +235,8 @@ fn kill_under_load(server: &mut Server, models: &mut [Model], meanwhile: &str, r
         rng.sleep_up_to(Duration::from_millis(550));
         server.signal(Signal::SIGKILL);
         server.wait();
-        // A connection that was established but not yet accepted could wait forever.
+        // Stop the writers explicitly, because one whose connection was established but never accepted could wait
+        // forever.
         stop.store(true, Ordering::Relaxed);
         writers.into_iter().map(|writer| writer.join().unwrap()).sum()
     })

@@ -68,7 +68,8 @@ fn memory_of_removed_members_is_immediately_usable_under_maxmemory() {
         let limit = (info_number(&mut client, "used_memory") - 200_000).to_string();
         assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", &limit]), status("OK"));
         assert!(client.call(&["SET", "other", "v"]).text().starts_with("OOM"));
-        // Remove too few members for any page to become empty or for anything to be moved.
+        // Remove so few members that no page becomes empty and defragmentation moves nothing. New members must reuse
+        // the freed space.
         send_for_each(&mut client, (0..KEYS).step_by(6), |n| with_member(&[remove, "k", ""], n));
         send_for_each(&mut client, KEYS..KEYS + KEYS / 20, |n| with_member(add, n));
     }
@@ -82,7 +83,7 @@ fn shrunken_large_collection_releases_its_pages() {
         let empty = info_number(&mut client, "used_memory");
         send_for_each(&mut client, 0..KEYS, |n| with_member(add, n));
         send_for_each(&mut client, (0..KEYS).filter(|n| n % 10 != 0), |n| with_member(&[remove, "k", ""], n));
-        // The value's unused space must move to the other database with it.
+        // After MOVE, the value's unused space must be accounted to the other database, so that it is released there.
         assert_eq!(client.call(&["MOVE", "k", "1"]), Reply::Int(1));
         client.call(&["SELECT", "1"]);
         let digest = client.call(&["DEBUG", "DIGEST"]);

@@ -174,7 +174,7 @@ fn full_disk_loses_no_acknowledged_write_and_service_resumes() {
         assert_eq!(client.info("aof_last_write_status"), "err");
         assert_eq!(ledger.lost(&mut client), 0, "reads must work while the disk is full");
         let server = if fsync == "always" {
-            // Even a crash in this state loses nothing, and the server restarts on the full disk.
+            // Even a crash while the disk is full loses nothing, and the server restarts on the full disk.
             kill(Pid::from_raw(server.child.id() as i32), Signal::SIGKILL).unwrap();
             drop(server);
             let server = disk.start(&log, fsync);

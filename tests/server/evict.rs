@@ -76,7 +76,8 @@ fn every_policy_enforces_maxmemory_and_volatile_ones_spare_persistent_keys() {
         for i in 0..300 {
             client.call(&["SET", &format!("stays:{i}"), "x"]);
         }
-        // Memory that is pending lazy free would count as used and raise the limit.
+        // Wait for lazy freeing to finish. Otherwise that memory would count as used, and `limit_to` would set a higher
+        // limit.
         wait_until("all is freed", || client.info("lazyfree_pending_objects") == "0");
         let limit = limit_to(&mut client, 3 << 20, policy);
         client.call(&["CONFIG", "RESETSTAT"]);
@@ -106,7 +107,7 @@ fn writes_fail_with_oom_when_no_key_is_evictable() {
             info_number(&mut client, "current_eviction_exceeded_time")
                 <= info_number(&mut client, "total_eviction_exceeded_time")
         );
-        // Queuing a command takes memory too and is rejected, but DISCARD still works.
+        // Queuing any command in a transaction takes memory, so even GET is rejected. DISCARD still works.
         client.call(&["MULTI"]);
         assert_eq!(client.call(&["GET", "k0"]), error(OOM));
         assert_eq!(client.call(&["DISCARD"]), status("OK"));

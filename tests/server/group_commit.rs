@@ -151,8 +151,8 @@ fn failed_batch_fsync_rejects_only_the_write_commands() {
                         }
                         let text = i.to_string();
                         let keys = ["first", "second"].map(|name| format!("{name}:{writer}:{i}"));
-                        // Pipeline the commands, so that a reply that is replaced by an error occurs both before and
-                        // after another reply.
+                        // A failed fsync replaces the reply of a SET with an error. Pipeline a SET before and after the
+                        // ECHO, to check that this leaves the ECHO reply intact.
                         client.send(&["SET", &keys[0], &text]);
                         client.send(&["ECHO", &text]);
                         client.send(&["SET", &keys[1], &text]);

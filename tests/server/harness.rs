@@ -357,7 +357,8 @@ impl Server {
     /// If it logs to stdout, only the ready line counts, because the first listener opens before the other listeners
     /// and before the data is loaded.
     fn is_ready_by_ping(&self, before: usize) -> bool {
-        // Checked first as well, because a PING would show in the statistics that tests compare.
+        // Check this before sending PING as well as afterwards, because a needless PING would show in the statistics
+        // that tests compare.
         let logs_to_stdout = || self.dir.read("stdout")[before..].contains("Redis is starting");
         if logs_to_stdout() {
             return false;

@@ -168,7 +168,7 @@ fn install_rejects_a_prefix_that_systemd_would_misparse() {
     let dir = TempDir::new();
     std::fs::create_dir(dir.join("a blank")).unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/install.sh");
-    // A valid relative prefix may be inside a directory with an invalid name.
+    // In the first case the relative prefix is valid, but the working directory's name makes the absolute path invalid.
     for (base, prefix) in [("a blank", "prefix"), (".", "this&that"), (".", "100%")] {
         let mut command = Command::new(&script);
         command.arg(prefix).current_dir(dir.join(base)).env("BIN_DIR", binary().parent().unwrap());

@@ -165,7 +165,8 @@ fn shutdown_releases_locks_and_ports_before_removing_the_pid_file() {
 
 #[test]
 fn startup_waits_for_a_file_lock() {
-    // The server waits only briefly, so a stalled test process can miss the window. Retry in that case.
+    // The server waits only briefly for the lock, so a stalled test process may release it too late. Retry in that
+    // case.
     wait_until("a server to start after waiting for the lock", || {
         let directory = TempDir::new();
         let (lock, log) = (File::create(directory.join(".dump.rdb.lock")).unwrap(), directory.join("stdout"));

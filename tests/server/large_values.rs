@@ -177,7 +177,7 @@ fn large_and_small_replies_are_sent_in_one_write() {
             let before = writes(&mut client);
             client.send_raw(b"GET k\r\nTTL k\r\nGET k\r\nPING\r\n");
             assert!([(); 4].map(|()| client.reply()) == [bulk(&value), Reply::Int(-1), bulk(&value), status("PONG")]);
-            // The second write is the reply to INFO.
+            // Expect two writes: one for all four replies, and one for the reply to the INFO that read the counter.
             writes(&mut client) - before == 2
         });
     }
@@ -219,7 +219,8 @@ fn slowlog_attributes_the_time_for_a_huge_reply_to_its_command() {
     assert!(log.list().iter().any(|entry| entry.list()[3].list()[0] == bulk("GET")), "{log:?}");
 }
 
-/// Otherwise a master that crashes after the GET would have acknowledged a write that no replica has received.
+/// Flushing a zero-copy reply must not send the reply to an earlier write before that write is replicated. Otherwise a
+/// master that crashes after the GET would have acknowledged a write that no replica has received.
 #[test]
 fn zero_copy_reply_does_not_flush_a_write_ack_before_replication() {
     let master = Server::start();
@@ -234,15 +235,16 @@ fn zero_copy_reply_does_not_flush_a_write_ack_before_replication() {
     assert_eq!(sent(after), sent(before));
 }
 
-/// Only zero-copy replies are flushed before a command that is not a read, so the second INFO already counts their
-/// bytes.
+/// Zero-copy replies, unlike copied ones, are flushed before any command that is not a read. The test detects them by
+/// checking that the second INFO in the pipeline already counts their bytes.
 #[test]
 fn get_and_mget_send_large_values_without_copying() {
     let server = Server::start();
     let (mut client, value) = (server.client(), "x".repeat(150_000));
     client.call(&["SET", "k", &value]);
     for reader in ["GET k", "MGET k"] {
-        // A single value would be copied. Two are flushed only if the first reference survives the reads in between.
+        // Read the value twice, because a single large reply would be copied. The two replies are flushed only if the
+        // first is still a zero-copy reply after the reads in between.
         client.send_raw(format!("INFO\r\n{reader}\r\nTTL k\r\nGET other\r\n{reader}\r\nINFO\r\n").as_bytes());
         let [before, .., after] = [(); 6].map(|()| client.reply());
         assert!(field(&after, "total_net_output_bytes") > field(&before, "total_net_output_bytes"), "{reader}");

@@ -196,7 +196,7 @@ fn replica_reads_stream_during_busy_script() {
     assert_eq!(client.info("sync_full"), "1");
 }
 
-/// The script may run for a long time, and a failover may happen meanwhile.
+/// The write must not wait for the script, which may run long enough for a failover to happen.
 #[test]
 fn write_before_busy_script_is_replicated_while_script_runs() {
     let (first, second) = start_pair("busy-reply-threshold 10\n", "");

@@ -124,7 +124,8 @@ fn full_sync_is_followed_by_stream_of_writes() {
     assert!(line.starts_with("ip=127.0.0.1,port=7001,state=online,"), "{line}");
 }
 
-/// Otherwise, a master that crashes between the two steps would have acknowledged a write that no replica received.
+/// In the opposite order, a master that crashes between the two sends would have acknowledged a write that no replica
+/// received.
 #[test]
 fn write_is_sent_to_replicas_before_client_gets_reply() {
     let server = Server::with_config(&format!("{DISK}unixsocket redis.sock\n"));

@@ -173,7 +173,8 @@ fn eval_cache_keeps_500_most_recently_used_scripts() {
     assert_eq!(client.call(&["FCALL", "f", "0"]), bulk("function"));
 }
 
-/// Redis before 7.0 writes EVAL to the AOF once, then EVALSHA.
+/// Redis before 7.0 writes a script to the AOF once with EVAL and afterwards with EVALSHA, so loading must keep every
+/// script.
 #[test]
 fn scripts_are_not_evicted_during_aof_load() {
     let dir = TempDir::new();
@@ -213,7 +214,7 @@ fn clock_is_frozen_during_transaction_and_script() {
     assert!(us(&before) <= us(time) && us(time) <= us(&client.call(&["TIME"])));
 }
 
-/// Some scripts busy-wait by polling TIME.
+/// TIME must eventually advance in a slow script, because some scripts busy-wait by polling it.
 #[test]
 fn time_passes_in_a_slow_script() {
     let server = Server::start();

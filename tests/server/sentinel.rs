@@ -488,7 +488,8 @@ fn master_with_late_lease_and_busy_script(replica: &str) -> (Server, Client, Cli
     (server, blocked, writer)
 }
 
-/// The master may be partitioned from both its sentinels and its replica.
+/// With a late lease renewal, the master may be partitioned from both its sentinels and its replica, so it must not
+/// acknowledge a write that the replica lacks.
 #[test]
 fn late_lease_during_busy_script_withholds_unreplicated_write_replies() {
     let (server, blocked, writer) = master_with_late_lease_and_busy_script("127.0.0.1:1");
@@ -500,7 +501,8 @@ fn late_lease_during_busy_script_withholds_unreplicated_write_replies() {
     assert_eq!(other.call(&["LLEN", "to"]), Reply::Int(1));
 }
 
-/// Renewals are always late during a long script, because the server rejects commands while it is busy.
+/// Lease renewals are always late during a long script, because the server rejects commands while it is busy. A master
+/// without replicas cannot be replaced, so it still acknowledges the write.
 #[test]
 fn late_lease_during_busy_script_acknowledges_write_without_replicas() {
     let (server, mut blocked, _writer) = master_with_late_lease_and_busy_script("-");

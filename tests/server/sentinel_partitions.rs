@@ -203,7 +203,8 @@ fn partitioned_master_stops_writes_before_new_master_accepts_them() {
             let (plain, safe) = (plain.join().unwrap(), safe.join().unwrap());
             let last = plain.iter().chain(&safe).map(|(_, sent, _)| *sent).max().unwrap();
             assert!(last < first, "the old master accepted a write {:?} after the new master did", last - first);
-            // The lease is shorter than `down-after-milliseconds`.
+            // The old master must stop accepting writes within a second, because its lease is shorter than
+            // `down-after-milliseconds`.
             assert!(
                 last < partitioned + Duration::from_secs(1),
                 "the old master accepted writes for {:?}",

@@ -69,7 +69,8 @@ fn sub_replica_of_a_replica_that_skipped_a_command_uses_the_right_database() {
     wait_until("the second write", || in_db3(&sub_replica, &["EXISTS", "second"]) == Some(Reply::Int(1)));
 }
 
-/// Redis 8.8 propagates these as its clients sent them. An AOF is replayed by the same rules as a master's stream.
+/// Redis 8.8 propagates commands with combined conditions, such as IFEQ with XX, as its clients sent them. The test
+/// loads them from an AOF, which is replayed by the same rules as a master's stream.
 #[test]
 fn combined_conditions_of_a_newer_master_are_executed() {
     let commands: [&[&str]; 4] = [

@@ -82,7 +82,7 @@ fn daemonize_returns_0_only_when_the_server_is_ready() {
     let conf = dir.write("redis.conf", &text);
     let parent = run(&dir, &[&conf]);
     assert_eq!(parent.code, Some(0), "{}", parent.output);
-    // The server must already be ready, so the test does not wait.
+    // The parent exits only once the server is ready, so the test does not wait.
     let daemon = Daemon::from_pid_file(&dir, "server.pid");
     let mut client = crate::harness::Client::connect(port);
     assert_eq!(client.call(&["PING"]), status("PONG"));
@@ -177,7 +177,8 @@ fn timeout_closes_idle_clients_but_not_subscribers_or_replicas() {
     let (mut subscriber, mut replica, mut idle) = (server.client(), server.client(), server.client());
     subscriber.call(&["SUBSCRIBE", "news"]);
     replica.send(&["PSYNC", "?", "-1"]);
-    // Polling with `idle` ensures that the other two clients have been idle for longer.
+    // Poll through the client `idle`. When that client times out, the subscriber and the replica have then been idle
+    // for even longer.
     wait_until("the replica to be registered", || idle.info("connected_slaves") == "1");
     assert_eq!(idle.read_until_closed(), b"");
     assert_eq!(server.client().info("connected_slaves"), "1");

@@ -341,7 +341,7 @@ fn containers_sharing_a_dir_use_distinct_temp_files() {
         (server, client)
     };
     let mut both = ["one.rdb", "two.rdb"].map(begin);
-    // The children have the same process id.
+    // Both BGSAVE children have the same process id, so temporary file names based only on it would collide.
     both.iter_mut().for_each(|(_, client)| drop(client.call(&["BGSAVE"])));
     for (at, name) in ["one.rdb", "two.rdb"].iter().enumerate() {
         let (server, client) = &mut both[at];

@@ -160,8 +160,9 @@ impl World {
         }
     }
 
-    /// Returns true if two nodes follow the masters' rule and disagree on the masters of the other shards, because a
-    /// partition hides an earlier failover from one of them. Their majorities need not intersect then.
+    /// Returns true if two nodes have no voter configuration, so that only masters vote, and disagree on the masters of
+    /// the other shards. This happens when a partition hides an earlier failover from one of them. Their majorities
+    /// need not intersect then.
     fn count_different_masters(&self, one: usize, other: usize) -> bool {
         let masters = |at: usize| {
             let ids = self.nodes[at].core.nodes().slot_owners().map(|(_, node)| node.id);

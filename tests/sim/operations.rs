@@ -10,7 +10,7 @@ use redstart::cluster::{MYSELF, Slot};
 use crate::scenarios::seeds;
 use crate::world::World;
 
-/// The margin for an action that needs no failure detection.
+/// The time allowed, in ms, for an action that does not have to wait for failure detection.
 const PROMPT_MS: i64 = 2_000;
 /// The topologies: masters, replicas (distributed round-robin), and masters without slots.
 const SHAPES: [(usize, usize, usize); 5] = [(1, 2, 0), (2, 1, 0), (2, 2, 0), (2, 2, 1), (3, 3, 0)];
@@ -303,10 +303,12 @@ fn routine_operations_keep_the_cluster_serving() {
             "REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim routine_operations -- --nocapture"
         );
         let (masters, replicas, witnesses) = SHAPES[seed as usize % SHAPES.len()];
-        // With the longer timeout, one needless wait for it exceeds every margin.
+        // With the longer node timeout, a single needless wait for that timeout exceeds every allowed downtime and
+        // fails the test.
         let mut world = World::new(masters + replicas, seed, if seed % 3 == 0 { 1_000 } else { 5_000 });
         world.form(masters);
-        // `scenarios` checks the guarantees that explicit commands and moved slots suspend.
+        // Disable the epoch and single-writer checks, because admin commands and slot migrations suspend those
+        // guarantees. `scenarios` checks them.
         (world.has_unelected_epoch, world.has_two_writers) = (true, true);
         let mut operator = Operator { world, is_persistent: seed % 2 == 0 };
         for _ in 0..witnesses {

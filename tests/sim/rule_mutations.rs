@@ -117,7 +117,7 @@ impl World {
         self.nodes[node].core.voter_config().version.epoch
     }
 
-    /// Sorts nodes by id. Of the voters that could continue a change, the one with the smallest id does.
+    /// Sorts nodes by id. If several voters could continue a configuration change, the one with the smallest id does.
     fn sorted_by_id<const N: usize>(&self, mut nodes: [usize; N]) -> [usize; N] {
         nodes.sort_by_key(|node| self.id(*node));
         nodes
@@ -186,8 +186,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // The cluster returns to the masters' rule, and the other masters cannot reach the first one. The previous voters
-    // have just granted it a lease.
+    // The cluster drops its voter configuration, so that only masters vote, and the other masters cannot reach the
+    // first master. The previous voters have just granted that master a lease.
     Mutation {
         rule: Rule::VoteWaitsAfterConfigChange,
         world: (TIMEOUT, 3, 1),
@@ -201,8 +201,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // The cluster returns to the masters' rule just after the voters have elected a successor that the masters have not
-    // learned of.
+    // The cluster drops its voter configuration, so that only masters vote, just after the voters have elected a
+    // successor that the masters have not learned of.
     Mutation {
         rule: Rule::VoteWaitsAfterConfigChange,
         world: (TIMEOUT, 3, 1),
@@ -324,8 +324,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M1 is the only master. It is replaced, and restarts without its voter state file. Under the masters' rule it
-    // would be a majority by itself.
+    // M1 is the only master. It is replaced, and restarts without its voter state file. If it assumed that only masters
+    // vote, it would be a majority by itself.
     Mutation {
         rule: Rule::NodesConfHasVotersEpoch,
         world: (TIMEOUT, 1, 3),
@@ -451,8 +451,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M2 and R2 vote for S1 during a change, when they are not a quorum. Once the change is committed, their old votes
-    // would be one.
+    // M2 and R2 vote for S1 during a configuration change, when they are not a quorum. Once the change is committed,
+    // their old votes would form a quorum.
     Mutation {
         rule: Rule::VotesCountForOneConfig,
         world: (400, 2, 2),

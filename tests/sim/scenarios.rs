@@ -49,8 +49,8 @@ fn failover_works_with_two_masters() {
     check_failover_of_dead_master(2);
 }
 
-/// A vote is fsynced before it is sent. If that takes longer than the first election epoch, the candidate must back
-/// off.
+/// A vote is fsynced before it is sent. If that takes longer than the candidate's first election attempt lasts, the
+/// candidate must back off and wait longer.
 #[test]
 fn failover_works_with_two_masters_on_slow_disks() {
     for seed in 0..10 {
@@ -63,7 +63,8 @@ fn failover_works_with_two_masters_on_slow_disks() {
     }
 }
 
-/// The master dies just before the replica resumes, and the replica cannot know how long it has been down.
+/// The master dies just before the stalled replica resumes, and the replica cannot know how long the master has been
+/// down.
 #[test]
 fn stalled_replica_does_not_mark_master_failing_on_resume() {
     for seed in 0..30 {
@@ -200,8 +201,8 @@ fn frozen_master_is_replaced_within_a_second_after_the_timeout() {
     }
 }
 
-/// The election is one vote short, and the master returns. The master must regain the grants of the node that voted.
-/// Otherwise losing the tie-breaker would stop it, although both masters are running.
+/// The election is one vote short, and the master returns. The node that voted must then grant the master leases again.
+/// Otherwise the master would stop accepting writes when the tie-breaker is lost, although both masters are running.
 #[test]
 fn master_regains_a_voter_after_an_election_without_a_winner() {
     let mut world = World::formed(2, 1, 1);
@@ -275,7 +276,8 @@ fn forget_propagates_to_all_nodes() {
         // FORGET succeeds for a node that was already forgotten through gossip, but fails for an unknown id.
         world.apply(1, |core, facts| core.forget(facts, id).unwrap());
         assert!(world.apply(1, |core, facts| core.forget(facts, RunId::ZERO)).is_err());
-        // A node that is met again stays, although the other nodes still gossip its blacklist entry.
+        // The node stays forgotten until a CLUSTER MEET. After that it stays known, although the other nodes still
+        // gossip its blacklist entry.
         world.run(10 * TIMEOUT);
         assert!((0..5).all(|node| !knows(&world, node)));
         let address = world.nodes[5].core.nodes().me().address;
@@ -557,7 +559,7 @@ fn replica_applies_setslot_from_its_master() {
     assert_eq!(repeat(SetSlotAction::Node(other)), (false, false, true));
 }
 
-/// This happens after a restore from a backup, which omits the voter state file.
+/// All nodes lose their voter configuration after a restore from a backup, which omits the voter state file.
 #[test]
 fn voter_config_is_recreated_after_all_nodes_lose_it() {
     for seed in 0..5 {
@@ -599,7 +601,8 @@ fn forgotten_voters_are_replaced_immediately() {
     }
 }
 
-/// Covers the one case in which a master stops although a Redis master would not, and the recovery from it.
+/// Covers the one case in which a master stops accepting writes although a Redis master would not, and the recovery
+/// from it.
 #[test]
 fn single_master_that_loses_both_tie_breakers_at_once_resumes_after_forget() {
     let mut world = World::formed(1, 2, 1);

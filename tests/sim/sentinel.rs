@@ -122,8 +122,8 @@ fn old_master_that_returns_first_does_not_take_over() {
     }
 }
 
-/// The sentinels that voted for the leader wait only until they see that it is down, whatever state it left the
-/// failover in.
+/// The sentinels that voted for the leader wait for it only until they see that it is down, whichever step of the
+/// failover it had reached.
 #[test]
 fn failover_completes_after_its_leader_dies() {
     for seed in 0..20 {
@@ -214,7 +214,7 @@ fn manual_failover_does_not_promote_disconnected_replica() {
     }
 }
 
-/// Otherwise the replica would keep trying to reach a dead master forever.
+/// Unless the sentinels reconfigure it, the replica would keep trying to reach a dead master forever.
 #[test]
 fn replica_of_wrong_master_is_reconfigured() {
     for seed in 0..10 {
@@ -358,8 +358,8 @@ fn partitioned_master_stops_before_successor_accepts_writes() {
     }
 }
 
-/// The sentinel knows no other sentinel, or only an unreachable one, so it believes that it is at least half of the
-/// group.
+/// The sentinel knows no other sentinel, or only an unreachable one, so it believes that it alone makes up at least
+/// half of all sentinels.
 #[test]
 fn sentinel_that_lost_its_config_cannot_sustain_a_lease_alone() {
     for seed in seeds(20) {
@@ -490,8 +490,8 @@ fn replica_without_lease_support_is_promoted_after_lease_expires() {
     assert!(failovers > 0);
 }
 
-/// The sentinel reports the master as down, and then grants it a lease again while a leader is elected without its
-/// vote.
+/// One sentinel reports the master as down, and then grants it a lease again while a leader is elected without that
+/// sentinel's vote.
 #[test]
 fn promotion_waits_for_lease_renewed_by_non_voting_sentinel() {
     for seed in seeds(20) {
@@ -521,7 +521,7 @@ fn promotion_waits_for_lease_renewed_by_non_voting_sentinel() {
     }
 }
 
-/// The replica's data is old, but it cannot know that after its restart, and is promoted.
+/// The replica's data is old, but after its restart the replica cannot know that, so it is promoted.
 #[test]
 fn long_absent_replica_can_take_over_safely() {
     for seed in seeds(10) {
@@ -718,8 +718,8 @@ fn restarted_master_resumes_writes_without_sentinels() {
     }
 }
 
-/// This is safe because a replica must disconnect in order to be promoted, and each write is replicated before it is
-/// acknowledged.
+/// Serving without a lease is safe here, because a replica must disconnect in order to be promoted, and each write is
+/// replicated before it is acknowledged.
 #[test]
 fn master_without_sentinel_majority_serves_while_all_replicas_follow() {
     for seed in 0..10 {

@@ -62,8 +62,8 @@ pub struct Node {
     pub is_up: bool,
     /// The number of times the node has been restarted.
     start_count: u32,
-    /// The persisted nodes.conf, and (`votes`) the voter state file. Formatting is slow, so a write without fsync is
-    /// deferred until the node is killed.
+    /// `disk` is the persisted nodes.conf, and `votes` the voter state file. Formatting them is slow, so a write
+    /// without fsync is deferred until the node is killed.
     disk: String,
     votes: String,
     /// The persisted voter configuration and incarnation.
@@ -380,7 +380,8 @@ impl World {
                 Action::Log(Level::Debug, _) if std::env::var_os("REDSTART_SIM_DEBUG").is_none() => {}
                 Action::DropKeys(_) | Action::OwnersChanged | Action::Deliver { .. } => {}
                 Action::Log(_, text) => {
-                    // After a fallback only the guarantees of Redis hold.
+                    // After the cluster falls back to voting by masters only, it gives only the guarantees of Redis, so
+                    // disable the stricter checks.
                     if text.contains("The masters' rule applies until") {
                         (self.has_unelected_epoch, self.has_two_writers, self.max_lost_ms) = (true, true, None);
                     }

@@ -59,7 +59,7 @@ fn lost_sentinel_lease_is_critical() {
     let sentinels: Vec<Server> = (0..3).map(start_sentinel).collect();
     wait_until("the lease", || master.client().info("sentinel_lease") == "held");
     drop((sentinels, replica));
-    // A write before this point would get its connection closed instead of an error.
+    // Wait until the lease is lost, because an earlier write would get its connection closed instead of an error.
     wait_until("the loss of the lease", || master.client().info("sentinel_lease") == "lost");
     wait_for_error(&mut master.client(), &["SET", "k", "v"], "READONLY");
     assert_critical(&master, "lost its sentinel lease");
@@ -137,7 +137,7 @@ fn maxclients_is_critical() {
     let mut client = server.client();
     client.call(&["CONFIG", "SET", "maxclients", "1"]);
     assert_critical(&server, "no answer");
-    // redis-stat itself gets the last connection.
+    // redis-stat itself takes the last free connection, so it can sample the server while other clients are refused.
     client.call(&["CONFIG", "SET", "maxclients", "2"]);
     wait_until("one client", || client.info("connected_clients") == "1");
     assert_check(&server, "well", 2, "new connections are refused");

@@ -20,7 +20,7 @@ fn file_that_grows_during_check_is_valid() {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
-            // Write each command in two parts, as a reader may see a large write.
+            // Write each command in two parts, to simulate a large write that becomes visible to a reader in pieces.
             let (first, rest) = set.split_at(300);
             while !is_over.load(Relaxed) {
                 file.write_all(first).unwrap();

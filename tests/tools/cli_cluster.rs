@@ -372,7 +372,8 @@ fn fix_closes_many_open_slots() {
     let (first, ids) = (nodes.0[0].address(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());
     let fill = "for i = 1, 3000 do redis.pcall('set', 'key:' .. i, i) end";
     nodes.0.iter().for_each(|node| drop(node.call(&["eval", fill, "0"])));
-    // A node that was blocked for too long may be marked as failed, and the next node then rejects the writes.
+    // A node that the script blocked for too long may be marked as failed, and the next node then rejects its script's
+    // writes.
     nodes.wait_until_agreed();
     let keys = nodes.keys();
     assert!(keys > 500);

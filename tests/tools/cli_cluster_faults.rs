@@ -125,7 +125,7 @@ fn reshard_keeps_slot_if_final_key_check_fails() {
 #[test]
 fn reshard_unblocks_node_that_stalls_pipelined_requests() {
     let nodes = Nodes::redstart(3, 3);
-    // Valkey 9.1 behaves like this while it waits for its replicas.
+    // Valkey 9.1 also holds pipelined requests until more input arrives, while CLUSTER SETSLOT waits for its replicas.
     let address = start_proxy(&nodes.0[0].address(), |requests| match requests.matches("SETSLOT").count() {
         0 | 1 => ProxyAction::Forward,
         _ => ProxyAction::Hold,
@@ -201,7 +201,8 @@ fn reshard_failure_at_any_step_loses_no_key_and_is_fixable() {
             let count = seen.clone();
             let address = start_proxy(&nodes.0[faulty].address(), move |requests| {
                 let mut count = count.lock().unwrap();
-                // Earlier requests are the initial cluster check, during which nothing moves.
+                // Count only the requests of the migration. Earlier requests belong to the initial cluster check,
+                // during which nothing moves.
                 *count += usize::from(["SLOT", "MIGRATE\r\n"].iter().any(|word| requests.contains(word)));
                 match *count == step + 1 {
                     false => ProxyAction::Forward,
@@ -236,7 +237,7 @@ fn reshard_aborts_when_hung_source_is_failed_over() {
     let mut moves = 0;
     let address = start_proxy(&source.address(), move |requests| {
         moves += usize::from(requests.contains("MIGRATE\r\n"));
-        // The keys of the first slot have been migrated by then.
+        // Suspend the node at the second MIGRATE, when the keys of the first slot have been migrated.
         if moves == 2 {
             kill(process, Signal::SIGSTOP).unwrap();
         }

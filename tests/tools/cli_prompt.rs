@@ -110,7 +110,8 @@ fn askpass_hides_password_and_restores_terminal_on_signal() {
         assert!(!echoes());
         child
     };
-    // A process started in the background of a script ignores SIGINT, and so do its children.
+    // Skip the signals that this process ignores. A process that a shell script starts in the background ignores
+    // SIGINT, and so do its children.
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:\t")).unwrap();
     let ignored = u64::from_str_radix(ignored, 16).unwrap();
@@ -237,7 +238,8 @@ fn peek_shows_key_by_type() {
             ("peek set\r", &["set, 1 members", "1) \"a\""]),
             ("peek list\r", &["list, 20 items", "10) \"item10\"", "...", "> "]),
             ("peek nothing\r", &["(nil)"]),
-            // A repeat count sends `peek` to the server, which may have such a command in the future.
+            // With a repeat count, `peek` is sent to the server instead of being handled by redis-cli, in case a future
+            // server has such a command.
             ("1 peek list\r", &["ERR unknown command 'peek'"]),
             ("multi\r", &["(TX)> "]),
             ("peek list\r", &["not possible inside MULTI"]),

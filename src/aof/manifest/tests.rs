@@ -110,7 +110,7 @@ fn names_with_special_characters_are_quoted() {
     }
 }
 
-/// Follows a server that starts empty, is rewritten twice, and has its AOF disabled in between.
+/// Simulates the manifest of a server that starts empty, rewrites its AOF twice, and disables the AOF in between.
 #[test]
 fn rewrite_marks_old_files_as_history() {
     let mut manifest = Manifest::default();

@@ -123,7 +123,8 @@ fn reader_reports_offsets_of_commands_and_annotations() {
     }
 }
 
-/// Each cut is reported as a truncation after the last complete part, and all earlier parts are returned.
+/// Wherever the file is cut, the reader returns all complete commands and annotations before the cut, and reports a
+/// truncation after the last of them.
 #[test]
 fn reader_detects_truncation_at_every_byte() {
     let parts = sample();

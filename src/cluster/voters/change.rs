@@ -115,7 +115,7 @@ impl Cluster {
         if !self.may_reach_quorum(facts) {
             return Err("Too few voters are reachable to agree on a change. Add FORCE if they are down".to_owned());
         }
-        // The change in progress may already be in force on other nodes.
+        // A change in progress must be completed first, because it may already be in force on other nodes.
         if !self.voters.config.version.is_committed {
             return Err("A change of the voter set is in progress. Try again in a moment".to_owned());
         }
@@ -166,8 +166,8 @@ impl Cluster {
     /// responding.
     pub(super) fn on_prepare(&mut self, facts: &Facts, from: Peer, message: &Message, failing: &[VoterId]) {
         let is_older = message.lease_header.is_none_or(|header| header.config_version < self.voters.config.version);
-        // Reply even if this node lacks the newest configuration. It may have rejected that configuration, and only a
-        // new one ends its wait.
+        // Reply even if this node is still waiting for the newest configuration. It may have rejected that
+        // configuration, in which case only a further change can end the wait.
         if self.is_bus_suspended(facts) || is_older || !self.is_valid_voter(MYSELF) {
             return;
         }
@@ -265,8 +265,8 @@ impl Cluster {
         self.send_reconfig(facts, all, ReconfigMsg::Accept(committed, state));
     }
 
-    /// Returns true if `peers` and this node form a quorum of `config`. Responsive Redis and Valkey nodes count too,
-    /// because they cannot acknowledge.
+    /// Returns true if `peers` and this node form a quorum of `config`. Responsive Redis and Valkey nodes are counted
+    /// as if they had acknowledged, because they do not support these messages and never will acknowledge.
     fn has_ack_quorum(&self, facts: &Facts, config: &VoterConfig, peers: &BTreeSet<Peer>) -> bool {
         config.has_quorum(|voter| match self.peer_of(voter) {
             Some(peer) => peer == MYSELF || peers.contains(&peer),

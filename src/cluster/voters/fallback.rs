@@ -58,8 +58,9 @@ impl Cluster {
         }
     }
 
-    /// Returns true if a majority of the masters may end a voter configuration that has no quorum. By default a single
-    /// master may not, because it cannot distinguish two dead voters from two that have replaced it.
+    /// Returns true if a majority of the masters may end a voter configuration that has no quorum. By default the only
+    /// master of a cluster may not, because it cannot know whether the other two voters are dead or have elected its
+    /// replacement.
     pub(in crate::cluster) fn masters_override_voters(&self) -> bool {
         match self.settings.voters {
             Policy::Auto => self.nodes.slot_owners().count() > 1,
@@ -71,7 +72,9 @@ impl Cluster {
     /// Returns true if there is evidence that this voter will never vote again.
     fn has_left(&self, facts: &Facts, voter: &VoterId) -> bool {
         let Some(peer) = self.nodes.find(voter.node) else {
-            // A node that has just joined receives the configuration before it knows all the members.
+            // The voter is not in the node table. Unless it was forgotten, wait one node timeout before concluding that
+            // it has left, because a node that has just joined receives the configuration before it knows all the
+            // members.
             let known_since = self.voters.stored_at.unwrap_or(self.stall_detector.started);
             return self.nodes.was_forgotten(voter.node) || facts.now.since(known_since) > self.settings.node_timeout;
         };
@@ -108,12 +111,13 @@ impl Cluster {
         self.send_voter_config(facts, peers);
     }
 
-    /// Gives up the vote of a single master's tie-breaker at a clean shutdown, by taking and announcing a new
-    /// incarnation. The master can then keep serving even if both tie-breakers stop at the same time.
+    /// Gives up this node's vote at a clean shutdown, if it is a tie-breaker in a cluster with a single master. It does
+    /// so by taking and announcing a new incarnation. The master can then keep serving even if both tie-breakers stop
+    /// at the same time.
     pub(in crate::cluster) fn resign(&mut self, facts: &Facts) {
         self.check_fallback(facts);
         let masters: Vec<_> = self.nodes.slot_owners().collect();
-        // While the master is down, the vote is needed to replace it.
+        // Resign only if the master is up. While it is down, this node's vote is needed to replace it.
         let has_one_live_master = matches!(masters[..], [(peer, node)]
             if peer != MYSELF && node.is_revision_2() && Cluster::is_linked(node) && !node.is_failing());
         if has_one_live_master && self.own_voter_id().is_some() && self.settings.voters == Policy::Auto {

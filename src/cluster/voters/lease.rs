@@ -46,8 +46,8 @@ impl Cluster {
         let Some(header) = ping.lease_header.filter(|header| !header.is_released) else { return false };
         let node = &self.nodes[sender];
         let is_owner = |slot| self.owners.of(slot) == Some(sender);
-        // Grant no lease to a master that does not answer this node's pings. It will stop anyway, and its successor
-        // then waits less.
+        // Grant no lease to a master that does not answer this node's pings. Such a master will lose its lease anyway,
+        // and a new grant would only delay the election of its successor.
         let is_recent = |at: Millis| facts.now.since(at) <= self.settings.node_timeout / 2;
         self.has_voter_config()
             && !self.is_awaiting_voter_config()
@@ -64,8 +64,8 @@ impl Cluster {
         self.nodes[by].needs_new_epoch = header.needs_new_epoch;
         let is_released = self.voters.released_at.is_some_and(|at| request_time <= at)
             && !self.rule_disabled(Rule::ReleaseVoidsGrants);
-        // A voter that granted under an older configuration may not know the votes and owners that the new one hands
-        // on.
+        // Ignore a grant given under an older configuration. The voter may not know yet about the votes and slot owners
+        // that come with the new configuration.
         let is_older =
             header.config_version < self.voters.config.version && !self.rule_disabled(Rule::ChangeClearsGrants);
         if header.is_granted && request_time >= self.stall_detector.started && !is_released && !is_older {

@@ -89,8 +89,8 @@ impl Cluster {
     }
 
     /// Returns true if the configuration must stay until a member fails or leaves. This applies if it was chosen with
-    /// CLUSTER VOTERS, or has voters of protocol revision 1, which would refuse the planned failovers of an upgrade
-    /// after each change.
+    /// CLUSTER VOTERS, or has voters of protocol revision 1. Those voters refuse manual failovers for a while after
+    /// each change, which would disturb a rolling upgrade.
     fn keeps_config(&self) -> bool {
         let is_present = |voter: &VoterId| self.peer_of(voter).is_some_and(|peer| !self.nodes[peer].is_failing());
         let is_not_seen_yet = |voter: &VoterId| {
@@ -110,8 +110,8 @@ impl Cluster {
         })
     }
 
-    /// Returns true if any voter configuration would be ended at once, because the masters' rule should apply and all
-    /// masters respond.
+    /// Returns true if the masters' rule should apply and all masters respond. A voter configuration would be ended at
+    /// once in that state, so none is needed.
     pub(super) fn needs_no_voter_config(&self, facts: &Facts) -> bool {
         let has_enough_masters =
             self.settings.voters == Policy::Auto && self.nodes.slot_owners().count() >= VOTER_COUNT;
@@ -151,7 +151,8 @@ impl Cluster {
         let is_healthy = |voter: &VoterId| self.peer_of(voter).is_some_and(|peer| self.is_responsive(facts, peer));
         let is_urgent = match self.has_voter_config() {
             true => !(current.iter().all(is_healthy) && masters.iter().all(|peer| self.is_current_voter(*peer))),
-            // Only a cluster that has never had a voter configuration may still be under construction.
+            // Creating a configuration is urgent if the cluster has had one before. Otherwise the cluster may still be
+            // being set up, so wait for its topology to stabilize.
             false => self.voters.config.version.epoch > 0,
         };
         let members = if self.has_voter_config() { current.clone() } else { voter_ids_of(masters)? };

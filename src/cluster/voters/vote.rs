@@ -24,8 +24,9 @@ const EPOCH_RANDOM_MS: u64 = 200;
 /// How often the epoch duration doubles after failed attempts. A vote is fsynced before it is sent, so without backoff
 /// all votes would arrive too late on a slow disk.
 const DOUBLINGS: u32 = 3;
-/// The election delay per rank. A better replica's head start must outlast the voters' last grants, which can be up to
-/// one ping interval newer than the replicas' last contact with the master.
+/// The election delay per rank. Voters do not vote until their last grant to the old master has expired, and that grant
+/// can be up to one ping interval newer than the replicas' last contact with the master. The delay must exceed that
+/// interval, or a better-ranked replica would lose its head start while it waits.
 const DELAY_PER_RANK_MS: i64 = 1_000;
 
 /// The state of this node as a candidate for its shard.
@@ -38,8 +39,8 @@ pub(super) struct Candidate {
     /// The number of epochs tried so far.
     attempts: u32,
     config_version: ConfigVersion,
-    /// This master requested votes while holding a lease. No other node can write then, so the voters need not wait,
-    /// but their votes count only while the lease lasts.
+    /// This master requested votes while holding a lease. No other node can write its slots during the lease, so the
+    /// voters need not wait for grants to expire. Their votes count only while the lease lasts.
     relies_on_lease: bool,
     /// The nodes that have voted, each with the send time of the request that it answered.
     votes: BTreeMap<Peer, Millis>,
@@ -102,19 +103,22 @@ impl Cluster {
             return self.nodes[shard].slots > 0 && self.manual_failover.can_start_election();
         }
         if shard == MYSELF {
-            // A last resort, needed for voters of protocol revision 1, which do not say why they refuse a lease. On a
-            // slow disk an earlier election would only delay the grants.
+            // As a last resort, start an election if the lease has been expired for a long time. This is needed for
+            // voters of protocol revision 1, which do not say why they refuse a lease. Starting sooner would only delay
+            // the grants if the disk is slow.
             let expired_at = self.state.writable_until.unwrap_or(self.stall_detector.started);
             return facts.now.since(expired_at) > 3 * limit;
         }
-        // A new master may not have been pinged for long, because it was a replica.
+        // An old acknowledged ping is not enough: a newly promoted master was pinged rarely while it was a replica. The
+        // master must also be unresponsive now.
         let has_timed_out = self.nodes[shard].acked_ping_sent.is_none_or(is_late) && !self.is_responsive(facts, shard);
         self.manual_failover.can_start_election()
             || has_timed_out && !self.supports_other(facts, self.grant_expiry_ms())
     }
 
-    /// Returns true if this node has voted within `ms` for another node of its shard. If this node ran too, each of the
-    /// two might end up with the other's vote and without its own.
+    /// Returns true if this node has voted within the last `ms` milliseconds for another node of its shard. This node
+    /// must then not stand for election itself, because each of the two might end up with the other's vote and without
+    /// its own.
     fn supports_other(&self, facts: &Facts, ms: i64) -> bool {
         let (own, slots) = (self.nodes.me().id, self.owners.slots_of(self.shard_master()));
         let is_for_other = |(at, voted_for): (Millis, NodeId)| voted_for != own && facts.now.since(at) <= ms;
@@ -240,7 +244,8 @@ impl Cluster {
         self.voters.stored_at.is_some_and(is_fresh) && !self.rule_disabled(Rule::VoteWaitsAfterConfigChange)
     }
 
-    /// Returns the reason why another node may still write these slots. A forced request does not wait for leases.
+    /// Returns the reason why this node must not vote on these slots yet, if any: another node may still be allowed to
+    /// write them. A forced request does not wait for leases to expire.
     fn must_wait(&self, facts: &Facts, candidate: NodeId, slots: &SlotSet, is_forced: bool) -> Option<&'static str> {
         let limit = if is_forced { FORCED_VOTE_GAP_MS } else { self.grant_expiry_ms() };
         let is_fresh = |at: Millis| facts.now.since(at) <= limit;
@@ -275,7 +280,8 @@ impl Cluster {
     pub(in crate::cluster) fn on_config_vote(&mut self, facts: &Facts, by: Peer, message: &Message) {
         let Some(header) = message.lease_header else { return };
         let request_time = Millis(header.request_time as i64);
-        // Ignore the vote of a node without the configuration, which votes under the masters' rule.
+        // Count only a vote that carries a grant for a request of the current epoch. This excludes the vote of a node
+        // that lacks the configuration and votes under the masters' rule.
         let is_answer = header.is_granted && self.voters.candidate.epoch_at.is_some_and(|at| request_time >= at);
         if is_answer && message.current_epoch == self.voters.candidate.epoch {
             self.nodes[by].lease_header = Some(header);

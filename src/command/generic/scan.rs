@@ -163,8 +163,8 @@ fn random_key(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         attempts += 1;
         let may_all_be_expired = settings.hide_expired && db.volatile() == db.len();
         let key = entry.key().to_vec();
-        // For commands from the master or the AOF, the key does not count as expired, so `Keyspace::inspect` still
-        // finds it.
+        // `Keyspace::inspect` returns `None` for an expired key, so another key is tried. For a command from the master
+        // or the AOF, it still finds the key.
         if ks.inspect(&key, call).is_some() || (may_all_be_expired && attempts == REPLICA_MAX_ATTEMPTS) {
             call.reply.bulk(&key);
             return Ok(());

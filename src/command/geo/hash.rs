@@ -46,8 +46,9 @@ impl Span {
     }
 }
 
-/// Converts a score to geohash bits. A score that is not a valid geohash gives the same bits as in Redis 7.0, whose C
-/// cast compiles to two signed conversions, each of which yields `i64::MIN` when out of range.
+/// Converts a score to geohash bits. A score that is not a valid geohash gives the same bits as in Redis 7.0. To that
+/// end this function imitates the compiled C cast from `double` to `uint64_t`, which is built from signed conversions
+/// that yield `i64::MIN` when out of range.
 fn bits_of(score: f64) -> u64 {
     const HALF: f64 = (1u64 << 63) as f64;
     let converted = |score: f64| if score.abs() < HALF { score as i64 as u64 } else { 1 << 63 };

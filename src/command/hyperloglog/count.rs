@@ -97,8 +97,8 @@ fn pfcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         Some(estimate) if !is_embstr => estimate,
         _ => {
             let mut entry = ks.write(key, call).expect("the key was just read");
-            // PFCOUNT moves the string to its own buffer even if nothing changes, which is visible through OBJECT
-            // ENCODING.
+            // PFCOUNT converts an `embstr` string to `raw` even if its bytes do not change. The difference is visible
+            // through OBJECT ENCODING.
             let counted = entry.edit_string(|bytes| match cached {
                 Some(_) => Ok(None),
                 None => hll::count(bytes).map(|estimate| {

@@ -162,7 +162,8 @@ impl Options {
         };
         trim.refs = self.refs.unwrap_or_default();
         if must_obey {
-            // The originating server has already made the threshold exact.
+            // A command from the master or the AOF needs no trimming limit, because the originating server has already
+            // replaced `~` with an exact threshold.
             return Ok(());
         }
         trim.limit = match self.limit {
@@ -257,7 +258,8 @@ fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR The ID specified in XADD must be greater than 0-0"));
     }
     if !options.producer.is_empty() && given.is_none() {
-        // The producer had already sent this entry, so the master did not add it.
+        // With a producer option, an ID that is still `*` means that the master recognized the entry as a duplicate and
+        // did not add it.
         call.reply.null();
         return Ok(());
     }

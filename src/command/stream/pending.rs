@@ -126,7 +126,8 @@ fn send<'g>(group: &ConsumerGroup, ids: impl Iterator<Item = &'g StreamId>, rang
         reply_id(reply, *id);
         let name = group.consumer(pending.consumer).name();
         reply.bulk(name);
-        // An entry released by XNACK has no owner.
+        // XNACK assigns a released entry to the consumer with the empty name, with delivery time 0. Its idle time is
+        // reported as -1.
         let is_released = name.is_empty() && pending.delivery_time == 0;
         reply.int(if is_released { -1 } else { idle.max(0) });
         reply.int(pending.delivery_count as i64);

@@ -265,7 +265,8 @@ fn starting_point(
         )),
         b">" => Ok(ReadFrom::New),
         id => match StreamId::parse(id, 0).ok_or(INVALID_ID)? {
-            // Quirk: Redis 7.0 represents `>` internally as the maximum ID.
+            // Quirk: in XREADGROUP the maximum ID means the same as `>`, because Redis 7.0 represents `>` internally as
+            // that ID.
             StreamId::MAX if options.member.is_some() => Ok(ReadFrom::New),
             id => Ok(ReadFrom::After(id)),
         },
@@ -401,7 +402,8 @@ impl GroupRead<'_> {
         call.reply.close_array(mark, sent);
         group.consumer_mut(consumer).active_time = call.now.0;
         if group.last_id != before {
-            // The propagated XCLAIMs carry the last delivered ID, but not the entries-read counter.
+            // Also propagate XGROUP SETID, because the propagated XCLAIMs carry the last delivered ID but not the
+            // entries-read counter.
             replicate_position(call, self.key, self.name, group);
         }
         call.fx.dirty += 1;

@@ -154,7 +154,7 @@ pub(in crate::command) fn add_pairs<'a>(
     Ok(changes > 0)
 }
 
-/// The size from which an unsuccessful lookup is slower in a listpack than in the tree encoding.
+/// The number of members from which looking up a missing member is slower in a listpack than in the tree encoding.
 const SLOW_TO_SEARCH: usize = 32;
 
 fn apply<'a>(

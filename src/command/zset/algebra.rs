@@ -204,8 +204,9 @@ fn subtract<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> Vec<(Elem<'a>, f64)
     if others.iter().any(|other| other.source.is(first)) {
         return Vec::new();
     }
-    // Look up each member in the other inputs until the lookups have cost more than the alternative: reading all other
-    // inputs and indexing the first, at about four lookups per member.
+    // There are two strategies. The first looks up each member of the first input in the other inputs. The second
+    // indexes the first input, which costs about four lookups per member, and reads all other inputs once. Start with
+    // the first, and switch once it has cost as much as the second would.
     let mut budget = 1 + 4 * first.len() + others.iter().map(|other| other.source.len()).sum::<usize>();
     let ((_, mut lookups), mut remaining) = (split(sources, seed), Vec::new());
     first.visit(|member, score| {

@@ -175,8 +175,8 @@ fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             continue;
         }
         text.clear();
-        // Quirk: ZSCAN returns scores as strings even in RESP3, and a listpack formats large integer scores
-        // differently.
+        // Quirk: ZSCAN returns scores as strings even in RESP3. Large integer scores are formatted differently in the
+        // listpack and tree encodings, as in Redis.
         match zset {
             ZsetRef::Packed(_) => float::write_f64_stored(&mut text, score),
             ZsetRef::Tree(_) => float::write_f64(&mut text, score),

@@ -12,7 +12,8 @@ use super::{Blocks, HEAD, PAGE, Page, SMALL_MAX, SPARE_PAGES, class_of};
 
 /// A page counts as full if at most 1/`FREE_FRACTION` of its blocks are free.
 const FREE_FRACTION: u16 = 16;
-/// The number of pages in evacuated chunks to skip before a size class gets a new page.
+/// The maximum number of pages to skip, because they are in chunks that are being evacuated, when looking for a
+/// destination page. After that the size class gets a new page.
 const MAX_SKIPPED_PAGES: usize = 16;
 
 /// A chunk number. This chunk and all later ones are to be evacuated.
@@ -20,8 +21,8 @@ const MAX_SKIPPED_PAGES: usize = 16;
 pub struct EvacuationBoundary(u32);
 
 impl EvacuationBoundary {
-    /// Evacuates no chunk and only consolidates blocks into fewer pages. This phase runs first because it frees pages
-    /// below the later boundary.
+    /// A boundary that evacuates no chunk, so blocks are only consolidated into fewer pages. The first phase of a pass
+    /// uses it, to free pages that the second phase can then move blocks into.
     pub const NONE: EvacuationBoundary = EvacuationBoundary(u32::MAX);
 }
 
@@ -76,7 +77,8 @@ impl Blocks {
                 return None;
             }
             if first.head().live < head.live || first.head().chunk >= boundary.0 {
-                // This page is the better destination, so allocate from it next.
+                // The block's own page is a better destination than the first page of the list. Leave the block where
+                // it is, and allocate from its page next.
                 self.unlink(class, page);
                 self.link_first(class, page);
                 return None;
@@ -97,7 +99,8 @@ impl Blocks {
             self.pages[class] = Some(head.next);
         }
         let number = Some(self.first_with_room()? as u32).filter(|number| *number < from)?;
-        // Since the boundary was computed, blocks may have been allocated or a chunk below it may have been released.
+        // Raise the boundary to include this chunk. The space below the boundary may have run out, because blocks may
+        // have been allocated or a chunk released since the boundary was computed.
         boundary.0 = boundary.0.max(number + 1);
         self.add_page(class);
         Some(())

@@ -63,7 +63,8 @@ impl<'a> Reader<'a> {
     /// element; equal strings have equal encodings.
     #[inline(always)]
     pub fn into_pack(mut self, mut each: impl FnMut(usize, &[u8])) -> Checked<ForwardListpack> {
-        // Canonicalising never grows an element, because an integer is smaller than its decimal string.
+        // A buffer as large as the input is enough. Making an element canonical never grows it, because an encoded
+        // integer is smaller than its decimal string.
         let (mut packed, mut at) = (vec![0; pack::HEADER + self.rest.len()], pack::HEADER);
         loop {
             let number = self.count;

@@ -312,7 +312,8 @@ impl Node {
     }
 
     /// Locates the last `wanted` elements equal to `string` in the run returned by [`Node::elements`]. Returns the
-    /// offset of a match and the number of matches to skip from there.
+    /// offset of a match, and the number of matches from that offset on that precede the wanted ones and must be
+    /// skipped.
     pub(super) fn last_matches(&self, run: &[u8], string: &[u8], wanted: usize) -> Option<(usize, usize)> {
         // Search a growing suffix, to avoid counting every match when there are many.
         let mut last = wanted.max(NEAR);

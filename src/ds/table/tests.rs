@@ -266,7 +266,7 @@ fn paused_resize_splits_only_when_overloaded() {
 #[test]
 fn random_entry_is_uniform() {
     let mut table = Table::new();
-    let len = 700; // between two powers of two: half the buckets are twice as full
+    let len = 700; // The bucket count is then between two powers of two, so unsplit buckets are twice as full as split ones.
     (1..=len).for_each(|n| add(&mut table, n));
     let mut rng = Rng::new(9);
     let mut drawn: HashMap<u64, u32> = HashMap::new();
@@ -275,7 +275,7 @@ fn random_entry_is_uniform() {
         *drawn.entry(table.random(|| rng.next_u64()).unwrap().bits()).or_default() += 1;
     }
     assert_eq!(drawn.len() as u64, len);
-    // 400 expected, standard deviation 20.
+    // Each entry is expected to be drawn 400 times, with a standard deviation of 20.
     assert!(drawn.values().all(|&n| (290..=510).contains(&n)), "{:?}", drawn.values().max());
 }
 
@@ -288,7 +288,7 @@ fn samples_include_every_entry_equally_often() {
         (0..len * 80).for_each(|_| table.sample(5, || rng.next_u64(), &mut sampled));
         let mut counts: HashMap<u64, u32> = HashMap::new();
         sampled.iter().for_each(|handle| *counts.entry(handle.bits()).or_default() += 1);
-        // 400 expected, standard deviation 20.
+        // Each entry is expected to be drawn 400 times, with a standard deviation of 20.
         assert!(counts.len() as u64 == len && counts.values().all(|n| (290..=510).contains(n)), "{counts:?}");
     }
 }

@@ -147,7 +147,7 @@ impl Level {
 struct Pass {
     /// The number of records at the front of the slot still to examine.
     left: usize,
-    /// A lower bound on the deadlines of the records after the unexamined ones.
+    /// A lower bound on the deadlines of the slot's other records, which are queued after the `left` unexamined ones.
     floor: u64,
 }
 
@@ -500,7 +500,7 @@ impl Levels {
     }
 }
 
-/// Returns the number of low deadline bits below the slot number at `level`.
+/// Returns the number of bits by which a deadline is shifted right to get its slot number at `level`.
 fn shift(level: usize) -> u32 {
     TICK_BITS + LEVEL_BITS * level as u32
 }

@@ -121,7 +121,8 @@ impl Pool {
                 return Some(chunk.records[index]);
             }
         }
-        // A chunk in use holds a record, so each round succeeds with a probability of at least 1 in 15.
+        // Every chunk in use holds at least one of 15 possible records, so each iteration succeeds with a probability
+        // of at least 1 in 15.
         loop {
             let chunk = self.nth_in_use(rng.index(self.chunks_in_use))?;
             if let Some(record) = chunk.records[..chunk.len as usize].get(rng.index(CHUNK_RECORDS)) {

@@ -8,7 +8,7 @@ const SECOND: i64 = 1_000;
 const DAY: i64 = 86_400 * SECOND;
 const YEAR: i64 = 365 * DAY;
 const START: i64 = 1_700_000_000_000;
-/// The rounding of level 3, and of the far list.
+/// The deadline precision in ms of level 3 and (`FAR_ROUNDING`) of the far list.
 const ROUNDING: i64 = 16;
 const FAR_ROUNDING: i64 = 1 << 28;
 

@@ -53,7 +53,8 @@ impl HashWheel {
         fields.set_wheel_record(Some((first, self.wheel.schedule(now, hash, first).0)));
     }
 
-    /// Schedules a value that is about to be stored under this key. Any record from its previous key is discarded.
+    /// Schedules field expiry for a value that is about to be stored under the key with this hash. If the value was
+    /// moved from another key, the id of its old wheel record is discarded.
     #[inline]
     pub(super) fn adopt(&mut self, value: &mut NewValue<'_>, hash: u64, now: Millis) {
         debug_assert!(

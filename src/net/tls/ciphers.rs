@@ -109,7 +109,7 @@ fn select(directive: &str, text: &str, supported: &[Named], warnings: &mut Vec<S
             supported.iter().filter(|suite| matches(suite, selector, operator.is_empty())).copied().collect();
         match operator {
             "" if word == "@STRENGTH" => selected.sort_by_key(|(name, _)| name.contains("128")),
-            // Level 2 is what this server always enforces.
+            // This server always enforces OpenSSL's security level 2, so there is nothing to change.
             "" if word == "@SECLEVEL=2" => {}
             "" if matched.is_empty() => ignored.push(word),
             "" => {
@@ -147,8 +147,8 @@ fn matches((name, suite): &Named, selector: &str, adds: bool) -> bool {
         "CHACHA20" => name.contains("CHACHA20"),
         "ECDSA" | "AECDSA" => name.contains("ECDSA"),
         "ARSA" => name.contains("-RSA-"),
-        // In OpenSSL these select no supported suite: `RSA` means RSA key exchange. Earlier releases accepted them in
-        // entries that add suites.
+        // In OpenSSL, `AEAD` and `RSA` (meaning RSA key exchange) select none of the supported suites. Earlier Redstart
+        // releases accepted them in list entries that add suites, so they still match there.
         "AEAD" => adds,
         "RSA" => adds && selector.contains('+') && name.contains("-RSA-"),
         _ => name.eq_ignore_ascii_case(alias),

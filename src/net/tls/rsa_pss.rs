@@ -25,7 +25,7 @@ pub fn schemes() -> impl Iterator<Item = SignatureScheme> {
     SCHEMES.iter().map(|(pss, _)| *pss)
 }
 
-/// Returns the scheme under which rustls knows the same signature for a plain RSA key.
+/// Maps the signature scheme of an RSA-PSS key to the equivalent scheme of a plain RSA key, which rustls supports.
 pub fn to_plain_key_scheme(scheme: SignatureScheme) -> Option<SignatureScheme> {
     SCHEMES.iter().find(|(pss, _)| *pss == scheme).map(|(_, plain)| *plain)
 }

@@ -155,7 +155,8 @@ impl TlsContext {
             Some(certified_key) => builder.with_client_cert_resolver(resolver(certified_key)),
         };
         config.resumption = Resumption::in_memory_sessions(32);
-        // rustls sends no SNI for an IP address, and it cannot send a name that is not a valid DNS name.
+        // Without a name, use a placeholder IP address, for which rustls sends no SNI. A given name must be a valid DNS
+        // name, or rustls cannot send it.
         let unnamed = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::from([0, 0, 0, 0])));
         let name = name.map_or(Ok(unnamed), |name| {
             ServerName::try_from(name.to_owned()).map_err(|_| {

@@ -40,7 +40,7 @@ impl TrustStore {
         if issuer_hints.len() > MAX_ISSUER_HINTS {
             issuer_hints.clear();
         }
-        // Names do not decide this: after a key rollover, an intermediate has the same name as its root.
+        // Find issuers by signature, not by name: after a key rollover, an intermediate has the same name as its root.
         let has_issuer = |one: &X509| all.iter().any(|other| !ptr::eq(one, other) && one.is_signed_by(other));
         let is_anchor = |one: &X509| !has_issuer(one) || one.is_signed_by(one);
         let roles: Vec<bool> = all.iter().map(is_anchor).collect();

@@ -76,7 +76,7 @@ fn listpack_limits(limits: &Limits) -> Limits {
 }
 
 pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Hash> {
-    // The expire time that a stored TTL of 1 stands for.
+    // Stored TTLs are relative to this expire time: a stored value of 1 means exactly `first`.
     let first = match code {
         kind::HASH_EXPIRING | kind::HASH_EXPIRING_LISTPACK => i64::from_le_bytes(source.array()?),
         _ => 1,

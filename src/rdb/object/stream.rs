@@ -28,8 +28,8 @@ use crate::rdb::source::{Result, Source};
 use crate::value::Stream;
 use crate::value::stream::{StreamId, StreamLoader, StreamMeta};
 
-/// Returns the stream, and whether its stored length was wrong. Previews of Redis 5 did not count XDEL, and later releases
-/// carry the wrong length along.
+/// Returns the stream, and whether its stored entry count was wrong. Previews of Redis 5 did not decrement the count on
+/// XDEL, and later releases load and save the wrong count unchanged.
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8) -> Result<(Stream, bool)> {
     let mut loading = StreamLoader::new();
     let mut digits = [0; MAX_DECIMAL_LEN];

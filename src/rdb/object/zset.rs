@@ -25,8 +25,8 @@ const INVALID_SCORE: &str = "a score that is not a number";
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Zset> {
     if matches!(code, kind::ZSET | kind::ZSET_2) {
         let (count, mut member) = (source.count()?, Vec::new());
-        // Build the large encoding first and convert afterwards, as Redis 7.0 does. This is observable, because the
-        // listpack encoding turns a score of -0 into 0.
+        // Build the large encoding first and convert to a listpack afterwards, as Redis 7.0 does. Clients can observe
+        // the difference, because the listpack encoding turns a score of -0 into 0.
         let mut filling = ZsetBuilder::new(Zset::new_tree(initial_capacity(count), limits), 0);
         for _ in 0..count {
             source.string()?.store(&mut member);

@@ -143,7 +143,8 @@ fn empty_lists_and_saturated_counts_are_parsed() {
         assert_eq!(elements(walk, &many).unwrap().len(), 70_000);
         let mut few = pack(&[element; 3]);
         few[count_at..count_at + 2].copy_from_slice(&[0xff, 0xff]);
-        // In a listpack this count means "unknown", because deleting elements may leave it unchanged.
+        // In a listpack, a count of 65535 means "unknown" and is valid even with few elements, because deleting
+        // elements may leave the count unchanged. In a ziplist it is rejected.
         assert_eq!(elements(walk, &few).is_ok(), count_at == 4);
     }
 }

@@ -125,7 +125,7 @@ fn disk_sync_does_not_share_a_child_whose_stream_is_not_retained() {
     master.start(&job(Target::Disk, &[1]));
     assert_eq!(master.sync(2, options(), Child::Disk, &DISK), FullSyncPlan::Waits);
     assert!(matches!(master.sync(3, rdb_only, Child::Disk, &DISK), FullSyncPlan::Joined { .. }));
-    // No stream is retained for a BGSAVE started by a user.
+    // A replica cannot share a BGSAVE started by a user, because the stream has not been retained since that fork.
     assert_eq!(Master::new().sync(1, options(), Child::Disk, &DISK), FullSyncPlan::Waits);
     master.done(true, Target::Disk);
     assert!(!master.replicas.bulk_sent(1, master.now).unwrap().0);

@@ -145,11 +145,12 @@ impl MasterLink {
             return self.reject_node(now, "a server without cluster support");
         }
         match cause_of(line) {
-            // PSYNC might be accepted a moment later, so a temporary error must not skip the check.
+            // After a temporary error, retry the handshake instead of skipping the node id check: the server might
+            // accept PSYNC a moment later without having been verified.
             cause @ (Cause::Loading | Cause::Busy | Cause::NotRedis(_)) => {
                 self.abort_handshake(now, cause, Retry::Delayed)
             }
-            // The command is renamed or not permitted, so only the cluster bus can identify the node.
+            // CLUSTER MYID is renamed or not permitted, so only the cluster bus can identify the node.
             _ if self.is_address_lost() => self.reject_node(now, "a different node, according to the cluster bus"),
             _ => self.next_step(Step::NodeId),
         }
@@ -162,7 +163,8 @@ impl MasterLink {
         self.next_step(Step::NodeId);
     }
 
-    /// Ends the attempt before PSYNC, so the dataset, its age and the resume point are unchanged.
+    /// Ends the attempt because the server is not the expected cluster node. PSYNC has not been sent, so the dataset,
+    /// its age and the resume point are unchanged.
     fn reject_node(&mut self, now: Millis, found: &str) {
         let expected = self.node.map(|node| node.id.to_string()).unwrap_or_default();
         self.abort_handshake(now, Cause::WrongNode { expected, found: found.to_owned() }, Retry::Delayed);

@@ -65,8 +65,8 @@ pub enum Piece {
 pub struct Transfer {
     kind: Kind,
     read: u64,
-    /// The Boyer-Moore-Horspool shift table for finding the mark. A mark of random hex digits skips nearly all of a
-    /// binary payload.
+    /// The Boyer-Moore-Horspool shift table for finding the EOF mark. The mark consists of hex digits, so the search
+    /// skips nearly all bytes of a binary payload.
     jump: [u8; 256],
 }
 

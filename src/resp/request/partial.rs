@@ -10,7 +10,8 @@ use super::{BigArgs, ParseState, Span};
 /// Extra capacity for arguments such as `EX 10` after a big argument that stays in the read buffer. Growing the buffer
 /// for them would copy the big argument.
 pub const TRAILING_CAPACITY: usize = 2048;
-/// If this many bytes or more precede a big argument, they keep their buffer instead of being copied out.
+/// If this many bytes or more precede a big argument, they stay in their buffer and the start of the argument is copied
+/// to a new one. Fewer bytes are copied out instead.
 const LONG_PREFIX_LEN: usize = 4096;
 /// From this many arguments on, the span vector is swapped instead of copied on each read, which avoids quadratic time.
 const MANY_SPANS: usize = 1024;
@@ -18,15 +19,15 @@ const MANY_SPANS: usize = 1024;
 #[derive(Default, Debug)]
 pub struct Partial {
     spans: Vec<Span>,
-    /// Total length of the parsed arguments that are in the read buffer. `counted` is the number of spans at the last
-    /// resume, which are already included.
+    /// Total length of the parsed arguments that are in the read buffer. The next field, `counted`, is the number of
+    /// spans that this total already included when parsing was last resumed.
     in_buffer: usize,
     counted: usize,
     args_left: u32,
     bulk_len: Option<u32>,
     at: u32,
-    /// The input that preceded a big argument, while that argument has the read buffer to itself and `at` is 0. See
-    /// `Partial::isolate_big_arg`.
+    /// The input that preceded a big argument. Set only while that argument has the read buffer to itself, in which
+    /// case `at` is 0. See `Partial::isolate_big_arg`.
     prefix: Option<Vec<u8>>,
     big_args: BigArgs,
 }

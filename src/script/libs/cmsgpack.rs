@@ -326,8 +326,8 @@ impl<'a> Unpacker<'a> {
 
     unsafe fn array(&mut self, len: u64) {
         let state = self.state;
-        // SAFETY: a stack slot is reserved for the index. lua-cmsgpack also pushes the index, which halves the maximum
-        // nesting depth.
+        // SAFETY: a stack slot is reserved for the array index. Keeping the index on the stack halves the maximum
+        // nesting depth, as it does in lua-cmsgpack.
         unsafe {
             ffi::lua_createtable(state, 0, 0);
             ffi::luaL_checkstack_(state, 1, c"in function mp_decode_to_lua_array".as_ptr());

@@ -101,7 +101,7 @@ enum FirstByte {
     Class(u16, bool),
 }
 
-/// Maximum bytes scanned for a class member before the steps are charged.
+/// Maximum number of bytes scanned for a member of a character class before the work is charged to the `Budget`.
 const LOOK_AHEAD: usize = 4096;
 
 /// A pattern item that matches a single byte.
@@ -416,8 +416,9 @@ impl Attempt<'_, '_> {
         }
     }
 
-    /// Returns the item that the next byte must match for the pattern to continue at `pos`. Returns `None` unless the
-    /// item is obvious and skipping ahead cannot hide a pattern error.
+    /// Returns the byte or class that the next subject byte must match for the pattern to continue at `pos`, so that
+    /// backtracking can skip offsets that cannot match. Returns `None` if the pattern at `pos` is more complex, or if
+    /// skipping could hide a pattern error.
     #[inline]
     fn required_item(&self, pos: usize) -> Option<Item<'_>> {
         let rest = match (&self.search.pattern[pos..], self.found.captures()) {

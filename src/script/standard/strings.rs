@@ -319,7 +319,8 @@ unsafe fn replace(out: &mut LuaBuffer, kind: c_int, subject: &[u8], found: &Matc
 /// Same requirements as `replace`.
 unsafe fn expand_template(out: &mut LuaBuffer, mut template: &[u8], subject: &[u8], found: &Match) {
     while let Some(mark) = memchr::memchr(b'%', template) {
-        // A trailing `%` escapes a NUL byte, like the terminator of the C string.
+        // A trailing `%` yields a NUL byte, because Lua's C implementation reads the string's terminator as the escaped
+        // character.
         let code = template.get(mark + 1).copied().unwrap_or(0);
         // SAFETY: the caller meets the requirements of `replace`. Each capture stays on the stack until it has been
         // appended.

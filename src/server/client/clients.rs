@@ -204,9 +204,9 @@ impl Clients {
 
     /// Takes the write queue without duplicates and with replicas first.
     ///
-    /// A client that was written to early and has more output is queued twice, and would otherwise gain an extra share
-    /// in every iteration. Replicas come first so that a master that dies midway has already tried to send them every
-    /// write it acknowledged.
+    /// A client is queued twice if its output was written before the queue was drained and it then got more output.
+    /// With both entries it would get an extra write in every event loop iteration. Replicas come first so that a
+    /// master that dies while draining the queue has already tried to send them every write it acknowledged.
     pub fn take_writers_in_order(&mut self) -> Vec<u32> {
         let (mut writers, mut has_replica) = (self.take_writers(), false);
         writers.retain(|slot| {
@@ -223,7 +223,7 @@ impl Clients {
         writers
     }
 
-    /// Returns the drained queue so that its allocation is reused.
+    /// Gives the drained write queue back, so that its allocation is reused.
     pub fn return_writers(&mut self, mut list: Vec<u32>) {
         list.clear();
         if self.to_write.is_empty() {
@@ -292,7 +292,8 @@ mod tests {
             clients.schedule_write(slot);
         }
         clients[2].flags.insert(Flags::REPLICA);
-        // Two clients were written to early, and the replica has more output.
+        // The output of clients 1 and 2 is written before the queue is drained. Client 2, the replica, then gets more
+        // output.
         [1, 2].into_iter().for_each(|slot| clients[slot].flags.remove(Flags::WRITE_PENDING));
         clients.schedule_write(2);
         assert_eq!(clients.take_writers_in_order(), [2, 0, 3]);

@@ -21,14 +21,15 @@ use crate::server::exec::dispatch;
 use crate::server::exec::prefetch::{Prefetched, Prefetcher};
 use crate::server::runtime::event_loop::Ready;
 
-/// Size of the first read for a client that has a buffer for big commands. Kept small because these bytes must be
-/// copied into that buffer.
+/// Size of the first read for a client that has kept its own input buffer from an earlier big command. The read is
+/// small because its bytes must be copied from the shared buffer into the client's.
 const BIG_HEAD_READ: usize = 2 * 1024;
 /// Minimum length of a bulk string that is read directly into the client's own buffer. The read stops at its last byte,
 /// so that the buffer does not have to grow for the following commands.
 const BIG_BULK: usize = 32 * 1024;
-/// Maximum bytes of a big argument read per event; this delays other clients by about 0.5 ms. With `maxmemory-clients`
-/// the larger limit applies, so that everything that has arrived is accounted for before the next command runs.
+/// Maximum bytes of a big argument read per event; this delays other clients by about 0.5 ms. With `maxmemory-clients`,
+/// the larger `BIG_READ_WITH_LIMIT` applies, so that all data that has arrived counts toward the client's memory before
+/// the next command runs.
 const BIG_READ: usize = 1 << 20;
 const BIG_READ_WITH_LIMIT: usize = 4 << 20;
 /// Consecutive commands with big arguments are read up to this many bytes and answered together. One event loop
@@ -51,9 +52,10 @@ impl Client {
         let needed = len + more;
         if needed > capacity {
             let doubled = needed.max(2 * capacity);
-            // Each reallocation may copy the buffer and stall other clients, so a big argument gets its full size in
-            // one step, right from the start if the client recently sent a similar one. This does not apply to one of
-            // many arguments, since each would copy all the earlier ones.
+            // Each reallocation may copy the buffer and stall other clients, so the buffer grows to a big argument's
+            // full size in one step. That happens right from the start if the client recently sent an argument of
+            // similar size. If the argument is only a small part of its command, the buffer doubles instead, because
+            // resizing it for each argument would copy all the earlier ones.
             let partial = self.partial.as_ref().filter(|partial| partial.bulk_len() >= partial.required_len() / 2);
             let wanted = partial.map_or(0, |partial| partial.capacity_hint());
             let is_near = capacity >= PREALLOC_THRESHOLD || wanted / 2 <= doubled.max(self.input_peak as usize);
@@ -72,21 +74,22 @@ impl Client {
     fn next_read_limit(&self) -> usize {
         let (len, capacity) = (self.input.len(), self.input.capacity());
         match len {
-            // A big argument is read exactly to its end and leaves no leftover input, unlike a long pipeline of small
-            // commands.
+            // A large but empty buffer suggests that another big command follows: a big argument is read exactly to its
+            // end and leaves no leftover input, unlike a long pipeline of small commands.
             0 if capacity >= KEPT_INPUT_MIN => BIG_HEAD_READ,
-            // A big argument is followed by options, or by a key and the next big argument.
+            // Read only a little after a big argument, because it is followed by options, or by a key and the next big
+            // argument.
             1.. if self.partial.as_ref().is_some_and(|partial| partial.ends_with_big_arg()) => BIG_HEAD_READ,
-            // The replication stream stays in one buffer, which has spare room for options after a big argument but not
-            // for more commands.
+            // The master link keeps big arguments in its input buffer, which has spare room for options after one but
+            // not for more commands. Read only what fits, so that the buffer need not grow.
             BIG_BULK.. if (1..=TRAILING_CAPACITY).contains(&(capacity - len)) => capacity - len,
             _ => usize::MAX,
         }
     }
 
-    /// Returns how many leftover bytes to copy in front of the next read: all of them if they are few, otherwise none.
-    /// A pipelining client leaves a partial command after each read, and without this all new input would be copied
-    /// after it.
+    /// Returns how many leftover bytes to copy into the shared buffer in front of the next read: all of them if they
+    /// are few, otherwise none. A pipelining client leaves a partial command after each read. Copying those few bytes
+    /// is cheaper than appending all the new input to them in the client's own buffer.
     #[inline]
     fn leftover_to_prepend(&self, room: usize) -> usize {
         let is_short = (1..=room / 4).contains(&self.input.len())
@@ -98,7 +101,8 @@ impl Client {
     /// Keeps the buffer of a finished command's big argument, because the next one is likely to be as long.
     #[cold]
     fn reuse_buffer(&mut self, big_args: BigArgs) {
-        // The caller holds the request's buffer and moves the remaining input here.
+        // `self.input` is empty because the caller has taken the input buffer out. It copies any unprocessed input into
+        // the new buffer afterwards.
         debug_assert!(self.input.is_empty());
         self.input = big_args.into_first().filter(|spare| spare.capacity() <= KEPT_INPUT_MAX).unwrap_or_default();
         self.input.clear();
@@ -210,8 +214,9 @@ impl Server {
                     // ones.
                     self.clients[slot].input = Vec::new();
                 }
-                // A short read may have reopened the TCP window, making the rest of a big argument available
-                // immediately. A declared length alone does not reserve memory.
+                // Even after a short read, the rest of a big argument may be available immediately, because the read
+                // reopened the TCP window. Continue only if much data has arrived or more is pending, so that a
+                // declared length alone does not reserve memory.
                 if (more || n >= BIG_BULK) && self.clients.wants_big_read(slot) {
                     read_more = self.read_big_arg(slot);
                 } else if more {
@@ -330,7 +335,8 @@ impl Server {
             client.last_seen_ms = self.clock.mono_us() / 1000;
         }
         let is_open = matches!(ended, Ok(IoStatus::Bytes(_) | IoStatus::WouldBlock));
-        // The master link is also read by other code paths while its commands cannot run.
+        // Decide whether to raise the socket's low-water mark until more of the argument has arrived. The master link
+        // is exempt, because other code paths also read it while its commands cannot run.
         let may_gather = has_sent && is_open && !has_memory_limit && !client.flags.contains(Flags::MASTER);
         client.stream.expect_bytes(if may_gather { missing } else { 0 });
         if missing == 0 {
@@ -347,8 +353,8 @@ impl Server {
 
     /// Runs the complete commands in a client's buffered input.
     pub fn process_input(&mut self, slot: usize) {
-        // Account for the input before taking it out, so that a client over the memory limit is evicted before its
-        // command runs.
+        // Update the client's memory accounting before taking its input buffer out, so that a client over the memory
+        // limit is evicted before its command runs.
         self.memory_changed(slot);
         let client = &mut self.clients[slot];
         let mut input = std::mem::take(&mut client.input);
@@ -412,7 +418,8 @@ impl Server {
             prefetcher.prepare(&self.registry, &self.ks.db(self.clients[slot].db).entries, buf, batch);
             at = progress.consumed;
             if let Some(end) = self.run_batch(slot, buf, batch, prefetcher, &mut reply, fx) {
-                // Commands parsed ahead are parsed again when the client resumes.
+                // The client stopped in the middle of the batch. The commands that were parsed but not run are parsed
+                // again when it resumes.
                 partial = None;
                 at = end;
                 break;

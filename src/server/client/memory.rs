@@ -32,7 +32,7 @@ pub struct Memory {
     pub reply: usize,
     pub reply_used: usize,
     pub unsent: usize,
-    /// The connection itself, names, subscriptions, watched keys, prefixes.
+    /// Memory of the connection itself, and of its names, subscriptions, watched keys and tracking prefixes.
     pub other: usize,
 }
 
@@ -67,7 +67,7 @@ impl Memory {
     }
 }
 
-/// Minimum value of the limit. With less, no client could stay connected long enough to raise it.
+/// Minimum value of `maxmemory-clients`. With less, no client could stay connected long enough to raise the limit.
 const LIMIT_MIN: usize = 128 * 1024;
 
 impl Clients {
@@ -114,8 +114,8 @@ impl Server {
     pub fn set_client_memory_limit(&mut self) {
         let limit = match self.config.maxmemory_clients {
             0 => 0,
-            // A percentage of an unset `maxmemory` is unlimited, but keep accounting because `maxmemory` may be set
-            // later.
+            // A negative value is a percentage of `maxmemory`. If `maxmemory` is unset there is no limit, but
+            // accounting stays on because `maxmemory` may be set later.
             ..0 if self.config.maxmemory == 0 => usize::MAX,
             _ => (self.config.maxmemory_clients_bytes() as usize).max(LIMIT_MIN),
         };

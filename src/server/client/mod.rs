@@ -282,7 +282,8 @@ impl Server {
     pub fn after_output(&mut self, slot: usize) {
         let client = &self.clients[slot];
         if client.output_len() == 0 {
-            // With CLIENT REPLY OFF there may be no reply to wait for.
+            // Close the client now if it was to be closed after its reply. With CLIENT REPLY OFF, that reply never
+            // comes.
             if client.flags.contains(Flags::CLOSE_AFTER_REPLY) {
                 self.clients.close_asap(slot);
             }
@@ -312,8 +313,8 @@ impl Server {
         let client = &mut self.clients[slot];
         client.flags.remove(Flags::WRITE_PENDING);
         if client.executing {
-            // The placeholder's contents must follow the checked-out replies. `restore_reply` schedules the write
-            // again.
+            // The client's reply buffer is checked out, and output added since must be sent after the replies in that
+            // buffer. `restore_reply` schedules the write again.
             return;
         }
         self.stats.writes_processed += 1;

@@ -69,7 +69,8 @@ const OPTIONS: Flags = Flags::TRACKING_BROKEN
 const PREFIX_BYTES: usize = 64;
 /// Estimated bytes per tracked key.
 const KEY_BYTES: usize = 96;
-/// Keys evicted per pass while the tracking table is too large. Multiplied after each pass that was not enough.
+/// Keys evicted per pass while the tracking table is too large. The budget grows by this many after each pass that
+/// leaves the table too large.
 const TRIM_STEPS: u32 = 100;
 /// Tracked keys from which disconnected clients are removed per event loop iteration.
 const CLEANUP_STEPS: usize = 500;

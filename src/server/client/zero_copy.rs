@@ -20,7 +20,8 @@ use crate::server::exec::Exec;
 use crate::server::exec::prefetch::Prefetched;
 use crate::sys::clock::Clock;
 
-/// If more replies follow, references smaller than this in total are copied, which is cheaper than an extra write.
+/// Minimum total size of the referenced strings for a write in the middle of a batch. Below this size the strings are
+/// copied into the reply buffer, which is cheaper than an extra write.
 const EARLY_WRITE_MIN: usize = 256 * 1024;
 
 impl Client {
@@ -41,7 +42,8 @@ impl Exec {
 }
 
 impl Server {
-    /// Resolves the references before the next request, unless it is read-only and cannot expire their keys.
+    /// Writes or copies the referenced strings before the next request runs, unless that request is read-only and
+    /// cannot expire their keys.
     #[cold]
     pub(super) fn resolve_refs_if_needed(
         &mut self,
@@ -69,7 +71,8 @@ impl Server {
         }
         self.write_refs(slot, reply, refs);
         if !reply.is_empty() {
-            // The socket did not accept everything, so another write would be wasted.
+            // The socket did not accept everything, so further strings would have to be copied anyway. Stop creating
+            // references.
             refs.enabled = false;
         }
     }

@@ -59,7 +59,8 @@ impl AtomicMigrations {
         self.0.insert(id.to_vec(), Migration { slots, awaits_trim: false });
     }
 
-    /// Applies `id:source:target:operation:state:ranges`. `filled` holds the slots that have keys, if that is known.
+    /// Applies a Redis migration task, given as `id:source:target:operation:state:ranges`. `filled` holds the slots
+    /// that have keys, if that is known.
     fn update_redis_task(&mut self, task: &[u8], filled: Option<&SlotSet>) {
         let fields: Vec<&[u8]> = task.split(|byte| *byte == b':').collect();
         let [id, _, _, operation, state, ranges, ..] = fields[..] else { return };
@@ -71,7 +72,7 @@ impl AtomicMigrations {
             _ => return self.start(id, slots),
         };
         self.0.remove(id);
-        // The master may send no TRIMSLOTS for empty slots.
+        // Wait for TRIMSLOTS only for slots that have keys, because the master may send none for empty slots.
         let slots: SlotSet = slots.iter().filter(|slot| filled.is_some_and(|filled| filled.has(*slot))).collect();
         if !keeps_slots && !slots.is_empty() {
             self.0.insert(id.to_vec(), Migration { slots, awaits_trim: true });
@@ -127,7 +128,8 @@ pub fn sync_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 /// Handles `TRIMSLOTS RANGES count first last [first last ...]`.
 pub fn trim_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    // The master's view of who owns a slot may be newer than this node's.
+    // Skip the ownership check for a command from the master or the AOF. The master's view of who owns a slot may be
+    // newer than this node's.
     let owners = if call.caller.must_obey() { None } else { Some(core(srv)?.owners()) };
     if !call.args.is(1, "RANGES") {
         return Err(CmdError::Fixed("ERR missing ranges argument"));
@@ -163,7 +165,8 @@ pub fn flush_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Deletes the keys of `slots` in all databases at once: the next command of the stream may refill a slot.
+/// Deletes the keys of `slots` in all databases. The deletion is not incremental, because the next command of the
+/// replication stream may add keys to one of these slots.
 fn delete_slots(srv: &mut Server, call: &mut Call<'_>, slots: &SlotSet, lazy: bool, notify: bool) {
     call.fx.replicate = Replicate::Rewritten;
     let mut deleted = 0;
@@ -173,7 +176,7 @@ fn delete_slots(srv: &mut Server, call: &mut Call<'_>, slots: &SlotSet, lazy: bo
             let in_slots = slots.iter().flat_map(|slot| entries.entries_in_slot(slot.index(), usize::MAX));
             in_slots.map(|entry| entry.key().into()).collect()
         } else {
-            // A standalone replica of a cluster node has no index by slot.
+            // A standalone replica of a cluster node does not index its keys by slot, so scan all keys.
             entries.iter().filter(|entry| slots.has(Slot::of(entry.key()))).map(|entry| entry.key().into()).collect()
         };
         for key in keys {
@@ -207,7 +210,7 @@ impl Server {
         let foreign: SlotSet =
             migrations.values().flat_map(|migration| migration.slots.iter()).filter(is_foreign).collect();
         // A new master marks other nodes' slots as importing if it has keys for them, because it may hold the only
-        // copy. That is not the case here.
+        // copy. These keys are only leftovers of a migration, so clear that mark.
         for slot in foreign.iter() {
             if node.core.owners().importing.contains_key(&slot) {
                 node.core.apply_replicated_setslot(&facts, slot, SetSlotAction::Stable);

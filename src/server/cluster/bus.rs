@@ -195,7 +195,8 @@ impl Server {
             return true;
         }
         if !is_outside_unit && matches!(message.body, Body::ManualFailover) {
-            // The offset that the replica would wait for does not include the writes of the open execution unit.
+            // The replica would wait for this master's current replication offset, which does not include the writes of
+            // the open execution unit yet.
             log::warn!(
                 "Ignoring a manual failover request because a script is running. Retry it when the script has \
                  finished."
@@ -254,7 +255,8 @@ impl Server {
                 }
                 Action::ReplicateFrom(address) => self.replicate_cluster_node(&address),
                 Action::Promote => {
-                    // If the old master was still deleting the keys of lost slots, this node has the remaining ones.
+                    // If the old master was still deleting the keys of lost slots, this node has the remaining keys.
+                    // Mark those slots as importing, and claim the unassigned slots that have keys.
                     node.core.claim_slots_with_keys(&filled_slots(&self.ks));
                     self.run_or_defer_cluster_action(Deferred::Promote);
                 }
@@ -325,8 +327,8 @@ impl Server {
         }
         let mode = if admin_clients.is_empty() { SaveMode::BestEffort } else { SaveMode::Required };
         if self.save_cluster_config(mode).is_err() {
-            // Close these clients so that they do not receive OK. This is rare, because the write for the first admin
-            // command of this iteration succeeded.
+            // Close the clients of the admin commands that were not persisted, so that they do not receive OK. This is
+            // rare: nodes.conf was written successfully earlier in this iteration, for the first admin command.
             for client in
                 admin_clients.iter().filter(|client| self.clients.find(**client).is_some()).collect::<Vec<_>>()
             {

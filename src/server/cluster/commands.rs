@@ -332,8 +332,8 @@ fn set_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     // Valkey also accepts a TIMEOUT option, and propagates it.
     let has_node = call.args.len() == 5 || is_from_master && call.args.len() == 7;
     let is_action = |word: &str| has_node && call.args.is(3, word);
-    // A malformed id is replaced by one that matches no node. The core then rejects the command, for this reason or an
-    // earlier one.
+    // A malformed id is replaced by one that matches no node. The core then rejects the command, either for the unknown
+    // node or for an error that it checks first.
     let named = call.args.opt(4).map(|text| (RunId::parse(text).unwrap_or(RunId::ZERO), String::from_utf8_lossy(text)));
     let id = named.as_ref().map_or(RunId::ZERO, |(id, _)| *id);
     let action = match () {

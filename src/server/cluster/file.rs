@@ -35,8 +35,8 @@ pub struct ConfigFile {
 
 const MODE: u32 = 0o644;
 
-/// Loads the cluster state from `text`, or from the backup if `text` is truncated. The flag is false if the backup was
-/// used.
+/// Loads the cluster state from `text`, or from the backup if `text` is truncated. The returned boolean is false if the
+/// backup was used.
 fn load_or_recover(
     path: &Path,
     text: &[u8],
@@ -89,8 +89,8 @@ fn keep_copy(path: &Path, suffix: &str, text: &[u8]) -> String {
     }
 }
 
-/// Loads the voter state file into the core and returns its contents. If that fails, the node keeps its new incarnation
-/// and is not a member of any earlier voter configuration.
+/// Loads the voter state file into the core and returns its contents. If the file is missing or invalid, returns
+/// `None`: the node then has a new incarnation number, so it is not a member of any earlier voter configuration.
 fn load_voter_file(path: &Path, core: &mut Cluster) -> Option<String> {
     let path = voters_path(path);
     let text = match std::fs::read(&path) {
@@ -152,7 +152,7 @@ impl ConfigFile {
         } else {
             let (core, is_good) = load_or_recover(&path, &text, config, seed, now)?;
             if !is_good && !text.is_empty() {
-                // The damage may be a manual edit with a mistake in it.
+                // Keep a copy, because the damaged file may be an administrator's edit with a mistake in it.
                 log::warn!("The damaged {shown} will be overwritten. {}", keep_copy(&path, ".damaged", &text));
             }
             log::info!("Node configuration loaded, I'm {}", core.nodes().me().id);
@@ -222,7 +222,7 @@ impl ConfigFile {
                  CLUSTER RESET HARD, or stop the node before removing the file."
             ),
         }
-        // An unchecked edit must not replace the last good copy.
+        // The edited file has not been validated, so it must not replace the backup.
         self.is_good = false;
         self.contents = found;
     }

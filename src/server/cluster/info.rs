@@ -24,7 +24,8 @@ pub(super) fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 impl Server {
     pub(super) fn transport_of(&self, client: &Client) -> ClientTransport {
-        // Getting the local address takes a system call, and most clusters announce no client addresses.
+        // The client's address family matters only if some node announces client addresses. Check that first, because
+        // most clusters announce none and getting the local address takes a system call.
         let announces_host = |node: &Node| !node.client_address.ipv4.is_empty() || !node.client_address.ipv6.is_empty();
         let matters =
             self.cluster.as_ref().is_some_and(|own| own.core.nodes().iter().any(|(_, node)| announces_host(node)));
@@ -66,7 +67,8 @@ impl Server {
         line("cluster_quorum", quorum as u64);
         line("cluster_voters_reachable", reachable as u64);
         line("cluster_failover_possible", u64::from(core.failover_blocker(&facts).is_none()));
-        // Report the state that `route` applies to requests.
+        // Report the same state that request routing uses: the cluster also counts as down while nodes.conf cannot be
+        // written.
         let is_ok = core.state().is_ok && !node.waits_for_disk;
         format!("cluster_state:{}\r\n{text}", if is_ok { "ok" } else { "fail" })
     }

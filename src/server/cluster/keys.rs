@@ -31,7 +31,7 @@ pub(super) fn filled_slots(ks: &Keyspace) -> SlotSet {
 /// The lost slots whose keys are being deleted incrementally.
 pub(super) struct Dropping {
     slots: SlotSet,
-    /// Deletion is not paused, so the event loop must not sleep before the next slice.
+    /// Deletion is not paused, so the event loop must not sleep before it deletes more keys.
     pub(super) can_continue: bool,
 }
 
@@ -82,8 +82,8 @@ impl Server {
 
     /// Deletes keys of lost slots for a bounded time.
     pub(super) fn continue_dropping_keys(&mut self) {
-        // A replica receives the deletions from its master. While writes are paused, the replication offset must not
-        // advance.
+        // Delete nothing on a replica, which receives the deletions from its master, or while writes are paused, when
+        // the replication offset must not advance.
         let may_change = self.between_units().is_some() && !self.pause.is_on();
         let Some(node) = &mut self.cluster else { return };
         if !node.core.nodes().me().is_master() {

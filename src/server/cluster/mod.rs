@@ -245,7 +245,8 @@ impl Server {
         if node.core.nodes().me().is_master() && self.ks.dbs.iter().skip(1).any(|db| !db.is_empty()) {
             return Err("You can't have keys in a DB different than DB 0 when in Cluster mode. Exiting.".to_owned());
         }
-        // Keys that have expired or that the AOF deletes were not lost.
+        // An empty dataset does not mean that the data was lost if it was loaded from an AOF, or if its keys had
+        // expired.
         facts.has_keys |= node.loads_aof || self.persistence.rdb_last_load_keys_expired > 0;
         let filled = keys::filled_slots(&self.ks);
         node.core.loaded(&facts, &filled);
@@ -376,9 +377,9 @@ impl Server {
         };
         let Some(until) = node.writes_leased_until else { return true };
         if !node.writers.is_empty() {
-            // Write to the replicas before reading the clock, because the process may be stopped at any point. A stop
-            // before the clock read shows up as an expired lease. After it, the replicas already have the writes that
-            // will be acknowledged.
+            // Write to the replicas before reading the clock, because the process may stall at any point. If it stalls
+            // before the clock is read, the lease is seen as expired. If it stalls afterwards, the writes to be
+            // acknowledged have already been sent to the replicas.
             self.write_to_replicas();
         }
         let Some(node) = &mut self.cluster else { return true };

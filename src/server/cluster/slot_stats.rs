@@ -84,7 +84,7 @@ impl Server {
     pub fn charge_slot(&mut self, done: &CompletedCall<'_>) {
         let origin = done.caller.origin;
         let is_counted = matches!(origin, Origin::Client | Origin::Exec | Origin::Master);
-        // Skip EXEC. It finishes after its queued commands, whose slot must stay in `last`.
+        // Skip EXEC. It finishes after its queued commands and has no keys, so it would overwrite their slot in `last`.
         if !is_counted || self.slot_costs().is_none() || self.registry.entry(done.command_id).spec.name == "exec" {
             return;
         }

@@ -55,8 +55,8 @@ pub(super) fn count_voters(core: &Cluster, facts: &Facts) -> (usize, usize, usiz
 }
 
 impl Server {
-    /// Returns the texts of `cluster_fault` and `cluster_failover` in INFO. No text has both a comma and `=`, which some
-    /// clients would parse as a list.
+    /// Returns the texts of `cluster_fault` and `cluster_failover` in INFO. No text may contain both a comma and `=`,
+    /// because some clients would parse such a value as a list.
     pub fn cluster_status_texts(&self) -> Option<(String, String)> {
         let (core, facts) = (&self.cluster.as_ref()?.core, self.cluster_facts());
         let masters = core.nodes().slot_owners().count();

@@ -154,7 +154,7 @@ fn hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         } else if call.args.is(at, "SETNAME") && rest >= 1 {
             let given = call.arg(at + 1);
             if !Names::is_valid(given) {
-                // `set_name` returns the CLIENT SETNAME error without changing anything.
+                // For an invalid name, `set_name` changes nothing and returns the same error as CLIENT SETNAME.
                 return srv.clients[slot].set_name(given);
             }
             name = Some(given);

@@ -238,7 +238,7 @@ fn migrate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             srv.migrations.keep(options.target.clone(), peer, srv.clock.mono_us());
             break attempt;
         };
-        // The target may have closed a cached connection. Nothing has happened then, so retry once.
+        // The target may have closed the cached connection. In that case it has not received any key, so retry once.
         if attempt.replies.is_empty() && may_retry && !failure.is_timeout() {
             may_retry = false;
             continue;

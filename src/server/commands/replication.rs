@@ -101,7 +101,8 @@ fn replconf(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     match link.options.apply(&args).map_err(|text| CmdError::text(format!("ERR {text}")))? {
         Replconf::Ok => call.reply.ok(),
         Replconf::Ack(Some(acked)) if client.flags.contains(ClientFlags::REPLICA) => srv.replica_acked(slot, acked),
-        // A master's GETACK is handled in the replication stream. Other senders get no reply.
+        // A GETACK from the master is handled by the code that applies the replication stream. An ACK or GETACK from
+        // any other client is ignored and gets no reply.
         Replconf::Ack(_) | Replconf::GetAck => {}
     }
     Ok(())

@@ -48,7 +48,7 @@ fn flushdb(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let lazy = is_lazy(srv, call)?;
     let db = call.db().0 as usize;
     call.fx.dirty += srv.empty_databases(db..db + 1, lazy, call.fx);
-    // Propagate even if the database was already empty here.
+    // Propagate even if the database was already empty on this server.
     call.replicate_argv(call.args.to_argv());
     call.reply.ok();
     Ok(())
@@ -102,7 +102,8 @@ impl Server {
             fx.touch(db, &key);
         }
         let removed = self.ks.flush(which, lazy, fx);
-        // Signal watchers after the flush, because removing a key that was already expired does not count as a change.
+        // Signal the watchers only after the flush. `touch_watchers` must see that a key is gone, because removing a
+        // key that was already expired at WATCH time does not count as a change.
         for (db, key) in gone {
             self.touch_watchers(db, &key);
         }

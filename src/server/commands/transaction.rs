@@ -86,7 +86,7 @@ fn watch(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.clients[slot].flags.contains(ClientFlags::MULTI) {
         return Err(CmdError::Fixed("ERR WATCH inside MULTI is not allowed"));
     }
-    // Once a watched key has changed, EXEC fails regardless of further keys.
+    // Once a watched key has changed, EXEC is certain to fail, so there is no need to watch more keys.
     if !srv.clients[slot].flags.contains(ClientFlags::DIRTY_CAS) {
         call.args.from(1).for_each(|key| srv.watch_key(slot, key));
     }

@@ -28,7 +28,8 @@ type ApplyFn = fn(&mut Server);
 struct Rule<Run> {
     directives: &'static [&'static str],
     run: Run,
-    /// True if the rule is skipped at startup, which performs this step in its own order.
+    /// True if the rule applies only to changes at runtime. The startup code performs the same step itself, at the
+    /// point where it needs it.
     change_only: bool,
 }
 
@@ -250,11 +251,12 @@ impl Server {
         let is_new = !dir.exists();
         let claimed = self.lock_files_and_start_aof(before, directive, changed);
         if claimed.is_err() && is_new {
-            // The directory was created only for the lock file. Removal fails harmlessly if it is not empty or was
-            // never created.
+            // The AOF directory was created only to hold the lock file of this failed change. Removal fails harmlessly
+            // if the directory is not empty or was never created.
             let _ = std::fs::remove_dir(dir);
         } else if claimed.is_ok() && before.appendonly && aof_dir_path(before) != dir {
-            // The old directory is empty only if it was created for a lock file and the AOF never moved there.
+            // Remove the previous AOF directory if it is empty. That is the case only if it was created for a lock file
+            // and the AOF never moved there.
             let _ = std::fs::remove_dir(aof_dir_path(before));
         }
         claimed

@@ -37,8 +37,8 @@ impl PreparedChange {
     }
 }
 
-/// A function that prepares one change. `new_config` takes effect if every step succeeds; the function may normalize
-/// its own directive there.
+/// A function that prepares one change. The new configuration that it receives takes effect if every step succeeds. The
+/// function may normalize the value of its own directive in that configuration.
 pub type PrepareFn = fn(&Server, wished: &mut Config) -> Result<PreparedChange, String>;
 
 /// Returns an empty change, for checks that acquire nothing.
@@ -80,10 +80,11 @@ pub fn file_limit(_: &Server, new_config: &mut Config) -> Result<PreparedChange,
 /// Opens the new working directory, so that the commit only has to call `fchdir`.
 pub fn working_dir(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
     if new_config.dir.is_empty() {
-        // Fail as `chdir` does. Joined with ".", an empty path would resolve to the current directory.
+        // Reject an empty path, as `chdir` does. Joined with "." below, it would resolve to the current directory.
         return Err(reason(&io::Error::from_raw_os_error(libc::ENOENT)));
     }
-    // Resolving "." in a directory requires the same permission as entering it.
+    // Append "." so that the open fails if `fchdir` would: resolving "." in a directory requires the same permission as
+    // entering it.
     let path = Path::new(&new_config.dir).join(".");
     let open = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(&path);
     let dir: File = open.map_err(|error| reason(&error))?;

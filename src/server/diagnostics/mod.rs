@@ -41,7 +41,7 @@ pub struct Diagnostics {
     pub latency: Latency,
     /// Clients in MONITOR mode, in the order in which they attached.
     pub monitors: Vec<ClientRef>,
-    /// Like `Exec::slow_ticks`, but ignoring slot statistics, which record every call.
+    /// Like `Exec::slow_ticks`, but not lowered to zero for the slot statistics, which need every call.
     slow_ticks: u64,
 }
 
@@ -111,7 +111,8 @@ impl Server {
         }
         self.diagnostics.slow_ticks = match least_us {
             u64::MAX => u64::MAX,
-            // Use a slightly lower threshold, because the tick rate is recalibrated over time.
+            // Multiply by 999 instead of 1000 for a slightly lower threshold, so that no slow call is missed after the
+            // tick rate is recalibrated.
             us => ns_to_ticks(us.saturating_mul(999)),
         };
         let counts_slots = self.config.cluster_enabled && self.config.cluster_slot_stats_enabled;

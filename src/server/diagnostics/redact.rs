@@ -28,7 +28,8 @@ fn secrets(command: &str, args: Args<'_>) -> Vec<usize> {
         "auth" => (1..len).collect(),
         "hello" => hello(args),
         "acl|setuser" | "acl|getuser" | "acl|deluser" => (2..len).collect(),
-        // Check every position, because a missing argument shifts the secret.
+        // Check every position, not only every second one: if an argument is missing, a secret can be where a directive
+        // name is expected.
         "config|set" => (3..len).filter(|at| config::is_secret(args.get(*at - 1))).collect(),
         "migrate" => migrate(args),
         _ => Vec::new(),

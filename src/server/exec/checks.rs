@@ -149,8 +149,9 @@ fn arity(v: &CheckContext<'_>) -> Result<(), CmdError> {
     if v.spec.arity_fits(v.args.len()) { Ok(()) } else { Err(CmdError::Arity(v.spec.name.into())) }
 }
 
-/// Enforces `enable-debug-command` and `enable-module-command`. The handlers check too, because the fast path skips
-/// this. In a transaction only this check can reject the command when it is queued, so that EXEC runs nothing.
+/// Enforces `enable-debug-command` and `enable-module-command`. The handlers repeat this check, because the fast path
+/// skips it. It is still needed here for transactions: a command that is rejected when it is queued makes EXEC run
+/// nothing.
 fn protected_command(v: &CheckContext<'_>) -> Result<(), CmdError> {
     match v.spec.name {
         "debug" => debug::allowed(v.srv, v.slot),
@@ -200,7 +201,7 @@ fn memory(v: &CheckContext<'_>) -> Result<(), CmdError> {
     if !v.srv.exec.has_flag(SlowPathFlags::MEMORY) || !v.srv.evict.out_of_memory {
         return Ok(());
     }
-    // Queuing any command in a transaction uses memory.
+    // Inside MULTI, any command that would be queued counts as using memory, even if it only reads.
     let takes_memory = match (v.srv.clients[v.slot].flags.contains(Flags::MULTI), v.spec.name) {
         (true, "exec") => v.srv.queued_flags(v.slot).has(DENYOOM),
         (true, "discard" | "quit" | "reset") => false,

@@ -72,13 +72,13 @@ fn may_run_inside(route: Route) -> bool {
     }
 }
 
-/// Returns true if link events may be delivered to `owner` now. Events that change data are delivered only between
-/// execution units.
+/// Returns true if link events may be delivered to `owner` now. `between` is true if no execution unit is open. Events
+/// that change data are delivered only then.
 pub fn may_deliver(owner: Owner, between: bool) -> bool {
     match owner {
         Owner::Master => between,
-        // A node that stops responding is marked as failing. Messages that would change data are deferred; see
-        // `cluster::bus`.
+        // The cluster bus must be served, or other nodes would mark this one as failing. Messages that would change
+        // data are deferred; see `cluster::bus`.
         Owner::Bus(_) => true,
         // A sentinel has no data.
         Owner::Watched(_) => true,

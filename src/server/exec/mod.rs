@@ -121,7 +121,7 @@ impl Clients {
     /// configuration.
     #[inline]
     fn limit_reply(&self, config: &Config, caller: &Caller, reply: &mut ReplyBuf) {
-        // A full buffer must stay full, because a command has already truncated its reply.
+        // Do not raise the limit of a full buffer, because a command has already truncated its reply.
         if matches!(caller.origin, Origin::Client | Origin::Exec) && !reply.is_full() {
             reply.limit = self.reply_limit(config, caller.client.slot as usize).saturating_add(reply.sent);
         }

@@ -36,7 +36,8 @@ pub enum PausePurpose {
     Failover,
     /// This node is confirming with a majority of its cluster that it is still a master.
     Majority,
-    /// This master is waiting for confirmation from its sentinels, or from replicas instead.
+    /// This master is waiting for its sentinels to renew its lease or, failing that, for its replicas to confirm that
+    /// they still follow it.
     Lease,
 }
 
@@ -181,7 +182,8 @@ impl Server {
         }
         let spec = self.registry.entry(command_id).spec;
         let changes = WRITE.or(MAY_REPLICATE);
-        // Sentinels exchange hello messages with PUBLISH, and their next command may end the pause.
+        // A pause for the Sentinel lease must not postpone PUBLISH. Sentinels send their hello messages with it, and
+        // the command queued behind a hello may be the renewal that ends the pause.
         let is_for_lease =
             self.pause.current.iter().flatten().count() == 1 && self.pause.is_on_for(PausePurpose::Lease);
         if is_for_lease && spec.name == "publish" {

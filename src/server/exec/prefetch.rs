@@ -73,9 +73,10 @@ impl Prefetcher {
     }
 
     /// Prefetches every key's bucket first, and then every entry.
-    // Issue the prefetches back to back. Nearly all of them miss the TLB and stall the CPU, and only those in flight
-    // together have their page walks overlapped. Interleaved with hashing, they took 185 of the 1,490 ns of a GET among
-    // a million keys. Prefetching two requests ahead, or for a single request, was measured and gains nothing.
+    // Issue the prefetches back to back. Nearly all of them miss the TLB and stall the CPU, and page walks overlap only
+    // for prefetches that are in flight together. When they were interleaved with hashing, they took 185 ns of a 1,490
+    // ns GET in a database of a million keys. Prefetching two requests ahead, or for a single request, was measured and
+    // gains nothing.
     fn prefetch(&mut self, entries: &Entries) {
         self.hashes.iter().for_each(|hash| entries.prefetch_bucket(*hash));
         self.hashes.iter().for_each(|hash| entries.prefetch_entry(*hash));

@@ -76,8 +76,8 @@ impl Feed {
 }
 
 impl Server {
-    /// Returns true if commands must be recorded for propagation. With a lease they are recorded even without replicas,
-    /// to identify the replies that acknowledge writes.
+    /// Returns true if commands must be recorded for propagation. With a Sentinel lease they are recorded even without
+    /// replicas, to identify the replies that acknowledge writes.
     pub fn propagates(&self) -> bool {
         self.persistence.aof.is_open() || self.replication.is_propagating() || self.replication.lease.is_on()
     }

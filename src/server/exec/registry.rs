@@ -50,7 +50,7 @@ pub struct CommandEntry {
 }
 
 impl CommandEntry {
-    /// Returns true if the command changes neither the connection's state nor any string, apart from lazy expiry.
+    /// Returns true if the command changes neither the connection's state nor any stored value, apart from lazy expiry.
     pub fn is_read_only(&self) -> bool {
         match self.run {
             Handler::Data(_) => !self.spec.flags.has(WRITE.or(MAY_REPLICATE)),

@@ -133,7 +133,8 @@ impl Server {
     /// Returns the number of bytes above the limit, or `None` if memory fits.
     fn excess_memory(&self) -> Option<usize> {
         let limit = usize::try_from(self.config.maxmemory).unwrap_or(usize::MAX);
-        // Fast path for the common case: it needs only two loads.
+        // Fast path for the common case that even the allocator's total is within the limit. Reading that total takes
+        // only two loads.
         if limit == 0 || alloc::used_memory() <= limit {
             return None;
         }
@@ -203,8 +204,8 @@ impl Server {
             self.await_background(&budget);
             self.diagnostics.record_latency(&self.config, latency::EVICTION_LAZYFREE, us_since(budget.start));
         }
-        // Count pending lazy frees as already freed. Read them before the memory usage, so that if the thread finishes
-        // between the two reads, memory is seen to fit.
+        // Count memory that the background thread has yet to free as already freed. Read that amount before the memory
+        // usage: in the opposite order, a free that completes between the two reads would be missed by both.
         let pending = self.bio.pending_bytes();
         match self.excess_memory() {
             Some(rest) if rest > pending => excess = rest,

@@ -46,9 +46,11 @@ const STEPS: usize = 64;
 /// Duration of a slice without a backlog, and its increase for each level of `active-expire-effort` above 1.
 const SLICE_NS: u64 = 200_000;
 const EFFORT_NS: u64 = 50_000;
-/// A slice grows with the age of the backlog. At this age it may take as long as the rest of its event loop iteration.
+/// The backlog age, in milliseconds, at which a slice reaches its full length. While expiry is behind, a slice grows
+/// with that age, until it may take as long as the rest of its event loop iteration.
 const BACKLOG_MS: u64 = 50;
-/// The upper limit of that growth, which matters after a slow command.
+/// The maximum time that a backlog adds to a slice. It matters after a slow command, which makes the iteration very
+/// long.
 const CATCH_UP_NS_MAX: u64 = 100_000_000;
 /// Stale records checked between two clock checks. A sweep may extend an iteration by `1 / SWEEP_SHARE` of its
 /// duration, up to `SWEEP_NS_MAX`.
@@ -130,7 +132,8 @@ impl Server {
         }
     }
 
-    /// Returns the time that the next slice may take. A fixed time falls behind when iterations are long.
+    /// Returns the time that the next slice may take. It grows while there is a backlog, because slices of a fixed
+    /// length cannot keep up when event loop iterations are long.
     fn slice_ns(&mut self) -> u64 {
         let now_ms = self.clock.mono_us() / 1000;
         if !self.expiry.cut_short {

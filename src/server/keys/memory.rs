@@ -167,8 +167,8 @@ pub fn entry_bytes(db: &Db, entry: EntryRef<'_>) -> usize {
     block + own_buffer + TABLE_OVERHEAD + expiry_overhead.min(EXPIRY_OVERHEAD_MAX)
 }
 
-/// Upper bound on the timing wheel overhead per key. Without it, the few records of a nearly empty wheel would look
-/// much larger.
+/// Upper bound on the timing wheel overhead reported per key. Without it, the few keys of a nearly empty wheel would be
+/// charged for the wheel's whole fixed cost.
 const EXPIRY_OVERHEAD_MAX: usize = 16;
 
 /// Used memory below which MEMORY DOCTOR does no analysis.

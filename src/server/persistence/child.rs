@@ -147,8 +147,8 @@ impl Persistence {
         fork::kill_child(child.pid);
         if let ChildPurpose::Snapshot { temp, .. } = &child.purpose {
             let temp = temp.clone();
-            // The child may be about to rename its file. Removing the temporary file makes that rename fail, and the
-            // next save overwrites the result of an earlier rename.
+            // The child may be about to rename its temporary file. Removing the file makes that rename fail. If the
+            // child has already renamed it, the next save overwrites the result.
             bio.remove_in_background(&temp);
         }
     }

@@ -220,7 +220,8 @@ impl Server {
         let replica = self.replication.is_replica();
         let mode = LoadMode { merge: false, serve: true, keep_expired: replica, propagate_expired: !replica };
         if !replica {
-            // The backlog receives the deletions of keys that have expired since the save.
+            // Activate the replication backlog, so that it receives the deletions of keys that have expired since the
+            // save.
             self.replication.backlog.activate();
         }
         let found = self.load_file(&path, mode)?;

@@ -93,7 +93,8 @@ impl<'a> Snapshot<'a> {
             options: WriteOptions {
                 compress: config.rdbcompression,
                 checksum: config.rdbchecksum,
-                // The higher version makes a reader without support for hash field TTLs fail at the header.
+                // Use the higher RDB version only if hash fields have TTLs. A reader that does not support them then
+                // fails at the header.
                 version: if srv.ks.has_expiring_hashes() { EXPIRING_VERSION } else { VERSION },
             },
             saved_access,
@@ -386,9 +387,9 @@ impl Identity {
 }
 
 impl Server {
-    /// Keeps a running BGSAVE from reducing the dirty counter, because its changes have since been saved or its file is
-    /// no longer the one that the next start loads. Stops the child if replicas wait for its file, because they would
-    /// not receive that file.
+    /// Marks a running BGSAVE as outdated, so that its success does not reduce the dirty counter. Call this when a
+    /// later save has covered its changes, or when its file is no longer the one that the next start loads. If replicas
+    /// wait for that file, the child is stopped, because they would be sent a different file.
     pub(in crate::server) fn invalidate_running_bgsave(&mut self) {
         if let Some(ChildPurpose::Snapshot { dirty_at_start, .. }) =
             self.persistence.child.as_mut().map(|child| &mut child.purpose)

@@ -71,7 +71,8 @@ pub fn validate_rdb<R: Read>(input: R, options: ReadOptions, databases: usize) -
     Ok(ValidatedRdb { len: reader.offset(), libraries })
 }
 
-/// Polling interval while waiting for the caller to accept a loaded dataset. It bounds the delay for clients.
+/// Interval between calls of `is_ready` after a dataset has been loaded. Clients are served between two calls, so this
+/// bounds their delay.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 const LOAD_MODE: LoadMode = LoadMode { merge: false, serve: true, keep_expired: true, propagate_expired: false };
@@ -122,7 +123,8 @@ impl Server {
             Ok(()) => {
                 self.end_loading(&loader);
                 if loader.temp_dbs.is_none() {
-                    // Blocked readers may stay connected through a change of master, and their keys may have arrived.
+                    // Clients may stay blocked through a change of master, and the new dataset may contain the keys
+                    // that they wait for.
                     self.signal_dataset_replaced();
                 }
                 let (temp_dbs, temp_functions) = (loader.temp_dbs.take(), loader.temp_functions.take());

@@ -202,7 +202,8 @@ impl Server {
         let line = replication.ids.shift(RunId::from_bytes(&bytes), replication.backlog.offset());
         replication.feed.restart();
         write_log(&line);
-        // The replicas learn the new id when they reconnect, and resync partially.
+        // Disconnect this server's replicas, so that they learn the new replication id when they reconnect. They can
+        // then resync partially.
         self.drop_replicas();
         self.role_changed();
         if self.config.appendonly {
@@ -241,7 +242,8 @@ impl Server {
     fn unblock_for_new_master(&mut self) {
         self.end_ack_waits_for_new_role();
         if self.cluster.is_some() {
-            // The owner of the slot decides: READONLY readers keep waiting, the others are redirected.
+            // In a cluster, the slot's owner determines what happens to a blocked client: READONLY readers of this
+            // shard's slots keep waiting, and the others are redirected.
             return self.owners_changed();
         }
         let waiting: Vec<ClientRef> =
@@ -277,8 +279,9 @@ impl Server {
             None => ReplRole::Master { selected: replication.feed.selected().map(|db| db.0) },
         };
         let saved = RdbReplInfo::current(&replication.ids, &replication.backlog, role)?;
-        // After a skipped command, save the run id, which no master knows, so that a restart gets a full sync. The
-        // fields are still written because sub-replicas need the database.
+        // If this replica has skipped a command, save the run id in place of the replication id. No master knows that
+        // id, so a restart gets a full sync. The fields are still written because sub-replicas need to know the
+        // selected database.
         let has_skipped = replication.replica_state.as_ref().is_some_and(|replica| replica.link.skipped_at.is_some());
         Some(if has_skipped { RdbReplInfo { id: self.identity.run_id, ..saved } } else { saved })
     }

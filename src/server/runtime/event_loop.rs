@@ -121,8 +121,8 @@ impl Server {
             if self.event_loop.exit.is_none() {
                 self.before_sleep();
             }
-            // Flush only the pending output. A PING or an expired key would move replicas past the final snapshot,
-            // forcing a full sync after the restart.
+            // On exit, only flush the pending output and skip `before_sleep`. Propagating a PING or an expired key
+            // would move the replicas past the offset of the final snapshot, forcing a full sync after the restart.
             if let Some(code) = self.event_loop.exit {
                 self.write_all_replies();
                 return code;
@@ -367,7 +367,8 @@ impl Server {
             return;
         }
         let peer = stream.peer();
-        // A TLS client cannot receive the error before the handshake, so it is checked afterwards.
+        // A TLS client cannot receive the error before the handshake, so its protected mode check runs after the
+        // handshake.
         if !stream.is_tls() && !self.acl.protected_mode_allows(&self.config, &stream) {
             stream.write_best_effort(PROTECTED);
             self.stats.rejected_connections += 1;

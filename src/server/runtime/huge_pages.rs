@@ -38,7 +38,7 @@ impl HugePageState {
     /// second.
     fn is_due(&mut self, used: usize, forks: u64) -> bool {
         let is_stable = used.abs_diff(std::mem::replace(&mut self.used_before, used)) < STABLE_DELTA;
-        // After a fork, copy-on-write splits every huge page that is written to.
+        // A fork also makes a pass due, because copy-on-write splits every huge page that is written to.
         let changed = used.abs_diff(self.used_at_pass) >= CHANGED_MIN.max(self.used_at_pass / CHANGED_SHARE);
         used >= USED_MIN && is_stable && (changed || forks != self.forks_at_pass)
     }

@@ -143,7 +143,8 @@ impl Server {
         if self.event_loop.exit.is_some()
             || (pending.deadline > self.clock.steady() && !self.replication.replicas_caught_up())
         {
-            // This wait has its own timeout, so ask the service manager for more time.
+            // The wait for replicas is bounded by `shutdown-timeout`, so ask the service manager not to kill the
+            // process meanwhile.
             notify::extend_timeout();
             return;
         }
@@ -206,7 +207,7 @@ impl Server {
         if by_client {
             self.persistence.reject_during_initial_aof(options)?;
         }
-        // Do this before the final save, which may outlast the master's lease.
+        // Notify the cluster core before the final save, which may outlast this master's lease.
         self.shut_down_cluster();
         if self.persistence.aof_rewrite_in_progress() {
             log::warn!("There is a child rewriting the AOF. Killing it!");
@@ -236,7 +237,8 @@ impl Server {
             }
         }
         if let Err(error) = self.finish_aof() {
-            // The clients that made these writes were already notified, and waiting would not get them to disk.
+            // The clients that made the unwritten changes have already received their replies, and staying up would not
+            // get the changes to disk.
             log::warn!("{error}. Exiting anyway.");
             saved = false;
         }

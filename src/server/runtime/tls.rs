@@ -26,9 +26,9 @@ pub struct Tls {
     pub connector: Option<Connector>,
     /// The certificates that INFO reports, each with its label (`server`, `client` or `ca`).
     pub certificates: Vec<(&'static str, Certificate)>,
-    /// The chain checks of the server and client certificates.
+    /// The results of checking the certificate chains of the server and client certificates.
     chains: Vec<(&'static str, Chain)>,
-    /// Parts of the settings that are ignored.
+    /// Warnings about parts of the TLS settings that are ignored.
     warnings: Vec<String>,
     /// The metadata of the files when they were loaded.
     files: Vec<FileStat>,
@@ -45,7 +45,8 @@ struct RejectedFiles {
 }
 
 const RETRY_INTERVAL_US: u64 = 600_000_000;
-/// A certificate with fewer seconds left is about to expire. The margin leaves time for another retry.
+/// A certificate that expires within this many seconds counts as about to expire. The margin leaves time to retry a
+/// rejected reload.
 const EXPIRY_MARGIN_S: i64 = 3600;
 
 /// A path with its inode, modification time and size, or `None` if the file is missing.
@@ -183,7 +184,8 @@ impl Tls {
         let chains = self.chains.iter().zip(&old.chains);
         let mut incomplete =
             chains.filter_map(|((label, new), (_, old))| Some(format!("{label}: {}", new.missing_issuer(Some(old))?)));
-        // If the old certificate is about to expire, an incomplete but valid chain is the better choice.
+        // Reject an incomplete chain only while the old certificates have time left. If one is about to expire, a valid
+        // certificate with an incomplete chain is the better choice.
         let has_time_left =
             |(_, certificate): &(_, Certificate)| certificate.expires_in() > EXPIRY_MARGIN_S.max(2 * every_s);
         outdated.next().or_else(|| incomplete.next().filter(|_| old.own_certificates().all(has_time_left)))

@@ -21,7 +21,8 @@ use crate::sys::clock::{ns_since, ticks};
 
 /// Time limit for running the top-level code of a library that a client loads.
 const LOAD_TIMEOUT_MS: u64 = 500;
-/// The same limit for a file checker. It is longer so that a busy machine does not fail a valid file.
+/// Time limit for a library's top-level code when a tool checks a file. It is longer than `LOAD_TIMEOUT_MS` so that a
+/// valid file does not fail on a busy machine.
 const CHECK_TIMEOUT_MS: u64 = 10_000;
 
 /// Where a library comes from.
@@ -263,7 +264,7 @@ impl Server {
         let result = self.run_script(call, ScriptKind::Function, permissions, |host, reply| {
             engine.call(function.callback, given, host, reply)
         });
-        // If a new dataset was loaded during the call, keep its engine.
+        // Put the engine back, unless a new dataset with its own engine was loaded during the call.
         self.functions.engine.get_or_insert(engine);
         result
     }

@@ -161,7 +161,8 @@ impl Server {
         let must_obey = caller.must_obey();
         let running = self.script_run.running.insert(RunningScript::new(kind, must_obey));
         let next_check = running.began.saturating_add(CHECK_INTERVAL_TICKS);
-        // The AOF has no connection, but a command may need client state.
+        // A script replayed from the AOF has no client, but its commands may need client state, so create a fake
+        // client.
         let fake_client = (caller.origin == Origin::Aof).then(|| self.clients.insert_fake_client());
         let client = fake_client.unwrap_or(caller.client);
         let caller = Caller { client, origin: Origin::Script, replayed: must_obey, ..caller };
@@ -369,7 +370,8 @@ impl ScriptHost<'_> {
             }
             _ => "ERR Script attempted to access a non local key in a cluster node",
         })?;
-        // The script may have run for a long time since its caller passed the checks.
+        // Check the lease again before the script's first write. It may have expired since the calling command passed
+        // the pre-execution checks.
         if !self.written
             && self.srv.registry.entry(command_id).spec.flags.has(WRITE)
             && !self.srv.holds_cluster_lease_now()

@@ -181,7 +181,8 @@ impl Server {
             // The server's persistence child does not belong to this process. FLUSHALL would otherwise kill it.
             self.persistence.child = None;
             self.ldb.is_child = true;
-            // Enforce `noscript` again, because such commands can save files, listen and connect.
+            // Reject `NOSCRIPT` commands in the child even after DEBUG SET-DISABLE-DENY-SCRIPTS, because such commands
+            // can save files, listen and connect.
             self.script_run.allow_noscript = false;
             log_raw(Level::Warning, "Redis forked for debugging eval");
             let start = call.reply.len();

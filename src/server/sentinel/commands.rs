@@ -126,7 +126,8 @@ pub fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 pub fn failover(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    // Valkey's COORDINATED asks for the handover that is always tried here.
+    // Valkey's COORDINATED option asks for a coordinated handover. It is accepted and ignored, because this sentinel
+    // always tries that.
     if call.args.len() > 4 || call.args.len() == 4 && !call.args.is(3, "coordinated") {
         return Err(CmdError::Fixed("ERR Unknown failover option specified"));
     }

@@ -77,7 +77,8 @@ impl Server {
         if is_unsaved { Err(Refusal(UNSAVED.to_owned())) } else { Ok(()) }
     }
 
-    /// Runs a command on the core, and the actions that it causes. Fails while the sentinel waits for its disk.
+    /// Runs a command on the core, and executes the actions that it causes. Fails while the sentinel is suspended
+    /// because sentinel.conf cannot be written.
     pub(super) fn run_sentinel_command<T>(
         &mut self,
         command: impl FnOnce(&mut Sentinel, &Facts) -> Result<T, Refusal>,
@@ -107,7 +108,8 @@ impl Server {
 
     fn open_sentinel_link(&mut self, id: LinkId, to: Address) {
         let source = self.config.bind_source_addr.parse().ok();
-        // Connect by `host`, which is a hostname or an IP address, because a hostname may resolve differently by now.
+        // Connect to `host`, which is a hostname or an IP address, and not to the previously resolved address, because
+        // a hostname may resolve differently by now.
         let tls = self.tls.connector.as_ref().filter(|_| self.config.tls_replication);
         let target = Target { host: &to.host, port: to.port, source, limit_us: Some(CONNECT_US), tls };
         let link = self.links.open(&mut self.net, Owner::Watched(id), &target, self.clock.mono_us());

@@ -42,8 +42,8 @@ pub(super) fn read(
     (core, findings)
 }
 
-/// Returns true for a line of an included file or the command line that a rewrite has copied into the sentinel's own
-/// file, which is the one with `myid`. Reading both would fail as a duplicate.
+/// Returns true if `line` comes from an included file or the command line, and a rewrite has copied it into the
+/// sentinel's own file (the one with `myid`). Applying both lines would fail as a duplicate.
 fn is_superseded(line: &RawDirective, all: &[RawDirective]) -> bool {
     let is =
         |line: &RawDirective, name: &str| line.words.first().is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()));

@@ -32,8 +32,8 @@ use crate::sys::clock::monotonic_ns;
 
 /// How long writes wait for a lease or for replicas before they are rejected.
 const WRITE_WAIT_MS: i64 = 1_000;
-/// The delay before replicas are asked for an ACK. If they have switched to a new master, anything added to the stream
-/// makes this server's history diverge from theirs.
+/// The delay before replicas are asked for an ACK. The GETACK is not sent at once because it extends the replication
+/// stream: if the replicas have switched to a new master, it makes this server's history diverge from theirs.
 const GETACK_DELAY_MS: i64 = 300;
 
 pub const NO_LEASE: CmdError = CmdError::Fixed(
@@ -65,8 +65,8 @@ pub struct LeaseState {
 struct ExpiredLease {
     /// When writes began to wait.
     since: Millis,
-    /// An offset written after the lease expired. A replica that acknowledges it was still connected after the expiry.
-    /// `None` until ACKs have been requested.
+    /// A replication offset that the stream reached after the lease expired. A replica that acknowledges it was still
+    /// connected after the expiry. `None` until ACKs have been requested.
     probe_offset: Option<u64>,
     /// True if every failover candidate is connected. Writes are then executed, and acknowledged once all candidates
     /// have them.
@@ -114,7 +114,7 @@ impl LeaseState {
         self.expired.as_ref().is_some_and(|expired| !expired.is_covered)
     }
 
-    /// Restores the state of the lease file: this master needs a lease from the start.
+    /// Restores the lease from the text of the lease file, so that this master needs a lease from startup on.
     pub(super) fn resume(&mut self, text: &str, is_confirmed: bool) {
         (self.core, self.was_on) = (Lease::resume(now(), text, is_confirmed), true);
     }
@@ -196,8 +196,8 @@ impl Replication {
         let acked = self
             .connected_replicas(clients)
             .filter(|(peer, ..)| peer.state == PeerState::Online && peer.ack_offset >= offset);
-        // A sentinel identifies a replica by its announced address. A sentinel of release 0.1.0 uses the IP address of
-        // that hostname instead.
+        // A sentinel identifies a replica by its announced address. If that is a hostname, a sentinel of release 0.1.0
+        // uses the replica's IP address instead, so match both.
         let names = |(peer, host, port): (&Peer, String, i64)| {
             let client = self.master.peer(peer.id).and_then(|peer| clients.get(peer.slot as usize));
             let ip = client.and_then(|client| client.stream.peer()).filter(|_| host.parse::<IpAddr>().is_err());
@@ -251,8 +251,9 @@ impl Server {
         self.replication.update_lease_file(&self.bio, &self.config);
     }
 
-    /// Updates the lease when this server becomes a replica. Writes that it executed after it may have been replaced
-    /// must not be acknowledged, so those clients are disconnected.
+    /// Updates the lease when this server becomes a replica. If the lease was late or expired, a new master may already
+    /// have taken over when the latest writes ran. Those writes must not be acknowledged, so their clients are
+    /// disconnected.
     pub(in crate::server) fn update_lease_on_demotion(&mut self) {
         let lease = &mut self.replication.lease;
         if lease.core.is_on() && !lease.core.is_on_time(now()) {
@@ -365,7 +366,8 @@ impl Server {
     fn probe_replicas(&mut self) -> u64 {
         self.request_replica_acks();
         let probe_offset = self.replication.backlog.offset();
-        // An ACK reports the offset before its GETACK, so a second GETACK is needed to acknowledge the first.
+        // An ACK reports the offset before the GETACK that triggered it, so a second GETACK is needed to get the first
+        // one acknowledged.
         self.request_replica_acks();
         self.serve_replicas();
         probe_offset

@@ -91,7 +91,7 @@ impl Replication {
                         reason(&error)
                     );
                 }
-                // The next lease command retries.
+                // The next FAILOVER LEASE command retries the write.
                 return;
             }
         }
@@ -124,7 +124,8 @@ impl Server {
         };
         self.replication.lease.file.written = Some((path, if is_confirmed { text.clone() } else { String::new() }));
         if self.config.cluster_enabled {
-            // Sentinels do not monitor cluster nodes, so this removes the file.
+            // Sentinels do not monitor cluster nodes, so this node has no lease and `update_lease_file` removes the
+            // file.
             return self.replication.update_lease_file(&self.bio, &self.config);
         }
         if !self.replication.is_replica() {

@@ -76,7 +76,8 @@ fn dry_run_error(argv: &[OsString], source: &StartupConfig, file: &str) -> Optio
         server_log::capture_warnings();
         prepare(argv, source, |_| Ok(Clock::new()))
     });
-    // Only the addresses are tried here. `conflicts` reports ports that are in use.
+    // The steps below only check that the `bind` addresses exist on this machine. `conflicts` reports ports that are in
+    // use.
     let prepared = prepared.and_then(|srv| srv.check_cluster_config().map(|()| srv));
     let tried = prepared.and_then(|srv| {
         open::check_has_endpoint(&srv.config)?;

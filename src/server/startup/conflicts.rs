@@ -153,7 +153,7 @@ impl ConflictCheck<'_> {
     }
 
     fn is_own_lock(&self, holder: &LockInfo) -> bool {
-        // The port identifies a server whose process cannot be inspected.
+        // If the holder's process cannot be inspected, the port recorded in the lock identifies the server.
         self.is_checked_file(&holder.config)
             || self.own_pids.contains(&(holder.pid as u32))
             || self.own_server_listens && holder.port == self.config.main_port()
@@ -185,7 +185,8 @@ impl ConflictCheck<'_> {
         }
     }
 
-    /// Looks for an open descriptor instead of probing the lock, because a starting node does not wait for this lock.
+    /// Reports a nodes.conf that another server holds. Looks for an open descriptor instead of probing the lock,
+    /// because a node that starts during the probe would not wait for the lock and would fail.
     fn cluster_config_file(&mut self) {
         if !self.config.cluster_enabled {
             return;
@@ -205,7 +206,7 @@ impl ConflictCheck<'_> {
         }
     }
 
-    /// Reports only a warning, because a server starts even if another server holds its pid file.
+    /// Reports a pid file that another server holds. This is only a warning, because it does not prevent a start.
     fn pid_file(&mut self) {
         let path = &self.config.pidfile;
         let Some(pid) = process::read_pid_file(Path::new(path)).filter(|pid| is_server(*pid)) else { return };

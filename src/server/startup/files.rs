@@ -301,7 +301,7 @@ pub fn files_to_lock(config: &Config) -> Vec<(PathBuf, &str, &'static str, LockM
         wanted.push((aof_dir, config.appendfilename.as_str(), "appendfilename", LockMode::Exclusive));
     }
     if config.file_lock && !config.save.is_empty() && !config.dbfilename.is_empty() {
-        // With the AOF enabled, the next start does not load the RDB file, so it may be shared.
+        // With the AOF enabled, the next start does not load the RDB file, so several instances may share that file.
         let hold = if config.appendonly { LockMode::Shared } else { LockMode::Exclusive };
         wanted.push((dir.to_owned(), config.dbfilename.as_str(), "dbfilename", hold));
     }

@@ -156,7 +156,7 @@ impl Server {
             let path = self.config.unixsocket.clone();
             let listener = Listener::unix(Path::new(&path), self.config.unixsocketperm, self.config.tcp_backlog);
             let listener = listener.map_err(|error| unix_socket_error(&path, &error))?;
-            // `dir` may change.
+            // Store the absolute path, because `CONFIG SET dir` may change the working directory.
             self.identity.unix_socket = std::path::absolute(&path).ok();
             self.add_listener(listener)?;
         }
@@ -175,11 +175,11 @@ impl Server {
         }
     }
 
-    /// Releases locks and ports, and only then removes the pid file and closes the clients: scripts start the next server
-    /// as soon as they see either.
+    /// Releases locks and ports, and only then removes the pid file and closes the clients. Restart scripts start the
+    /// next server as soon as the pid file disappears or their connection closes.
     pub(super) fn release_for_exit(mut self: Box<Server>) {
         let (pidfile, clients) = (self.identity.pidfile.take(), std::mem::take(&mut self.clients));
-        // The kernel frees the dataset much faster than a walk over all keys.
+        // Leak the dataset: the kernel reclaims the memory at exit much faster than dropping every key would.
         std::mem::forget(std::mem::take(&mut self.ks.dbs));
         drop(self);
         if let Some(pidfile) = pidfile {

@@ -16,7 +16,8 @@ pub fn init_supervision(config: &Config) -> bool {
     match config.supervised {
         Supervised::No => false,
         Supervised::Upstart | Supervised::Auto if by_upstart => {
-            // Upstart expects the process to stop itself, and handles a failure to do so.
+            // With Upstart, the process signals readiness by stopping itself. An error is ignored, because Upstart
+            // handles a missing signal.
             let _ = notify::upstart_ready();
             true
         }

@@ -27,11 +27,12 @@ const PAGEMAP_ENTRY_BYTES: usize = 8;
 const PRESENT: u8 = 0x80;
 const TEST_TIMEOUT: Duration = Duration::from_secs(3);
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Distance to skip around memory that is in use: the stack from `use_alternate_stack`, and thread-local data.
+/// The test skips pages within this distance of memory that it uses itself: the stack from `use_alternate_stack`, and
+/// thread-local data.
 const SKIP_MARGIN: usize = super::STACK_SIZE;
 /// Maximum number of memory regions to test.
 const MAX_REGIONS: usize = 1024;
-/// The signal that stops other threads. It must be a crash signal, because they block all others.
+/// The signal that stops other threads. It must be a crash signal, because those threads block all other signals.
 const STOP_SIGNAL: libc::c_int = libc::SIGFPE;
 
 /// Applies `crash-memcheck-enabled`.
@@ -44,7 +45,7 @@ pub(super) fn test() {
         return;
     }
     raw("\n------ FAST MEMORY TEST ------\n");
-    // jemalloc's background thread blocks all signals, so shut it down instead.
+    // jemalloc's background thread blocks all signals, so `STOP_SIGNAL` cannot stop it. Shut it down instead.
     alloc::set_background_purge(false);
     let regions = regions();
     if !stop_others() {

@@ -37,7 +37,8 @@ pub fn rearm(period_ms: u32) {
     // SAFETY: the timer value is valid, and the old value is not requested. The call fails only for invalid arguments.
     unsafe { libc::setitimer(libc::ITIMER_REAL, &once, std::ptr::null_mut()) };
     if !on {
-        // Keep the handler installed, because a SIGALRM that is already pending would otherwise kill the process.
+        // Keep the handler installed although the watchdog is now disabled, because a SIGALRM that is already pending
+        // would otherwise kill the process.
         install_handler(libc::SIGALRM, on_alarm);
     }
 }

@@ -130,7 +130,8 @@ fn a_full_file_is_rotated_but_not_by_a_child() {
             }
             let before = std::fs::read_to_string(path.with_extension("log.1")).unwrap();
             let now = std::fs::read_to_string(path).unwrap();
-            // Two or three lines fit, depending on the digits of the process id.
+            // A log file holds two or three lines before it is rotated, depending on the number of digits in the
+            // process id.
             let numbers: Vec<char> = (before + &now).lines().filter_map(|line| line.chars().last()).collect();
             assert!(numbers.len() >= 3 && "0123456789".ends_with(&String::from_iter(numbers)));
             set_role(Role::Child);

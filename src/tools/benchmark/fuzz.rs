@@ -65,7 +65,7 @@ struct Shared<'a> {
     options: &'a Options,
     limit: u64,
     end: Option<Instant>,
-    /// The number of commands that connections have claimed.
+    /// The number of commands that the connections have sent or reserved for sending.
     issued: AtomicU64,
     stop: AtomicBool,
 }

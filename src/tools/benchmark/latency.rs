@@ -70,7 +70,8 @@ impl Latencies {
 
     /// Returns the duration that `percent` percent of the samples do not exceed.
     pub fn percentile(&self, percent: f64) -> CumulativeCount {
-        // For quantile 0 the histogram returns the lower bound of a bucket, and for all others the upper bound.
+        // `value_at_quantile` returns the lower bound of a bucket for quantile 0, and the upper bound otherwise.
+        // `highest_equivalent` makes it the upper bound in both cases.
         let ns = self.histogram.highest_equivalent(self.histogram.value_at_quantile(percent / 100.0)).min(self.max);
         CumulativeCount { ns, count: self.count_up_to(ns) }
     }

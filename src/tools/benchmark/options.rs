@@ -1,7 +1,7 @@
 //! The command line of redis-benchmark.
 //!
-//! Invariants: an invalid value is rejected before any connection is made. The C program uses the leading digits, or
-//! zero.
+//! Invariants: an invalid value is rejected before any connection is made. In contrast, Redis's tool uses the leading
+//! digits of an invalid number, or zero.
 //!
 //! Counterpart in C Redis: `parseOptions`.
 

@@ -148,7 +148,8 @@ pub fn tests(chosen: Option<&[String]>, data: &[u8], random: bool, tagged: bool)
         "DATA" => data.to_vec(),
         "SCORE" if random => NUMBER.to_vec(),
         "SCORE" => b"0".to_vec(),
-        // With `--sequential` each placeholder has its own counter. Sharing the score's would skip every second member.
+        // With `--sequential`, each placeholder name has its own counter. The member uses a different name than the
+        // score, because with a shared counter it would get only every second number.
         "MEMBER" => [b"element:".as_slice(), if random { NAMED_NUMBERS[0] } else { NUMBER }].concat(),
         _ => word.replace("{}", tag).into_bytes(),
     };

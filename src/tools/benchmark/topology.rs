@@ -146,7 +146,8 @@ pub fn refresh_tags(resolved_addr: &ResolvedAddr, load: &Load) -> Result<Vec<[u8
     if let Some(auth) = load.login.auth() {
         session.call(&auth).map_err(failed)?;
     }
-    // After READONLY a node serves reads in either role, so role changes do not matter.
+    // After READONLY a node serves reads as a master or as a replica. Unless only masters were selected, search all
+    // nodes, so that a node whose role has changed is still found.
     let selection = if load.selection == NodeSelection::Masters { NodeSelection::Masters } else { NodeSelection::All };
     let members = fetch_members(&mut session, &address, selection)?;
     let tag_of = |node: &Node| {

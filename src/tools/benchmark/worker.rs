@@ -204,7 +204,7 @@ impl<'a> Worker<'a> {
         for at in 0..self.connections.len() {
             let connection = &mut self.connections[at];
             let is_late = connection.phase == Phase::Connecting && connection.start < before;
-            // With TLS, connecting includes the server's side of the handshake, which may be slow.
+            // Do not retry with TLS: connecting then includes the server's side of the handshake, which may be slow.
             if is_late && tls::connector().is_none() && matches!(connection.stream.is_connected(), Ok(false)) {
                 self.net.remove(&mut connection.stream, connection.token);
                 self.connect(at)?;
@@ -281,7 +281,8 @@ impl<'a> Worker<'a> {
             limiter.due += limiter.gap;
             self.waiting.pop_front();
             self.busy += 1;
-            // The connection was idle at the due time, so any delay is this program's and does not count as latency.
+            // The connection was idle when the batch became due, so any delay was caused by the benchmark, not by the
+            // server, and does not count as latency.
             self.send(at, now, None)?;
         }
         Ok(())
@@ -349,8 +350,8 @@ impl<'a> Worker<'a> {
                 first_error.get_or_insert_with(|| error.to_vec());
             });
             let (more, pending) = (connection.stream.may_have_more(), connection.pending);
-            // A server at `maxclients` sends an error before any request, so check for errors before checking the
-            // count.
+            // A server at `maxclients` sends an error before any request. Handle errors first, so that this one is not
+            // reported as an unexpected reply.
             if let Some(error) = first_error {
                 self.on_error_reply(at, &error)?;
             }
@@ -470,7 +471,7 @@ impl<'a> Worker<'a> {
 
 /// Returns the message for a failed load connection. The initial connection to the same server had succeeded.
 fn connect_error(name: &str, error: &io::Error) -> String {
-    // A server at `maxclients` normally sends an error, but it cannot do so before the TLS handshake.
+    // A server at `maxclients` normally sends an error, but before the TLS handshake it can only close the connection.
     let hint = if error.kind() == ErrorKind::ConnectionReset { ". The server may have reached maxclients" } else { "" };
     format!("Error: {} ({name}){hint}", reason(error))
 }

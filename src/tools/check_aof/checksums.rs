@@ -54,7 +54,8 @@ impl ChecksumStatus {
         }
     }
 
-    /// Returns the state in which `--accept` checks the file.
+    /// Returns the status to use with `--accept`: `Overruled`, unless the checksum file is absent or its records match
+    /// the AOF.
     pub fn overruled(self) -> ChecksumStatus {
         match self {
             ChecksumStatus::Absent | ChecksumStatus::Intact(Coverage::Complete | Coverage::UpTo(_)) => self,

@@ -105,8 +105,8 @@ impl Check<'_> {
         // As in the server, a file with an RDB preamble relies on the RDB's own checksum.
         let inspected = if preamble { Ok(ChecksumStatus::Absent) } else { checksums::inspect(path, &mut file) };
         let inspected = if self.mode == Mode::Accept { inspected.map(ChecksumStatus::overruled) } else { inspected };
-        // Read the size after the checksums. A running server writes data before its checksums, so the size then covers
-        // them.
+        // Read the file size after the checksums. A running server writes data before its checksums, so the size then
+        // includes all data that the checksums describe.
         match inspected.and_then(|seal| Ok((seal, file.metadata()?.len()))) {
             Ok((checksums, size)) => Ok(CheckedFile { name: printable(name), path, file, size, last, checksums }),
             Err(error) => self.unreadable(&printable(name), &error),
@@ -425,7 +425,7 @@ struct GrowingFile<'f>(&'f File);
 
 impl Read for GrowingFile<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        /// A large write becomes visible to readers in pieces.
+        /// The time to wait for the rest of a large write, which becomes visible to readers in pieces.
         const RETRY_DELAY: Duration = Duration::from_millis(10);
         match self.0.read(buffer)? {
             0 => {

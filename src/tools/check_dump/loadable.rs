@@ -18,7 +18,7 @@ const MAX_LISTED_ERRORS: usize = 10;
 
 #[derive(Default)]
 pub struct LoadCheck {
-    /// The server drops keys that expired before this time, so they are not duplicates.
+    /// The server drops keys that expired before this time while it loads, so such keys do not count as duplicates.
     expired_before: Option<Millis>,
     /// 128-bit hashes of database and key, which need less memory than the keys.
     seen_keys: HashSet<[u64; 2]>,

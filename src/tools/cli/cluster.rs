@@ -171,7 +171,7 @@ fn call(mut cluster: Cluster<'_>, command: &[Vec<u8>]) -> Result<i32, CliError> 
         if is_skipped {
             continue;
         }
-        // The command may run for a long time.
+        // Disable the timeout, because the user's command may run for a long time.
         node.client.timeout = None;
         match node.client.call(&words) {
             Ok(reply) => {

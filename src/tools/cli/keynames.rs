@@ -53,8 +53,8 @@ impl KeySource {
         session.send(&bytes)?;
         let replies =
             (0..=handshake_replies).map(|_| read_reply(&mut session, until)).collect::<io::Result<Vec<Reply>>>()?;
-        // SELECT is the last handshake command. AUTH errors are ignored, because a server without a password rejects
-        // AUTH.
+        // Stop if SELECT, the last handshake command, has failed. AUTH errors are ignored, because a server without a
+        // password rejects AUTH.
         if self.login.database != 0 && replies[replies.len() - 2].error().is_some() {
             return Ok(());
         }
@@ -120,7 +120,8 @@ fn typed_key(line: &str) -> Option<(usize, Vec<u8>)> {
     let table = specs::table();
     let spec = table.lookup(&words[0], words.get(1).map(Vec::as_slice)).ok()?.spec;
     let mut args = Argv::from_args(&words.iter().map(Vec::as_slice).collect::<Vec<_>>());
-    // Key positions are only defined for complete commands, so pad the arguments.
+    // Key positions are only defined for complete commands, so append empty arguments until the word is recognized as a
+    // key.
     let is_key = (0..16).any(|_| {
         let is_found = extract_keys(spec, Args::of(&args)).iter().any(|(index, _)| *index == at);
         args.push(b"");
@@ -131,7 +132,7 @@ fn typed_key(line: &str) -> Option<(usize, Vec<u8>)> {
 
 /// Splits a partially typed line. Returns the start offset of the last word, and all words.
 fn words(line: &str) -> Option<(usize, Vec<Vec<u8>>)> {
-    // A quote may still be open.
+    // The line may end inside a quoted word, so also try it with each closing quote appended.
     let closed = |end: &'static str| Some((end, split_args(&[line, end].concat().into_bytes())?));
     let (end, mut words) = ["", "\"", "'"].into_iter().find_map(closed)?;
     let ends_word = |before: &str| before.is_empty() || before.ends_with([' ', '\t']);

@@ -160,7 +160,8 @@ fn print_header(what: &str, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "# per 100 SCAN commands (not usually needed).\n")
 }
 
-/// Runs `--bigkeys`, or `--memkeys` if `memory` is set. Its inner value is the SAMPLES argument of MEMORY USAGE.
+/// Runs `--bigkeys` if `memory` is `None`, and otherwise `--memkeys`. The inner option is the SAMPLES argument of
+/// MEMORY USAGE.
 pub fn find_big_keys(options: &Options, memory: Option<Option<i64>>) -> Result<i32, CliError> {
     let (mut scanner, mut kinds, mut rounds) = (KeyScan::start(options)?, builtin_types(), 0);
     let total = scanner.total()?;

@@ -111,7 +111,7 @@ pub fn run_loop(repl: &mut Repl<'_>, source: &mut dyn LineSource) -> Result<Cont
         let interrupted_by_input = !source.has_line() && repl.print_messages()?;
         let mut line = source.read_line(&prompt::text(repl), repl.input_help())?;
         if interrupted_by_input && line.as_ref().is_some_and(Vec::is_empty) {
-            // This empty line is the Enter that interrupted the message display.
+            // The user pressed Enter only to interrupt the display of Pub/Sub messages, so skip this empty line.
             line = source.read_line(&prompt::text(repl), repl.input_help())?;
         }
         let Some(line) = line else { return Ok(ControlFlow::Quit) };

@@ -57,7 +57,7 @@ pub fn run(options: &Options) -> Result<i32, CliError> {
                 let read = if std::mem::take(&mut is_first_read) { fill_first } else { fill };
                 has_ended = read(&mut to_send)? == 0;
                 if has_ended {
-                    // The input may have ended within a line.
+                    // The input may lack a final line ending, so add one before the ECHO.
                     to_send.extend_from_slice(b"\r\n");
                     encode::request(&mut to_send, [b"ECHO".as_slice(), &marker].into_iter());
                     writeln!(LenientStdout, "All data transferred. Waiting for the last reply...")?;

@@ -111,7 +111,8 @@ impl<'a> Repl<'a> {
         }
         let mut left = times;
         while left != 0 {
-            // An unsent command can go over a new connection, but not in the middle of a transaction.
+            // If the server has closed the idle connection, the command can be sent on a new one. Inside MULTI, fail
+            // instead, because the transaction has been lost.
             if self.is_interactive && self.client.is_open() && self.client.is_closed_by_server() && self.multi.is_some()
             {
                 eprint_line("Error: Server closed the connection");
@@ -121,8 +122,8 @@ impl<'a> Repl<'a> {
                 && let Err(text) = self.open()
             {
                 eprint_line(text);
-                // If only SELECT failed, an interactive user sees the error and the actual database in the prompt, so
-                // continue.
+                // If the connection is open, only SELECT has failed. Continue in interactive mode, where the user sees
+                // the error and the prompt shows the actual database.
                 if !(self.is_interactive && self.client.is_open()) {
                     return Ok(false);
                 }
@@ -332,7 +333,7 @@ impl<'a> Repl<'a> {
         let database = self.client.database;
         match (args[0].to_ascii_lowercase().as_slice(), args.len()) {
             (b"select", 2) if succeeded => self.set_database(parse_int(&args[1])),
-            // Retry a SELECT that failed before authentication.
+            // After a successful AUTH, select the database again, because SELECT may have failed before authentication.
             (b"auth", 2 | 3) if succeeded => {
                 self.client.last_auth =
                     Some(((args.len() == 3).then(|| args[1].clone()), args[args.len() - 1].clone()));

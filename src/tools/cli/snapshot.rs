@@ -98,7 +98,8 @@ impl OutputFile {
         }
         let Some((part, path)) = &self.names else { return Ok(()) };
         match files::rename_durable(part, path) {
-            // The file is a mount point, as is common in containers.
+            // The file cannot be replaced by a rename, for example because it is bind-mounted into a container.
+            // Overwrite it in place.
             Err(error) if files::requires_in_place_write(&error) => {
                 let mut file = overwrite(path)?;
                 io::copy(&mut File::open(part)?, &mut file)?;

@@ -76,7 +76,7 @@ pub fn copy(
             PayloadEnd::None => return Ok(0),
             PayloadEnd::Length(total) if *total == len => return Ok(len),
             PayloadEnd::Length(total) => total - len,
-            // The master sends nothing after the marker until it receives an ACK.
+            // No read limit is needed, because the master sends nothing after the marker until it receives an ACK.
             PayloadEnd::EofMarker(_) => u64::MAX,
         };
         let before = held.len();

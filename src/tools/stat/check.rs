@@ -105,7 +105,7 @@ fn number(unit: Unit, text: &str) -> Option<f64> {
         Unit::Count => plain(text),
         Unit::Percent => plain(text.strip_suffix('%').unwrap_or(text)),
         Unit::Bytes => parse_memory(text.as_bytes()).map(|bytes| bytes as f64),
-        // A time without a unit would be ambiguous.
+        // A time requires a unit, because a bare number would be ambiguous.
         Unit::Seconds => [("us", 1e6), ("ms", 1e3), ("s", 1.0)]
             .iter()
             .find_map(|(suffix, parts)| Some(plain(text.strip_suffix(suffix)?.trim_end())? / parts)),

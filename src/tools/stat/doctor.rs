@@ -264,7 +264,7 @@ fn replication(info: &Info, settings: &Settings) -> Vec<Verdict> {
     let mut found = Vec::new();
     let is_replica = info.is("role", "slave");
     let may_become_one = is_replica || info.is("cluster_enabled", "1") || info.replicas().next().is_some();
-    // A Redstart cluster node tries its own password.
+    // Without `masterauth`, a Redstart cluster node authenticates to its master with its own password.
     let has_fallback = info.text("cluster_failover").is_some();
     if may_become_one && !has_fallback && settings.has("requirepass") && !settings.has("masterauth") {
         let what = "requirepass is set but masterauth is not: as a replica, this server could not authenticate to a \
@@ -357,7 +357,8 @@ fn failovers(cluster: &Cluster) -> Vec<Verdict> {
     let mut found = Vec::new();
     let masters: Vec<_> = cluster.masters().collect();
     let (reachable, quorum) = (masters.iter().filter(|master| !master.has_failed()).count(), masters.len() / 2 + 1);
-    // Redstart can have voters other than the masters, and reports itself whether it has a quorum.
+    // In Redstart, nodes other than the masters can be voters, so use the server's own report of whether a failover is
+    // possible. Without that report, count the masters.
     let is_possible = match cluster.info.text("cluster_failover_possible") {
         Some(reported) => reported == "1",
         None => reachable > quorum,

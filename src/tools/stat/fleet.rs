@@ -192,7 +192,8 @@ impl Fleet {
     fn add_discovered_nodes(&mut self) {
         let named = self.members.iter().filter_map(|member| Some((member, member.current()?.cluster.as_ref()?)));
         let nodes = named.flat_map(|(member, cluster)| cluster.nodes.iter().map(move |node| (member, node)));
-        // An unreachable node may have moved to another address.
+        // A member counts as monitoring a node if it has the node's id and either answers or has the node's current
+        // address. An unreachable node may have moved to another address.
         let watches = |member: &Member, node: &Node| {
             member.id.as_ref() == Some(&node.id)
                 && (member.current().is_some() || member.name == node.address.to_string())
@@ -295,7 +296,7 @@ mod tests {
         let mut fleet = Fleet::new(vec![at(1), at(2), at(3)], true, SampleOptions::default());
         let names =
             |fleet: &Fleet| fleet.members.iter().map(|member| member.name.clone()).collect::<Vec<_>>().join(" ");
-        // b has moved from 2 to 4, c is forgotten, d has joined.
+        // Node `b` has moved from port 2 to port 4, `c` has been forgotten, and `d` has joined.
         let nodes = [("a", 1), ("b", 4), ("d", 5)];
         set(&mut fleet.members[0], "a", Some(&nodes));
         set(&mut fleet.members[1], "b", None);

@@ -54,9 +54,10 @@ fn offsets(info: &Info) -> Option<(f64, f64)> {
 pub fn seconds(sample: &Sample) -> Value {
     let info = &sample.info;
     let age = sample.pending.oldest().map_or(0.0, |at| sample.at.duration_since(at).as_secs_f64());
-    // A replica may have applied an offset one period before it acknowledges it.
+    // Subtract one ACK period, because a replica may have applied an offset that long before it acknowledges it.
     let age = (age - ACK_PERIOD_S).max(0.0).floor();
-    // A peer that has missed its heartbeat may have been out of sync ever since the last one.
+    // If a peer has been silent for longer than its heartbeat period, it may have been out of sync for all that time,
+    // so the lag is at least `silence`.
     let with_silence = |silence: f64, period: f64| if silence > period + ROUNDING_S { age.max(silence) } else { age };
     match info.text("role") {
         Some("slave") if info.is("master_link_status", "up") => {

@@ -156,7 +156,8 @@ impl Options {
         options.check()
     }
 
-    /// Applies a keyword argument of the original redis-stat, which follows a type. Returns false if `word` is not one.
+    /// Applies a keyword argument of the original redis-stat, as in `overview port 6379`, where it follows the mode
+    /// name. Returns false if `word` is not such a keyword.
     fn legacy_keyword<'a>(
         &mut self,
         word: &str,
@@ -406,7 +407,7 @@ mod tests {
         assert_eq!((options.mode, addresses(&options)), (Mode::Latency, "db:7000".to_owned()));
         assert_eq!((options.interval, options.samples), (Some(Duration::from_millis(100)), 50));
         assert_eq!([parse("help").err(), parse("overview help").err()], [const { Some(EarlyExit::Usage) }; 2]);
-        // A word is a type only in the first position; otherwise it is a host name.
+        // A word such as `latency` selects a mode only in the first position; otherwise it is a host name.
         assert_eq!(addresses(&parse_ok("host latency")), "host:6379 latency:6379");
         assert_eq!(addresses(&parse_ok("doctor db1 db2")), "db1:6379 db2:6379");
     }

@@ -35,11 +35,12 @@ pub struct Sample {
     pub cluster: Option<Cluster>,
     pub slow: Vec<SlowlogEntry>,
     pub probes: Probes,
-    /// Filled in by the fleet, from this sample and earlier ones.
+    /// The replication offsets that a replica has not applied yet. `Fleet` fills this in from this sample and earlier
+    /// ones.
     pub pending: PendingOffsets,
 }
 
-/// State that INFO does not report. Each is requested only when INFO shows that it matters.
+/// Server state that INFO does not report. Each field is queried only when INFO shows that it is relevant.
 #[derive(Clone, Debug, Default)]
 pub struct Probes {
     /// The status or error that PING returned. PING fails with MISCONF and MASTERDOWN when other commands do.
@@ -134,7 +135,8 @@ impl Connection {
             Some(why) => Err(why.clone()),
             None => durations(&self.call(&[b"LATENCY", b"HISTOGRAM"])?),
         };
-        // An unknown command or a missing permission is remembered for the lifetime of the connection.
+        // Remember an unknown command or a missing permission, so that LATENCY HISTOGRAM is not sent again on this
+        // connection.
         self.durations_error =
             durations.as_ref().err().filter(|why| why.starts_with("ERR") || why.starts_with("NOPERM")).cloned();
         let cluster = if info.is("cluster_enabled", "1") { self.cluster()? } else { None };
@@ -150,7 +152,7 @@ impl Connection {
             probes.ping =
                 Some(reply.map_or_else(|error| error, |status| String::from_utf8_lossy(&status).into_owned()));
         }
-        // Every release knows the old names of these directives.
+        // Query these directives by their old names, with `slave`, which every release knows.
         if info.is("role", "master") && info.text("min_slaves_good_slaves").is_some() {
             probes.min_replicas = self.config_number("min-slaves-to-write")?;
         }
@@ -174,7 +176,7 @@ impl Connection {
         let session = match &mut self.session {
             Some(session) => session,
             none => {
-                // The new connection may reach a different server.
+                // Clear the cached error, because the new connection may reach a different server.
                 self.durations_error = None;
                 none.insert(connect(&self.server, IO_TIMEOUT)?)
             }
@@ -232,7 +234,8 @@ fn connect(server: &Server, timeout: Duration) -> Result<Session, String> {
         let reply = session.call(&auth).map_err(|error| describe_io_error(&error))?;
         if let Some(Element::Error(text)) = elements(&reply).first() {
             let text = String::from_utf8_lossy(text);
-            // These errors reject the connection or any command, whatever the password is.
+            // These errors do not mean that the password is wrong: the server rejects the connection, or every command,
+            // regardless of the password.
             if ["ERR max number of clients", "DENIED", "BUSY", "LOADING"].iter().any(|start| text.starts_with(start)) {
                 return Err(text.into_owned());
             }

@@ -27,7 +27,7 @@ pub fn start(listen: &Listen, token_file: Option<&Path>) -> Result<Web, ExitErro
     let web = Web::start(listen, policy).map_err(|error| format!("{}: {}", listen.address, reason(&error)))?;
     let address = SocketAddr::new(listen.address.ip(), web.port);
     match (listen.page, token.filter(|_| token_file.is_none())) {
-        // The browser does not send the URL fragment to the server.
+        // The token goes in the URL fragment, which the browser does not send to the server.
         (true, Some(token)) => eprintln!("Serving http://{address}/#{token}"),
         (true, None) => eprintln!("Serving http://{address}/"),
         (false, Some(token)) => eprintln!("Serving http://{address}/metrics with the bearer token {token}"),

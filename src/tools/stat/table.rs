@@ -24,8 +24,8 @@ pub struct Screen {
     pub colour: bool,
 }
 
-/// The default columns by priority. On a narrow screen the last ones are dropped first. These are all columns of the
-/// Ruby gem, plus additional ones that are shown if a server reports them.
+/// The default columns by priority. On a narrow screen the last ones are dropped first. The list has all columns of the
+/// redis-stat Ruby gem, plus additional ones that are shown if a server reports them.
 const BY_PRIORITY: &[&str] = &[
     "cmd/s", "p99", "avg", "mem", "cl", "keys", "us", "lag", "sy", "hit%/s", "evt/s", "bcl", "p50", "exp/s", "slots",
     "rss", "mis/s", "hit/s", "aofcs",
@@ -81,7 +81,8 @@ impl Table {
     /// Prints the rows of one interval.
     pub fn rows(&mut self, fleet: &Fleet, time: &str, out: &mut dyn Write) -> io::Result<()> {
         let (problems, is_single) = (all_problems(fleet), fleet.members.len() == 1);
-        // Compare the remedies, because the numbers in a message change all the time.
+        // To detect a change, compare the problems by their remedies, because the numbers in their descriptions change
+        // all the time.
         let kinds =
             |all: &[(String, Verdict)]| -> Vec<_> { all.iter().map(|(n, v)| (n.clone(), v.remedy.clone())).collect() };
         let has_changed = kinds(&problems) != kinds(&self.previous_problems);
@@ -101,7 +102,7 @@ impl Table {
                 has_changed || fleet.members.iter().any(|member| member.name == *name && member.current().is_some())
             };
             let now: Vec<_> = problems.iter().filter(is_listed).cloned().collect();
-            // Before the first row, the summary has just printed the same problems.
+            // Do not repeat unchanged problems before the first row, because `print_summary` has just printed them.
             if has_changed || !is_first {
                 self.messages(&now, is_single, has_changed, out)?;
             }
@@ -191,7 +192,8 @@ impl Table {
             let mut pairs = fleet.members.iter().filter_map(pair);
             pairs.any(|pair| match metric.of(&pair) {
                 Value::Known(_) => true,
-                // An idle `lag` means that there are no replicas. Other idle metrics get values once commands arrive.
+                // Hide an idle `lag` column, which means that there are no replicas. Show other idle metrics, because
+                // they get values once commands arrive.
                 Value::Idle => metric.column != "lag",
                 Value::Unknown => false,
             })
@@ -265,7 +267,8 @@ fn one_per_dataset<'a>(all: &[SamplePair<'a>]) -> Vec<SamplePair<'a>> {
     let (replicas, mut chosen): (Vec<SamplePair<'a>>, Vec<SamplePair<'a>>) =
         all.iter().partition(|pair| pair.now.info.is("role", "slave"));
     for replica in replicas {
-        // Releases before 4.0 have no replication id, so all their replicas count as copies.
+        // Releases before 4.0 have no replication id, so their replicas are assumed to be copies of a server that is
+        // already chosen.
         let id = replica.now.info.text("master_replid");
         // After a failover, a replica that has not reconnected yet has the new master's previous id.
         let is_copy_of = |other: &SamplePair<'_>| {

@@ -80,7 +80,7 @@ pub fn current_problems(member: &Member) -> Vec<Verdict> {
         let seconds = since.elapsed().as_secs_f64();
         let since = if seconds < 1.0 { String::new() } else { format!(", for {}", format_span(seconds)) };
         let verdict = Verdict::new(Level::Error, format!("no answer: {why}{since}"), connection_remedy(why));
-        // Our own credentials being rejected says nothing about other clients.
+        // A rejected login is not critical, because it does not show that other clients are refused.
         return vec![Verdict { is_critical: !is_login_error(why), ..verdict }];
     }
     let Some(now) = &member.now else { return Vec::new() };
@@ -202,7 +202,8 @@ fn persistence(pair: &SamplePair<'_>) -> Vec<Verdict> {
     if info.is("rdb_last_bgsave_status", "err") {
         let remedy = "check the server's log and the disk (df -h, permissions of its directory), then run BGSAVE";
         found.push(match pair.now.probes.ping.as_deref() {
-            // There are no save points, or stop-writes-on-bgsave-error is off.
+            // PING succeeds, so writes are still accepted: there are no save points, or `stop-writes-on-bgsave-error`
+            // is off.
             Some("PONG") => Verdict::new(Level::Error, "the last snapshot failed", remedy),
             Some(error) if error.starts_with("MISCONF") => {
                 Verdict::critical("the last snapshot failed, so writes are refused (MISCONF)", remedy)

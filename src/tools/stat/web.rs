@@ -252,7 +252,8 @@ impl HttpClient {
                 State::SendingResponse { response, sent, .. } => (&response[*sent..], sent),
                 State::Streaming { event, sent } => {
                     if *event < events.first {
-                        // Missed events can be skipped, but a partly sent one cannot be completed.
+                        // The browser's next event is no longer stored. Skip to the oldest stored event, or close the
+                        // connection if the dropped one was partly sent.
                         if *sent > 0 {
                             return false;
                         }

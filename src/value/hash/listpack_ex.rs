@@ -45,7 +45,8 @@ struct Head {
     bound: Millis,
     /// The id of the hash's timing wheel record.
     record: Option<u16>,
-    /// Whether the record fires after the bound, because an earlier expire time was set after it was scheduled.
+    /// Whether the timing wheel record fires later than `bound`, because an earlier expire time was set after the
+    /// record was scheduled.
     is_late: bool,
 }
 
@@ -103,8 +104,9 @@ impl ListpackEx {
             }
         }
         if bound != NEVER {
-            // Only one byte per expire time was reserved, so the buffer may have doubled. Shrink it, but leave space
-            // for the header to grow when the hash is scheduled, or it would double again.
+            // Only one byte per expire time was reserved, so the buffer's capacity may have doubled. Shrink it, but
+            // leave space for the header to grow when the hash is added to the timing wheel; otherwise the capacity
+            // would double again.
             let mut bytes = pack.into_bytes();
             bytes.reserve_exact(Head::LEN);
             bytes.shrink_to(bytes.len() + Head::LEN);

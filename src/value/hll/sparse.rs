@@ -135,7 +135,8 @@ fn skip_eight_bytes(bytes: &[u8; 9]) -> Option<(usize, usize)> {
     let sum = |word: u64| ((word & (0xff * PAIRS)) + (word >> 8 & (0xff * PAIRS))).wrapping_mul(PAIRS) >> 48;
     let ([first @ .., _], [_, next @ ..]) = (*bytes, *bytes);
     let (word, next) = (u64::from_le_bytes(first), u64::from_le_bytes(next));
-    // Each of these masks has a 1 in every byte that looks like that opcode.
+    // `values` has a 1 in every byte that matches the VAL opcode, and `like_long` in every byte that matches the first
+    // byte of an XZERO.
     let values = word >> 7 & ONES;
     let like_long = word >> 6 & !values & ONES;
     if like_long & like_long << 8 & like_long << 16 != 0 {

@@ -19,8 +19,8 @@ use crate::value::Limits;
 
 /// The maximum size of an entry's fields and values in bytes.
 const MAX_ITEM_BYTES: usize = 1 << 30;
-/// An entry of at least this size gets its space allocated up front, and is not used to predict the size of the next
-/// node.
+/// For an entry of at least this many bytes, a new node's space is allocated up front. This also caps the capacity that
+/// a new node takes over from the size of the previous one.
 const LARGE_ENTRY: usize = 16 * 1024;
 /// The maximum number of trimmed nodes that are freed immediately. If there are more, they are returned to the caller.
 const MAX_SYNC_FREE_NODES: usize = 16;

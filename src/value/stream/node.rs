@@ -49,8 +49,8 @@ pub struct Node {
     deleted: u32,
     /// The offset of the first entry in `bytes`.
     entries_at: u32,
-    /// The size in bytes of the elements in the equivalent Redis listpack, including deleted entries but not the two
-    /// counts.
+    /// The size in bytes of the elements in the equivalent Redis listpack. It includes deleted entries, but not the
+    /// counts of live and deleted entries at the start of the listpack.
     listpack: u32,
     bytes: Vec<u8>,
 }

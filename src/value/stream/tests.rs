@@ -40,8 +40,8 @@ fn random_fields(rng: &mut Rng) -> Fields {
     fields
 }
 
-/// An entry's length prefix takes one or more bytes. Its width is estimated from a size that includes field names, even
-/// when those are not stored.
+/// An entry's length prefix takes one or more bytes. Its width is first estimated from a size that includes field names
+/// even if they are not stored, so the estimate can be wrong near the lengths at which the width changes.
 #[test]
 fn entries_of_any_length_are_found_from_both_ends() {
     let (mut log, mut all) = (Log::default(), Vec::new());

@@ -19,8 +19,8 @@ use crate::ds::element::{DigitBuf, Elem};
 const INT_MAX: f64 = (1u64 << 62) as f64;
 const DIGIT_BITS: i32 = 51;
 const DECIMALS_MAX: usize = 15;
-/// Powers of ten, indexed by the number of decimals. Both they and the digits are exact as doubles, so only the
-/// division rounds. Index 0 yields infinity.
+/// Powers of ten, indexed by the number of decimals. These divisors and a score's digits are both exact as doubles, so
+/// only the division rounds. Index 0 holds zero, so that dividing by it yields infinity.
 const DIVISORS: [f64; DECIMALS_MAX + 1] =
     [0.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
 
@@ -58,7 +58,7 @@ impl Decimal {
     #[inline(always)]
     fn read(bytes: &[u8]) -> Decimal {
         let last = bytes.len() - 1;
-        // Overlapping loads avoid a loop.
+        // Read the 1 to 7 bytes with overlapping loads, which avoids a loop.
         let word = match (bytes.first_chunk(), bytes.last_chunk()) {
             (Some(low), Some(high)) => {
                 u64::from(u32::from_le_bytes(*low)) | u64::from(u32::from_le_bytes(*high)) << (8 * (last - 3))

@@ -98,7 +98,7 @@ fn zset_scores_round_trip_exactly() {
 
 #[test]
 fn write_listpack_serializes_scores_as_strings() {
-    // The raw bytes of the last score are all ASCII digits.
+    // The eight bytes of the last score's double are all ASCII digits, and must not be mistaken for a decimal string.
     for string in ["1.5", "-inf", "0.1", "1234.25", "1.0300843656201408e-71"] {
         let mut zset = Zset::new();
         zset.insert(b"m", string.parse().unwrap(), &limits());

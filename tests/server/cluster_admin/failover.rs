@@ -223,7 +223,7 @@ fn failover_possible_and_both_doctors_require_a_synced_replica_for_each_master()
 fn failover_possible_and_both_doctors_require_enough_reachable_voters() {
     let mut cluster = form(3, 1, SHORT_TIMEOUT);
     cluster.wait("a failover is possible", || cluster[0].cluster_info("cluster_failover_possible") == "1");
-    // Node 0 has a replica, but only one other master is left to vote for it.
+    // After node 2 is killed, node 0 still has a replica, but only one other master is left to vote for that replica.
     cluster[2].kill();
     cluster.wait_at_most(PROMPTLY, "no node or doctor reports a failover as possible", || {
         !failover_claims(&cluster).contains(&true)

@@ -56,7 +56,8 @@ fn master_restarted_empty_does_not_wait_for_a_redis_replica() {
     cluster.wait_at_most(PROMPTLY, "the master serves", || cluster.is_writable());
 }
 
-/// A replica keeps the RDB of its last full sync even without persistence.
+/// A replica keeps the RDB of its last full sync even without persistence, so it can restart with stale data while its
+/// master restarts empty.
 #[test]
 fn full_restart_without_persistence_does_not_promote_a_stale_replica() {
     let mut cluster = form(1, 1, LONG_TIMEOUT);
@@ -116,7 +117,7 @@ fn master_restarted_after_its_queue_was_drained_serves_empty() {
     let mut cluster = form(3, 1, LONG_TIMEOUT);
     assert_eq!(cluster[0].run("RPUSH {b}queue job"), Reply::Int(1));
     cluster.wait_replicated(0, 3);
-    // A new bus link makes the replica report its state while it still has the key.
+    // Restart the replica, so that it reports its state over a new bus link while it still has the key.
     cluster[3].restart();
     cluster.wait_until_healthy();
     assert_eq!(cluster[0].run("LPOP {b}queue"), bulk("job"));

@@ -63,7 +63,8 @@ fn wait_until_only_masters_vote(cluster: &Cluster) {
 fn kill_both_replicas_at_once(cluster: &mut Cluster) {
     cluster.0[1..].iter().for_each(|replica| replica.signal(Signal::SIGKILL));
     cluster.0[1..].iter_mut().for_each(Node::kill);
-    // A write at the very end of the lease would lose its connection, so the wait uses reads.
+    // Poll with reads, because a write at the very end of the lease would get its connection closed instead of an
+    // error.
     cluster.wait("the master stops", || is_error(&cluster[0].run("GET key"), "CLUSTERDOWN"));
     assert!(is_error(&cluster[0].run("SET key v"), "CLUSTERDOWN"));
 }

@@ -116,7 +116,8 @@ fn new_master_gets_its_lease_although_a_sentinel_remembers_dead_peers() {
     wait_until("a write", || accepts_write(new));
 }
 
-/// The replicas do not send this password, so only the master's handshake after stepping down fails.
+/// The master has wrong replication credentials, but its replicas do not. Only the old master's handshake with the new
+/// master fails, after it has stepped down.
 #[test]
 fn manual_failover_completes_when_the_master_cannot_log_in_to_the_replica() {
     let group = Group::start(false, NEVER);

@@ -7,7 +7,7 @@ use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Reply, TempDir, binary, bulk, error, free_port, status};
 use crate::sentinel::{field, redstart_sentinel, sentinel};
 
-/// A strict parser treats addresses such as 127.2 as host names, and they resolve without DNS.
+/// Addresses such as 127.2 serve as host names here: a strict IP parser rejects them, and they resolve without DNS.
 #[test]
 fn file_with_host_names_and_duplicates_starts_redstart_and_then_redis() {
     let lines = "sentinel resolve-hostnames yes\nsentinel announce-hostnames yes\nsentinel monitor main 127.2 1 1\n\

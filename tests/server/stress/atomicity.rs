@@ -40,7 +40,7 @@ fn full_sync_waits_for_end_of_exec() {
     let replica = Server::with_config("save \"\"\nenable-debug-command yes\n");
     let mut other = replica.client();
     other.call(&["REPLICAOF", "127.0.0.1", &server.port.to_string()]);
-    // The AOF rewrite child delays the full sync, and the transaction kills that child.
+    // The full sync waits for the AOF rewrite child. The transaction below kills that child by disabling the AOF.
     wait_until("the replica to wait for a full sync", || client.info("slave0").contains("wait_bgsave"));
     client.call(&["CONFIG", "SET", "rdb-key-save-delay", "0"]);
     client.call(&["MULTI"]);

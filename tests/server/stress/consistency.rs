@@ -132,8 +132,8 @@ fn xreadgroup_history_read_propagates_new_consumer() {
     assert_eq!(count(&mut client), count(&mut replica_client));
 }
 
-/// Replaying the deletion of the last field deletes the hash, so the master must not carry the key's TTL over to the
-/// new hash either.
+/// On the replica, deleting the last field deletes the hash along with its TTL. The master must therefore not keep the
+/// key's TTL for the recreated hash either.
 #[test]
 fn hash_recreated_after_last_field_expires_has_no_ttl_on_master_or_replica() {
     let (_master, _replica, mut client, mut replica_client) = pair_without_active_expiry();

@@ -96,8 +96,8 @@ fn idle_timeout_spares_blocked_monitoring_and_slow_reading_clients() {
     while !monitor.reply().text().contains("results") {}
 }
 
-/// Reads the value of `big`, spreading the reads over `time`. After a delay, the reader catches up, because the server
-/// may consider a client idle if nothing can be sent to it for `timeout`.
+/// Reads the value of `big`, spreading the reads evenly over `time`. If the reader falls behind schedule, it catches up
+/// at once, because the server may close a client to which nothing can be sent for `timeout`.
 #[track_caller]
 fn read_slowly(port: u16, length: usize, time: Duration) {
     let mut slow = TcpStream::connect(("127.0.0.1", port)).unwrap();
@@ -277,7 +277,8 @@ fn tracking_noloop_reports_writes_of_unblocked_client() {
     tracker.call(&["GET", "done"]);
     blocked.send(&["BLMOVE", "jobs", "done", "LEFT", "LEFT", "0"]);
     wait_for_blocked(&mut client, 1);
-    // The push unblocks the other client, so the write to `done` belongs to that client.
+    // RPUSH unblocks the other client. The write to `done` counts as that client's, so the tracking client gets an
+    // invalidation for it.
     tracker.call(&["RPUSH", "jobs", "job"]);
     assert_eq!(blocked.reply(), bulk("job"));
     assert_eq!(drain_pushes(&mut tracker), ["invalidate"]);

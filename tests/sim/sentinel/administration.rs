@@ -218,7 +218,7 @@ fn manual_failover_keeps_data_if_master_restarted_with_less_or_is_loading() {
         world.kill(0);
         world.servers[0].writes.truncate([0, 10, usize::MAX][seed as usize % 3]);
         world.servers[0].loads_until = if seed % 3 == 2 { world.now + 60_000 } else { 0 };
-        // The full sync has not begun yet.
+        // Cut the restarted master off from its replicas, so that they do not begin a full sync before the failover.
         world.cuts.extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
         world.start(0);
         world.run(1_500);

@@ -16,15 +16,17 @@ pub struct Ledger {
     epochs: BTreeMap<usize, u64>,
     /// The sentinels whose last failover was started by SENTINEL FAILOVER.
     forced: BTreeSet<usize>,
-    /// Set between the log line of that command and its `+try-failover`.
+    /// True between the log line of a SENTINEL FAILOVER command and its `+try-failover` event.
     is_command: bool,
     /// The elected leader of each epoch. `advertised` holds the master that clients were given for each config epoch.
     winners: BTreeMap<u64, usize>,
     advertised: BTreeMap<u64, String>,
-    /// Epochs that may be used twice: those of SENTINEL FAILOVER, and those in which a lost file held a vote.
+    /// Epochs that may be used twice: those of SENTINEL FAILOVER, and those in which a sentinel voted before it lost
+    /// its configuration file.
     shared: BTreeSet<u64>,
     pub failovers: usize,
-    /// The term of the master that accepted the last write under a lease. `past` holds the earlier terms.
+    /// The server index and term of the master that accepted the last write under a lease. A term is one period as
+    /// master. `past` holds the earlier terms.
     pub writer: Option<MasterTerm>,
     past: BTreeSet<MasterTerm>,
     /// Also check writes that masters accept without a lease.

@@ -37,7 +37,7 @@ fn pause(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     };
     // A timeout of 0 ends the pause immediately.
     let until = timeout_millis(call.arg(2), srv.clock.steady())?.unwrap_or_default();
-    // A client may block itself forever, but may not pause all other clients forever.
+    // Blocking commands accept an infinite timeout, but CLIENT PAUSE does not, because it affects all other clients.
     if until == Millis(i64::MAX) {
         return Err(CmdError::Fixed("ERR timeout is out of range"));
     }

@@ -68,8 +68,8 @@ pub(super) fn stringmatch_test(srv: &mut Server, call: &mut Call<'_>) -> CmdResu
     Ok(())
 }
 
-/// Log2 of the upper bound of the first client memory bucket. As in Redis 7.0, it ends at 32 KiB and each further
-/// bucket doubles.
+/// Log2 of the upper bound of the first client memory bucket. As in Redis 7.0, that bucket ends at 32 KiB, and the
+/// bound doubles with each further bucket.
 const SMALLEST_LOG: u32 = 15;
 const BUCKETS: usize = 19;
 

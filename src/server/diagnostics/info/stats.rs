@@ -88,7 +88,8 @@ fn keys(srv: &Server, out: &mut InfoWriter) {
 fn errors_and_event_loop(srv: &Server, out: &mut InfoWriter) {
     let stats = &srv.stats;
     let us = |ticks: u64| clock::ticks_to_ns(ticks) / 1000;
-    // Container commands have no stats of their own, so no call is counted twice.
+    // Container commands such as CONFIG have no stats of their own, so this sum does not count a subcommand's call
+    // twice.
     let in_commands: u64 = srv.registry.entries().map(|(_, command)| command.stats.ticks).sum();
     let in_commands = in_commands.saturating_sub(stats.nested_ticks);
     let iterations_per_second = stats.rates.iterations.per_second();

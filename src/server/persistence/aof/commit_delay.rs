@@ -55,8 +55,8 @@ pub(super) struct CommitPacer {
     return_ns: u64,
     /// Time at which replies were last released.
     released_at: u64,
-    /// Number of waiting clients at which nearly all count as having returned. Zero if they have returned or none is
-    /// expected.
+    /// Number of waiting clients at which nearly all clients of the last batch count as having sent their next command.
+    /// Zero once that number has been reached, or if no client is expected.
     expected: usize,
     /// Estimated number of writing clients: those in the last batch plus those that were waiting for the next.
     active_writers: usize,
@@ -71,13 +71,14 @@ impl CommitPacer {
     /// were already waiting.
     pub fn on_batch_released(&mut self, now: u64, sync_ns: u64, clients: usize, waiting: usize) {
         if self.expected != 0 {
-            // Some clients did not return within a whole batch cycle.
+            // Some clients of the previous batch have not sent their next command although a whole batch has completed
+            // since.
             self.record_return_time(now);
         }
         self.sync_ns = average(self.sync_ns, sync_ns);
         self.released_at = now;
         self.active_writers = clients + waiting;
-        // Allow one in ten clients not to return.
+        // Do not wait for the last tenth of the released clients, which may send no further command.
         self.expected = self.active_writers - clients / 10;
         self.clients += clients as u64;
         self.batches += 1;
@@ -120,7 +121,8 @@ impl CommitPacer {
         if now < self.deadline() {
             return true;
         }
-        // The wait timed out. The real return time is unknown, so assume twice the elapsed time.
+        // The wait timed out, so the time that clients take to send their next command is unknown. Assume twice the
+        // elapsed time.
         self.return_ns = average(self.return_ns, 2 * (now - self.released_at));
         self.expected = 0;
         false

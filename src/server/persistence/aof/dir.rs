@@ -52,7 +52,8 @@ impl Aof {
         };
         let dir = &config.appenddirname;
         made.map_err(|error| format!("Can't open or create append-only dir {dir}: {}", reason(&error)))?;
-        // The directory entry may not be on disk yet, even if the directory already existed.
+        // Fsync the parent directory, because its entry for the AOF directory may not be on disk yet, even if that
+        // directory already existed.
         if self.dir != directory || !self.is_on() {
             let parent = files::parent_dir(&directory);
             if let Err(error) = files::fsync_dir(parent) {
@@ -68,8 +69,9 @@ impl Aof {
         self.use_directory(config, config.aof_dir())
     }
 
-    /// Resolves an `#equal-snapshot` marker. With the AOF enabled the marker is dropped; the copy on disk becomes
-    /// invalid as soon as the files grow. With the AOF disabled, snapshots saved from now on count as newer.
+    /// Resolves the manifest's `#equal-snapshot` marker, which says that the snapshot holds the same data as the AOF.
+    /// With the AOF enabled, the marker is dropped in memory; the marker on disk becomes invalid as soon as the AOF
+    /// files grow. With the AOF disabled, snapshots saved from now on count as newer than the AOF.
     fn resolve_equal_snapshot(&mut self, config: &Config) {
         let mut manifest = self.journal.manifest().clone();
         if manifest.is_snapshot_equal {
@@ -185,7 +187,8 @@ impl Aof {
     pub(in crate::server::persistence) fn read_unused_manifest(&mut self, bio: &Bio, config: &Config) {
         if let Err(error) = self.read_manifest(bio, config) {
             log::warn!("{error}. Starting anyway, because appendonly is no.");
-            // Enabling the AOF reads the manifest again, so that files which could not be read are not overwritten.
+            // Forget the directory, so that enabling the AOF reads the manifest again and does not overwrite the files
+            // that could not be read.
             self.dir = PathBuf::new();
         }
     }
@@ -354,7 +357,7 @@ impl DiskDir<'_> {
         // empty.
         let text = if self.move_here { manifest::MOVE_IN_PROGRESS.to_vec() } else { Manifest::default().to_text() };
         self.write_manifest_bytes(&text)?;
-        // If this fails, the fsync after the real manifest covers it.
+        // If this fsync fails, the directory is fsynced again after the real manifest is written.
         let _ = self.sync_dir();
         Ok(())
     }

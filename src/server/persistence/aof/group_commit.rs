@@ -120,7 +120,8 @@ impl Aof {
     /// Releases all held replies. The caller guarantees that none of them has to wait for the disk any longer.
     pub(in crate::server) fn release_replies(&mut self, clients: &mut Clients) {
         if !self.pending_acks.is_empty() {
-            // Reached in the middle of an event loop iteration, at shutdown or during a busy script.
+            // Replies are still pending here only if this is called in the middle of an event loop iteration: at
+            // shutdown or during a busy script.
             self.resolve_pending_acks(clients, false);
         }
         let group_commit = &mut self.group_commit;
@@ -149,7 +150,7 @@ impl Aof {
         }
     }
 
-    /// Reports a main-thread fsync, for which all clients waited, to the pacer.
+    /// Records a main-thread fsync, for which all clients waited, in the measurements that determine the commit delay.
     pub(super) fn record_inline_fsync(&mut self, clients: &Clients, sync_ns: u64) {
         let clients = self.waiting_clients(clients);
         self.group_commit.pacer.on_batch_released(clock::monotonic_ns(), sync_ns, clients, 0);
@@ -228,8 +229,9 @@ impl Server {
             return None;
         }
         match self.config.appendfsync {
-            // Replicas must not receive changes that are not on the local disk yet. And if all writing clients are
-            // already waiting, the event loop has no work to overlap with the fsync.
+            // Use the writer thread only without replicas, which must not receive changes that are not on the local
+            // disk yet. Also skip it if all writing clients are already waiting, because the event loop then has no
+            // work to overlap with the fsync.
             AppendFsync::Always => {
                 let syncs = !(self.config.no_appendfsync_on_rewrite && self.persistence.child.is_some());
                 let all_waiting =

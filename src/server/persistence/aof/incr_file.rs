@@ -222,8 +222,9 @@ impl IncrFile {
         Ok(())
     }
 
-    /// Hard-links the file into another directory, so that both directories hold a complete log. Across file systems it
-    /// copies the changes made since the rewrite began, which blocks the event loop.
+    /// Hard-links the file into another directory, so that both directories hold a complete log. Across file systems
+    /// the file is copied instead, which blocks the event loop. The file holds only the changes made since the rewrite
+    /// began.
     pub fn link_or_copy(&mut self, to: PathBuf) -> io::Result<IncrFile> {
         self.flush_checksums();
         let file = link_or_copy_file(&self.file, &self.path, &to)?;

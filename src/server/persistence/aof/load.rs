@@ -305,8 +305,8 @@ fn unreadable(path: &Path, error: &io::Error) -> LoadAbort {
     LoadAbort::Unloadable(format!("{}: {}", path.display(), reason(error)))
 }
 
-/// Returns true if the checksums describe another file from `damage` on, as after a restore or an edit. Only the content
-/// decides, because copies do not preserve modification times reliably.
+/// Returns true if no checksum after `damage` matches the file, which means that the file was restored or edited rather
+/// than corrupted. Only the content decides, because copies do not preserve modification times reliably.
 fn is_externally_modified(path: &Path, checksums: Option<&Checksums>, damage: Damage) -> bool {
     let original_continues = || {
         let mut file = File::open(path)?;

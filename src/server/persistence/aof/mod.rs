@@ -49,7 +49,7 @@ use pending_acks::PendingAcks;
 pub struct Aof {
     /// Tracks buffered changes, open files and the durable offset.
     journal: Journal<IncrFile>,
-    /// The in-memory dataset descends from the AOF files, but they are no longer appended to.
+    /// The in-memory dataset is a later state of the data in the AOF files, which are no longer appended to.
     superseded: bool,
     /// Directory of the AOF files, set when they are opened. After a change of `dir`, the next rewrite moves them.
     dir: PathBuf,

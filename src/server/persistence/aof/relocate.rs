@@ -57,7 +57,8 @@ impl Aof {
             return false;
         };
         match manifest_identity(config, directory) {
-            // The AOF may still be there, while a rewrite is about to move it away.
+            // Also accept the directory if the AOF is still in it, which is the case while a rewrite is about to move
+            // the AOF away.
             Ok(identity) => home.left_manifest == Some(identity) || self.dir == directory,
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         }

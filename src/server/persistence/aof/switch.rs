@@ -70,7 +70,8 @@ impl Server {
         }
         manifest.forget_snapshot();
         let last = manifest.last_incr().map(|file| file.name.clone());
-        // A file with another hard link also belongs to a backup, or to the directory that the AOF has left.
+        // Do not append to a file that has another hard link. It also belongs to a backup, or to the directory that the
+        // AOF has left.
         let is_own = |name: &Vec<u8>| {
             std::fs::metadata(self.persistence.aof.file_path(name)).map_or(true, |file| file.nlink() == 1)
         };
@@ -107,7 +108,7 @@ impl Server {
                 }
                 begun
             }
-            // Repeating the command retries immediately.
+            // The AOF still has no base file. Repeating `CONFIG SET appendonly yes` retries creating it immediately.
             (true, State::WaitRewrite) => self.begin_first_base(),
             (true, State::On) => Ok(()),
             (false, State::Off) => {

@@ -79,8 +79,8 @@ impl Server {
         }
     }
 
-    /// Completes the work that must precede new writes: the directory fsync and the tail of the previous INCR file.
-    /// Returns false on a disk error.
+    /// Completes the work that must precede new writes: fsyncs the AOF directory if needed, and writes the bytes that
+    /// still belong in the previous INCR file. Returns false on a disk error.
     fn complete_earlier_aof_io(&mut self) -> bool {
         let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         if journal.needs_dir_sync() {

@@ -106,8 +106,8 @@ impl Server {
         }
         let replicas = num::parse_i64(call.arg(1)).ok_or(NOT_AN_INTEGER)?;
         let deadline = timeout_millis(call.arg(2), self.clock.steady())?;
-        // Wait for the last write of any client, because this client may have read it, or made it on another
-        // connection.
+        // Wait for the last write of any client, because this client may have read that write's result, or may have
+        // made the write on another connection.
         let offset = self.replication.last_write_offset();
         self.block_for_acks(call, WaitCondition { offset, replicas, disk: None }, deadline)
     }

@@ -50,8 +50,8 @@ impl Server {
             return;
         }
         let due = replication.replicas.ping_due(self.clock.steady(), self.config.repl_ping_replica_period);
-        // A Redis 7.0.15 replica waits for exactly the offset at which its master paused, so a PING must not advance
-        // it.
+        // During a failover, a Redis 7.0.15 replica waits for exactly the offset at which its master paused, so a PING
+        // must not advance that offset.
         let is_stream_paused = replication.failover.holds_stream() && self.pause.is_on()
             || self.pause.is_on_for(PausePurpose::Failover) && self.cluster.is_some();
         if due && !is_stream_paused {

@@ -58,9 +58,9 @@ impl Server {
             }
         };
         done.map_err(refused)?;
-        // Replicas send an ACK only once a second and clients are paused meanwhile, so request one. Skip this if a
-        // target is already up to date: it could be promoted before it reads the GETACK, and would then lack part of
-        // the stream.
+        // Request an ACK, because replicas send one only once a second and clients are paused until it arrives. Skip
+        // this if a target is already up to date: it could be promoted before it reads the GETACK, and would then lack
+        // part of the stream.
         if needs_ack {
             self.request_replica_acks();
         }

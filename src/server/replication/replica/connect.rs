@@ -21,8 +21,8 @@ use crate::server::runtime::links::{Event, LinkId, Owner, Target};
 use crate::sys::clock::Clock;
 
 impl Replication {
-    /// Fails the transfer and keeps the old dataset. After the last piece of payload, the link is already waiting for
-    /// the load result.
+    /// Fails the transfer and keeps the old dataset. If the whole payload has arrived, `MasterLink` is already waiting
+    /// for the load result, so the error is reported as a failed load.
     pub(super) fn reject_received_rdb(&mut self, clock: &Clock, (why, text): SyncLoadError) {
         let now = clock.steady();
         let Some(replica) = &mut self.replica_state else { return };
@@ -81,7 +81,8 @@ impl Server {
     }
 
     pub(in crate::server) fn on_master_link(&mut self, id: LinkId, event: Event) {
-        // Do this before handling the event, because it may close the event's connection.
+        // Update the master's node id before handling the event, because the update may close the connection that the
+        // event belongs to.
         self.update_master_node();
         self.run_master_link_actions();
         let now = self.clock.steady();

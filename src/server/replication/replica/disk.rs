@@ -13,13 +13,14 @@ use std::collections::VecDeque;
 use crate::server::Server;
 use crate::server::persistence::aof::{AofOffset, State};
 
-/// The maximum number of marks. At the limit, a new mark replaces the last one.
+/// The maximum number of marks, each of which pairs a replication offset with an AOF offset. At the limit, a new mark
+/// replaces the last one.
 const MAX_MARKS: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct FsyncTracker {
     marks: VecDeque<Mark>,
-    /// The offset of a GETACK that was not fsynced yet. Another ACK is sent once it is.
+    /// The replication offset at a GETACK, if the stream was not yet fsynced that far. Another ACK is sent once it is.
     pending_ack: Option<u64>,
 }
 

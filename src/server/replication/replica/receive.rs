@@ -91,7 +91,7 @@ impl Persistence {
                 config.dbfilename,
                 reason(error)
             );
-            // The dataset has been loaded regardless.
+            // The dataset has already been loaded, so a failure to remove the file is ignored.
             let _ = std::fs::remove_file(path);
         }
     }
@@ -222,12 +222,14 @@ impl Server {
         }
         drop(spare);
         self.flush_for_full_sync();
-        // At startup, any bytes after the end of the RDB would be read as AOF commands.
+        // The file can become the AOF base only if nothing follows the end of the RDB. At startup, such bytes would be
+        // read as AOF commands.
         let suits_aof = self.config.appendonly && file.len == validated.len;
         let path = self.identity.temp_path(&self.config, "temp-rewriteaof-", std::process::id(), ".aof");
         let copy = suits_aof.then(|| BaseCopy::start(&file.path, path).inspect_err(base_copy::log_failure));
         let mut copy = copy.and_then(Result::ok);
-        // Redis loads a small dataset without serving clients, so they never get a LOADING error for it.
+        // Redis loads a small dataset without serving clients, so they never get a LOADING error for it. To match that,
+        // block on the copy now instead of serving clients while it finishes.
         if let Some(copy) = copy.as_mut().filter(|_| file.len < self.config.loading_process_events_interval_bytes) {
             copy.wait();
         }

@@ -34,7 +34,8 @@ use crate::spec::table::is_ignorable;
 const LIMITS: Limits = Limits { max_bulk: u32::MAX as u64 / 2, authenticated: true };
 /// The minimum interval between two warnings about applying commands while writes to disk fail.
 const DISK_WARNING_MS: i64 = 10_000;
-/// Of every this many errors from the master's commands, the first ten are logged.
+/// Errors from the master's commands are counted in groups of this size, and only the first ten of each group are
+/// logged.
 const ERROR_LOG_PERIOD: u64 = 1000;
 /// The number of preceding stream bytes that are logged with such an error.
 const LOGGED_STREAM_BYTES: u64 = 256;

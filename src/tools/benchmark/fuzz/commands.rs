@@ -156,7 +156,7 @@ impl Generator {
         let arguments = std::mem::take(&mut self.commands[at].arguments);
         arguments.iter().for_each(|argument| self.argument(spec, argument, &mut words));
         self.commands[at].arguments = arguments;
-        // Blocking commands are not corrupted, because a changed timeout could validly block forever.
+        // Blocking commands are not corrupted, because the result could be a valid command that blocks forever.
         if self.extras.malformed && !spec.flags.has(BLOCKING) && self.one_in(20) {
             self.corrupt(&mut words);
         }

@@ -129,7 +129,8 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
         };
         problems.push(format!("Its link to its master is {status}{reason}"));
     }
-    // Any node may become the replica of any other.
+    // Any node may become the replica of any other, so check this node's `masterauth` against the passwords of all
+    // nodes.
     let mut passwords = all.iter().filter_map(|facts| facts.password.as_ref()).filter(|password| !password.is_empty());
     // Without masterauth a Redstart node tries its own password.
     let fallback = node_facts.password.as_ref().filter(|_| node_facts.info_field("cluster_failover").is_some());

@@ -109,8 +109,8 @@ impl Cluster<'_> {
         let mut owners: Vec<usize> = self.masters();
         owners.retain(|at| !self.nodes[*at].myself.slots.is_empty());
         while !left.is_empty() {
-            // The claims stay valid until a master becomes a replica. Reuse them, because each query goes to every
-            // master and there may be many groups.
+            // Query the claims once for all groups, because each query goes to every master and there may be many
+            // groups. Query again only when a master becomes a replica, which invalidates the claims.
             for (fix, claims) in self.group_by_fix(&left)? {
                 if !self.close_group(&fix, &claims)? {
                     return Ok(false);
@@ -165,8 +165,8 @@ impl Cluster<'_> {
                 None => groups.push((fix, vec![claims])),
             }
         }
-        // Handle last the moves that take a master's last slot: it then becomes a replica and drops its keys of other
-        // slots.
+        // Moves that take a master's last slot go last, because that master then becomes a replica and drops the keys
+        // that it still has in other slots.
         let empties = |from: usize, claims: &[SlotClaims]| self.nodes[from].myself.slots.len() <= claims.len();
         groups.sort_by_key(|(fix, claims)| matches!(fix, SlotFix::Move { from, .. } if empties(*from, claims)));
         Ok(groups)
@@ -237,8 +237,9 @@ impl Cluster<'_> {
         }
     }
 
-    /// Returns the target of the owner's interrupted migration, unless further nodes have keys in the slot. The
-    /// target's ID differs from the recorded one if it has been failed over.
+    /// Returns the target of the owner's interrupted migration, or `None` if further nodes have keys in the slot. If
+    /// `others` has only one node, that node is the target even if the owner recorded a different ID, because the
+    /// target may have been failed over.
     fn migration_target(&self, claims: &SlotClaims, owner: usize, others: &[usize]) -> Option<usize> {
         let open = self.nodes[owner].myself.migrating.iter().find(|open| open.slot == claims.slot)?;
         match others {
@@ -257,7 +258,8 @@ impl Cluster<'_> {
         if open.contains(&owner) {
             self.nodes[owner].set_slots(&slots, &["STABLE"])?;
         }
-        // Count again: until now, clients were redirected to the importing node and may have created keys there.
+        // Count the keys again: until now, clients were redirected to the importing node and may have created keys
+        // there.
         let all = &self.query_claims(&slots).map_err(|_| "Failed to count the keys of the slots.")?;
         let (complete, scattered): (Vec<&SlotClaims>, Vec<&SlotClaims>) =
             all.iter().partition(|claims| claims.holders(Some(owner)).is_empty());
@@ -407,7 +409,8 @@ impl Node {
             .call_once(&["CLUSTER", "DELSLOTS", slot])
             .and_then(|_| self.call_once(&["CLUSTER", "SETSLOT", slot, "IMPORTING", owner]));
         if queued.is_err() {
-            // Otherwise later commands would be queued too, and appear to succeed.
+            // Close the connection to discard the open transaction. Otherwise later commands would be queued too, and
+            // appear to succeed.
             self.client.close();
         }
         queued?;

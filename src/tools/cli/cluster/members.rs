@@ -103,8 +103,8 @@ impl Cluster<'_> {
         let removed = self.find(id);
         let (addr, id) = self.removable(id, removed)?;
         output::step(">>> Sending CLUSTER FORGET messages to the cluster...");
-        // Move its replicas first: a Redstart node broadcasts FORGET to all others, and a replica cannot forget its
-        // master.
+        // First assign the node's replicas to other masters: a Redstart node broadcasts FORGET to all others, and a
+        // replica cannot forget its master.
         for at in 0..self.nodes.len() {
             if self.nodes[at].myself.master.as_ref() != Some(&id) {
                 continue;

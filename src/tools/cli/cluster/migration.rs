@@ -32,8 +32,8 @@ pub enum Progress {
     Slots,
 }
 
-/// The maximum number of slots migrated in one batch. Batches are kept small, in keys too, because a client may need
-/// two round trips for a key in an open slot.
+/// The maximum number of slots migrated in one batch. `MAX_BATCH_KEYS` limits the number of keys. Batches are kept
+/// small, because a client may need two round trips for a key in a slot that is being migrated.
 pub const MAX_BATCH_SLOTS: usize = 64;
 const MAX_BATCH_KEYS: i64 = 1000;
 /// The number of moved slots after which the new owners are broadcast to all masters.
@@ -95,8 +95,8 @@ impl Cluster<'_> {
 
     /// Makes `target` the owner of slots whose keys it has received.
     fn transfer_ownership(&mut self, source: usize, target: usize, slots: &[Slot]) -> Result<(), String> {
-        // A migrating slot should get no new keys on the source. Check anyway, because the source would delete them
-        // now.
+        // The source should have no keys left, because a migrating slot gets no new keys there. Check anyway, because
+        // the source deletes any remaining keys when it loses the slot.
         let left = match self.keys_in(source, slots) {
             // The source is unreachable. Continue, so that its replica learns the new owner before a failover. After a
             // failover the replica may have new keys, so that case is an error.
@@ -290,8 +290,9 @@ impl Cluster<'_> {
 
 /// Returns true if a MIGRATE error is likely to be transient.
 ///
-/// A node that has just joined or briefly lost contact with the cluster rejects writes and closes connections that have
-/// written, including the source's. A failure to connect means that the node is down.
+/// A target that has just joined or briefly lost contact with the cluster rejects writes (CLUSTERDOWN). It also closes
+/// the connections on which it received writes, including the one from the source (IOERR). A failure to connect is not
+/// transient: it means that the target is down.
 fn is_transient(error: &str) -> bool {
     error.contains("CLUSTERDOWN") || (error.starts_with("IOERR") && !error.contains("connecting"))
 }
@@ -370,7 +371,7 @@ impl Node {
         let mut requests = Vec::new();
         encode::request(&mut requests, [b"ASKING".as_slice()].into_iter());
         encode::request(&mut requests, words.iter().copied());
-        // Pipeline both, because ASKING would be lost if the node reconnected in between.
+        // Send both in one pipeline, because ASKING would be lost if redis-cli reconnected between them.
         no_error(self.call_pipelined(&requests, 2)?.remove(1))
     }
 

@@ -15,7 +15,8 @@ use crate::tools::cli::options::Options;
 use crate::tools::cli::reply::Reply;
 use crate::tools::connection::ResolvedAddr;
 
-/// The timeout of a request. A node that is blocked for longer has been failed over by then.
+/// The timeout of a request. It is long enough that the cluster will have failed over a node that is blocked for this
+/// long.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to keep reconnecting to a node that keeps closing the connection.
@@ -184,8 +185,8 @@ impl Node {
     /// Calls `request`, retrying for a while after a lost connection or a LOADING error. The request may therefore run
     /// more than once.
     ///
-    /// A master that was briefly partitioned closes connections that have written, and on a busy machine this can
-    /// happen repeatedly. A restarted node must load its data first.
+    /// A master that was briefly partitioned closes the connections on which it received writes, and on a busy machine
+    /// this can happen repeatedly. A restarted node replies with LOADING until it has loaded its data.
     fn with_retry<T>(&mut self, mut request: impl FnMut(&mut Node) -> Result<T, String>) -> Result<T, String> {
         if self.is_abandoned {
             return Err(self.abandoned_error());
