@@ -261,7 +261,7 @@ fn lines(directive: &Directive, config: &Config, default: &Config) -> Vec<Line> 
                 one(&or_quotes(directive.get(config))).into_iter().map(|line| Line { force: true, ..line }).collect()
             }
             "notify-keyspace-events" => one(&quoted(&directive.get(config))),
-            _ => one(&or_quotes(directive.get(config))),
+            _ => one(&arguments(directive, config)),
         },
     }
 }
@@ -273,9 +273,29 @@ fn overriding_line(directive: &Directive, config: &Config) -> Vec<Line> {
         ("replicaof", _) if config.cluster_enabled => return Vec::new(),
         ("replicaof", _) if config.replicaof.is_none() => b"no one".to_vec(),
         (_, Kind::Text { .. } | Kind::Bytes { .. }) => quoted(&directive.get(config)),
-        _ => or_quotes(directive.get(config)),
+        _ => arguments(directive, config),
     };
     vec![Line { text: [directive.name.as_bytes(), b" ", &value].concat(), force: true }]
+}
+
+/// Returns the arguments of a directive's line. Host names are arbitrary strings, so they are quoted where necessary.
+fn arguments(directive: &Directive, config: &Config) -> Vec<u8> {
+    match (directive.name, &config.replicaof, config.bind.as_slice()) {
+        ("replicaof", Some(master), _) => {
+            [quoted_if_needed(master.host.as_bytes()), master.port.to_string().into_bytes()].join(&b' ')
+        }
+        // The parser splits a single argument a second time.
+        ("bind", _, [host]) => quoted_if_needed(&quoted_if_needed(host.as_bytes())),
+        ("bind", _, hosts @ [_, ..]) => {
+            hosts.iter().map(|host| quoted_if_needed(host.as_bytes())).collect::<Vec<_>>().join(&b' ')
+        }
+        _ => or_quotes(directive.get(config)),
+    }
+}
+
+fn quoted_if_needed(word: &[u8]) -> Vec<u8> {
+    let is_plain = !word.is_empty() && word.iter().all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(byte));
+    if is_plain { word.to_vec() } else { quoted(word) }
 }
 
 fn quoted(value: &[u8]) -> Vec<u8> {
@@ -514,6 +534,21 @@ mod tests {
         let config = Config::default();
         let new = String::from_utf8(rewrite(b"nonsense 1\nport \"6\n", &config, &[], false)).unwrap();
         assert!(new.starts_with("# ??? nonsense 1\n# ??? port \"6\n"), "{new}");
+    }
+
+    #[test]
+    fn config_rewrite_quotes_bind_and_replicaof_hosts() {
+        for line in [
+            r#"bind 192.0.2.1 "it's""#,
+            r#"bind '"a b"'"#,
+            r#"replicaof "it's" 6379"#,
+            r#"replicaof "" 6379"#,
+            r#"replicaof "a 1\nport" 6379"#,
+        ] {
+            let config = load(line);
+            let rewritten = String::from_utf8(rewrite(line.as_bytes(), &config, &[], false)).unwrap();
+            assert_eq!(load(&rewritten), config, "{rewritten}");
+        }
     }
 
     #[test]
