@@ -138,6 +138,13 @@ impl Cluster {
         let vars = epochs.ok_or_else(|| file_error("the final 'vars' line is missing: the file is truncated"))?;
         let own = nodes.iter().position(|(_, node)| node.flags.has(Flags::MYSELF));
         let own = nodes.remove(own.ok_or_else(|| file_error("no line is marked 'myself'"))?);
+        if let Some((line, _)) = nodes.iter().find(|(_, node)| node.flags.has(Flags::MYSELF)) {
+            return Err(ParseError { line: *line, message: format!("line {} is already marked 'myself'", own.0) });
+        }
+        // Nodes in a handshake are not saved, so this node would write a file without its own line.
+        if own.1.flags.has(Flags::HANDSHAKE) {
+            return Err(ParseError { line: own.0, message: "a node cannot be both 'myself' and 'handshake'".into() });
+        }
         let mut cluster = Cluster::new(own.1.id, settings, seed, now);
         (cluster.current_epoch, cluster.last_vote_epoch) = (vars.current_epoch, vars.last_vote_epoch);
         (cluster.data.had_keys, cluster.data.is_foreign) = (vars.had_keys, vars.is_foreign);

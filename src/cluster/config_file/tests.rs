@@ -94,6 +94,8 @@ fn parse_errors_report_line_number() {
     for (from, to, line, what) in [
         ("vars currentEpoch 9 lastVoteEpoch 8\n", "", 0, "the final 'vars' line is missing: the file is truncated"),
         ("myself,", "", 0, "no line is marked 'myself'"),
+        ("slave,fail?", "myself,slave", 3, "line 2 is already marked 'myself'"),
+        ("myself,", "myself,handshake,", 2, "a node cannot be both 'myself' and 'handshake'"),
         ("0-4999", "5-1", 2, "'5-1' is not a valid slot, slot range or migration"),
         ("10.0.0.1:7000@17000", "10.0.0.1", 2, "'10.0.0.1' is not a valid address (expected HOST:PORT@BUSPORT)"),
         ("slave,fail?", "servant", 3, "'servant' is not a valid node flag"),
