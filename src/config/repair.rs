@@ -74,6 +74,8 @@ pub fn nearest_name(name: &[u8]) -> Option<&'static str> {
 pub fn nearest<'a>(name: &[u8], known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let name = name.to_ascii_lowercase();
     let max_distance = (name.len() / 4).clamp(1, 4);
+    // The edit distance is at least the difference in length, which is much cheaper to compute.
+    let known = known.filter(|known| known.len().abs_diff(name.len()) <= max_distance);
     let ranked = known.map(|known| (distance(&name, known.to_ascii_lowercase().as_bytes()), known));
     ranked
         .filter(|(distance, _)| *distance <= max_distance)
@@ -150,6 +152,8 @@ mod tests {
         assert_eq!(nearest_name(b"includes"), Some("include"));
         assert_eq!(nearest_name(b"rabbitmq-url"), None);
         assert_eq!(nearest_name(b""), None);
+        assert_eq!(nearest_name(b"maxmemory-policy1234"), Some("maxmemory-policy"));
+        assert_eq!(nearest_name(b"maxmemory-policy12345"), None);
     }
 
     #[test]
