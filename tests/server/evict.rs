@@ -259,3 +259,21 @@ fn object_idletime_is_unaffected_by_setting_the_clock_back() {
         other => panic!("{other:?}"),
     }
 }
+
+#[test]
+fn script_may_write_once_memory_is_freed_after_config_resetstat() {
+    let server = Server::start();
+    let mut client = server.client();
+    let limit = (info_number(&mut client, "used_memory") + 2_000_000).to_string();
+    client.call(&["SETRANGE", "large", "8000000", "x"]);
+    client.call(&["CONFIG", "SET", "maxmemory", &limit]);
+    assert_eq!(client.call(&["SET", "k", "v"]), error(OOM));
+    // No command may run between RESETSTAT and the script, so the key expires and a subscriber observes that.
+    let mut subscriber = server.client();
+    client.call(&["CONFIG", "SET", "notify-keyspace-events", "Ex"]);
+    subscriber.call(&["SUBSCRIBE", "__keyevent@0__:expired"]);
+    client.call(&["PEXPIRE", "large", "200"]);
+    client.call(&["CONFIG", "RESETSTAT"]);
+    subscriber.reply();
+    wait_until("the script may write", || client.call(&["EVAL", "return redis.call('SET', 'k', 'v')", "0"]) == status("OK"));
+}

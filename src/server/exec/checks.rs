@@ -129,11 +129,8 @@ pub fn assert_fast_path_passes(srv: &Server, slot: usize, command_id: CommandId,
     if protected_command(&context).is_err() {
         return;
     }
-    for error in CHECKS.iter().filter_map(|check| check(&context).err()) {
-        // The slow path refreshes `out_of_memory` before the checks. Here it may be stale, and the fast path has
-        // compared the used memory with the limit instead.
-        let is_stale = matches!(error, CmdError::Oom) && srv.exec.slow_path_flags == SlowPathFlags::MEMORY;
-        assert!(is_stale, "{} took the fast path but fails a check: {}", spec.name, error.message().escape_ascii());
+    if let Some(error) = CHECKS.iter().find_map(|check| check(&context).err()) {
+        panic!("{} took the fast path but fails a check: {}", spec.name, error.message().escape_ascii());
     }
 }
 

@@ -148,6 +148,8 @@ impl Server {
     pub fn memory_fast_path_ok(&self) -> bool {
         self.exec.slow_path_flags == SlowPathFlags::MEMORY
             && self.evict.exceeded_since_us.is_none()
+            // Scripts read this flag, and only the slow path clears it.
+            && !self.evict.out_of_memory
             && alloc::used_memory() as u64 <= self.config.maxmemory
     }
 
