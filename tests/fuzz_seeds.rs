@@ -1,0 +1,39 @@
+//! Runs each target of tests/cargo-fuzz on its seed inputs, so that `cargo test` and clippy cover the targets.
+//!
+//! This crate stands in for both `libfuzzer_sys` and `redstart_fuzz`, which are only built by scripts/fuzz.
+
+// Each target is a crate root for cargo-fuzz and has the attribute `no_main`.
+#![allow(unused_attributes)]
+
+extern crate self as libfuzzer_sys;
+extern crate self as redstart_fuzz;
+
+#[macro_export]
+macro_rules! seeded_test {
+    (init: seeds::write($seeds:path), |$data:ident: &[u8]| $body:block) => {
+        #[test]
+        fn fuzz_target_accepts_its_seeds() {
+            let inputs = $seeds();
+            assert!(!inputs.is_empty());
+            inputs.iter().map(Vec::as_slice).for_each(|$data: &[u8]| $body);
+        }
+    };
+}
+pub use seeded_test as fuzz_target;
+
+#[path = "cargo-fuzz/seeds.rs"]
+pub mod seeds;
+pub use seeds::*;
+
+#[path = "cargo-fuzz/targets/aof.rs"]
+mod aof;
+#[path = "cargo-fuzz/targets/bus.rs"]
+mod bus;
+#[path = "cargo-fuzz/targets/config.rs"]
+mod config;
+#[path = "cargo-fuzz/targets/nodes_conf.rs"]
+mod nodes_conf;
+#[path = "cargo-fuzz/targets/rdb.rs"]
+mod rdb;
+#[path = "cargo-fuzz/targets/resp.rs"]
+mod resp;
