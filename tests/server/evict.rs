@@ -275,5 +275,7 @@ fn script_may_write_once_memory_is_freed_after_config_resetstat() {
     client.call(&["PEXPIRE", "large", "200"]);
     client.call(&["CONFIG", "RESETSTAT"]);
     subscriber.reply();
-    wait_until("the script may write", || client.call(&["EVAL", "return redis.call('SET', 'k', 'v')", "0"]) == status("OK"));
+    wait_until("the script may write", || {
+        client.call(&["EVAL", "return redis.call('SET', 'k', 'v')", "0"]) == status("OK")
+    });
 }

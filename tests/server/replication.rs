@@ -393,3 +393,25 @@ fn redis_replica_syncs_and_reconnects_with_psync() {
         assert_eq!(client.info("sync_full"), "1");
     }
 }
+
+#[test]
+fn replica_that_sends_only_keepalives_does_not_time_out() {
+    let server = Server::with_config(&format!("{DISK}repl-timeout 3\n"));
+    let mut client = server.client();
+    let [mut loading, _silent] = [0, 1].map(|_| {
+        let mut replica = FakeReplica::connect(&server);
+        replica.call("PSYNC ? -1");
+        replica.read_rdb();
+        replica
+    });
+    // The loading replica went online first, so without its keepalives it would also time out first.
+    wait_until("the silent replica is disconnected", || {
+        loading.send("");
+        server.log().contains("Disconnecting timedout replica")
+    });
+    loading.send("REPLCONF ACK 1");
+    wait_until("the loading replica is still connected", || {
+        client.call(&["INFO", "replication"]).text().contains("offset=1,")
+    });
+    assert_eq!(client.info("connected_slaves"), "1");
+}

@@ -73,6 +73,8 @@ impl Master {
 pub struct Link {
     pub options: Options,
     file: Option<FileTransfer>,
+    /// The connection's totals of received bytes and of requests at the last keepalive check.
+    input_totals: (u64, u64),
 }
 
 #[derive(Debug)]

@@ -8,12 +8,33 @@
 
 use super::sync::log_line;
 use crate::base::ids::RunId;
+use crate::base::millis::Millis;
 use crate::repl::master::PeerId;
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 use crate::server::exec::pause::PausePurpose;
+use crate::server::replication::Replication;
 
 const PERIOD_US: u64 = 1_000_000;
 const FAILOVER_PERIOD_US: u64 = 100_000;
+
+impl Replication {
+    /// Restarts the timeout of each replica that has sent only empty lines since the last call. A replica sends those
+    /// instead of acknowledgements while it loads an RDB, which can take longer than `repl-timeout`.
+    fn record_keepalives(&mut self, clients: &mut Clients, now: Millis) {
+        let ids: Vec<PeerId> = self.replicas.iter().map(|peer| peer.id).collect();
+        for id in ids {
+            let Some(client) = self.master.peer(id).and_then(|peer| clients.get_mut(peer.slot as usize)) else {
+                continue;
+            };
+            let (received, requests) = (client.received, client.requests);
+            let before = std::mem::replace(&mut client.link.get_or_insert_default().input_totals, (received, requests));
+            if received > before.0 && requests == before.1 {
+                self.replicas.on_keepalive(id, now);
+            }
+        }
+    }
+}
 
 impl Server {
     /// Runs the periodic work if it is due. Called from cron.
@@ -34,6 +55,7 @@ impl Server {
         let waiting: Vec<PeerId> = self.replication.replicas.needing_keepalive(child).collect();
         waiting.into_iter().for_each(|id| self.replication.master.send_to_replica(&mut self.clients, id, b"\n"));
         let now = self.clock.steady();
+        self.replication.record_keepalives(&mut self.clients, now);
         for (id, line) in self.replication.replicas.timed_out(now, self.config.repl_timeout, child) {
             log_line(line);
             self.replication.master.close_peer(&mut self.clients, id);
