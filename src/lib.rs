@@ -3,8 +3,11 @@
 //! The cores decide and the shell performs the I/O. The pure modules (`base` to `command`) use no clock, socket, file
 //! or thread. The system modules (`sys`, `net`) know nothing about Redis. `server` connects the two. See
 //! docs/internals/architecture.md for the module map, the invariants and a reading order.
+//!
+//! This library is internal to the programs and tests of this package and has no stable API. An item is `pub` only if
+//! they need it, so that the compiler can report unused code.
 
-pub mod acl;
+pub(crate) mod acl;
 pub mod aof;
 pub mod base;
 pub mod call;
@@ -14,15 +17,15 @@ pub mod config;
 pub mod ds;
 pub mod keyspace;
 pub mod net;
-pub mod pubsub;
+pub(crate) mod pubsub;
 pub mod rdb;
-pub mod repl;
+pub(crate) mod repl;
 pub mod resp;
-pub mod script;
+pub(crate) mod script;
 pub mod sentinel;
 pub mod server;
 pub mod spec;
 pub mod sys;
 pub mod tools;
-pub mod tracking;
+pub(crate) mod tracking;
 pub mod value;

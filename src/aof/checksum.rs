@@ -31,7 +31,7 @@ use std::io::{self, Read, Write};
 
 use crate::base::crc64;
 
-pub const RECORD_BYTES: usize = 16;
+pub(crate) const RECORD_BYTES: usize = 16;
 /// Header of a checksum file.
 pub const HEADER: [u8; RECORD_BYTES] = *b"RSAOFSUM\x01\0\0\0\0\0\0\0";
 
@@ -57,7 +57,8 @@ impl RunningChecksum {
 
     /// Computes the checksum of the first `bytes` bytes of an existing file, and fails if the file is shorter. All of
     /// those bytes count as unrecorded.
-    pub fn from_reader(source: impl Read, bytes: u64) -> io::Result<RunningChecksum> {
+    #[cfg(test)]
+    pub(crate) fn from_reader(source: impl Read, bytes: u64) -> io::Result<RunningChecksum> {
         let (mut checksum, mut source, mut piece) = (RunningChecksum::new(), source.take(bytes), vec![0; 64 * 1024]);
         while checksum.end < bytes {
             match source.read(&mut piece) {
@@ -76,7 +77,7 @@ impl RunningChecksum {
     }
 
     /// Returns the same checksum, with the bytes up to `end` marked as already recorded.
-    pub fn recorded_to(self, end: u64) -> RunningChecksum {
+    pub(crate) fn recorded_to(self, end: u64) -> RunningChecksum {
         debug_assert!(end <= self.end, "the record extends past the checksummed bytes");
         RunningChecksum { recorded: end, ..self }
     }
@@ -87,7 +88,7 @@ impl RunningChecksum {
     }
 
     /// Returns the number of bytes that no record covers yet.
-    pub fn unrecorded(&self) -> u64 {
+    pub(crate) fn unrecorded(&self) -> u64 {
         self.end - self.recorded
     }
 
@@ -234,7 +235,7 @@ impl Checksums {
     ///
     /// Returns false if no later range of bytes matches the record that covers it. In that case another program has
     /// replaced the file, or has truncated it and appended other data.
-    pub fn matches_after(&self, damage: Damage, mut rest: impl Read) -> io::Result<bool> {
+    pub(crate) fn matches_after(&self, damage: Damage, mut rest: impl Read) -> io::Result<bool> {
         let mut before = Record { end: 0, crc: 0 };
         let mut piece = vec![0; 64 * 1024];
         for record in self.records.iter().flatten() {
@@ -279,14 +280,14 @@ impl Checksums {
     }
 
     /// Returns the end of the last valid record that ends at or before `offset`.
-    pub fn end_up_to(&self, offset: u64) -> u64 {
+    pub(crate) fn end_up_to(&self, offset: u64) -> u64 {
         self.records.iter().rev().flatten().map(|record| record.end).find(|end| *end <= offset).unwrap_or(0)
     }
 
     /// Returns how many bytes of the checksum file to keep if the AOF is truncated at, or continued from, `offset`.
     /// This includes the last valid record that ends at or before `offset`. Zero means that the header must be written
     /// again.
-    pub fn bytes_up_to(&self, offset: u64) -> u64 {
+    pub(crate) fn bytes_up_to(&self, offset: u64) -> u64 {
         if !self.has_header {
             return 0;
         }
@@ -347,7 +348,7 @@ impl Verifier {
     }
 
     /// Verifies the next bytes. Further calls after a mismatch give no useful result.
-    pub fn feed(&mut self, mut bytes: &[u8]) -> Result<(), Damage> {
+    pub(crate) fn feed(&mut self, mut bytes: &[u8]) -> Result<(), Damage> {
         while let Some(record) = self.expected() {
             let left = record.end - self.checksum.end;
             let Some((group, rest)) = usize::try_from(left).ok().and_then(|left| bytes.split_at_checked(left)) else {
@@ -380,17 +381,17 @@ impl Verifier {
     }
 
     /// Returns the offset up to which the bytes are verified.
-    pub fn verified_offset(&self) -> u64 {
+    pub(crate) fn verified_offset(&self) -> u64 {
         self.checksum.recorded
     }
 
     /// Returns true if a valid record ends beyond the bytes consumed so far.
-    pub fn has_pending_record(&mut self) -> bool {
+    pub(crate) fn has_pending_record(&mut self) -> bool {
         self.expected().is_some()
     }
 
     /// Returns the coverage, assuming that the file ends at the current offset.
-    pub fn coverage(&self) -> Coverage {
+    pub(crate) fn coverage(&self) -> Coverage {
         let (verified, written) = (self.verified_offset(), self.checksums.end());
         if written > self.checksum.end {
             Coverage::Truncated { verified, written }
@@ -402,7 +403,7 @@ impl Verifier {
     }
 
     /// Returns the running checksum of all consumed bytes, which the caller can continue when it appends to the file.
-    pub fn running_checksum(&self) -> RunningChecksum {
+    pub(crate) fn running_checksum(&self) -> RunningChecksum {
         self.checksum
     }
 }

@@ -12,7 +12,7 @@ use std::fmt;
 use crate::resp::request::STRICT_MAX;
 
 /// Maximum length of an annotation (a line that starts with `#`), including the line terminator.
-pub const MAX_ANNOTATION: usize = 1023;
+pub(crate) const MAX_ANNOTATION: usize = 1023;
 
 /// The location and cause of an AOF parse error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub enum FaultKind {
 
 impl Fault {
     /// Returns true if the input ends prematurely but is valid up to its end.
-    pub fn is_truncation(&self) -> bool {
+    pub(crate) fn is_truncation(&self) -> bool {
         matches!(self.kind, FaultKind::EndOfFile | FaultKind::ShortArgument { .. })
     }
 }

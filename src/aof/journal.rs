@@ -153,11 +153,11 @@ impl<F> Journal<F> {
         &self.manifest
     }
 
-    pub fn current_incr(&self) -> Option<&F> {
+    pub(crate) fn current_incr(&self) -> Option<&F> {
         self.current.as_ref().map(|incr| &incr.file)
     }
 
-    pub fn current_incr_mut(&mut self) -> Option<&mut F> {
+    pub(crate) fn current_incr_mut(&mut self) -> Option<&mut F> {
         self.current.as_mut().map(|incr| &mut incr.file)
     }
 
@@ -166,18 +166,18 @@ impl<F> Journal<F> {
     }
 
     /// Returns the end of the log. When this offset is durable, so are all changes made so far.
-    pub fn end_offset(&self) -> AofOffset {
+    pub(crate) fn end_offset(&self) -> AofOffset {
         AofOffset(self.end_offset)
     }
 
     /// Returns the log offset at which the buffer starts. Everything before it has been written, or has been taken for
     /// writing with `take_buffer`.
-    pub fn written_offset(&self) -> AofOffset {
+    pub(crate) fn written_offset(&self) -> AofOffset {
         AofOffset(self.end_offset - self.buffer.len() as u64)
     }
 
     /// Returns true if all changes up to `offset` would survive a restart, even after a power failure.
-    pub fn is_durable(&self, offset: AofOffset) -> bool {
+    pub(crate) fn is_durable(&self, offset: AofOffset) -> bool {
         self.state == State::On && offset <= self.durable_offset()
     }
 
@@ -187,12 +187,12 @@ impl<F> Journal<F> {
     }
 
     /// Returns true if a failed fsync may have lost written data, so that the AOF must be rewritten.
-    pub fn needs_rewrite(&self) -> bool {
+    pub(crate) fn needs_rewrite(&self) -> bool {
         self.state == State::On && self.sync_failed_upto > self.base_end
     }
 
     /// Returns true if all needed files before the current INCR file are completely fsynced.
-    pub fn earlier_files_synced(&self) -> bool {
+    pub(crate) fn earlier_files_synced(&self) -> bool {
         self.state == State::WaitRewrite || self.is_synced_to_current_incr()
     }
 
@@ -201,7 +201,7 @@ impl<F> Journal<F> {
     }
 
     /// Returns true if the directory must be fsynced before further writes can count as durable.
-    pub fn needs_dir_sync(&self) -> bool {
+    pub(crate) fn needs_dir_sync(&self) -> bool {
         self.pending_dir_sync.is_some()
     }
 }
@@ -218,25 +218,25 @@ impl<F> Journal<F> {
 
     /// Returns true if the next append must start with SELECT, and clears the flag.
     #[inline]
-    pub fn take_needs_select(&mut self) -> bool {
+    pub(crate) fn take_needs_select(&mut self) -> bool {
         std::mem::take(&mut self.needs_select)
     }
 
     /// Returns the previous INCR file and the bytes that still have to be written to it. These must be written before
     /// anything is appended to the current file, or the log would have a gap.
-    pub fn previous_tail(&mut self) -> Option<(&mut F, &[u8])> {
+    pub(crate) fn previous_tail(&mut self) -> Option<(&mut F, &[u8])> {
         let start = self.current.as_ref()?.start;
         let tail_len = start.saturating_sub(self.written_offset().0) as usize;
         self.previous.as_mut().map(|incr| (&mut incr.file, &self.buffer[..tail_len]))
     }
 
-    pub fn has_previous_tail(&self) -> bool {
+    pub(crate) fn has_previous_tail(&self) -> bool {
         self.previous.is_some()
     }
 
     /// Records that `bytes` bytes of `previous_tail` were written (only a part of it after an error). Closes the
     /// previous file once it is complete.
-    pub fn on_previous_tail_written(&mut self, bytes: usize, dir: &mut impl AofDir<File = F>) {
+    pub(crate) fn on_previous_tail_written(&mut self, bytes: usize, dir: &mut impl AofDir<File = F>) {
         let Some(start) = self.current.as_ref().map(|incr| incr.start) else { return };
         self.buffer.drain(..bytes);
         if self.written_offset().0 >= start
@@ -247,13 +247,13 @@ impl<F> Journal<F> {
     }
 
     /// Takes the buffered changes for writing to the current INCR file. `spare` becomes the new buffer.
-    pub fn take_buffer(&mut self, spare: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn take_buffer(&mut self, spare: Vec<u8>) -> Vec<u8> {
         debug_assert!(spare.is_empty() && !self.has_previous_tail());
         std::mem::replace(&mut self.buffer, spare)
     }
 
     /// Reuses the empty `spare` as the buffer, unless the current buffer holds data.
-    pub fn reuse(&mut self, spare: Vec<u8>) {
+    pub(crate) fn reuse(&mut self, spare: Vec<u8>) {
         if self.buffer.is_empty() {
             self.buffer = spare;
         }
@@ -261,14 +261,14 @@ impl<F> Journal<F> {
 
     /// Records that the first `bytes` bytes of `taken` were written. Puts the remainder back at the front of the
     /// buffer.
-    pub fn on_appended(&mut self, taken: &[u8], bytes: usize) {
+    pub(crate) fn on_appended(&mut self, taken: &[u8], bytes: usize) {
         if bytes < taken.len() {
             self.buffer.splice(..0, taken[bytes..].iter().copied());
         }
     }
 
     /// Records that the current INCR file is fsynced up to `upto`.
-    pub fn on_synced(&mut self, upto: AofOffset) {
+    pub(crate) fn on_synced(&mut self, upto: AofOffset) {
         if let Some(incr) = &mut self.current {
             incr.synced = incr.synced.max(upto.0);
         }
@@ -276,7 +276,7 @@ impl<F> Journal<F> {
     }
 
     /// Records that the background thread has fsynced a closed INCR file or the current one up to `upto`.
-    pub fn on_background_synced(&mut self, upto: AofOffset) {
+    pub(crate) fn on_background_synced(&mut self, upto: AofOffset) {
         if self.current.as_ref().is_some_and(|incr| upto.0 > incr.start) {
             return self.on_synced(upto);
         }
@@ -293,7 +293,7 @@ impl<F> Journal<F> {
     }
 
     /// Records a failed fsync of the data up to `upto`. Returns false if the affected file is no longer needed.
-    pub fn on_sync_failed(&mut self, upto: AofOffset) -> bool {
+    pub(crate) fn on_sync_failed(&mut self, upto: AofOffset) -> bool {
         self.sync_failed_upto = self.sync_failed_upto.max(upto.0);
         match self.state {
             State::Off => false,
@@ -303,7 +303,7 @@ impl<F> Journal<F> {
     }
 
     /// Records that the directory has been fsynced.
-    pub fn on_dir_synced(&mut self, dir: &mut impl AofDir<File = F>) {
+    pub(crate) fn on_dir_synced(&mut self, dir: &mut impl AofDir<File = F>) {
         let Some(base_end) = self.pending_dir_sync.take() else { return };
         self.base_end = self.base_end.max(base_end);
         // The new base contains the unwritten tail of the previous INCR file, so the tail can be dropped.
@@ -317,7 +317,11 @@ impl<F> Journal<F> {
     }
 
     /// Replaces the manifest with one that describes the same log contents.
-    pub fn write_manifest(&mut self, manifest: Manifest, dir: &mut impl AofDir<File = F>) -> Result<(), JournalError> {
+    pub(crate) fn write_manifest(
+        &mut self,
+        manifest: Manifest,
+        dir: &mut impl AofDir<File = F>,
+    ) -> Result<(), JournalError> {
         self.commit_manifest(manifest, self.base_end, dir)
     }
 
@@ -342,12 +346,12 @@ impl<F> Journal<F> {
 /// State transitions.
 impl<F> Journal<F> {
     /// Sets the in-memory manifest to the one found on disk. No file is written until `open` is called.
-    pub fn set_manifest(&mut self, manifest: Manifest) {
+    pub(crate) fn set_manifest(&mut self, manifest: Manifest) {
         self.manifest = manifest;
     }
 
     /// Marks all files as history, because the dataset is loaded from a newer snapshot that supersedes them.
-    pub fn mark_superseded(&mut self) {
+    pub(crate) fn mark_superseded(&mut self) {
         self.manifest.retire_all();
     }
 
@@ -365,7 +369,7 @@ impl<F> Journal<F> {
     }
 
     /// Enables the AOF. It is not valid until a rewrite has produced the first base file.
-    pub fn switch_on(&mut self) {
+    pub(crate) fn switch_on(&mut self) {
         debug_assert!(self.state == State::Off && self.current.is_none());
         self.state = State::WaitRewrite;
         self.rewrite_offset = None;
@@ -373,7 +377,7 @@ impl<F> Journal<F> {
 
     /// Disables the AOF, dropping unwritten changes and any rewrite in progress. The files on disk remain a valid
     /// prefix of the log.
-    pub fn switch_off(&mut self, dir: &mut impl AofDir<File = F>) {
+    pub(crate) fn switch_off(&mut self, dir: &mut impl AofDir<File = F>) {
         if self.state == State::WaitRewrite {
             self.discard_temp_incr(dir);
         }
@@ -390,7 +394,11 @@ impl<F> Journal<F> {
 
     /// Directs further changes to a new INCR file, so that the caller can fork a child to write the base file.
     /// `filename` is `appendfilename`.
-    pub fn begin_rewrite(&mut self, filename: &str, dir: &mut impl AofDir<File = F>) -> Result<(), JournalError> {
+    pub(crate) fn begin_rewrite(
+        &mut self,
+        filename: &str,
+        dir: &mut impl AofDir<File = F>,
+    ) -> Result<(), JournalError> {
         match self.state {
             State::Off => {}
             State::WaitRewrite => {
@@ -438,7 +446,7 @@ impl<F> Journal<F> {
     /// is true if the base is in RDB format. `moves` is true if `dir` is not the directory of the current INCR file.
     ///
     /// Returns false if the rewrite was abandoned in the meantime.
-    pub fn finish_rewrite(
+    pub(crate) fn finish_rewrite(
         &mut self,
         (filename, rdb, moves): (&str, bool, bool),
         dir: &mut impl AofDir<File = F>,
@@ -482,7 +490,7 @@ impl<F> Journal<F> {
     }
 
     /// Abandons the rewrite. The existing files, if any, remain the valid AOF.
-    pub fn abort_rewrite(&mut self, dir: &mut impl AofDir<File = F>) {
+    pub(crate) fn abort_rewrite(&mut self, dir: &mut impl AofDir<File = F>) {
         self.rewrite_offset = None;
         if self.state == State::WaitRewrite {
             self.discard_temp_incr(dir);
@@ -499,7 +507,7 @@ impl<F> Journal<F> {
 
     /// Removes the history files from the manifest. Returns the files that may now be deleted, which requires the new
     /// manifest to be durable.
-    pub fn take_history(&mut self, dir: &mut impl AofDir<File = F>) -> Result<Vec<super::File>, JournalError> {
+    pub(crate) fn take_history(&mut self, dir: &mut impl AofDir<File = F>) -> Result<Vec<super::File>, JournalError> {
         let mut manifest = self.manifest.clone();
         let history = manifest.take_history();
         if history.is_empty() || self.needs_dir_sync() {

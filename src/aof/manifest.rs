@@ -32,12 +32,12 @@ const EQUAL: &[u8] = b"#equal-snapshot ";
 const NO_FILES: &[u8] = b"#no files yet\n";
 /// Placeholder manifest that is written while the AOF is being moved to another directory. It is deliberately invalid,
 /// so that any server that reads it prints the line and refuses to start.
-pub const MOVE_IN_PROGRESS: &[u8] =
+pub(crate) const MOVE_IN_PROGRESS: &[u8] =
     b"These files were being moved here. They are whole in the folder where they were before.\n";
 
 /// Returns true if `text` is a placeholder manifest. A new AOF can be created in such a directory without overwriting
 /// any data.
-pub fn is_placeholder(text: &[u8]) -> bool {
+pub(crate) fn is_placeholder(text: &[u8]) -> bool {
     text == NO_FILES || text == MOVE_IN_PROGRESS
 }
 
@@ -182,13 +182,13 @@ impl Manifest {
         self.base.is_none() && self.incr.is_empty()
     }
 
-    pub fn last_incr(&self) -> Option<&File> {
+    pub(crate) fn last_incr(&self) -> Option<&File> {
         self.incr.last()
     }
 
     /// Adds a new base file in RDB or AOF format, and marks the previous one as history. `filename` is
     /// `appendfilename`.
-    pub fn new_base(&mut self, filename: &str, rdb: bool) -> &File {
+    pub(crate) fn new_base(&mut self, filename: &str, rdb: bool) -> &File {
         self.forget_snapshot();
         if let Some(before) = self.base.take() {
             self.history.insert(0, File { kind: FileKind::History, ..before });
@@ -200,7 +200,7 @@ impl Manifest {
     }
 
     /// Adds a new INCR file at the end.
-    pub fn new_incr(&mut self, filename: &str) -> &File {
+    pub(crate) fn new_incr(&mut self, filename: &str) -> &File {
         let (name, seq) = self.free_name(self.incr_seq, |seq| format!("{filename}.{seq}.incr.aof"));
         self.incr_seq = seq;
         self.incr.push(File { name, seq, kind: FileKind::Incr });
@@ -223,51 +223,51 @@ impl Manifest {
 
     /// Marks the INCR files as history after a new base has replaced them. `keep_last` exempts the last one, which is
     /// still being written.
-    pub fn retire_incrs(&mut self, keep_last: bool) {
+    pub(crate) fn retire_incrs(&mut self, keep_last: bool) {
         let retired = self.incr.len() - usize::from(keep_last && !self.incr.is_empty());
         let retired = self.incr.drain(..retired).map(|file| File { kind: FileKind::History, ..file });
         self.history.splice(0..0, retired);
     }
 
     /// Marks all files as history, because a snapshot supersedes them.
-    pub fn retire_all(&mut self) {
+    pub(crate) fn retire_all(&mut self) {
         self.retire_incrs(false);
         self.history.extend(self.base.take().map(|base| File { kind: FileKind::History, ..base }));
         self.forget_snapshot();
     }
 
-    pub fn forget_snapshot(&mut self) {
+    pub(crate) fn forget_snapshot(&mut self) {
         (self.newer_snapshot, self.is_snapshot_equal) = (None, false);
     }
 
     /// Removes and returns the history files.
-    pub fn take_history(&mut self) -> Vec<File> {
+    pub(crate) fn take_history(&mut self) -> Vec<File> {
         std::mem::take(&mut self.history)
     }
 
     /// Makes a single-file AOF from before Redis 7.0 the base file. Its name has no sequence number.
-    pub fn adopt_single_file(&mut self, filename: &str) -> &File {
+    pub(crate) fn adopt_single_file(&mut self, filename: &str) -> &File {
         self.base_seq = 1;
         self.base.insert(File { name: filename.as_bytes().to_vec(), seq: 1, kind: FileKind::Base })
     }
 }
 
-pub fn manifest_name(filename: &str) -> String {
+pub(crate) fn manifest_name(filename: &str) -> String {
     format!("{filename}.manifest")
 }
 
 /// Returns the temporary name under which the manifest is written.
-pub fn temp_manifest_name(filename: &str) -> String {
+pub(crate) fn temp_manifest_name(filename: &str) -> String {
     format!("temp-{filename}.manifest")
 }
 
 /// Returns the temporary name of a base file that is written at startup.
-pub fn temp_base_name(filename: &str) -> String {
+pub(crate) fn temp_base_name(filename: &str) -> String {
     format!("temp-{filename}.base")
 }
 
 /// Returns the temporary name of an INCR file that is not in the manifest yet.
-pub fn temp_incr_name(filename: &str) -> String {
+pub(crate) fn temp_incr_name(filename: &str) -> String {
     format!("temp-{filename}.incr")
 }
 

@@ -11,7 +11,7 @@
 
 pub mod checksum;
 mod fault;
-pub mod journal;
+pub(crate) mod journal;
 pub mod manifest;
 mod reader;
 pub mod rewrite;
@@ -22,4 +22,4 @@ pub use manifest::{File, FileKind, Manifest, ManifestError};
 pub use reader::{Annotation, Chunk, Commands, ReadError, Reader};
 
 /// Suffix that is appended to an AOF file's name to form the name of its checksum file.
-pub const CHECKSUM_SUFFIX: &str = ".sum";
+pub(crate) const CHECKSUM_SUFFIX: &str = ".sum";

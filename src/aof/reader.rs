@@ -234,11 +234,11 @@ impl<R: Read> Reader<R> {
     }
 
     /// Returns the verification state for the bytes read so far.
-    pub fn verifier(&self) -> Option<&Verifier> {
+    pub(crate) fn verifier(&self) -> Option<&Verifier> {
         self.verifier.as_ref()
     }
 
-    pub fn into_verifier(self) -> Option<Verifier> {
+    pub(crate) fn into_verifier(self) -> Option<Verifier> {
         self.verifier
     }
 

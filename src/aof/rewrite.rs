@@ -102,7 +102,7 @@ impl<W: Write> Writer<W> {
     /// Returns the progress if it has advanced by `keys` keys or `bytes` bytes since the last report. Cheap enough to
     /// call after each entry.
     #[inline]
-    pub fn progress_every(&mut self, keys: u64, bytes: u64) -> Option<Progress> {
+    pub(crate) fn progress_every(&mut self, keys: u64, bytes: u64) -> Option<Progress> {
         let now = self.progress();
         self.reported.step(now, keys, bytes)
     }

@@ -37,7 +37,7 @@ const MIN_LAST_BIT: i64 = -1074;
 
 /// Parses a decimal, hexadecimal (`0x1.8p3`) or infinite (`inf`) number to the nearest double. Rejects NaN, whitespace,
 /// and finite numbers that overflow to infinity or underflow to zero.
-pub fn parse_f64(text: &[u8]) -> Option<f64> {
+pub(crate) fn parse_f64(text: &[u8]) -> Option<f64> {
     match text {
         [b'-', unsigned @ ..] => parse_plain(unsigned).map(|size| -size),
         _ => parse_plain(text),
@@ -67,7 +67,7 @@ fn parse_plain(text: &[u8]) -> Option<f64> {
 /// Parses up to 19 digits with an optional decimal point. Returns the digits as an integer and the number of decimal
 /// places.
 #[inline]
-pub fn plain_digits(text: &[u8]) -> Option<(u64, usize)> {
+pub(crate) fn plain_digits(text: &[u8]) -> Option<(u64, usize)> {
     let (mut digits, mut decimals) = (0u64, None);
     if text.len() > PLAIN_DIGITS + 1 {
         return None;
@@ -134,14 +134,14 @@ fn from_binary(mantissa: u128, exponent: i64) -> f64 {
 
 /// Returns `value` as an integer if [`write_f64`] would print it as that integer.
 #[inline]
-pub fn as_whole(value: f64) -> Option<i64> {
+pub(crate) fn as_whole(value: f64) -> Option<i64> {
     let whole = value as i64;
     ((whole as f64).to_bits() == value.to_bits() && value.abs() < TEN_TO_17 as f64).then_some(whole)
 }
 
 /// Appends `value` in the `%.17g` format of Redis 7.0 replies. For example, `3.1` becomes `3.1000000000000001` and
 /// 10^17 becomes `1e+17`.
-pub fn write_f64(out: &mut Vec<u8>, value: f64) {
+pub(crate) fn write_f64(out: &mut Vec<u8>, value: f64) {
     if value == 0.0 || as_whole(value).is_some() {
         return write_whole(out, value);
     }
@@ -168,7 +168,7 @@ pub fn write_f64(out: &mut Vec<u8>, value: f64) {
 
 /// Appends `value` in the format that Redis 7.0 uses in listpacks, in the AOF and in ZSCAN of a small set: integers up
 /// to 2^62 have no exponent, and other values are formatted by [`write_f64`].
-pub fn write_f64_stored(out: &mut Vec<u8>, value: f64) {
+pub(crate) fn write_f64_stored(out: &mut Vec<u8>, value: f64) {
     if value as i64 as f64 == value && value.abs() <= (1i64 << 62) as f64 {
         write_whole(out, value);
     } else {
@@ -178,7 +178,7 @@ pub fn write_f64_stored(out: &mut Vec<u8>, value: f64) {
 
 /// Appends `value` with exactly `decimals` decimal places. As in GEODIST, `value * 10^decimals` is rounded to the
 /// nearest integer.
-pub fn write_f64_fixed(out: &mut Vec<u8>, value: f64, decimals: u32) {
+pub(crate) fn write_f64_fixed(out: &mut Vec<u8>, value: f64, decimals: u32) {
     let scale = 10u64.pow(decimals);
     let scaled = (value * scale as f64).round_ties_even() as i64;
     if scaled < 0 {

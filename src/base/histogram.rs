@@ -59,7 +59,7 @@ impl Histogram {
     }
 
     /// Returns the histogram converted to nanoseconds for reporting, with each value clamped to between 1 ns and 1 s.
-    pub fn in_ns(&self, to_ns: impl Fn(u64) -> u64) -> Histogram {
+    pub(crate) fn in_ns(&self, to_ns: impl Fn(u64) -> u64) -> Histogram {
         let mut converted = Histogram::default();
         for (from, count) in self.nonempty_buckets() {
             converted.add(bucket_of(middle_in_ns(from, &to_ns)), count);
@@ -69,7 +69,7 @@ impl Histogram {
 
     /// Returns the given percentiles in nanoseconds. The results equal [`Histogram::percentile`] of the converted
     /// histogram, because the conversion is monotonic.
-    pub fn percentiles_in_ns(&self, percents: &[f64], to_ns: impl Fn(u64) -> u64) -> Vec<u64> {
+    pub(crate) fn percentiles_in_ns(&self, percents: &[f64], to_ns: impl Fn(u64) -> u64) -> Vec<u64> {
         let pages = self.page_counts();
         let converted = |from: usize| values_at(bucket_of(middle_in_ns(from, &to_ns)));
         percents.iter().map(|&percent| self.value_at_percentile(&pages, percent, converted)).collect()
@@ -93,7 +93,8 @@ impl Histogram {
     }
 
     /// Returns the value at the given percentile, or 0 if the histogram is empty.
-    pub fn percentile(&self, percent: f64) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn percentile(&self, percent: f64) -> u64 {
         self.value_at_percentile(&self.page_counts(), percent, values_at)
     }
 
@@ -122,7 +123,7 @@ impl Histogram {
     /// Returns the cumulative distribution of a histogram in nanoseconds, with one entry for each power of two from
     /// 1,024 upwards. An entry holds the upper bound of the bucket that contains the power, and the number of values up
     /// to that bound. An entry with the same count as the previous one is omitted.
-    pub fn cumulative_counts(&self) -> Vec<(u64, u64)> {
+    pub(crate) fn cumulative_counts(&self) -> Vec<(u64, u64)> {
         let mut counted = self.nonempty_buckets().peekable();
         let (mut found, mut upto) = (Vec::new(), 0);
         for power in (10..=30).map(|log2| 1u64 << log2) {

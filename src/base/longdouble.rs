@@ -73,7 +73,7 @@ impl LongDouble {
     }
 
     /// Converts an `f64` exactly.
-    pub fn from_f64(value: f64) -> LongDouble {
+    pub(crate) fn from_f64(value: f64) -> LongDouble {
         const FRACTION_BITS: u32 = f64::MANTISSA_DIGITS - 1;
         let fraction = value.to_bits() & ((1 << FRACTION_BITS) - 1);
         let field = (value.to_bits() >> FRACTION_BITS) as i64 & 0x7ff;
@@ -87,20 +87,16 @@ impl LongDouble {
     }
 
     /// Converts an `i64` exactly.
-    pub fn from_i64(value: i64) -> LongDouble {
+    pub(crate) fn from_i64(value: i64) -> LongDouble {
         LongDouble { negative: value < 0, magnitude: rounded(value.unsigned_abs().into(), 0) }
     }
 
-    pub fn is_finite(self) -> bool {
+    pub(crate) fn is_finite(self) -> bool {
         matches!(self.magnitude, Magnitude::Finite { .. })
     }
 
     /// Returns the sum, rounded once. Overflow gives infinity, and opposite infinities give NaN.
-    #[expect(
-        clippy::should_implement_trait,
-        reason = "implementing Add would suggest that the other operators exist too"
-    )]
-    pub fn add(self, other: LongDouble) -> LongDouble {
+    pub(crate) fn add(self, other: LongDouble) -> LongDouble {
         use Magnitude::{Finite, Infinity, Nan};
         let same_sign = self.negative == other.negative;
         match (self.magnitude, other.magnitude) {
@@ -127,19 +123,19 @@ impl LongDouble {
     }
 
     /// Returns the difference, rounded once. Equal infinities give NaN.
-    pub fn minus(self, other: LongDouble) -> LongDouble {
+    pub(crate) fn minus(self, other: LongDouble) -> LongDouble {
         self.add(LongDouble { negative: !other.negative, ..other })
     }
 
     /// Returns true if this number is less than `other`. Returns false if either is NaN.
-    pub fn is_below(self, other: LongDouble) -> bool {
+    pub(crate) fn is_below(self, other: LongDouble) -> bool {
         let difference = self.minus(other);
         difference.negative && !matches!(difference.magnitude, Magnitude::Nan | Magnitude::Finite { mantissa: 0, .. })
     }
 
     /// Appends the number as INCRBYFLOAT formats it: positional notation with at most 17 decimal places and no trailing
     /// zeros, such as `3.1`, `5000` or `-0.00000000000000001`. A value that rounds to zero is `0`.
-    pub fn write_human(self, out: &mut Vec<u8>) {
+    pub(crate) fn write_human(self, out: &mut Vec<u8>) {
         let (mantissa, exponent) = match self.magnitude {
             Magnitude::Finite { mantissa, exponent } => (mantissa, exponent),
             Magnitude::Infinity => return out.extend_from_slice(if self.negative { b"-inf" } else { b"inf" }),

@@ -3,22 +3,22 @@
 //! This module depends on nothing else in the crate. It does not read the clock, perform its own I/O or use global
 //! state.
 
-pub mod buffered;
-pub mod bytes;
-pub mod copy;
+pub(crate) mod buffered;
+pub(crate) mod bytes;
+pub(crate) mod copy;
 pub mod crc64;
-pub mod errors;
-pub mod float;
+pub(crate) mod errors;
+pub(crate) mod float;
 mod float_text;
-pub mod glob;
+pub(crate) mod glob;
 pub mod hash;
-pub mod histogram;
+pub(crate) mod histogram;
 pub mod ids;
-pub mod longdouble;
+pub(crate) mod longdouble;
 pub mod lzf;
 pub mod millis;
 pub mod num;
 pub mod quote;
 pub mod rng;
-pub mod text_file;
+pub(crate) mod text_file;
 pub mod units;

@@ -31,7 +31,7 @@ impl<'a> Args<'a> {
 
     /// Returns the arguments of command `i` of a batch that was parsed from `buf`.
     #[inline(always)]
-    pub fn in_batch(buf: &'a [u8], batch: &'a Batch, i: usize) -> Args<'a> {
+    pub(crate) fn in_batch(buf: &'a [u8], batch: &'a Batch, i: usize) -> Args<'a> {
         Args { big_args: Some(&batch.big_args), ..Args::new(buf, batch.spans(batch.command(i))) }
     }
 
@@ -43,7 +43,7 @@ impl<'a> Args<'a> {
 
     /// Returns the first eight bytes of the command name as a little-endian integer, padded with zeros.
     #[inline]
-    pub fn name_word(self) -> u64 {
+    pub(crate) fn name_word(self) -> u64 {
         let name = self.spans[0];
         // Read eight bytes at once and mask out those after the name.
         match self.buf[name.at as usize..].first_chunk() {
@@ -55,14 +55,14 @@ impl<'a> Args<'a> {
 
     /// Attaches the precomputed hash of the first argument after the command name, which must be a key.
     #[inline]
-    pub fn with_key_hash(self, key_hash: Option<NonZeroU64>) -> Args<'a> {
+    pub(crate) fn with_key_hash(self, key_hash: Option<NonZeroU64>) -> Args<'a> {
         Args { key_hash, ..self }
     }
 
     /// Returns the precomputed hash if `key` is the first argument itself. The comparison is by address, not by
     /// content.
     #[inline]
-    pub fn hash_of(self, key: &[u8]) -> Option<u64> {
+    pub(crate) fn hash_of(self, key: &[u8]) -> Option<u64> {
         self.key_hash.filter(|_| std::ptr::eq(key, self.get(1))).map(NonZeroU64::get)
     }
 
@@ -106,11 +106,11 @@ impl<'a> Args<'a> {
     }
 
     /// Returns the total length of all arguments in bytes.
-    pub fn total_len(self) -> usize {
+    pub(crate) fn total_len(self) -> usize {
         self.iter().map(<[u8]>::len).sum()
     }
 
-    pub fn to_argv(self) -> Argv {
+    pub(crate) fn to_argv(self) -> Argv {
         let mut argv = Argv::with_capacity(self.len(), self.total_len());
         self.iter().for_each(|a| argv.push(a));
         argv
@@ -126,7 +126,7 @@ fn big_arg(big_args: Option<&BigArgs>, span: Span) -> &[u8] {
 }
 
 /// Returns up to the first eight bytes of a string as a little-endian integer.
-pub fn word_of(bytes: &[u8]) -> u64 {
+pub(crate) fn word_of(bytes: &[u8]) -> u64 {
     bytes.iter().take(8).rev().fold(0, |word, byte| word << 8 | u64::from(*byte))
 }
 

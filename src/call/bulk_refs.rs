@@ -41,7 +41,7 @@ impl Call<'_> {
     /// Replies with the large string value of `key`, by reference if possible. The command must not change the value.
     #[cold]
     #[inline(never)]
-    pub fn reply_large(&mut self, key: &[u8], value: &[u8]) {
+    pub(crate) fn reply_large(&mut self, key: &[u8], value: &[u8]) {
         let is_sent = matches!(self.caller.origin, Origin::Client | Origin::Exec) && !self.fx.mask.copy_replies;
         let bulk_refs = &mut self.fx.bulk_refs;
         let has_room =
@@ -67,7 +67,7 @@ impl BulkRefs {
 
     /// Returns true if a referenced key has expired at `now`, so that the next read of it could delete it. Calls
     /// `expiry_of` only for the references that were added since the last call.
-    pub fn has_expired(&mut self, now: Millis, expiry_of: impl Fn(&BulkRef) -> Option<Millis>) -> bool {
+    pub(crate) fn has_expired(&mut self, now: Millis, expiry_of: impl Fn(&BulkRef) -> Option<Millis>) -> bool {
         self.first_expiry = self.refs[self.checked..].iter().filter_map(expiry_of).chain(self.first_expiry).min();
         self.checked = self.refs.len();
         self.first_expiry.is_some_and(|expiry| expiry <= now)

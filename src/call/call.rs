@@ -59,7 +59,7 @@ impl Caller {
     /// Returns true if the command comes from the master or the AOF. Such a command is not checked, and it sees
     /// logically expired keys, because their deletion arrives in the same stream.
     #[inline]
-    pub fn must_obey(&self) -> bool {
+    pub(crate) fn must_obey(&self) -> bool {
         self.replayed || matches!(self.origin, Origin::Master | Origin::Aof)
     }
 }
@@ -89,12 +89,12 @@ impl<'a> Call<'a> {
 
     /// Records `changes` modifications of `key` in the selected database, with the keyspace event `event`.
     #[inline]
-    pub fn modified(&mut self, key: &[u8], event: Event, changes: u64) {
+    pub(crate) fn modified(&mut self, key: &[u8], event: Event, changes: u64) {
         self.modified_in(self.caller.db, key, event, changes);
     }
 
     #[inline]
-    pub fn modified_in(&mut self, db: DbId, key: &[u8], event: Event, changes: u64) {
+    pub(crate) fn modified_in(&mut self, db: DbId, key: &[u8], event: Event, changes: u64) {
         self.fx.dirty += changes;
         self.fx.touch(db, key);
         self.fx.notify(db, event, key);
@@ -106,13 +106,13 @@ impl<'a> Call<'a> {
     }
 
     /// Propagates `args` to the AOF and replicas instead of the original command.
-    pub fn replicate_as(&mut self, args: &[&[u8]]) {
+    pub(crate) fn replicate_as(&mut self, args: &[&[u8]]) {
         self.fx.replicate = Replicate::Rewritten;
         self.fx.also_propagate(self.caller.db, args);
     }
 
     /// Like `Call::replicate_as`, for arguments that are built one by one.
-    pub fn replicate_argv(&mut self, argv: Argv) {
+    pub(crate) fn replicate_argv(&mut self, argv: Argv) {
         self.fx.replicate = Replicate::Rewritten;
         if self.fx.mask.ops {
             self.fx.ops.push(self.caller.db, Targets::ALL, Args::of(&argv).iter());
@@ -120,7 +120,7 @@ impl<'a> Call<'a> {
     }
 
     /// Propagates the command verbatim to replicas only, although it changed nothing. Used by PUBLISH.
-    pub fn propagate_to_replicas(&mut self) {
+    pub(crate) fn propagate_to_replicas(&mut self) {
         self.fx.replicate = Replicate::Rewritten;
         if self.fx.mask.ops {
             self.fx.ops.push(self.caller.db, Targets::REPLICAS, self.args.iter());
@@ -129,19 +129,19 @@ impl<'a> Call<'a> {
 
     /// Returns true if commands are being propagated. Check this before building an expensive one.
     #[inline]
-    pub fn needs_propagation(&self) -> bool {
+    pub(crate) fn needs_propagation(&self) -> bool {
         self.fx.mask.ops
     }
 
     /// Blocks the caller, without a reply, until the command can be served.
-    pub fn block_on(&mut self, wait: BlockOn) {
+    pub(crate) fn block_on(&mut self, wait: BlockOn) {
         self.fx.block = Some(Box::new(wait));
     }
 
     /// Returns true if the command may be served from `key`: any key on the first run, and only the ready key on a
     /// rerun.
     #[inline]
-    pub fn may_serve_from(&self, key: &[u8]) -> bool {
+    pub(crate) fn may_serve_from(&self, key: &[u8]) -> bool {
         self.woken_by.is_none_or(|ready| ready == key)
     }
 }

@@ -131,11 +131,11 @@ impl BlockOn {
         BlockOn { wait_for, keys, deadline, retry_at: None, null_if_cannot_block: false, rerun: None }
     }
 
-    pub fn or_null(self) -> BlockOn {
+    pub(crate) fn or_null(self) -> BlockOn {
         BlockOn { null_if_cannot_block: true, ..self }
     }
 
-    pub fn rerun_as(self, argv: Argv) -> BlockOn {
+    pub(crate) fn rerun_as(self, argv: Argv) -> BlockOn {
         BlockOn { rerun: Some(argv), ..self }
     }
 }
@@ -216,7 +216,7 @@ impl PropagationBuffer {
 
     /// Restricts the commands from index `from` on to the targets `to`, or drops them if it is `None`. Commands with
     /// `Targets::FORCED` are exempt.
-    pub fn restrict(&mut self, from: usize, to: Option<Targets>) {
+    pub(crate) fn restrict(&mut self, from: usize, to: Option<Targets>) {
         let Some(to) = to else { return self.drop_unforced(from) };
         let restricted = self.marks[from..].iter_mut().filter(|mark| mark.to != Targets::FORCED);
         restricted.for_each(|mark| mark.to &= to);
@@ -325,7 +325,7 @@ pub struct Counts {
 impl Effects {
     /// Returns true if there are no effects other than counters. This is the common case, checked before applying any.
     #[inline]
-    pub fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         self.ops.is_empty()
             && self.touched.is_empty()
             && self.events.is_empty()
@@ -335,7 +335,7 @@ impl Effects {
     }
 
     /// Records an additional command to propagate along with the current one.
-    pub fn also_propagate(&mut self, db: DbId, args: &[&[u8]]) {
+    pub(crate) fn also_propagate(&mut self, db: DbId, args: &[&[u8]]) {
         if self.mask.ops {
             self.ops.push(db, Targets::ALL, args.iter().copied());
         }
@@ -343,7 +343,7 @@ impl Effects {
 
     /// Records the deletion of an expired key or field. It is always propagated, even if a script disabled propagation,
     /// because later commands depend on it.
-    pub fn propagate_deletion(&mut self, db: DbId, args: &[&[u8]]) {
+    pub(crate) fn propagate_deletion(&mut self, db: DbId, args: &[&[u8]]) {
         if self.mask.ops {
             self.ops.push(db, Targets::FORCED, args.iter().copied());
         }
@@ -363,14 +363,14 @@ impl Effects {
     }
 
     #[inline]
-    pub fn touch(&mut self, db: DbId, key: &[u8]) {
+    pub(crate) fn touch(&mut self, db: DbId, key: &[u8]) {
         if self.mask.touched {
             self.push_touched(db, key, false);
         }
     }
 
     /// Like `Effects::touch`, for a key that expired.
-    pub fn touch_expired(&mut self, db: DbId, key: &[u8]) {
+    pub(crate) fn touch_expired(&mut self, db: DbId, key: &[u8]) {
         if self.mask.touched {
             self.push_touched(db, key, true);
         }

@@ -4,13 +4,13 @@
 //!
 //! Invariants: nothing here depends on the keyspace, the server or a connection.
 
-pub mod args;
-pub mod bulk_refs;
+pub(crate) mod args;
+pub(crate) mod bulk_refs;
 #[expect(clippy::module_inception, reason = "the module is named after its main type")]
 pub mod call;
 pub mod effects;
-pub mod error;
-pub mod options;
+pub(crate) mod error;
+pub(crate) mod options;
 
 pub use args::Args;
 pub use bulk_refs::{BulkRef, BulkRefs, ZERO_COPY_MIN};

@@ -61,13 +61,13 @@ impl ExpireUnit {
 }
 
 /// Parses an expire argument and converts it with `ExpireUnit::expire_at`.
-pub fn expire_arg(arg: &[u8], unit: ExpireUnit, now: Millis, command: &'static str) -> Result<Millis, CmdError> {
+pub(crate) fn expire_arg(arg: &[u8], unit: ExpireUnit, now: Millis, command: &'static str) -> Result<Millis, CmdError> {
     let value = num::parse_i64(arg).ok_or(CmdError::NotInteger)?;
     unit.expire_at(value, now, false, command)
 }
 
 /// Parses a blocking command's timeout in fractional seconds. Returns the deadline, or `None` to block forever.
-pub fn timeout_seconds(arg: &[u8], now: Millis) -> Result<Option<Millis>, CmdError> {
+pub(crate) fn timeout_seconds(arg: &[u8], now: Millis) -> Result<Option<Millis>, CmdError> {
     let bad = CmdError::Fixed("ERR timeout is not a float or out of range");
     let ms = (float::parse_f64(arg).ok_or(bad)? * 1000.0).ceil();
     if !ms.is_finite() || ms > i64::MAX as f64 {
@@ -77,7 +77,7 @@ pub fn timeout_seconds(arg: &[u8], now: Millis) -> Result<Option<Millis>, CmdErr
 }
 
 /// Like `timeout_seconds`, for a timeout in whole milliseconds.
-pub fn timeout_millis(arg: &[u8], now: Millis) -> Result<Option<Millis>, CmdError> {
+pub(crate) fn timeout_millis(arg: &[u8], now: Millis) -> Result<Option<Millis>, CmdError> {
     let bad = CmdError::Fixed("ERR timeout is not an integer or out of range");
     timeout(num::parse_i64(arg).ok_or(bad)?, now)
 }

@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     /// Marks these slots as unassigned.
-    pub fn delete_slots(&mut self, facts: &Facts, slots: &SlotSet) -> Result<(), String> {
+    pub(crate) fn delete_slots(&mut self, facts: &Facts, slots: &SlotSet) -> Result<(), String> {
         if let Some(free) = slots.iter().find(|slot| self.owners.of(*slot).is_none()) {
             return Err(format!("Slot {free} is already unassigned"));
         }
@@ -93,7 +93,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub fn flush_slots(&mut self, facts: &Facts) {
+    pub(crate) fn flush_slots(&mut self, facts: &Facts) {
         for slot in self.owners.slots_of(MYSELF).iter() {
             self.owners.assign(&mut self.nodes, slot, None);
         }

@@ -65,11 +65,11 @@ impl Owners {
     }
 
     #[inline]
-    pub fn is_own(&self, slot: Slot) -> bool {
+    pub(crate) fn is_own(&self, slot: Slot) -> bool {
         self.own.has(slot)
     }
 
-    pub fn unowned(&self) -> usize {
+    pub(crate) fn unowned(&self) -> usize {
         self.unowned
     }
 
@@ -87,7 +87,7 @@ impl Owners {
     }
 
     /// Returns the assigned slots as ascending ranges: first slot, last slot and owner.
-    pub fn ranges(&self) -> impl Iterator<Item = (Slot, Slot, Peer)> {
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = (Slot, Slot, Peer)> {
         self.borders.split_ranges().filter_map(|(first, last)| Some((first, last, self.of(first)?)))
     }
 
@@ -103,7 +103,7 @@ impl Owners {
     }
 
     /// Like `slots_of`, but caches the result, because every outgoing message needs it.
-    pub fn cached_slots_of(&mut self, peer: Peer) -> SlotSet {
+    pub(crate) fn cached_slots_of(&mut self, peer: Peer) -> SlotSet {
         match &self.cache {
             _ if peer == MYSELF => self.own.clone(),
             Some((cached_peer, version, slots)) if (*cached_peer, *version) == (peer, self.version) => slots.clone(),
@@ -145,7 +145,7 @@ impl Owners {
     }
 
     /// Forces claims to be re-evaluated. Call this when a slot's migration state or an owner's config epoch changes.
-    pub fn bump_version(&mut self) {
+    pub(crate) fn bump_version(&mut self) {
         self.version += 1;
     }
 
@@ -165,7 +165,7 @@ impl Owners {
     }
 
     /// Unassigns the slots of a node that is being removed, and cancels migrations to and from it.
-    pub fn remove_node(&mut self, peer: Peer) {
+    pub(crate) fn remove_node(&mut self, peer: Peer) {
         for slot in self.slots_of(peer).iter() {
             self.write_owner(slot, None);
             self.released.remove(slot);

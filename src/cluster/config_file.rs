@@ -52,7 +52,7 @@ impl std::fmt::Display for ParseError {
 
 impl Cluster {
     /// Returns a node's flags as a comma-separated list.
-    pub fn flags_text(node: &Node) -> String {
+    pub(crate) fn flags_text(node: &Node) -> String {
         let words: Vec<&str> =
             FLAG_NAMES.iter().filter(|(flag, _)| node.flags.has(*flag)).map(|(_, word)| *word).collect();
         if words.is_empty() { "noflags".to_owned() } else { words.join(",") }
@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     /// Returns all assigned slots, grouped by owner.
-    pub fn slots_by_owner(&self) -> std::collections::BTreeMap<Peer, SlotSet> {
+    pub(crate) fn slots_by_owner(&self) -> std::collections::BTreeMap<Peer, SlotSet> {
         let mut by_owner: std::collections::BTreeMap<Peer, SlotSet> = Default::default();
         for (first, last, owner) in self.owners().ranges() {
             by_owner.entry(owner).or_default().insert_range(first, last);
@@ -100,7 +100,7 @@ impl Cluster {
     }
 
     /// Returns one line per node. For nodes.conf (`client` is `None`), nodes in handshake are omitted.
-    pub fn nodes_text(&self, facts: &Facts, client: Option<ClientTransport>) -> String {
+    pub(crate) fn nodes_text(&self, facts: &Facts, client: Option<ClientTransport>) -> String {
         let (slots, none) = (self.slots_by_owner(), SlotSet::default());
         let shown = self.nodes().iter().filter(|(_, node)| !(client.is_none() && node.is_in_handshake()));
         let line = |peer| self.describe(facts, peer, slots.get(&peer).unwrap_or(&none), client) + "\n";

@@ -223,7 +223,7 @@ impl Cluster {
     }
 
     /// Returns this node's master, or this node if it is a master.
-    pub fn shard_master(&self) -> Peer {
+    pub(crate) fn shard_master(&self) -> Peer {
         self.nodes.me().master.unwrap_or(MYSELF)
     }
 

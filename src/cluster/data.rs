@@ -35,7 +35,7 @@ pub struct DataState {
 
 impl Cluster {
     /// Returns true if nodes.conf records that this node has keys.
-    pub fn had_keys(&self) -> bool {
+    pub(crate) fn had_keys(&self) -> bool {
         self.data.had_keys
     }
 
@@ -43,7 +43,7 @@ impl Cluster {
     ///
     /// A replica that has loaded its own files, or is loading them at startup, may not know its offset. It advertises
     /// at least 1, to rank above an empty replica.
-    pub fn advertised_offset(&self, facts: &Facts) -> u64 {
+    pub(crate) fn advertised_offset(&self, facts: &Facts) -> u64 {
         let is_replica = self.nodes.me().master.is_some();
         let is_initial_load = facts.is_loading && !self.data.has_loaded;
         let has_nothing = self.data.is_foreign || is_replica && facts.is_loading && !is_initial_load;
@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     /// Updates the recorded state of the dataset, and broadcasts a change in election eligibility.
-    pub fn update_data_state(&mut self, facts: &Facts) {
+    pub(crate) fn update_data_state(&mut self, facts: &Facts) {
         if facts.is_in_sync && std::mem::take(&mut self.data.is_foreign) {
             self.save_later();
         }
@@ -115,7 +115,7 @@ impl Cluster {
     /// Makes this master claim the unassigned slots for which it has keys. Slots with keys that belong to another node
     /// are marked as importing, so that `redis-cli --cluster check` reports them and an administrator can move or
     /// delete the keys.
-    pub fn claim_slots_with_keys(&mut self, filled: &SlotSet) {
+    pub(crate) fn claim_slots_with_keys(&mut self, filled: &SlotSet) {
         if !self.nodes.me().is_master() {
             return;
         }
@@ -152,7 +152,7 @@ impl Cluster {
 
     /// Suspends voting until any election from before the restart has ended. Called when the last vote could not be
     /// read from nodes.conf.
-    pub fn suspend_voting(&mut self, now: Millis) {
+    pub(crate) fn suspend_voting(&mut self, now: Millis) {
         self.no_vote_until = Some(now.plus(NO_VOTE_MIN_MS.max(4 * self.settings.node_timeout)));
     }
 }

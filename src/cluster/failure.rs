@@ -208,7 +208,7 @@ impl Cluster {
     }
 
     /// Returns the number of unexpired failure reports for a node.
-    pub fn count_failure_reports(&self, node: &Node, now: Millis) -> usize {
+    pub(crate) fn count_failure_reports(&self, node: &Node, now: Millis) -> usize {
         let limit = FAIL_VALIDITY_MULT * self.settings.node_timeout;
         node.reports.iter().filter(|(_, at)| now.since(*at) <= limit).count()
     }

@@ -35,7 +35,7 @@ const LATE_REPLY_MS: i64 = 150;
 /// voter is noticed and replaced quickly.
 const VOTER_PING_MS: i64 = 500;
 
-pub fn is_hostname(name: &[u8]) -> bool {
+pub(crate) fn is_hostname(name: &[u8]) -> bool {
     name.len() < 256 && name.iter().all(|b| b.is_ascii_alphanumeric() || b"-.".contains(b))
 }
 

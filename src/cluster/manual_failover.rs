@@ -43,12 +43,12 @@ pub enum ManualFailover {
 }
 
 impl ManualFailover {
-    pub fn can_start_election(&self) -> bool {
+    pub(crate) fn can_start_election(&self) -> bool {
         matches!(self, ManualFailover::Ready { .. })
     }
 
     /// Returns true if this replica was ready for its election but the manual failover has timed out.
-    pub fn has_timed_out(&self, now: Millis) -> bool {
+    pub(crate) fn has_timed_out(&self, now: Millis) -> bool {
         matches!(self, ManualFailover::Ready { ends } if now >= *ends)
     }
 
@@ -57,7 +57,7 @@ impl ManualFailover {
     }
 
     /// Returns the replica that is taking over. The master pings it at every tick with the current offset.
-    pub fn target_replica(&self) -> Option<Peer> {
+    pub(crate) fn target_replica(&self) -> Option<Peer> {
         if let ManualFailover::Paused { to, .. } = self { Some(*to) } else { None }
     }
 }

@@ -9,27 +9,27 @@
 //!
 //! Counterpart in C Redis: `cluster.c`.
 
-pub mod addresses;
+pub(crate) mod addresses;
 pub mod admin;
-pub mod claims;
+pub(crate) mod claims;
 pub mod config_file;
 pub mod core;
-pub mod data;
-pub mod election;
-pub mod empty_restart;
-pub mod failure;
-pub mod gossip;
+pub(crate) mod data;
+pub(crate) mod election;
+pub(crate) mod empty_restart;
+pub(crate) mod failure;
+pub(crate) mod gossip;
 pub mod manual_failover;
-pub mod nodes;
-pub mod publish;
-pub mod quorum;
-pub mod replica_migration;
+pub(crate) mod nodes;
+pub(crate) mod publish;
+pub(crate) mod quorum;
+pub(crate) mod replica_migration;
 pub mod slots;
 pub mod voters;
 pub mod wire;
 
 /// The default offset from the client port to the bus port.
-pub const BUS_PORT_OFFSET: u16 = 10_000;
+pub(crate) const BUS_PORT_OFFSET: u16 = 10_000;
 
 /// The unique id of a node.
 pub type NodeId = crate::base::ids::RunId;

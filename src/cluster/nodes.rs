@@ -268,22 +268,22 @@ impl Node {
         self.is_master() && self.slots > 0
     }
 
-    pub fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.flags.has(Flags::FAIL)
     }
 
-    pub fn is_failing(&self) -> bool {
+    pub(crate) fn is_failing(&self) -> bool {
         self.flags.has(Flags::FAIL.or(Flags::PFAIL))
     }
 
     /// Returns true if the node is unreachable at its recorded address but has a host name to try.
-    pub fn is_unreachable_with_hostname(&self) -> bool {
+    pub(crate) fn is_unreachable_with_hostname(&self) -> bool {
         (self.is_failing() || self.flags.has(Flags::NO_ADDRESS)) && !self.hostname.is_empty()
     }
 
     /// Returns true if the next connection attempt should use the host name. Attempts alternate between the host name
     /// and the address.
-    pub fn is_lookup_due(&self, now: Millis, node_timeout: i64) -> bool {
+    pub(crate) fn is_lookup_due(&self, now: Millis, node_timeout: i64) -> bool {
         self.looked_up_at.is_none_or(|at| now.since(at) > node_timeout / 2)
     }
 
@@ -291,12 +291,12 @@ impl Node {
     /// case, so a displaced master is replaced if possible but never takes the cluster down. A node that has not
     /// answered since startup does not count as displaced, unless nodes.conf already flagged it `noaddr`, because all
     /// nodes may have restarted with new addresses.
-    pub fn is_displaced(&self) -> bool {
+    pub(crate) fn is_displaced(&self) -> bool {
         self.flags.has(Flags::NO_ADDRESS) && (self.acked_ping_sent.is_some() || self.had_no_address)
     }
 
     /// Returns true if the node supports the ping extensions added in Redis 7.2.
-    pub fn supports_7_2_extensions(&self) -> bool {
+    pub(crate) fn supports_7_2_extensions(&self) -> bool {
         self.supports_extensions() || self.shard.is_some()
     }
 
@@ -305,22 +305,22 @@ impl Node {
     }
 
     /// Returns true for a Redstart node, which supports Redstart's extensions of the bus protocol.
-    pub fn supports_extensions(&self) -> bool {
+    pub(crate) fn supports_extensions(&self) -> bool {
         self.lease_header.is_some()
     }
 
     /// Returns true for a node of Redstart 0.1.0.
-    pub fn is_revision_1(&self) -> bool {
+    pub(crate) fn is_revision_1(&self) -> bool {
         self.supports_extensions() && !self.is_revision_2()
     }
 
     /// Returns true for a Redstart node that sets `LeaseHeader::is_revision_2`.
-    pub fn is_revision_2(&self) -> bool {
+    pub(crate) fn is_revision_2(&self) -> bool {
         self.lease_header.is_some_and(|header| header.is_revision_2)
     }
 
     /// Returns the node's id, followed by its human-readable name if it has one.
-    pub fn display_name(&self) -> String {
+    pub(crate) fn display_name(&self) -> String {
         match self.human_name.is_empty() {
             true => self.id.to_string(),
             false => format!("{} ({})", self.id, self.human_name.escape_ascii()),
@@ -384,7 +384,7 @@ impl Nodes {
 
     /// Sets or clears a node's master. A master whose replicas fail stays a target for replica migration, but a master
     /// whose last replica is reassigned does not.
-    pub fn set_master(&mut self, peer: Peer, master: Option<Peer>) {
+    pub(crate) fn set_master(&mut self, peer: Peer, master: Option<Peer>) {
         let before = std::mem::replace(&mut self[peer].master, master);
         if let Some(master) = master {
             self[master].flags.set(Flags::MIGRATE_TO, true);
@@ -434,7 +434,7 @@ impl Nodes {
         &self[MYSELF]
     }
 
-    pub fn me_mut(&mut self) -> &mut Node {
+    pub(crate) fn me_mut(&mut self) -> &mut Node {
         &mut self[MYSELF]
     }
 
@@ -455,7 +455,7 @@ impl Nodes {
     }
 
     /// Returns the replicas of `master`.
-    pub fn replicas_of(&self, master: Peer) -> impl Iterator<Item = (Peer, &Node)> {
+    pub(crate) fn replicas_of(&self, master: Peer) -> impl Iterator<Item = (Peer, &Node)> {
         self.iter().filter(move |(_, node)| node.master == Some(master))
     }
 
@@ -480,13 +480,13 @@ impl Nodes {
     }
 
     /// Returns true if this id was forgotten about a minute ago or less.
-    pub fn was_forgotten(&self, id: NodeId) -> bool {
+    pub(crate) fn was_forgotten(&self, id: NodeId) -> bool {
         self.forgotten.contains_key(&id)
     }
 
     /// Returns true if this node has already applied that CLUSTER FORGET. If the forgotten node is in the table anyway,
     /// it has been met again since.
-    pub fn has_applied_forget(&self, id: NodeId, until: Millis) -> bool {
+    pub(crate) fn has_applied_forget(&self, id: NodeId, until: Millis) -> bool {
         self.forgotten.get(&id).is_some_and(|known| until.since(*known) < SAME_FORGET_MS)
     }
 
@@ -497,7 +497,7 @@ impl Nodes {
         gone.filter_map(|(id, until)| Some((*id, left(until)?))).collect()
     }
 
-    pub fn clear_blacklist(&mut self) {
+    pub(crate) fn clear_blacklist(&mut self) {
         self.forgotten.clear();
     }
 }

@@ -13,6 +13,7 @@ const RECONNECT_LIMIT_MS: i64 = 200;
 
 /// Why a master would not be replaced if it failed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::enum_variant_names, reason = "each variant names what is missing")]
 pub enum FailoverBlocker {
     NoMasters,
     /// No master has a replica.
@@ -25,7 +26,7 @@ pub enum FailoverBlocker {
 
 impl Cluster {
     /// Returns true if the node has replied since this node started and no ping to it is late.
-    pub fn is_responsive(&self, facts: &Facts, peer: Peer) -> bool {
+    pub(crate) fn is_responsive(&self, facts: &Facts, peer: Peer) -> bool {
         let node = &self.nodes[peer];
         let limit = if Cluster::is_linked(node) { self.ping_limit() } else { RECONNECT_LIMIT_MS };
         // After this node has stalled, the reply may be waiting unread.

@@ -101,7 +101,7 @@ fn crc(bytes: &[u8]) -> u16 {
 pub struct SlotSet(Box<[u8; SlotSet::BYTES]>);
 
 impl SlotSet {
-    pub const BYTES: usize = SLOTS / 8;
+    pub(crate) const BYTES: usize = SLOTS / 8;
 
     pub fn from_bytes(bytes: &[u8; SlotSet::BYTES]) -> SlotSet {
         SlotSet(Box::new(*bytes))
@@ -132,11 +132,11 @@ impl SlotSet {
     }
 
     /// Returns true if the two sets have a slot in common.
-    pub fn intersects(&self, other: &SlotSet) -> bool {
+    pub(crate) fn intersects(&self, other: &SlotSet) -> bool {
         self.0.iter().zip(other.0.iter()).any(|(a, b)| a & b != 0)
     }
 
-    pub fn subtract(&mut self, other: &SlotSet) {
+    pub(crate) fn subtract(&mut self, other: &SlotSet) {
         self.0.iter_mut().zip(other.0.iter()).for_each(|(a, b)| *a &= !b);
     }
 
@@ -154,7 +154,7 @@ impl SlotSet {
     }
 
     /// Inserts the slots from `first` to `last` inclusive.
-    pub fn insert_range(&mut self, first: Slot, last: Slot) {
+    pub(crate) fn insert_range(&mut self, first: Slot, last: Slot) {
         let (from, to) = (first.index().div_ceil(8), (last.index() + 1) / 8);
         if from >= to {
             return Slot::range(first, last).for_each(|slot| self.insert(slot));
@@ -172,7 +172,7 @@ impl SlotSet {
     }
 
     /// Returns the slots as inclusive ranges.
-    pub fn ranges(&self) -> Vec<(Slot, Slot)> {
+    pub(crate) fn ranges(&self) -> Vec<(Slot, Slot)> {
         // Set a bit at the start of each range and just past its end.
         let changes = self
             .words()
@@ -183,13 +183,13 @@ impl SlotSet {
     }
 
     /// Splits the whole slot space into inclusive ranges, starting a new range at each slot in this set.
-    pub fn split_ranges(&self) -> impl Iterator<Item = (Slot, Slot)> {
+    pub(crate) fn split_ranges(&self) -> impl Iterator<Item = (Slot, Slot)> {
         let ends = set_bit_positions(self.words()).filter(|position| *position > 0).chain([SLOTS as u16]);
         ends.scan(0, |first, end| Some((Slot(std::mem::replace(first, end)), Slot(end - 1))))
     }
 
     /// Returns a 64-bit hash of the set. Collisions are very unlikely.
-    pub fn fingerprint(&self) -> u64 {
+    pub(crate) fn fingerprint(&self) -> u64 {
         self.words().fold(0, |hash: u64, word| (hash.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 }

@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     /// Returns true if `peer` is a voter: a member of the voter configuration or, without one, a master with slots.
-    pub fn is_voting_member(&self, peer: Peer) -> bool {
+    pub(crate) fn is_voting_member(&self, peer: Peer) -> bool {
         if !self.has_voter_config() {
             return self.nodes[peer].owns_slots();
         }
@@ -100,7 +100,7 @@ impl Cluster {
 
     /// Like `is_voting_member`, but also requires the node's incarnation to match, which shows that it has not lost its
     /// voter state.
-    pub fn is_valid_voter(&self, peer: Peer) -> bool {
+    pub(crate) fn is_valid_voter(&self, peer: Peer) -> bool {
         self.is_voting_member(peer)
             && (!self.has_voter_config() || self.voters.config.all().any(|voter| self.peer_of(voter) == Some(peer)))
     }
@@ -123,7 +123,7 @@ impl Cluster {
     /// Returns true if other nodes have a voter configuration and this node has none. Until it arrives, this node
     /// neither renews its lease nor votes. A node that has an outdated configuration does not wait: it still acts as a
     /// voter for peers that have the same version.
-    pub fn is_awaiting_voter_config(&self) -> bool {
+    pub(crate) fn is_awaiting_voter_config(&self) -> bool {
         !self.has_voter_config() && self.voters.newest_seen > self.voters.config.version
     }
 

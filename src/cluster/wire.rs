@@ -35,7 +35,7 @@ pub use voters::ReconfigMsg;
 /// The length of the header, which is also the minimum length of a message.
 pub const HEADER: usize = 2256;
 /// The number of bytes that `length` needs.
-pub const PREFIX: usize = 8;
+pub(crate) const PREFIX: usize = 8;
 const VERSION: u16 = 1;
 const SIGNATURE: &[u8; 4] = b"RCmb";
 const GOSSIP: usize = 104;
@@ -295,7 +295,7 @@ impl Body {
         Kind(self.number())
     }
 
-    pub fn ping_payload(&self) -> Option<&PingPayload> {
+    pub(crate) fn ping_payload(&self) -> Option<&PingPayload> {
         match self {
             Body::Ping(payload) | Body::Pong(payload) | Body::Meet(payload) => Some(payload),
             _ => None,

@@ -44,7 +44,7 @@ const BASE: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const GEOADD: DataCommand = Command::new(
+pub(crate) const GEOADD: DataCommand = Command::new(
     geoadd,
     Spec {
         name: "geoadd",
@@ -59,7 +59,7 @@ pub const GEOADD: DataCommand = Command::new(
     },
 );
 
-pub const GEODIST: DataCommand = Command::new(
+pub(crate) const GEODIST: DataCommand = Command::new(
     geodist,
     Spec {
         name: "geodist",
@@ -71,7 +71,7 @@ pub const GEODIST: DataCommand = Command::new(
     },
 );
 
-pub const GEOHASH: DataCommand = Command::new(
+pub(crate) const GEOHASH: DataCommand = Command::new(
     geohash,
     Spec {
         name: "geohash",
@@ -83,7 +83,7 @@ pub const GEOHASH: DataCommand = Command::new(
     },
 );
 
-pub const GEOPOS: DataCommand = Command::new(
+pub(crate) const GEOPOS: DataCommand = Command::new(
     geopos,
     Spec {
         name: "geopos",

@@ -7,19 +7,19 @@
 //!
 //! Counterpart in C Redis: `t_string.c`, `db.c` and similar files.
 
-pub mod bitmap;
-pub mod generic;
-pub mod geo;
+pub(crate) mod bitmap;
+pub(crate) mod generic;
+pub(crate) mod geo;
 pub mod hash;
-pub mod help;
-pub mod hyperloglog;
+pub(crate) mod help;
+pub(crate) mod hyperloglog;
 pub mod list;
-pub mod scanning;
-pub mod set;
+pub(crate) mod scanning;
+pub(crate) mod set;
 pub mod spec;
 pub mod stream;
-pub mod string;
-pub mod zset;
+pub(crate) mod string;
+pub(crate) mod zset;
 
 use spec::DataCommand;
 

@@ -22,13 +22,13 @@ pub struct Filter<'a> {
 
 impl<'a> Filter<'a> {
     /// Parses the options of SCAN, which follow the cursor.
-    pub fn parse_for_keyspace(call: &Call<'a>) -> Result<Filter<'a>, CmdError> {
+    pub(crate) fn parse_for_keyspace(call: &Call<'a>) -> Result<Filter<'a>, CmdError> {
         Filter::parse(call, 2, true, None)
     }
 
     /// Parses the options of SSCAN, HSCAN and ZSCAN, which follow the key and the cursor. `names_only` is the command's
     /// option for omitting values or scores, if it has one.
-    pub fn parse_for_collection(call: &Call<'a>, names_only: Option<&str>) -> Result<Filter<'a>, CmdError> {
+    pub(crate) fn parse_for_collection(call: &Call<'a>, names_only: Option<&str>) -> Result<Filter<'a>, CmdError> {
         Filter::parse(call, 3, false, names_only)
     }
 
@@ -60,7 +60,7 @@ impl<'a> Filter<'a> {
     }
 
     /// Returns true if no MATCH pattern was given.
-    pub fn matches_all(&self) -> bool {
+    pub(crate) fn matches_all(&self) -> bool {
         self.pattern.is_none()
     }
 
@@ -69,7 +69,7 @@ impl<'a> Filter<'a> {
         self.pattern.is_none_or(|pattern| name_matches(pattern, name))
     }
 
-    pub fn matches_elem(&self, name: Elem<'_>) -> bool {
+    pub(crate) fn matches_elem(&self, name: Elem<'_>) -> bool {
         self.pattern.is_none() || self.matches(name.to_bytes(&mut Default::default()))
     }
 
@@ -91,12 +91,12 @@ impl<'a> Filter<'a> {
 /// Returns true if `name` matches the glob pattern. Quirk: a lone `*` matches the empty name, but no other pattern with
 /// a star does (`tests/commands/keys_scan.txt`).
 #[inline]
-pub fn name_matches(pattern: &[u8], name: &[u8]) -> bool {
+pub(crate) fn name_matches(pattern: &[u8], name: &[u8]) -> bool {
     pattern == b"*" || glob::matches(pattern, name, Case::Sensitive)
 }
 
 /// Writes the next cursor and the header of an array of `len` items. The caller writes the items.
-pub fn reply_head(reply: &mut ReplyBuf, cursor: u64, len: usize) {
+pub(crate) fn reply_head(reply: &mut ReplyBuf, cursor: u64, len: usize) {
     reply.array(2);
     let mut digits = [0; 20];
     reply.bulk(num::format_u64(cursor, &mut digits));
@@ -104,12 +104,12 @@ pub fn reply_head(reply: &mut ReplyBuf, cursor: u64, len: usize) {
 }
 
 /// Writes the empty scan reply, which is used for a missing key.
-pub fn reply_empty(reply: &mut ReplyBuf) {
+pub(crate) fn reply_empty(reply: &mut ReplyBuf) {
     reply_head(reply, 0, 0);
 }
 
 /// Parses a cursor like C's `strtoul`: a sign is allowed, a negative value wraps modulo 2^64, and an empty string is 0.
-pub fn parse_cursor(arg: &[u8]) -> Result<u64, CmdError> {
+pub(crate) fn parse_cursor(arg: &[u8]) -> Result<u64, CmdError> {
     let invalid = CmdError::Fixed("ERR invalid cursor");
     let (negative, digits) = match arg {
         [b'-', digits @ ..] => (true, digits),

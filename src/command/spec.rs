@@ -51,7 +51,7 @@ impl<H: Copy> Command<H> {
     }
 
     /// Returns the handlers in the same order as `specs`.
-    pub const fn handlers<const N: usize>(families: &[&[Command<H>]]) -> [H; N] {
+    pub(crate) const fn handlers<const N: usize>(families: &[&[Command<H>]]) -> [H; N] {
         let mut handlers = [families[0][0].run; N];
         let (mut at, mut family) = (0, 0);
         while family < families.len() {

@@ -86,7 +86,7 @@ pub fn get_many<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(Vec<u8>
 }
 
 /// Splits a CONFIG SET value into the arguments for `directive`.
-pub fn split_value(directive: &Directive, value: &[u8]) -> Vec<Vec<u8>> {
+pub(crate) fn split_value(directive: &Directive, value: &[u8]) -> Vec<Vec<u8>> {
     if !directive.has(Flags::MULTI_ARG) {
         vec![value.to_vec()]
     } else if value.is_empty() {
@@ -183,7 +183,7 @@ fn resolve_settable<B: AsRef<[u8]>>(pairs: &[(B, B)], context: SetContext) -> Re
 }
 
 /// Returns the error reply for a valid value that could not be applied.
-pub fn apply_failed(directive: &Directive, reason: &str) -> ErrorReplyText {
+pub(crate) fn apply_failed(directive: &Directive, reason: &str) -> ErrorReplyText {
     set_failed(directive.name.as_bytes(), reason.as_bytes())
 }
 

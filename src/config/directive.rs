@@ -156,7 +156,7 @@ impl Directive {
     }
 
     /// Returns true if `name` is this directive's name or alias, ignoring case.
-    pub fn matches_name(&self, name: &[u8]) -> bool {
+    pub(crate) fn matches_name(&self, name: &[u8]) -> bool {
         let is = |known: &str| known.len() == name.len() && known.as_bytes().eq_ignore_ascii_case(name);
         is(self.name) || self.alias.is_some_and(is)
     }
@@ -185,7 +185,7 @@ impl Directive {
 
     /// Returns true if setting `text` can be skipped because it equals the formatted current value. Always false for
     /// multi-argument directives and those that reapply an unchanged value.
-    pub fn is_already_set_to(&self, config: &Config, text: &[u8]) -> bool {
+    pub(crate) fn is_already_set_to(&self, config: &Config, text: &[u8]) -> bool {
         !self.always_reapplies() && !self.has(Flags::MULTI_ARG) && self.get(config) == text
     }
 

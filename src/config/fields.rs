@@ -304,12 +304,12 @@ config! {
 
 impl Config {
     /// Returns the port to report where only one is possible: `port`, or `tls-port` if `port` is 0.
-    pub fn main_port(&self) -> u16 {
+    pub(crate) fn main_port(&self) -> u16 {
         if self.port == 0 { self.tls_port } else { self.port }
     }
 
     /// Returns `maxmemory-clients` in bytes, resolving a percentage against `maxmemory`. 0 means no limit.
-    pub fn maxmemory_clients_bytes(&self) -> u64 {
+    pub(crate) fn maxmemory_clients_bytes(&self) -> u64 {
         match u64::try_from(self.maxmemory_clients) {
             Ok(bytes) => bytes,
             Err(_) => {
@@ -320,7 +320,7 @@ impl Config {
     }
 
     /// Returns the output buffer limit for a class of clients.
-    pub fn output_limit(&self, class: ClientClass) -> OutputLimit {
+    pub(crate) fn output_limit(&self, class: ClientClass) -> OutputLimit {
         self.client_output_buffer_limit[class.index()]
     }
 }

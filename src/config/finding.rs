@@ -56,18 +56,18 @@ impl Finding {
         }
     }
 
-    pub fn with_suggestion(self, suggestion: Option<String>) -> Finding {
+    pub(crate) fn with_suggestion(self, suggestion: Option<String>) -> Finding {
         Finding { suggestion, ..self }
     }
 
     /// Returns true if the finding points at a line of a file, not at arguments or standard input.
-    pub fn is_in_file(&self) -> bool {
+    pub(crate) fn is_in_file(&self) -> bool {
         self.line > 0 && ![ARGUMENTS, STDIN].contains(&self.source.as_str())
     }
 
     /// Formats the finding as Redis' FATAL CONFIG FILE ERROR block. `main` is the name of the main configuration file,
     /// which is omitted after the line number. `version` is the Redis version to print.
-    pub fn fatal_block(&self, main: &str, version: &str) -> String {
+    pub(crate) fn fatal_block(&self, main: &str, version: &str) -> String {
         let mut block = format!("\n*** FATAL CONFIG FILE ERROR (Redis {version}) ***\n");
         // Redis does not print a `Location` line. It comes first here, because scripts match the lines that Redis
         // prints and read the last line as the reason.
@@ -121,7 +121,7 @@ impl fmt::Display for Finding {
 }
 
 /// Returns the concatenated fatal blocks of all errors in `findings`, or an empty string if there are none.
-pub fn fatal_text(findings: &[Finding], main: &str, version: &str) -> String {
+pub(crate) fn fatal_text(findings: &[Finding], main: &str, version: &str) -> String {
     let errors = findings.iter().filter(|finding| finding.severity == Severity::Error);
     errors.map(|finding| finding.fatal_block(main, version)).collect()
 }

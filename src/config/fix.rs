@@ -47,7 +47,7 @@ pub fn fix(text: &[u8], source: &str) -> (Vec<u8>, Vec<Finding>) {
 }
 
 /// Returns the `--fix` command, as advice, for each file in which it would correct one of the `findings`.
-pub fn hints(findings: &[Finding], mode: Mode) -> Vec<String> {
+pub(crate) fn hints(findings: &[Finding], mode: Mode) -> Vec<String> {
     let mut files: Vec<&str> = Vec::new();
     for finding in findings {
         if finding.is_in_file() && !files.contains(&&*finding.source) && correct(finding.text.as_bytes()).is_some() {

@@ -12,23 +12,23 @@
 //!
 //! Counterpart in C Redis: `config.c`.
 
-pub mod arguments;
+pub(crate) mod arguments;
 pub mod check;
 pub mod command;
-pub mod directive;
-pub mod fields;
+pub(crate) mod directive;
+pub(crate) mod fields;
 pub mod finding;
 pub mod fix;
 pub mod newer;
-pub mod number;
+pub(crate) mod number;
 pub mod obsolete;
 pub mod parse;
-pub mod repair;
+pub(crate) mod repair;
 pub mod rewrite;
 #[cfg(test)]
 mod shipped;
 pub mod table;
-pub mod values;
+pub(crate) mod values;
 
 pub use command::{ErrorReplyText, SetContext, get_many, set_many, set_one};
 pub use directive::{Change, ConfigError, Directive, Flags};

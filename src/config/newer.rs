@@ -129,7 +129,7 @@ static UNSUPPORTED_VALUES: &[UnsupportedValue] = &[
 
 /// Maps values from newer releases to the closest supported ones. Returns the new arguments and a warning, or `None` if
 /// `words` contains no such value.
-pub fn fallback_value(directive: &str, words: &[Vec<u8>]) -> Option<(Vec<Vec<u8>>, String)> {
+pub(crate) fn fallback_value(directive: &str, words: &[Vec<u8>]) -> Option<(Vec<Vec<u8>>, String)> {
     let text = words.join(&b' ');
     // In `notify-keyspace-events`, each letter is a separate value.
     let letters = directive == EVENTS;
@@ -159,7 +159,7 @@ pub fn fallback_value(directive: &str, words: &[Vec<u8>]) -> Option<(Vec<Vec<u8>
 }
 
 /// Maps a directive name from a newer release to the name that Redstart uses. Other names are returned unchanged.
-pub fn canonical_name(name: &[u8]) -> &[u8] {
+pub(crate) fn canonical_name(name: &[u8]) -> &[u8] {
     let known = RENAMED.iter().find(|(later, _)| later.as_bytes().eq_ignore_ascii_case(name));
     known.map_or(name, |(_, ours)| ours.as_bytes())
 }

@@ -40,7 +40,7 @@ impl NumberFormat {
     }
 
     /// Returns an error unless `value` is in `min..=max`.
-    pub fn check_range(self, value: i128, min: i128, max: i128) -> ConfigResult {
+    pub(crate) fn check_range(self, value: i128, min: i128, max: i128) -> ConfigResult {
         if (min..=max).contains(&value) {
             return Ok(());
         }
@@ -114,7 +114,7 @@ fn parse_octal(text: &[u8]) -> Option<i128> {
 /// Parses an integer like C's `strtoll` when it must consume the whole input. Leading whitespace, a sign and leading
 /// zeros are allowed, and an empty string is 0. List directives such as `save` and `oom-score-adj-values` use this
 /// syntax.
-pub fn parse_lenient(text: &[u8]) -> Option<i64> {
+pub(crate) fn parse_lenient(text: &[u8]) -> Option<i64> {
     let text = text.trim_ascii_start();
     if text.is_empty() {
         return Some(0);

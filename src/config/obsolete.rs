@@ -25,7 +25,7 @@ const fn ignored(name: &'static str, advice: &'static str) -> Obsolete {
 
 const VM: &str = "virtual memory was removed: limit memory with maxmemory and maxmemory-policy";
 
-pub static OBSOLETE: [Obsolete; 17] = [
+pub(crate) static OBSOLETE: [Obsolete; 17] = [
     removed("glueoutputbuf", "2.4", "replies are always batched before they are sent"),
     removed("shareobjects", "1.3", "small integers are shared automatically"),
     removed("shareobjectspoolsize", "1.3", "small integers are shared automatically"),

@@ -24,9 +24,9 @@ use crate::base::{quote, text_file};
 const MAX_INCLUDE_DEPTH: usize = 16;
 
 /// The source name for lines from the command line.
-pub const ARGUMENTS: &str = "the arguments";
+pub(crate) const ARGUMENTS: &str = "the arguments";
 /// The source name for lines from standard input.
-pub const STDIN: &str = "standard input";
+pub(crate) const STDIN: &str = "standard input";
 
 const BAD_DIRECTIVE: &str = "Bad directive or wrong number of arguments";
 const UNBALANCED: &str = "Unbalanced quotes in configuration line";
@@ -54,7 +54,7 @@ pub enum Mode {
 }
 
 /// Directives that a sentinel ignores because it has no dataset.
-pub const DATASET_DIRECTIVES: [&str; 4] = ["save", "appendonly", "replicaof", "cluster-enabled"];
+pub(crate) const DATASET_DIRECTIVES: [&str; 4] = ["save", "appendonly", "replicaof", "cluster-enabled"];
 
 /// Returns the default configuration of a sentinel. Protected mode is off, because a sentinel must be reachable from
 /// other machines.
@@ -87,7 +87,7 @@ pub struct LoadedConfig {
 
 impl LoadedConfig {
     /// Returns the last line that set `name`, if any.
-    pub fn origin_of(&self, name: &str) -> Option<&Origin> {
+    pub(crate) fn origin_of(&self, name: &str) -> Option<&Origin> {
         let given = self.origins.iter().rev().find(|(directive, _)| directive.name == name);
         given.map(|(_, origin)| origin)
     }

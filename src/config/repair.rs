@@ -10,7 +10,7 @@ use super::table::{lookup, table};
 use crate::base::quote;
 
 /// Valid directive names that are not in the directive table.
-pub const NON_TABLE_DIRECTIVES: [&str; 5] = ["include", "rename-command", "user", "loadmodule", "sentinel"];
+pub(crate) const NON_TABLE_DIRECTIVES: [&str; 5] = ["include", "rename-command", "user", "loadmodule", "sentinel"];
 
 /// Every save point that has appeared in the shipped Redis configuration or its built-in defaults.
 const KNOWN_SAVE_POINTS: [(&str, &str); 5] =
@@ -65,13 +65,13 @@ fn without_comment(line: &[u8], name: &[u8], values: &[Vec<u8>]) -> Option<Repai
 }
 
 /// Returns the directive name most similar to `name`, if one is close enough.
-pub fn nearest_name(name: &[u8]) -> Option<&'static str> {
+pub(crate) fn nearest_name(name: &[u8]) -> Option<&'static str> {
     nearest(name, table().flat_map(|directive| directive.names()).chain(NON_TABLE_DIRECTIVES))
 }
 
 /// Returns the entry of `known` most similar to `name`, ignoring case, if one is close enough. Used for directive names
 /// and missing files.
-pub fn nearest<'a>(name: &[u8], known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn nearest<'a>(name: &[u8], known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let name = name.to_ascii_lowercase();
     let max_distance = (name.len() / 4).clamp(1, 4);
     // The edit distance is at least the difference in length, which is much cheaper to compute.

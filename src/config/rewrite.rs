@@ -4,8 +4,8 @@
 //! existing line. Non-default parameters without a line are appended below a marker, and stale lines are blanked. The
 //! caller performs the I/O.
 //!
-//! Invariants: parsing the new text gives the same configuration, regardless of the values in included files. Rewriting
-//! is idempotent. `include`, `rename-command` and `loadmodule` lines are unchanged.
+//! Invariants: parsing the new text gives the same configuration, regardless of the values in included files. Repeated
+//! rewrites converge. `include`, `rename-command` and `loadmodule` lines are unchanged.
 //!
 //! Counterpart in C Redis: the `rewriteConfig…` functions of `config.c`.
 
@@ -47,7 +47,7 @@ pub fn rewrite(old: &[u8], config: &Config, users: &[Vec<u8>], all: bool) -> Vec
 
 /// Like `rewrite`, for a sentinel. `sentinel_lines` holds all `sentinel` lines to write. Dataset directives are left
 /// unchanged.
-pub fn rewrite_sentinel(old: &[u8], config: &Config, users: &[Vec<u8>], sentinel_lines: &[Vec<u8>]) -> Vec<u8> {
+pub(crate) fn rewrite_sentinel(old: &[u8], config: &Config, users: &[Vec<u8>], sentinel_lines: &[Vec<u8>]) -> Vec<u8> {
     let mut text = rewrite_lines(old, config, users, false, &DATASET_DIRECTIVES);
     sentinel_lines.iter().for_each(|line| text.put_sentinel_line(line));
     text.blank_pending_sentinel_lines();

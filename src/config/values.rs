@@ -58,12 +58,12 @@ choice!(MaxmemoryPolicy: "volatile-lru" => VolatileLru, "volatile-lfu" => Volati
 
 impl MaxmemoryPolicy {
     /// Returns true for the LFU policies, which track access frequency instead of the last access time.
-    pub fn is_lfu(self) -> bool {
+    pub(crate) fn is_lfu(self) -> bool {
         matches!(self, MaxmemoryPolicy::VolatileLfu | MaxmemoryPolicy::AllkeysLfu)
     }
 
     /// Returns true for the LRU policies, which evict by idle time.
-    pub fn is_lru(self) -> bool {
+    pub(crate) fn is_lru(self) -> bool {
         matches!(self, MaxmemoryPolicy::VolatileLru | MaxmemoryPolicy::AllkeysLru)
     }
 }
@@ -181,7 +181,7 @@ choice!(ProtectedAction: "no" => No, "yes" => Yes, "local" => Local);
 impl ProtectedAction {
     /// Returns true if the client may perform the action. `is_local` returns whether the client connects from this
     /// machine.
-    pub fn allows(self, is_local: impl FnOnce() -> bool) -> bool {
+    pub(crate) fn allows(self, is_local: impl FnOnce() -> bool) -> bool {
         self == ProtectedAction::Yes || (self == ProtectedAction::Local && is_local())
     }
 }
@@ -347,7 +347,7 @@ impl NotifyFlags {
     }
 
     /// Returns the flag letters as CONFIG GET prints them.
-    pub fn letters(self) -> String {
+    pub(crate) fn letters(self) -> String {
         let pick = |&(letter, flag): &(u8, NotifyFlags)| self.contains(flag).then_some(char::from(letter));
         // Quirk: `n` is not printed together with `A`, although `A` does not include it (see
         // `notify_flag_n_is_not_printed_with_flag_a`).

@@ -60,7 +60,7 @@ pub struct DefragContext {
 
 impl DefragContext {
     /// Loads the handles of the bucket at this SCAN cursor into `bucket`. Returns the next cursor.
-    pub fn load_bucket(&mut self, table: &Table, cursor: u64) -> u64 {
+    pub(crate) fn load_bucket(&mut self, table: &Table, cursor: u64) -> u64 {
         self.bucket.clear();
         let next = table.scan(cursor, |handle| self.bucket.push(handle));
         self.scanned += self.bucket.len() as u64;

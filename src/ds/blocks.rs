@@ -38,7 +38,7 @@ use std::ptr::NonNull;
 pub use compact::EvacuationBoundary;
 
 /// The maximum size of a block that is allocated from a page.
-pub const SMALL_MAX: usize = 512;
+pub(crate) const SMALL_MAX: usize = 512;
 /// The size and alignment of a page, in bytes.
 const PAGE: usize = 16 * 1024;
 /// The maximum number of pages in a chunk: 512 KiB, well below a huge page.
@@ -105,7 +105,7 @@ impl Blocks {
 
     /// Rounds `size` up to its size class. A block can be reused in place for any size in the same class.
     #[inline]
-    pub const fn class_size(size: usize) -> usize {
+    pub(crate) const fn class_size(size: usize) -> usize {
         if size > SMALL_MAX { size } else { class_of(size) * 8 }
     }
 
@@ -159,17 +159,17 @@ impl Blocks {
     }
 
     /// Returns the total size of the allocated blocks, each rounded up to its size class.
-    pub fn used_bytes(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.small_bytes + self.large_bytes
     }
 
     /// Returns the bytes allocated from the global allocator.
-    pub fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         self.all_pages * PAGE + self.large_bytes
     }
 
     /// Returns the number of live blocks larger than [`SMALL_MAX`]. Dropping the arena would leak them.
-    pub fn large_blocks(&self) -> usize {
+    pub(crate) fn large_blocks(&self) -> usize {
         self.large_blocks
     }
 

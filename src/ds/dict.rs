@@ -67,12 +67,12 @@ impl Dict {
     }
 
     /// Creates an empty dict that stores only keys. Payloads take no space and read as empty.
-    pub fn keys_only(seed: HashSeed) -> Dict {
+    pub(crate) fn keys_only(seed: HashSeed) -> Dict {
         Dict::of_kind(seed, false)
     }
 
     /// Returns an empty dict of the same kind and with the same seed.
-    pub fn empty_like(&self) -> Dict {
+    pub(crate) fn empty_like(&self) -> Dict {
         Dict::of_kind(self.seed, self.has_payloads)
     }
 
@@ -112,7 +112,7 @@ impl Dict {
 
     /// Like [`get`](Dict::get), with a precomputed hash.
     #[inline]
-    pub fn get_hashed(&self, hash: u64, key: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn get_hashed(&self, hash: u64, key: &[u8]) -> Option<&[u8]> {
         let slot = self.slot(hash, key)?;
         Some(self.record(slot.handle()).payload(self.has_payloads))
     }
@@ -123,13 +123,17 @@ impl Dict {
     }
 
     #[inline]
-    pub fn contains_hashed(&self, hash: u64, key: &[u8]) -> bool {
+    pub(crate) fn contains_hashed(&self, hash: u64, key: &[u8]) -> bool {
         self.slot(hash, key).is_some()
     }
 
     /// Returns the first record with this hash that `predicate` accepts. For callers that have stored only a key's
     /// hash, not the key.
-    pub fn find_by_hash(&self, hash: u64, mut predicate: impl FnMut(&[u8], &[u8]) -> bool) -> Option<(&[u8], &[u8])> {
+    pub(crate) fn find_by_hash(
+        &self,
+        hash: u64,
+        mut predicate: impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> Option<(&[u8], &[u8])> {
         let mut is_match = |h| {
             let (key, payload) = self.record(h).parts(self.has_payloads);
             self.hash(key) == hash && predicate(key, payload)
@@ -153,7 +157,7 @@ impl Dict {
     }
 
     /// Like [`insert`](Dict::insert), with a precomputed hash.
-    pub fn insert_hashed(&mut self, hash: u64, key: &[u8], payload: &[u8]) -> bool {
+    pub(crate) fn insert_hashed(&mut self, hash: u64, key: &[u8], payload: &[u8]) -> bool {
         debug_assert!(self.has_payloads || payload.is_empty(), "a keys-only dict has no payloads");
         if let Some(slot) = self.slot(hash, key) {
             if self.has_payloads {
@@ -176,7 +180,7 @@ impl Dict {
         self.remove_hashed(self.hash(key), key)
     }
 
-    pub fn remove_hashed(&mut self, hash: u64, key: &[u8]) -> bool {
+    pub(crate) fn remove_hashed(&mut self, hash: u64, key: &[u8]) -> bool {
         let Some(slot) = self.slot(hash, key) else {
             return false;
         };
@@ -206,7 +210,7 @@ impl Dict {
     }
 
     /// Presizes an empty dict for `expected` records. Does nothing if the dict is not empty.
-    pub fn reserve(&mut self, expected: usize) {
+    pub(crate) fn reserve(&mut self, expected: usize) {
         self.table.reserve(expected);
         if self.is_empty() && expected >= ARENA_ALWAYS {
             self.arena.get_or_insert_default();
@@ -234,13 +238,13 @@ impl Dict {
 
     /// Returns the arena bytes left unused by removed records.
     #[inline]
-    pub fn spare_bytes(&self) -> usize {
+    pub(crate) fn spare_bytes(&self) -> usize {
         self.arena.as_ref().map_or(0, |arena| arena.spare_bytes())
     }
 
     /// Runs one defragmentation step if the spare bytes are at least `percent` percent of the used bytes. Returns false
     /// if there is nothing to do.
-    pub fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool {
+    pub(crate) fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool {
         let Some(arena) = &mut self.arena else { return false };
         match arena.next_step(&self.table, percent, moves) {
             None => return false,

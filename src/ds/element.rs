@@ -69,7 +69,7 @@ impl<'a> Elem<'a> {
     /// Returns the element as [`Elem::parse`] would produce it. Hash tables store integers as strings, and files may do
     /// so too.
     #[inline(always)]
-    pub fn canonical(self) -> Elem<'a> {
+    pub(crate) fn canonical(self) -> Elem<'a> {
         if let Elem::Str(string) = self { Elem::parse(string) } else { self }
     }
 
@@ -83,7 +83,7 @@ impl<'a> Elem<'a> {
     }
 
     #[inline]
-    pub fn eq_bytes(self, string: &[u8]) -> bool {
+    pub(crate) fn eq_bytes(self, string: &[u8]) -> bool {
         match self {
             Elem::Str(own) => own == string,
             Elem::Int(own) => num::parse_i64(string) == Some(own),
@@ -132,7 +132,7 @@ impl<'a> Elem<'a> {
 
     /// Returns the value if the element is an integer.
     #[inline]
-    pub fn as_int(self) -> Option<i64> {
+    pub(crate) fn as_int(self) -> Option<i64> {
         match self {
             Elem::Int(value) => Some(value),
             Elem::Str(_) => None,
@@ -228,7 +228,7 @@ pub(super) fn short(elem: Elem<'_>) -> Option<(u8, &[u8])> {
 
 /// Returns the number of bytes that [`encode`] appends.
 #[inline]
-pub fn encoded_len(elem: Elem<'_>) -> usize {
+pub(crate) fn encoded_len(elem: Elem<'_>) -> usize {
     match elem {
         Elem::Str(string) if string.len() < SHORT => 1 + string.len(),
         Elem::Str(string) if string.len() < MIDDLE => 2 + string.len(),
@@ -265,7 +265,7 @@ fn encode_long(out: &mut Vec<u8>, elem: Elem<'_>) {
 /// Decodes the element at the start of `bytes`. Returns it with its encoded length, or `None` if it is invalid or
 /// truncated.
 #[inline(always)]
-pub fn decode(bytes: &[u8]) -> Option<(Elem<'_>, usize)> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<(Elem<'_>, usize)> {
     match *bytes.first()? {
         head @ 0x00..=0x7f => Some((Elem::Int(i64::from(head)), 1)),
         head @ 0x80..=0xbf => {

@@ -69,11 +69,6 @@ impl Intset {
         self.as_ref().is_empty()
     }
 
-    /// Returns the size of the heap buffer in bytes.
-    pub fn capacity(&self) -> usize {
-        self.bytes.capacity()
-    }
-
     /// Adds a value. Returns false if it was already present.
     pub fn insert(&mut self, value: i64) -> bool {
         let width = width_of(value);
@@ -100,7 +95,7 @@ impl Intset {
     }
 
     /// Removes the value at `index` in ascending order.
-    pub fn remove_at(&mut self, index: usize) {
+    pub(crate) fn remove_at(&mut self, index: usize) {
         let width = self.as_ref().width();
         make_room(&mut self.bytes, HEADER + index * width, width, 0);
     }
@@ -157,7 +152,7 @@ impl<'a> IntsetRef<'a> {
     }
 
     #[inline]
-    pub fn byte_len(self) -> usize {
+    pub(crate) fn byte_len(self) -> usize {
         self.bytes.len()
     }
 

@@ -57,10 +57,10 @@ fn backlen_width(len: usize) -> usize {
 
 /// Encoded element lengths whose back-length is one byte shorter in Redis 8.8 and Valkey 9.1 than in older releases. The
 /// RDB version does not say which encoding a file uses.
-pub const AMBIGUOUS_LENGTHS: [usize; 3] = [16_383, 2_097_151, 268_435_455];
+pub(crate) const AMBIGUOUS_LENGTHS: [usize; 3] = [16_383, 2_097_151, 268_435_455];
 
 /// Returns true if one of the encoded elements in `run` has one of the [`AMBIGUOUS_LENGTHS`].
-pub fn has_ambiguous_element(mut run: &[u8]) -> bool {
+pub(crate) fn has_ambiguous_element(mut run: &[u8]) -> bool {
     while run.len() >= AMBIGUOUS_LENGTHS[0] {
         let len = element::skip(run);
         if AMBIGUOUS_LENGTHS.contains(&len) {
@@ -72,7 +72,7 @@ pub fn has_ambiguous_element(mut run: &[u8]) -> bool {
 }
 
 /// The maximum size of a back-length in bytes.
-pub const MAX_BACKLEN_WIDTH: usize = 5;
+pub(crate) const MAX_BACKLEN_WIDTH: usize = 5;
 
 /// Elements shorter than this are copied with a fixed-size copy, which includes some trailing bytes.
 const SHORT_COPY: usize = 32;
@@ -93,7 +93,7 @@ fn write_backlen(dst: &mut [u8], len: usize) {
 
 /// Returns the size of an element in a listpack, including its back-length.
 #[inline]
-pub fn element_len(elem: Elem<'_>) -> usize {
+pub(crate) fn element_len(elem: Elem<'_>) -> usize {
     let len = element::encoded_len(elem);
     len + backlen_width(len)
 }
@@ -116,13 +116,6 @@ fn fill_with_backlen(dst: &mut [u8], elem: Elem<'_>) {
 impl Listpack {
     pub fn new() -> Listpack {
         Listpack { bytes: EMPTY.to_vec() }
-    }
-
-    /// Creates an empty listpack with a total capacity of `bytes`.
-    pub fn with_capacity(bytes: usize) -> Listpack {
-        let mut own = Vec::with_capacity(bytes.max(EMPTY.len()));
-        own.extend_from_slice(&EMPTY);
-        Listpack { bytes: own }
     }
 
     /// Wraps bytes that came from [`Listpack::into_bytes`]. Bytes from other sources must go through [`Reader`].
@@ -151,18 +144,14 @@ impl Listpack {
     }
 
     #[inline]
-    pub fn byte_len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn byte_len(&self) -> usize {
         self.bytes.len()
     }
 
     /// Returns the size of the heap buffer in bytes.
-    pub fn capacity(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.bytes.capacity()
-    }
-
-    /// Releases unused capacity.
-    pub fn shrink_to_fit(&mut self) {
-        self.bytes.shrink_to_fit();
     }
 
     pub fn clear(&mut self) {
@@ -177,7 +166,7 @@ impl Listpack {
     }
 
     #[inline]
-    pub fn push_elem(&mut self, elem: Elem<'_>) {
+    pub(crate) fn push_elem(&mut self, elem: Elem<'_>) {
         let before = self.bytes.len() - 1;
         self.bytes.truncate(before);
         element::encode(&mut self.bytes, elem);
@@ -206,7 +195,7 @@ impl Listpack {
     }
 
     #[inline]
-    pub fn insert_elem(&mut self, at: Pos, elem: Elem<'_>) {
+    pub(crate) fn insert_elem(&mut self, at: Pos, elem: Elem<'_>) {
         let at = at.offset();
         make_room(&mut self.bytes, at, 0, element_len(elem));
         fill_with_backlen(&mut self.bytes[at..], elem);
@@ -218,7 +207,7 @@ impl Listpack {
         self.replace_elem(at, Elem::parse(string));
     }
 
-    pub fn replace_elem(&mut self, at: Pos, elem: Elem<'_>) {
+    pub(crate) fn replace_elem(&mut self, at: Pos, elem: Elem<'_>) {
         let at = at.offset();
         let old = skip(&self.bytes[at..]);
         make_room(&mut self.bytes, at, old, element_len(elem));
@@ -276,14 +265,14 @@ impl Listpack {
     }
 
     /// Appends a run of encoded elements from a `ForwardListpack` or a quicklist node.
-    pub fn append_run(&mut self, elements: PackRun<'_>) {
+    pub(crate) fn append_run(&mut self, elements: PackRun<'_>) {
         let run = elements.encoded();
         self.append_with(run.len() + elements.count * MAX_BACKLEN_WIDTH, |writer| _ = writer.run(run));
     }
 
     /// Appends the elements that `write` produces, which must take at most `max_bytes` bytes.
     #[inline(always)]
-    pub fn append_with(&mut self, max_bytes: usize, write: impl FnOnce(&mut Writer<'_>)) {
+    pub(crate) fn append_with(&mut self, max_bytes: usize, write: impl FnOnce(&mut Writer<'_>)) {
         let start = self.bytes.len() - 1;
         self.bytes.resize(start + max_bytes + SHORT_COPY, 0);
         let mut writer = Writer::new(&mut self.bytes[start..]);
@@ -329,7 +318,7 @@ impl Listpack {
 
     /// Like [`Listpack::check`], but also calls `each` for every element up to the first error.
     #[inline]
-    pub fn check_each<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Result<(), &'static str> {
+    pub(crate) fn check_each<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Result<(), &'static str> {
         let mut reader = Reader::new(bytes)?;
         while let Some(elem) = reader.read()? {
             each(elem);
@@ -358,7 +347,7 @@ impl<'a> ListpackRef<'a> {
 
     /// Returns the total size in bytes.
     #[inline]
-    pub fn byte_len(self) -> usize {
+    pub(crate) fn byte_len(self) -> usize {
         self.bytes.len()
     }
 
@@ -388,10 +377,6 @@ impl<'a> ListpackRef<'a> {
         count
     }
 
-    pub fn to_listpack(self) -> Listpack {
-        Listpack { bytes: self.bytes.to_vec() }
-    }
-
     /// Iterates over the elements and their positions. The iterator is double-ended.
     #[inline]
     pub fn iter(self) -> Iter<'a> {
@@ -400,7 +385,7 @@ impl<'a> ListpackRef<'a> {
 
     /// Iterates over the elements starting at `at`.
     #[inline]
-    pub fn iter_from(self, at: Pos) -> Iter<'a> {
+    pub(crate) fn iter_from(self, at: Pos) -> Iter<'a> {
         Iter { bytes: self.bytes, at: at.offset(), end: self.bytes.len() - 1 }
     }
 
@@ -441,7 +426,7 @@ impl<'a> ListpackRef<'a> {
 
     /// Returns the position of the element before `at`.
     #[inline]
-    pub fn prev(self, at: Pos) -> Option<Pos> {
+    pub(crate) fn prev(self, at: Pos) -> Option<Pos> {
         (at.offset() > HEADER).then(|| Pos::at(before(self.bytes, at.offset())))
     }
 
@@ -477,7 +462,7 @@ impl<'a> ListpackRef<'a> {
     }
 
     /// Like [`ListpackRef::find`], but starts at `from`.
-    pub fn find_from(self, from: Pos, string: &[u8], step: usize) -> Option<Pos> {
+    pub(crate) fn find_from(self, from: Pos, string: &[u8], step: usize) -> Option<Pos> {
         let needle = Needle::new(string);
         let mut at = from.offset();
         while self.bytes[at] != END {

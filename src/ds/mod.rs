@@ -9,8 +9,8 @@
 //! Invariants: no third-party dependencies. Every container that can grow large works in bounded steps. Every container
 //! is `Send`, so a large one can be freed on another thread.
 
-pub mod arena;
-pub mod blocks;
+pub(crate) mod arena;
+pub(crate) mod blocks;
 pub mod dict;
 pub mod element;
 pub mod intset;

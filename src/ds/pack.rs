@@ -42,7 +42,7 @@ impl ForwardListpack {
     }
 
     /// Creates an empty listpack with capacity for `bytes` bytes of elements.
-    pub fn with_capacity(bytes: usize) -> ForwardListpack {
+    pub(crate) fn with_capacity(bytes: usize) -> ForwardListpack {
         let mut own = Vec::with_capacity(HEADER + bytes);
         own.extend_from_slice(&EMPTY);
         ForwardListpack { bytes: own }
@@ -70,7 +70,7 @@ impl ForwardListpack {
     }
 
     /// Releases unused capacity.
-    pub fn shrink_to_fit(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         self.bytes.shrink_to_fit();
     }
 
@@ -93,11 +93,6 @@ impl ForwardListpack {
         self.as_ref().is_empty()
     }
 
-    /// Returns the size of the heap buffer in bytes.
-    pub fn capacity(&self) -> usize {
-        self.bytes.capacity()
-    }
-
     pub fn clear(&mut self) {
         self.bytes.truncate(HEADER);
         self.bytes[..HEADER].copy_from_slice(&EMPTY);
@@ -110,13 +105,13 @@ impl ForwardListpack {
     }
 
     #[inline(always)]
-    pub fn push_elem(&mut self, elem: Elem<'_>) {
+    pub(crate) fn push_elem(&mut self, elem: Elem<'_>) {
         element::encode(&mut self.bytes, elem);
         self.add_to_count(1);
     }
 
     #[inline(always)]
-    pub fn push_pair(&mut self, [first, second]: [Elem<'_>; 2]) {
+    pub(crate) fn push_pair(&mut self, [first, second]: [Elem<'_>; 2]) {
         element::encode(&mut self.bytes, first);
         element::encode(&mut self.bytes, second);
         self.add_to_count(2);
@@ -127,13 +122,13 @@ impl ForwardListpack {
         self.insert_elem(at, Elem::parse(string));
     }
 
-    pub fn insert_elem(&mut self, at: Pos, elem: Elem<'_>) {
+    pub(crate) fn insert_elem(&mut self, at: Pos, elem: Elem<'_>) {
         self.write(at.offset(), 0, elem);
         self.add_to_count(1);
     }
 
     /// Inserts two elements (a field and value, or a member and score) before `at`, shifting the rest only once.
-    pub fn insert_pair(&mut self, at: Pos, pair: [Elem<'_>; 2]) {
+    pub(crate) fn insert_pair(&mut self, at: Pos, pair: [Elem<'_>; 2]) {
         let lens = pair.map(element::encoded_len);
         let offset = at.offset();
         make_room(&mut self.bytes, offset, 0, lens[0] + lens[1]);
@@ -147,7 +142,7 @@ impl ForwardListpack {
         self.replace_elem(at, Elem::parse(string));
     }
 
-    pub fn replace_elem(&mut self, at: Pos, elem: Elem<'_>) {
+    pub(crate) fn replace_elem(&mut self, at: Pos, elem: Elem<'_>) {
         let old = element::skip(&self.bytes[at.offset()..]);
         self.write(at.offset(), old, elem);
     }
@@ -236,7 +231,7 @@ impl<'a> ForwardListpackRef<'a> {
 
     /// Returns the total size in bytes, including the header.
     #[inline]
-    pub fn byte_len(self) -> usize {
+    pub(crate) fn byte_len(self) -> usize {
         self.bytes.len()
     }
 
@@ -268,10 +263,6 @@ impl<'a> ForwardListpackRef<'a> {
         self.index_of(self.end())
     }
 
-    pub fn to_pack(self) -> ForwardListpack {
-        ForwardListpack { bytes: self.bytes.to_vec() }
-    }
-
     /// Iterates over the elements and their positions.
     #[inline]
     pub fn iter(self) -> Iter<'a> {
@@ -280,7 +271,7 @@ impl<'a> ForwardListpackRef<'a> {
 
     /// Iterates over the elements starting at `at`.
     #[inline]
-    pub fn iter_from(self, at: Pos) -> Iter<'a> {
+    pub(crate) fn iter_from(self, at: Pos) -> Iter<'a> {
         Iter { bytes: self.bytes, at: at.offset() }
     }
 
@@ -320,12 +311,12 @@ impl<'a> ForwardListpackRef<'a> {
 
     /// Returns the position reached by skipping `elements` elements from `at`.
     #[inline(always)]
-    pub fn nth_from(self, at: Pos, elements: usize) -> Option<Pos> {
+    pub(crate) fn nth_from(self, at: Pos, elements: usize) -> Option<Pos> {
         self.checked(element::after(self.bytes, at.offset(), elements))
     }
 
     /// Returns the index of the element at position `at`.
-    pub fn index_of(self, at: Pos) -> usize {
+    pub(crate) fn index_of(self, at: Pos) -> usize {
         let (mut offset, mut number) = (HEADER, 0);
         while offset < at.offset() {
             offset += element::skip(&self.bytes[offset..]);
@@ -335,7 +326,7 @@ impl<'a> ForwardListpackRef<'a> {
     }
 
     /// Returns the positions of all elements.
-    pub fn positions(self) -> Vec<Pos> {
+    pub(crate) fn positions(self) -> Vec<Pos> {
         let mut positions = Vec::with_capacity(self.len());
         let mut next = self.first();
         while let Some(at) = next {
@@ -347,7 +338,7 @@ impl<'a> ForwardListpackRef<'a> {
 
     /// Returns the number of leading element pairs that satisfy `predicate`.
     #[inline]
-    pub fn count_pairs_while(self, mut predicate: impl FnMut(Elem<'a>, Elem<'a>) -> bool) -> usize {
+    pub(crate) fn count_pairs_while(self, mut predicate: impl FnMut(Elem<'a>, Elem<'a>) -> bool) -> usize {
         let (mut elements, mut count) = (self.iter(), 0);
         while let (Some((_, first)), Some((_, second))) = (elements.next(), elements.next())
             && predicate(first, second)
@@ -365,12 +356,12 @@ impl<'a> ForwardListpackRef<'a> {
 
     /// Like `find`, but starts at `start`.
     #[inline]
-    pub fn find_from(self, start: Pos, string: &[u8], step: usize) -> Option<Pos> {
+    pub(crate) fn find_from(self, start: Pos, string: &[u8], step: usize) -> Option<Pos> {
         element::find(self.bytes, start.offset(), string, step).map(Pos::at)
     }
 
     /// Iterates over the positions of all elements equal to `string`.
-    pub fn find_all(self, string: &[u8]) -> impl Iterator<Item = Pos> {
+    pub(crate) fn find_all(self, string: &[u8]) -> impl Iterator<Item = Pos> {
         let first = self.find(string, 1);
         std::iter::successors(first, move |at| self.find_from(self.next(*at)?, string, 1))
     }

@@ -48,7 +48,7 @@ impl Default for NodeLimits {
 }
 
 impl NodeLimits {
-    pub const SAFE_BYTES: usize = 8192;
+    pub(crate) const SAFE_BYTES: usize = 8192;
     /// The default `plain_threshold`, as in Redis 7.0.
     pub const PLAIN_THRESHOLD: usize = 1 << 30;
 
@@ -62,7 +62,7 @@ impl NodeLimits {
 
     /// Returns true if `count` elements with a total size of `bytes` fit in one node.
     #[inline]
-    pub fn allows(&self, bytes: usize, count: usize) -> bool {
+    pub(crate) fn allows(&self, bytes: usize, count: usize) -> bool {
         bytes <= self.bytes() && count <= self.count()
     }
 }
@@ -100,7 +100,7 @@ impl Quicklist {
         Quicklist { nodes: Nodes::default(), len: 0, limits, tail: Vec::new() }
     }
 
-    pub fn from_pack(pack: ForwardListpackRef<'_>, limits: NodeLimits) -> Quicklist {
+    pub(crate) fn from_pack(pack: ForwardListpackRef<'_>, limits: NodeLimits) -> Quicklist {
         let mut list = Quicklist::new(limits);
         let len = pack.len();
         let fits = limits.allows(pack.byte_len(), len) && pack.byte_len() < limits.plain_threshold;
@@ -114,7 +114,7 @@ impl Quicklist {
     }
 
     /// Converts the list to a `ForwardListpack` if it is a single node of at most `max` bytes.
-    pub fn to_pack(&self, max: usize) -> Option<ForwardListpack> {
+    pub(crate) fn to_pack(&self, max: usize) -> Option<ForwardListpack> {
         match self.nodes.end(End::Left) {
             Some(node) if self.nodes.len() == 1 && node.size() <= max => {
                 Some(ForwardListpack::from_run(node.elements(&mut Vec::new()), node.count()))
@@ -133,7 +133,7 @@ impl Quicklist {
         self.len == 0
     }
 
-    pub fn node_count(&self) -> usize {
+    pub(crate) fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
@@ -342,7 +342,7 @@ impl Quicklist {
     }
 
     /// Calls `visit` with the uncompressed elements of each node, stopping at the first error.
-    pub fn each_node<E>(&self, mut visit: impl FnMut(PackRun<'_>) -> Result<(), E>) -> Result<(), E> {
+    pub(crate) fn each_node<E>(&self, mut visit: impl FnMut(PackRun<'_>) -> Result<(), E>) -> Result<(), E> {
         let mut scratch = Vec::new();
         for node in self.nodes.iter() {
             let is_plain = self.is_plain(node);
@@ -352,7 +352,7 @@ impl Quicklist {
     }
 
     /// Returns true if `test` holds for the encoded elements of a node with at least `min_bytes`.
-    pub fn any_large_node(&self, min_bytes: usize, test: impl Fn(&[u8]) -> bool) -> bool {
+    pub(crate) fn any_large_node(&self, min_bytes: usize, test: impl Fn(&[u8]) -> bool) -> bool {
         let mut scratch = Vec::new();
         self.nodes.iter().any(|node| node.size() >= min_bytes && test(node.elements(&mut scratch)))
     }
@@ -571,12 +571,13 @@ impl Quicklist {
     }
 
     /// Returns the total uncompressed size of the encoded elements in bytes.
-    pub fn uncompressed(&self) -> usize {
+    pub(crate) fn uncompressed(&self) -> usize {
         self.nodes.iter().map(Node::size).sum()
     }
 
     /// Returns the number of compressed nodes.
-    pub fn compressed_nodes(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn compressed_nodes(&self) -> usize {
         self.nodes.iter().filter(|node| node.is_compressed()).count()
     }
 }

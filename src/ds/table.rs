@@ -88,7 +88,7 @@ impl Handle {
 
     /// Prefetches the cache line that this handle points to. Harmless if the handle is not a pointer.
     #[inline]
-    pub fn prefetch(self) {
+    pub(crate) fn prefetch(self) {
         prefetch(self.bits());
     }
 }
@@ -106,7 +106,7 @@ pub struct Slot {
 impl Slot {
     /// Returns the handle that the lookup found.
     #[inline]
-    pub fn handle(self) -> Handle {
+    pub(crate) fn handle(self) -> Handle {
         self.handle
     }
 
@@ -166,12 +166,13 @@ impl Table {
         self.len == 0
     }
 
-    pub fn bucket_count(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn bucket_count(&self) -> usize {
         self.buckets as usize
     }
 
     /// Returns the heap usage in bytes.
-    pub fn memory_usage(&self) -> usize {
+    pub(crate) fn memory_usage(&self) -> usize {
         let segments = (self.first_capacity as usize + self.rest.len() * SEGMENT) * BUCKET_BYTES;
         segments + self.overflow_bytes + self.rest.capacity() * size_of::<NonNull<u8>>()
     }
@@ -286,7 +287,7 @@ impl Table {
 
     /// Presizes an empty table for `expected` entries, for loading a file of known size. Does nothing if the table is
     /// not empty.
-    pub fn reserve(&mut self, expected: usize) {
+    pub(crate) fn reserve(&mut self, expected: usize) {
         if self.len > 0 || expected == 0 {
             return;
         }
@@ -309,7 +310,7 @@ impl Table {
 
     /// Prefetches the bucket for this hash. This is step one of a batched lookup.
     #[inline]
-    pub fn prefetch_bucket(&self, hash: u64) {
+    pub(crate) fn prefetch_bucket(&self, hash: u64) {
         if self.buckets != 0 {
             self.bucket(self.index(hash)).prefetch();
         }
@@ -318,7 +319,7 @@ impl Table {
     /// Prefetches the first entry with a matching tag, or the overflow node if there is none. This is step two of a
     /// batched lookup, once the bucket is in the cache.
     #[inline]
-    pub fn prefetch_candidates(&self, hash: u64) {
+    pub(crate) fn prefetch_candidates(&self, hash: u64) {
         if self.buckets == 0 {
             return;
         }

@@ -26,7 +26,7 @@ use crate::base::rng::Rng;
 use levels::{Levels, Record};
 
 /// The bits of a hash that a record holds.
-pub const HASH_MASK: u64 = (1 << 40) - 1;
+pub(crate) const HASH_MASK: u64 = (1 << 40) - 1;
 
 /// An id that distinguishes the records of one key. It is derived from the stored deadline, so it does not change when
 /// a record moves between levels.
@@ -122,13 +122,13 @@ impl Wheel {
 
     /// Counts one more stale record. Called when the owner overwrites or deletes a key whose record is still in the
     /// wheel.
-    pub fn mark_stale(&mut self) {
+    pub(crate) fn mark_stale(&mut self) {
         self.stale += 1;
         self.stale_since_sweep += 1;
     }
 
     /// Decrements the stale count. Called when a fired record turns out to be stale.
-    pub fn on_stale_fired(&mut self) {
+    pub(crate) fn on_stale_fired(&mut self) {
         self.stale = self.stale.saturating_sub(1);
     }
 
@@ -140,7 +140,7 @@ impl Wheel {
     /// Continues a sweep that drops the records for which `keep` returns false, examining about `budget` records. Call
     /// it until no work remains; the next call starts a new sweep. Records that move between calls may be missed or
     /// visited twice.
-    pub fn compact(&mut self, budget: usize, mut keep: impl FnMut(u64, SlotId) -> bool) -> Progress {
+    pub(crate) fn compact(&mut self, budget: usize, mut keep: impl FnMut(u64, SlotId) -> bool) -> Progress {
         let mut sweep = self.sweep.take().unwrap_or_else(|| {
             self.stale_since_sweep = 0;
             levels::Sweep::default()
@@ -174,7 +174,7 @@ impl Wheel {
     }
 
     /// Returns the heap usage in bytes.
-    pub fn memory_usage(&self) -> usize {
+    pub(crate) fn memory_usage(&self) -> usize {
         let draining = self.draining.capacity() * size_of::<Levels>();
         self.levels.memory_usage() + draining + self.draining.iter().map(Levels::memory_usage).sum::<usize>()
     }

@@ -168,12 +168,12 @@ impl ZsetTree {
 
     /// Returns the arena bytes left unused by removed members.
     #[inline]
-    pub fn spare_bytes(&self) -> usize {
+    pub(crate) fn spare_bytes(&self) -> usize {
         self.records.spare_bytes()
     }
 
     /// Runs one defragmentation step. See [`Dict::compact`](super::dict::Dict::compact).
-    pub fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool {
+    pub(crate) fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool {
         let ZsetTree { table, tree, records, seed } = self;
         match records.arena_mut().and_then(|arena| arena.next_step(table, percent, moves)) {
             None => return false,
@@ -202,7 +202,7 @@ impl ZsetTree {
     }
 
     /// Presizes an empty set for `expected` members.
-    pub fn reserve(&mut self, expected: usize) {
+    pub(crate) fn reserve(&mut self, expected: usize) {
         self.table.reserve(expected);
         if expected >= ARENA_FROM && self.is_empty() && !self.records.has_arena() {
             self.move_records(Some(Box::default()));

@@ -40,13 +40,13 @@ impl AccessClock {
 
     /// Returns the access bits for a new key.
     #[inline]
-    pub fn initial_bits(&self) -> u32 {
+    pub(crate) fn initial_bits(&self) -> u32 {
         if self.lfu { self.minutes << 8 | LFU_INIT } else { self.seconds }
     }
 
     /// Returns the access bits after one more access.
     #[inline]
-    pub fn after_access(&self, bits: u32, rng: &mut Rng) -> u32 {
+    pub(crate) fn after_access(&self, bits: u32, rng: &mut Rng) -> u32 {
         if !self.lfu {
             return self.seconds;
         }
@@ -66,17 +66,17 @@ impl AccessClock {
     }
 
     /// Returns the seconds since the last access (LRU).
-    pub fn idle_seconds(&self, bits: u32) -> u32 {
+    pub(crate) fn idle_seconds(&self, bits: u32) -> u32 {
         self.seconds.wrapping_sub(bits) & CLOCK_MAX
     }
 
     /// Returns the access bits for the given idle time. Used by RDB loading and RESTORE.
-    pub fn bits_for_idle(&self, seconds: u64) -> u32 {
+    pub(crate) fn bits_for_idle(&self, seconds: u64) -> u32 {
         self.seconds.wrapping_sub(seconds.min(CLOCK_MAX as u64) as u32) & CLOCK_MAX
     }
 
     /// Returns the access bits for the given LFU counter. Used by RDB loading and RESTORE.
-    pub fn bits_for_frequency(&self, frequency: u8) -> u32 {
+    pub(crate) fn bits_for_frequency(&self, frequency: u8) -> u32 {
         self.minutes << 8 | frequency as u32
     }
 }

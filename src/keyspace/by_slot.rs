@@ -15,7 +15,7 @@ pub type SlotOf = fn(&[u8]) -> usize;
 
 pub const SLOTS: usize = 16_384;
 /// The number of hash bits in a fingerprint: enough to identify the bucket in a table of 130 million keys.
-pub const FINGERPRINT_BITS: u32 = 24;
+pub(crate) const FINGERPRINT_BITS: u32 = 24;
 /// The maximum number of fingerprints in a leaf. A full leaf is split, unless it is at the last level.
 const LEAF_MAX: usize = 128;
 const LEVEL_BITS: u32 = 2;
@@ -72,14 +72,14 @@ impl KeysBySlot {
     }
 
     /// Calls `visit` once for each distinct fingerprint in `slot`, until it returns false.
-    pub fn fingerprints(&self, slot: usize, mut visit: impl FnMut(u32) -> bool) {
+    pub(crate) fn fingerprints(&self, slot: usize, mut visit: impl FnMut(u32) -> bool) {
         if let Some(fingerprints) = self.slots.get(slot) {
             fingerprints.each(&mut visit);
         }
     }
 
     /// Returns the approximate heap usage in bytes.
-    pub fn memory_usage(&self) -> usize {
+    pub(crate) fn memory_usage(&self) -> usize {
         self.slots.capacity() * size_of::<FingerprintTrie>() + self.len * size_of::<Fingerprint>()
     }
 }

@@ -44,14 +44,14 @@ struct Pass {
 }
 
 impl Compaction {
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.pass.is_some()
     }
 }
 
 impl Keyspace {
     /// Starts a pass on the first database that exceeds the thresholds, unless a pass is already running.
-    pub fn begin_compacting(&mut self, threshold: CompactionThreshold) {
+    pub(crate) fn begin_compacting(&mut self, threshold: CompactionThreshold) {
         let Compaction { pass, unreclaimed, .. } = &mut self.compaction;
         unreclaimed.resize(self.dbs.len(), 0);
         for (db, unreclaimed) in unreclaimed.iter_mut().enumerate() {
@@ -74,7 +74,7 @@ impl Keyspace {
     }
 
     /// Compacts one more bucket, either of the large collection at the cursor or of the database's main table.
-    pub fn compact_step(&mut self) {
+    pub(crate) fn compact_step(&mut self) {
         let Compaction { pass, unreclaimed, moves } = &mut self.compaction;
         let Some(Pass { db, cursor, boundary, idle, least, freed, percent }) = pass else { return };
         let entries = &mut self.dbs[*db].entries;

@@ -79,7 +79,7 @@ impl Db {
     }
 
     /// Returns the mean TTL of the keys that have one, in ms, or 0 if there are none.
-    pub fn average_ttl(&self, now: Millis) -> i64 {
+    pub(crate) fn average_ttl(&self, now: Millis) -> i64 {
         match self.volatile {
             0 => 0,
             n => ((self.expire_sum / n as i128) as i64).saturating_sub(now.0).max(0),
@@ -87,26 +87,26 @@ impl Db {
     }
 
     /// Returns how long the oldest expired key has been waiting for deletion, in ms.
-    pub fn expire_lag(&self, now: Millis) -> i64 {
+    pub(crate) fn expire_lag(&self, now: Millis) -> i64 {
         self.wheel.lag(now)
     }
 
     /// Returns true if neither timing wheel holds a record, not even a stale one.
-    pub fn wheel_is_empty(&self) -> bool {
+    pub(crate) fn wheel_is_empty(&self) -> bool {
         self.wheel.is_empty() && self.hashes.is_empty()
     }
 
     /// Returns the number of hashes with field TTLs.
-    pub fn expiring_hashes(&self) -> usize {
+    pub(crate) fn expiring_hashes(&self) -> usize {
         self.hashes.hashes()
     }
 
-    pub fn wheel_bytes(&self) -> usize {
+    pub(crate) fn wheel_bytes(&self) -> usize {
         self.wheel.memory_usage() + self.hashes.memory_usage()
     }
 
     /// Returns an empty database with the same hash seed and cluster setting.
-    pub fn empty_like(&self) -> Db {
+    pub(crate) fn empty_like(&self) -> Db {
         Db::with_entries(self.entries.empty_like())
     }
 
@@ -203,7 +203,7 @@ impl Db {
     /// removed first, and its value is returned too. `cutoff` is `now`, or the minimum time to ignore TTLs.
     // Inlined so that the large `KeyEntry` is constructed in the caller's frame.
     #[inline(always)]
-    pub fn key_entry(
+    pub(crate) fn key_entry(
         &mut self,
         hash: u64,
         key: &[u8],
@@ -229,7 +229,7 @@ impl Db {
 
     /// Deletes expired keys, doing at most `budget` steps of work. Calls `expired` with each key before its removal,
     /// and then with the removed value. Returns true if more may be due.
-    pub fn expire_some(&mut self, now: Millis, budget: usize, mut expired: impl FnMut(ExpireStep<'_>)) -> bool {
+    pub(crate) fn expire_some(&mut self, now: Millis, budget: usize, mut expired: impl FnMut(ExpireStep<'_>)) -> bool {
         let mut fired = std::mem::take(&mut self.fired);
         let progress = self.wheel.advance(now, budget, &mut fired);
         for window in 0..fired.len().div_ceil(PREFETCH) {
@@ -266,7 +266,7 @@ impl Db {
 
     /// Drops stale wheel records while they are the majority, doing about `budget` steps of work. Returns true if they
     /// are still the majority.
-    pub fn sweep(&mut self, budget: usize) -> bool {
+    pub(crate) fn sweep(&mut self, budget: usize) -> bool {
         let Db { entries, wheel, hashes, .. } = self;
         let keys = sweep(wheel, budget, |hash40, id| entries.by_record(hash40, id.0).is_some());
         hashes.sweep(budget, entries) || keys
@@ -274,7 +274,7 @@ impl Db {
 
     /// Drops stale wheel records until enough records are live, so that keys with a TTL can be sampled through the wheel.
     /// Each stale record is dropped once, so the amortized cost is constant.
-    pub fn prepare_sampling(&mut self) {
+    pub(crate) fn prepare_sampling(&mut self) {
         let Db { entries, wheel, volatile, .. } = self;
         // The background sweep starts at one stale record per live record. The threshold here is twice that, so that
         // the background sweep normally cleans a large wheel first.
@@ -285,7 +285,7 @@ impl Db {
 
     /// Visits up to `n` random entries in `scope`. If few keys have a TTL, volatile keys are drawn from the timing
     /// wheel, so that no time is spent on the others.
-    pub fn sample(
+    pub(crate) fn sample(
         &self,
         scope: KeyScope,
         n: usize,
@@ -322,7 +322,7 @@ impl Db {
     }
 
     /// Returns a lower bound on the time at which the next key or hash field expires.
-    pub fn next_expire_time(&self, now: Millis) -> Option<Millis> {
+    pub(crate) fn next_expire_time(&self, now: Millis) -> Option<Millis> {
         let keys = if self.volatile > 0 { self.wheel.next_due(now) } else { None };
         let fields = if self.hashes.is_empty() { None } else { self.hashes.next_due(now) };
         keys.into_iter().chain(fields).min()

@@ -66,7 +66,7 @@ impl Entries {
     }
 
     /// Returns an empty `Entries` with the same hash seed and cluster setting.
-    pub fn empty_like(&self) -> Entries {
+    pub(crate) fn empty_like(&self) -> Entries {
         let mut fresh = Entries::new(self.seed);
         if let Some(by_slot) = &self.by_slot {
             fresh.enable_slot_index(by_slot.0);
@@ -75,7 +75,7 @@ impl Entries {
     }
 
     /// Enables the index of keys by hash slot. Panics unless the database is empty.
-    pub fn enable_slot_index(&mut self, slot_of: SlotOf) {
+    pub(crate) fn enable_slot_index(&mut self, slot_of: SlotOf) {
         assert!(self.is_empty(), "the slot index must be enabled before the first key is added");
         self.by_slot = Some(Box::new((slot_of, KeysBySlot::default())));
     }
@@ -86,12 +86,12 @@ impl Entries {
     }
 
     /// Returns the number of keys in a cluster hash slot.
-    pub fn count_in_slot(&self, slot: usize) -> usize {
+    pub(crate) fn count_in_slot(&self, slot: usize) -> usize {
         self.by_slot.as_ref().map_or(0, |by_slot| by_slot.1.count(slot))
     }
 
     /// Returns up to `count` entries from a cluster hash slot.
-    pub fn entries_in_slot(&self, slot: usize, count: usize) -> Vec<EntryRef<'_>> {
+    pub(crate) fn entries_in_slot(&self, slot: usize, count: usize) -> Vec<EntryRef<'_>> {
         let mut found = Vec::new();
         let Some((slot_of, keys)) = self.by_slot.as_deref().filter(|_| count > 0) else { return found };
         keys.fingerprints(slot, |fingerprint| {
@@ -111,7 +111,7 @@ impl Entries {
 
     /// Returns all entries in the hash slot of `key`. Returns `None` outside cluster mode, or if scanning the whole
     /// database would be faster.
-    pub fn entries_in_slot_if_few(&self, key: &[u8]) -> Option<Vec<EntryRef<'_>>> {
+    pub(crate) fn entries_in_slot_if_few(&self, key: &[u8]) -> Option<Vec<EntryRef<'_>>> {
         /// Finding one key through the slot index takes about as long as visiting this many keys in a full scan.
         const LOOKUP_COST: usize = 32;
         let slot = self.by_slot.as_ref()?.0(key);
@@ -162,7 +162,7 @@ impl Entries {
 
     /// Returns the entry that a timing wheel record refers to. `partial` is the low 40 bits of the key's hash, and
     /// `record` is the record's id.
-    pub fn by_record(&mut self, partial: u64, record: u16) -> Option<EntryMut<'_>> {
+    pub(crate) fn by_record(&mut self, partial: u64, record: u16) -> Option<EntryMut<'_>> {
         // SAFETY: the handles come from this table, so they point to live entries.
         let predicate = |h| unsafe { entry_of(h) }.expire_meta().is_some_and(|s| s.record == record);
         let slot = self.table.find(partial, predicate)?;
@@ -172,7 +172,7 @@ impl Entries {
 
     /// Returns any entry with a TTL whose table bucket and hash tag bits match `partial`, the partial key hash in a
     /// timing wheel record. The record's id is not checked.
-    pub fn find_volatile(&self, partial: u64) -> Option<EntryRef<'_>> {
+    pub(crate) fn find_volatile(&self, partial: u64) -> Option<EntryRef<'_>> {
         // SAFETY: the handles come from this table, so they point to live entries.
         let slot = self.table.find(partial, |h| unsafe { entry_of(h) }.expire_meta().is_some())?;
         // SAFETY: the handle comes from this table, which is borrowed with `self`.
@@ -180,7 +180,11 @@ impl Entries {
     }
 
     /// Returns the entry that satisfies `predicate`, given the low 40 bits of its key's hash (`partial`).
-    pub fn find_by_hash(&mut self, partial: u64, predicate: impl Fn(EntryRef<'_>) -> bool) -> Option<EntryMut<'_>> {
+    pub(crate) fn find_by_hash(
+        &mut self,
+        partial: u64,
+        predicate: impl Fn(EntryRef<'_>) -> bool,
+    ) -> Option<EntryMut<'_>> {
         // SAFETY: the handles come from this table, so they point to live entries.
         let slot = self.table.find(partial, |h| predicate(unsafe { entry_of(h) }))?;
         let at = pointer_of(slot.handle());
@@ -203,12 +207,12 @@ impl Entries {
     }
 
     #[inline]
-    pub fn prefetch_bucket(&self, hash: u64) {
+    pub(crate) fn prefetch_bucket(&self, hash: u64) {
         self.table.prefetch_bucket(hash);
     }
 
     #[inline]
-    pub fn prefetch_entry(&self, hash: u64) {
+    pub(crate) fn prefetch_entry(&self, hash: u64) {
         self.table.prefetch_candidates(hash);
     }
 
@@ -231,7 +235,7 @@ impl Entries {
 
     /// Visits up to `n` neighbouring entries for eviction; each entry is equally likely. `scratch` is a reusable
     /// buffer.
-    pub fn sample(
+    pub(crate) fn sample(
         &self,
         n: usize,
         random: impl FnMut() -> u64,
@@ -245,7 +249,7 @@ impl Entries {
     }
 
     /// Presizes the table for `expected` keys, before a file of known size is loaded.
-    pub fn reserve(&mut self, expected: usize) {
+    pub(crate) fn reserve(&mut self, expected: usize) {
         self.table.reserve(expected);
     }
 
@@ -259,7 +263,7 @@ impl Entries {
 
     /// Runs one [`Value::compact`] step on a large collection in the bucket at this SCAN cursor. Returns false if no
     /// collection there needs compaction.
-    pub fn compact_value(&mut self, cursor: u64, percent: usize, moves: &mut DefragContext) -> bool {
+    pub(crate) fn compact_value(&mut self, cursor: u64, percent: usize, moves: &mut DefragContext) -> bool {
         if self.spare_in_values == 0 {
             return false;
         }
@@ -280,7 +284,7 @@ impl Entries {
     }
 
     /// Moves entries of the bucket at this SCAN cursor out of sparse pages. Returns the next cursor.
-    pub fn compact(&mut self, cursor: u64, boundary: &mut EvacuationBoundary, moves: &mut DefragContext) -> u64 {
+    pub(crate) fn compact(&mut self, cursor: u64, boundary: &mut EvacuationBoundary, moves: &mut DefragContext) -> u64 {
         let next = moves.load_bucket(&self.table, cursor);
         for &handle in &moves.bucket {
             let at = pointer_of(handle);
@@ -303,12 +307,12 @@ impl Entries {
     }
 
     /// Returns the first arena chunk that compaction should evacuate.
-    pub fn evacuation_boundary(&self) -> EvacuationBoundary {
+    pub(crate) fn evacuation_boundary(&self) -> EvacuationBoundary {
         self.blocks.evacuation_boundary()
     }
 
     /// Returns the bytes used by entries in arena pages, which are the entries that compaction can move.
-    pub fn small_bytes(&self) -> usize {
+    pub(crate) fn small_bytes(&self) -> usize {
         self.blocks.small_bytes()
     }
 
@@ -318,17 +322,17 @@ impl Entries {
     }
 
     /// Returns the bytes allocated for the table, the arena and the slot index, plus the spare bytes in values.
-    pub fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         self.table.memory_usage() + self.blocks.held_bytes() + self.by_slot_bytes() + self.spare_in_values
     }
 
     /// Returns the approximate size of the slot index in bytes.
-    pub fn by_slot_bytes(&self) -> usize {
+    pub(crate) fn by_slot_bytes(&self) -> usize {
         self.by_slot.as_ref().map_or(0, |by_slot| by_slot.1.memory_usage())
     }
 
     /// Returns the unused bytes in the entry arena and in the arenas of values.
-    pub fn spare_bytes(&self) -> usize {
+    pub(crate) fn spare_bytes(&self) -> usize {
         self.blocks.held_bytes() - self.blocks.used_bytes() + self.spare_in_values
     }
 
@@ -337,7 +341,7 @@ impl Entries {
     }
 
     /// Returns true if some entries own memory outside the arena, so that dropping must visit every entry.
-    pub fn needs_walk(&self) -> bool {
+    pub(crate) fn needs_walk(&self) -> bool {
         self.external_count > 0 || self.blocks.large_blocks() > 0
     }
 }
@@ -383,19 +387,19 @@ impl<'a> EntryMut<'a> {
     }
 
     #[inline]
-    pub fn into_entry(self) -> EntryRef<'a> {
+    pub(crate) fn into_entry(self) -> EntryRef<'a> {
         // SAFETY: the exclusive borrow is converted to a shared borrow with the same lifetime.
         unsafe { EntryRef::from_ptr(self.at) }
     }
 
     #[inline]
-    pub fn set_access(&mut self, access: u32) {
+    pub(crate) fn set_access(&mut self, access: u32) {
         self.cell().set_access(access);
     }
 
     /// Overwrites an integer value in place. Returns false if the value is not an integer.
     #[inline]
-    pub fn set_int(&mut self, value: i64) -> bool {
+    pub(crate) fn set_int(&mut self, value: i64) -> bool {
         self.cell().set_int(value)
     }
 
@@ -416,7 +420,7 @@ impl<'a> EntryMut<'a> {
     }
 
     /// Calls `edit` on the string's heap buffer. An integer or inline string is first moved to such a buffer.
-    pub fn edit_string<R>(&mut self, edit: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+    pub(crate) fn edit_string<R>(&mut self, edit: impl FnOnce(&mut Vec<u8>) -> R) -> R {
         let own = match self.entry().view() {
             View::Int(i) => {
                 let mut digits = Vec::new();
@@ -455,7 +459,7 @@ impl<'a> EntryMut<'a> {
 
     /// Sets or removes the expiry metadata. Adding or removing it changes the entry's size, so the entry moves to a new
     /// block.
-    pub fn set_expire_meta(&mut self, meta: Option<ExpireMeta>) {
+    pub(crate) fn set_expire_meta(&mut self, meta: Option<ExpireMeta>) {
         match (self.entry().expire_meta(), meta) {
             (Some(_), Some(meta)) => self.cell().set_expire_meta(meta),
             (None, None) => {}

@@ -270,7 +270,7 @@ impl<'a> EntryRef<'a> {
     }
 
     #[inline]
-    pub fn expire_meta(self) -> Option<ExpireMeta> {
+    pub(crate) fn expire_meta(self) -> Option<ExpireMeta> {
         (self.flags() & HAS_TTL != 0).then(|| ExpireMeta {
             expire_at: Millis(i64::from_ne_bytes(self.load(HEAD))),
             record: u16::from_ne_bytes(self.load(HEAD + 8)),
@@ -278,12 +278,12 @@ impl<'a> EntryRef<'a> {
     }
 
     #[inline]
-    pub fn expires_at(self) -> Option<Millis> {
+    pub(crate) fn expires_at(self) -> Option<Millis> {
         self.expire_meta().map(|s| s.expire_at)
     }
 
     #[inline]
-    pub fn is_expired(self, now: Millis) -> bool {
+    pub(crate) fn is_expired(self, now: Millis) -> bool {
         self.flags() & HAS_TTL != 0 && self.expires_at().is_some_and(|at| at <= now)
     }
 
@@ -298,7 +298,7 @@ impl<'a> EntryRef<'a> {
         self.at.as_ptr() as usize
     }
 
-    pub fn is_string(self) -> bool {
+    pub(crate) fn is_string(self) -> bool {
         self.kind() < OBJECT
     }
 
@@ -321,7 +321,7 @@ impl<'a> EntryRef<'a> {
     }
 
     /// Returns the size of the entry's block in bytes, rounded up to its size class.
-    pub fn block_size(self) -> usize {
+    pub(crate) fn block_size(self) -> usize {
         Blocks::class_size(self.block_len())
     }
 
@@ -339,7 +339,7 @@ impl<'a> EntryRef<'a> {
     }
 
     /// Returns the heap bytes that the entry owns outside its block.
-    pub fn external_len(self) -> usize {
+    pub(crate) fn external_len(self) -> usize {
         match self.kind() {
             RAW => self.raw_parts().2,
             _ => self.object().map_or(0, Value::memory),

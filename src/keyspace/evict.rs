@@ -103,7 +103,7 @@ impl Eviction {
     }
 
     /// Takes back a victim's key buffer for reuse.
-    pub fn recycle(&mut self, name: Vec<u8>) {
+    pub(crate) fn recycle(&mut self, name: Vec<u8>) {
         if self.names.len() < POOL {
             self.names.push(name);
         }

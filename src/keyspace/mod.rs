@@ -10,14 +10,14 @@
 //!
 //! Counterpart in C Redis: `db.c`, `expire.c`.
 
-pub mod access;
-pub mod by_slot;
-pub mod compact;
-pub mod db;
-pub mod entries;
-pub mod entry;
-pub mod evict;
-pub mod value_guard;
+pub(crate) mod access;
+pub(crate) mod by_slot;
+pub(crate) mod compact;
+pub(crate) mod db;
+pub(crate) mod entries;
+pub(crate) mod entry;
+pub(crate) mod evict;
+pub(crate) mod value_guard;
 
 pub use access::AccessClock;
 pub use db::{Db, Expire, ExpireStep, FieldExpireStep, KeyEntry, LookupResult, Replaced};
@@ -69,7 +69,7 @@ pub struct Settings {
 }
 
 /// The number of small integers that Redis 7.0 shares.
-pub const SHARED_INTEGERS: i64 = 10_000;
+pub(crate) const SHARED_INTEGERS: i64 = 10_000;
 
 impl Settings {
     fn new(seed: HashSeed) -> Settings {
@@ -134,14 +134,14 @@ pub mod event {
     //! Events that more than one command family raises.
     use super::{Class, Event};
 
-    pub const DEL: Event = Event::new(Class::GENERIC, "del");
-    pub const EXPIRED: Event = Event::new(Class::EXPIRED, "expired");
-    pub const EXPIRE: Event = Event::new(Class::GENERIC, "expire");
-    pub const PERSIST: Event = Event::new(Class::GENERIC, "persist");
+    pub(crate) const DEL: Event = Event::new(Class::GENERIC, "del");
+    pub(crate) const EXPIRED: Event = Event::new(Class::EXPIRED, "expired");
+    pub(crate) const EXPIRE: Event = Event::new(Class::GENERIC, "expire");
+    pub(crate) const PERSIST: Event = Event::new(Class::GENERIC, "persist");
     /// Fields of a hash expired.
-    pub const FIELD_EXPIRED: Event = Event::new(Class::HASH, "hexpired");
-    pub const KEY_MISS: Event = Event::new(Class::KEY_MISS, "keymiss");
-    pub const NEW: Event = Event::new(Class::NEW, "new");
+    pub(crate) const FIELD_EXPIRED: Event = Event::new(Class::HASH, "hexpired");
+    pub(crate) const KEY_MISS: Event = Event::new(Class::KEY_MISS, "keymiss");
+    pub(crate) const NEW: Event = Event::new(Class::NEW, "new");
 }
 
 impl Keyspace {
@@ -159,7 +159,7 @@ impl Keyspace {
     }
 
     /// Enables cluster mode, which indexes keys by hash slot. Must be called once, before any key is added.
-    pub fn enable_cluster_mode(&mut self, slot_of: by_slot::SlotOf) {
+    pub(crate) fn enable_cluster_mode(&mut self, slot_of: by_slot::SlotOf) {
         self.settings.cluster = true;
         self.dbs.iter_mut().for_each(|db| db.entries.enable_slot_index(slot_of));
     }
@@ -182,7 +182,7 @@ impl Keyspace {
     }
 
     #[inline]
-    pub fn db_mut(&mut self, id: DbId) -> &mut Db {
+    pub(crate) fn db_mut(&mut self, id: DbId) -> &mut Db {
         &mut self.dbs[id.0 as usize]
     }
 
@@ -216,7 +216,7 @@ impl Keyspace {
         self.lookup(call.db(), key, call, LookupMode::Inspect).map(EntryMut::into_entry)
     }
 
-    pub fn inspect_in(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>) -> Option<EntryRef<'_>> {
+    pub(crate) fn inspect_in(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>) -> Option<EntryRef<'_>> {
         self.lookup(db, key, call, LookupMode::Inspect).map(EntryMut::into_entry)
     }
 
@@ -246,7 +246,11 @@ impl Keyspace {
 
     /// Returns the value of `key` as a `T`, or `WRONGTYPE`.
     #[inline]
-    pub fn read_typed<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<Option<T::Ref<'_>>, CmdError> {
+    pub(crate) fn read_typed<T: Typed>(
+        &mut self,
+        key: &[u8],
+        call: &mut Call<'_>,
+    ) -> Result<Option<T::Ref<'_>>, CmdError> {
         match self.read(key, call).map(EntryRef::view) {
             None => Ok(None),
             Some(View::Object(value)) => T::of(value).map(Some).ok_or(CmdError::WrongType),
@@ -258,7 +262,7 @@ impl Keyspace {
     // The functions that return a `ValueGuard` are inlined so that the large guard is constructed in the caller's
     // frame.
     #[inline(always)]
-    pub fn write_typed<'k, T: Typed>(
+    pub(crate) fn write_typed<'k, T: Typed>(
         &'k mut self,
         key: &'k [u8],
         call: &mut Call<'_>,
@@ -272,7 +276,7 @@ impl Keyspace {
 
     /// Returns whether `key` holds a `T`, or `WRONGTYPE`. Like [`Keyspace::write_typed`], but does not copy an inline
     /// value.
-    pub fn exists_for_write<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<bool, CmdError> {
+    pub(crate) fn exists_for_write<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<bool, CmdError> {
         match self.write(key, call).map(|entry| entry.into_entry().view()) {
             None => Ok(false),
             Some(View::Object(value)) if T::of(value).is_some() => Ok(true),
@@ -283,7 +287,7 @@ impl Keyspace {
     /// Like [`Keyspace::write_typed`], but returns an empty `T` and raises the `new` event if the key is missing. The
     /// key is created when the guard is dropped, unless the value is still empty.
     #[inline(always)]
-    pub fn write_or_create<'k, T: Typed + Default>(
+    pub(crate) fn write_or_create<'k, T: Typed + Default>(
         &'k mut self,
         key: &'k [u8],
         call: &mut Call<'_>,
@@ -323,7 +327,7 @@ impl Keyspace {
         self.put_in(call.db(), key, value, expire, call);
     }
 
-    pub fn put_in(&mut self, db: DbId, key: &[u8], value: NewValue<'_>, expire: Expire, call: &mut Call<'_>) {
+    pub(crate) fn put_in(&mut self, db: DbId, key: &[u8], value: NewValue<'_>, expire: Expire, call: &mut Call<'_>) {
         if self.settings.hide_expired {
             // An earlier read may have hidden an expired key without deleting it. Delete it now.
             self.lookup(db, key, call, LookupMode::Replace);
@@ -374,12 +378,12 @@ impl Keyspace {
         self.delete_in(call.db(), key, call)
     }
 
-    pub fn delete_in(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>) -> bool {
+    pub(crate) fn delete_in(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>) -> bool {
         self.delete_with_lazyfree(db, key, self.settings.lazy_server_del, call)
     }
 
     /// Like [`Keyspace::delete_in`], but the caller decides whether the value is freed lazily.
-    pub fn delete_with_lazyfree(&mut self, db: DbId, key: &[u8], lazy: bool, call: &mut Call<'_>) -> bool {
+    pub(crate) fn delete_with_lazyfree(&mut self, db: DbId, key: &[u8], lazy: bool, call: &mut Call<'_>) -> bool {
         let Some(removed) = self.existing_entry(db, key, call, false).and_then(|mut key_entry| key_entry.take()) else {
             return false;
         };
@@ -394,7 +398,7 @@ impl Keyspace {
 
     /// Returns the `KeyEntry` of an existing key, to change its TTL or delete it. Counts as an access, like
     /// [`Keyspace::write`].
-    pub fn write_entry(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<KeyEntry<'_>> {
+    pub(crate) fn write_entry(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<KeyEntry<'_>> {
         self.existing_entry(call.db(), key, call, true)
     }
 
@@ -418,7 +422,7 @@ impl Keyspace {
 
     /// Deletes a key if it has expired, even on a replica. Returns the key's expire time if the key still exists and
     /// has a TTL.
-    pub fn expire_one(&mut self, db: DbId, key: &[u8], now: Millis, fx: &mut Effects) -> Option<Millis> {
+    pub(crate) fn expire_one(&mut self, db: DbId, key: &[u8], now: Millis, fx: &mut Effects) -> Option<Millis> {
         let lazy = self.settings.lazy_expire;
         let db_of = &mut self.dbs[db.0 as usize];
         match db_of.lookup(db_of.entries.hash(key), key, now) {
@@ -433,7 +437,7 @@ impl Keyspace {
     }
 
     /// Returns true if active expiry is enabled and any database has expire times to process.
-    pub fn may_expire(&self) -> bool {
+    pub(crate) fn may_expire(&self) -> bool {
         let any = || self.dbs.iter().any(|db| db.volatile() > 0 || !db.wheel_is_empty());
         self.settings.active_expire && !self.settings.hide_expired && any()
     }
@@ -473,14 +477,14 @@ impl Keyspace {
     /// Removes stale timing wheel records from databases that have many, stopping at the first that needs more than
     /// `budget` steps. Clients cannot observe this, so it may run even while expiry is disabled. Returns true if work
     /// remains.
-    pub fn sweep_stale_records(&mut self, budget: usize) -> bool {
+    pub(crate) fn sweep_stale_records(&mut self, budget: usize) -> bool {
         self.dbs.iter_mut().any(|db| db.sweep(budget))
     }
 
     /// Returns the time against which hash field TTLs are checked. For commands from the master or the AOF this is the
     /// minimum time, so no field counts as expired.
     #[inline]
-    pub fn field_clock(call: &Call<'_>) -> Millis {
+    pub(crate) fn field_clock(call: &Call<'_>) -> Millis {
         if call.caller.must_obey() { Millis(i64::MIN) } else { call.now }
     }
 
@@ -501,23 +505,23 @@ impl Keyspace {
     }
 
     /// Returns true if any database has a hash with field TTLs.
-    pub fn has_expiring_hashes(&self) -> bool {
+    pub(crate) fn has_expiring_hashes(&self) -> bool {
         self.dbs.iter().any(|db| db.expiring_hashes() > 0)
     }
 
-    pub fn total_keys(&self) -> usize {
+    pub(crate) fn total_keys(&self) -> usize {
         self.dbs.iter().map(Db::len).sum()
     }
 
     /// Pauses or resumes table resizing and access bit updates, to limit copy-on-write while a forked child is running.
-    pub fn set_fork_child_active(&mut self, active: bool) {
+    pub(crate) fn set_fork_child_active(&mut self, active: bool) {
         self.settings.freeze_access = active;
         self.dbs.iter_mut().for_each(|db| db.entries.set_resize_paused(active));
     }
 
     /// Returns the unused bytes in all arenas, including those of values. They are subtracted from the allocator's
     /// count of used memory.
-    pub fn spare_bytes(&self) -> usize {
+    pub(crate) fn spare_bytes(&self) -> usize {
         self.dbs.iter().map(|db| db.entries.spare_bytes()).sum()
     }
 }
@@ -570,7 +574,7 @@ fn on_key_expired(lazy: bool, db: DbId, key: &[u8], fx: &mut Effects) {
 /// Frees a removed value, synchronously if that is cheap and otherwise on the background thread. `lazy` is the
 /// applicable `lazyfree-*` setting, which lowers the threshold.
 #[inline]
-pub fn discard(removed: RemovedValue, lazy: bool, fx: &mut Effects) {
+pub(crate) fn discard(removed: RemovedValue, lazy: bool, fx: &mut Effects) {
     if !matches!(removed, RemovedValue::Plain) {
         discard_owned(removed, lazy, false, fx);
     }

@@ -65,7 +65,7 @@ impl<'a, T: Typed> ValueGuard<'a, T> {
 
     /// Clears the key's TTL. Used when the old value has logically ceased to exist and a new one is stored under the
     /// key.
-    pub fn clear_expire(&mut self) {
+    pub(crate) fn clear_expire(&mut self) {
         self.key_entry.set_expire(None);
     }
 

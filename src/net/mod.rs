@@ -5,11 +5,11 @@
 //!
 //! Counterpart in C Redis: `ae.c`, `anet.c`, `connection.c`.
 
-pub mod connect;
-pub mod listener;
-pub mod reactor;
+pub(crate) mod connect;
+pub(crate) mod listener;
+pub(crate) mod reactor;
 pub mod stream;
-pub mod suspended;
+pub(crate) mod suspended;
 mod timer;
 pub mod tls;
 

@@ -26,7 +26,10 @@ pub struct SuspendedListeners {
 impl SuspendedListeners {
     /// Stops the TCP and TLS sockets in `listeners` from listening. The kernel resets connections that have not been
     /// accepted yet, as it does on close.
-    pub fn suspend<'a>(listeners: impl Iterator<Item = &'a Listener>, backlog: u32) -> io::Result<SuspendedListeners> {
+    pub(crate) fn suspend<'a>(
+        listeners: impl Iterator<Item = &'a Listener>,
+        backlog: u32,
+    ) -> io::Result<SuspendedListeners> {
         let mut suspended = SuspendedListeners { sockets: Vec::new(), backlog };
         for listener in listeners {
             if let Listener::Tcp(socket) | Listener::Tls(socket) = listener {
@@ -40,12 +43,12 @@ impl SuspendedListeners {
 
     /// Returns the duplicated descriptors, which a forked child must close so that it does not keep the addresses
     /// bound.
-    pub fn descriptors(&self) -> impl Iterator<Item = RawFd> {
+    pub(crate) fn descriptors(&self) -> impl Iterator<Item = RawFd> {
         self.sockets.iter().map(AsRawFd::as_raw_fd)
     }
 
     /// Consumes the guard without resuming the sockets.
-    pub fn retire(mut self) {
+    pub(crate) fn retire(mut self) {
         self.sockets.clear();
     }
 }

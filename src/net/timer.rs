@@ -36,7 +36,7 @@ impl Timer {
     /// Ensures that the timer fires within `span_us` microseconds, which must be positive. `now_us` may be slightly
     /// stale.
     #[inline]
-    pub fn fire_within(&mut self, now_us: u64, span_us: u64) -> nix::Result<()> {
+    pub(crate) fn fire_within(&mut self, now_us: u64, span_us: u64) -> nix::Result<()> {
         let span_us = span_us.next_multiple_of(STEP_US);
         if self.ends_us.is_some_and(|ends_us| ends_us <= now_us + span_us + STEP_US) {
             return Ok(());
@@ -47,7 +47,7 @@ impl Timer {
     }
 
     /// Records that the timer has fired. The descriptor need not be read, because rearming clears it.
-    pub fn on_fired(&mut self) {
+    pub(crate) fn on_fired(&mut self) {
         self.ends_us = None;
     }
 }

@@ -61,7 +61,7 @@ thread_local! {
 }
 
 /// Resets the handshake time budget at the start of an event loop iteration.
-pub fn reset_handshake_budget() {
+pub(crate) fn reset_handshake_budget() {
     SPENT_NS.set(0);
 }
 
@@ -161,22 +161,22 @@ impl Tls {
         &self.socket
     }
 
-    pub fn socket_mut(&mut self) -> &mut TcpStream {
+    pub(crate) fn socket_mut(&mut self) -> &mut TcpStream {
         &mut self.socket
     }
 
-    pub fn is_handshaking(&self) -> bool {
+    pub(crate) fn is_handshaking(&self) -> bool {
         self.phase == Phase::Handshaking
     }
 
     /// Returns true if a read may make progress even though no event will arrive.
     #[inline]
-    pub fn may_have_more(&self) -> bool {
+    pub(crate) fn may_have_more(&self) -> bool {
         self.more || self.plaintext_pos < self.plaintext.len() || self.phase == Phase::PeerClosed
     }
 
     /// Returns the peer's certificate, once it has been verified.
-    pub fn peer_certificate(&self) -> Option<Certificate> {
+    pub(crate) fn peer_certificate(&self) -> Option<Certificate> {
         let chain = match &self.session {
             Session::Server(session) => session.peer_certificates(),
             Session::Client(session) => session.peer_certificates(),
@@ -185,7 +185,7 @@ impl Tls {
     }
 
     /// Advances the client's handshake. Returns true when it is complete.
-    pub fn is_connected(&mut self) -> io::Result<bool> {
+    pub(crate) fn is_connected(&mut self) -> io::Result<bool> {
         if self.phase == Phase::Handshaking {
             if self.incoming.is_empty() {
                 // The client speaks first, so produce the ClientHello.
@@ -422,7 +422,7 @@ impl Tls {
     }
 
     /// Sends `close_notify`, so that the peer can distinguish a clean close from a truncated connection.
-    pub fn send_close_notify(&mut self) {
+    pub(crate) fn send_close_notify(&mut self) {
         if self.phase == Phase::Handshaking || self.close_notify_done || !self.outgoing.is_empty() {
             return;
         }
@@ -440,13 +440,13 @@ impl Tls {
 
     /// Stops sending on a session that a child process has taken over. If this process sent another record, it would
     /// have the same sequence number as the child's next record.
-    pub fn hand_off(&mut self) {
+    pub(crate) fn hand_off(&mut self) {
         self.close_notify_done = true;
         self.outgoing = Vec::new();
     }
 
     /// Declares that the caller will not retry the last partial write. Its records are still sent, before any others.
-    pub fn abandon_retry(&mut self) {
+    pub(crate) fn abandon_retry(&mut self) {
         self.unreported_len = 0;
     }
 

@@ -37,84 +37,84 @@ pub enum Dialect {
 
 pub(super) mod op {
     /// In Redis 8.6 and later, module metadata for the next key. In Valkey, an unfinished slot import.
-    pub const KEY_META_OR_SLOT_IMPORT: u8 = 243;
-    pub const SLOT_INFO: u8 = 244;
-    pub const FUNCTION: u8 = 245;
+    pub(crate) const KEY_META_OR_SLOT_IMPORT: u8 = 243;
+    pub(crate) const SLOT_INFO: u8 = 244;
+    pub(crate) const FUNCTION: u8 = 245;
     /// The function format of the Redis 7.0 release candidates.
-    pub const FUNCTION_PRE_GA: u8 = 246;
-    pub const MODULE_AUX: u8 = 247;
-    pub const IDLE: u8 = 248;
-    pub const FREQ: u8 = 249;
-    pub const AUX: u8 = 250;
-    pub const RESIZE_DB: u8 = 251;
-    pub const EXPIRE_MS: u8 = 252;
-    pub const EXPIRE_SECS: u8 = 253;
-    pub const SELECT_DB: u8 = 254;
-    pub const EOF: u8 = 255;
+    pub(crate) const FUNCTION_PRE_GA: u8 = 246;
+    pub(crate) const MODULE_AUX: u8 = 247;
+    pub(crate) const IDLE: u8 = 248;
+    pub(crate) const FREQ: u8 = 249;
+    pub(crate) const AUX: u8 = 250;
+    pub(crate) const RESIZE_DB: u8 = 251;
+    pub(crate) const EXPIRE_MS: u8 = 252;
+    pub(crate) const EXPIRE_SECS: u8 = 253;
+    pub(crate) const SELECT_DB: u8 = 254;
+    pub(crate) const EOF: u8 = 255;
 }
 
 pub(super) mod kind {
-    pub const STRING: u8 = 0;
-    pub const LIST: u8 = 1;
-    pub const SET: u8 = 2;
-    pub const ZSET: u8 = 3;
-    pub const HASH: u8 = 4;
-    pub const ZSET_2: u8 = 5;
-    pub const MODULE_2: u8 = 7;
-    pub const HASH_ZIPMAP: u8 = 9;
-    pub const LIST_ZIPLIST: u8 = 10;
-    pub const SET_INTSET: u8 = 11;
-    pub const ZSET_ZIPLIST: u8 = 12;
-    pub const HASH_ZIPLIST: u8 = 13;
-    pub const LIST_QUICKLIST: u8 = 14;
-    pub const STREAM: u8 = 15;
-    pub const HASH_LISTPACK: u8 = 16;
-    pub const ZSET_LISTPACK: u8 = 17;
-    pub const LIST_QUICKLIST_2: u8 = 18;
-    pub const STREAM_2: u8 = 19;
-    pub const SET_LISTPACK: u8 = 20;
-    pub const STREAM_3: u8 = 21;
+    pub(crate) const STRING: u8 = 0;
+    pub(crate) const LIST: u8 = 1;
+    pub(crate) const SET: u8 = 2;
+    pub(crate) const ZSET: u8 = 3;
+    pub(crate) const HASH: u8 = 4;
+    pub(crate) const ZSET_2: u8 = 5;
+    pub(crate) const MODULE_2: u8 = 7;
+    pub(crate) const HASH_ZIPMAP: u8 = 9;
+    pub(crate) const LIST_ZIPLIST: u8 = 10;
+    pub(crate) const SET_INTSET: u8 = 11;
+    pub(crate) const ZSET_ZIPLIST: u8 = 12;
+    pub(crate) const HASH_ZIPLIST: u8 = 13;
+    pub(crate) const LIST_QUICKLIST: u8 = 14;
+    pub(crate) const STREAM: u8 = 15;
+    pub(crate) const HASH_LISTPACK: u8 = 16;
+    pub(crate) const ZSET_LISTPACK: u8 = 17;
+    pub(crate) const LIST_QUICKLIST_2: u8 = 18;
+    pub(crate) const STREAM_2: u8 = 19;
+    pub(crate) const SET_LISTPACK: u8 = 20;
+    pub(crate) const STREAM_3: u8 = 21;
     /// The layout of this type depends on the `Dialect`.
-    pub const HASH_EXPIRING_ABSOLUTE: u8 = 22;
-    pub const HASH_EXPIRING_ABSOLUTE_LISTPACK: u8 = 23;
-    pub const HASH_EXPIRING: u8 = 24;
-    pub const HASH_EXPIRING_LISTPACK: u8 = 25;
-    pub const STREAM_4: u8 = 26;
-    pub const STREAM_5: u8 = 27;
+    pub(crate) const HASH_EXPIRING_ABSOLUTE: u8 = 22;
+    pub(crate) const HASH_EXPIRING_ABSOLUTE_LISTPACK: u8 = 23;
+    pub(crate) const HASH_EXPIRING: u8 = 24;
+    pub(crate) const HASH_EXPIRING_LISTPACK: u8 = 25;
+    pub(crate) const STREAM_4: u8 = 26;
+    pub(crate) const STREAM_5: u8 = 27;
 }
 
 /// Length encodings. The top two bits of the first byte of a length or string select the encoding.
 pub(super) mod len {
-    pub const BITS_14: u8 = 0b01 << 6;
-    pub const BYTES_4: u8 = 0b10 << 6;
-    pub const BYTES_8: u8 = 0b10 << 6 | 1;
-    pub const SPECIAL: u8 = 0b11 << 6;
-    pub const MAX_6_BITS: u64 = (1 << 6) - 1;
-    pub const MAX_14_BITS: u64 = (1 << 14) - 1;
+    pub(crate) const BITS_14: u8 = 0b01 << 6;
+    pub(crate) const BYTES_4: u8 = 0b10 << 6;
+    pub(crate) const BYTES_8: u8 = 0b10 << 6 | 1;
+    pub(crate) const SPECIAL: u8 = 0b11 << 6;
+    pub(crate) const MAX_6_BITS: u64 = (1 << 6) - 1;
+    pub(crate) const MAX_14_BITS: u64 = (1 << 14) - 1;
 }
 
 /// Special string encodings, stored in the low six bits of the first byte.
 pub(super) mod string_enc {
-    pub const INT_8: u8 = 0;
-    pub const INT_16: u8 = 1;
-    pub const INT_32: u8 = 2;
-    pub const LZF: u8 = 3;
+    pub(crate) const INT_8: u8 = 0;
+    pub(crate) const INT_16: u8 = 1;
+    pub(crate) const INT_32: u8 = 2;
+    pub(crate) const LZF: u8 = 3;
 }
 
 /// Container types of quicklist nodes.
 pub(super) mod node {
-    pub const PLAIN: u64 = 1;
-    pub const PACKED: u64 = 2;
+    pub(crate) const PLAIN: u64 = 1;
+    pub(crate) const PACKED: u64 = 2;
 }
 
 /// Opcodes in module data.
 pub(super) mod module {
-    pub const EOF: u64 = 0;
-    pub const SINT: u64 = 1;
-    pub const UINT: u64 = 2;
-    pub const FLOAT: u64 = 3;
-    pub const DOUBLE: u64 = 4;
-    pub const STRING: u64 = 5;
+    pub(crate) const EOF: u64 = 0;
+    pub(crate) const SINT: u64 = 1;
+    pub(crate) const UINT: u64 = 2;
+    pub(crate) const FLOAT: u64 = 3;
+    pub(crate) const DOUBLE: u64 = 4;
+    pub(crate) const STRING: u64 = 5;
 }
 
 /// Returns the name of an object type as redis-check-rdb prints it, or `None` if the type is unknown.

@@ -84,7 +84,7 @@ use crate::base::hash::HashSeed;
 use crate::value::{Limits, Value};
 
 /// Strings longer than this are read into a buffer of their own, which the keyspace can take over.
-pub const OWNED_FROM: usize = 4096;
+pub(crate) const OWNED_FROM: usize = 4096;
 
 /// A decoded value. As everywhere in the keyspace, a string that represents an integer is converted to `Int`.
 #[derive(Debug)]

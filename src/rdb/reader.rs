@@ -144,13 +144,13 @@ impl<R: Read> Reader<R> {
     }
 
     /// Returns the type of the entry that `next_item` was last reading, and its key if that had been read.
-    pub fn current_entry(&self) -> Option<(u8, Option<&[u8]>)> {
+    pub(crate) fn current_entry(&self) -> Option<(u8, Option<&[u8]>)> {
         let key = (self.phase == ReadPhase::ReadValue).then_some(&self.key[..]);
         self.code.map(|code| (code, key))
     }
 
     /// Builds the error for a duplicate key that the caller has detected.
-    pub fn duplicate_key(&self, db: u64, key: &[u8]) -> RdbError {
+    pub(crate) fn duplicate_key(&self, db: u64, key: &[u8]) -> RdbError {
         self.source.error(Kind::DuplicateKey { db, key: key.into() })
     }
 
@@ -159,7 +159,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// Returns the input and any bytes that were read past the end of the RDB data.
-    pub fn into_parts(self) -> (R, Vec<u8>) {
+    pub(crate) fn into_parts(self) -> (R, Vec<u8>) {
         self.source.into_parts()
     }
 

@@ -111,7 +111,7 @@ impl<R: Read> Source<R> {
     }
 
     /// Returns the input and the bytes that were read from it but not consumed.
-    pub fn into_parts(mut self) -> (R, Vec<u8>) {
+    pub(crate) fn into_parts(mut self) -> (R, Vec<u8>) {
         self.buf.truncate(self.end);
         self.buf.drain(..self.pos);
         (self.input, self.buf)
@@ -327,7 +327,7 @@ impl<R: Read> Source<R> {
     }
 
     /// Skips a string, decoding only as much as is needed to find its end.
-    pub fn skip_string(&mut self) -> Result<()> {
+    pub(crate) fn skip_string(&mut self) -> Result<()> {
         match self.length_or_special()? {
             LengthOrSpecial::Length(len) => self.skip(len),
             LengthOrSpecial::Special(encoding) => self.special_string(encoding).map(|_| ()),

@@ -67,7 +67,7 @@ impl<W: Write> Writer<W> {
     }
 
     /// Writes the standard aux fields of Redis 7.0, in the same order.
-    pub fn aux_fields(&mut self, fields: &AuxFields<'_>) -> io::Result<()> {
+    pub(crate) fn aux_fields(&mut self, fields: &AuxFields<'_>) -> io::Result<()> {
         self.aux(b"redis-ver", fields.redis_version.as_bytes())?;
         self.aux_int(b"redis-bits", i64::from(usize::BITS))?;
         self.aux_int(b"ctime", fields.created.secs())?;
@@ -87,7 +87,7 @@ impl<W: Write> Writer<W> {
         self.out.string(value)
     }
 
-    pub fn aux_int(&mut self, name: &[u8], value: i64) -> io::Result<()> {
+    pub(crate) fn aux_int(&mut self, name: &[u8], value: i64) -> io::Result<()> {
         self.out.byte(op::AUX)?;
         self.out.string(name)?;
         self.out.int(value)
@@ -145,7 +145,7 @@ impl<W: Write> Writer<W> {
     /// Returns the progress if it has advanced by `keys` keys or `bytes` bytes since the last report. Cheap enough to
     /// call after each entry.
     #[inline]
-    pub fn progress_every(&mut self, keys: u64, bytes: u64) -> Option<Progress> {
+    pub(crate) fn progress_every(&mut self, keys: u64, bytes: u64) -> Option<Progress> {
         let now = self.progress();
         self.reported.step(now, keys, bytes)
     }

@@ -147,15 +147,12 @@ impl Backlog {
         self.end - self.first
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
     /// Returns true if all bytes after `offset` are stored, which includes `offset` being the end of the stream.
     pub fn can_continue_from(&self, offset: u64) -> bool {
         self.active && (self.first..=self.end).contains(&offset)
     }
 
+    #[cfg(test)]
     pub fn size(&self) -> u64 {
         self.size
     }
@@ -262,6 +259,7 @@ impl Backlog {
     }
 
     /// Returns the number of bytes not yet sent to the reader.
+    #[cfg(test)]
     pub fn pending(&self, cursor: Cursor) -> u64 {
         self.end - self.position(cursor)
     }

@@ -19,10 +19,12 @@ pub mod replica;
 
 use crate::resp::encode;
 
-pub use backlog::{Backlog, Cursor, Memory};
-pub use failover::{Failover, FailoverAction, FailoverFacts};
-pub use ids::{Decision, FullResyncReason, Ids, RdbReplInfo, Request};
-pub use master::{PeerId, PeerState, Replicas};
+pub use backlog::{Backlog, Cursor};
+pub use failover::Failover;
+pub use ids::{Ids, RdbReplInfo};
+#[cfg(test)]
+use master::PeerState;
+pub use master::Replicas;
 pub use replica::{Action, Consumed, MasterLink, Resume, StreamStart};
 
 /// The level of a log line.

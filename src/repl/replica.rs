@@ -624,6 +624,7 @@ impl MasterLink {
     }
 
     /// Returns the time of the next reconnection attempt, which may be less than a second away.
+    #[cfg(test)]
     pub fn next_deadline(&self) -> Option<Millis> {
         match &self.state {
             State::Waiting { retry_at } => Some(*retry_at),
@@ -777,6 +778,7 @@ impl MasterLink {
         }
     }
 
+    #[cfg(test)]
     pub fn resume(&self) -> Option<Resume> {
         self.resume
     }
@@ -824,10 +826,6 @@ impl MasterLink {
     /// Returns the value of `master_link_error`.
     pub fn error(&self, now: Millis) -> Option<String> {
         self.failure.as_ref().map(|failure| failure.text(now))
-    }
-
-    pub fn failure(&self) -> Option<&LinkFailure> {
-        self.failure.as_ref()
     }
 }
 

@@ -12,7 +12,7 @@ pub fn request<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = &'a [u
 }
 
 /// Returns the number of bytes that `request` would append.
-pub fn request_len<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> usize {
+pub(crate) fn request_len<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> usize {
     let head = |n: usize| n.max(1).ilog10() as usize + 1 + b"$\r\n".len();
     head(args.len()) + args.map(|arg| head(arg.len()) + arg.len() + b"\r\n".len()).sum::<usize>()
 }
@@ -24,7 +24,7 @@ pub fn begin(out: &mut Vec<u8>, args: usize) {
 }
 
 #[inline]
-pub fn argument(out: &mut Vec<u8>, arg: &[u8]) {
+pub(crate) fn argument(out: &mut Vec<u8>, arg: &[u8]) {
     header(out, b'$', arg.len());
     copy::append(out, arg);
     out.extend_from_slice(b"\r\n");

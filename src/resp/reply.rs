@@ -72,7 +72,7 @@ impl ReplyBuf {
     }
 
     /// Creates a block-based buffer for a connection. Its memory use is proportional to the unsent bytes.
-    pub fn in_blocks(proto: Proto) -> ReplyBuf {
+    pub(crate) fn in_blocks(proto: Proto) -> ReplyBuf {
         ReplyBuf { uses_blocks: true, ..ReplyBuf::new(proto) }
     }
 
@@ -88,7 +88,7 @@ impl ReplyBuf {
 
     /// Returns true if the output has reached `limit`. The connection will be closed, so further output is wasted.
     #[inline]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.len() >= self.limit
     }
 
@@ -116,7 +116,7 @@ impl ReplyBuf {
     }
 
     /// Appends a status reply from arbitrary bytes. Line breaks are replaced with spaces.
-    pub fn status_bytes(&mut self, text: &[u8]) {
+    pub(crate) fn status_bytes(&mut self, text: &[u8]) {
         self.single_line(b'+', text);
     }
 
@@ -140,7 +140,7 @@ impl ReplyBuf {
         }
     }
 
-    pub fn len_of(&mut self, count: usize) {
+    pub(crate) fn len_of(&mut self, count: usize) {
         self.int(count as i64);
     }
 
@@ -160,7 +160,7 @@ impl ReplyBuf {
     }
 
     /// Appends the header of a bulk string. The caller must then append `len` bytes and CRLF.
-    pub fn bulk_header(&mut self, len: usize) {
+    pub(crate) fn bulk_header(&mut self, len: usize) {
         self.header(b'$', len as i64);
     }
 
@@ -186,7 +186,7 @@ impl ReplyBuf {
 
     /// Appends an integer as a bulk string, as in GET of an integer-encoded value.
     #[inline]
-    pub fn bulk_int(&mut self, value: i64) {
+    pub(crate) fn bulk_int(&mut self, value: i64) {
         let mut digits = [0; 20];
         self.short_bulk(num::format_i64(value, &mut digits));
     }
@@ -201,7 +201,7 @@ impl ReplyBuf {
     }
 
     /// Appends a null array: `*-1` in RESP2, `_` in RESP3.
-    pub fn null_array(&mut self) {
+    pub(crate) fn null_array(&mut self) {
         match self.proto {
             Proto::Resp2 => self.raw(b"*-1\r\n"),
             Proto::Resp3 => self.raw(b"_\r\n"),
@@ -231,12 +231,12 @@ impl ReplyBuf {
     }
 
     /// Appends the header of the attributes for the next reply. The caller must check that the protocol is RESP3.
-    pub fn attribute(&mut self, pairs: usize) {
+    pub(crate) fn attribute(&mut self, pairs: usize) {
         debug_assert_eq!(self.proto, Proto::Resp3);
         self.header(b'|', pairs as i64);
     }
 
-    pub fn double(&mut self, value: f64) {
+    pub(crate) fn double(&mut self, value: f64) {
         if let Some(whole) = float::as_whole(value) {
             return self.double_text(num::format_i64(whole, &mut Default::default()));
         }
@@ -257,14 +257,14 @@ impl ReplyBuf {
     }
 
     /// Appends a double that is already formatted.
-    pub fn double_text(&mut self, digits: &[u8]) {
+    pub(crate) fn double_text(&mut self, digits: &[u8]) {
         match self.proto {
             Proto::Resp2 => self.bulk(digits),
             Proto::Resp3 => self.line(b',', digits),
         }
     }
 
-    pub fn boolean(&mut self, value: bool) {
+    pub(crate) fn boolean(&mut self, value: bool) {
         match (self.proto, value) {
             (Proto::Resp2, _) => self.int(value as i64),
             (Proto::Resp3, true) => self.raw(b"#t\r\n"),
@@ -273,7 +273,7 @@ impl ReplyBuf {
     }
 
     /// Appends an integer too large for 64 bits, given as decimal digits.
-    pub fn big_number(&mut self, digits: &[u8]) {
+    pub(crate) fn big_number(&mut self, digits: &[u8]) {
         match self.proto {
             Proto::Resp2 => self.bulk(digits),
             Proto::Resp3 => self.line(b'(', digits),
@@ -281,7 +281,7 @@ impl ReplyBuf {
     }
 
     /// Appends a verbatim string of human-readable text. `format` is `txt` or `mkd`.
-    pub fn verbatim(&mut self, format: &str, text: &[u8]) {
+    pub(crate) fn verbatim(&mut self, format: &str, text: &[u8]) {
         if self.proto == Proto::Resp2 {
             return self.bulk(text);
         }
@@ -294,22 +294,22 @@ impl ReplyBuf {
 
     /// Starts an aggregate whose length is only known after its elements are written. Finish it with a `close_*`
     /// method.
-    pub fn defer(&mut self) -> Deferred {
+    pub(crate) fn defer(&mut self) -> Deferred {
         Deferred(self.len())
     }
 
-    pub fn close_array(&mut self, mark: Deferred, len: usize) {
+    pub(crate) fn close_array(&mut self, mark: Deferred, len: usize) {
         self.close(mark, b'*', len);
     }
 
-    pub fn close_map(&mut self, mark: Deferred, pairs: usize) {
+    pub(crate) fn close_map(&mut self, mark: Deferred, pairs: usize) {
         match self.proto {
             Proto::Resp2 => self.close(mark, b'*', 2 * pairs),
             Proto::Resp3 => self.close(mark, b'%', pairs),
         }
     }
 
-    pub fn close_set(&mut self, mark: Deferred, len: usize) {
+    pub(crate) fn close_set(&mut self, mark: Deferred, len: usize) {
         let kind = if self.proto == Proto::Resp3 { b'~' } else { b'*' };
         self.close(mark, kind, len);
     }

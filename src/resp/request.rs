@@ -25,9 +25,9 @@ pub use strict::{STRICT_MAX, StrictEnd, parse_strict};
 use crate::base::{num, quote};
 
 /// Maximum length in bytes of an inline command or of a `*N` or `$N` header.
-pub const INLINE_MAX: usize = 64 * 1024;
+pub(crate) const INLINE_MAX: usize = 64 * 1024;
 /// Maximum number of commands that are parsed ahead so that their keys can be prefetched together.
-pub const BATCH_MAX: usize = 32;
+pub(crate) const BATCH_MAX: usize = 32;
 /// Limits before authentication: the number of arguments, and the bytes per argument.
 const UNAUTH_ARGS: i64 = 10;
 const UNAUTH_BULK: i64 = 16 * 1024;
@@ -110,7 +110,7 @@ impl Batch {
     }
 
     /// Returns the total number of arguments of all commands.
-    pub fn arg_count(&self) -> usize {
+    pub(crate) fn arg_count(&self) -> usize {
         self.spans.len()
     }
 }

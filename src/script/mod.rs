@@ -31,7 +31,6 @@ mod standard;
 
 pub use engine::ScriptEngine;
 pub use entry::{KeysAndArgs, ScriptError};
-pub use mlua::Function;
 
 use crate::call::Args;
 use crate::resp::ReplyBuf;

@@ -83,10 +83,6 @@ impl LuaArgs<'_> {
         self.len
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
     /// Returns the value that was bound to the function when it was created.
     pub fn upvalue(&self) -> &Value {
         &self.upvalue
@@ -298,19 +294,6 @@ unsafe extern "C-unwind" fn call_inner(state: *mut ffi::lua_State) -> c_int {
         }
         ffi::lua_gettop(state) - 1
     }
-}
-
-/// Returns the entry after `key` in a table, or `None` after the last entry. A nil `key` returns the first entry.
-pub fn next(lua: &Lua, table: &Table, key: &Value) -> Result<Option<(Value, Value)>> {
-    // SAFETY: the closure receives the table and key, and leaves the next pair or nothing. `exec_raw` catches the error
-    // for a key that is not in the table.
-    let (key, value): (Value, Value) = unsafe {
-        lua.exec_raw((table, key), |state| {
-            ffi::lua_next(state, 1);
-            ffi::lua_remove(state, 1);
-        })?
-    };
-    Ok(Some((key, value)).filter(|(key, _)| !key.is_nil()))
 }
 
 /// Creates a replacement for `unpack`. The version in Lua 5.1.5 counts its results in an `int` and does not detect

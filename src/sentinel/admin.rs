@@ -177,7 +177,7 @@ impl Sentinel {
     }
 
     /// Handles SENTINEL CKQUORUM: checks that enough sentinels are reachable to reach the quorum and to elect a leader.
-    pub fn check_quorum(&self, name: &str) -> Result<String, Refusal> {
+    pub(crate) fn check_quorum(&self, name: &str) -> Result<String, Refusal> {
         let master = &self.masters[&self.master_key(name)?];
         let usable = 1 + master.peers.values().filter(|peer| peer.down_since.is_none()).count();
         let mut problems = Vec::new();
@@ -206,7 +206,7 @@ impl Sentinel {
     }
 
     /// Handles SENTINEL CONFIG SET.
-    pub fn config_set(&mut self, name: &[u8], value: &[u8]) -> Result<(), Refusal> {
+    pub(crate) fn config_set(&mut self, name: &[u8], value: &[u8]) -> Result<(), Refusal> {
         let shown = |bytes| String::from_utf8_lossy(bytes).into_owned();
         let bad = || Refusal(format!("ERR Invalid value '{}' to SENTINEL CONFIG SET '{}'", shown(value), shown(name)));
         let is_yes = || match value.to_ascii_lowercase().as_slice() {
@@ -240,7 +240,7 @@ impl Sentinel {
     }
 
     /// Handles SENTINEL CONFIG GET.
-    pub fn config_get(&self, pattern: &[u8]) -> Vec<(&'static str, String)> {
+    pub(crate) fn config_get(&self, pattern: &[u8]) -> Vec<(&'static str, String)> {
         let settings = &self.settings;
         let yes = |is: bool| if is { "yes" } else { "no" }.to_string();
         let text = |bytes: &Option<Vec<u8>>| String::from_utf8_lossy(bytes.as_deref().unwrap_or(b"")).into_owned();

@@ -39,7 +39,7 @@ pub struct Address {
 
 impl Address {
     /// Returns true if both addresses refer to the same server, by IP address or by hostname.
-    pub fn is_same(&self, other: &Address) -> bool {
+    pub(crate) fn is_same(&self, other: &Address) -> bool {
         let has_same_ip = self.ip == other.ip && self.is_resolved();
         self.port == other.port && (has_same_ip || self.host.eq_ignore_ascii_case(&other.host))
     }
@@ -189,16 +189,16 @@ impl Sentinel {
     }
 
     /// Returns when TILT mode was entered, if it is active. No decisions are made in TILT mode.
-    pub fn tilt_since(&self) -> Option<Millis> {
+    pub(crate) fn tilt_since(&self) -> Option<Millis> {
         self.tilt_since
     }
 
     /// Returns true if the lease is enabled for any master.
-    pub fn grants_leases(&self) -> bool {
+    pub(crate) fn grants_leases(&self) -> bool {
         self.masters.values().any(|master| master.config.lease)
     }
 
-    pub fn simulated(&self) -> SimulatedFailure {
+    pub(crate) fn simulated(&self) -> SimulatedFailure {
         self.simulated
     }
 
@@ -336,7 +336,7 @@ impl Sentinel {
     }
 
     /// Records the IP address that a hostname currently resolves to.
-    pub fn set_address(&mut self, host: &str, ip: IpAddr) {
+    pub(crate) fn set_address(&mut self, host: &str, ip: IpAddr) {
         let is_new = self.resolved_hosts.insert(host.to_string(), ip).is_none();
         for master in self.masters.values_mut() {
             if is_new && master.server.info.replicas.iter().any(|(listed, _)| listed == host) {

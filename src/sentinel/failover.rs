@@ -80,7 +80,7 @@ pub struct Failover {
 
 impl Failover {
     /// Returns true if the selected replica has already been promoted.
-    pub fn is_promoted(&self) -> bool {
+    pub(crate) fn is_promoted(&self) -> bool {
         self.state >= State::ReconfReplicas
     }
 

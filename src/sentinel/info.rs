@@ -108,7 +108,7 @@ impl Info {
     }
 
     /// Returns true if the server has keys, or is loading them.
-    pub fn has_data(&self) -> bool {
+    pub(crate) fn has_data(&self) -> bool {
         self.keys > 0 || self.is_loading
     }
 }

@@ -176,7 +176,7 @@ impl Master {
 
     /// Returns the master's address for clients. During a failover this is the selected replica's address once it has
     /// been promoted.
-    pub fn current_address(&self) -> &Address {
+    pub(crate) fn current_address(&self) -> &Address {
         let promoted = self.failover.as_ref().filter(|failover| failover.is_promoted()).and_then(|f| f.promoted);
         promoted.and_then(|key| self.replicas.get(&key)).map_or(&self.server.address, |new| &new.server.address)
     }

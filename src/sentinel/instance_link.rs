@@ -17,7 +17,7 @@ use crate::base::millis::Millis;
 use crate::resp::reader::{self, Element};
 
 /// The Pub/Sub channel for hello messages.
-pub const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
+pub(crate) const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 
 /// An instance with this many unanswered requests is no longer polled.
 const MAX_PENDING_REQUESTS: usize = 100;
@@ -93,7 +93,7 @@ impl InstanceLink {
     }
 
     /// Returns when the command connection was established, if it is up.
-    pub fn connected_at(&self) -> Option<Millis> {
+    pub(crate) fn connected_at(&self) -> Option<Millis> {
         let conn = self.commands.as_ref()?;
         conn.local.map(|_| conn.since)
     }

@@ -150,7 +150,7 @@ impl Lease {
 
     /// Returns true during the short wait after a restart in which the only reason to require a lease is a lease file
     /// that may belong to another server.
-    pub fn is_unconfirmed(&self) -> bool {
+    pub(crate) fn is_unconfirmed(&self) -> bool {
         self.term.is_unconfirmed
     }
 

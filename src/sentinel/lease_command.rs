@@ -68,7 +68,7 @@ impl LeaseCommand {
     }
 
     /// Returns the whole request, starting with FAILOVER LEASE.
-    pub fn to_request(&self) -> Vec<Vec<u8>> {
+    pub(crate) fn to_request(&self) -> Vec<Vec<u8>> {
         let list = |all: &[String]| if all.is_empty() { "-".to_string() } else { all.join(",") };
         let encode = |it: &Renewal, stamp: String| {
             let (ms, sentinels) = (it.ms.to_string(), it.sentinels.to_string());

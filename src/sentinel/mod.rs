@@ -10,16 +10,16 @@
 pub mod admin;
 pub mod config_file;
 pub mod core;
-pub mod doctor;
+pub(crate) mod doctor;
 mod down;
-pub mod election;
-pub mod failover;
+pub(crate) mod election;
+pub(crate) mod failover;
 mod hello;
-pub mod info;
-pub mod instance;
+pub(crate) mod info;
+pub(crate) mod instance;
 mod instance_link;
 mod leaderless;
-pub mod lease;
+pub(crate) mod lease;
 pub mod lease_command;
 mod members;
 mod polls;
@@ -27,10 +27,10 @@ mod reconfirm;
 mod renewal;
 mod roles;
 mod selection;
-pub mod settings;
+pub(crate) mod settings;
 #[cfg(test)]
 mod tests;
-pub mod views;
+pub(crate) mod views;
 
 pub use core::{
     Action, Address, Event, Facts, Level, LinkEvent, LinkId, Purpose, Refusal, Script, Sentinel, SimulatedFailure,

@@ -59,7 +59,7 @@ impl Sentinel {
         Some((self.display_host(address).into_owned(), address.port))
     }
 
-    pub fn summaries(&self) -> Vec<Summary> {
+    pub(crate) fn summaries(&self) -> Vec<Summary> {
         let summary = |master: &Master| Summary {
             name: master.name.clone(),
             status: match (master.odown_since, master.server.down_since) {
@@ -76,7 +76,7 @@ impl Sentinel {
 
     /// Returns the data for SENTINEL INFO-CACHE: the last INFO reply of the master and then of each replica, with its
     /// age.
-    pub fn infos(&self, facts: &Facts, name: &str) -> Option<Vec<CachedInfo<'_>>> {
+    pub(crate) fn infos(&self, facts: &Facts, name: &str) -> Option<Vec<CachedInfo<'_>>> {
         let master = self.master(name)?;
         let replicas = master.replicas.values().map(|replica| &replica.server);
         let info = |server: &Server| server.info_at.map(|at| facts.now.since(at));

@@ -9,15 +9,15 @@
 //!
 //! Counterpart in C Redis: `server.c`, `networking.c`.
 
-pub mod client;
+pub(crate) mod client;
 pub mod cluster;
-pub mod commands;
+pub(crate) mod commands;
 pub mod config;
-pub mod diagnostics;
-pub mod exec;
-pub mod keys;
-pub mod persistence;
-pub mod replication;
+pub(crate) mod diagnostics;
+pub(crate) mod exec;
+pub(crate) mod keys;
+pub(crate) mod persistence;
+pub(crate) mod replication;
 pub mod runtime;
 pub mod scripting;
 pub mod sentinel;
@@ -50,7 +50,7 @@ use scripting::Scripts;
 use scripting::functions::Functions;
 use scripting::host::ScriptRunState;
 
-pub struct Server {
+pub(crate) struct Server {
     pub ks: Keyspace,
     pub clients: Clients,
     pub net: Reactor,

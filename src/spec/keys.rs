@@ -123,7 +123,7 @@ impl KeySpec {
     }
 
     /// A key count at argument `index`, followed by that many keys.
-    pub const fn numkeys(index: i16, flags: KeyFlags) -> KeySpec {
+    pub(crate) const fn numkeys(index: i16, flags: KeyFlags) -> KeySpec {
         KeySpec { begin: Begin::Index(index), find: Find::KeyNum { count_at: 0, first: 1, step: 1 }, flags }
     }
 
@@ -133,7 +133,7 @@ impl KeySpec {
 
     /// Returns the argument indices of this specification's keys, or `None` if the positions are unknown or the
     /// arguments are malformed.
-    pub fn positions(&self, args: Args<'_>) -> Option<Vec<usize>> {
+    pub(crate) fn positions(&self, args: Args<'_>) -> Option<Vec<usize>> {
         let argc = args.len() as i64;
         let begin = match self.begin {
             Begin::Index(i) => i as i64,

@@ -9,8 +9,8 @@
 
 mod getkeys;
 mod keys;
-pub mod names;
-pub mod syntax;
+pub(crate) mod names;
+pub(crate) mod syntax;
 pub mod table;
 
 pub use keys::{Begin, Find, KeyFlags, KeySpec, extract_keys};
@@ -61,7 +61,7 @@ flags! {
 
 /// The command reads keys that are not among its arguments and may expire them lazily. The resulting DELs are
 /// propagated without MULTI/EXEC. COMMAND does not report this flag.
-pub const TOUCHES_ARBITRARY_KEYS: Flags = Flags::TOUCHES_ARBITRARY_KEYS;
+pub(crate) const TOUCHES_ARBITRARY_KEYS: Flags = Flags::TOUCHES_ARBITRARY_KEYS;
 
 impl Flags {
     pub const NONE: Flags = Flags::empty();
@@ -70,7 +70,7 @@ impl Flags {
         self.union(other)
     }
 
-    pub const fn without(self, other: Flags) -> Flags {
+    pub(crate) const fn without(self, other: Flags) -> Flags {
         self.difference(other)
     }
 
@@ -240,7 +240,7 @@ impl Spec {
     };
 
     /// Template for the HELP subcommand of a container command. Each use sets `name` and `since`.
-    pub const HELP: Spec = Spec {
+    pub(crate) const HELP: Spec = Spec {
         arity: 2,
         flags: LOADING.or(STALE),
         complexity: "O(1)",
@@ -249,7 +249,7 @@ impl Spec {
     };
 
     /// Returns the name without the container prefix, for example `set` for `config|set`.
-    pub fn short_name(&self) -> &'static str {
+    pub(crate) fn short_name(&self) -> &'static str {
         self.name.rsplit('|').next().unwrap_or(self.name)
     }
 
@@ -259,7 +259,7 @@ impl Spec {
     }
 
     /// Returns all ACL categories of the command: the explicit ones and those implied by its flags.
-    pub fn categories(&self) -> Categories {
+    pub(crate) fn categories(&self) -> Categories {
         let mut set = self.acl;
         let implied = [
             (WRITE, Categories::WRITE),
@@ -283,7 +283,7 @@ impl Spec {
     /// Returns true if the command may appear in an AOF: it modifies data, selects a database or delimits a
     /// transaction. AOF loading rejects all other commands. `is_data` is true for a command that needs only the
     /// keyspace.
-    pub fn belongs_in_aof(&self, is_data: bool) -> bool {
+    pub(crate) fn belongs_in_aof(&self, is_data: bool) -> bool {
         let frames = ["select", "multi", "exec", "discard"].contains(&self.name);
         // Redis 6.2 and earlier wrote scripts and script cache changes to the AOF verbatim.
         let scripts = ["eval", "evalsha", "script|load", "script|flush"].contains(&self.name);
@@ -294,7 +294,7 @@ impl Spec {
 
     /// Returns the legacy `(first key, last key, step)` triple of COMMAND, or zeros if the command has none. With
     /// `shard_channels`, shard channels count as keys, as they do in the COMMAND reply.
-    pub fn key_range(&self, shard_channels: bool) -> (i64, i64, i64) {
+    pub(crate) fn key_range(&self, shard_channels: bool) -> (i64, i64, i64) {
         let spans = self.keys.iter().filter(|k| shard_channels || !k.flags.has(KeyFlags::NOT_KEY));
         let mut range: Option<(i64, i64, i64)> = None;
         for key in spans {

@@ -83,13 +83,6 @@ pub struct Argument {
 }
 
 impl Argument {
-    /// Returns the text to display for the argument, or `None` for pure tokens and groups, which display their token
-    /// and children instead.
-    pub fn display_text(&self) -> Option<&str> {
-        let shown = !matches!(self.kind, ArgumentType::PureToken | ArgumentType::OneOf | ArgumentType::Block);
-        shown.then_some(&*self.name)
-    }
-
     /// Returns the COMMAND DOCS names of the flags that are set.
     pub fn flags(&self) -> impl Iterator<Item = &'static str> {
         let flags = [(self.optional, "optional"), (self.multiple, "multiple"), (self.multiple_token, "multiple_token")];

@@ -26,7 +26,7 @@ pub struct Entry {
 const STREAM_PRODUCER_COMMANDS: [&str; 2] = ["XCFGSET", "XIDMPRECORD"];
 
 /// Returns true for an unimplemented command that carries no data and can be skipped in an AOF or a replication stream.
-pub fn is_ignorable(name: &[u8]) -> bool {
+pub(crate) fn is_ignorable(name: &[u8]) -> bool {
     STREAM_PRODUCER_COMMANDS.iter().any(|command| name.eq_ignore_ascii_case(command.as_bytes()))
 }
 

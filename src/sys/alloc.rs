@@ -49,7 +49,7 @@ unsafe impl Sync for ConfPointer {}
 /// The symbol from which jemalloc reads its options, with the prefix that this build adds to all symbols.
 #[used]
 #[unsafe(export_name = "_rjem_malloc_conf")]
-pub static MALLOC_CONF: ConfPointer = ConfPointer(OPTIONS.as_ptr());
+pub(crate) static MALLOC_CONF: ConfPointer = ConfPointer(OPTIONS.as_ptr());
 
 /// Net bytes allocated by the main thread. May be negative, because the thread can free blocks that others allocated.
 static MAIN: AtomicIsize = AtomicIsize::new(0);
@@ -124,7 +124,7 @@ fn count(delta: isize) {
 
 /// Makes the calling thread the one that counts without atomic read-modify-write instructions. Only the first call has
 /// an effect, and accounting is exact even without it. Returns true if the calling thread is the main thread.
-pub fn claim_main_thread() -> bool {
+pub(crate) fn claim_main_thread() -> bool {
     if !CLAIMED.swap(true, Relaxed) {
         IS_MAIN.set(true);
     }
@@ -146,13 +146,14 @@ pub fn peak() -> usize {
     used_memory().max(PEAK.load(Relaxed))
 }
 
-pub fn reset_peak() {
+#[cfg(test)]
+pub(crate) fn reset_peak() {
     PEAK.store(used_memory(), Relaxed);
 }
 
 /// Returns the memory that a block of `size` bytes really occupies, for alignments up to 16.
 #[inline]
-pub fn size_class(size: usize) -> usize {
+pub(crate) fn size_class(size: usize) -> usize {
     if size > SMALL_EVERYWHERE {
         return large_class(size);
     }
@@ -250,7 +251,7 @@ pub struct AllocatorStats {
 }
 
 /// Reads jemalloc's statistics; costs some microseconds.
-pub fn allocator_stats() -> AllocatorStats {
+pub(crate) fn allocator_stats() -> AllocatorStats {
     let mut epoch: u64 = 1;
     // SAFETY: the name is a C string, the `epoch` control takes a u64, and no old value is requested.
     unsafe {
@@ -271,7 +272,7 @@ pub fn allocator_stats() -> AllocatorStats {
 }
 
 /// Returns all unused pages to the kernel (MEMORY PURGE). Returns false if jemalloc reports an error.
-pub fn purge() -> bool {
+pub(crate) fn purge() -> bool {
     // 4096 stands for "all arenas" in the names of this interface.
     let nothing = std::ptr::null_mut::<c_void>();
     // SAFETY: both names are C strings of controls that neither read nor write a value.
@@ -283,12 +284,12 @@ pub fn purge() -> bool {
 
 /// Enables or disables jemalloc's background purging (`jemalloc-bg-thread`). When it is off, the allocating threads
 /// purge unused pages. Returns false if jemalloc reports an error.
-pub fn set_background_purge(enabled: bool) -> bool {
+pub(crate) fn set_background_purge(enabled: bool) -> bool {
     control_number(c"background_thread", Some(enabled.into())).is_ok()
 }
 
 /// Returns jemalloc's human-readable statistics report, which is tens of kilobytes long.
-pub fn statistics_text() -> Vec<u8> {
+pub(crate) fn statistics_text() -> Vec<u8> {
     unsafe extern "C" fn append(target: *mut c_void, text: *const c_char) {
         // SAFETY: `target` is the vector passed below, which is not otherwise accessed during the call. jemalloc passes
         // a valid C string.
@@ -301,7 +302,7 @@ pub fn statistics_text() -> Vec<u8> {
 }
 
 /// Returns the allocator's name and version for INFO's `mem_allocator`, such as `jemalloc-5.3.1`.
-pub fn allocator_name() -> String {
+pub(crate) fn allocator_name() -> String {
     let version = control::<*const c_char>(c"version").filter(|p| !p.is_null()).map(|p| {
         // SAFETY: the `version` control returns a static C string.
         unsafe { CStr::from_ptr(p) }.to_string_lossy().into_owned()
@@ -333,7 +334,7 @@ pub fn control_number(name: &CStr, new: Option<i64>) -> Result<i64, c_int> {
 }
 
 /// Reads a string-valued `mallctl` control.
-pub fn control_string(name: &CStr) -> Result<Option<String>, c_int> {
+pub(crate) fn control_string(name: &CStr) -> Result<Option<String>, c_int> {
     // Only allow controls known to be strings. A numeric control has the size of a pointer too, but must not be
     // dereferenced.
     let known = name == c"version" || name == c"thread.prof.name" || name.to_bytes().starts_with(b"config.malloc_conf");

@@ -91,7 +91,7 @@ impl Bio {
     }
 
     /// Queues a job, which runs after all earlier ones.
-    pub fn submit(&self, job: Job) {
+    pub(crate) fn submit(&self, job: Job) {
         let kind = job.kind();
         PENDING[kind as usize].fetch_add(1, Ordering::Relaxed);
         if let Job::Drop { objects, bytes, .. } = &job {
@@ -111,27 +111,28 @@ impl Bio {
     }
 
     /// Returns the number of jobs of this kind completed since startup.
+    #[cfg(test)]
     pub fn completed(&self, kind: JobKind) -> u64 {
         COMPLETED[kind as usize].load(Ordering::Relaxed)
     }
 
     /// Returns the number of objects that are waiting to be freed.
-    pub fn pending_objects(&self) -> usize {
+    pub(crate) fn pending_objects(&self) -> usize {
         PENDING_OBJECTS.load(Ordering::Acquire)
     }
 
     /// Returns the number of bytes that the pending jobs will free.
-    pub fn pending_bytes(&self) -> usize {
+    pub(crate) fn pending_bytes(&self) -> usize {
         PENDING_BYTES.load(Ordering::Acquire)
     }
 
     /// Returns the number of objects freed since startup.
-    pub fn dropped_objects(&self) -> u64 {
+    pub(crate) fn dropped_objects(&self) -> u64 {
         DROPPED_OBJECTS.load(Ordering::Acquire)
     }
 
     /// Returns the fsynced offset and any fsync error that has not been cleared.
-    pub fn fsync_state(&self) -> FsyncState {
+    pub(crate) fn fsync_state(&self) -> FsyncState {
         // Load the offset before the errno. In the opposite order, the offset of a successful fsync could be returned
         // without the error of an earlier fsync that failed.
         let synced_upto = SYNCED_UPTO.load(Ordering::Acquire);
@@ -140,7 +141,7 @@ impl Bio {
     }
 
     /// Clears the fsync error after the caller has handled it.
-    pub fn clear_fsync_error(&self) {
+    pub(crate) fn clear_fsync_error(&self) {
         FSYNC_ERRNO.store(0, Ordering::Release);
     }
 

@@ -75,7 +75,7 @@ impl Clock {
     }
 
     /// Updates the cached time, which then stays constant until the next call.
-    pub fn refresh(&mut self) {
+    pub(crate) fn refresh(&mut self) {
         let ticks = ticks();
         self.stale_at = ticks.saturating_add(self.stale_after);
         let passed = ticks_to_ns(ticks.wrapping_sub(self.read_ticks));
@@ -101,16 +101,16 @@ impl Clock {
     /// Returns true if the cached time is stale at tick count `ticks`. The commands of one event loop iteration can
     /// take long in total.
     #[inline]
-    pub fn is_stale(&self, ticks: u64) -> bool {
+    pub(crate) fn is_stale(&self, ticks: u64) -> bool {
         ticks >= self.stale_at
     }
 
     /// Saves the cached time, so that `thaw` can restore it after a nested event loop iteration.
-    pub fn freeze(&self) -> Frozen {
+    pub(crate) fn freeze(&self) -> Frozen {
         Frozen { wall_us: self.wall_us, mono_ns: self.mono_ns }
     }
 
-    pub fn thaw(&mut self, frozen: Frozen) {
+    pub(crate) fn thaw(&mut self, frozen: Frozen) {
         (self.wall_us, self.mono_ns) = (frozen.wall_us, frozen.mono_ns);
         self.wall = Millis(self.wall_us.div_euclid(1000));
     }
@@ -123,30 +123,30 @@ impl Clock {
 
     /// Returns the wall clock time without any adjustments made since startup. Use it to measure durations.
     #[inline]
-    pub fn steady(&self) -> Millis {
+    pub(crate) fn steady(&self) -> Millis {
         Millis(self.ahead_ms + (self.mono_ns / 1_000_000) as i64)
     }
 
     /// Converts a wall clock time to the `steady` clock, so that later clock adjustments do not change the length of a
     /// wait.
-    pub fn to_steady(&self, at: Millis) -> Millis {
+    pub(crate) fn to_steady(&self, at: Millis) -> Millis {
         self.steady().plus(at.since(self.wall))
     }
 
     /// Returns the cached wall clock time in Unix microseconds (TIME, SLOWLOG).
     #[inline]
-    pub fn now_us(&self) -> i64 {
+    pub(crate) fn now_us(&self) -> i64 {
         self.wall_us
     }
 
     /// Returns the cached monotonic time in microseconds.
     #[inline]
-    pub fn mono_us(&self) -> u64 {
+    pub(crate) fn mono_us(&self) -> u64 {
         self.mono_ns / 1000
     }
 
     /// Describes the clock source for the `monotonic clock: ...` log line at startup.
-    pub fn description(&self) -> String {
+    pub(crate) fn description(&self) -> String {
         if TSC.load(Relaxed) {
             let ticks_per_us = (1000u64 << 32) as f64 / NS_PER_TICK.load(Relaxed) as f64;
             format!("X86 TSC @ {ticks_per_us:.0} ticks/us")
@@ -156,12 +156,12 @@ impl Clock {
     }
 
     /// Returns the monotonic time in milliseconds.
-    pub fn mono_ms(&self) -> Millis {
+    pub(crate) fn mono_ms(&self) -> Millis {
         Millis((self.mono_us() / 1000) as i64)
     }
 
     /// Returns the monotonic time in seconds, used for the intervals between fsyncs, rewrites and log messages.
-    pub fn mono_secs(&self) -> u64 {
+    pub(crate) fn mono_secs(&self) -> u64 {
         self.mono_us() / 1_000_000
     }
 }
@@ -173,7 +173,7 @@ impl Default for Clock {
 }
 
 /// Reads the monotonic clock, bypassing the cache.
-pub fn monotonic_ns() -> u64 {
+pub(crate) fn monotonic_ns() -> u64 {
     nanoseconds(libc::CLOCK_BOOTTIME)
 }
 
@@ -183,14 +183,14 @@ fn nanoseconds(clock: libc::clockid_t) -> u64 {
 }
 
 /// Reads the wall clock in Unix microseconds, bypassing the cache.
-pub fn wall_us() -> i64 {
+pub(crate) fn wall_us() -> i64 {
     let t = read(libc::CLOCK_REALTIME);
     t.tv_sec * 1_000_000 + t.tv_nsec / 1000
 }
 
 /// Returns a counter for timing short intervals. Only differences are meaningful; convert them with `ticks_to_ns`.
 #[inline]
-pub fn ticks() -> u64 {
+pub(crate) fn ticks() -> u64 {
     #[cfg(target_arch = "x86_64")]
     if TSC.load(Relaxed) {
         return tsc();
@@ -206,19 +206,19 @@ fn awake_ns() -> u64 {
 
 /// Converts a difference of two [`ticks`].
 #[inline]
-pub fn ticks_to_ns(delta: u64) -> u64 {
+pub(crate) fn ticks_to_ns(delta: u64) -> u64 {
     ((u128::from(delta) * u128::from(NS_PER_TICK.load(Relaxed))) >> 32) as u64
 }
 
 /// Returns the nanoseconds since the tick count `start`. Returns 0 if the counter went backwards, which can happen
 /// between CPUs or after a VM migration.
 #[inline]
-pub fn ns_since(start: u64) -> u64 {
+pub(crate) fn ns_since(start: u64) -> u64 {
     ticks_to_ns(ticks().saturating_sub(start))
 }
 
 /// Converts nanoseconds to ticks, saturating at `u64::MAX`.
-pub fn ns_to_ticks(ns: u64) -> u64 {
+pub(crate) fn ns_to_ticks(ns: u64) -> u64 {
     let ticks = (u128::from(ns) << 32) / u128::from(NS_PER_TICK.load(Relaxed).max(1));
     u64::try_from(ticks).unwrap_or(u64::MAX)
 }

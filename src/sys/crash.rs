@@ -24,9 +24,9 @@ use crate::sys::path_slot::PathSlot;
 use crate::sys::stack_text::StackText;
 
 mod dump;
-pub mod memory;
+pub(crate) mod memory;
 mod symbols;
-pub mod watchdog;
+pub(crate) mod watchdog;
 
 const SIGNALS: [libc::c_int; 5] = [libc::SIGSEGV, libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGABRT];
 const STACK_SIZE: usize = 1 << 20;
@@ -58,7 +58,7 @@ pub fn install(version: &'static str, crash_log_enabled: bool) {
 
 /// Applies `crash-log-enabled`. When it is off, fatal signals have their default action, and a panic logs only its
 /// message and location.
-pub fn set_enabled(enabled: bool) {
+pub(crate) fn set_enabled(enabled: bool) {
     ENABLED.store(enabled, SeqCst);
     for signal in SIGNALS {
         if enabled {
@@ -70,14 +70,14 @@ pub fn set_enabled(enabled: bool) {
 }
 
 /// Applies `use-exit-on-panic`, which makes a panic exit with status 1 instead of raising SIGABRT.
-pub fn set_exit_on_panic(exit: bool) {
+pub(crate) fn set_exit_on_panic(exit: bool) {
     EXITS.store(exit, SeqCst);
 }
 
 /// Adds a report section, printed under `------ title ------` in registration order. `text` runs in the signal handler
 /// after the stack trace; if it faults, the report ends there. `state` must not move or be dropped until the process
 /// exits.
-pub fn register_section<T: 'static>(title: &'static str, state: &T, text: fn(&T) -> String) {
+pub(crate) fn register_section<T: 'static>(title: &'static str, state: &T, text: fn(&T) -> String) {
     let at = std::ptr::from_ref(state) as usize;
     // SAFETY: the caller keeps `state` at this address. It may be partially modified by the crashed thread or by one
     // that is still running; a resulting second fault ends the report.
@@ -87,7 +87,7 @@ pub fn register_section<T: 'static>(title: &'static str, state: &T, text: fn(&T)
 }
 
 /// Sets the pid file to remove on a crash. `None` leaves the file in place.
-pub fn set_pidfile(path: Option<&Path>) {
+pub(crate) fn set_pidfile(path: Option<&Path>) {
     match path {
         Some(path) => PIDFILE.set(path),
         None => PIDFILE.clear(),
@@ -104,7 +104,7 @@ pub fn fault() {
 
 /// Gives the calling thread an alternate signal stack for the crash report. Its pages use no memory until they are
 /// touched.
-pub fn use_alternate_stack() {
+pub(crate) fn use_alternate_stack() {
     // SAFETY: a new anonymous mapping, which is never unmapped, becomes the alternate stack of this thread.
     unsafe {
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_STACK;

@@ -88,7 +88,7 @@ const ATTEMPTS_MAX: u32 = 1000;
 
 impl FlockGuard {
     /// Locks the file at `path`, creating it if necessary. Fails with `WouldBlock` if another process holds the lock.
-    pub fn acquire(path: &Path, mode: LockMode) -> io::Result<FlockGuard> {
+    pub(crate) fn acquire(path: &Path, mode: LockMode) -> io::Result<FlockGuard> {
         let mut attempts = 0;
         loop {
             attempts += 1;
@@ -113,7 +113,7 @@ impl FlockGuard {
     }
 
     /// Takes an exclusive lock on a directory itself.
-    pub fn acquire_dir(dir: &Path) -> io::Result<FlockGuard> {
+    pub(crate) fn acquire_dir(dir: &Path) -> io::Result<FlockGuard> {
         let file = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
         try_lock(&file, LockMode::Exclusive)?;
         register_fd(file.as_raw_fd());
@@ -129,7 +129,7 @@ impl Drop for FlockGuard {
 
 impl FileLock {
     /// Acquires the lock for a data file. The file need not exist, but its directory must.
-    pub fn acquire(data_file: &Path, mode: LockMode, info: &LockInfo) -> Result<FileLock, LockError> {
+    pub(crate) fn acquire(data_file: &Path, mode: LockMode, info: &LockInfo) -> Result<FileLock, LockError> {
         let io_error = |error, lock_file: &Path| LockError::Io { error, lock_file: lock_file.to_path_buf() };
         let path = lock_file_path(data_file).map_err(|error| io_error(error, data_file))?;
         match FlockGuard::acquire(&path, mode) {
@@ -158,13 +158,13 @@ impl FileLock {
     }
 
     /// Returns what a process has recorded about itself in the lock files that it has open.
-    pub fn info_of_process(pid: u32) -> Option<LockInfo> {
+    pub(crate) fn info_of_process(pid: u32) -> Option<LockInfo> {
         let lock_files = super::procfs::open_files(pid).filter(|path| path.extension().is_some_and(|e| e == "lock"));
         lock_files.filter(|path| path.is_file()).filter_map(|path| read_info(&path)).find(|info| info.pid == pid as i32)
     }
 
     /// Converts the lock to another mode.
-    pub fn set_mode(&mut self, mode: LockMode) -> Result<(), LockError> {
+    pub(crate) fn set_mode(&mut self, mode: LockMode) -> Result<(), LockError> {
         if mode == self.mode {
             return Ok(());
         }
@@ -179,7 +179,7 @@ impl FileLock {
     }
 
     /// Returns the path of the lock file for a data file.
-    pub fn path_for(data_file: &Path) -> io::Result<PathBuf> {
+    pub(crate) fn path_for(data_file: &Path) -> io::Result<PathBuf> {
         lock_file_path(data_file)
     }
 
@@ -207,7 +207,7 @@ impl Drop for FileLock {
 }
 
 /// Closes the lock descriptors in a forked child, so that the locks are released when the parent exits.
-pub fn close_in_child() {
+pub(crate) fn close_in_child() {
     for slot in &HELD {
         let fd = slot.swap(-1, SeqCst);
         if fd >= 0 {

@@ -22,7 +22,7 @@ pub fn create_new(path: &Path, mode: u32) -> io::Result<File> {
 }
 
 /// Like `create_new`, but the file is readable and writable only by its owner.
-pub fn create_new_private(path: &Path) -> io::Result<File> {
+pub(crate) fn create_new_private(path: &Path) -> io::Result<File> {
     create_new(path, 0o600)
 }
 
@@ -36,12 +36,12 @@ pub fn may_write(path: &Path) -> io::Result<()> {
 }
 
 /// Checks that a new file, directory or socket can be created at `path`.
-pub fn may_create(path: &Path) -> io::Result<()> {
+pub(crate) fn may_create(path: &Path) -> io::Result<()> {
     Ok(access(parent_dir(path), AccessFlags::W_OK | AccessFlags::X_OK)?)
 }
 
 /// Fsyncs a directory, so that new names and renames in it survive a power failure.
-pub fn fsync_dir(dir: &Path) -> io::Result<()> {
+pub(crate) fn fsync_dir(dir: &Path) -> io::Result<()> {
     let dir = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
     match dir.sync_all() {
         // Some file systems do not support fsync on a directory, and keep directory entries durable by themselves.
@@ -51,14 +51,14 @@ pub fn fsync_dir(dir: &Path) -> io::Result<()> {
 }
 
 /// Renames a file and fsyncs the target directory. The file's contents must already be fsynced.
-pub fn rename_durable(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn rename_durable(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)?;
     fsync_dir(parent_dir(to))
 }
 
 /// Atomically replaces the contents of a file by writing, fsyncing and renaming a temporary file. Preserves the owner
 /// and permissions, and follows a symlink at `path`. `mode` applies only if the file does not exist yet.
-pub fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
+pub(crate) fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let before = std::fs::metadata(&path).ok();
     if before.as_ref().is_some_and(|before| !before.is_file()) {
@@ -86,7 +86,7 @@ pub fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
 
 /// Like `replace_file`, but for user-supplied files. Overwrites the file in place if it cannot be replaced, as with a
 /// single file that is bind-mounted into a container.
-pub fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
+pub(crate) fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     replace_file(path, text, mode).or_else(|error| match requires_in_place_write(&error) && path.is_file() {
         true => write_in_place(path, text),
         false => Err(error),
@@ -95,7 +95,7 @@ pub fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
 
 /// Returns true if `error` means that the file cannot be replaced but may still be writable in place: the directory is
 /// not writable, or the file is a bind mount. A full disk does not qualify.
-pub fn requires_in_place_write(error: &io::Error) -> bool {
+pub(crate) fn requires_in_place_write(error: &io::Error) -> bool {
     let reasons = [Errno::EBUSY, Errno::EXDEV, Errno::EACCES, Errno::EPERM, Errno::EROFS];
     error.raw_os_error().is_some_and(|errno| reasons.contains(&Errno::from_raw(errno)))
 }
@@ -129,7 +129,7 @@ fn copy_ownership(before: &Metadata, file: &File) -> io::Result<()> {
 }
 
 /// Returns the directory that contains `path`, or `.` for a bare file name.
-pub fn parent_dir(path: &Path) -> &Path {
+pub(crate) fn parent_dir(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

@@ -26,7 +26,7 @@ use nix::unistd::{getppid, pipe2};
 use crate::sys::{crash, file_lock, log, signals};
 
 /// Forks a child that runs `work` and exits with the returned code. Returns the child's pid in the parent.
-pub fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
+pub(crate) fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
     // SAFETY: the caller is the main thread, and the bio thread holds no lock that the child uses. Children do not
     // touch its queue, and the allocator handles its own locks at the fork.
     match unsafe { nix::unistd::fork() }? {
@@ -49,13 +49,13 @@ pub fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
 }
 
 /// Exits immediately, without running destructors or atexit handlers.
-pub fn exit_now(status: i32) -> ! {
+pub(crate) fn exit_now(status: i32) -> ! {
     // SAFETY: _exit has no preconditions.
     unsafe { libc::_exit(status) }
 }
 
 /// Asks the kernel to kill the calling child when `server` exits. Returns false if the server has already exited.
-pub fn exit_with_parent(server: Pid) -> bool {
+pub(crate) fn exit_with_parent(server: Pid) -> bool {
     // If this fails, a persistence child still exits when its next report cannot be sent.
     let _ = prctl::set_pdeathsig(Signal::SIGKILL);
     getppid() == server
@@ -63,7 +63,7 @@ pub fn exit_with_parent(server: Pid) -> bool {
 
 /// Returns true if the process would survive `call`. Runs it in a child, so that a seccomp filter kills only that
 /// child.
-pub fn survives_syscall(call: fn()) -> bool {
+pub(crate) fn survives_syscall(call: fn()) -> bool {
     // SAFETY: the child only makes system calls and then exits.
     match unsafe { nix::unistd::fork() } {
         Ok(nix::unistd::ForkResult::Parent { child }) => wait(child) == ExitStatus::Code(0),
@@ -95,7 +95,7 @@ pub enum ExitStatus {
 }
 
 /// Returns the child's exit status if it has terminated, without blocking. After that, its pid may be reused.
-pub fn wait_nohang(pid: Pid) -> Option<ExitStatus> {
+pub(crate) fn wait_nohang(pid: Pid) -> Option<ExitStatus> {
     wait_with(pid, Some(WaitPidFlag::WNOHANG))
 }
 
@@ -106,7 +106,7 @@ pub fn wait(pid: Pid) -> ExitStatus {
 
 /// Reaps terminated children that the server did not start: orphans adopted as PID 1 of a container, and children of a
 /// wrapper script that exec'd the server.
-pub fn reap_unknown_children(is_ours: impl Fn(Pid) -> bool) {
+pub(crate) fn reap_unknown_children(is_ours: impl Fn(Pid) -> bool) {
     let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     let ended = || waitid(Id::All, flags).ok().and_then(|status| status.pid());
     // Stop at the first child that the server started itself, because its exit status is collected elsewhere. Its
@@ -129,7 +129,7 @@ fn wait_with(pid: Pid, flags: Option<WaitPidFlag>) -> Option<ExitStatus> {
 }
 
 /// Asks a child to stop immediately. The signal is SIGUSR1, which distinguishes this from a crash.
-pub fn kill_child(pid: Pid) {
+pub(crate) fn kill_child(pid: Pid) {
     // This fails only if the child is already gone.
     let _ = kill(pid, Signal::SIGUSR1);
 }
@@ -207,14 +207,14 @@ impl ReportReader {
 }
 
 /// Creates a report pipe. Drop the reader in the child and the writer in the parent.
-pub fn report_pipe() -> io::Result<(ReportReader, ReportWriter)> {
+pub(crate) fn report_pipe() -> io::Result<(ReportReader, ReportWriter)> {
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
     Ok((ReportReader(reader.into()), ReportWriter(writer.into())))
 }
 
 /// Returns the private dirty bytes of this process. In a child, these are the pages copied by copy-on-write plus its
 /// own allocations. Takes about 10 ms per GB of mapped memory.
-pub fn private_dirty_bytes() -> u64 {
+pub(crate) fn private_dirty_bytes() -> u64 {
     std::fs::read_to_string("/proc/self/smaps_rollup")
         .or_else(|_| std::fs::read_to_string("/proc/self/smaps"))
         .map_or(0, |text| sum_private_dirty(&text))
@@ -228,13 +228,13 @@ fn sum_private_dirty(smaps: &str) -> u64 {
 }
 
 /// Returns this process's `oom_score_adj`, or 0 if it cannot be read.
-pub fn oom_score_adj() -> i32 {
+pub(crate) fn oom_score_adj() -> i32 {
     let text = std::fs::read_to_string("/proc/self/oom_score_adj");
     text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
 /// Sets this process's `oom_score_adj` (-1000 to 1000). Lowering it requires privileges.
-pub fn set_oom_score_adj(value: i32) -> io::Result<()> {
+pub(crate) fn set_oom_score_adj(value: i32) -> io::Result<()> {
     std::fs::write("/proc/self/oom_score_adj", value.to_string())
 }
 
@@ -245,7 +245,7 @@ pub mod tests {
     /// Runs `work` in a forked child, so that it can change process-wide state such as the logger, signal handlers or
     /// title. Returns the exit code, or 1000 plus the signal number. The child is killed after 60 seconds, because it
     /// can deadlock on a standard library lock that another test thread held at the fork.
-    pub fn in_child(work: impl FnOnce() -> i32) -> i32 {
+    pub(crate) fn in_child(work: impl FnOnce() -> i32) -> i32 {
         let pid = fork_child(work).unwrap();
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
         loop {

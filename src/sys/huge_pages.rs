@@ -41,17 +41,17 @@ static COLLAPSED_BYTES: AtomicUsize = AtomicUsize::new(0);
 static FAILURE_ERRNO: AtomicI32 = AtomicI32::new(0);
 
 /// Returns true if a pass is running.
-pub fn is_collapsing() -> bool {
+pub(crate) fn is_collapsing() -> bool {
     RUNNING.load(Relaxed)
 }
 
 /// Returns the bytes that the last complete pass collapsed or found already in huge pages.
-pub fn collapsed_bytes() -> usize {
+pub(crate) fn collapsed_bytes() -> usize {
     COLLAPSED_BYTES.load(Relaxed)
 }
 
 /// Returns the error if a pass has found that the kernel cannot collapse huge pages.
-pub fn last_error() -> Option<io::Error> {
+pub(crate) fn last_error() -> Option<io::Error> {
     Some(FAILURE_ERRNO.load(Relaxed)).filter(|&errno| errno != 0).map(io::Error::from_raw_os_error)
 }
 
@@ -61,7 +61,7 @@ pub fn stop() {
 }
 
 /// Starts a pass, unless one is already running.
-pub fn start_collapse() -> io::Result<()> {
+pub(crate) fn start_collapse() -> io::Result<()> {
     if RUNNING.swap(true, Relaxed) {
         return Ok(());
     }

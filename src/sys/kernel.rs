@@ -25,7 +25,7 @@ pub struct KernelChecks {
     pub clocksource: Option<String>,
 }
 
-pub fn kernel_checks() -> KernelChecks {
+pub(crate) fn kernel_checks() -> KernelChecks {
     kernel_checks_under(Path::new("/"))
 }
 
@@ -41,7 +41,7 @@ fn kernel_checks_under(root: &Path) -> KernelChecks {
 }
 
 /// Disables transparent huge pages for this process. After a fork, modifying a key then copies 4 KB instead of 2 MB.
-pub fn disable_transparent_hugepages() -> io::Result<()> {
+pub(crate) fn disable_transparent_hugepages() -> io::Result<()> {
     // SAFETY: this `prctl` call takes only integers.
     if unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) } < 0 {
         Err(io::Error::last_os_error())
@@ -52,7 +52,7 @@ pub fn disable_transparent_hugepages() -> io::Result<()> {
 
 /// Returns true if a seccomp filter may apply to this process. A service manager's filter can kill the process for an
 /// unexpected system call, so callers skip optional calls in that case.
-pub fn has_seccomp_filter() -> bool {
+pub(crate) fn has_seccomp_filter() -> bool {
     // Read `/proc`, because the filter could also forbid `prctl`. A kernel without seccomp has no such line. Without
     // `/proc`, assume a filter.
     read_to_string("/proc/self/status").map_or(true, |status| {
@@ -61,13 +61,13 @@ pub fn has_seccomp_filter() -> bool {
 }
 
 /// Returns the page size in bytes: 4 KiB on most machines, up to 64 KiB on some.
-pub fn page_size() -> usize {
+pub(crate) fn page_size() -> usize {
     // SAFETY: sysconf has no preconditions.
     usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096)
 }
 
 /// Returns the machine's physical memory in bytes.
-pub fn total_ram() -> u64 {
+pub(crate) fn total_ram() -> u64 {
     static PAGES: OnceLock<u64> = OnceLock::new();
     // SAFETY: sysconf has no preconditions.
     let pages = PAGES.get_or_init(|| u64::try_from(unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) }).unwrap_or(0));
@@ -76,12 +76,12 @@ pub fn total_ram() -> u64 {
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors, or `None` if there is no limit below the
 /// machine's RAM.
-pub fn cgroup_memory_limit() -> Option<u64> {
+pub(crate) fn cgroup_memory_limit() -> Option<u64> {
     memory_limit_of("self")
 }
 
 /// Like `cgroup_memory_limit`, for the process with the given pid.
-pub fn memory_limit_of(process: &str) -> Option<u64> {
+pub(crate) fn memory_limit_of(process: &str) -> Option<u64> {
     let groups = read_to_string(format!("/proc/{process}/cgroup")).ok()?;
     cgroup_limit(&groups, Path::new("/sys/fs/cgroup")).filter(|&limit| limit < total_ram())
 }
@@ -119,7 +119,7 @@ fn smallest(root: &Path, group: &str, file: &str) -> Option<u64> {
 }
 
 /// Returns the system name, release and machine type for INFO's `os` field.
-pub fn uname() -> &'static str {
+pub(crate) fn uname() -> &'static str {
     static NAME: OnceLock<String> = OnceLock::new();
     NAME.get_or_init(|| match nix::sys::utsname::uname() {
         Ok(name) => [name.sysname(), name.release(), name.machine()].map(|part| part.to_string_lossy()).join(" "),

@@ -143,12 +143,12 @@ const MAX_CAPTURED: usize = 12;
 
 /// Starts capturing this thread's warnings, so that a startup failure can be explained to a user who does not see the
 /// log. The cause is often in the lines before the final error.
-pub fn capture_warnings() {
+pub(crate) fn capture_warnings() {
     CAPTURED.set(Some(Vec::new()));
 }
 
 /// Returns the captured warnings and stops capturing.
-pub fn take_captured_warnings() -> Vec<String> {
+pub(crate) fn take_captured_warnings() -> Vec<String> {
     CAPTURED.take().unwrap_or_default()
 }
 
@@ -163,7 +163,7 @@ fn capture(text: &fmt::Arguments<'_>) {
 }
 
 /// Changes the level at run time.
-pub fn set_level(level: Level) {
+pub(crate) fn set_level(level: Level) {
     LEVEL.store(level as u8, Relaxed);
     log::set_max_level(match level {
         Level::Debug => log::LevelFilter::Trace,
@@ -175,12 +175,12 @@ pub fn set_level(level: Level) {
 }
 
 /// Sets the role letter of subsequent log lines.
-pub fn set_role(role: Role) {
+pub(crate) fn set_role(role: Role) {
     ROLE.store(role as u8, Relaxed);
 }
 
 /// Writes one line without locking or allocating. This is async-signal-safe unless syslog is enabled.
-pub fn log_raw(level: Level, text: &str) {
+pub(crate) fn log_raw(level: Level, text: &str) {
     if (level as u8) < LEVEL.load(Relaxed) || level == Level::Nothing {
         return;
     }
@@ -192,7 +192,7 @@ pub fn log_raw(level: Level, text: &str) {
 }
 
 /// Writes `text` at warning level without a prefix or newline. Used for the body of the crash report.
-pub fn log_text(text: &str) {
+pub(crate) fn log_text(text: &str) {
     if LEVEL.load(Relaxed) > Level::Warning as u8 {
         return;
     }
@@ -326,7 +326,7 @@ fn prefix(level: Level, offset: Offset) -> Prefix {
 
 /// Returns the UTC offset in seconds east at Unix time `secs`. Queries the C library at most once per minute, because
 /// offsets change only at minute boundaries.
-pub fn local_offset(secs: i64) -> i64 {
+pub(crate) fn local_offset(secs: i64) -> i64 {
     let minute = secs.div_euclid(60);
     if OFFSET_MINUTE.swap(minute, Relaxed) != minute {
         let mut tm = std::mem::MaybeUninit::<libc::tm>::zeroed();

@@ -41,7 +41,7 @@ impl<T: Send + 'static> BackgroundTask<T> {
     }
 
     /// Returns the result without blocking: `None` if it is not ready yet, and `Some(None)` if there will never be one.
-    pub fn try_result(&self) -> Option<Option<T>> {
+    pub(crate) fn try_result(&self) -> Option<Option<T>> {
         match self.result.try_recv() {
             Ok(answer) => Some(Some(answer)),
             Err(TryRecvError::Empty) => None,

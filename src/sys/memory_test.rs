@@ -22,7 +22,7 @@ impl PageChecksum {
     /// # Safety
     /// The page must be mapped, and nothing else may access it from the start of pass 0 to the end of pass 1.
     #[inline]
-    pub unsafe fn test_page(&mut self, page: *mut u64, pass: usize) {
+    pub(crate) unsafe fn test_page(&mut self, page: *mut u64, pass: usize) {
         for i in 0..PAGE / size_of::<u64>() {
             // SAFETY: the word is within the page, to which the caller has exclusive access.
             unsafe {
@@ -41,7 +41,7 @@ impl PageChecksum {
 /// Tests `bytes` of newly allocated memory for `rounds` rounds, by writing and verifying position-dependent values and
 /// their complements. Calls `on_round` at the start of each round. Returns whether the test passed, or `None` if the
 /// allocation failed.
-pub fn test_free_memory(bytes: usize, rounds: u32, mut on_round: impl FnMut(u32)) -> Option<bool> {
+pub(crate) fn test_free_memory(bytes: usize, rounds: u32, mut on_round: impl FnMut(u32)) -> Option<bool> {
     let mut words: Vec<u64> = Vec::new();
     words.try_reserve_exact(bytes / size_of::<u64>()).ok()?;
     words.resize(bytes / size_of::<u64>(), 0);

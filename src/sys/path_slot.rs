@@ -43,7 +43,7 @@ impl PathSlot {
     }
 
     /// Unlinks the file if a path is set, and returns true on success. Async-signal-safe.
-    pub fn unlink(&self) -> bool {
+    pub(crate) fn unlink(&self) -> bool {
         // SAFETY: the bytes are NUL-terminated, either by `set` or by their initial zeros.
         !self.is_empty() && unsafe { libc::unlink(self.0.as_ptr().cast()) } == 0
     }

@@ -11,7 +11,7 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::unistd::pipe2;
 
 /// Creates a pipe with a non-blocking read end for the server and a blocking write end for the child.
-pub fn from_child() -> io::Result<(File, File)> {
+pub(crate) fn from_child() -> io::Result<(File, File)> {
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC)?;
     let reader = File::from(reader);
     fcntl(&reader, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
@@ -20,7 +20,7 @@ pub fn from_child() -> io::Result<(File, File)> {
 
 /// Creates a pipe on which a child blocks until the server closes its end. Returns the child's end and the server's
 /// end.
-pub fn to_child() -> io::Result<(File, File)> {
+pub(crate) fn to_child() -> io::Result<(File, File)> {
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC)?;
     Ok((File::from(reader), File::from(writer)))
 }

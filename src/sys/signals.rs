@@ -62,14 +62,14 @@ fn set(signals: &[Signal], handler: SigHandler, flags: SaFlags) -> io::Result<()
 }
 
 /// Returns the descriptor that becomes readable when a signal arrives, or `None` before `install`.
-pub fn wake_fd() -> Option<BorrowedFd<'static>> {
+pub(crate) fn wake_fd() -> Option<BorrowedFd<'static>> {
     let fd = WAKE_FD.load(SeqCst);
     // SAFETY: once stored, the descriptor is never closed.
     (fd >= 0).then(|| unsafe { BorrowedFd::borrow_raw(fd) })
 }
 
 /// Wakes the event loop. Can be called from a signal handler or from any thread.
-pub fn wake() {
+pub(crate) fn wake() {
     let one = 1u64.to_ne_bytes();
     // SAFETY: the buffer holds the eight bytes that an eventfd requires. Errors (a full counter or a missing
     // descriptor) are harmless.
@@ -77,13 +77,13 @@ pub fn wake() {
 }
 
 /// Returns true if a SIGTERM or SIGINT is pending.
-pub fn shutdown_requested() -> bool {
+pub(crate) fn shutdown_requested() -> bool {
     TERMINATE.load(SeqCst) != 0
 }
 
 /// Returns and clears the pending signals. Also drains the descriptor, so that the next signal wakes the event loop
 /// again.
-pub fn take_pending() -> Pending {
+pub(crate) fn take_pending() -> Pending {
     let mut count = [0u8; 8];
     // Drain first, so that a signal that arrives in between causes a spurious wake-up rather than being missed.
     // SAFETY: the buffer has room for the eight bytes that an eventfd returns.
@@ -97,12 +97,12 @@ pub fn take_pending() -> Pending {
 
 /// Sets whether a shutdown is in progress. The first SIGTERM or SIGINT sets this automatically. SHUTDOWN should set it,
 /// and an aborted shutdown should clear it.
-pub fn set_stopping(stopping: bool) {
+pub(crate) fn set_stopping(stopping: bool) {
     STOPPING.store(stopping, SeqCst);
 }
 
 /// Sets the temporary file to remove if a SIGINT ends the process during a foreground save.
-pub fn set_temp_file(path: Option<&Path>) {
+pub(crate) fn set_temp_file(path: Option<&Path>) {
     match path {
         Some(path) => TEMP_FILE.set(path),
         None => TEMP_FILE.clear(),
@@ -110,7 +110,7 @@ pub fn set_temp_file(path: Option<&Path>) {
 }
 
 /// Resets signal handling in a forked child, so that SIGTERM and SIGUSR1 terminate it and SIGINT is ignored.
-pub fn reset_in_child() {
+pub(crate) fn reset_in_child() {
     let defaults = [Signal::SIGTERM, Signal::SIGUSR1, Signal::SIGCHLD];
     // `sigaction` fails only for invalid signal numbers.
     let _ = set(&defaults, SigHandler::SigDfl, SaFlags::empty());

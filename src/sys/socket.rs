@@ -18,7 +18,7 @@ pub fn recv(fd: RawFd, buf: &mut [u8]) -> io::Result<usize> {
 }
 
 /// Like `recv`, but appends at most `max` bytes to `buf`, using its uninitialized spare capacity.
-pub fn recv_append(fd: RawFd, buf: &mut Vec<u8>, max: usize) -> io::Result<usize> {
+pub(crate) fn recv_append(fd: RawFd, buf: &mut Vec<u8>, max: usize) -> io::Result<usize> {
     let spare = buf.spare_capacity_mut();
     let len = spare.len().min(max);
     // SAFETY: the kernel writes only to `spare`, and not beyond `len`. No source address is requested.
@@ -46,7 +46,7 @@ pub fn listen(fd: BorrowedFd<'_>, backlog: u32) -> io::Result<()> {
 
 /// Sets SO_RCVLOWAT, so that the socket is reported as readable only when `bytes` bytes are available or the connection
 /// has closed. A read still returns whatever is available. nix does not expose this option.
-pub fn set_low_water(fd: RawFd, bytes: usize) -> io::Result<()> {
+pub(crate) fn set_low_water(fd: RawFd, bytes: usize) -> io::Result<()> {
     let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
     let len = size_of_val(&bytes) as libc::socklen_t;
     // SAFETY: the pointer refers to `bytes`, whose size is `len`.
@@ -56,7 +56,7 @@ pub fn set_low_water(fd: RawFd, bytes: usize) -> io::Result<()> {
 
 /// Creates a non-blocking Multipath TCP socket, whose connections can use several network paths if the peer supports
 /// that. nix does not expose this protocol.
-pub fn multipath(ipv6: bool) -> io::Result<OwnedFd> {
+pub(crate) fn multipath(ipv6: bool) -> io::Result<OwnedFd> {
     let family = if ipv6 { libc::AF_INET6 } else { libc::AF_INET };
     let kind = libc::SOCK_STREAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
     // SAFETY: the call takes only integers.

@@ -29,7 +29,7 @@ const FACILITIES: [(&str, libc::c_int); 9] = [
 ];
 
 /// Looks up a facility by name, ignoring case.
-pub fn facility(name: &str) -> Option<libc::c_int> {
+pub(crate) fn facility(name: &str) -> Option<libc::c_int> {
     FACILITIES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|&(_, number)| number)
 }
 

@@ -60,7 +60,7 @@ impl X509 {
     }
 
     /// Parses a certificate from a CA file, with the trust settings that follow a `TRUSTED CERTIFICATE`.
-    pub fn parse_with_trust_settings(der: &[u8]) -> Option<X509> {
+    pub(crate) fn parse_with_trust_settings(der: &[u8]) -> Option<X509> {
         // SAFETY: the pointer and the length describe `der`; the result is a new object.
         unsafe { Owned::new(lc::d2i_X509_AUX(ptr::null_mut(), &mut der.as_ptr(), der.len() as _), lc::X509_free) }
             .map(X509::with_openssl_leniency)
@@ -88,7 +88,7 @@ impl X509 {
     }
 
     /// Returns the subject name in DER.
-    pub fn subject(&self) -> &[u8] {
+    pub(crate) fn subject(&self) -> &[u8] {
         let (mut der, mut len) = (ptr::null(), 0);
         // SAFETY: the name and its encoding belong to the certificate, which outlives the returned slice.
         unsafe {
@@ -100,7 +100,7 @@ impl X509 {
     }
 
     /// Returns true if the issuer name of this certificate is the subject name of `issuer`.
-    pub fn names_as_issuer(&self, issuer: &X509) -> bool {
+    pub(crate) fn names_as_issuer(&self, issuer: &X509) -> bool {
         // SAFETY: both certificates are valid, and each has both names.
         unsafe {
             lc::X509_NAME_cmp(lc::X509_get_issuer_name(self.0.get()), lc::X509_get_subject_name(issuer.0.get())) == 0
@@ -108,7 +108,7 @@ impl X509 {
     }
 
     /// Returns true if `issuer` has the right name and its key verifies the signature of this certificate.
-    pub fn is_signed_by(&self, issuer: &X509) -> bool {
+    pub(crate) fn is_signed_by(&self, issuer: &X509) -> bool {
         // SAFETY: both certificates are valid; the key belongs to `issuer` and is checked for null.
         let verified = self.names_as_issuer(issuer)
             && unsafe {
@@ -120,7 +120,7 @@ impl X509 {
     }
 
     /// Returns true if this certificate may sign others.
-    pub fn is_ca(&self) -> bool {
+    pub(crate) fn is_ca(&self) -> bool {
         // SAFETY: the certificate is valid.
         unsafe { lc::X509_check_ca(self.0.get()) != 0 }
     }
@@ -258,7 +258,7 @@ fn verify_error(code: c_int) -> VerifyError {
 
 /// Decrypts the first private key in `pem` and returns it as PKCS #8 DER. Returns `None` if the password is wrong or
 /// the encryption scheme is unknown; AWS-LC does not distinguish the two reliably.
-pub fn decrypt_private_key(pem: &[u8], password: &str) -> Option<Vec<u8>> {
+pub(crate) fn decrypt_private_key(pem: &[u8], password: &str) -> Option<Vec<u8>> {
     let password = CString::new(password).ok()?;
     // The DER form is shorter than its Base64 form, but re-encoding an EC key may add its public point, so leave extra
     // space.

@@ -9,7 +9,7 @@
 
 mod functions;
 mod fuzz;
-pub mod latency;
+pub(crate) mod latency;
 mod load;
 mod options;
 mod pool;

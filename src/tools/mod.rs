@@ -11,10 +11,10 @@
 //! name under which redis-server was started.
 
 pub mod benchmark;
-pub mod check_aof;
-pub mod check_dump;
+pub(crate) mod check_aof;
+pub(crate) mod check_dump;
 pub mod cli;
-pub mod connection;
+pub(crate) mod connection;
 pub mod stat;
 pub mod tls;
 
@@ -42,7 +42,7 @@ pub enum Tool {
 
 impl Tool {
     /// Returns the tool selected by the file name in the path `program`, if any.
-    pub fn from_program_name(program: &OsStr) -> Option<Tool> {
+    pub(crate) fn from_program_name(program: &OsStr) -> Option<Tool> {
         let name = Path::new(program).file_name()?.as_bytes();
         let is = |tool: &[u8]| name.windows(tool.len()).any(|part| part == tool);
         if is(b"redis-check-rdb") || is(b"redis-check-dump") {

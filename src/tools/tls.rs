@@ -80,7 +80,7 @@ impl Options {
 }
 
 /// The TLS options that take a value.
-pub const VALUE_OPTIONS: [&str; 7] =
+pub(crate) const VALUE_OPTIONS: [&str; 7] =
     ["--sni", "--cacert", "--cacertdir", "--cert", "--key", "--tls-ciphers", "--tls-ciphersuites"];
 
 /// A blocking TLS connection.
@@ -102,7 +102,7 @@ impl TlsStream {
     }
 
     /// Processes the available records without blocking. Returns true if data or EOF can be read.
-    pub fn has_input(&mut self) -> io::Result<bool> {
+    pub(crate) fn has_input(&mut self) -> io::Result<bool> {
         loop {
             match self.session.reader().read(&mut []) {
                 Ok(_) if !self.session.wants_read() => return Ok(true),
@@ -125,7 +125,7 @@ impl TlsStream {
         Ok(count)
     }
 
-    pub fn set_timeout(&self, limit: Option<Duration>) -> io::Result<()> {
+    pub(crate) fn set_timeout(&self, limit: Option<Duration>) -> io::Result<()> {
         self.socket.set_read_timeout(limit).and(self.socket.set_write_timeout(limit))
     }
 }

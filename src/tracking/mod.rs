@@ -8,7 +8,7 @@
 mod keys;
 mod prefixes;
 
-pub use keys::{ClearedKeys, Keys, TrackerId};
+pub use keys::{Keys, TrackerId};
 pub use prefixes::{Broadcast, Prefixes};
 
 #[derive(Default)]

@@ -33,7 +33,7 @@ impl DupFilter {
 
     /// Like `insert`, for a caller that computes the hashes of all members itself.
     #[inline(always)]
-    pub fn insert_hash(&mut self, hash: u64) -> bool {
+    pub(crate) fn insert_hash(&mut self, hash: u64) -> bool {
         if self.left == 0 {
             self.grow();
         }

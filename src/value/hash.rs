@@ -68,7 +68,7 @@ impl Default for Hash {
 impl Hash {
     /// Creates a hash from alternating fields and values. Returns `None` if a field is duplicated; `known_unique` skips
     /// that check for a packed result. Only the number of fields is checked against the limits, not their lengths.
-    pub fn from_pairs(mut pairs: ForwardListpack, known_unique: bool, limits: &Limits) -> Option<Hash> {
+    pub(crate) fn from_pairs(mut pairs: ForwardListpack, known_unique: bool, limits: &Limits) -> Option<Hash> {
         let fields = pairs.len() / 2;
         if fields > limits.hash_max_listpack_entries || pairs.as_ref().byte_len() > PACK_MAX {
             let mut hash = Hash::Packed(pairs);
@@ -93,7 +93,7 @@ impl Hash {
 
     /// Prepares for setting `fields` fields. Converts to a hash table up front if they would exceed the listpack limit,
     /// which avoids a linear search per field.
-    pub fn reserve(&mut self, fields: usize, limits: &Limits) {
+    pub(crate) fn reserve(&mut self, fields: usize, limits: &Limits) {
         if fields > limits.hash_max_listpack_entries && !matches!(self, Hash::Table(_)) {
             self.convert_to_table(limits.seed).fields.reserve(fields);
         }
@@ -106,7 +106,7 @@ impl Hash {
     }
 
     /// Like [`set`](Hash::set), but keeps the field's TTL.
-    pub fn set_value(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> bool {
+    pub(crate) fn set_value(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> bool {
         let fits = |packed: usize| may_pack(field.len(), value.len(), packed, limits);
         let (is_new, fields) = match self {
             Hash::Table(table) => return table.fields.insert(field, value),
@@ -123,7 +123,7 @@ impl Hash {
     }
 
     /// Like [`set`](Hash::set), but also sets the field's expire time.
-    pub fn set_with_expire(&mut self, field: &[u8], value: &[u8], at: Millis, limits: &Limits) -> bool {
+    pub(crate) fn set_with_expire(&mut self, field: &[u8], value: &[u8], at: Millis, limits: &Limits) -> bool {
         if let Hash::ListpackEx(listpack) = self
             && may_pack(field.len(), value.len(), listpack.as_ref().bytes().len(), limits)
             && listpack.as_ref().len() <= limits.hash_max_listpack_entries
@@ -180,7 +180,7 @@ impl Hash {
     /// Sets the same expire time on many fields in one pass. Returns false, without changing anything, if that is not
     /// faster than setting them individually. `decide` is called for each field in order with its current expire time,
     /// or with `None` if the field does not exist, and returns whether to set it.
-    pub fn try_set_expires_batched<'f>(
+    pub(crate) fn try_set_expires_batched<'f>(
         &mut self,
         fields: &[&'f [u8]],
         at: Millis,
@@ -208,7 +208,7 @@ impl Hash {
     }
 
     /// Removes a field if it has expired. Returns true if it was removed.
-    pub fn remove_if_expired(&mut self, field: &[u8], now: Millis) -> bool {
+    pub(crate) fn remove_if_expired(&mut self, field: &[u8], now: Millis) -> bool {
         self.as_ref().is_expired(field, now) && self.remove(field)
     }
 
@@ -230,7 +230,7 @@ impl Hash {
 
     /// Stores the firing time and id of the hash's record in the timing wheel, for `HashRef::wheel_record`. Does
     /// nothing if the hash has no storage for field TTLs.
-    pub fn set_wheel_record(&mut self, record: Option<(Millis, u16)>) {
+    pub(crate) fn set_wheel_record(&mut self, record: Option<(Millis, u16)>) {
         match self {
             Hash::Packed(_) => {}
             Hash::ListpackEx(listpack) => listpack.set_wheel_record(record),
@@ -243,7 +243,7 @@ impl Hash {
     }
 
     /// Frees the TTL index of a hash table if no field has a TTL.
-    pub fn drop_empty_expires(&mut self) {
+    pub(crate) fn drop_empty_expires(&mut self) {
         if let Hash::Table(table) = self {
             table.expires = table.expires.take().filter(|expires| !expires.is_empty());
         }
@@ -398,7 +398,7 @@ impl<'a> HashRef<'a> {
 
     /// Returns the earliest expire time of any field. This scans a small hash completely; `HashRef::expire_lower_bound`
     /// is cheaper.
-    pub fn first_expire(self) -> Option<Millis> {
+    pub(crate) fn first_expire(self) -> Option<Millis> {
         match self {
             HashRef::Packed(_) => None,
             HashRef::ListpackEx(listpack) => listpack.first_expire(),
@@ -407,7 +407,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// Returns true if any field has an expire time. In a small hash the search stops at the first such field.
-    pub fn has_expiring_field(self) -> bool {
+    pub(crate) fn has_expiring_field(self) -> bool {
         match self {
             HashRef::ListpackEx(listpack) => listpack.iter().any(|(_, _, at)| at.is_some()),
             _ => self.first_expire().is_some(),
@@ -417,7 +417,7 @@ impl<'a> HashRef<'a> {
     /// Returns a lower bound on the fields' expire times without scanning the hash. `None` means that no field has a
     /// TTL.
     #[inline]
-    pub fn expire_lower_bound(self) -> Option<Millis> {
+    pub(crate) fn expire_lower_bound(self) -> Option<Millis> {
         match self {
             HashRef::ListpackEx(listpack) => listpack.expire_lower_bound(),
             _ => self.first_expire(),
@@ -426,17 +426,17 @@ impl<'a> HashRef<'a> {
 
     /// Returns true if any field has expired at `now`.
     #[inline]
-    pub fn is_due(self, now: Millis) -> bool {
+    pub(crate) fn is_due(self, now: Millis) -> bool {
         self.expire_lower_bound().is_some_and(|at| at <= now) && self.first_expire().is_some_and(|at| at <= now)
     }
 
     /// Returns true if `field` has expired at `now`.
-    pub fn is_expired(self, field: &[u8], now: Millis) -> bool {
+    pub(crate) fn is_expired(self, field: &[u8], now: Millis) -> bool {
         self.expire_at(field).is_some_and(|at| at <= now)
     }
 
     /// Returns the firing time and id of the hash's record in the database's timing wheel.
-    pub fn wheel_record(self) -> Option<(Millis, u16)> {
+    pub(crate) fn wheel_record(self) -> Option<(Millis, u16)> {
         match self {
             HashRef::Packed(_) => None,
             HashRef::ListpackEx(listpack) => listpack.wheel_record(),
@@ -455,7 +455,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// Iterates over all fields with their values and optional expire times.
-    pub fn iter_with_expires(self) -> impl Iterator<Item = (Elem<'a>, Elem<'a>, Option<Millis>)> {
+    pub(crate) fn iter_with_expires(self) -> impl Iterator<Item = (Elem<'a>, Elem<'a>, Option<Millis>)> {
         let mut pairs = self.iter();
         std::iter::from_fn(move || match &mut pairs {
             Pairs::ListpackEx(listpack) => listpack.next(),
@@ -501,7 +501,7 @@ impl<'a> HashRef<'a> {
 
     /// Returns true if `random` takes constant time. Otherwise, a caller that needs many fields should collect them
     /// first and sample from that list.
-    pub fn has_fast_random(self) -> bool {
+    pub(crate) fn has_fast_random(self) -> bool {
         matches!(self, HashRef::Table(_))
     }
 

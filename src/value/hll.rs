@@ -30,10 +30,10 @@ pub use estimate::estimate;
 pub use sparse::{Run, runs};
 
 pub const HEADER: usize = 16;
-pub const REGISTERS: usize = 1 << INDEX_BITS;
-pub const DENSE_LEN: usize = HEADER + REGISTERS / 4 * 3;
+pub(crate) const REGISTERS: usize = 1 << INDEX_BITS;
+pub(crate) const DENSE_LEN: usize = HEADER + REGISTERS / 4 * 3;
 /// The largest value that a dense register can hold. No hash produces it.
-pub const REGISTER_MAX: u8 = 63;
+pub(crate) const REGISTER_MAX: u8 = 63;
 
 const INDEX_BITS: u32 = 14;
 const RUN_BITS: u32 = 64 - INDEX_BITS;
@@ -83,16 +83,16 @@ pub fn empty() -> Vec<u8> {
 }
 
 /// Returns the cached estimate, or `None` if it is stale.
-pub fn cached_estimate(hll: &[u8]) -> Option<u64> {
+pub(crate) fn cached_estimate(hll: &[u8]) -> Option<u64> {
     let bytes: [u8; 8] = hll[ESTIMATE].try_into().expect("the cached estimate has eight bytes");
     (bytes[7] & STALE == 0).then_some(u64::from_le_bytes(bytes))
 }
 
-pub fn set_cached_estimate(hll: &mut [u8], estimate: u64) {
+pub(crate) fn set_cached_estimate(hll: &mut [u8], estimate: u64) {
     hll[ESTIMATE].copy_from_slice(&estimate.to_le_bytes());
 }
 
-pub fn invalidate_estimate(hll: &mut [u8]) {
+pub(crate) fn invalidate_estimate(hll: &mut [u8]) {
     hll[ESTIMATE.end - 1] |= STALE;
 }
 
@@ -103,7 +103,7 @@ pub fn add(hll: &mut Vec<u8>, element: &[u8], sparse_max: usize) -> Result<bool,
 }
 
 /// Returns the register index and register value for an element.
-pub fn register_for(element: &[u8]) -> (usize, u8) {
+pub(crate) fn register_for(element: &[u8]) -> (usize, u8) {
     let hash = murmur64a(element, 0xadc8_3b19);
     // A sentinel bit limits the count of zeros to `RUN_BITS`.
     let run = hash >> INDEX_BITS | 1 << RUN_BITS;
@@ -111,7 +111,7 @@ pub fn register_for(element: &[u8]) -> (usize, u8) {
 }
 
 /// Sets a register to `value` if its current value is lower. Returns true if it changed.
-pub fn raise(hll: &mut Vec<u8>, index: usize, value: u8, sparse_max: usize) -> Result<bool, Corrupt> {
+pub(crate) fn raise(hll: &mut Vec<u8>, index: usize, value: u8, sparse_max: usize) -> Result<bool, Corrupt> {
     let mut from = sparse::RunPos::FIRST;
     raise_from(hll, &mut from, index, value, sparse_max)
 }
@@ -141,7 +141,7 @@ fn raise_from(
 }
 
 /// Converts a HyperLogLog to the dense encoding. Returns true if it was sparse.
-pub fn make_dense(hll: &mut Vec<u8>) -> Result<bool, Corrupt> {
+pub(crate) fn make_dense(hll: &mut Vec<u8>) -> Result<bool, Corrupt> {
     if is_dense(hll) {
         return Ok(false);
     }
@@ -169,11 +169,11 @@ fn unpack(three: &[u8]) -> [u8; 4] {
 }
 
 /// Returns one register of the dense encoding.
-pub fn dense_register(registers: &[u8], index: usize) -> u8 {
+pub(crate) fn dense_register(registers: &[u8], index: usize) -> u8 {
     unpack(&registers[index / 4 * 3..][..3])[index % 4]
 }
 
-pub fn set_dense_register(registers: &mut [u8], index: usize, value: u8) {
+pub(crate) fn set_dense_register(registers: &mut [u8], index: usize, value: u8) {
     let three = &mut registers[index / 4 * 3..][..3];
     let shift = index % 4 * 6;
     let packed = three[0] as u32 | (three[1] as u32) << 8 | (three[2] as u32) << 16;
@@ -182,7 +182,7 @@ pub fn set_dense_register(registers: &mut [u8], index: usize, value: u8) {
 }
 
 /// Like [`raise`], for dense registers without the header.
-pub fn raise_dense(registers: &mut [u8], index: usize, value: u8) -> bool {
+pub(crate) fn raise_dense(registers: &mut [u8], index: usize, value: u8) -> bool {
     let lower = dense_register(registers, index) < value;
     if lower {
         set_dense_register(registers, index, value);
@@ -191,7 +191,7 @@ pub fn raise_dense(registers: &mut [u8], index: usize, value: u8) -> bool {
 }
 
 /// Merges `hll` into `registers`, taking the maximum of each register.
-pub fn merge(registers: &mut Registers, hll: &[u8]) -> Result<(), Corrupt> {
+pub(crate) fn merge(registers: &mut Registers, hll: &[u8]) -> Result<(), Corrupt> {
     if is_dense(hll) {
         dense::raise(registers, hll[HEADER..].try_into().map_err(|_| Corrupt)?);
         return Ok(());
@@ -253,7 +253,7 @@ pub fn count(hll: &[u8]) -> Result<u64, Corrupt> {
 }
 
 /// Like [`count`], for unpacked registers.
-pub fn count_registers(registers: &Registers) -> u64 {
+pub(crate) fn count_registers(registers: &Registers) -> u64 {
     // There are only about a dozen distinct register values, so one vectorised pass per value is faster than a scalar
     // pass over the registers.
     const LANES: usize = 64;

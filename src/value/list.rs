@@ -122,7 +122,7 @@ impl List {
     }
 
     #[inline]
-    pub fn push_elem(&mut self, end: End, elem: Elem<'_>, limits: &Limits) {
+    pub(crate) fn push_elem(&mut self, end: End, elem: Elem<'_>, limits: &Limits) {
         self.convert_if_full(elem, limits);
         match (self, end) {
             (List::Quick(list), _) => list.push(end, elem),
@@ -250,7 +250,7 @@ impl<'a> ListRef<'a> {
     }
 
     /// Returns the index of the first element equal to `string`.
-    pub fn index_of(self, string: &[u8]) -> Option<usize> {
+    pub(crate) fn index_of(self, string: &[u8]) -> Option<usize> {
         if let ListRef::Packed(pack) = self {
             return pack.find(string, 1).map(|at| pack.index_of(at));
         }
@@ -302,7 +302,7 @@ impl<'a> ListRef<'a> {
     }
 
     /// Calls `visit` with the encoded elements of each node. A packed list counts as one node.
-    pub fn each_node<E>(self, mut visit: impl FnMut(PackRun<'_>) -> Result<(), E>) -> Result<(), E> {
+    pub(crate) fn each_node<E>(self, mut visit: impl FnMut(PackRun<'_>) -> Result<(), E>) -> Result<(), E> {
         match self {
             ListRef::Quick(list) => list.each_node(visit),
             ListRef::Packed(pack) if pack.is_empty() => Ok(()),
@@ -310,7 +310,7 @@ impl<'a> ListRef<'a> {
         }
     }
 
-    pub fn node_count(self) -> usize {
+    pub(crate) fn node_count(self) -> usize {
         match self {
             ListRef::Quick(list) => list.node_count(),
             ListRef::Packed(_) => 1,
@@ -318,7 +318,7 @@ impl<'a> ListRef<'a> {
     }
 
     /// Returns the list's node limits, or for a packed list the limits it would get as a quicklist.
-    pub fn node_limits(self, limits: &Limits) -> NodeLimits {
+    pub(crate) fn node_limits(self, limits: &Limits) -> NodeLimits {
         match self {
             ListRef::Quick(list) => list.limits(),
             ListRef::Packed(_) => node_limits(limits),
@@ -326,7 +326,7 @@ impl<'a> ListRef<'a> {
     }
 
     /// Returns the total uncompressed size of the encoded elements in bytes.
-    pub fn encoded_len(self) -> usize {
+    pub(crate) fn encoded_len(self) -> usize {
         match self {
             ListRef::Quick(list) => list.uncompressed(),
             ListRef::Packed(pack) => pack.byte_len(),

@@ -11,12 +11,12 @@
 
 mod dup_filter;
 pub mod hash;
-pub mod hll;
-pub mod limits;
+pub(crate) mod hll;
+pub(crate) mod limits;
 pub mod list;
-pub mod set;
+pub(crate) mod set;
 pub mod stream;
-pub mod zset;
+pub(crate) mod zset;
 
 pub use dup_filter::DupFilter;
 pub use hash::{Hash, HashRef};
@@ -85,7 +85,7 @@ impl Value {
     }
 
     /// Returns the value's encoding and bytes, if that encoding can be stored inline.
-    pub fn as_inline(&self) -> Option<(InlineEncoding, &[u8])> {
+    pub(crate) fn as_inline(&self) -> Option<(InlineEncoding, &[u8])> {
         match self {
             Value::List(list) => list.as_inline(),
             Value::Set(set) => set.as_inline(),
@@ -96,7 +96,7 @@ impl Value {
     }
 
     /// Creates a value from its inline representation.
-    pub fn from_inline(encoding: InlineEncoding, bytes: Vec<u8>) -> Value {
+    pub(crate) fn from_inline(encoding: InlineEncoding, bytes: Vec<u8>) -> Value {
         match encoding {
             InlineEncoding::List => Value::List(List::from_inline(bytes)),
             InlineEncoding::Ints | InlineEncoding::Set => Value::Set(Set::from_inline(encoding, bytes)),
@@ -106,7 +106,7 @@ impl Value {
     }
 
     /// Returns the buffer of an inline encoding for reuse, or an empty buffer for other encodings.
-    pub fn into_buffer(self) -> Vec<u8> {
+    pub(crate) fn into_buffer(self) -> Vec<u8> {
         match self {
             Value::List(list) => list.into_buffer(),
             Value::Set(set) => set.into_buffer(),
@@ -135,7 +135,7 @@ impl Value {
 
     /// Returns the arena bytes left unused by removed members.
     #[inline]
-    pub fn spare_bytes(&self) -> usize {
+    pub(crate) fn spare_bytes(&self) -> usize {
         match self {
             Value::Set(Set::Table(dict)) => dict.spare_bytes(),
             Value::Hash(Hash::Table(big)) => big.spare_bytes(),
@@ -145,7 +145,7 @@ impl Value {
     }
 
     /// Runs one defragmentation step. See [`Dict::compact`](crate::ds::dict::Dict::compact).
-    pub fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool {
+    pub(crate) fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool {
         match self {
             Value::Set(Set::Table(dict)) => dict.compact(percent, moves),
             Value::Hash(Hash::Table(big)) => big.compact(percent, moves),
@@ -163,7 +163,7 @@ impl Value {
 
 impl<'a> ValueRef<'a> {
     /// Creates a view of a value that is stored inline in its entry.
-    pub fn from_inline(encoding: InlineEncoding, bytes: &'a [u8]) -> ValueRef<'a> {
+    pub(crate) fn from_inline(encoding: InlineEncoding, bytes: &'a [u8]) -> ValueRef<'a> {
         match encoding {
             InlineEncoding::List => ValueRef::List(ListRef::from_inline(bytes)),
             InlineEncoding::Ints | InlineEncoding::Set => ValueRef::Set(SetRef::from_inline(encoding, bytes)),

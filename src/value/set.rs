@@ -29,7 +29,7 @@ use crate::ds::pack::{self, ForwardListpack, ForwardListpackRef};
 const MIN_BATCH: usize = 8;
 /// The maximum number of members collected in a temporary `DistinctMembers`. A larger set becomes a hash table, which
 /// removes duplicates itself.
-pub const MAX_BATCH: usize = 1024;
+pub(crate) const MAX_BATCH: usize = 1024;
 /// The maximum size of an intset regardless of the configured limit, as in Redis 7.0.
 const INTS_MAX: usize = 1 << 30;
 
@@ -58,7 +58,7 @@ impl Default for Set {
 impl Set {
     /// Creates an empty set for `members` members. It is a presized hash table if no compact encoding could hold that
     /// many.
-    pub fn sized(members: usize, limits: &Limits) -> Set {
+    pub(crate) fn sized(members: usize, limits: &Limits) -> Set {
         if members <= limits.set_max_intset_entries.max(limits.set_max_listpack_entries) {
             return Set::default();
         }
@@ -98,7 +98,7 @@ impl Set {
     }
 
     /// Like [`insert`](Set::insert), for an element read from another set.
-    pub fn insert_elem(&mut self, member: Elem<'_>, limits: &Limits) -> bool {
+    pub(crate) fn insert_elem(&mut self, member: Elem<'_>, limits: &Limits) -> bool {
         match (&mut *self, member) {
             (Set::Ints(ints), Elem::Int(value)) => {
                 let added = ints.insert(value);
@@ -147,7 +147,11 @@ impl Set {
     }
 
     /// Adds several members. Returns the number that were new.
-    pub fn insert_all<'a>(&mut self, mut members: impl ExactSizeIterator<Item = &'a [u8]>, limits: &Limits) -> usize {
+    pub(crate) fn insert_all<'a>(
+        &mut self,
+        mut members: impl ExactSizeIterator<Item = &'a [u8]>,
+        limits: &Limits,
+    ) -> usize {
         let mut added = 0;
         while let Some(member) = members.next() {
             let searches = match self {
@@ -192,7 +196,7 @@ impl Set {
     }
 
     /// Creates a set from distinct members, in the encoding that inserting them one by one would produce.
-    pub fn from_distinct(members: &[Elem<'_>], limits: &Limits) -> Set {
+    pub(crate) fn from_distinct(members: &[Elem<'_>], limits: &Limits) -> Set {
         if members.iter().any(|member| member.as_int().is_none()) {
             return Set::from_strings(members, members.len(), limits);
         }
@@ -254,7 +258,7 @@ impl Set {
     }
 
     /// Removes several members. Returns the number that were present.
-    pub fn remove_all<'a>(&mut self, members: impl ExactSizeIterator<Item = &'a [u8]>, seed: HashSeed) -> usize {
+    pub(crate) fn remove_all<'a>(&mut self, members: impl ExactSizeIterator<Item = &'a [u8]>, seed: HashSeed) -> usize {
         if let Set::Packed(pack) = self
             && let Some(mut index) = pack::Index::<1>::new(pack.as_ref(), members.len(), seed)
         {
@@ -305,7 +309,7 @@ impl Set {
     }
 
     /// Creates a set from an intset loaded from an RDB file or a DUMP payload, converting it if it exceeds the limit.
-    pub fn from_ints(ints: Intset, limits: &Limits) -> Set {
+    pub(crate) fn from_ints(ints: Intset, limits: &Limits) -> Set {
         let mut set = Set::Ints(ints);
         if set.len() > limits.set_max_intset_entries.min(INTS_MAX) {
             set.convert_from_intset(0, limits);
@@ -359,7 +363,7 @@ impl<'a> SetRef<'a> {
     }
 
     /// Returns true if both refer to the same set in memory, not merely to equal sets.
-    pub fn ptr_eq(self, other: SetRef<'_>) -> bool {
+    pub(crate) fn ptr_eq(self, other: SetRef<'_>) -> bool {
         match (self, other) {
             (SetRef::Ints(one), SetRef::Ints(other)) => std::ptr::eq(one.bytes(), other.bytes()),
             (SetRef::Packed(one), SetRef::Packed(other)) => std::ptr::eq(one.bytes(), other.bytes()),
@@ -395,7 +399,7 @@ impl<'a> SetRef<'a> {
     }
 
     /// Returns `count` distinct random members, or all members if there are fewer.
-    pub fn sample(self, count: usize, rng: &mut Rng) -> Vec<Elem<'a>> {
+    pub(crate) fn sample(self, count: usize, rng: &mut Rng) -> Vec<Elem<'a>> {
         let len = self.len();
         match self {
             // For a small fraction of the set, draw until enough are distinct. Otherwise a partial shuffle of all

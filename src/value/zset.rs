@@ -51,7 +51,7 @@ impl Zset {
     }
 
     /// Creates an empty sorted set in the encoding needed for `members` members of at most `longest` bytes.
-    pub fn sized(members: usize, longest: usize, limits: &Limits) -> Zset {
+    pub(crate) fn sized(members: usize, longest: usize, limits: &Limits) -> Zset {
         if members <= limits.zset_max_listpack_entries && longest <= limits.zset_max_listpack_value {
             return Zset::new();
         }
@@ -59,14 +59,14 @@ impl Zset {
     }
 
     /// Creates an empty sorted set in the tree encoding, presized for `members` members.
-    pub fn new_tree(members: usize, limits: &Limits) -> Zset {
+    pub(crate) fn new_tree(members: usize, limits: &Limits) -> Zset {
         let mut tree = ZsetTree::new(limits.seed);
         tree.reserve(members);
         Zset::Tree(Box::new(tree))
     }
 
     /// Creates a sorted set in the appropriate encoding from sorted, distinct members.
-    pub fn from_sorted(members: &[(Elem<'_>, f64)], limits: &Limits) -> Zset {
+    pub(crate) fn from_sorted(members: &[(Elem<'_>, f64)], limits: &Limits) -> Zset {
         let lens = members.iter().map(|(member, _)| member.to_bytes(&mut DigitBuf::default()).len());
         let longest = lens.take(limits.zset_max_listpack_entries).max().unwrap_or(0);
         let mut builder = ZsetBuilder::new(Zset::sized(members.len(), longest, limits), members.len());
@@ -75,7 +75,7 @@ impl Zset {
     }
 
     /// Converts a tree to the listpack encoding if the limits allow it.
-    pub fn pack_if_small(&mut self, limits: &Limits) {
+    pub(crate) fn pack_if_small(&mut self, limits: &Limits) {
         let Zset::Tree(tree) = self else { return };
         if !ZsetRef::Tree(tree).is_small(limits) {
             return;
@@ -164,7 +164,7 @@ impl Zset {
     }
 
     /// Converts the set to the tree encoding.
-    pub fn convert_to_tree(&mut self, limits: &Limits) {
+    pub(crate) fn convert_to_tree(&mut self, limits: &Limits) {
         if let Zset::Packed(pack) = self {
             let mut tree = Box::new(ZsetTree::new(limits.seed));
             for (member, score) in ZsetRef::Packed(pack.as_ref()).iter() {
@@ -231,7 +231,7 @@ impl ZsetBuilder {
     /// Like `add`, with the score as stored in an RDB listpack: an integer or a decimal string. Returns `None` if the
     /// score is not a number.
     #[inline(always)]
-    pub fn add_serialized(&mut self, member: Elem<'_>, score: Elem<'_>, limits: &Limits) -> Option<bool> {
+    pub(crate) fn add_serialized(&mut self, member: Elem<'_>, score: Elem<'_>, limits: &Limits) -> Option<bool> {
         let mut buf = [0; 8];
         let score = match score {
             Elem::Int(whole) => (whole as f64, score::element(whole as f64, &mut buf)),
@@ -268,7 +268,7 @@ impl ZsetBuilder {
 }
 
 /// Appends a packed sorted set to a listpack in the RDB format, in which non-integer scores are decimal strings.
-pub fn write_listpack(pack: ForwardListpackRef<'_>, listpack: &mut Listpack) {
+pub(crate) fn write_listpack(pack: ForwardListpackRef<'_>, listpack: &mut Listpack) {
     let (mut run, mut buf) = (pack.run(), score::FormatBuf::default());
     let extra_per_pair = 2 * listpack::MAX_BACKLEN_WIDTH + size_of::<DigitBuf>();
     listpack.append_with(run.len() + pack.len() / 2 * extra_per_pair, |out| {
@@ -292,7 +292,7 @@ fn has_room(pack: &ForwardListpack, member_len: usize, limits: &Limits) -> bool 
 
 /// Returns the score of the member at position `at`.
 #[inline(always)]
-pub fn score_at(pack: ForwardListpackRef<'_>, at: Pos) -> f64 {
+pub(crate) fn score_at(pack: ForwardListpackRef<'_>, at: Pos) -> f64 {
     score::read(pack.get(pack.next(at).expect("a member is followed by its score")))
 }
 
@@ -350,7 +350,7 @@ impl<'a> ZsetRef<'a> {
     }
 
     /// Returns true if both refer to the same sorted set in memory, not merely to equal sets.
-    pub fn ptr_eq(self, other: ZsetRef<'_>) -> bool {
+    pub(crate) fn ptr_eq(self, other: ZsetRef<'_>) -> bool {
         match (self, other) {
             (ZsetRef::Packed(one), ZsetRef::Packed(other)) => std::ptr::eq(one.bytes(), other.bytes()),
             (ZsetRef::Tree(one), ZsetRef::Tree(other)) => std::ptr::eq(one, other),
@@ -359,7 +359,7 @@ impl<'a> ZsetRef<'a> {
     }
 
     /// Returns true if the set is within the limits of the listpack encoding.
-    pub fn is_small(self, limits: &Limits) -> bool {
+    pub(crate) fn is_small(self, limits: &Limits) -> bool {
         self.len() <= limits.zset_max_listpack_entries
             && self.iter().all(|(member, _)| member.str_len() <= limits.zset_max_listpack_value)
     }

@@ -79,7 +79,7 @@ impl VoterConfig {
     }
 
     /// Returns the latest time that a majority of each set has reached, given each voter's time.
-    pub fn quorum_time(&self, when: impl Fn(&VoterId) -> Option<Millis>) -> Option<Millis> {
+    pub(crate) fn quorum_time(&self, when: impl Fn(&VoterId) -> Option<Millis>) -> Option<Millis> {
         let of_set = |members: &Vec<VoterId>| {
             let mut times: Vec<Option<Millis>> = members.iter().map(&when).collect();
             times.sort_unstable_by(|a, b| b.cmp(a));
@@ -89,7 +89,7 @@ impl VoterConfig {
     }
 
     /// Returns the configuration that results from committing this change.
-    pub fn committed(&self) -> VoterConfig {
+    pub(crate) fn committed(&self) -> VoterConfig {
         let members = if self.ends { Vec::new() } else { self.next.clone() };
         VoterConfig {
             version: ConfigVersion { is_committed: true, ..self.version },

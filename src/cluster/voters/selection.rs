@@ -40,7 +40,7 @@ pub enum NoConfigReason {
 }
 
 impl Cluster {
-    pub fn no_config_reason(&self, facts: &Facts) -> NoConfigReason {
+    pub(crate) fn no_config_reason(&self, facts: &Facts) -> NoConfigReason {
         let responsive = self.nodes.iter().filter(|(peer, _)| self.is_responsive(facts, *peer)).count();
         match &self.settings.voters {
             Policy::Masters => NoConfigReason::Policy,

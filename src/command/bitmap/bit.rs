@@ -12,7 +12,7 @@ use crate::command::spec::*;
 use crate::command::string::{bytes_of, make_room};
 use crate::keyspace::{Expire, Keyspace, NewValue};
 
-pub const SETBIT: DataCommand = Command::new(
+pub(crate) const SETBIT: DataCommand = Command::new(
     setbit,
     Spec {
         name: "setbit",
@@ -62,7 +62,7 @@ fn setbit(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const GETBIT: DataCommand = Command::new(
+pub(crate) const GETBIT: DataCommand = Command::new(
     getbit,
     Spec {
         name: "getbit",

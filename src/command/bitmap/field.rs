@@ -15,7 +15,7 @@ use crate::resp::ReplyBuf;
 
 const FIELD_SPEC: Spec = Spec { arity: -2, complexity: "O(1) for each subcommand specified", ..BITMAP_SPEC };
 
-pub const BITFIELD: DataCommand = Command::new(
+pub(crate) const BITFIELD: DataCommand = Command::new(
     |ks, call| bitfield(ks, call, false),
     Spec {
         name: "bitfield",
@@ -29,7 +29,7 @@ pub const BITFIELD: DataCommand = Command::new(
     },
 );
 
-pub const BITFIELD_RO: DataCommand = Command::new(
+pub(crate) const BITFIELD_RO: DataCommand = Command::new(
     |ks, call| bitfield(ks, call, true),
     Spec {
         name: "bitfield_ro",

@@ -14,7 +14,7 @@ use crate::command::spec::*;
 use crate::command::string::{SET_EVENT, bytes_of};
 use crate::keyspace::{Expire, Keyspace, NewValue, event};
 
-pub const BITOP: DataCommand = Command::new(
+pub(crate) const BITOP: DataCommand = Command::new(
     bitop,
     Spec {
         name: "bitop",

@@ -16,7 +16,7 @@ use crate::keyspace::Keyspace;
 
 const UNIT_HISTORY: &[(&str, &str)] = &[("7.0.0", "Added the `BYTE|BIT` option.")];
 
-pub const BITCOUNT: DataCommand = Command::new(
+pub(crate) const BITCOUNT: DataCommand = Command::new(
     bitcount,
     Spec {
         name: "bitcount",
@@ -54,7 +54,7 @@ fn bitcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const BITPOS: DataCommand = Command::new(
+pub(crate) const BITPOS: DataCommand = Command::new(
     bitpos,
     Spec {
         name: "bitpos",

@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 const WORD: usize = 8;
 
 /// Returns the number of set bits.
-pub fn count_ones(bytes: &[u8]) -> u64 {
+pub(crate) fn count_ones(bytes: &[u8]) -> u64 {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
         // SAFETY: the CPU supports AVX2, as checked above.
@@ -36,7 +36,7 @@ fn count_ones_portable(bytes: &[u8]) -> u64 {
 }
 
 /// Returns the number of set bits in a range, which must lie within `bytes`.
-pub fn count_ones_in(bytes: &[u8], bits: RangeInclusive<u64>) -> u64 {
+pub(crate) fn count_ones_in(bytes: &[u8], bits: RangeInclusive<u64>) -> u64 {
     let (whole, first_mask, last_mask) = spanned_bytes(bytes, &bits);
     let outside = |byte: Option<&u8>, mask: u8| byte.map_or(0, |b| (b & !mask).count_ones() as u64);
     count_ones(whole) - outside(whole.first(), first_mask) - outside(whole.last(), last_mask)
@@ -84,7 +84,7 @@ fn word_of(bytes: &[u8]) -> u64 {
     u64::from_ne_bytes(bytes.try_into().expect("chunks are as long as a word"))
 }
 
-pub fn and(target: &mut [u8], source: &[u8]) {
+pub(crate) fn and(target: &mut [u8], source: &[u8]) {
     target.iter_mut().zip(source).for_each(|(t, s)| *t &= s);
 }
 
@@ -92,16 +92,16 @@ pub fn or(target: &mut [u8], source: &[u8]) {
     target.iter_mut().zip(source).for_each(|(t, s)| *t |= s);
 }
 
-pub fn xor(target: &mut [u8], source: &[u8]) {
+pub(crate) fn xor(target: &mut [u8], source: &[u8]) {
     target.iter_mut().zip(source).for_each(|(t, s)| *t ^= s);
 }
 
 /// Clears the bits of `target` that are set in `source`.
-pub fn and_not(target: &mut [u8], source: &[u8]) {
+pub(crate) fn and_not(target: &mut [u8], source: &[u8]) {
     target.iter_mut().zip(source).for_each(|(t, s)| *t &= !*s);
 }
 
-pub fn not(target: &mut [u8]) {
+pub(crate) fn not(target: &mut [u8]) {
     target.iter_mut().for_each(|t| *t = !*t);
 }
 

@@ -20,7 +20,7 @@ use crate::value::{HashRef, ValueRef};
 
 const RESTORED: Event = Event::new(Class::GENERIC, "restore");
 
-pub const DUMP: DataCommand = Command::new(
+pub(crate) const DUMP: DataCommand = Command::new(
     dump,
     Spec {
         name: "dump",
@@ -58,7 +58,7 @@ const RESTORE_SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const RESTORE: DataCommand = Command::new(
+pub(crate) const RESTORE: DataCommand = Command::new(
     restore,
     Spec {
         name: "restore",
@@ -73,7 +73,7 @@ pub const RESTORE: DataCommand = Command::new(
     },
 );
 
-pub const RESTORE_ASKING: DataCommand = Command::new(
+pub(crate) const RESTORE_ASKING: DataCommand = Command::new(
     restore,
     Spec {
         name: "restore-asking",
@@ -144,12 +144,12 @@ fn restore(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 }
 
 /// Returns true if RESTORE must verify the checksum. Only payloads from the master or the AOF may omit it.
-pub fn verifies_checksum(ks: &Keyspace, call: &Call<'_>) -> bool {
+pub(crate) fn verifies_checksum(ks: &Keyspace, call: &Call<'_>) -> bool {
     ks.settings.checksums && !(call.caller.must_obey() && rdb::lacks_checksum(call.arg(3)))
 }
 
 /// Runs the checks of RESTORE that precede parsing the payload, which can be slow.
-pub fn check_restore_args(ks: &mut Keyspace, call: &mut Call<'_>) -> Result<Options, CmdError> {
+pub(crate) fn check_restore_args(ks: &mut Keyspace, call: &mut Call<'_>) -> Result<Options, CmdError> {
     let mut options = Options::parse(call.args)?;
     if !options.replace && ks.write(call.arg(1), call).is_some() {
         return Err(CmdError::BusyKey);

@@ -25,7 +25,7 @@ const EXPIRE_SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const EXPIRE: DataCommand = Command::new(
+pub(crate) const EXPIRE: DataCommand = Command::new(
     |ks, call| expire(ks, call, ExpireUnit::Seconds, "expire"),
     Spec {
         name: "expire",
@@ -36,7 +36,7 @@ pub const EXPIRE: DataCommand = Command::new(
     },
 );
 
-pub const PEXPIRE: DataCommand = Command::new(
+pub(crate) const PEXPIRE: DataCommand = Command::new(
     |ks, call| expire(ks, call, ExpireUnit::Millis, "pexpire"),
     Spec {
         name: "pexpire",
@@ -47,7 +47,7 @@ pub const PEXPIRE: DataCommand = Command::new(
     },
 );
 
-pub const EXPIREAT: DataCommand = Command::new(
+pub(crate) const EXPIREAT: DataCommand = Command::new(
     |ks, call| expire(ks, call, ExpireUnit::UnixSeconds, "expireat"),
     Spec {
         name: "expireat",
@@ -58,7 +58,7 @@ pub const EXPIREAT: DataCommand = Command::new(
     },
 );
 
-pub const PEXPIREAT: DataCommand = Command::new(
+pub(crate) const PEXPIREAT: DataCommand = Command::new(
     |ks, call| expire(ks, call, ExpireUnit::UnixMillis, "pexpireat"),
     Spec {
         name: "pexpireat",

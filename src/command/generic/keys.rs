@@ -27,7 +27,7 @@ const MULTI_KEY_SPEC: Spec = Spec {
 const DELETED_KEYS: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyFlags::RM.or(KeyFlags::DELETE))];
 const INSPECTED_KEYS: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyFlags::RO)];
 
-pub const DEL: DataCommand = Command::new(
+pub(crate) const DEL: DataCommand = Command::new(
     del,
     Spec {
         name: "del",
@@ -40,7 +40,7 @@ pub const DEL: DataCommand = Command::new(
     },
 );
 
-pub const UNLINK: DataCommand = Command::new(
+pub(crate) const UNLINK: DataCommand = Command::new(
     unlink,
     Spec {
         name: "unlink",
@@ -75,7 +75,7 @@ fn delete_each(ks: &mut Keyspace, lazy: bool, call: &mut Call<'_>) -> CmdResult 
     Ok(())
 }
 
-pub const EXISTS: DataCommand = Command::new(
+pub(crate) const EXISTS: DataCommand = Command::new(
     |ks, call| count_found(ks, call, LookupMode::NoTouch),
     Spec {
         name: "exists",
@@ -89,7 +89,7 @@ pub const EXISTS: DataCommand = Command::new(
     },
 );
 
-pub const TOUCH: DataCommand = Command::new(
+pub(crate) const TOUCH: DataCommand = Command::new(
     |ks, call| count_found(ks, call, LookupMode::Touch),
     Spec {
         name: "touch",
@@ -135,7 +135,7 @@ fn prefetch<'k>(ks: &Keyspace, keys: impl Iterator<Item = &'k [u8]>, call: &Call
     hashes[..count].iter().for_each(|hash| entries.prefetch_entry(*hash));
 }
 
-pub const TYPE: DataCommand = Command::new(
+pub(crate) const TYPE: DataCommand = Command::new(
     type_of,
     Spec {
         name: "type",
@@ -158,7 +158,7 @@ fn type_of(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const DBSIZE: DataCommand = Command::new(
+pub(crate) const DBSIZE: DataCommand = Command::new(
     db_size,
     Spec {
         name: "dbsize",

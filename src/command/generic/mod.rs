@@ -5,13 +5,13 @@
 //!
 //! Counterpart in C Redis: `db.c`, `expire.c` and the OBJECT command in `object.c`.
 
-pub mod dump;
+pub(crate) mod dump;
 mod expire;
 mod keys;
 mod object;
 mod relocate;
 mod scan;
-pub mod sort;
+pub(crate) mod sort;
 #[cfg(test)]
 mod tests;
 mod ttl;

@@ -9,7 +9,7 @@ use crate::command::help;
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, Keyspace, View};
 
-pub const OBJECT: DataCommand = Command::new(
+pub(crate) const OBJECT: DataCommand = Command::new(
     |_, call| Err(help::unknown_subcommand(call)),
     Spec {
         name: "object",
@@ -48,7 +48,7 @@ fn lookup_or_reply_null<'k>(ks: &'k mut Keyspace, call: &mut Call<'_>) -> Option
     entry
 }
 
-pub const ENCODING: DataCommand = Command::new(
+pub(crate) const ENCODING: DataCommand = Command::new(
     |ks, call| {
         if let Some(entry) = lookup_or_reply_null(ks, call) {
             call.reply.bulk(entry.encoding().as_bytes());
@@ -62,7 +62,7 @@ pub const ENCODING: DataCommand = Command::new(
     },
 );
 
-pub const REFCOUNT: DataCommand = Command::new(
+pub(crate) const REFCOUNT: DataCommand = Command::new(
     refcount,
     Spec { name: "object|refcount", summary: "Returns the number of references to a key's value.", ..SUBCOMMAND_SPEC },
 );
@@ -78,7 +78,7 @@ fn refcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const IDLETIME: DataCommand = Command::new(
+pub(crate) const IDLETIME: DataCommand = Command::new(
     idle_time,
     Spec {
         name: "object|idletime",
@@ -100,7 +100,7 @@ fn idle_time(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const FREQ: DataCommand = Command::new(
+pub(crate) const FREQ: DataCommand = Command::new(
     frequency,
     Spec {
         name: "object|freq",
@@ -123,7 +123,7 @@ fn frequency(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const HELP: DataCommand = Command::new(
+pub(crate) const HELP: DataCommand = Command::new(
     |_, call| {
         help::reply(
             call,

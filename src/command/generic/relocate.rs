@@ -32,7 +32,7 @@ const RENAME_SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const RENAME: DataCommand = Command::new(
+pub(crate) const RENAME: DataCommand = Command::new(
     rename,
     Spec {
         name: "rename",
@@ -56,7 +56,7 @@ fn rename(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const RENAMENX: DataCommand = Command::new(
+pub(crate) const RENAMENX: DataCommand = Command::new(
     renamenx,
     Spec {
         name: "renamenx",
@@ -87,7 +87,7 @@ fn rename_key(ks: &mut Keyspace, call: &mut Call<'_>) {
     call.modified(newkey, RENAME_TO, 0);
 }
 
-pub const MOVE: DataCommand = Command::new(
+pub(crate) const MOVE: DataCommand = Command::new(
     move_key,
     Spec {
         name: "move",
@@ -146,7 +146,7 @@ fn expire_of(entry: EntryRef<'_>) -> Expire {
     entry.expires_at().map_or(Expire::Clear, Expire::At)
 }
 
-pub const COPY: DataCommand = Command::new(
+pub(crate) const COPY: DataCommand = Command::new(
     copy,
     Spec {
         name: "copy",
@@ -238,7 +238,7 @@ fn duplicate<'t>(entry: EntryRef<'_>, buf: &'t mut Vec<u8>) -> NewValue<'t> {
     }
 }
 
-pub const SWAPDB: DataCommand = Command::new(
+pub(crate) const SWAPDB: DataCommand = Command::new(
     swapdb,
     Spec {
         name: "swapdb",

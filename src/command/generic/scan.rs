@@ -70,7 +70,7 @@ fn reply_matching<'a>(call: &mut Call<'_>, pattern: &[u8], entries: impl Iterato
     call.reply.close_array(mark, count);
 }
 
-pub const SCAN: DataCommand = Command::new(
+pub(crate) const SCAN: DataCommand = Command::new(
     scan,
     Spec {
         name: "scan",
@@ -127,7 +127,7 @@ fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const RANDOMKEY: DataCommand = Command::new(
+pub(crate) const RANDOMKEY: DataCommand = Command::new(
     random_key,
     Spec {
         name: "randomkey",

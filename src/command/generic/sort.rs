@@ -37,7 +37,7 @@ const SORT_SPEC: Spec = Spec {
 const SOURCE: KeySpec = KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS));
 const PATTERN_KEYS: KeySpec = KeySpec::unknown(KeyFlags::RO.or(KeyFlags::ACCESS));
 
-pub const SORT: DataCommand = Command::new(
+pub(crate) const SORT: DataCommand = Command::new(
     |ks, call| sort(ks, call, false),
     Spec {
         name: "sort",
@@ -49,7 +49,7 @@ pub const SORT: DataCommand = Command::new(
     },
 );
 
-pub const SORT_RO: DataCommand = Command::new(
+pub(crate) const SORT_RO: DataCommand = Command::new(
     |ks, call| sort(ks, call, true),
     Spec {
         name: "sort_ro",

@@ -26,17 +26,17 @@ const TTL_SPEC: Spec = Spec {
     ..EXPIRETIME_SPEC
 };
 
-pub const TTL: DataCommand = Command::new(
+pub(crate) const TTL: DataCommand = Command::new(
     |ks, call| reply_ttl(ks, call, |at, now| seconds(remaining_ms(at, now))),
     Spec { name: "ttl", since: "1.0.0", summary: "Returns a key's remaining TTL in seconds.", ..TTL_SPEC },
 );
 
-pub const PTTL: DataCommand = Command::new(
+pub(crate) const PTTL: DataCommand = Command::new(
     |ks, call| reply_ttl(ks, call, remaining_ms),
     Spec { name: "pttl", since: "2.6.0", summary: "Returns a key's remaining TTL in milliseconds.", ..TTL_SPEC },
 );
 
-pub const EXPIRETIME: DataCommand = Command::new(
+pub(crate) const EXPIRETIME: DataCommand = Command::new(
     |ks, call| reply_ttl(ks, call, |at, _| seconds(at.0.max(0))),
     Spec {
         name: "expiretime",
@@ -46,7 +46,7 @@ pub const EXPIRETIME: DataCommand = Command::new(
     },
 );
 
-pub const PEXPIRETIME: DataCommand = Command::new(
+pub(crate) const PEXPIRETIME: DataCommand = Command::new(
     |ks, call| reply_ttl(ks, call, |at, _| at.0.max(0)),
     Spec {
         name: "pexpiretime",
@@ -77,7 +77,7 @@ fn reply_ttl(ks: &mut Keyspace, call: &mut Call<'_>, convert: fn(Millis, Millis)
     Ok(())
 }
 
-pub const PERSIST: DataCommand = Command::new(
+pub(crate) const PERSIST: DataCommand = Command::new(
     persist,
     Spec {
         name: "persist",

@@ -82,7 +82,7 @@ pub(super) struct Area {
 impl Area {
     /// Returns the point's distance from the center, or `None` if the point is outside the area. The distance between
     /// antipodal points can be NaN; such a point is inside every circle.
-    pub fn distance_within(&self, point: GeoPoint) -> Option<f64> {
+    pub(crate) fn distance_within(&self, point: GeoPoint) -> Option<f64> {
         match self.shape {
             Shape::Polygon(ref polygon) => polygon.contains(point).then(|| distance(self.center, point)),
             Shape::Circle { radius } => {
@@ -106,7 +106,7 @@ impl Area {
     ///
     /// Quirk: for an area as large as the world, several neighbours can be the same cell. A duplicate is skipped only
     /// if it directly follows the same cell and that cell is not the center one. Otherwise its points are found twice.
-    pub fn cells(&self) -> Vec<Cell> {
+    pub(crate) fn cells(&self) -> Vec<Cell> {
         let (half_width, half_height) = match self.shape {
             Shape::Circle { radius } => (radius, radius),
             Shape::Box { width, height } => (width / 2.0, height / 2.0),
@@ -188,7 +188,7 @@ impl Polygon {
     }
 
     /// Returns the mean of the vertices as 3D unit vectors. Distances are measured from this point.
-    pub fn center(&self) -> GeoPoint {
+    pub(crate) fn center(&self) -> GeoPoint {
         let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
         for corner in &self.0 {
             let (longitude, latitude) = (radians(corner.longitude), radians(corner.latitude));

@@ -64,7 +64,7 @@ pub(super) struct GeoPoint {
 
 impl GeoPoint {
     /// Returns the center of the full-precision cell that a score encodes.
-    pub fn from_score(score: f64) -> GeoPoint {
+    pub(crate) fn from_score(score: f64) -> GeoPoint {
         let (longitude, latitude) = Cell { bits: bits_of(score), step: FULL_STEP }.spans();
         GeoPoint {
             longitude: longitude.center().clamp(LONGITUDE.min, LONGITUDE.max),
@@ -78,7 +78,7 @@ impl GeoPoint {
 
     /// Returns the standard 11-character geohash string, which uses the latitude range -90 to 90. The last character is
     /// always `0`, because a score has too few bits for it.
-    pub fn geohash_string(self) -> [u8; 11] {
+    pub(crate) fn geohash_string(self) -> [u8; 11] {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let cell = Cell::within(self, Span { min: -90.0, max: 90.0 }, FULL_STEP);
         std::array::from_fn(|i| {
@@ -96,7 +96,7 @@ pub(super) struct Cell {
 
 impl Cell {
     /// Returns the cell that contains `point` at precision `step`.
-    pub fn containing(point: GeoPoint, step: u32) -> Cell {
+    pub(crate) fn containing(point: GeoPoint, step: u32) -> Cell {
         Cell::within(point, LATITUDE, step)
     }
 
@@ -112,7 +112,7 @@ impl Cell {
     }
 
     /// Returns the adjacent cell at the offsets `east` and `north`, each -1, 0 or 1. Both axes wrap around.
-    pub fn neighbour(self, east: i8, north: i8) -> Cell {
+    pub(crate) fn neighbour(self, east: i8, north: i8) -> Cell {
         let inside = u64::MAX >> (64 - 2 * self.step);
         let (latitude, longitude) = (LATITUDE_BITS & inside, !LATITUDE_BITS & inside);
         let moved = |own: u64, between: u64, by: i8| match by {

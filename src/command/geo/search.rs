@@ -33,7 +33,7 @@ const fn keys_and_store(from: i16) -> [KeySpec; 3] {
     [KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS)), named("STORE", from), named("STOREDIST", from)]
 }
 
-pub const GEORADIUS: DataCommand = Command::new(
+pub(crate) const GEORADIUS: DataCommand = Command::new(
     |ks, call| search(ks, call, Variant::AROUND_POINT),
     Spec {
         name: "georadius",
@@ -49,7 +49,7 @@ pub const GEORADIUS: DataCommand = Command::new(
     },
 );
 
-pub const GEORADIUS_RO: DataCommand = Command::new(
+pub(crate) const GEORADIUS_RO: DataCommand = Command::new(
     |ks, call| search(ks, call, Variant { may_store: false, ..Variant::AROUND_POINT }),
     Spec {
         name: "georadius_ro",
@@ -64,7 +64,7 @@ pub const GEORADIUS_RO: DataCommand = Command::new(
     },
 );
 
-pub const GEORADIUSBYMEMBER: DataCommand = Command::new(
+pub(crate) const GEORADIUSBYMEMBER: DataCommand = Command::new(
     |ks, call| search(ks, call, Variant::AROUND_MEMBER),
     Spec {
         name: "georadiusbymember",
@@ -80,7 +80,7 @@ pub const GEORADIUSBYMEMBER: DataCommand = Command::new(
     },
 );
 
-pub const GEORADIUSBYMEMBER_RO: DataCommand = Command::new(
+pub(crate) const GEORADIUSBYMEMBER_RO: DataCommand = Command::new(
     |ks, call| search(ks, call, Variant { may_store: false, ..Variant::AROUND_MEMBER }),
     Spec {
         name: "georadiusbymember_ro",
@@ -94,7 +94,7 @@ pub const GEORADIUSBYMEMBER_RO: DataCommand = Command::new(
     },
 );
 
-pub const GEOSEARCH: DataCommand = Command::new(
+pub(crate) const GEOSEARCH: DataCommand = Command::new(
     |ks, call| search(ks, call, Variant::SEARCH),
     Spec {
         name: "geosearch",
@@ -115,7 +115,7 @@ pub const GEOSEARCH: DataCommand = Command::new(
     },
 );
 
-pub const GEOSEARCHSTORE: DataCommand = Command::new(
+pub(crate) const GEOSEARCHSTORE: DataCommand = Command::new(
     |ks, call| search(ks, call, Variant::SEARCH_AND_STORE),
     Spec {
         name: "geosearchstore",

@@ -33,7 +33,7 @@ const EXPIRE_SPEC: Spec = Spec {
     ..HASH_SPEC
 };
 
-pub const HEXPIRE: DataCommand = Command::new(
+pub(crate) const HEXPIRE: DataCommand = Command::new(
     |ks, call| expire(ks, call, ExpireUnit::Seconds, "hexpire"),
     Spec {
         name: "hexpire",
@@ -43,7 +43,7 @@ pub const HEXPIRE: DataCommand = Command::new(
     },
 );
 
-pub const HPEXPIRE: DataCommand = Command::new(
+pub(crate) const HPEXPIRE: DataCommand = Command::new(
     |ks, call| expire(ks, call, ExpireUnit::Millis, "hpexpire"),
     Spec {
         name: "hpexpire",
@@ -53,7 +53,7 @@ pub const HPEXPIRE: DataCommand = Command::new(
     },
 );
 
-pub const HEXPIREAT: DataCommand = Command::new(
+pub(crate) const HEXPIREAT: DataCommand = Command::new(
     |ks, call| expire(ks, call, ExpireUnit::UnixSeconds, "hexpireat"),
     Spec {
         name: "hexpireat",
@@ -63,7 +63,7 @@ pub const HEXPIREAT: DataCommand = Command::new(
     },
 );
 
-pub const HPEXPIREAT: DataCommand = Command::new(
+pub(crate) const HPEXPIREAT: DataCommand = Command::new(
     |ks, call| expire(ks, call, ExpireUnit::UnixMillis, "hpexpireat"),
     Spec {
         name: "hpexpireat",

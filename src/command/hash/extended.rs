@@ -24,7 +24,7 @@ use crate::value::Hash;
 const EXTENDED_SPEC: Spec =
     Spec { arity: -5, flags: WRITE.or(FAST), since: "8.0.0", complexity: "O(N) for N given fields.", ..HASH_SPEC };
 
-pub const HGETDEL: DataCommand = Command::new(
+pub(crate) const HGETDEL: DataCommand = Command::new(
     hgetdel,
     Spec {
         name: "hgetdel",
@@ -69,7 +69,7 @@ fn hgetdel(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const HGETEX: DataCommand = Command::new(
+pub(crate) const HGETEX: DataCommand = Command::new(
     hgetex,
     Spec {
         name: "hgetex",
@@ -135,7 +135,7 @@ fn replicate<'a>(call: &mut Call<'_>, head: &[&[u8]], fields: impl IntoIterator<
     call.replicate_argv(argv);
 }
 
-pub const HSETEX: DataCommand = Command::new(
+pub(crate) const HSETEX: DataCommand = Command::new(
     hsetex,
     Spec {
         name: "hsetex",

@@ -28,7 +28,7 @@ const ALL_SPEC: Spec = Spec {
     ..GET_SPEC
 };
 
-pub const HGET: DataCommand = Command::new(
+pub(crate) const HGET: DataCommand = Command::new(
     hget,
     Spec { name: "hget", arity: 3, summary: "Returns the value of one hash field.", syntax: "key field", ..GET_SPEC },
 );
@@ -42,7 +42,7 @@ fn hget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const HMGET: DataCommand = Command::new(
+pub(crate) const HMGET: DataCommand = Command::new(
     hmget,
     Spec {
         name: "hmget",
@@ -67,7 +67,7 @@ fn hmget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const HGETALL: DataCommand = Command::new(
+pub(crate) const HGETALL: DataCommand = Command::new(
     hgetall,
     Spec { name: "hgetall", summary: "Returns all fields of a hash with their values.", ..ALL_SPEC },
 );
@@ -85,12 +85,12 @@ fn hgetall(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const HKEYS: DataCommand = Command::new(
+pub(crate) const HKEYS: DataCommand = Command::new(
     |ks, call| list(ks, call, |call, field, _| reply_elem(call.reply, field)),
     Spec { name: "hkeys", summary: "Lists the field names of a hash.", ..ALL_SPEC },
 );
 
-pub const HVALS: DataCommand = Command::new(
+pub(crate) const HVALS: DataCommand = Command::new(
     |ks, call| list(ks, call, |call, _, value| reply_elem(call.reply, value)),
     Spec { name: "hvals", summary: "Lists the field values of a hash, without the field names.", ..ALL_SPEC },
 );
@@ -106,7 +106,7 @@ fn list(ks: &mut Keyspace, call: &mut Call<'_>, reply_half: impl Fn(&mut Call<'_
     Ok(())
 }
 
-pub const HLEN: DataCommand = Command::new(
+pub(crate) const HLEN: DataCommand = Command::new(
     hlen,
     Spec {
         name: "hlen",
@@ -123,7 +123,7 @@ fn hlen(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const HEXISTS: DataCommand = Command::new(
+pub(crate) const HEXISTS: DataCommand = Command::new(
     hexists,
     Spec {
         name: "hexists",
@@ -140,7 +140,7 @@ fn hexists(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const HSTRLEN: DataCommand = Command::new(
+pub(crate) const HSTRLEN: DataCommand = Command::new(
     hstrlen,
     Spec {
         name: "hstrlen",

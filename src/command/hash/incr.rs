@@ -24,7 +24,7 @@ const COUNTER_SPEC: Spec = Spec {
     ..HASH_SPEC
 };
 
-pub const HINCRBY: DataCommand = Command::new(
+pub(crate) const HINCRBY: DataCommand = Command::new(
     hincrby,
     Spec {
         name: "hincrby",
@@ -52,7 +52,7 @@ fn hincrby(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const HINCRBYFLOAT: DataCommand = Command::new(
+pub(crate) const HINCRBYFLOAT: DataCommand = Command::new(
     hincrbyfloat,
     Spec {
         name: "hincrbyfloat",

@@ -16,7 +16,7 @@ use crate::keyspace::Keyspace;
 use crate::resp::{Proto, ReplyBuf};
 use crate::value::HashRef;
 
-pub const HRANDFIELD: DataCommand = Command::new(
+pub(crate) const HRANDFIELD: DataCommand = Command::new(
     hrandfield,
     Spec {
         name: "hrandfield",

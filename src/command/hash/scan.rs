@@ -12,7 +12,7 @@ use crate::command::scanning::{self, Filter};
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 
-pub const HSCAN: DataCommand = Command::new(
+pub(crate) const HSCAN: DataCommand = Command::new(
     hscan,
     Spec {
         name: "hscan",

@@ -19,7 +19,7 @@ const SET_SPEC: Spec = Spec {
     ..HASH_SPEC
 };
 
-pub const HSET: DataCommand = Command::new(
+pub(crate) const HSET: DataCommand = Command::new(
     hset,
     Spec {
         name: "hset",
@@ -35,7 +35,7 @@ fn hset(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const HMSET: DataCommand = Command::new(
+pub(crate) const HMSET: DataCommand = Command::new(
     hmset,
     Spec {
         name: "hmset",
@@ -69,7 +69,7 @@ fn set_pairs(ks: &mut Keyspace, call: &mut Call<'_>, name: &'static str) -> Resu
     Ok(created)
 }
 
-pub const HSETNX: DataCommand = Command::new(
+pub(crate) const HSETNX: DataCommand = Command::new(
     hsetnx,
     Spec {
         name: "hsetnx",
@@ -97,7 +97,7 @@ fn hsetnx(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const HDEL: DataCommand = Command::new(
+pub(crate) const HDEL: DataCommand = Command::new(
     hdel,
     Spec {
         name: "hdel",

@@ -27,7 +27,7 @@ const TTL_SPEC: Spec = Spec {
     ..HASH_SPEC
 };
 
-pub const HTTL: DataCommand = Command::new(
+pub(crate) const HTTL: DataCommand = Command::new(
     |ks, call| reply_field_ttls(ks, call, |at, now| (at.since(now) + 999) / 1000),
     Spec {
         name: "httl",
@@ -37,7 +37,7 @@ pub const HTTL: DataCommand = Command::new(
     },
 );
 
-pub const HPTTL: DataCommand = Command::new(
+pub(crate) const HPTTL: DataCommand = Command::new(
     |ks, call| reply_field_ttls(ks, call, |at, now| at.since(now)),
     Spec {
         name: "hpttl",
@@ -47,12 +47,12 @@ pub const HPTTL: DataCommand = Command::new(
     },
 );
 
-pub const HEXPIRETIME: DataCommand = Command::new(
+pub(crate) const HEXPIRETIME: DataCommand = Command::new(
     |ks, call| reply_field_ttls(ks, call, |at, _| (at.0 + 999) / 1000),
     Spec { name: "hexpiretime", summary: "Returns the Unix time in seconds at which hash fields expire.", ..TTL_SPEC },
 );
 
-pub const HPEXPIRETIME: DataCommand = Command::new(
+pub(crate) const HPEXPIRETIME: DataCommand = Command::new(
     |ks, call| reply_field_ttls(ks, call, |at, _| at.0),
     Spec {
         name: "hpexpiretime",
@@ -76,7 +76,7 @@ fn reply_field_ttls(ks: &mut Keyspace, call: &mut Call<'_>, convert: fn(Millis, 
     Ok(())
 }
 
-pub const HPERSIST: DataCommand = Command::new(
+pub(crate) const HPERSIST: DataCommand = Command::new(
     hpersist,
     Spec {
         name: "hpersist",

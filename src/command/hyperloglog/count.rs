@@ -11,7 +11,7 @@ use crate::command::spec::*;
 use crate::keyspace::{Expire, Keyspace, NewValue};
 use crate::value::hll::{self, Corrupt, Encoding, REGISTERS};
 
-pub const PFADD: DataCommand = Command::new(
+pub(crate) const PFADD: DataCommand = Command::new(
     pfadd,
     Spec {
         name: "pfadd",
@@ -61,7 +61,7 @@ fn pfadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const PFCOUNT: DataCommand = Command::new(
+pub(crate) const PFCOUNT: DataCommand = Command::new(
     pfcount,
     Spec {
         name: "pfcount",
@@ -119,7 +119,7 @@ fn pfcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const PFMERGE: DataCommand = Command::new(
+pub(crate) const PFMERGE: DataCommand = Command::new(
     pfmerge,
     Spec {
         name: "pfmerge",

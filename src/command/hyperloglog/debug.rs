@@ -11,7 +11,7 @@ use crate::command::spec::*;
 use crate::keyspace::{EntryMut, Keyspace};
 use crate::value::hll::{self, Corrupt, DENSE_LEN, Encoding, HEADER, REGISTER_MAX, REGISTERS};
 
-pub const PFDEBUG: DataCommand = Command::new(
+pub(crate) const PFDEBUG: DataCommand = Command::new(
     pfdebug,
     Spec {
         name: "pfdebug",
@@ -65,7 +65,7 @@ fn make_dense(entry: &mut EntryMut<'_>) -> Result<bool, Corrupt> {
     entry.edit_string(hll::make_dense)
 }
 
-pub const PFSELFTEST: DataCommand = Command::new(
+pub(crate) const PFSELFTEST: DataCommand = Command::new(
     pfselftest,
     Spec {
         name: "pfselftest",

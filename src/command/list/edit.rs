@@ -16,7 +16,7 @@ const LTRIM_EVENT: Event = Event::new(Class::LIST, "ltrim");
 
 const EDIT: Spec = Spec { arity: 4, flags: WRITE, acl: Categories::LIST, group: Group::List, ..Spec::BASE };
 
-pub const LSET: DataCommand = Command::new(
+pub(crate) const LSET: DataCommand = Command::new(
     lset,
     Spec {
         name: "lset",
@@ -48,7 +48,7 @@ fn lset(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const LINSERT: DataCommand = Command::new(
+pub(crate) const LINSERT: DataCommand = Command::new(
     linsert,
     Spec {
         name: "linsert",
@@ -86,7 +86,7 @@ fn linsert(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const LREM: DataCommand = Command::new(
+pub(crate) const LREM: DataCommand = Command::new(
     lrem,
     Spec {
         name: "lrem",
@@ -116,7 +116,7 @@ fn lrem(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const LTRIM: DataCommand = Command::new(
+pub(crate) const LTRIM: DataCommand = Command::new(
     ltrim,
     Spec {
         name: "ltrim",

@@ -27,7 +27,7 @@ const BPOP_SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const BLPOP: DataCommand = Command::new(
+pub(crate) const BLPOP: DataCommand = Command::new(
     |ks, call| blocking_pop(ks, call, End::Left),
     Spec {
         name: "blpop",
@@ -36,7 +36,7 @@ pub const BLPOP: DataCommand = Command::new(
     },
 );
 
-pub const BRPOP: DataCommand = Command::new(
+pub(crate) const BRPOP: DataCommand = Command::new(
     |ks, call| blocking_pop(ks, call, End::Right),
     Spec {
         name: "brpop",
@@ -76,7 +76,7 @@ const MPOP_SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const LMPOP: DataCommand = Command::new(
+pub(crate) const LMPOP: DataCommand = Command::new(
     lmpop,
     Spec {
         name: "lmpop",
@@ -97,7 +97,7 @@ fn lmpop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const BLMPOP: DataCommand = Command::new(
+pub(crate) const BLMPOP: DataCommand = Command::new(
     blmpop,
     Spec {
         name: "blmpop",

@@ -22,12 +22,12 @@ const PUSH_SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const LPUSH: DataCommand = Command::new(
+pub(crate) const LPUSH: DataCommand = Command::new(
     |ks, call| push(ks, call, End::Left),
     Spec { name: "lpush", summary: "Adds elements to the head of a list, creating the key if needed.", ..PUSH_SPEC },
 );
 
-pub const RPUSH: DataCommand = Command::new(
+pub(crate) const RPUSH: DataCommand = Command::new(
     |ks, call| push(ks, call, End::Right),
     Spec { name: "rpush", summary: "Adds elements to the tail of a list, creating the key if needed.", ..PUSH_SPEC },
 );
@@ -48,7 +48,7 @@ fn push(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
 const PUSHX_SPEC: Spec =
     Spec { since: "2.2.0", history: &[("4.0.0", "Accepts multiple `element` arguments.")], ..PUSH_SPEC };
 
-pub const LPUSHX: DataCommand = Command::new(
+pub(crate) const LPUSHX: DataCommand = Command::new(
     |ks, call| push_if_exists(ks, call, End::Left),
     Spec {
         name: "lpushx",
@@ -57,7 +57,7 @@ pub const LPUSHX: DataCommand = Command::new(
     },
 );
 
-pub const RPUSHX: DataCommand = Command::new(
+pub(crate) const RPUSHX: DataCommand = Command::new(
     |ks, call| push_if_exists(ks, call, End::Right),
     Spec {
         name: "rpushx",
@@ -93,12 +93,12 @@ const POP_SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const LPOP: DataCommand = Command::new(
+pub(crate) const LPOP: DataCommand = Command::new(
     |ks, call| pop(ks, call, End::Left),
     Spec { name: "lpop", summary: "Removes and returns elements from the head of a list.", ..POP_SPEC },
 );
 
-pub const RPOP: DataCommand = Command::new(
+pub(crate) const RPOP: DataCommand = Command::new(
     |ks, call| pop(ks, call, End::Right),
     Spec { name: "rpop", summary: "Removes and returns elements from the tail of a list.", ..POP_SPEC },
 );

@@ -21,7 +21,7 @@ const READ_SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const LLEN: DataCommand = Command::new(
+pub(crate) const LLEN: DataCommand = Command::new(
     llen,
     Spec {
         name: "llen",
@@ -41,7 +41,7 @@ fn llen(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const LRANGE: DataCommand = Command::new(
+pub(crate) const LRANGE: DataCommand = Command::new(
     lrange,
     Spec {
         name: "lrange",
@@ -84,7 +84,7 @@ fn reply_range(call: &mut Call<'_>, list: ListRef<'_>, start: usize, count: usiz
     );
 }
 
-pub const LINDEX: DataCommand = Command::new(
+pub(crate) const LINDEX: DataCommand = Command::new(
     lindex,
     Spec {
         name: "lindex",
@@ -112,7 +112,7 @@ fn lindex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const LPOS: DataCommand = Command::new(
+pub(crate) const LPOS: DataCommand = Command::new(
     lpos,
     Spec {
         name: "lpos",

@@ -28,7 +28,7 @@ const TRANSFER: Spec = Spec {
 
 const BLOCKING_TRANSFER: Spec = Spec { flags: WRITE.or(DENYOOM).or(BLOCKING), ..TRANSFER };
 
-pub const LMOVE: DataCommand = Command::new(
+pub(crate) const LMOVE: DataCommand = Command::new(
     lmove,
     Spec {
         name: "lmove",
@@ -48,7 +48,7 @@ fn lmove(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const RPOPLPUSH: DataCommand = Command::new(
+pub(crate) const RPOPLPUSH: DataCommand = Command::new(
     rpoplpush,
     Spec {
         name: "rpoplpush",
@@ -68,7 +68,7 @@ fn rpoplpush(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const BLMOVE: DataCommand = Command::new(
+pub(crate) const BLMOVE: DataCommand = Command::new(
     blmove,
     Spec {
         name: "blmove",
@@ -92,7 +92,7 @@ fn blmove(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const BRPOPLPUSH: DataCommand = Command::new(
+pub(crate) const BRPOPLPUSH: DataCommand = Command::new(
     brpoplpush,
     Spec {
         name: "brpoplpush",

@@ -40,7 +40,7 @@ const STORE_SPEC: Spec = Spec {
 const INTERSECTION: &str =
     "O(N*M) worst case where N is the cardinality of the smallest set and M is the number of sets.";
 
-pub const SINTER: DataCommand = Command::new(
+pub(crate) const SINTER: DataCommand = Command::new(
     sinter,
     Spec {
         name: "sinter",
@@ -64,7 +64,7 @@ fn sinter(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const SINTERSTORE: DataCommand = Command::new(
+pub(crate) const SINTERSTORE: DataCommand = Command::new(
     sinterstore,
     Spec {
         name: "sinterstore",
@@ -88,7 +88,7 @@ fn sinterstore(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const SINTERCARD: DataCommand = Command::new(
+pub(crate) const SINTERCARD: DataCommand = Command::new(
     sintercard,
     Spec {
         name: "sintercard",
@@ -150,12 +150,12 @@ fn intersect<'a>(sets: Vec<Option<SetRef<'a>>>, limits: &Limits, mut visit: impl
     }
 }
 
-pub const SUNION: DataCommand = Command::new(
+pub(crate) const SUNION: DataCommand = Command::new(
     |ks, call| collect(ks, call, union),
     Spec { name: "sunion", summary: "Returns the members that are in at least one of the given sets.", ..READ_SPEC },
 );
 
-pub const SUNIONSTORE: DataCommand = Command::new(
+pub(crate) const SUNIONSTORE: DataCommand = Command::new(
     |ks, call| collect_and_store(ks, call, union, Event::new(Class::SET, "sunionstore")),
     Spec {
         name: "sunionstore",
@@ -164,7 +164,7 @@ pub const SUNIONSTORE: DataCommand = Command::new(
     },
 );
 
-pub const SDIFF: DataCommand = Command::new(
+pub(crate) const SDIFF: DataCommand = Command::new(
     |ks, call| collect(ks, call, difference),
     Spec {
         name: "sdiff",
@@ -173,7 +173,7 @@ pub const SDIFF: DataCommand = Command::new(
     },
 );
 
-pub const SDIFFSTORE: DataCommand = Command::new(
+pub(crate) const SDIFFSTORE: DataCommand = Command::new(
     |ks, call| collect_and_store(ks, call, difference, Event::new(Class::SET, "sdiffstore")),
     Spec {
         name: "sdiffstore",

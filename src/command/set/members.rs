@@ -11,7 +11,7 @@ use crate::value::{Set, SetRef};
 
 const MEMBER_HISTORY: &[(&str, &str)] = &[("2.4.0", "Accepts multiple `member` arguments.")];
 
-pub const SADD: DataCommand = Command::new(
+pub(crate) const SADD: DataCommand = Command::new(
     sadd,
     Spec {
         name: "sadd",
@@ -39,7 +39,7 @@ fn sadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const SREM: DataCommand = Command::new(
+pub(crate) const SREM: DataCommand = Command::new(
     srem,
     Spec {
         name: "srem",
@@ -73,7 +73,7 @@ fn srem(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const SMOVE: DataCommand = Command::new(
+pub(crate) const SMOVE: DataCommand = Command::new(
     smove,
     Spec {
         name: "smove",
@@ -117,7 +117,7 @@ fn smove(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const SISMEMBER: DataCommand = Command::new(
+pub(crate) const SISMEMBER: DataCommand = Command::new(
     sismember,
     Spec {
         name: "sismember",
@@ -137,7 +137,7 @@ fn sismember(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const SMISMEMBER: DataCommand = Command::new(
+pub(crate) const SMISMEMBER: DataCommand = Command::new(
     smismember,
     Spec {
         name: "smismember",
@@ -160,7 +160,7 @@ fn smismember(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const SCARD: DataCommand = Command::new(
+pub(crate) const SCARD: DataCommand = Command::new(
     scard,
     Spec {
         name: "scard",
@@ -180,7 +180,7 @@ fn scard(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const SMEMBERS: DataCommand = Command::new(
+pub(crate) const SMEMBERS: DataCommand = Command::new(
     smembers,
     Spec {
         name: "smembers",

@@ -14,7 +14,7 @@ use crate::ds::element::Elem;
 use crate::keyspace::{Keyspace, ValueGuard, event};
 use crate::value::Set;
 
-pub const SPOP: DataCommand = Command::new(
+pub(crate) const SPOP: DataCommand = Command::new(
     spop,
     Spec {
         name: "spop",
@@ -107,7 +107,7 @@ fn reply_and_propagate_pop(member: Elem<'_>, key: &[u8], call: &mut Call<'_>) {
     call.replicate_as(&[b"SREM", key, member.to_bytes(&mut Default::default())]);
 }
 
-pub const SRANDMEMBER: DataCommand = Command::new(
+pub(crate) const SRANDMEMBER: DataCommand = Command::new(
     srandmember,
     Spec {
         name: "srandmember",

@@ -13,7 +13,7 @@ use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::value::{Set, SetRef};
 
-pub const SSCAN: DataCommand = Command::new(
+pub(crate) const SSCAN: DataCommand = Command::new(
     sscan,
     Spec {
         name: "sscan",

@@ -20,7 +20,7 @@ use crate::value::{Limits, Stream};
 const ADDED: Event = stream_event("xadd");
 const TRIMMED: Event = stream_event("xtrim");
 
-pub const XADD: DataCommand = Command::new(
+pub(crate) const XADD: DataCommand = Command::new(
     xadd,
     Spec {
         name: "xadd",
@@ -43,7 +43,7 @@ pub const XADD: DataCommand = Command::new(
     },
 );
 
-pub const XTRIM: DataCommand = Command::new(
+pub(crate) const XTRIM: DataCommand = Command::new(
     xtrim,
     Spec {
         name: "xtrim",

@@ -26,7 +26,7 @@ const CLAIM: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const XCLAIM: DataCommand = Command::new(
+pub(crate) const XCLAIM: DataCommand = Command::new(
     xclaim,
     Spec {
         name: "xclaim",
@@ -40,7 +40,7 @@ pub const XCLAIM: DataCommand = Command::new(
     },
 );
 
-pub const XAUTOCLAIM: DataCommand = Command::new(
+pub(crate) const XAUTOCLAIM: DataCommand = Command::new(
     xautoclaim,
     Spec {
         name: "xautoclaim",

@@ -27,7 +27,7 @@ const DELETE_SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const XDELEX: DataCommand = Command::new(
+pub(crate) const XDELEX: DataCommand = Command::new(
     |ks, call| delete(ks, call, None),
     Spec {
         name: "xdelex",
@@ -38,7 +38,7 @@ pub const XDELEX: DataCommand = Command::new(
     },
 );
 
-pub const XACKDEL: DataCommand = Command::new(
+pub(crate) const XACKDEL: DataCommand = Command::new(
     |ks, call| delete(ks, call, Some(call.arg(2))),
     Spec {
         name: "xackdel",

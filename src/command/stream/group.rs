@@ -23,7 +23,7 @@ const CONSUMER_DELETED: Event = stream_event("xgroup-delconsumer");
 /// A group with more pending entries than this is freed on the background thread.
 const LAZYFREE_THRESHOLD: usize = 64;
 
-pub const XGROUP: DataCommand = Command::new(
+pub(crate) const XGROUP: DataCommand = Command::new(
     |_, call| Err(help::unknown_subcommand(call)),
     Spec {
         name: "xgroup",
@@ -49,7 +49,7 @@ const INSERTS: &[KeySpec] = &[KeySpec::one(2, KeyFlags::RW.or(KeyFlags::INSERT))
 const UPDATES: &[KeySpec] = &[KeySpec::one(2, KeyFlags::RW.or(KeyFlags::UPDATE))];
 const DELETES: &[KeySpec] = &[KeySpec::one(2, KeyFlags::RW.or(KeyFlags::DELETE))];
 
-pub const CREATE: DataCommand = Command::new(
+pub(crate) const CREATE: DataCommand = Command::new(
     create,
     Spec {
         name: "xgroup|create",
@@ -63,7 +63,7 @@ pub const CREATE: DataCommand = Command::new(
     },
 );
 
-pub const SETID: DataCommand = Command::new(
+pub(crate) const SETID: DataCommand = Command::new(
     set_id,
     Spec {
         name: "xgroup|setid",
@@ -76,7 +76,7 @@ pub const SETID: DataCommand = Command::new(
     },
 );
 
-pub const DESTROY: DataCommand = Command::new(
+pub(crate) const DESTROY: DataCommand = Command::new(
     destroy,
     Spec {
         name: "xgroup|destroy",
@@ -89,7 +89,7 @@ pub const DESTROY: DataCommand = Command::new(
     },
 );
 
-pub const CREATECONSUMER: DataCommand = Command::new(
+pub(crate) const CREATECONSUMER: DataCommand = Command::new(
     create_consumer,
     Spec {
         name: "xgroup|createconsumer",
@@ -103,7 +103,7 @@ pub const CREATECONSUMER: DataCommand = Command::new(
     },
 );
 
-pub const DELCONSUMER: DataCommand = Command::new(
+pub(crate) const DELCONSUMER: DataCommand = Command::new(
     delete_consumer,
     Spec {
         name: "xgroup|delconsumer",
@@ -115,7 +115,7 @@ pub const DELCONSUMER: DataCommand = Command::new(
     },
 );
 
-pub const HELP: DataCommand = Command::new(
+pub(crate) const HELP: DataCommand = Command::new(
     |_, call| {
         help::reply(
             call,
@@ -299,7 +299,7 @@ fn delete_consumer(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const XACK: DataCommand = Command::new(
+pub(crate) const XACK: DataCommand = Command::new(
     xack,
     Spec {
         name: "xack",

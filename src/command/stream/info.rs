@@ -14,7 +14,7 @@ use crate::resp::ReplyBuf;
 use crate::value::Stream as StreamValue;
 use crate::value::stream::{Consumer, Entry, Group as ConsumerGroup, Pending, StreamId, UNKNOWN};
 
-pub const XINFO: DataCommand = Command::new(
+pub(crate) const XINFO: DataCommand = Command::new(
     |_, call| Err(help::unknown_subcommand(call)),
     Spec {
         name: "xinfo",
@@ -37,7 +37,7 @@ const SUBCOMMAND: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const STREAM: DataCommand = Command::new(
+pub(crate) const STREAM: DataCommand = Command::new(
     stream,
     Spec {
         name: "xinfo|stream",
@@ -61,7 +61,7 @@ pub const STREAM: DataCommand = Command::new(
     },
 );
 
-pub const GROUPS: DataCommand = Command::new(
+pub(crate) const GROUPS: DataCommand = Command::new(
     groups,
     Spec {
         name: "xinfo|groups",
@@ -73,7 +73,7 @@ pub const GROUPS: DataCommand = Command::new(
     },
 );
 
-pub const CONSUMERS: DataCommand = Command::new(
+pub(crate) const CONSUMERS: DataCommand = Command::new(
     consumers,
     Spec {
         name: "xinfo|consumers",
@@ -86,7 +86,7 @@ pub const CONSUMERS: DataCommand = Command::new(
     },
 );
 
-pub const HELP: DataCommand = Command::new(
+pub(crate) const HELP: DataCommand = Command::new(
     |_, call| {
         help::reply(
             call,

@@ -9,7 +9,7 @@ use crate::keyspace::Keyspace;
 use crate::value::Stream;
 use crate::value::stream::{Group as ConsumerGroup, StreamId};
 
-pub const XPENDING: DataCommand = Command::new(
+pub(crate) const XPENDING: DataCommand = Command::new(
     xpending,
     Spec {
         name: "xpending",

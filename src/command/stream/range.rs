@@ -12,7 +12,7 @@ use crate::value::stream::StreamId;
 const DELETED: Event = stream_event("xdel");
 const ID_SET: Event = stream_event("xsetid");
 
-pub const XLEN: DataCommand = Command::new(
+pub(crate) const XLEN: DataCommand = Command::new(
     xlen,
     Spec {
         name: "xlen",
@@ -47,7 +47,7 @@ const RANGE: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const XRANGE: DataCommand = Command::new(
+pub(crate) const XRANGE: DataCommand = Command::new(
     |ks, call| range(ks, call, Direction::Forward),
     Spec {
         name: "xrange",
@@ -57,7 +57,7 @@ pub const XRANGE: DataCommand = Command::new(
     },
 );
 
-pub const XREVRANGE: DataCommand = Command::new(
+pub(crate) const XREVRANGE: DataCommand = Command::new(
     |ks, call| range(ks, call, Direction::Backward),
     Spec {
         name: "xrevrange",
@@ -99,7 +99,7 @@ fn range(ks: &mut Keyspace, call: &mut Call<'_>, direction: Direction) -> CmdRes
     Ok(())
 }
 
-pub const XDEL: DataCommand = Command::new(
+pub(crate) const XDEL: DataCommand = Command::new(
     xdel,
     Spec {
         name: "xdel",
@@ -132,7 +132,7 @@ fn xdel(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const XSETID: DataCommand = Command::new(
+pub(crate) const XSETID: DataCommand = Command::new(
     xsetid,
     Spec {
         name: "xsetid",

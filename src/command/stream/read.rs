@@ -39,7 +39,7 @@ const fn streams_from(from: i16) -> KeySpec {
     }
 }
 
-pub const XREAD: DataCommand = Command::new(
+pub(crate) const XREAD: DataCommand = Command::new(
     |ks, call| read(ks, call, Kind::Plain),
     Spec {
         name: "xread",
@@ -53,7 +53,7 @@ pub const XREAD: DataCommand = Command::new(
     },
 );
 
-pub const XREADGROUP: DataCommand = Command::new(
+pub(crate) const XREADGROUP: DataCommand = Command::new(
     |ks, call| read(ks, call, Kind::Group),
     Spec {
         name: "xreadgroup",

@@ -13,7 +13,7 @@ use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::value::stream::{DELIVERIES_MAX, Group as ConsumerGroup, Log, Pending, StreamId};
 
-pub const XNACK: DataCommand = Command::new(
+pub(crate) const XNACK: DataCommand = Command::new(
     xnack,
     Spec {
         name: "xnack",

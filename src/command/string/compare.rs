@@ -64,7 +64,7 @@ fn digest_arg(arg: &[u8]) -> Result<u64, CmdError> {
     digest.ok_or(CmdError::Fixed("ERR must be exactly 16 hexadecimal characters"))
 }
 
-pub const DIGEST: DataCommand = Command::new(
+pub(crate) const DIGEST: DataCommand = Command::new(
     |ks, call| {
         let mut digits = [0; num::MAX_DECIMAL_LEN];
         match ks.read(call.arg(1), call) {
@@ -89,7 +89,7 @@ pub const DIGEST: DataCommand = Command::new(
     },
 );
 
-pub const DELEX: DataCommand = Command::new(
+pub(crate) const DELEX: DataCommand = Command::new(
     delex,
     Spec {
         name: "delex",
@@ -125,7 +125,7 @@ fn delex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const DELIFEQ: DataCommand = Command::new(
+pub(crate) const DELIFEQ: DataCommand = Command::new(
     delifeq,
     Spec {
         name: "delifeq",

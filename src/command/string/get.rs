@@ -14,7 +14,7 @@ use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, event};
 
-pub const GET: DataCommand = Command::new(
+pub(crate) const GET: DataCommand = Command::new(
     get,
     Spec {
         name: "get",
@@ -36,7 +36,7 @@ fn get(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const GETDEL: DataCommand = Command::new(
+pub(crate) const GETDEL: DataCommand = Command::new(
     getdel,
     Spec {
         name: "getdel",
@@ -64,7 +64,7 @@ fn getdel(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const GETEX: DataCommand = Command::new(
+pub(crate) const GETEX: DataCommand = Command::new(
     getex,
     Spec {
         name: "getex",

@@ -33,7 +33,7 @@ pub const INCR: DataCommand = Command::new(
     },
 );
 
-pub const DECR: DataCommand = Command::new(
+pub(crate) const DECR: DataCommand = Command::new(
     |ks, call| add(ks, call, -1),
     Spec {
         name: "decr",
@@ -44,7 +44,7 @@ pub const DECR: DataCommand = Command::new(
     },
 );
 
-pub const INCRBY: DataCommand = Command::new(
+pub(crate) const INCRBY: DataCommand = Command::new(
     |ks, call| add(ks, call, call.args.int(2)?),
     Spec {
         name: "incrby",
@@ -55,7 +55,7 @@ pub const INCRBY: DataCommand = Command::new(
     },
 );
 
-pub const DECRBY: DataCommand = Command::new(
+pub(crate) const DECRBY: DataCommand = Command::new(
     decrby,
     Spec {
         name: "decrby",
@@ -119,7 +119,7 @@ fn replace(mut entry: EntryMut<'_>, value: NewValue<'_>, call: &mut Call<'_>) {
     discard(entry.replace(expire_meta, access, value), false, call.fx);
 }
 
-pub const INCRBYFLOAT: DataCommand = Command::new(
+pub(crate) const INCRBYFLOAT: DataCommand = Command::new(
     incrbyfloat,
     Spec {
         name: "incrbyfloat",

@@ -16,7 +16,7 @@ use crate::command::spec::*;
 use crate::keyspace::{EntryMut, EntryRef, Expire, Keyspace, NewValue, event};
 use crate::resp::ReplyBuf;
 
-pub const INCREX: DataCommand = Command::new(
+pub(crate) const INCREX: DataCommand = Command::new(
     increx,
     Spec {
         name: "increx",

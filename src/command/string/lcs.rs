@@ -14,7 +14,7 @@ use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::resp::ReplyBuf;
 
-pub const LCS: DataCommand = Command::new(
+pub(crate) const LCS: DataCommand = Command::new(
     lcs,
     Spec {
         name: "lcs",

@@ -12,7 +12,7 @@ use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{Expire, Keyspace, event, string};
 
-pub const MGET: DataCommand = Command::new(
+pub(crate) const MGET: DataCommand = Command::new(
     mget,
     Spec {
         name: "mget",
@@ -48,7 +48,7 @@ const MSET_SPEC: Spec = Spec {
     ..STRING_SPEC
 };
 
-pub const MSET: DataCommand = Command::new(
+pub(crate) const MSET: DataCommand = Command::new(
     mset,
     Spec {
         name: "mset",
@@ -66,7 +66,7 @@ fn mset(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const MSETNX: DataCommand = Command::new(
+pub(crate) const MSETNX: DataCommand = Command::new(
     msetnx,
     Spec {
         name: "msetnx",
@@ -88,7 +88,7 @@ fn msetnx(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const MSETEX: DataCommand = Command::new(
+pub(crate) const MSETEX: DataCommand = Command::new(
     msetex,
     Spec {
         name: "msetex",

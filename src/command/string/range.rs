@@ -17,7 +17,7 @@ const RANGE_SET: Event = Event::new(Class::STRING, "setrange");
 /// The maximum spare capacity of a growing string, in bytes. Below this limit, the capacity is twice the length.
 const MAX_PREALLOC: usize = 1 << 20;
 
-pub const APPEND: DataCommand = Command::new(
+pub(crate) const APPEND: DataCommand = Command::new(
     append,
     Spec {
         name: "append",
@@ -62,7 +62,7 @@ pub(in crate::command) fn make_room(bytes: &mut Vec<u8>, len: usize) {
     }
 }
 
-pub const SETRANGE: DataCommand = Command::new(
+pub(crate) const SETRANGE: DataCommand = Command::new(
     setrange,
     Spec {
         name: "setrange",
@@ -121,7 +121,7 @@ const GETRANGE_SPEC: Spec = Spec {
     ..STRING_SPEC
 };
 
-pub const GETRANGE: DataCommand = Command::new(
+pub(crate) const GETRANGE: DataCommand = Command::new(
     getrange,
     Spec {
         name: "getrange",
@@ -131,7 +131,7 @@ pub const GETRANGE: DataCommand = Command::new(
     },
 );
 
-pub const SUBSTR: DataCommand = Command::new(
+pub(crate) const SUBSTR: DataCommand = Command::new(
     getrange,
     Spec {
         name: "substr",
@@ -165,7 +165,7 @@ fn substring(bytes: &[u8], start: i64, end: i64) -> &[u8] {
     if start > end { b"" } else { &bytes[start as usize..=end as usize] }
 }
 
-pub const STRLEN: DataCommand = Command::new(
+pub(crate) const STRLEN: DataCommand = Command::new(
     strlen,
     Spec {
         name: "strlen",

@@ -15,7 +15,7 @@ use crate::command::spec::*;
 use crate::keyspace::{EntryMut, EntryRef, Expire, Keyspace, event, string};
 use crate::resp::Argv;
 
-pub const SET: DataCommand = Command::new(
+pub(crate) const SET: DataCommand = Command::new(
     set,
     Spec {
         name: "set",
@@ -212,7 +212,7 @@ const SETEX_SPEC: Spec = Spec {
     ..STRING_SPEC
 };
 
-pub const SETEX: DataCommand = Command::new(
+pub(crate) const SETEX: DataCommand = Command::new(
     |ks, call| set_with_ttl(ks, call, ExpireUnit::Seconds, "setex"),
     Spec {
         name: "setex",
@@ -223,7 +223,7 @@ pub const SETEX: DataCommand = Command::new(
     },
 );
 
-pub const PSETEX: DataCommand = Command::new(
+pub(crate) const PSETEX: DataCommand = Command::new(
     |ks, call| set_with_ttl(ks, call, ExpireUnit::Millis, "psetex"),
     Spec {
         name: "psetex",
@@ -241,7 +241,7 @@ fn set_with_ttl(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, comman
     Ok(())
 }
 
-pub const SETNX: DataCommand = Command::new(
+pub(crate) const SETNX: DataCommand = Command::new(
     setnx,
     Spec {
         name: "setnx",
@@ -266,7 +266,7 @@ fn setnx(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const GETSET: DataCommand = Command::new(
+pub(crate) const GETSET: DataCommand = Command::new(
     getset,
     Spec {
         name: "getset",

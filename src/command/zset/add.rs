@@ -8,7 +8,7 @@ use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::value::Zset;
 
-pub const ZADD: DataCommand = Command::new(
+pub(crate) const ZADD: DataCommand = Command::new(
     |ks, call| add(ks, call, false),
     Spec {
         name: "zadd",
@@ -28,7 +28,7 @@ pub const ZADD: DataCommand = Command::new(
     },
 );
 
-pub const ZINCRBY: DataCommand = Command::new(
+pub(crate) const ZINCRBY: DataCommand = Command::new(
     |ks, call| add(ks, call, true),
     Spec {
         name: "zincrby",

@@ -140,7 +140,12 @@ fn by_size(mut sources: Vec<Weighted<'_>>) -> Vec<Weighted<'_>> {
 }
 
 /// Returns the members of the result with their scores, in sorted set order.
-pub fn combine(sources: Vec<Weighted<'_>>, op: Op, aggregate: Aggregate, seed: HashSeed) -> Vec<(Elem<'_>, f64)> {
+pub(crate) fn combine(
+    sources: Vec<Weighted<'_>>,
+    op: Op,
+    aggregate: Aggregate,
+    seed: HashSeed,
+) -> Vec<(Elem<'_>, f64)> {
     let mut result = match op {
         Op::Union if sources.len() > 1 => union(&by_size(sources), aggregate, seed),
         // A single input has no duplicates, so its union is computed as an intersection.
@@ -156,7 +161,7 @@ pub fn combine(sources: Vec<Weighted<'_>>, op: Op, aggregate: Aggregate, seed: H
 }
 
 /// Returns the number of members that all inputs have in common, up to `limit`.
-pub fn count_shared(sources: Vec<Weighted<'_>>, limit: usize, seed: HashSeed) -> usize {
+pub(crate) fn count_shared(sources: Vec<Weighted<'_>>, limit: usize, seed: HashSeed) -> usize {
     let mut sources = by_size(sources);
     sources.dedup_by(|next, input| next.source.is(input.source));
     let ((first, mut others), mut shared) = (split(&sources, seed), 0);

@@ -62,7 +62,7 @@ impl<'a> Bounds<'a> {
 
     /// Returns the ranks within the bounds, counted from the lowest score. With `reverse`, rank bounds are interpreted
     /// as counting from the highest score.
-    pub fn ranks(&self, zset: ZsetRef<'_>, reverse: bool) -> Range<usize> {
+    pub(crate) fn ranks(&self, zset: ZsetRef<'_>, reverse: bool) -> Range<usize> {
         let len = zset.len();
         let (start, end) = match *self {
             Bounds::Rank(first, last) => {

@@ -33,7 +33,7 @@ const UNION_COMPLEXITY: &str = "O(N)+O(M*log(M)) with N members in all inputs an
 const INTER_COMPLEXITY: &str = "O(N*K)+O(M*log(M)) with N members in the smallest of K inputs and M in the result.";
 const DIFF_COMPLEXITY: &str = "O(N*K)+O(M*log(M)) with N members in the first of K inputs and M in the result.";
 
-pub const ZUNION: DataCommand = Command::new(
+pub(crate) const ZUNION: DataCommand = Command::new(
     |ks, call| reply_with(ks, call, Op::Union),
     Spec {
         name: "zunion",
@@ -44,7 +44,7 @@ pub const ZUNION: DataCommand = Command::new(
     },
 );
 
-pub const ZINTER: DataCommand = Command::new(
+pub(crate) const ZINTER: DataCommand = Command::new(
     |ks, call| reply_with(ks, call, Op::Inter),
     Spec {
         name: "zinter",
@@ -55,7 +55,7 @@ pub const ZINTER: DataCommand = Command::new(
     },
 );
 
-pub const ZDIFF: DataCommand = Command::new(
+pub(crate) const ZDIFF: DataCommand = Command::new(
     |ks, call| reply_with(ks, call, Op::Diff),
     Spec {
         name: "zdiff",
@@ -66,7 +66,7 @@ pub const ZDIFF: DataCommand = Command::new(
     },
 );
 
-pub const ZUNIONSTORE: DataCommand = Command::new(
+pub(crate) const ZUNIONSTORE: DataCommand = Command::new(
     |ks, call| store_result(ks, call, Op::Union),
     Spec {
         name: "zunionstore",
@@ -77,7 +77,7 @@ pub const ZUNIONSTORE: DataCommand = Command::new(
     },
 );
 
-pub const ZINTERSTORE: DataCommand = Command::new(
+pub(crate) const ZINTERSTORE: DataCommand = Command::new(
     |ks, call| store_result(ks, call, Op::Inter),
     Spec {
         name: "zinterstore",
@@ -88,7 +88,7 @@ pub const ZINTERSTORE: DataCommand = Command::new(
     },
 );
 
-pub const ZDIFFSTORE: DataCommand = Command::new(
+pub(crate) const ZDIFFSTORE: DataCommand = Command::new(
     |ks, call| store_result(ks, call, Op::Diff),
     Spec {
         name: "zdiffstore",
@@ -100,7 +100,7 @@ pub const ZDIFFSTORE: DataCommand = Command::new(
     },
 );
 
-pub const ZINTERCARD: DataCommand = Command::new(
+pub(crate) const ZINTERCARD: DataCommand = Command::new(
     inter_card,
     Spec {
         name: "zintercard",

@@ -17,7 +17,7 @@ const READ_SPEC: Spec = Spec {
     ..BASE
 };
 
-pub const ZCARD: DataCommand = Command::new(
+pub(crate) const ZCARD: DataCommand = Command::new(
     card,
     Spec {
         name: "zcard",
@@ -30,7 +30,7 @@ pub const ZCARD: DataCommand = Command::new(
     },
 );
 
-pub const ZSCORE: DataCommand = Command::new(
+pub(crate) const ZSCORE: DataCommand = Command::new(
     score,
     Spec {
         name: "zscore",
@@ -42,7 +42,7 @@ pub const ZSCORE: DataCommand = Command::new(
     },
 );
 
-pub const ZMSCORE: DataCommand = Command::new(
+pub(crate) const ZMSCORE: DataCommand = Command::new(
     scores,
     Spec {
         name: "zmscore",
@@ -64,7 +64,7 @@ const RANK_SPEC: Spec = Spec {
     ..READ_SPEC
 };
 
-pub const ZRANK: DataCommand = Command::new(
+pub(crate) const ZRANK: DataCommand = Command::new(
     |ks, call| rank(ks, call, "zrank", false),
     Spec {
         name: "zrank",
@@ -73,7 +73,7 @@ pub const ZRANK: DataCommand = Command::new(
     },
 );
 
-pub const ZREVRANK: DataCommand = Command::new(
+pub(crate) const ZREVRANK: DataCommand = Command::new(
     |ks, call| rank(ks, call, "zrevrank", true),
     Spec {
         name: "zrevrank",
@@ -82,7 +82,7 @@ pub const ZREVRANK: DataCommand = Command::new(
     },
 );
 
-pub const ZSCAN: DataCommand = Command::new(
+pub(crate) const ZSCAN: DataCommand = Command::new(
     scan,
     Spec {
         name: "zscan",

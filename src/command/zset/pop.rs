@@ -27,17 +27,17 @@ const POP_SPEC: Spec = Spec {
     ..BASE
 };
 
-pub const ZPOPMIN: DataCommand = Command::new(
+pub(crate) const ZPOPMIN: DataCommand = Command::new(
     |ks, call| pop(ks, call, End::Min),
     Spec { name: "zpopmin", summary: "Pops one or more members from the low-score end of a sorted set.", ..POP_SPEC },
 );
 
-pub const ZPOPMAX: DataCommand = Command::new(
+pub(crate) const ZPOPMAX: DataCommand = Command::new(
     |ks, call| pop(ks, call, End::Max),
     Spec { name: "zpopmax", summary: "Pops one or more members from the high-score end of a sorted set.", ..POP_SPEC },
 );
 
-pub const ZMPOP: DataCommand = Command::new(
+pub(crate) const ZMPOP: DataCommand = Command::new(
     pop_many,
     Spec {
         name: "zmpop",
@@ -63,7 +63,7 @@ const BPOP_SPEC: Spec = Spec {
     ..BASE
 };
 
-pub const BZPOPMIN: DataCommand = Command::new(
+pub(crate) const BZPOPMIN: DataCommand = Command::new(
     |ks, call| blocking_pop(ks, call, End::Min),
     Spec {
         name: "bzpopmin",
@@ -73,7 +73,7 @@ pub const BZPOPMIN: DataCommand = Command::new(
     },
 );
 
-pub const BZPOPMAX: DataCommand = Command::new(
+pub(crate) const BZPOPMAX: DataCommand = Command::new(
     |ks, call| blocking_pop(ks, call, End::Max),
     Spec {
         name: "bzpopmax",
@@ -83,7 +83,7 @@ pub const BZPOPMAX: DataCommand = Command::new(
     },
 );
 
-pub const BZMPOP: DataCommand = Command::new(
+pub(crate) const BZMPOP: DataCommand = Command::new(
     blocking_pop_many,
     Spec {
         name: "bzmpop",

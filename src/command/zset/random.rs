@@ -15,7 +15,7 @@ use crate::keyspace::Keyspace;
 use crate::resp::ReplyBuf;
 use crate::value::{Zset, ZsetRef};
 
-pub const ZRANDMEMBER: DataCommand = Command::new(
+pub(crate) const ZRANDMEMBER: DataCommand = Command::new(
     random_member,
     Spec {
         name: "zrandmember",

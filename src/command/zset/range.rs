@@ -22,7 +22,7 @@ const READ_SPEC: Spec = Spec {
     ..BASE
 };
 
-pub const ZRANGE: DataCommand = Command::new(
+pub(crate) const ZRANGE: DataCommand = Command::new(
     |ks, call| range(ks, call, ImpliedOptions::NONE),
     Spec {
         name: "zrange",
@@ -34,7 +34,7 @@ pub const ZRANGE: DataCommand = Command::new(
     },
 );
 
-pub const ZREVRANGE: DataCommand = Command::new(
+pub(crate) const ZREVRANGE: DataCommand = Command::new(
     |ks, call| range(ks, call, ImpliedOptions { by: Some(By::Rank), reverse: Some(true) }),
     Spec {
         name: "zrevrange",
@@ -46,7 +46,7 @@ pub const ZREVRANGE: DataCommand = Command::new(
     },
 );
 
-pub const ZRANGEBYSCORE: DataCommand = Command::new(
+pub(crate) const ZRANGEBYSCORE: DataCommand = Command::new(
     |ks, call| range(ks, call, ImpliedOptions { by: Some(By::Score), reverse: Some(false) }),
     Spec {
         name: "zrangebyscore",
@@ -59,7 +59,7 @@ pub const ZRANGEBYSCORE: DataCommand = Command::new(
     },
 );
 
-pub const ZREVRANGEBYSCORE: DataCommand = Command::new(
+pub(crate) const ZREVRANGEBYSCORE: DataCommand = Command::new(
     |ks, call| range(ks, call, ImpliedOptions { by: Some(By::Score), reverse: Some(true) }),
     Spec {
         name: "zrevrangebyscore",
@@ -72,7 +72,7 @@ pub const ZREVRANGEBYSCORE: DataCommand = Command::new(
     },
 );
 
-pub const ZRANGEBYLEX: DataCommand = Command::new(
+pub(crate) const ZRANGEBYLEX: DataCommand = Command::new(
     |ks, call| range(ks, call, ImpliedOptions { by: Some(By::Lex), reverse: Some(false) }),
     Spec {
         name: "zrangebylex",
@@ -84,7 +84,7 @@ pub const ZRANGEBYLEX: DataCommand = Command::new(
     },
 );
 
-pub const ZREVRANGEBYLEX: DataCommand = Command::new(
+pub(crate) const ZREVRANGEBYLEX: DataCommand = Command::new(
     |ks, call| range(ks, call, ImpliedOptions { by: Some(By::Lex), reverse: Some(true) }),
     Spec {
         name: "zrevrangebylex",
@@ -96,7 +96,7 @@ pub const ZREVRANGEBYLEX: DataCommand = Command::new(
     },
 );
 
-pub const ZRANGESTORE: DataCommand = Command::new(
+pub(crate) const ZRANGESTORE: DataCommand = Command::new(
     range_store,
     Spec {
         name: "zrangestore",
@@ -113,7 +113,7 @@ pub const ZRANGESTORE: DataCommand = Command::new(
 
 const COUNT_SPEC: Spec = Spec { arity: 4, flags: READONLY.or(FAST), complexity: "O(log(N))", ..READ_SPEC };
 
-pub const ZCOUNT: DataCommand = Command::new(
+pub(crate) const ZCOUNT: DataCommand = Command::new(
     |ks, call| count(ks, call, By::Score),
     Spec {
         name: "zcount",
@@ -124,7 +124,7 @@ pub const ZCOUNT: DataCommand = Command::new(
     },
 );
 
-pub const ZLEXCOUNT: DataCommand = Command::new(
+pub(crate) const ZLEXCOUNT: DataCommand = Command::new(
     |ks, call| count(ks, call, By::Lex),
     Spec {
         name: "zlexcount",

@@ -18,7 +18,7 @@ const REMOVE_SPEC: Spec = Spec {
     ..BASE
 };
 
-pub const ZREM: DataCommand = Command::new(
+pub(crate) const ZREM: DataCommand = Command::new(
     remove,
     Spec {
         name: "zrem",
@@ -33,7 +33,7 @@ pub const ZREM: DataCommand = Command::new(
     },
 );
 
-pub const ZREMRANGEBYLEX: DataCommand = Command::new(
+pub(crate) const ZREMRANGEBYLEX: DataCommand = Command::new(
     |ks, call| remove_range(ks, call, By::Lex, "zremrangebylex"),
     Spec {
         name: "zremrangebylex",
@@ -44,7 +44,7 @@ pub const ZREMRANGEBYLEX: DataCommand = Command::new(
     },
 );
 
-pub const ZREMRANGEBYRANK: DataCommand = Command::new(
+pub(crate) const ZREMRANGEBYRANK: DataCommand = Command::new(
     |ks, call| remove_range(ks, call, By::Rank, "zremrangebyrank"),
     Spec {
         name: "zremrangebyrank",
@@ -55,7 +55,7 @@ pub const ZREMRANGEBYRANK: DataCommand = Command::new(
     },
 );
 
-pub const ZREMRANGEBYSCORE: DataCommand = Command::new(
+pub(crate) const ZREMRANGEBYSCORE: DataCommand = Command::new(
     |ks, call| remove_range(ks, call, By::Score, "zremrangebyscore"),
     Spec {
         name: "zremrangebyscore",

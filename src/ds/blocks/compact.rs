@@ -28,12 +28,12 @@ impl EvacuationBoundary {
 
 impl Blocks {
     /// Returns the total size of the blocks allocated from pages.
-    pub fn small_bytes(&self) -> usize {
+    pub(crate) fn small_bytes(&self) -> usize {
         self.small_bytes
     }
 
     /// Returns the lowest boundary below which all live blocks would fit, with some slack.
-    pub fn evacuation_boundary(&self) -> EvacuationBoundary {
+    pub(crate) fn evacuation_boundary(&self) -> EvacuationBoundary {
         let full_pages = self.small_bytes / (PAGE - HEAD);
         let mut missing = full_pages + full_pages / usize::from(FREE_FRACTION) + self.classes_in_use() + SPARE_PAGES;
         for (number, chunk) in self.chunks.iter().enumerate() {
@@ -56,7 +56,7 @@ impl Blocks {
     ///
     /// # Safety
     /// `block` must be a live allocation of `size` bytes from this arena.
-    pub unsafe fn alloc_for_relocation(
+    pub(crate) unsafe fn alloc_for_relocation(
         &mut self,
         block: NonNull<u8>,
         size: usize,

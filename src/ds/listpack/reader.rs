@@ -31,13 +31,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the size of the unread elements in bytes. Each element takes at least two.
-    pub fn bytes_left(&self) -> usize {
+    pub(crate) fn bytes_left(&self) -> usize {
         self.rest.len()
     }
 
     /// Returns the number of elements to preallocate for: the header's count, capped by what the remaining bytes can
     /// hold.
-    pub fn capacity_hint(&self) -> usize {
+    pub(crate) fn capacity_hint(&self) -> usize {
         self.header_count.min(self.rest.len() / 2)
     }
 
@@ -62,7 +62,7 @@ impl<'a> Reader<'a> {
     /// Converts all elements to a `ForwardListpack`. Calls `each` with the index and canonical encoding of every
     /// element; equal strings have equal encodings.
     #[inline(always)]
-    pub fn into_pack(mut self, mut each: impl FnMut(usize, &[u8])) -> Checked<ForwardListpack> {
+    pub(crate) fn into_pack(mut self, mut each: impl FnMut(usize, &[u8])) -> Checked<ForwardListpack> {
         // A buffer as large as the input is enough. Making an element canonical never grows it, because an encoded
         // integer is smaller than its decimal string.
         let (mut packed, mut at) = (vec![0; pack::HEADER + self.rest.len()], pack::HEADER);

@@ -44,7 +44,7 @@ impl<'a> Writer<'a> {
 
     /// Copies the first encoded element of `run` verbatim and adds its back-length. Returns the rest of `run`.
     #[inline(always)]
-    pub fn push_first<'r>(&mut self, run: &'r [u8]) -> &'r [u8] {
+    pub(crate) fn push_first<'r>(&mut self, run: &'r [u8]) -> &'r [u8] {
         let (len, dst) = (element::skip(run), &mut self.dst[self.at..]);
         self.count += 1;
         // A fixed-size copy takes two instructions. The next element overwrites the excess bytes.

@@ -38,7 +38,7 @@ impl<'a, const STEP: usize> Index<'a, STEP> {
     }
 
     /// Makes the index start at `start` instead of the first element. Must be called before any lookup.
-    pub fn starting_at(self, start: Pos) -> Self {
+    pub(crate) fn starting_at(self, start: Pos) -> Self {
         Index { unindexed: start.offset(), ..self }
     }
 

@@ -38,7 +38,7 @@ impl Table {
 
     /// Calls `f` for every entry in the buckets that can hold a hash whose low `bits` bits equal `low`. That is a
     /// single bucket, unless the table has more than `2^bits` buckets.
-    pub fn for_each_candidate(&self, low: u32, bits: u32, mut f: impl FnMut(Handle)) {
+    pub(crate) fn for_each_candidate(&self, low: u32, bits: u32, mut f: impl FnMut(Handle)) {
         if self.buckets == 0 {
             return;
         }
@@ -125,7 +125,7 @@ impl Table {
     /// Appends up to `n` consecutive entries to `out` and prefetches them, for eviction. The run starts at a uniformly
     /// chosen entry, because starting at the head of a chain would favour its oldest entries. A sparse table may yield
     /// fewer than `n`.
-    pub fn sample(&self, n: usize, rng: impl FnMut() -> u64, out: &mut Vec<Handle>) {
+    pub(crate) fn sample(&self, n: usize, rng: impl FnMut() -> u64, out: &mut Vec<Handle>) {
         let Some((mut index, mut skip)) = self.random_position(rng) else { return };
         let (buckets, wanted) = (self.buckets as usize, out.len() + n.min(self.len));
         for _ in 0..=buckets.min(n.saturating_mul(10)) {
@@ -147,7 +147,7 @@ impl Table {
     }
 
     /// Replaces every handle with `f(handle)`, for an owner that relocates its entries. The hashes must not change.
-    pub fn remap(&mut self, mut f: impl FnMut(Handle) -> Handle) {
+    pub(crate) fn remap(&mut self, mut f: impl FnMut(Handle) -> Handle) {
         for index in 0..self.buckets as usize {
             for node in self.bucket(index).chain() {
                 node.prefetch_entries();

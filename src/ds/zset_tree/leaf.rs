@@ -30,7 +30,7 @@ impl Leaf {
         self.len as usize
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.len() == LEAF
     }
 
@@ -59,7 +59,7 @@ impl Leaf {
     }
 
     /// Returns the index of a handle, without reading any record.
-    pub fn index_of(&self, handle: Handle) -> Option<usize> {
+    pub(crate) fn index_of(&self, handle: Handle) -> Option<usize> {
         let wanted = pack(handle);
         self.handles[..self.len()].iter().position(|h| *h == wanted)
     }
@@ -73,7 +73,7 @@ impl Leaf {
     }
 
     /// Moves the first `n` handles of the right sibling to the end of this leaf.
-    pub fn take_from_right(&mut self, right: &mut Leaf, n: usize) {
+    pub(crate) fn take_from_right(&mut self, right: &mut Leaf, n: usize) {
         self.append(&right.handles[..n]);
         let len = right.len();
         right.handles.copy_within(n..len, 0);
@@ -81,7 +81,7 @@ impl Leaf {
     }
 
     /// Moves the last `n` handles of this leaf to the front of the right sibling.
-    pub fn give_to_right(&mut self, right: &mut Leaf, n: usize) {
+    pub(crate) fn give_to_right(&mut self, right: &mut Leaf, n: usize) {
         let (len, right_len) = (self.len(), right.len());
         right.handles.copy_within(..right_len, n);
         right.handles[..n].copy_from_slice(&self.handles[len - n..len]);

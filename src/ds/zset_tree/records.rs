@@ -87,7 +87,7 @@ impl Records {
     }
 
     #[inline]
-    pub fn set_score(&mut self, record: Handle, score: f64) {
+    pub(crate) fn set_score(&mut self, record: Handle, score: f64) {
         // SAFETY: the handle points to a live record, and no reference to its score is ever created.
         unsafe { pointer(record).cast::<f64>().write(score) }
     }
@@ -107,27 +107,27 @@ impl Records {
         }
     }
 
-    pub fn has_arena(&self) -> bool {
+    pub(crate) fn has_arena(&self) -> bool {
         self.arena.is_some()
     }
 
-    pub fn arena_mut(&mut self) -> Option<&mut Arena> {
+    pub(crate) fn arena_mut(&mut self) -> Option<&mut Arena> {
         self.arena.as_deref_mut()
     }
 
     /// Switches future allocations to `arena`, or to the global allocator. Returns the old store, which still owns the
     /// existing small records; the caller must migrate them.
-    pub fn switch_arena(&mut self, arena: Option<Box<Arena>>) -> Records {
+    pub(crate) fn switch_arena(&mut self, arena: Option<Box<Arena>>) -> Records {
         let large = std::mem::take(&mut self.large);
         std::mem::replace(self, Records { arena, large, loose_bytes: 0 })
     }
 
-    pub fn is_large(&self, record: Handle) -> bool {
+    pub(crate) fn is_large(&self, record: Handle) -> bool {
         self.block(record).1 > SMALL_MAX
     }
 
     /// Copies a record out of a sparse page and returns the copy, or `None` if the record should stay.
-    pub fn relocate(&mut self, record: Handle) -> Option<Handle> {
+    pub(crate) fn relocate(&mut self, record: Handle) -> Option<Handle> {
         let (block, size) = self.block(record);
         // SAFETY: the record is live. If there is an arena, every small record belongs to it, and large records are
         // never relocated.
@@ -137,13 +137,13 @@ impl Records {
 
     /// See [`Arena::spare_bytes`].
     #[inline]
-    pub fn spare_bytes(&self) -> usize {
+    pub(crate) fn spare_bytes(&self) -> usize {
         self.arena.as_ref().map_or(0, |arena| arena.spare_bytes())
     }
 
     /// Returns true if the owner must free each record before dropping this store. With an arena, dropping frees them
     /// all.
-    pub fn needs_walk(&self) -> bool {
+    pub(crate) fn needs_walk(&self) -> bool {
         self.arena.is_none()
     }
 

@@ -153,7 +153,7 @@ impl Tree {
     }
 
     /// Returns the leaf and the index within it for `rank`. Panics if the rank is out of range.
-    pub fn leaf_at(&self, mut rank: usize) -> (&Leaf, usize) {
+    pub(crate) fn leaf_at(&self, mut rank: usize) -> (&Leaf, usize) {
         let mut node = &self.root;
         loop {
             match node {
@@ -189,7 +189,7 @@ impl Tree {
     }
 
     /// Replaces every handle with `f(handle)`.
-    pub fn replace_all(&mut self, f: &mut impl FnMut(Handle) -> Handle) {
+    pub(crate) fn replace_all(&mut self, f: &mut impl FnMut(Handle) -> Handle) {
         self.root.replace_all(f);
     }
 

@@ -110,7 +110,12 @@ fn record_id(entry: EntryRef<'_>) -> Option<u16> {
 
 impl Db {
     /// Deletes expired hash fields, doing at most `budget` steps of work. Returns true if more may be due.
-    pub fn expire_fields(&mut self, now: Millis, budget: usize, mut report: impl FnMut(FieldExpireStep<'_>)) -> bool {
+    pub(crate) fn expire_fields(
+        &mut self,
+        now: Millis,
+        budget: usize,
+        mut report: impl FnMut(FieldExpireStep<'_>),
+    ) -> bool {
         if self.hashes.is_empty() {
             return false;
         }

@@ -63,7 +63,7 @@ impl Chain {
     /// Returns a message naming the missing issuer, if the chain is probably incomplete by mistake. That is the case if
     /// the file has gained unrelated certificates, or if the previous chain (`before`) reached a configured CA or had
     /// intermediates while this one has none.
-    pub fn missing_issuer(&self, before: Option<&Chain>) -> Option<String> {
+    pub(crate) fn missing_issuer(&self, before: Option<&Chain>) -> Option<String> {
         let ChainEnd::UnknownIssuer { last, issuer } = &self.end else { return None };
         let was_more_complete = before.is_some_and(|before| {
             before.end == ChainEnd::TrustedCa || before.issuers_in_file > 0 && self.issuers_in_file == 0

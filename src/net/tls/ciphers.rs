@@ -73,7 +73,7 @@ fn all() -> &'static [SupportedCipherSuite] {
 }
 
 /// Returns the selected suites in order of preference. The list of a disabled protocol version is not read.
-pub fn suites(
+pub(crate) fn suites(
     ciphers: &str,
     ciphersuites: &str,
     versions: &[&SupportedProtocolVersion],

@@ -94,7 +94,7 @@ fn unwrap_rsa_pss(key: PrivateKeyDer<'static>) -> PrivateKeyDer<'static> {
 }
 
 /// Returns the certificates in a PEM file. Fails if there are none.
-pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let name = path.display();
     let text = read_pem(path).map_err(|error| format!("Failed to load certificate: {name}: {}", reason(&error)))?;
     // rustls knows only one of the three labels under which OpenSSL reads certificates.
@@ -114,7 +114,7 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String>
 
 /// Returns the certificates that have a hashed name in `path`, as `openssl rehash` creates them. OpenSSL reads such a
 /// directory on demand and ignores what it cannot read, so every problem is only a warning.
-pub fn certificates_of_dir(path: &Path, warnings: &mut Vec<String>) -> Vec<CertificateDer<'static>> {
+pub(crate) fn certificates_of_dir(path: &Path, warnings: &mut Vec<String>) -> Vec<CertificateDer<'static>> {
     let (name, mut found) = (path.display(), Vec::new());
     let entries = match fs::read_dir(path) {
         Ok(entries) => entries,
@@ -200,7 +200,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    pub fn from_der(bytes: &CertificateDer<'_>) -> Result<Certificate, String> {
+    pub(crate) fn from_der(bytes: &CertificateDer<'_>) -> Result<Certificate, String> {
         let parsed = parse(bytes).map_err(|error| format!("invalid certificate: {error}"))?;
         let inner = parsed.tbs_certificate();
         let names = inner.get_extension::<SubjectAltName>().ok().flatten();
@@ -218,7 +218,7 @@ impl Certificate {
         })
     }
 
-    pub fn check_dates(&self) -> Result<(), &'static str> {
+    pub(crate) fn check_dates(&self) -> Result<(), &'static str> {
         let now = SystemTime::now();
         match () {
             () if now < self.not_before => Err("the certificate is not valid yet"),
@@ -228,7 +228,7 @@ impl Certificate {
     }
 
     /// Returns the seconds until the certificate expires, or a negative number if it has expired.
-    pub fn expires_in(&self) -> i64 {
+    pub(crate) fn expires_in(&self) -> i64 {
         match self.not_after.duration_since(SystemTime::now()) {
             Ok(left) => left.as_secs() as i64,
             Err(gone) => -(gone.duration().as_secs() as i64),

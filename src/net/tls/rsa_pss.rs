@@ -11,7 +11,7 @@ use rustls::sign::{Signer, SigningKey};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
 /// `id-RSASSA-PSS`.
-pub const OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.10");
+pub(crate) const OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.10");
 
 /// Each `rsa_pss_pss_*` scheme with the `rsa_pss_rsae_*` scheme that uses the same hash.
 const SCHEMES: [(SignatureScheme, SignatureScheme); 3] = [
@@ -21,17 +21,17 @@ const SCHEMES: [(SignatureScheme, SignatureScheme); 3] = [
 ];
 
 /// Returns the signature schemes of RSA-PSS keys.
-pub fn schemes() -> impl Iterator<Item = SignatureScheme> {
+pub(crate) fn schemes() -> impl Iterator<Item = SignatureScheme> {
     SCHEMES.iter().map(|(pss, _)| *pss)
 }
 
 /// Maps the signature scheme of an RSA-PSS key to the equivalent scheme of a plain RSA key, which rustls supports.
-pub fn to_plain_key_scheme(scheme: SignatureScheme) -> Option<SignatureScheme> {
+pub(crate) fn to_plain_key_scheme(scheme: SignatureScheme) -> Option<SignatureScheme> {
     SCHEMES.iter().find(|(pss, _)| *pss == scheme).map(|(_, plain)| *plain)
 }
 
 /// Returns true if the certificate has a PSS signature with SHA-1. AWS-LC does not report the hash of such signatures.
-pub fn is_signed_with_sha1(certificate: &[u8]) -> bool {
+pub(crate) fn is_signed_with_sha1(certificate: &[u8]) -> bool {
     /// The tag of `hashAlgorithm` in `RSASSA-PSS-params`. DER omits that field for its default, SHA-1.
     const HASH_ALGORITHM: u8 = 0xa0;
     super::files::parse(certificate).is_ok_and(|certificate| {

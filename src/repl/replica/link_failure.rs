@@ -192,10 +192,7 @@ impl LinkFailure {
         format!("{}; for {secs} s, {} {times}", self.cause.text(&self.at), self.attempts)
     }
 
-    pub fn cause(&self) -> &Cause {
-        &self.cause
-    }
-
+    #[cfg(test)]
     pub fn since(&self) -> Millis {
         self.since
     }

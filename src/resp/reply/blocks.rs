@@ -29,7 +29,7 @@ pub(super) struct FullBlocks {
 
 impl ReplyBuf {
     /// Returns the total capacity of all blocks, in bytes.
-    pub fn capacity(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.bytes.capacity() + self.full.as_ref().map_or(0, |full| full.capacity)
     }
 
@@ -41,12 +41,12 @@ impl ReplyBuf {
 
     /// Returns the unsent bytes if they are in one block.
     #[inline]
-    pub fn contiguous_unsent(&self) -> Option<&[u8]> {
+    pub(crate) fn contiguous_unsent(&self) -> Option<&[u8]> {
         self.bytes.get(self.sent.checked_sub(self.base)?..)
     }
 
     /// Returns the bytes of an unsent range, one slice for each block.
-    pub fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
         // Ranges near the end are common, so skip the full blocks if the range starts in the last one.
         let full = self.full.as_deref().filter(|_| range.start < self.base);
         let blocks = full.into_iter().flat_map(|full| &full.blocks).chain([&self.bytes]);
@@ -68,7 +68,7 @@ impl ReplyBuf {
     }
 
     /// Returns the message of the reply at offset `start` if that reply is an error.
-    pub fn error_since(&self, start: usize) -> Option<Vec<u8>> {
+    pub(crate) fn error_since(&self, start: usize) -> Option<Vec<u8>> {
         self.slices(start..start + 1).next().filter(|first| *first == b"-")?;
         let line = self.since(start + 1);
         Some(line.strip_suffix(b"\r\n").unwrap_or(&line).to_vec())
@@ -113,7 +113,7 @@ impl ReplyBuf {
 
     /// Discards all replies and exchanges the allocation for `spare`, which must be empty.
     #[inline]
-    pub fn swap_buffer(&mut self, spare: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn swap_buffer(&mut self, spare: Vec<u8>) -> Vec<u8> {
         debug_assert!(spare.is_empty());
         self.bytes.clear();
         (self.full, self.base, self.sent) = (None, 0, 0);

@@ -17,7 +17,7 @@ impl Argv {
     }
 
     /// Creates an empty command with capacity for `count` arguments that total `bytes` bytes.
-    pub fn with_capacity(count: usize, bytes: usize) -> Argv {
+    pub(crate) fn with_capacity(count: usize, bytes: usize) -> Argv {
         Argv { bytes: Vec::with_capacity(bytes), spans: Vec::with_capacity(count) }
     }
 

@@ -33,7 +33,7 @@ impl BigArgs {
     }
 
     /// Returns the buffer of the first argument, for reuse.
-    pub fn into_first(self) -> Option<Vec<u8>> {
+    pub(crate) fn into_first(self) -> Option<Vec<u8>> {
         self.buffers.into_iter().next()
     }
 

@@ -77,38 +77,38 @@ impl Partial {
     }
 
     /// Returns true if the last thing parsed was a detached big argument.
-    pub fn ends_with_big_arg(&self) -> bool {
+    pub(crate) fn ends_with_big_arg(&self) -> bool {
         self.bulk_len.is_none() && self.spans.last().is_some_and(|span| span.big_arg_index().is_some())
     }
 
     /// Returns the total length of the detached big arguments.
-    pub fn big_arg_bytes(&self) -> usize {
+    pub(crate) fn big_arg_bytes(&self) -> usize {
         self.big_args.bytes()
     }
 
     /// Returns the buffer capacity needed for the command up to the end of the current argument, plus
     /// `TRAILING_CAPACITY` if more arguments will share the buffer.
-    pub fn capacity_hint(&self) -> usize {
+    pub(crate) fn capacity_hint(&self) -> usize {
         self.required_len() + if self.args_left > 1 && self.prefix.is_none() { TRAILING_CAPACITY } else { 0 }
     }
 
     /// Returns the number of bytes of the read buffer that have been parsed.
-    pub fn parsed_len(&self) -> usize {
+    pub(crate) fn parsed_len(&self) -> usize {
         self.at as usize
     }
 
     /// Returns the total length of all complete arguments.
-    pub fn argument_bytes(&self) -> usize {
+    pub(crate) fn argument_bytes(&self) -> usize {
         self.in_buffer + self.big_args.bytes()
     }
 
     /// Returns the buffer length required before parsing can make progress. Used as a hint for reads.
-    pub fn required_len(&self) -> usize {
+    pub(crate) fn required_len(&self) -> usize {
         self.at as usize + self.bulk_len.map_or(1, |n| n as usize + 2)
     }
 
     /// Returns the length of the argument being read, or 0 if its header has not been parsed yet.
-    pub fn bulk_len(&self) -> usize {
+    pub(crate) fn bulk_len(&self) -> usize {
         self.bulk_len.unwrap_or(0) as usize
     }
 

@@ -96,10 +96,6 @@ impl Clients {
         self.slots.len()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.slots.is_empty()
-    }
-
     pub fn get(&self, slot: usize) -> Option<&Client> {
         self.slots.get(slot).map(|c| &**c)
     }

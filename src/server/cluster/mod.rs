@@ -7,11 +7,11 @@
 //!
 //! Counterpart in C Redis: `clusterInit`.
 
-pub mod atomic_migration;
+pub(crate) mod atomic_migration;
 mod bus;
 mod bus_stats;
 mod bus_while_blocked;
-pub mod commands;
+pub(crate) mod commands;
 mod file;
 mod info;
 mod keys;
@@ -175,7 +175,7 @@ impl Server {
     }
 
     /// Checks the bus port and nodes.conf for errors that would prevent startup, without changing anything.
-    pub fn check_cluster_config(&self) -> Result<(), String> {
+    pub(crate) fn check_cluster_config(&self) -> Result<(), String> {
         if !self.config.cluster_enabled {
             return Ok(());
         }
@@ -184,7 +184,7 @@ impl Server {
     }
 
     /// Loads or creates nodes.conf and starts listening on the bus port. Called at startup.
-    pub fn join_cluster(&mut self) -> Result<(), String> {
+    pub(crate) fn join_cluster(&mut self) -> Result<(), String> {
         if !self.config.cluster_enabled {
             return Ok(());
         }
@@ -239,7 +239,7 @@ impl Server {
     }
 
     /// Notifies the core that the initial load has finished. Also called if there was nothing to load.
-    pub fn cluster_loaded(&mut self) -> Result<(), String> {
+    pub(crate) fn cluster_loaded(&mut self) -> Result<(), String> {
         let mut facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
         if node.core.nodes().me().is_master() && self.ks.dbs.iter().skip(1).any(|db| !db.is_empty()) {
@@ -273,7 +273,7 @@ impl Server {
     }
 
     /// Returns true if replicas must not sync from this node, because it has restarted without its data.
-    pub fn cluster_refuses_sync(&self) -> bool {
+    pub(crate) fn cluster_refuses_sync(&self) -> bool {
         self.cluster.as_ref().is_some_and(|node| node.core.has_restarted_empty())
     }
 
@@ -287,7 +287,7 @@ impl Server {
         }
     }
 
-    pub fn cluster_facts(&self) -> Facts {
+    pub(crate) fn cluster_facts(&self) -> Facts {
         let follow = self.replication.replica_state.as_ref();
         Facts {
             now: self.clock.mono_ms(),
@@ -438,7 +438,7 @@ impl Server {
 
 impl ClusterNode {
     /// Returns the time of the next tick, or 0 if key deletion can continue at once.
-    pub fn due_us(&self) -> u64 {
+    pub(crate) fn due_us(&self) -> u64 {
         if self.dropping.as_ref().is_some_and(|dropping| dropping.can_continue) { 0 } else { self.next_tick_us }
     }
 

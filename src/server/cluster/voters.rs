@@ -57,7 +57,7 @@ pub(super) fn count_voters(core: &Cluster, facts: &Facts) -> (usize, usize, usiz
 impl Server {
     /// Returns the texts of `cluster_fault` and `cluster_failover` in INFO. No text may contain both a comma and `=`,
     /// because some clients would parse such a value as a list.
-    pub fn cluster_status_texts(&self) -> Option<(String, String)> {
+    pub(crate) fn cluster_status_texts(&self) -> Option<(String, String)> {
         let (core, facts) = (&self.cluster.as_ref()?.core, self.cluster_facts());
         let masters = core.nodes().slot_owners().count();
         let failover = match core.failover_blocker(&facts) {

@@ -90,10 +90,6 @@ impl Migrations {
         self.peers.len()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.peers.is_empty()
-    }
-
     /// Closes idle connections. Called from cron.
     pub fn close_idle(&mut self, now_us: u64) {
         self.peers.retain(|_, peer| now_us.saturating_sub(peer.used_us) <= IDLE_TIMEOUT_US);

@@ -192,7 +192,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
 ];
 
 /// Returns true if applying a valid value of `directive` can still fail.
-pub fn can_fail_to_apply(directive: &'static Directive) -> bool {
+pub(crate) fn can_fail_to_apply(directive: &'static Directive) -> bool {
     FILE_LOCKS.trigger(&[directive]).is_some() || PREPARE_RULES.iter().any(|rule| rule.trigger(&[directive]).is_some())
 }
 
@@ -208,7 +208,7 @@ pub struct ApplyError {
 
 impl Keyspace {
     /// Returns the bytes used by the databases' hash tables and their expiry and slot indexes.
-    pub fn table_memory(&self) -> usize {
+    pub(crate) fn table_memory(&self) -> usize {
         let of = |db: &Db| db.entries.table().memory_usage() + db.wheel_bytes() + db.entries.by_slot_bytes();
         self.dbs.iter().map(of).sum()
     }
@@ -217,7 +217,11 @@ impl Keyspace {
 impl Server {
     /// Switches to `new_config`, which differs from the current configuration in the `changed` directives. On error,
     /// the server is unchanged.
-    pub fn change_config(&mut self, mut new_config: Config, changed: &[&'static Directive]) -> Result<(), ApplyError> {
+    pub(crate) fn change_config(
+        &mut self,
+        mut new_config: Config,
+        changed: &[&'static Directive],
+    ) -> Result<(), ApplyError> {
         let mut steps: Vec<PreparedChange> = Vec::new();
         for rule in PREPARE_RULES {
             if let Some(directive) = rule.trigger(changed) {
@@ -239,7 +243,7 @@ impl Server {
     }
 
     /// Updates the server after changes to the `changed` directives have been committed.
-    pub fn apply_config_changes(&mut self, changed: &[&'static Directive]) {
+    pub(crate) fn apply_config_changes(&mut self, changed: &[&'static Directive]) {
         APPLY_RULES.iter().filter(|rule| rule.trigger(changed).is_some()).for_each(|rule| (rule.run)(self));
     }
 
@@ -283,7 +287,7 @@ impl Server {
     }
 
     /// Applies the configuration at startup to every subsystem that caches part of it.
-    pub fn apply_all_config(&mut self) {
+    pub(crate) fn apply_all_config(&mut self) {
         for rule in PREPARE_RULES.iter().filter(|rule| !rule.change_only) {
             let mut config = self.config.clone();
             match (rule.run)(self, &mut config) {

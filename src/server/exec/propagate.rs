@@ -42,11 +42,6 @@ impl Feed {
         self.selected
     }
 
-    /// Continues a stream written by another source, whose reader has `db` selected.
-    pub fn resume(&mut self, db: DbId) {
-        self.selected = Some(db);
-    }
-
     /// Appends to `out` the commands in `ops` whose targets include `to`.
     pub fn write(&mut self, ops: &PropagationBuffer, wrap: Wrap, to: Targets, out: &mut Vec<u8>) {
         let mut mine = ops.iter().filter(|op| op.to.has(to)).peekable();

@@ -1,10 +1,10 @@
 //! The process and its event loop: iterations, timers, outgoing connections, TLS state and shutdown.
 
-pub mod cron;
-pub mod event_loop;
-pub mod huge_pages;
-pub mod identity;
-pub mod links;
-pub mod shutdown;
+pub(crate) mod cron;
+pub(crate) mod event_loop;
+pub(crate) mod huge_pages;
+pub(crate) mod identity;
+pub(crate) mod links;
+pub(crate) mod shutdown;
 pub mod tls;
 pub mod version;

@@ -193,7 +193,7 @@ impl Tls {
 
     /// Logs warnings about ignored settings, invalid dates and incomplete chains. These are not fatal, because some
     /// peers accept such certificates.
-    pub fn log_warnings(self) -> Tls {
+    pub(crate) fn log_warnings(self) -> Tls {
         self.warnings.iter().for_each(|warning| log::warn!("{warning}."));
         self.date_errors().for_each(|(label, reason)| log::warn!("TLS, {label}: {reason}."));
         let incomplete = self.chains.iter().filter_map(|(label, chain)| Some((label, chain.missing_issuer(None)?)));
@@ -213,7 +213,7 @@ impl Tls {
 
 impl Server {
     /// Reloads the TLS files if they have changed. If the new files are invalid, the old certificates stay active.
-    pub fn reload_changed_certificates(&mut self) {
+    pub(crate) fn reload_changed_certificates(&mut self) {
         let now_us = self.clock.mono_us();
         let every_us = u64::from(self.config.tls_auto_reload_interval) * 1_000_000;
         if self.tls.files.is_empty() || every_us == 0 || now_us < self.tls.next_check_us {
@@ -247,7 +247,7 @@ impl Server {
     /// Checks a client whose TLS handshake has completed, before any of its commands run. Returns false if the client
     /// is rejected.
     #[cold]
-    pub fn on_tls_handshake_complete(&mut self, slot: usize) -> bool {
+    pub(crate) fn on_tls_handshake_complete(&mut self, slot: usize) -> bool {
         let stream = &mut self.clients[slot].stream;
         let certificate = stream.peer_certificate();
         // A resumed session carries its original certificate, which may have expired since.

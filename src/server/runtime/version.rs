@@ -3,7 +3,7 @@
 /// The Redis version reported to clients, which use it for feature detection.
 pub const REDIS_VERSION: &str = "7.4.0";
 /// Returns `REDIS_VERSION` as a number with one byte per component, as scripts see it.
-pub fn version_number() -> u32 {
+pub(crate) fn version_number() -> u32 {
     REDIS_VERSION.split('.').fold(0, |number, part| number << 8 | part.parse().unwrap_or(0))
 }
 

@@ -47,12 +47,12 @@ impl Functions {
     }
 
     /// Returns the memory of the Lua state in bytes, or 0 while a function is running.
-    pub fn vm_memory(&self) -> usize {
+    pub(crate) fn vm_memory(&self) -> usize {
         self.engine.as_ref().map_or(0, |engine| engine.memory())
     }
 
     /// Iterates over the libraries whose names match `pattern`.
-    pub fn matching<'a>(&'a self, pattern: Option<&'a [u8]>) -> impl Iterator<Item = &'a Library> {
+    pub(crate) fn matching<'a>(&'a self, pattern: Option<&'a [u8]>) -> impl Iterator<Item = &'a Library> {
         let fits = move |library: &&Library| {
             pattern.is_none_or(|p| glob::matches(p, library.name.as_bytes(), Case::Insensitive))
         };
@@ -139,7 +139,7 @@ impl Functions {
     }
 
     /// Implements FUNCTION DELETE. Returns false if the library does not exist.
-    pub fn delete_library(&mut self, name: &[u8]) -> bool {
+    pub(crate) fn delete_library(&mut self, name: &[u8]) -> bool {
         let name = std::str::from_utf8(name).unwrap_or_default();
         let Some(library) = self.libraries.remove(name) else { return false };
         self.unregister(&library);
@@ -216,17 +216,17 @@ impl Server {
         result
     }
 
-    pub fn load_library(&mut self, code: &[u8], replace: bool, from: Source) -> Result<String, CmdError> {
+    pub(crate) fn load_library(&mut self, code: &[u8], replace: bool, from: Source) -> Result<String, CmdError> {
         self.with_functions(|functions| functions.load(code, replace, from))
     }
 
     /// Implements FUNCTION RESTORE, which loads all of the libraries or none.
-    pub fn restore_libraries(&mut self, sources: &[Vec<u8>], policy: Policy, from: Source) -> CmdResult {
+    pub(crate) fn restore_libraries(&mut self, sources: &[Vec<u8>], policy: Policy, from: Source) -> CmdResult {
         self.with_functions(|functions| functions.restore(sources, policy, from))
     }
 
     /// Loads a library from an RDB file. If `into` is given, the library goes there and is not visible to clients yet.
-    pub fn load_saved_library(
+    pub(crate) fn load_saved_library(
         &mut self,
         code: &[u8],
         merge: bool,
@@ -242,12 +242,12 @@ impl Server {
     }
 
     /// Deletes all libraries and the Lua state. Used by FUNCTION FLUSH and before another dataset is loaded.
-    pub fn flush_functions(&mut self) {
+    pub(crate) fn flush_functions(&mut self) {
         self.functions = Functions::default();
     }
 
     /// Implements FCALL and FCALL_RO.
-    pub fn call_function(&mut self, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
+    pub(crate) fn call_function(&mut self, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
         let Some(function) = self.functions.libraries.callable(call.arg(1)) else {
             return Err(CmdError::Fixed("ERR Function not found"));
         };

@@ -10,8 +10,8 @@
 //! Counterpart in C Redis: `scriptPrepareForRun`, `evalGetCommandFlags`, `evalGenericCommand`.
 
 pub mod functions;
-pub mod host;
-pub mod ldb;
+pub(crate) mod host;
+pub(crate) mod ldb;
 
 use super::Server;
 use super::exec::checks::{self, SlowPathFlags};
@@ -38,22 +38,22 @@ impl Scripts {
     }
 
     /// Returns the SHA-1 digest of a script passed to EVAL.
-    pub fn digest_of(&mut self, source: &[u8]) -> Digest {
+    pub(crate) fn digest_of(&mut self, source: &[u8]) -> Digest {
         self.cache.digest_of(source)
     }
 
     /// Takes the debugger out of `debugger` and attaches it for the next script.
-    pub fn attach(&self, debugger: &mut Option<Debugger>) -> CmdResult {
+    pub(crate) fn attach(&self, debugger: &mut Option<Debugger>) -> CmdResult {
         let (Some(engine), Some(debugger)) = (&self.engine, debugger.take()) else { return Ok(()) };
         engine.debug(debugger).map_err(|error| CmdError::text(format!("ERR Failed to start the debugger: {error}")))
     }
 
-    pub fn detach(&self) -> Option<Debugger> {
+    pub(crate) fn detach(&self) -> Option<Debugger> {
         self.engine.as_ref().and_then(|engine| engine.end_debugging())
     }
 
     /// Returns the memory used by the Lua state, in bytes.
-    pub fn vm_memory(&self) -> usize {
+    pub(crate) fn vm_memory(&self) -> usize {
         self.engine.as_ref().map_or(0, |engine| engine.memory())
     }
 }
@@ -69,7 +69,7 @@ pub enum ScriptMode {
 
 impl Functions {
     /// Returns the name of the script that `command` runs: the SHA-1 of a script or the registered name of a function.
-    pub fn name_of_script(&self, kind: ScriptKind, command: Args<'_>) -> String {
+    pub(crate) fn name_of_script(&self, kind: ScriptKind, command: Args<'_>) -> String {
         let given = command.opt(1).unwrap_or_default();
         match (kind, parse_digest(given)) {
             // A script body cannot be mistaken for a digest, because a digest is not valid Lua.
@@ -84,14 +84,14 @@ impl Functions {
 
 impl Server {
     /// Creates a Lua state with the scripting API installed.
-    pub fn new_engine(&mut self) -> Result<ScriptEngine, CmdError> {
+    pub(crate) fn new_engine(&mut self) -> Result<ScriptEngine, CmdError> {
         let seed = self.ks.rng.next_u64() as u32;
         ScriptEngine::new((REDIS_VERSION, version_number()), seed, self.config.lua_enable_deprecated_api)
             .map_err(|error| CmdError::text(format!("ERR Failed to start the Lua interpreter: {error}")))
     }
 
     /// Compiles a script and caches it, unless it is already cached.
-    pub fn load_script(&mut self, digest: Digest, source: &[u8], retention: Retention) -> CmdResult {
+    pub(crate) fn load_script(&mut self, digest: Digest, source: &[u8], retention: Retention) -> CmdResult {
         if self.scripts.cache.get(&digest).is_some() {
             if retention == Retention::Permanent {
                 self.scripts.cache.make_permanent(&digest);
@@ -113,7 +113,7 @@ impl Server {
     }
 
     /// Implements SCRIPT FLUSH: drops all cached scripts and the Lua state.
-    pub fn flush_scripts(&mut self) {
+    pub(crate) fn flush_scripts(&mut self) {
         self.scripts = Scripts::default();
     }
 
@@ -136,7 +136,7 @@ impl Server {
     }
 
     /// Runs a script or function on behalf of a caller, and converts its outcome into the command's result.
-    pub fn run_script(
+    pub(crate) fn run_script(
         &mut self,
         call: &mut Call<'_>,
         kind: ScriptKind,
@@ -160,7 +160,7 @@ impl Server {
     }
 
     /// Returns the permissions of a script, or an error if it may not run at all.
-    pub fn script_permissions(
+    pub(crate) fn script_permissions(
         &self,
         flags: Option<ScriptFlags>,
         mode: ScriptMode,
@@ -232,7 +232,7 @@ impl Server {
 
     /// Returns a command's effective flags for the pre-execution checks. For a script or function with declared flags,
     /// they are derived from those.
-    pub fn effective_flags(&self, command_id: CommandId, args: Args<'_>) -> Flags {
+    pub(crate) fn effective_flags(&self, command_id: CommandId, args: Args<'_>) -> Flags {
         let spec = self.registry.entry(command_id).spec;
         let script = match spec.name {
             "eval" | "eval_ro" => args.opt(1).map(digest),
@@ -256,7 +256,7 @@ impl Server {
 }
 
 /// Combines the flags of a command with the flags declared by the script that it runs.
-pub fn apply_script_flags(command_flags: Flags, script: ScriptFlags) -> Flags {
+pub(crate) fn apply_script_flags(command_flags: Flags, script: ScriptFlags) -> Flags {
     let mut flags = command_flags.without(STALE | DENYOOM | WRITE | MAY_REPLICATE);
     if !script.no_writes {
         flags |= WRITE;

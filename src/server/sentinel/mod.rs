@@ -8,10 +8,10 @@
 //!
 //! Counterpart in C Redis: `initSentinel`, `sentinelIsRunning`.
 
-pub mod commands;
+pub(crate) mod commands;
 mod driver;
 mod file;
-pub mod lease;
+pub(crate) mod lease;
 mod lease_file;
 mod resolver;
 mod scripts;
@@ -60,7 +60,7 @@ fn resolve_blocking(host: &str) -> Option<IpAddr> {
 }
 
 impl SentinelNode {
-    pub fn has_script(&self, pid: Pid) -> bool {
+    pub(crate) fn has_script(&self, pid: Pid) -> bool {
         self.scripts.runs(pid.as_raw() as u32)
     }
 
@@ -90,12 +90,12 @@ impl SentinelNode {
     }
 
     /// Returns the number of running scripts, and the total number including queued ones.
-    pub fn script_counts(&self) -> (usize, usize) {
+    pub(crate) fn script_counts(&self) -> (usize, usize) {
         (self.scripts.running(), self.scripts.len())
     }
 
     /// Returns the monotonic time of the next tick, in microseconds.
-    pub fn due_us(&self) -> u64 {
+    pub(crate) fn due_us(&self) -> u64 {
         self.next_tick_us
     }
 }

@@ -33,7 +33,9 @@ use crate::sys::{affinity, crash, fork, kernel, process, signals, title};
 
 pub use arguments::StartupMode;
 pub use files::lock_data;
-pub use open::{build, open_tcp};
+#[cfg(test)]
+pub(crate) use open::build;
+pub use open::open_tcp;
 pub use supervisor::notify_supervisor;
 
 /// Runs the server according to the command line and returns the exit code.
@@ -233,7 +235,7 @@ fn set_cpu_affinity(config: &Config) {
     }
 }
 
-pub fn open_log(config: &Config) -> Result<(), StartupError> {
+pub(crate) fn open_log(config: &Config) -> Result<(), StartupError> {
     let syslog = config.syslog_enabled.then(|| server_log::SyslogOptions {
         ident: config.syslog_ident.clone(),
         facility: crate::config::Choice::name(config.syslog_facility).to_owned(),
@@ -248,7 +250,7 @@ pub fn open_log(config: &Config) -> Result<(), StartupError> {
 }
 
 /// Converts a configured `loglevel` to the logger's level.
-pub fn log_level(level: crate::config::LogLevel) -> server_log::Level {
+pub(crate) fn log_level(level: crate::config::LogLevel) -> server_log::Level {
     use crate::config::LogLevel;
     match level {
         LogLevel::Debug => server_log::Level::Debug,
@@ -260,7 +262,7 @@ pub fn log_level(level: crate::config::LogLevel) -> server_log::Level {
 }
 
 /// The number of descriptors reserved for files, pipes and listeners, in addition to the clients.
-pub const RESERVED_FDS: u64 = 32;
+pub(crate) const RESERVED_FDS: u64 = 32;
 
 /// Raises the open file limit to what `maxclients` needs, or lowers `maxclients` to fit the limit.
 fn limit_clients(config: &mut Config) -> Result<(), StartupError> {

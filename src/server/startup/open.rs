@@ -32,7 +32,7 @@ use crate::tracking::{Keys, Tracking};
 /// The pid file of a daemon that has no `pidfile` configured.
 const DEFAULT_PIDFILE: &str = "/var/run/redis.pid";
 
-pub fn build(
+pub(crate) fn build(
     argv: &[std::ffi::OsString],
     config: Config,
     file: Option<PathBuf>,

@@ -36,7 +36,7 @@ const MAX_REGIONS: usize = 1024;
 const STOP_SIGNAL: libc::c_int = libc::SIGFPE;
 
 /// Applies `crash-memcheck-enabled`.
-pub fn set_enabled(enabled: bool) {
+pub(crate) fn set_enabled(enabled: bool) {
     ENABLED.store(enabled, SeqCst);
 }
 

@@ -20,7 +20,7 @@ pub enum Status {
 }
 
 impl Status {
-    pub fn exit_code(self) -> i32 {
+    pub(crate) fn exit_code(self) -> i32 {
         match self {
             Status::Ok => 0,
             Status::Failed => 1,
@@ -54,7 +54,7 @@ pub struct Limit {
 }
 
 impl Limit {
-    pub fn is_on_lag(&self) -> bool {
+    pub(crate) fn is_on_lag(&self) -> bool {
         self.metric.column == "lag"
     }
 

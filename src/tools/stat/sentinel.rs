@@ -29,7 +29,7 @@ pub struct Sentinels {
 
 impl Sentinels {
     /// Returns the master and its replicas, from the first sentinel that knows the name.
-    pub fn discover(&self) -> Result<Vec<Server>, String> {
+    pub(crate) fn discover(&self) -> Result<Vec<Server>, String> {
         let mut reasons = Vec::new();
         for sentinel in &self.servers {
             match query_addresses(sentinel, &self.name) {

@@ -57,7 +57,7 @@ impl Table {
     }
 
     /// Prints one summary line per server, followed by any current problems.
-    pub fn print_summary(&mut self, fleet: &Fleet, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn print_summary(&mut self, fleet: &Fleet, out: &mut dyn Write) -> io::Result<()> {
         let width = name_width(fleet, 30);
         let head = format!("{:<width$} {:<14} {:<8} {:>4} {:>5}  aof  pid", "server", "version", "role", "up", "saved");
         writeln!(out, "{}", self.paint(BOLD, &head))?;
@@ -310,7 +310,7 @@ fn worst(member: &Member) -> Level {
 }
 
 /// Returns the summary of a server: version, role, uptime, last save, AOF state and process id.
-pub fn server_summary(info: &Info) -> String {
+pub(crate) fn server_summary(info: &Info) -> String {
     let field = |name: &str| info.text(name).map(|text| printable(text.as_bytes()));
     let version = info.version().map(|text| printable(text.as_bytes())).unwrap_or_default();
     let role = match (field("role").as_deref(), info.replicas().count()) {
@@ -339,7 +339,7 @@ fn child(info: &Info) -> &'static str {
 }
 
 /// Wraps `text` at spaces into lines of at most `width` characters. A longer word is not split.
-pub fn wrapped(text: &str, width: usize) -> Vec<String> {
+pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split(' ') {
         let line = lines.last_mut().expect("there is at least one line");

@@ -42,7 +42,7 @@ impl FieldExpires {
 
     /// Returns true if any field has expired at `now`.
     #[inline]
-    pub fn is_due(&self, now: Millis) -> bool {
+    pub(crate) fn is_due(&self, now: Millis) -> bool {
         self.first().is_some_and(|at| at <= now)
     }
 
@@ -50,12 +50,12 @@ impl FieldExpires {
         self.at.get(field).map(read)
     }
 
-    pub fn is_expired(&self, field: &[u8], now: Millis) -> bool {
+    pub(crate) fn is_expired(&self, field: &[u8], now: Millis) -> bool {
         self.is_due(now) && self.get(field).is_some_and(|at| at <= now)
     }
 
     /// Returns the number of expired fields, in time proportional to that number.
-    pub fn count_expired(&self, now: Millis) -> usize {
+    pub(crate) fn count_expired(&self, now: Millis) -> usize {
         self.order.range(..=(now.0, u64::MAX)).count()
     }
 

@@ -17,10 +17,10 @@
 use super::{REGISTERS, Registers};
 
 /// The size of the packed dense registers in bytes.
-pub const PACKED: usize = REGISTERS / 4 * 3;
+pub(crate) const PACKED: usize = REGISTERS / 4 * 3;
 
 /// Merges the `packed` registers into `registers`, taking the maximum of each.
-pub fn raise(registers: &mut Registers, packed: &[u8; PACKED]) {
+pub(crate) fn raise(registers: &mut Registers, packed: &[u8; PACKED]) {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
         // SAFETY: AVX2 support was just detected.
@@ -66,7 +66,7 @@ mod avx2 {
     const STEPS: usize = PACKED / 24 - 1;
 
     #[target_feature(enable = "avx2")]
-    pub fn raise(registers: &mut Registers, packed: &[u8; PACKED]) {
+    pub(crate) fn raise(registers: &mut Registers, packed: &[u8; PACKED]) {
         // Select the first two and the last two bytes of each triple. Each such pair contains two complete registers.
         let pairs = _mm256_broadcastsi128_si256(_mm_setr_epi8(0, 1, 1, 2, 3, 4, 4, 5, 6, 7, 7, 8, 9, 10, 10, 11));
         // The multiplication shifts the first pair's registers into its upper 12 bits, where the second pair has them.

@@ -32,7 +32,7 @@ pub struct Run {
 }
 
 impl Run {
-    pub fn zeros(len: usize) -> Run {
+    pub(crate) fn zeros(len: usize) -> Run {
         Run { value: 0, len, size: if len > SHORT_ZEROS_MAX { 2 } else { 1 } }
     }
 
@@ -41,7 +41,7 @@ impl Run {
     }
 
     /// Returns true for the two-byte XZERO opcode, regardless of the run's length.
-    pub fn is_long(&self) -> bool {
+    pub(crate) fn is_long(&self) -> bool {
         self.size == 2
     }
 

@@ -64,7 +64,7 @@ impl<'a> DistinctMembers<'a> {
     }
 
     /// Returns the insertion index of a member, if it is present.
-    pub fn index_of(&self, member: Elem<'_>) -> Option<usize> {
+    pub(crate) fn index_of(&self, member: Elem<'_>) -> Option<usize> {
         self.find(member.canonical()).ok()
     }
 
@@ -75,7 +75,7 @@ impl<'a> DistinctMembers<'a> {
         members.into_iter().for_each(|member| _ = self.insert(member));
     }
 
-    pub fn into_members(self) -> Vec<Elem<'a>> {
+    pub(crate) fn into_members(self) -> Vec<Elem<'a>> {
         self.members
     }
 }

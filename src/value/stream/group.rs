@@ -50,7 +50,7 @@ pub const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
 impl Pending {
     /// Returns the delivery count after one more delivery, saturating at `DELIVERIES_MAX`.
-    pub fn next_delivery_count(&self) -> u64 {
+    pub(crate) fn next_delivery_count(&self) -> u64 {
         self.delivery_count.saturating_add(1).min(DELIVERIES_MAX)
     }
 }
@@ -87,7 +87,7 @@ impl Group {
     }
 
     /// Returns the delivery times and ids of the pending entries, earliest first. Builds the index on first use.
-    pub fn by_time(&mut self) -> &BTreeSet<(i64, StreamId)> {
+    pub(crate) fn by_time(&mut self) -> &BTreeSet<(i64, StreamId)> {
         let pending = &self.pending;
         self.by_time.get_or_insert_with(|| pending.iter().map(|(id, entry)| (entry.delivery_time, *id)).collect())
     }
@@ -103,7 +103,7 @@ impl Group {
         }
     }
 
-    pub fn consumer_count(&self) -> usize {
+    pub(crate) fn consumer_count(&self) -> usize {
         self.order.len()
     }
 
@@ -116,7 +116,7 @@ impl Group {
         self.consumers[id.0 as usize].as_ref().expect("a consumer id is used only while its consumer exists")
     }
 
-    pub fn consumer_mut(&mut self, id: ConsumerId) -> &mut Consumer {
+    pub(crate) fn consumer_mut(&mut self, id: ConsumerId) -> &mut Consumer {
         self.consumers[id.0 as usize].as_mut().expect("a consumer id is used only while its consumer exists")
     }
 
@@ -188,7 +188,7 @@ impl Group {
     }
 
     /// Records another delivery of a pending entry to its current consumer.
-    pub fn deliver_again(&mut self, id: StreamId, now: i64) {
+    pub(crate) fn deliver_again(&mut self, id: StreamId, now: i64) {
         if let Some(pending) = self.pending.get_mut(&id) {
             let before = std::mem::replace(&mut pending.delivery_time, now);
             pending.delivery_count = pending.next_delivery_count();

@@ -26,7 +26,7 @@ impl StreamId {
         StreamId { ms, seq }
     }
 
-    pub fn is_zero(self) -> bool {
+    pub(crate) fn is_zero(self) -> bool {
         self == StreamId::MIN
     }
 
@@ -39,7 +39,7 @@ impl StreamId {
     }
 
     /// Returns the previous id, or `None` for the minimum id.
-    pub fn previous(self) -> Option<StreamId> {
+    pub(crate) fn previous(self) -> Option<StreamId> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(StreamId { ms: self.ms, seq }),
             None => Some(StreamId { ms: self.ms.checked_sub(1)?, seq: u64::MAX }),
@@ -85,7 +85,7 @@ impl StreamId {
     }
 
     /// Like [`StreamId::parse`], but also accepts `-` and `+` for the minimum and maximum id.
-    pub fn parse_or_end(arg: &[u8], missing: u64) -> Option<StreamId> {
+    pub(crate) fn parse_or_end(arg: &[u8], missing: u64) -> Option<StreamId> {
         match arg {
             b"-" => Some(StreamId::MIN),
             b"+" => Some(StreamId::MAX),

@@ -54,7 +54,7 @@ impl StreamLoader {
     }
 
     /// Returns the number of entries in the nodes so far.
-    pub fn entry_count(&self) -> u64 {
+    pub(crate) fn entry_count(&self) -> u64 {
         self.log.length
     }
 
@@ -133,7 +133,7 @@ impl GroupLoader<'_> {
 
     /// Assigns a pending entry that XNACK in Redis 8.8 released from its consumer. It goes to the consumer with the
     /// empty name, which is how XPENDING shows it in Redis, so that XCLAIM and XAUTOCLAIM can find it.
-    pub fn assign_released(&mut self, id: StreamId) -> Result<(), Reason> {
+    pub(crate) fn assign_released(&mut self, id: StreamId) -> Result<(), Reason> {
         let unnamed = match self.group.find(b"") {
             Some(unnamed) => unnamed,
             None => self.consumer(b"", 0, Some(-1))?,

@@ -66,7 +66,7 @@ impl Log {
     }
 
     /// Returns the id of the first entry, or `0-0` if the stream is empty.
-    pub fn first_id(&self) -> StreamId {
+    pub(crate) fn first_id(&self) -> StreamId {
         self.first_id
     }
 
@@ -85,12 +85,12 @@ impl Log {
         self.entries_added
     }
 
-    pub fn node_count(&self) -> usize {
+    pub(crate) fn node_count(&self) -> usize {
         self.sealed.len() + usize::from(self.tail.is_some())
     }
 
     /// Returns the number of nodes that the radix tree in Redis 7.0 would have. Extrapolated for large streams.
-    pub fn radix_nodes(&self) -> usize {
+    pub(crate) fn radix_nodes(&self) -> usize {
         const COUNTED: usize = 4096;
         let counted = radix::nodes(self.nodes().take(COUNTED).map(|node| node.first));
         match self.node_count() {
@@ -138,13 +138,13 @@ impl Log {
     }
 
     /// Returns the id of the last existing entry.
-    pub fn last_entry_id(&self) -> Option<StreamId> {
+    pub(crate) fn last_entry_id(&self) -> Option<StreamId> {
         self.range_back(StreamId::MIN, StreamId::MAX).next().map(|entry| entry.id)
     }
 
     /// Returns the first id of the oldest node, even if that entry was deleted, or the maximum id if there are no
     /// nodes.
-    pub fn edge_id(&self) -> StreamId {
+    pub(crate) fn edge_id(&self) -> StreamId {
         self.nodes().next().map_or(StreamId::MAX, |node| node.first)
     }
 
@@ -203,7 +203,7 @@ impl Log {
 
     /// Deletes the given entries and returns the number that existed. `ids` must be ascending, so that each node is
     /// compacted only once.
-    pub fn delete_all(&mut self, mut ids: &[StreamId]) -> u64 {
+    pub(crate) fn delete_all(&mut self, mut ids: &[StreamId]) -> u64 {
         let (length, mut last) = (self.length, None);
         while let Some(id) = ids.first() {
             let in_tail = self.tail.as_ref().is_some_and(|tail| tail.first <= *id);
@@ -305,7 +305,7 @@ impl Log {
     }
 
     /// Implements XSETID: sets the last id and optionally the other counters. The caller must have validated them.
-    pub fn set_ids(&mut self, last_id: StreamId, entries_added: Option<u64>, max_deleted_id: Option<StreamId>) {
+    pub(crate) fn set_ids(&mut self, last_id: StreamId, entries_added: Option<u64>, max_deleted_id: Option<StreamId>) {
         self.last_id = last_id;
         self.entries_added = entries_added.unwrap_or(self.entries_added);
         self.max_deleted_id = max_deleted_id.unwrap_or(self.max_deleted_id);
@@ -313,13 +313,13 @@ impl Log {
 
     /// Returns true if no entry after `id` has been deleted or trimmed, so that a group's read counter stays exact when
     /// incremented from `id`.
-    pub fn has_no_gaps_after(&self, id: StreamId) -> bool {
+    pub(crate) fn has_no_gaps_after(&self, id: StreamId) -> bool {
         id >= self.first_id && (self.max_deleted_id.is_zero() || id > self.max_deleted_id)
     }
 
     /// Returns the number of entries after `id`, given that `read` entries were read up to it. Returns `None` if
     /// deletions in the middle of the stream make that unknown.
-    pub fn entries_after(&self, id: StreamId, read: Option<i64>) -> Option<i64> {
+    pub(crate) fn entries_after(&self, id: StreamId, read: Option<i64>) -> Option<i64> {
         let added = self.entries_added as i64;
         if added == 0 || self.length == 0 {
             return Some(0);
@@ -332,7 +332,7 @@ impl Log {
     }
 
     /// Returns the number of entries ever added up to and including `id`, or `None` if that cannot be determined.
-    pub fn added_up_to(&self, id: StreamId) -> Option<i64> {
+    pub(crate) fn added_up_to(&self, id: StreamId) -> Option<i64> {
         let added = self.entries_added as i64;
         if added == 0 {
             return Some(0);

@@ -52,7 +52,7 @@ impl DeletionSteps {
 
 impl Stream {
     /// Returns true if `id` is pending in some group, or has not been delivered to some group yet.
-    pub fn is_referenced(&self, id: StreamId) -> bool {
+    pub(crate) fn is_referenced(&self, id: StreamId) -> bool {
         let refers = |group: &Group| group.last_id < id || group.pending().contains_key(&id);
         self.groups().values().any(refers)
     }

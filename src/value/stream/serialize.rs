@@ -27,7 +27,7 @@ pub type Reason = &'static str;
 
 impl Node {
     /// Writes the node into an empty listpack, omitting deleted entries.
-    pub fn write_listpack(&self, listpack: &mut Listpack) {
+    pub(crate) fn write_listpack(&self, listpack: &mut Listpack) {
         listpack.append_with(self.listpack_len(), |out| {
             let (count, names) = self.names();
             [self.len(), 0, count].into_iter().for_each(|number| out.push(Elem::Int(number as i64)));
@@ -51,7 +51,7 @@ impl Node {
     }
 
     /// Parses and fully validates an untrusted listpack whose ids are deltas from `first`.
-    pub fn from_listpack(first: StreamId, bytes: &[u8]) -> Result<Node, Reason> {
+    pub(crate) fn from_listpack(first: StreamId, bytes: &[u8]) -> Result<Node, Reason> {
         // If the listpack itself is malformed, report that instead of the stream-level error.
         Node::read(first, bytes).map_err(|reason| Listpack::check(bytes).err().unwrap_or(reason))
     }

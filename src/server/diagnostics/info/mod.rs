@@ -18,7 +18,6 @@ mod stats;
 mod tls;
 mod writer;
 
-pub use persistence::{PersistenceStatus, persistence_status};
 pub use writer::InfoWriter;
 
 use crate::server::Server;

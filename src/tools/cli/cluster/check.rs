@@ -47,7 +47,7 @@ impl Cluster<'_> {
         }
     }
 
-    pub fn show_all(&self) {
+    pub(crate) fn show_all(&self) {
         self.nodes.iter().for_each(|node| self.show(node, ""));
     }
 
@@ -58,7 +58,7 @@ impl Cluster<'_> {
 
     /// Checks the cluster and, if `fix` is set, repairs the problems found. Returns true if there were none or the
     /// repair succeeded.
-    pub fn check_or_fix(&mut self, is_quiet: bool, fix: bool) -> Result<bool, CliError> {
+    pub(crate) fn check_or_fix(&mut self, is_quiet: bool, fix: bool) -> Result<bool, CliError> {
         output::step(format!(">>> Performing Cluster Check (using node {})", self.nodes[0].addr));
         if !is_quiet {
             self.show_all();
@@ -113,7 +113,7 @@ impl Cluster<'_> {
     }
 
     /// Returns the slots that no reachable node owns.
-    pub fn uncovered(&self) -> SlotSet {
+    pub(crate) fn uncovered(&self) -> SlotSet {
         Slot::all().filter(|slot| !self.nodes.iter().any(|node| node.myself.slots.has(*slot))).collect()
     }
 }

@@ -94,7 +94,7 @@ impl Cluster<'_> {
     }
 
     /// Closes the open slots. Returns true if all of them were closed.
-    pub fn close_slots(&mut self, open: &BTreeSet<Slot>) -> Result<bool, CliError> {
+    pub(crate) fn close_slots(&mut self, open: &BTreeSet<Slot>) -> Result<bool, CliError> {
         self.require_all_masters("open slots")?;
         let are_closed = self.close_groups(open);
         if let Err(text) = self.broadcast_owners() {
@@ -327,7 +327,7 @@ impl Cluster<'_> {
     }
 
     /// Assigns owners to uncovered slots after asking for confirmation. Returns true if any slot was assigned.
-    pub fn cover(&mut self, uncovered: &SlotSet) -> Result<bool, CliError> {
+    pub(crate) fn cover(&mut self, uncovered: &SlotSet) -> Result<bool, CliError> {
         self.require_all_masters("slots coverage")?;
         output::step(">>> Fixing slots coverage...");
         let mut claims = self.query_claims(&uncovered.iter().collect::<Vec<_>>())?;
@@ -369,7 +369,7 @@ impl Cluster<'_> {
 
     /// Finds slots that several masters claim or have keys in, and repairs them if `fix` is set. Returns true if none
     /// remain.
-    pub fn check_multiple_owners(&mut self, fix: bool) -> Result<bool, CliError> {
+    pub(crate) fn check_multiple_owners(&mut self, fix: bool) -> Result<bool, CliError> {
         let mut is_healthy = true;
         for claims in self.query_claims(&Slot::all().collect::<Vec<_>>())? {
             let slot = claims.slot;
