@@ -9,6 +9,7 @@
 //!
 //! Counterpart in C Redis: the `rewriteConfig…` functions of `config.c`.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::directive::{Directive, Kind};
@@ -232,7 +233,12 @@ impl RewriteState {
             line.push(b'\n');
             line
         });
-        ended.collect::<Vec<_>>().concat()
+        let text = ended.collect::<Vec<_>>().concat();
+        // With fewer lines than before, stray CRs may outnumber the LFs, and the parser would take them for line ends.
+        match text_file::convert_cr_line_ends(&text) {
+            Cow::Borrowed(_) => text,
+            Cow::Owned(_) => text.iter().map(|&byte| if byte == b'\r' { b' ' } else { byte }).collect(),
+        }
     }
 }
 
@@ -534,6 +540,14 @@ mod tests {
         let config = Config::default();
         let new = String::from_utf8(rewrite(b"nonsense 1\nport \"6\n", &config, &[], false)).unwrap();
         assert!(new.starts_with("# ??? nonsense 1\n# ??? port \"6\n"), "{new}");
+    }
+
+    #[test]
+    fn config_rewrite_does_not_turn_stray_crs_into_line_ends() {
+        let old = format!("# a{}{}", "\rport 1".repeat(30), "\n".repeat(40));
+        let config = load(&old);
+        let rewritten = String::from_utf8(rewrite(old.as_bytes(), &config, &[], false)).unwrap();
+        assert_eq!((config.port, load(&rewritten).port), (6379, 6379), "{rewritten}");
     }
 
     #[test]
