@@ -1,4 +1,4 @@
-//! Failover elections under the masters' rule (the quorum of Redis): a replica of a failed master requests votes from
+//! Failover elections under the standard quorum of Redis: a replica of a failed master requests votes from
 //! the masters.
 //!
 //! A request is repeated with the same epoch, because a master that has not yet learned of the failure does not vote.
@@ -217,7 +217,7 @@ impl Cluster {
         self.broadcast_pong(facts, |_| true);
     }
 
-    /// Handles a replica's vote request under the masters' rule.
+    /// Handles a replica's vote request under the standard Redis quorum.
     pub(super) fn on_vote_request(&mut self, facts: &Facts, candidate: Peer, message: &Message) {
         if !self.nodes.me().owns_slots() || self.is_bus_suspended(facts) || self.is_awaiting_voter_config() {
             return;

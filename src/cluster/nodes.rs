@@ -263,7 +263,7 @@ impl Node {
         self.flags.has(Flags::MASTER)
     }
 
-    /// Returns true for a master with at least one slot. These nodes vote under the masters' rule.
+    /// Returns true for a master with at least one slot. These nodes vote under the standard Redis quorum.
     pub fn owns_slots(&self) -> bool {
         self.is_master() && self.slots > 0
     }

@@ -89,7 +89,7 @@ impl Cluster {
             .map(|(peer, _)| peer)
             .filter(|peer| self.is_valid_voter(*peer) && self.is_responsive(facts, *peer))
             .collect();
-        // Checks whether the responsive voters form a quorum without this master. Under the masters' rule, counting
+        // Checks whether the responsive voters form a quorum without this master. Under the standard Redis quorum, counting
         // them is enough.
         let has_quorum_without = |master: &Peer| match self.has_voter_config() {
             true => self.is_majority(|peer| peer != *master && responsive.contains(&peer)),

@@ -1,7 +1,7 @@
 //! The voter configuration: an explicit set of voting nodes that lets a cluster of one or two masters fail over.
 //!
 //! This module holds the state (`Voters`) and selects the quorum: a majority of the voter configuration or, without
-//! one, a majority of the masters with slots (the masters' rule). `lease` decides which master may write, `vote` elects
+//! one, a majority of the masters with slots (the standard Redis quorum). `lease` decides which master may write, `vote` elects
 //! replicas, `selection` chooses the voters, `change` commits a new configuration, `fallback` handles the loss of the
 //! quorum, and `file` defines the persistent state.
 //!

@@ -110,7 +110,7 @@ pub struct LeaseHeader {
     pub is_released: bool,
     /// The sender holds a lease.
     pub is_leased: bool,
-    /// The sender runs protocol revision 2: it sets the fields below, falls back to the masters' rule, takes over from
+    /// The sender runs protocol revision 2: it sets the fields below, falls back to the standard Redis quorum, takes over from
     /// a master that restarted empty, and accepts a slot that its owner hands over. Nodes of revision 1 (Redstart
     /// 0.1.0) leave these bits zero and ignore them.
     pub is_revision_2: bool,

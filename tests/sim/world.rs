@@ -382,7 +382,7 @@ impl World {
                 Action::Log(_, text) => {
                     // After the cluster falls back to voting by masters only, it gives only the guarantees of Redis, so
                     // disable the stricter checks.
-                    if text.contains("The masters' rule applies until") {
+                    if text.contains("A majority of the masters decides until") {
                         (self.has_unelected_epoch, self.has_two_writers, self.max_lost_ms) = (true, true, None);
                     }
                     let line = format!("{:>7} {text}", self.now - EPOCH);

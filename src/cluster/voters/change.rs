@@ -95,7 +95,9 @@ impl Cluster {
             let unknown = || format!("Unknown node {id}");
             let peer = self.nodes.find(*id).filter(|peer| !self.nodes[*peer].is_in_handshake()).ok_or_else(unknown)?;
             let voter = self.voter_id_of(peer).filter(|_| self.is_responsive(facts, peer));
-            next.push(voter.ok_or_else(|| format!("Node {id} does not respond or does not support voter sets"))?);
+            next.push(voter.ok_or_else(|| {
+                format!("Node {id} cannot become a voter: it does not respond, or it is not a Redstart node")
+            })?);
         }
         next.sort_unstable();
         next.dedup();
@@ -275,7 +277,7 @@ impl Cluster {
     }
 
     /// Returns true for a responsive Redis or Valkey node. Such a node cannot acknowledge a change, and follows the
-    /// masters' rule.
+    /// standard Redis quorum.
     fn is_foreign(&self, facts: &Facts, peer: Peer) -> bool {
         peer != MYSELF && !self.nodes[peer].supports_extensions() && self.is_responsive(facts, peer)
     }

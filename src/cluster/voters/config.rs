@@ -44,7 +44,7 @@ pub struct VoterConfig {
     pub members: Vec<VoterId>,
     /// During a change, the new voters.
     pub next: Vec<VoterId>,
-    /// The change in progress returns to the masters' rule.
+    /// The change in progress returns to the standard Redis quorum.
     pub ends: bool,
     /// An administrator has chosen these voters with CLUSTER VOTERS.
     pub is_pinned: bool,

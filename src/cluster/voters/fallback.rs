@@ -1,4 +1,4 @@
-//! Falls back to the masters' rule when the voters have no quorum and a Redis cluster would keep serving.
+//! Falls back to the standard Redis quorum when the voters have no quorum and a Redis cluster would keep serving.
 //!
 //! `change` needs a quorum of the old voters. Without one, a master ends the voter configuration on its own, provided
 //! that a majority of the masters responds. The cluster then has the guarantees of Redis until the masters have created
@@ -26,7 +26,7 @@ impl Cluster {
             return self.check_lost_config(facts);
         }
         if let Some(reason) = self.fallback_reason(facts) {
-            let text = format!("{reason}. The masters' rule applies until a new voter set can be created.");
+            let text = format!("{reason}. A majority of the masters decides until a new voter set can be created.");
             self.log(Level::Warning, text);
             self.voters.is_unconfirmed_takeover = false;
             self.force_voter_config(facts, Vec::new());
@@ -93,14 +93,17 @@ impl Cluster {
         let has_started = facts.now.since(self.stall_detector.started) > STARTUP_GRACE_MS;
         if has_started && !is_isolated && !others().any(|(_, node)| has_newer(node)) {
             self.voters.newest_seen = self.voters.config.version;
-            self.log(Level::Warning, "No node that responds has the voter set. The masters' rule applies.");
+            self.log(
+                Level::Warning,
+                "No node that responds has the voter set. A majority of the masters decides, as in Redis.",
+            );
             self.save_now();
             self.update_state(facts);
         }
     }
 
     /// Puts a voter configuration into force without a quorum of the current one. An empty `members` selects the
-    /// masters' rule.
+    /// standard Redis quorum.
     pub(super) fn force_voter_config(&mut self, facts: &Facts, members: Vec<VoterId>) {
         self.current_epoch += FORCED_EPOCH_STEP;
         self.voters.change = None;

@@ -1,7 +1,7 @@
 //! Chooses the voter configuration that fits the current topology.
 //!
 //! With one or two masters the voters are the masters plus tie-breakers, three nodes in all, so a majority of two
-//! masters is also a majority of the voters. If there are too few tie-breakers, the masters' rule applies. `change`
+//! masters is also a majority of the voters. If there are too few tie-breakers, the standard Redis quorum applies. `change`
 //! puts the choice into force.
 
 use super::{Policy, VoterConfig, VoterId};
@@ -110,7 +110,7 @@ impl Cluster {
         })
     }
 
-    /// Returns true if the masters' rule should apply and all masters respond. A voter configuration would be ended at
+    /// Returns true if the standard Redis quorum should apply and all masters respond. A voter configuration would be ended at
     /// once in that state, so none is needed.
     pub(super) fn needs_no_voter_config(&self, facts: &Facts) -> bool {
         let has_enough_masters =
@@ -119,7 +119,7 @@ impl Cluster {
             && self.nodes.slot_owners().all(|(peer, _)| self.is_responsive(facts, peer))
     }
 
-    /// Returns the change back to the masters' rule, if it is possible now.
+    /// Returns the change back to the standard Redis quorum, if it is possible now.
     fn propose_masters_rule(&self, facts: &Facts, masters: &[Peer]) -> Option<Proposal> {
         if !self.has_voter_config() || !masters.iter().all(|peer| self.is_responsive(facts, *peer)) {
             return None;

@@ -281,7 +281,7 @@ impl Cluster {
         let Some(header) = message.lease_header else { return };
         let request_time = Millis(header.request_time as i64);
         // Count only a vote that carries a grant for a request of the current epoch. This excludes the vote of a node
-        // that lacks the configuration and votes under the masters' rule.
+        // that lacks the configuration and votes under the standard Redis quorum.
         let is_answer = header.is_granted && self.voters.candidate.epoch_at.is_some_and(|at| request_time >= at);
         if is_answer && message.current_epoch == self.voters.candidate.epoch {
             self.nodes[by].lease_header = Some(header);

@@ -365,7 +365,7 @@ fn failovers(cluster: &Cluster) -> Vec<Verdict> {
     };
     let count = |name: &str| cluster.info.number(name);
     if !is_possible && count("cluster_voters_reachable") > count("cluster_quorum") {
-        let what = "a master that fails now may not be failed over: it has no replica that is up and synchronized";
+        let what = "a master might not be replaced if it fails now: it has no replica that is up and synchronized";
         found.push(Verdict::new(Level::Warning, what, "see cluster_failover in INFO, and the replicas' logs"));
     } else if !masters.is_empty() && !is_possible {
         let what = format!(

@@ -275,15 +275,15 @@ impl Options {
         let is_table = self.mode == Mode::Table;
         let conflicts = [
             (![0, self.servers.len()].contains(&with_tls), "either all servers or none must use TLS"),
-            (!self.checks.is_empty() && !is_table, "--check cannot be combined with a type"),
+            (!self.checks.is_empty() && !is_table, "--check cannot be combined with a TYPE such as doctor"),
             (!self.checks.is_empty() && self.listen.is_some(), "--check cannot be combined with --server or --listen"),
             (
                 self.output != Output::Table && !is_table,
-                "--csv, --json and --prometheus cannot be combined with a type",
+                "--csv, --json and --prometheus cannot be combined with a TYPE such as doctor",
             ),
             (self.cluster && self.sentinels.is_some(), "--cluster and --sentinel are mutually exclusive"),
-            (self.intrinsic && self.mode != Mode::Latency, "--intrinsic requires the type latency"),
-            (self.listen.is_some() && !is_table, "--server and --listen cannot be combined with a type"),
+            (self.intrinsic && self.mode != Mode::Latency, "--intrinsic requires the TYPE 'latency'"),
+            (self.listen.is_some() && !is_table, "--server and --listen cannot be combined with a TYPE such as doctor"),
         ];
         match conflicts.iter().find(|(wrong, _)| *wrong) {
             Some((_, words)) => Err((*words).to_owned().into()),
@@ -449,11 +449,11 @@ mod tests {
             ("--listen=here:x", "Invalid value of --listen"),
             ("--style=neon", "Invalid value of --style"),
             ("--check p99", "Invalid check"),
-            ("--check well latency", "--check cannot be combined with a type"),
+            ("--check well latency", "--check cannot be combined with a TYPE such as doctor"),
             ("doctor --json", "--csv, --json"),
             ("--sentinel", "--sentinel needs a value"),
             ("--sentinel main --cluster", "--cluster and --sentinel are mutually exclusive"),
-            ("--intrinsic", "--intrinsic requires the type latency"),
+            ("--intrinsic", "--intrinsic requires the TYPE 'latency'"),
             ("vmstat", "vmstat: Redis has no virtual memory"),
             ("--es=x", "--es is not supported"),
         ] {

@@ -175,7 +175,8 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
     for (word, open) in [("is migrating", &node.myself.migrating), ("is importing", &node.myself.importing)] {
         if !open.is_empty() {
             let slots = ranges(&open.iter().map(|open| open.slot).collect());
-            problems.push(format!("It {word} slots {slots}: if the migration was interrupted, run --cluster fix"));
+            problems
+                .push(format!("The node {word} slots {slots}: if the migration was interrupted, run --cluster fix"));
         }
     }
     problems
