@@ -226,7 +226,7 @@ fn checksums_detect_bit_flips() {
         fs::write(&path, &flipped).unwrap();
         let exited = run(&dir, &["--appendonly", "yes", "--port", "0", "--unixsocket", "s", "--save", ""]);
         assert_eq!(exited.code, Some(1), "byte {at}");
-        assert!(exited.output.contains("is damaged: bytes"), "byte {at}: {}", exited.output);
+        assert!(exited.output.contains("is damaged: checksum mismatch"), "byte {at}: {}", exited.output);
         assert_eq!(fs::read(&path).unwrap(), flipped, "the file must be unchanged");
     }
     fs::write(&path, &whole).unwrap();

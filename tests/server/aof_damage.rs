@@ -205,7 +205,7 @@ fn truncated_checksum_file_is_rebuilt_without_data_loss() {
         let Err((back, exited)) = Server::try_start(dir, ON, &[]) else {
             panic!("cut at {cut}: the flipped bit was not detected")
         };
-        assert!(exited.output.contains("is damaged: bytes"), "cut at {cut}: {}", exited.output);
+        assert!(exited.output.contains("is damaged: checksum mismatch"), "cut at {cut}: {}", exited.output);
         dir = back;
     }
 }

@@ -267,7 +267,7 @@ fn admin_commands_fail_while_nodes_conf_cannot_be_written() {
         client.wait_server_ms(350);
         assert_eq!(times("Writing nodes.conf failed"), at + 1, "{}", node.server.log());
         std::fs::remove_dir(&temp_path).unwrap();
-        wait_until("nodes.conf to be written", || times("nodes.conf is written again") == at + 1);
+        wait_until("nodes.conf to be written", || times("Writing nodes.conf succeeded") == at + 1);
     }
     wait_until("the cluster is up", || is_up(&mut client));
 }

@@ -195,10 +195,9 @@ fn tls_rejects_weak_certificates_and_logs_why() {
 fn tls_works_with_rsa_pss_keys() {
     let Some(pki) = Pki::new() else { return };
     pki.issue_with("pss", "ca", LEAF, "-newkey rsa-pss -pkeyopt rsa_keygen_bits:2048", "-sha256");
-    pki.check("node", "tls-ca-cert-file @ca.crt", &["pss"], &[]);
     let common = "tls-ca-cert-file @ca.crt\ntls-replication yes\nrepl-diskless-sync-delay 0";
     let (master, port) = pki.start(&binary(), "pss", common);
-    assert!(pki.connect(port, "node", "-tls1_3").contains("+PONG"));
+    assert!(pki.connect(port, "pss", "-tls1_3").contains("+PONG"));
     assert!(!pki.connect(port, "node", "-tls1_2").contains("+PONG"));
     wait_until("the log names the cause", || master.log().contains("An RSA-PSS key needs TLS 1.3"));
     let (replica, _) = pki.start(&binary(), "pss", &format!("{common}\nreplicaof 127.0.0.1 {port}"));

@@ -1,8 +1,8 @@
 //! Support for keys of type RSA-PSS (`openssl req -newkey rsa-pss`), which rustls lacks.
 //!
 //! Such a key makes the same PSS signatures as a plain RSA key. Only its algorithm identifier and the numbers of the
-//! TLS signature schemes differ (RFC 8446, section 4.2.3), so this module translates the numbers. With
-//! TLS 1.2, rustls lets these schemes through only for the certificates of clients that connect to this server.
+//! TLS signature schemes differ (RFC 8446, section 4.2.3), so this module translates the numbers. rustls
+//! passes these schemes on only with TLS 1.3.
 
 use std::sync::Arc;
 
