@@ -129,26 +129,7 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
         };
         problems.push(format!("Its link to its master is {status}{reason}"));
     }
-    // Any node may become the replica of any other, so check this node's `masterauth` against the passwords of all
-    // nodes.
-    let mut passwords = all.iter().filter_map(|facts| facts.password.as_ref()).filter(|password| !password.is_empty());
-    // Without masterauth a Redstart node tries its own password.
-    let fallback = node_facts.password.as_ref().filter(|_| node_facts.info_field("cluster_failover").is_some());
-    match &node_facts.master_password {
-        Some(given) if given.is_empty() && passwords.clone().any(|password| Some(password) != fallback) => {
-            problems
-                .push("masterauth is missing: it cannot replicate from a master that requires a password".to_owned());
-        }
-        // Compare only if `masteruser` is unset, because another user has a different password.
-        Some(given)
-            if !given.is_empty()
-                && node_facts.master_user.as_deref() == Some("")
-                && passwords.any(|one| one != given) =>
-        {
-            problems.push("masterauth does not match the requirepass of every node".to_owned());
-        }
-        _ => {}
-    }
+    problems.extend(masterauth_problem(node_facts, all).map(str::to_owned));
     let is_this_node = |line: &&NodeInfo| line.id == node.myself.id;
     let disconnected_peers: Vec<&str> = cluster
         .nodes
@@ -180,6 +161,22 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
         }
     }
     problems
+}
+
+/// Checks the node's `masterauth` against the passwords of all nodes, since it may become the replica of any of them.
+fn masterauth_problem(node: &Facts, all: &[Facts]) -> Option<&'static str> {
+    let mut passwords = all.iter().filter_map(|facts| facts.password.as_ref()).filter(|password| !password.is_empty());
+    // Without masterauth a Redstart node tries its own password.
+    let fallback = node.password.as_ref().filter(|_| node.info_field("cluster_failover").is_some());
+    let given = node.master_password.as_ref()?;
+    if given.is_empty() {
+        let is_needed = passwords.any(|password| Some(password) != fallback);
+        return is_needed
+            .then_some("masterauth is missing: it cannot replicate from a master that requires a password");
+    }
+    // Compare only if `masteruser` is unset, because another user has a different password.
+    let differs = node.master_user.as_deref() == Some("") && passwords.any(|password| password != given);
+    differs.then_some("masterauth does not match the requirepass of every node")
 }
 
 /// Returns a description of whether a failover is possible now, and the cluster-wide problems.
