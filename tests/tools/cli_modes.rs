@@ -249,8 +249,9 @@ fn rest_of_transaction_is_not_run_after_reconnect() {
 fn run_with_closed_stdout(server: &Server, args: &[&str], input: &str) -> (Option<i32>, String) {
     let mut cli = Command::new(CLI);
     cli.args(["-s", "s"]).args(args).current_dir(server.dir.path());
-    let mut cli = cli.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    drop(cli.stdout.take());
+    // The read end is closed before the program starts, or its first write could still succeed.
+    let (_, stdout) = std::io::pipe().unwrap();
+    let mut cli = cli.stdin(Stdio::piped()).stdout(stdout).stderr(Stdio::piped()).spawn().unwrap();
     cli.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
     let output = cli.wait_with_output().unwrap();
     (output.status.code(), String::from_utf8(output.stderr).unwrap())
