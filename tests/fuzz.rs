@@ -112,7 +112,8 @@ fn mutate(input: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut Rng) {
     }
 }
 
-/// Appends a footer to `body`: an RDB version that allows every body in the corpus, and a zero checksum.
+/// Turns `body` into a DUMP payload by appending an RDB version that is high enough for every seed input, and a zero
+/// checksum.
 fn payload(body: &[u8]) -> Vec<u8> {
     [body, &[11, 0], &[0; 8]].concat()
 }

@@ -2,7 +2,7 @@
 //!
 //! This crate stands in for both `libfuzzer_sys` and `redstart_fuzz`, which are only built by scripts/fuzz.
 
-// Each target is a crate root for cargo-fuzz and has the attribute `no_main`.
+// Each included fuzz target has `#![no_main]` for cargo-fuzz. That attribute is unused when the file is a module here.
 #![allow(unused_attributes)]
 
 extern crate self as libfuzzer_sys;

@@ -19,7 +19,7 @@ enum Content {
     Int(i64),
     Str(Vec<u8>),
     List(Vec<Vec<u8>>),
-    /// The encoding name, and one line per element.
+    /// A collection value: its encoding name, and one line of text per element.
     Collection(&'static str, Vec<Vec<u8>>),
 }
 
@@ -145,7 +145,7 @@ fn without_ttl(content: Content) -> Found {
     Found { content, expire: None, idle: None, frequency: None }
 }
 
-/// Returns the entries that strings.commands creates.
+/// Returns the keys and values that the file `strings.commands` creates.
 fn strings() -> BTreeMap<(u64, Vec<u8>), Found> {
     let mut entries = BTreeMap::new();
     let mut put = |key: &[u8], found| assert!(entries.insert((0, key.to_vec()), found).is_none());
@@ -318,7 +318,8 @@ fn check_reports_type_offset_and_size_of_each_key() {
 #[test]
 fn check_failure_reports_phase_key_type_and_offset() {
     let mut bytes = data("lists.rdb");
-    // Corrupt the file from the header of the first listpack on, after its key and type have been read.
+    // Corrupt the file starting at the first listpack's header, so that the error occurs after its key and type are
+    // read.
     let at = bytes.windows(4).position(|w| w == b"ints").unwrap() + 4;
     bytes[at + 2..].fill(0xff);
     let failure = check(&bytes[..], ReadOptions::default(), Millis(0), |_, _| {}).unwrap_err();

@@ -334,8 +334,8 @@ fn zset_tree_orders_by_score_then_member() {
     });
 }
 
-/// Returns how many milliseconds early a record may fire if its expire time was `ahead` milliseconds away when it was
-/// scheduled. The wheel rounds distant expire times down.
+/// Returns how many milliseconds early a timing wheel record may fire, if it was scheduled `ahead` milliseconds before
+/// its expire time. The timing wheel rounds distant expire times down.
 fn rounding(ahead: i64) -> i64 {
     const DAY: i64 = 86_400_000;
     match ahead {

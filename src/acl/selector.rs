@@ -16,8 +16,8 @@ use crate::base::glob::{self, Case};
 use crate::spec::{Categories, KeyFlags, NO_AUTH};
 
 const WORDS: usize = MAX_COMMANDS / 64;
-/// Reserved bit that says whether commands added in the future are allowed. Only `+@all` sets it and only `-@all`
-/// clears it.
+/// Reserved bit in the bitmap of allowed commands. It says whether commands added in the future are allowed. Only
+/// `+@all` sets it and only `-@all` clears it.
 const FUTURE: CmdId = CmdId(MAX_COMMANDS as u16 - 1);
 
 /// A bitmap with one bit per command.
@@ -115,7 +115,7 @@ impl RuleError {
 /// A key argument of a request, with its access flags.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyArg<'a> {
-    /// Index of the argument.
+    /// Index of the key in the command's arguments.
     pub at: usize,
     pub name: &'a [u8],
     pub flags: KeyFlags,
@@ -139,8 +139,8 @@ pub struct Request<'a> {
     pub channels: Vec<ChannelArg<'a>>,
 }
 
-/// The reason why a request was denied, with the index of the offending argument. The variants are ordered so that a
-/// denial compares greater if the request passed more checks before it.
+/// The reason why a request was denied, with the index of the offending argument. The command is checked first, then
+/// the keys, then the channels. `Ord` follows that order, so the greater denial is the one from the later check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
     Command,
@@ -154,12 +154,12 @@ pub struct Selector {
     pub all_channels: bool,
     pub all_commands: bool,
     pub allowed: Bits,
-    /// For commands that are not allowed in general, the first arguments with which they are allowed.
+    /// For each denied command, the first arguments with which it is still allowed, as in `+select|0`.
     pub first_args: BTreeMap<CmdId, Vec<Box<[u8]>>>,
     pub keys: Vec<KeyPattern>,
     pub channels: Vec<Box<[u8]>>,
-    /// The command rules given since the last `+@all` or `-@all`, each with its sign. Rules superseded by a later rule
-    /// are removed.
+    /// The command rules given since the last `+@all` or `-@all`, each with its `+` or `-`. Rules superseded by a later
+    /// rule are removed.
     command_rules: Vec<Box<[u8]>>,
 }
 
@@ -250,7 +250,7 @@ impl Selector {
         self.command_rules.push(rule.into());
     }
 
-    /// Appends the command rules as they were given.
+    /// Appends the selector's command rules to `out`, as they were given in ACL SETUSER or the ACL file.
     pub fn describe_commands(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(if self.allowed.allow_future() { b"+@all" } else { b"-@all" });
         for rule in &self.command_rules {
@@ -359,7 +359,8 @@ impl Selector {
         Ok(())
     }
 
-    /// Checks the command itself. Commands that can run before authentication (`NO_AUTH`) are allowed for every user.
+    /// Checks that the command is allowed, ignoring its keys and channels. Commands that can run before authentication
+    /// (`NO_AUTH`) are allowed for every user.
     fn check_command(&self, commands: &Commands, request: &Request<'_>) -> Result<(), Denied> {
         let id = request.command;
         if self.all_commands || self.allowed.has(id) || commands.spec(id).flags.has(NO_AUTH) {

@@ -40,7 +40,7 @@ fn described(rules: &[&str]) -> String {
     let (user, error) = build_user(&commands, rules);
     assert_eq!(error, None, "{rules:?}");
     let text = rules_of(&user);
-    // Applying the description must recreate the same user.
+    // Applying the rules that `describe` printed must recreate the same user.
     let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
     let rules = merge_selectors(&words).unwrap();
     let grammar = RuleContext { commands: &commands, all_channels: false };
@@ -182,7 +182,7 @@ fn request_must_be_allowed_by_a_single_selector() {
     assert_eq!(may("hget r1", READ), Err(Denied::Command));
     // An existence check is allowed with either read or write access to the key.
     assert_eq!(may("get w1", KeyFlags::RO), Ok(()));
-    // The denial comes from the selector that passed the most checks.
+    // If every selector denies the request, the error comes from the selector that got furthest through the keys.
     assert_eq!(may("get r1 rw2 w3", READ), Err(Denied::Key(3)));
     assert_eq!(may("hello 3", KeyFlags::NOT_KEY), Err(Denied::Key(1)), "keys of NO_AUTH commands are still checked");
 }

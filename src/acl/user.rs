@@ -132,16 +132,16 @@ impl User {
         Ok(())
     }
 
-    /// Returns true if the user is enabled and accepts `password`. Always compares every hash in full, to avoid a
-    /// timing leak.
+    /// Returns true if the user is enabled and accepts `password`. Always compares every stored password hash in full,
+    /// to avoid a timing leak.
     pub fn accepts(&self, password: &[u8]) -> bool {
         let given = hash(password);
         let known = self.passwords.iter().fold(false, |found, known| found | constant_time_eq(known, &given));
         self.enabled && (self.nopass || known)
     }
 
-    /// Succeeds if any one selector allows the whole request. Otherwise returns the denial of the selector that passed
-    /// the most checks.
+    /// Succeeds if any one selector allows the whole request. Otherwise returns the denial of the selector that got
+    /// furthest in checking the command, the keys and the channels.
     pub fn check(&self, commands: &Commands, request: &Request<'_>) -> Result<(), Denied> {
         let mut reason = Denied::Command;
         for selector in &self.selectors {

@@ -193,8 +193,8 @@ fn read_line(
     users.insert(user.name.clone(), user);
 }
 
-/// Applies the rules of one line and collects the errors. Every unknown command is reported by name, because a command
-/// name is not a secret. Of the other errors only the first is reported, because it may be the cause of the later ones.
+/// Applies the rules of one ACL file line and collects the errors. Every unknown command is reported by name, because a
+/// command name is not a secret. Of the other errors, only the first is reported, because it may cause the later ones.
 fn apply_all(user: &mut User, rules: &[Vec<u8>], location: &str, context: RuleContext<'_>, errors: &mut Vec<u8>) {
     let mut reported = false;
     for rule in rules {

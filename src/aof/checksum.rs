@@ -36,7 +36,7 @@ pub(crate) const RECORD_BYTES: usize = 16;
 pub const HEADER: [u8; RECORD_BYTES] = *b"RSAOFSUM\x01\0\0\0\0\0\0\0";
 
 const MAGIC: &[u8] = b"RSAOFSUM";
-/// The end offset takes the low 48 bits of a record's first half.
+/// The largest AOF offset that a checksum record can hold, because its `end` field has 48 bits.
 const MAX_END: u64 = (1 << 48) - 1;
 /// Initial CRC value for a record's check field, chosen so that an all-zero record is invalid.
 const CHECK_SEED: u64 = 0x5253_4153_554d_3031;
@@ -46,7 +46,7 @@ const CHECK_SEED: u64 = 0x5253_4153_554d_3031;
 pub struct RunningChecksum {
     end: u64,
     crc: u64,
-    /// End offset of the most recent record.
+    /// The AOF offset up to which checksum records have been produced.
     recorded: u64,
 }
 
@@ -55,8 +55,8 @@ impl RunningChecksum {
         RunningChecksum::default()
     }
 
-    /// Computes the checksum of the first `bytes` bytes of an existing file, and fails if the file is shorter. All of
-    /// those bytes count as unrecorded.
+    /// Computes the checksum of the first `bytes` bytes of an existing file, and fails if the file is shorter. The
+    /// result treats those bytes as not yet covered by a checksum record.
     #[cfg(test)]
     pub(crate) fn from_reader(source: impl Read, bytes: u64) -> io::Result<RunningChecksum> {
         let (mut checksum, mut source, mut piece) = (RunningChecksum::new(), source.take(bytes), vec![0; 64 * 1024]);
@@ -76,7 +76,7 @@ impl RunningChecksum {
         self.end += bytes.len() as u64;
     }
 
-    /// Returns the same checksum, with the bytes up to `end` marked as already recorded.
+    /// Returns the same checksum, with the bytes up to `end` marked as already covered by a checksum record.
     pub(crate) fn recorded_to(self, end: u64) -> RunningChecksum {
         debug_assert!(end <= self.end, "the record extends past the checksummed bytes");
         RunningChecksum { recorded: end, ..self }
@@ -87,12 +87,12 @@ impl RunningChecksum {
         self.end
     }
 
-    /// Returns the number of bytes that no record covers yet.
+    /// Returns the number of AOF bytes that no checksum record covers yet.
     pub(crate) fn unrecorded(&self) -> u64 {
         self.end - self.recorded
     }
 
-    /// Returns a record for all bytes so far, and marks them as recorded.
+    /// Returns a checksum record that covers all AOF bytes so far, and marks them as covered.
     pub fn record(&mut self) -> [u8; RECORD_BYTES] {
         self.recorded = self.end;
         Record { end: self.end, crc: self.crc }.to_bytes()
@@ -104,7 +104,7 @@ impl RunningChecksum {
 pub struct ChecksumWriter<W> {
     sink: W,
     checksum: RunningChecksum,
-    /// Number of unrecorded bytes after which a record is emitted.
+    /// A checksum record is emitted once this many bytes have been written since the previous record.
     every: u64,
     file: Vec<u8>,
 }
@@ -172,7 +172,8 @@ impl Record {
 pub enum ChecksumFileError {
     NoHeader,
     UnknownVersion(u32),
-    /// The valid record at this zero-based index does not end after its predecessor.
+    /// The checksum record at this zero-based index is intact, but its end offset is not greater than that of the
+    /// previous record.
     OutOfOrder {
         record: usize,
     },
@@ -279,14 +280,14 @@ impl Checksums {
         self.records.iter().rev().flatten().next().map_or(0, |record| record.end)
     }
 
-    /// Returns the end of the last valid record that ends at or before `offset`.
+    /// Returns the end offset of the last valid checksum record that ends at or before the AOF offset `offset`.
     pub(crate) fn end_up_to(&self, offset: u64) -> u64 {
         self.records.iter().rev().flatten().map(|record| record.end).find(|end| *end <= offset).unwrap_or(0)
     }
 
-    /// Returns how many bytes of the checksum file to keep if the AOF is truncated at, or continued from, `offset`.
-    /// This includes the last valid record that ends at or before `offset`. Zero means that the header must be written
-    /// again.
+    /// Returns how many bytes of the checksum file to keep if the AOF is truncated at `offset` or appended to from
+    /// there. The kept part ends with the last valid record that ends at or before `offset`. Zero means that the header
+    /// must be written again.
     pub(crate) fn bytes_up_to(&self, offset: u64) -> u64 {
         if !self.has_header {
             return 0;
@@ -326,9 +327,10 @@ impl fmt::Display for Damage {
 pub enum Coverage {
     /// All bytes are verified.
     Complete,
-    /// The bytes before this offset are verified. No record covers the rest.
+    /// The bytes before this offset are verified. No checksum record covers the rest of the AOF.
     UpTo(u64),
-    /// The file is shorter than its checksums: it was written up to `written` and is verified up to `verified`.
+    /// The AOF is shorter than its checksum records say: it was written up to `written` and is verified up to
+    /// `verified`.
     Truncated { verified: u64, written: u64 },
 }
 
@@ -385,12 +387,12 @@ impl Verifier {
         self.checksum.recorded
     }
 
-    /// Returns true if a valid record ends beyond the bytes consumed so far.
+    /// Returns true if a valid checksum record ends beyond the AOF bytes consumed so far.
     pub(crate) fn has_pending_record(&mut self) -> bool {
         self.expected().is_some()
     }
 
-    /// Returns the coverage, assuming that the file ends at the current offset.
+    /// Returns how much of the AOF the checksums cover, assuming that the file ends at the current offset.
     pub(crate) fn coverage(&self) -> Coverage {
         let (verified, written) = (self.verified_offset(), self.checksums.end());
         if written > self.checksum.end {

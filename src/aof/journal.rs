@@ -44,8 +44,8 @@ pub trait AofDir {
     fn create(&mut self, name: &[u8]) -> io::Result<Self::File>;
     /// Renames a file that was created in this directory.
     fn rename(&mut self, file: &mut Self::File, name: &[u8]) -> io::Result<()>;
-    /// Links or copies a file from another directory into this one. The new file is fsynced at least as far as the
-    /// original, and both can be appended to.
+    /// Links or copies a file from another directory into this one. The new file is fsynced at least up to the same
+    /// offset as the original. The caller may append to both files.
     fn link_or_copy(&mut self, file: &mut Self::File, name: &[u8]) -> io::Result<Self::File>;
     /// Renames the temporary base file of a rewrite to `name`.
     fn rename_base(&mut self, name: &[u8]) -> io::Result<()>;
@@ -53,8 +53,8 @@ pub trait AofDir {
     fn write_manifest(&mut self, manifest: &Manifest) -> io::Result<()>;
     /// Fsyncs the directory, which makes all file names durable, including that of the manifest.
     fn sync_dir(&mut self) -> io::Result<()>;
-    /// Fsyncs and closes a finished file. The result must be reported later through `Journal::on_background_synced` or
-    /// `Journal::on_sync_failed`.
+    /// Fsyncs and closes an INCR file that receives no more writes. The implementation must report the result later
+    /// through `Journal::on_background_synced` or `Journal::on_sync_failed`.
     fn close(&mut self, file: Self::File, upto: AofOffset);
     /// Removes a file that is not in any manifest.
     fn discard(&mut self, file: Self::File);
@@ -102,7 +102,8 @@ pub struct Journal<F> {
     manifest: Manifest,
     /// The INCR file that receives new writes.
     current: Option<IncrState<F>>,
-    /// The previous INCR file, kept open while writing its last bytes fails. Those bytes are at the front of `buffer`.
+    /// The previous INCR file. It stays open as long as its last bytes cannot be written. Those bytes are at the front
+    /// of `buffer`.
     previous: Option<IncrState<F>>,
     /// Changes that have not been written to a file yet.
     buffer: Vec<u8>,
@@ -112,8 +113,8 @@ pub struct Journal<F> {
     base_end: u64,
     /// Log offset up to which all changes are in fsynced files, without gaps.
     synced: u64,
-    /// Highest log offset of a failed fsync. The kernel may have dropped the dirty pages, so only a new base file can
-    /// make these changes durable.
+    /// The highest log offset that a failed fsync should have covered. The kernel may have dropped the dirty pages, so
+    /// only a new base file can make the changes up to this offset durable.
     sync_failed_upto: u64,
     /// Log offset at which the base file of the running rewrite ends.
     rewrite_offset: Option<u64>,
@@ -191,7 +192,7 @@ impl<F> Journal<F> {
         self.state == State::On && self.sync_failed_upto > self.base_end
     }
 
-    /// Returns true if all needed files before the current INCR file are completely fsynced.
+    /// Returns true if all AOF files that a restart would load before the current INCR file are completely fsynced.
     pub(crate) fn earlier_files_synced(&self) -> bool {
         self.state == State::WaitRewrite || self.is_synced_to_current_incr()
     }
@@ -252,15 +253,15 @@ impl<F> Journal<F> {
         std::mem::replace(&mut self.buffer, spare)
     }
 
-    /// Reuses the empty `spare` as the buffer, unless the current buffer holds data.
+    /// Adopts the empty vector `spare` as the AOF buffer to reuse its allocation, unless the current buffer holds data.
     pub(crate) fn reuse(&mut self, spare: Vec<u8>) {
         if self.buffer.is_empty() {
             self.buffer = spare;
         }
     }
 
-    /// Records that the first `bytes` bytes of `taken` were written. Puts the remainder back at the front of the
-    /// buffer.
+    /// Records that the first `bytes` bytes of `taken`, the result of `take_buffer`, were written to the INCR file.
+    /// Puts the remainder back at the front of the buffer.
     pub(crate) fn on_appended(&mut self, taken: &[u8], bytes: usize) {
         if bytes < taken.len() {
             self.buffer.splice(..0, taken[bytes..].iter().copied());
@@ -284,7 +285,8 @@ impl<F> Journal<F> {
         self.advance_synced();
     }
 
-    /// Extends `synced` into the current INCR file, provided that everything before that file is durable.
+    /// Advances the log's `synced` offset to that of the current INCR file, provided that everything before that file
+    /// is durable.
     fn advance_synced(&mut self) {
         let incr = self.current.as_ref().map_or(0, |incr| incr.synced);
         if self.pending_dir_sync.is_none() && self.is_synced_to_current_incr() {
@@ -306,7 +308,7 @@ impl<F> Journal<F> {
     pub(crate) fn on_dir_synced(&mut self, dir: &mut impl AofDir<File = F>) {
         let Some(base_end) = self.pending_dir_sync.take() else { return };
         self.base_end = self.base_end.max(base_end);
-        // The new base contains the unwritten tail of the previous INCR file, so the tail can be dropped.
+        // The new base file holds the changes not yet written to the previous INCR file, so drop them from the buffer.
         if let Some(start) = self.current.as_ref().map(|incr| incr.start).filter(|start| *start <= self.base_end)
             && let Some(previous) = self.previous.take()
         {
@@ -334,7 +336,7 @@ impl<F> Journal<F> {
     ) -> Result<(), JournalError> {
         dir.write_manifest(&manifest).map_err(failed(Step::Manifest, b""))?;
         self.manifest = manifest;
-        // From here on a restart reads the new manifest (barring a power failure), so the change cannot be rolled back.
+        // A restart now reads the new manifest (barring a power failure), so it stays even if the fsync below fails.
         self.pending_dir_sync = Some(self.pending_dir_sync.unwrap_or(0).max(base_end));
         if dir.sync_dir().is_ok() {
             self.on_dir_synced(dir);
@@ -350,14 +352,15 @@ impl<F> Journal<F> {
         self.manifest = manifest;
     }
 
-    /// Marks all files as history, because the dataset is loaded from a newer snapshot that supersedes them.
+    /// Marks all AOF files as history (to be deleted), because the dataset is loaded from a newer RDB snapshot that
+    /// supersedes them.
     pub(crate) fn mark_superseded(&mut self) {
         self.manifest.retire_all();
     }
 
     /// Opens the AOF at startup. The files in `manifest` must hold the whole dataset, and `file` is the last of them.
     pub fn open(&mut self, manifest: Manifest, file: F, dir: &mut impl AofDir<File = F>) -> Result<(), JournalError> {
-        // Skip the write if the manifest is unchanged, so that the server can start on a full disk.
+        // Do not rewrite an unchanged manifest, so that the server can start on a full disk.
         if manifest != self.manifest {
             self.commit_manifest(manifest, self.end_offset, dir)?;
         }
@@ -387,8 +390,8 @@ impl<F> Journal<F> {
         }
         self.rewrite_offset = None;
         self.state = State::Off;
-        // Changes made while the AOF is disabled are not logged. Advance the offset, so that they are not mistaken for
-        // durable changes.
+        // Changes made while the AOF is disabled are not logged. Advance the log's end offset past the fsynced offset,
+        // so that those changes are not mistaken for durable ones.
         self.end_offset += 1;
     }
 
@@ -407,8 +410,8 @@ impl<F> Journal<F> {
                 let file = dir.create(&name).map_err(failed(Step::Create, &name))?;
                 self.current = Some(IncrState::new(file, self.end_offset));
             }
-            // The previous file still has unwritten bytes, so nothing has been written to the current file yet. Reuse
-            // it as the new INCR file, and assign everything buffered so far to the previous file.
+            // The previous INCR file still has unwritten bytes, so the current INCR file is still empty. Reuse the
+            // current file for this rewrite. Everything buffered so far will be written to the previous file.
             State::On if self.has_previous_tail() => {
                 if let Some(incr) = &mut self.current {
                     incr.start = self.end_offset;
@@ -505,8 +508,8 @@ impl<F> Journal<F> {
         }
     }
 
-    /// Removes the history files from the manifest. Returns the files that may now be deleted, which requires the new
-    /// manifest to be durable.
+    /// Removes the history (obsolete) files from the manifest. Returns the files that the caller may now delete, which
+    /// are none unless the new manifest is durable.
     pub(crate) fn take_history(&mut self, dir: &mut impl AofDir<File = F>) -> Result<Vec<super::File>, JournalError> {
         let mut manifest = self.manifest.clone();
         let history = manifest.take_history();

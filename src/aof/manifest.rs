@@ -25,7 +25,8 @@ use crate::base::{num, quote};
 
 /// Maximum line length, including the terminator.
 const MAX_LINE: usize = 1024;
-/// Prefixes of the lines that name a newer or an equal snapshot. Redis 7.0 treats these lines as comments.
+/// Prefixes of the manifest lines that name an RDB snapshot with newer data than the AOF, or with the same data. Redis
+/// 7.0 treats these lines as comments.
 const NEWER: &[u8] = b"#newer-snapshot ";
 const EQUAL: &[u8] = b"#equal-snapshot ";
 /// Contents of a manifest without files. An empty manifest is rejected, both here and by Redis 7.0.
@@ -73,11 +74,11 @@ pub struct Manifest {
     /// Obsolete files that are no longer loaded and are waiting to be deleted.
     pub history: Vec<File>,
     pub incr: Vec<File>,
-    /// Fingerprint of a snapshot that supersedes these files: it holds all their data plus later changes.
+    /// Fingerprint of an RDB snapshot that supersedes the AOF files: it holds all their data plus later changes.
     pub newer_snapshot: Option<u64>,
-    /// True if that snapshot has no later changes, so these files are equally current.
+    /// True if the RDB snapshot in `newer_snapshot` holds exactly the same data as the AOF files.
     pub is_snapshot_equal: bool,
-    /// The most recently assigned sequence numbers.
+    /// The sequence numbers most recently assigned to a base file and to an INCR file.
     base_seq: i64,
     incr_seq: i64,
 }
@@ -207,8 +208,8 @@ impl Manifest {
         self.incr.last().expect("an entry was just pushed")
     }
 
-    /// Returns the first name after sequence number `last` that is not in the manifest, and its number. Reusing the
-    /// name of a history file would get the new file deleted.
+    /// Returns the first file name after sequence number `last` that is not in the manifest, and its number. Names of
+    /// history files are skipped too, because files with those names will be deleted.
     fn free_name(&self, last: i64, name: impl Fn(i64) -> String) -> (Vec<u8>, i64) {
         let mut seq = last;
         loop {
@@ -229,7 +230,7 @@ impl Manifest {
         self.history.splice(0..0, retired);
     }
 
-    /// Marks all files as history, because a snapshot supersedes them.
+    /// Marks all AOF files as history (to be deleted), because an RDB snapshot supersedes them.
     pub(crate) fn retire_all(&mut self) {
         self.retire_incrs(false);
         self.history.extend(self.base.take().map(|base| File { kind: FileKind::History, ..base }));
@@ -271,8 +272,8 @@ pub(crate) fn temp_incr_name(filename: &str) -> String {
     format!("temp-{filename}.incr")
 }
 
-/// Iterator over lines, including their terminators. As in Redis 7.0, an overlong line is split into pieces, so the
-/// excess of an overlong comment is parsed as a separate line.
+/// Iterator over the manifest's lines, including their terminators. As in Redis 7.0, a line longer than `MAX_LINE` is
+/// split into pieces, so the rest of a long comment is parsed as a separate line.
 struct Lines<'a> {
     rest: &'a [u8],
 }

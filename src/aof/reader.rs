@@ -106,7 +106,7 @@ impl<'a> Commands<'a> {
         self.batch.is_empty()
     }
 
-    /// Returns the buffer that the spans refer to.
+    /// Returns the read buffer that holds the arguments of these commands.
     pub fn buf(&self) -> &'a [u8] {
         self.buf
     }
@@ -180,7 +180,8 @@ impl<R: Read> Reader<R> {
         self
     }
 
-    /// Returns the next chunk. Its commands must be executed before the next call.
+    /// Returns the next batch of commands, the next annotation or the end of the file. The caller must execute the
+    /// commands before the next call.
     // This cannot be an `Iterator`, because the items borrow from the reader.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Chunk<'_>, ReadError> {
@@ -267,8 +268,8 @@ impl<R: Read> Reader<R> {
         Annotation { offset, line: line.strip_suffix(b"\r").unwrap_or(line) }
     }
 
-    /// Builds the error for invalid input at `at`. Reads ahead to the checksum that covers these bytes, because a
-    /// mismatch takes precedence over a format error.
+    /// Builds the error for invalid input at `self.at`. Reads ahead until the checksum of these bytes can be verified,
+    /// because a checksum mismatch is reported in preference to a format error.
     #[cold]
     fn classify_error(&mut self) -> Result<ReadError, ReadError> {
         let fault = self.diagnose();

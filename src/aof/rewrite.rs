@@ -40,7 +40,7 @@ const LINE_BYTES: usize = 1 + num::MAX_DECIMAL_LEN + 2;
 pub struct Writer<W> {
     out: Output<W>,
     keys: u64,
-    /// The progress last returned by `progress_every`.
+    /// The key and byte counts that `progress_every` last returned.
     reported: Progress,
 }
 
@@ -99,8 +99,8 @@ impl<W: Write> Writer<W> {
         Progress { keys: self.keys, bytes: self.out.out.position() }
     }
 
-    /// Returns the progress if it has advanced by `keys` keys or `bytes` bytes since the last report. Cheap enough to
-    /// call after each entry.
+    /// Returns the number of keys and bytes written, if they have grown by `keys` keys or `bytes` bytes since the last
+    /// report. Cheap enough to call after each key.
     #[inline]
     pub(crate) fn progress_every(&mut self, keys: u64, bytes: u64) -> Option<Progress> {
         let now = self.progress();
@@ -288,7 +288,7 @@ struct Batches<'a> {
     left: usize,
     /// Number of elements still to be written for the current command.
     open: usize,
-    /// Maximum number of elements per command. `args` is the number of arguments per element.
+    /// Maximum number of elements per command. The field `args` below is the number of arguments per element.
     batch_size: usize,
     args: usize,
 }
@@ -299,7 +299,7 @@ impl<'a> Batches<'a> {
         Batches { name, key, left: elements, open: 0, batch_size, args }
     }
 
-    /// Starts a new command if necessary. Must be called before each element.
+    /// Writes the start of a new command if the current one is full. Must be called before writing each element.
     #[inline]
     fn next<W: Write>(&mut self, out: &mut Output<W>) -> io::Result<()> {
         if self.open == 0 {

@@ -9,11 +9,13 @@
 
 #![allow(unsafe_code)]
 
-/// libc copies up to this many bytes without `rep movsb`, whichever vector registers it uses.
+/// The size of the pieces into which a copy is split. libc copies up to this many bytes without the `rep movsb`
+/// instruction, whichever vector registers it uses.
 const PIECE: usize = 1024;
 
-/// An upper bound on the L2 cache size of the affected CPUs. glibc does not use `rep movsb` for copies larger than the
-/// L2 cache, and copying those in pieces would take 25% longer.
+/// An upper bound on the L2 cache size of the CPUs on which `rep movsb` can be slow (AMD Zen 3 and later). glibc does
+/// not use `rep movsb` for copies larger than the L2 cache, and splitting those copies into pieces would take 25%
+/// longer.
 const L2_CACHE_BYTES: usize = 1 << 20;
 
 const PAGE: usize = 4096;
@@ -68,8 +70,8 @@ unsafe fn ends<const N: usize>(from: *const u8, to: *mut u8, len: usize) {
 #[inline(always)]
 pub(crate) fn append_short(out: &mut Vec<u8>, head: u8, bytes: &[u8]) {
     out.reserve(1 + bytes.len());
-    // SAFETY: capacity for both was reserved, and every byte up to the new length is written. `bytes` cannot overlap
-    // `out`, which is borrowed exclusively.
+    // SAFETY: capacity for `head` and `bytes` was reserved, and every byte up to the new length is written. `bytes`
+    // cannot overlap `out`, which is borrowed exclusively.
     unsafe {
         let end = out.as_mut_ptr().add(out.len());
         end.write(head);

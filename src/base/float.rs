@@ -126,8 +126,8 @@ fn from_binary(mantissa: u128, exponent: i64) -> f64 {
         Ok(shift) => shift_right_half_even(mantissa, shift),
         Err(_) => mantissa << (exponent - last_bit),
     };
-    // No bias is added here: adding `significand` carries its leading bit into the exponent field, which adds one for a
-    // normal number, and one more if rounding up overflowed the significand.
+    // No exponent bias is added here. When `significand` is added, its leading bit carries into the exponent field.
+    // That adds one for a normal number, and one more if rounding up overflowed the significand.
     let exponent_field = (last_bit - MIN_LAST_BIT) as u64;
     f64::from_bits((exponent_field << FRACTION_BITS) + significand as u64)
 }
@@ -248,7 +248,7 @@ fn seventeen_digits(value: f64) -> (u64, i32) {
     let binary_exponent = (bits >> FRACTION_BITS) as i32 - f64::MAX_EXP + 1;
     let mantissa = u128::from(bits & ((1 << FRACTION_BITS) - 1) | 1 << FRACTION_BITS);
     let shift = FRACTION_BITS as i32 - binary_exponent;
-    // 1233/4096 is slightly less than log10(2), so the estimate is exact or one too low.
+    // Estimate the decimal exponent. 1233/4096 is just below log10(2), so the estimate is exact or one too low.
     let mut exponent = (binary_exponent * 1233) >> 12;
     loop {
         let digits = match DIGITS - 1 - exponent {
@@ -271,7 +271,8 @@ fn far_from_one(mantissa: u128, shift: i32, k: i32) -> u128 {
         let (quotient, rest) = (whole / divisor, whole % divisor);
         return quotient + u128::from(2 * rest + quotient % 2 > divisor);
     }
-    // Fold the factor 2^k of 10^k into the shift. The low 64 bits of the 181-bit product only serve as a sticky bit.
+    // 10^k is 5^k * 2^k: multiply by 5^k, and apply 2^k through the shift. The low 64 bits of the 181-bit product only
+    // serve as a sticky bit for rounding.
     let fives = 5u128.pow(k as u32);
     let (fives, shift) = (fives << fives.leading_zeros(), (shift - k) as u32 + fives.leading_zeros());
     let low = mantissa * u128::from(fives as u64);

@@ -16,8 +16,7 @@ pub enum Case {
     Insensitive,
 }
 
-/// The maximum number of stars in a pattern that can match. A run of stars counts once, and trailing stars do not
-/// count.
+/// A pattern with more stars than this matches nothing. A run of stars counts once, and trailing stars do not count.
 const STARS_MAX: usize = 1000;
 
 /// Returns true if `pattern` matches the whole of `text`.

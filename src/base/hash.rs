@@ -21,7 +21,8 @@ impl HashSeed {
 
     #[inline]
     pub fn hash(&self, bytes: &[u8]) -> u64 {
-        // Use the variant for short inputs, because the general one takes a slower path from 17 bytes on.
+        // Use rapidhash's `nano` variant for short inputs, because the general one takes a slower path from 17 bytes
+        // on.
         rapidhash_v3_nano_inline::<true, false>(bytes, &self.0)
     }
 

@@ -10,13 +10,14 @@
 //!
 //! Counterpart in C Redis: `deps/hdr_histogram`, `updateCommandLatencyHistogram`.
 
-/// The number of buckets per page.
+/// The number of buckets per page. A page is the unit in which the histogram allocates its buckets.
 const PAGE: usize = 128;
-/// The number of buckets that are summed at once when searching for a rank.
+/// The number of buckets that the search for a percentile sums and skips at once.
 const ROW: usize = 16;
-/// The number of pages. The first two cover 0 to 255, and each further page covers one power of two.
+/// The number of pages of buckets. The first two cover the values 0 to 255, and each further page covers one power of
+/// two.
 const PAGES: usize = 28;
-/// The largest value that can be recorded without clamping: several seconds at the fastest tick rate.
+/// The largest duration, in clock ticks, that can be recorded without clamping: several seconds on the fastest clock.
 const MAX_TICKS: u64 = (1 << 34) - 1;
 /// The largest reported value, one second in nanoseconds. `PAGES_NS` is the number of pages needed to cover it.
 const MAX_NS: u64 = 1_000_000_000;
@@ -80,7 +81,7 @@ impl Histogram {
         self.page_counts().iter().sum()
     }
 
-    /// Returns the number of values in each page.
+    /// Returns the number of recorded values in each page of buckets.
     fn page_counts(&self) -> [u64; PAGES] {
         self.pages.each_ref().map(|page| page.as_ref().map_or(0, |page| page.iter().sum()))
     }
@@ -104,7 +105,8 @@ impl Histogram {
     fn value_at_percentile(&self, pages: &[u64; PAGES], percent: f64, values: impl Fn(usize) -> (u64, u64)) -> u64 {
         let total: u64 = pages.iter().sum();
         let mut rank = ((percent.min(100.0) / 100.0 * total as f64 + 0.5) as u64).max(1);
-        // Skips a group of buckets if the rank lies beyond it, and reduces the rank by the group's count.
+        // Returns true if the wanted rank lies beyond a group of `count` values, and then subtracts `count` from the
+        // rank.
         let mut passes = |count: u64| {
             count < rank && {
                 rank -= count;
@@ -141,7 +143,7 @@ impl Histogram {
     }
 }
 
-/// Returns the midpoint of a bucket of ticks, converted to nanoseconds.
+/// Returns the midpoint of a bucket's value range, converted from clock ticks to nanoseconds.
 fn middle_in_ns(bucket: usize, to_ns: impl Fn(u64) -> u64) -> u64 {
     let (least, greatest) = values_at(bucket);
     to_ns(least + (greatest - least) / 2).clamp(1, MAX_NS)

@@ -28,7 +28,7 @@ const MAX_EXPANSION: usize = MAX_MATCH / 3;
 /// The minimum number of bytes that compression must save. Otherwise an RDB file stores the string uncompressed.
 const MIN_GAIN: usize = 4;
 
-/// The number of consecutive misses after which the match search increases its step by one byte.
+/// After this many consecutive positions without a match, the match search increases its step by one byte.
 const MISSES_PER_SKIP: usize = 32;
 
 /// The reason why an LZF stream is invalid.
@@ -98,7 +98,7 @@ fn search<const SLOTS: usize>(stream: &mut Stream) -> Option<usize> {
         stream.literals(at)?;
         stream.copy(distance, len)?;
         at += len;
-        // Two consecutive matches at the same distance suggest fixed-length records.
+        // Two consecutive matches at the same distance suggest that the input consists of fixed-length records.
         if distance == period && (MIN_RECORD_MATCH..MAX_MATCH).contains(&len) {
             at = compress_records(stream, distance, at)?;
         }
@@ -136,16 +136,16 @@ fn next_match<const SLOTS: usize>(input: &[u8], at: &mut usize, last_seen: &mut 
     None
 }
 
-/// Fast path for fixed-length records, which are usually similar. Keeps emitting matches at the same distance without
-/// searching, as long as at most four bytes differ between matches. `at` is the differing byte at which the previous
-/// match ended. Returns the position reached.
-// Not inlined, to keep the search loop small for input without records.
+/// Fast path for input that consists of similar fixed-length records. Keeps emitting matches at the same distance
+/// without searching, as long as at most four bytes differ between matches. `at` is the differing byte at which the
+/// previous match ended. Returns the position reached.
+// Not inlined, to keep the main search loop small for input without fixed-length records.
 #[inline(never)]
 fn compress_records(stream: &mut Stream, distance: usize, mut at: usize) -> Option<usize> {
     let input = stream.input;
     while let (Some(old), Some(new)) = (word_at(input, at - distance), word_at(input, at)) {
         let difference = old ^ new;
-        // Usually only one byte differs, and a branch for that case is faster than counting.
+        // Usually only one byte differs from the previous record, and a branch for that is faster than counting bytes.
         let (differing, len) = if difference >> 8 == 0 {
             (1, 7 + extend_match(input, at + 8 - distance, at + 8))
         } else {
@@ -175,8 +175,8 @@ fn compress_records(stream: &mut Stream, distance: usize, mut at: usize) -> Opti
     Some(at)
 }
 
-/// The minimum length of a match that `compress_records` accepts. At a shorter match it returns to the normal search,
-/// which may find a longer one.
+/// The minimum length of a match in `compress_records`. After a shorter match, the compressor returns to the normal
+/// search, which may find a longer one.
 const MIN_RECORD_MATCH: usize = 5;
 
 /// Mask of the four bytes of a [`word_at`] word that must be equal for a match. A three-byte match between literals
@@ -237,7 +237,7 @@ const SLACK: usize = 1 + MAX_LITERAL;
 const INITIAL_OUTPUT_LEN: usize = 64 * 1024;
 
 impl Stream<'_> {
-    /// Returns true if the input up to `at` could still fit within the limit as literals.
+    /// Returns true if the output could stay within its size limit when the input up to `at` is emitted as literals.
     #[inline(always)]
     fn may_still_fit(&self, at: usize) -> bool {
         self.len + (at - self.done) <= self.limit

@@ -134,8 +134,8 @@ pub(crate) fn format_u64(value: u64, buf: &mut IntBuf) -> &[u8] {
 
 const EIGHT_DIGITS: u64 = 100_000_000;
 
-/// Formats exactly eight digits. Splitting the value into halves and then quarters lets the CPU compute the pairs in
-/// parallel.
+/// Formats `value` as exactly eight digits. Splitting the value into halves and then quarters lets the CPU compute the
+/// four digit pairs in parallel.
 #[inline]
 fn eight_digits(value: u32) -> [u8; 8] {
     let (high, low) = (value / 10_000, value % 10_000);

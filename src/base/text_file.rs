@@ -22,8 +22,8 @@ pub(crate) fn normalize(text: &[u8]) -> Cow<'_, [u8]> {
     convert_cr_line_ends(strip_bom(text))
 }
 
-/// Replaces each CR that is not followed by LF with LF, if at least half of the lines end that way. In other files such
-/// a CR stays part of its line, as in Redis.
+/// Replaces each lone CR (one not followed by LF) with LF, if at least half of the lines end with a lone CR. Otherwise
+/// a lone CR stays part of its line, as in Redis.
 pub(crate) fn convert_cr_line_ends(text: &[u8]) -> Cow<'_, [u8]> {
     let cr_ends = text.windows(2).filter(|pair| pair[0] == b'\r' && !matches!(pair[1], b'\r' | b'\n')).count();
     if cr_ends == 0 || cr_ends < text.iter().filter(|byte| **byte == b'\n').count() {

@@ -59,8 +59,8 @@ impl<'a> Args<'a> {
         Args { key_hash, ..self }
     }
 
-    /// Returns the precomputed hash if `key` is the first argument itself. The comparison is by address, not by
-    /// content.
+    /// Returns the precomputed hash if `key` is the first argument after the command name. The slices are compared by
+    /// address, not by content.
     #[inline]
     pub(crate) fn hash_of(self, key: &[u8]) -> Option<u64> {
         self.key_hash.filter(|_| std::ptr::eq(key, self.get(1))).map(NonZeroU64::get)

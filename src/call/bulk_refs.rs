@@ -10,12 +10,13 @@ use crate::call::{Call, Origin};
 
 /// Minimum size for a zero-copy reply. From this size on, copying a string is slower than looking its key up again.
 pub const ZERO_COPY_MIN: usize = 8 * 1024;
-/// Maximum number of references. With the reply bytes between them, they fit in the 1,024 buffers of one `writev`.
+/// Maximum number of values that one reply buffer refers to without copying. Together with the reply bytes between
+/// them, they fit in the 1,024 buffers of one `writev`.
 const REFS_MAX: usize = 500;
-/// Maximum total bytes referenced. Writing or copying this much takes a few milliseconds, which the slow log does not
-/// attribute to any command.
+/// Maximum total size of the values that zero-copy replies refer to. Writing or copying this much takes a few
+/// milliseconds, which the slow log does not attribute to any command.
 const REF_BYTES_MAX: usize = 8 << 20;
-/// Maximum key length for a reference, because each reference copies its key and hashes it again.
+/// Maximum key length for a zero-copy reply, because such a reply stores a copy of the key and looks it up again.
 const KEY_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
@@ -23,13 +24,14 @@ pub struct BulkRefs {
     pub enabled: bool,
     refs: Vec<BulkRef>,
     bytes: usize,
-    /// How many references have been checked for a TTL, and the earliest expire time among them.
+    /// The number of entries of `refs` whose key has been checked for a TTL. `first_expiry` is the earliest expire time
+    /// among those keys.
     checked: usize,
     first_expiry: Option<Millis>,
 }
 
-/// A reference to a string value in the caller's database. Its bytes belong at offset `at` of the reply, between the
-/// bulk header and the CRLF.
+/// A zero-copy reference to a string value in the client's database. The value's bytes belong at offset `at` of the
+/// reply, between the bulk header and the CRLF.
 #[derive(Debug)]
 pub struct BulkRef {
     pub key: Box<[u8]>,
@@ -59,21 +61,21 @@ impl Call<'_> {
 }
 
 impl BulkRefs {
-    /// Returns the total length of the referenced strings.
+    /// Returns the total length of the string values that the zero-copy replies refer to.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Returns true if a referenced key has expired at `now`, so that the next read of it could delete it. Calls
-    /// `expiry_of` only for the references that were added since the last call.
+    /// Returns true if the key of a zero-copy reply has expired at `now`, so that the next read of the key could delete
+    /// the value. Calls `expiry_of` only for the references that were added since the last call.
     pub(crate) fn has_expired(&mut self, now: Millis, expiry_of: impl Fn(&BulkRef) -> Option<Millis>) -> bool {
         self.first_expiry = self.refs[self.checked..].iter().filter_map(expiry_of).chain(self.first_expiry).min();
         self.checked = self.refs.len();
         self.first_expiry.is_some_and(|expiry| expiry <= now)
     }
 
-    /// Removes all references and returns them in the order of the reply.
+    /// Removes all zero-copy references and returns them in the order in which they appear in the reply.
     pub fn take(&mut self) -> Vec<BulkRef> {
         (self.bytes, self.checked, self.first_expiry) = (0, 0, None);
         std::mem::take(&mut self.refs)

@@ -20,7 +20,8 @@ pub struct DbId(pub u32);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u64);
 
-/// A weak reference to a client. The slot locates it, and the id detects that the slot was reused.
+/// A weak reference to a client. The slot is its index in the client table, and the id detects that another client has
+/// reused the slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientRef {
     pub slot: u32,
@@ -32,9 +33,9 @@ pub struct ClientRef {
 pub enum Origin {
     #[default]
     Client,
-    /// Inside EXEC: may not block.
+    /// The command runs inside EXEC, so it must not block.
     Exec,
-    /// Called by a script: may not block.
+    /// The command is called by a script, so it must not block.
     Script,
     /// Replayed from the append only file.
     Aof,
@@ -51,13 +52,14 @@ pub struct Caller {
     pub origin: Origin,
     /// CLIENT NO-TOUCH: reading does not change access times.
     pub no_touch: bool,
-    /// True inside a script that came from the master or the AOF. Its commands are treated as if they did too.
+    /// True inside a script that came from the master or the AOF. The commands that the script calls are treated as
+    /// coming from there too.
     pub replayed: bool,
 }
 
 impl Caller {
-    /// Returns true if the command comes from the master or the AOF. Such a command is not checked, and it sees
-    /// logically expired keys, because their deletion arrives in the same stream.
+    /// Returns true if the command comes from the master or the AOF. Such a command skips the checks that could reject
+    /// a client's command. It also sees logically expired keys, because the master or the AOF deletes them explicitly.
     #[inline]
     pub(crate) fn must_obey(&self) -> bool {
         self.replayed || matches!(self.origin, Origin::Master | Origin::Aof)
@@ -70,7 +72,7 @@ pub struct Call<'a> {
     pub caller: &'a Caller,
     /// The current time, frozen for the whole execution unit.
     pub now: Millis,
-    /// The key that became ready, if this is the rerun of a blocked command.
+    /// If a blocked command is running again because a key became ready, that key.
     pub woken_by: Option<&'a [u8]>,
     pub reply: &'a mut ReplyBuf,
     pub fx: &'a mut Effects,
@@ -100,7 +102,7 @@ impl<'a> Call<'a> {
         self.fx.notify(db, event, key);
     }
 
-    /// Records an additional keyspace event for the same change.
+    /// Records a keyspace event for `key`, in addition to the one passed to `Call::modified`.
     pub fn notify(&mut self, key: &[u8], event: Event) {
         self.fx.notify(self.caller.db, event, key);
     }
@@ -127,7 +129,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Returns true if commands are being propagated. Check this before building an expensive one.
+    /// Returns true if commands are being propagated to the AOF or replicas. Check this before building a command for
+    /// propagation that is expensive to build.
     #[inline]
     pub(crate) fn needs_propagation(&self) -> bool {
         self.fx.mask.ops
@@ -138,8 +141,8 @@ impl<'a> Call<'a> {
         self.fx.block = Some(Box::new(wait));
     }
 
-    /// Returns true if the command may be served from `key`: any key on the first run, and only the ready key on a
-    /// rerun.
+    /// Returns true if a blocking command may be served from `key`. On its first run any key qualifies. When it runs
+    /// again after blocking, only the key that woke it does.
     #[inline]
     pub(crate) fn may_serve_from(&self, key: &[u8]) -> bool {
         self.woken_by.is_none_or(|ready| ready == key)

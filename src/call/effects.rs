@@ -13,7 +13,7 @@ use crate::base::num;
 use crate::call::{BulkRefs, DbId};
 use crate::resp::{Argv, encode};
 
-/// Which effects have a consumer and must be recorded.
+/// The kinds of command effects that must be recorded, because the AOF, a replica or another client needs them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EffectMask {
     /// Record commands to propagate, because there is an AOF or a replica.
@@ -24,8 +24,8 @@ pub struct EffectMask {
     pub events: Class,
     /// Measure the time to free expired values, for the latency monitor.
     pub time_frees: bool,
-    /// Disable zero-copy replies, because the AOF code remembers byte offsets into the reply buffers, and a referenced
-    /// value has no bytes there.
+    /// Disable zero-copy replies. The AOF code keeps byte offsets into the reply buffers, and the bytes of a zero-copy
+    /// value are not in those buffers.
     pub copy_replies: bool,
 }
 
@@ -117,7 +117,7 @@ pub struct BlockOn {
     pub keys: Vec<Box<[u8]>>,
     /// The timeout, or `None` to block forever.
     pub deadline: Option<Millis>,
-    /// When to retry the command even if no key was modified.
+    /// When to run the blocked command again even if no key was modified.
     pub retry_at: Option<Millis>,
     /// Reply with a null instead of a null array where blocking is not allowed (inside EXEC and scripts).
     pub null_if_cannot_block: bool,
@@ -143,10 +143,10 @@ impl BlockOn {
 /// How the command is propagated to the AOF and replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Replicate {
-    /// As it was received, if it changed anything.
+    /// Propagate the command as it was received, if it changed anything.
     #[default]
     Verbatim,
-    /// As the commands that it recorded in `Effects::ops`.
+    /// Propagate the commands recorded in `Effects::ops` instead of the original command.
     Rewritten,
 }
 
@@ -159,7 +159,7 @@ bitflags::bitflags! {
         const AOF = 1;
         const REPLICAS = 2;
         const ALL = 3;
-        /// All destinations, and a script cannot override this with `redis.set_repl`.
+        /// Propagate to both the AOF and the replicas. A script cannot override this with `redis.set_repl`.
         const FORCED = 7;
     }
 }
@@ -195,7 +195,7 @@ pub struct Op<'a> {
     pub bytes: &'a [u8],
 }
 
-/// A buffer larger than this is freed after an execution unit instead of being reused.
+/// A propagation buffer larger than this is freed after a command, transaction or script instead of being reused.
 const RETAINED_CAPACITY_MAX: usize = 64 * 1024;
 
 impl PropagationBuffer {
@@ -281,10 +281,10 @@ pub struct Garbage {
     pub what: Box<dyn std::any::Any + Send>,
     /// Number of keys or values contained, as INFO counts them.
     pub objects: usize,
-    /// Bytes that dropping it frees, as far as is known without traversing it.
+    /// The number of bytes that dropping the value frees, as far as is known without traversing the value.
     pub bytes: usize,
-    /// True for an expired value that is freed synchronously at the end of the execution unit and timed
-    /// (`EffectMask::time_frees`).
+    /// True for an expired value that is freed synchronously after the command, transaction or script, so that the
+    /// latency monitor can time the free (`EffectMask::time_frees`).
     pub timed: bool,
 }
 
@@ -301,8 +301,8 @@ pub struct Effects {
     pub events: Vec<KeyspaceEvent>,
     /// Pairs of swapped databases, whose watched keys and blocked clients must be rechecked.
     pub swapped: Vec<(DbId, DbId)>,
-    /// A request to block the caller. Boxed because the field is taken after every command, and taking a large `Option`
-    /// copies all of it even when it is `None`.
+    /// A request to block the caller. Boxed because the server moves this field out after every command, and moving a
+    /// large `Option` copies all of its bytes even when it is `None`.
     pub block: Option<Box<BlockOn>>,
     /// Databases and large values to free.
     pub garbage: Vec<Garbage>,
@@ -323,7 +323,8 @@ pub struct Counts {
 }
 
 impl Effects {
-    /// Returns true if there are no effects other than counters. This is the common case, checked before applying any.
+    /// Returns true if the command had no effects other than updating counters. The server checks for this common case
+    /// before it applies any effect.
     #[inline]
     pub(crate) fn is_quiet(&self) -> bool {
         self.ops.is_empty()

@@ -45,9 +45,9 @@ impl Cluster {
         if is_primary { address.port } else { address.secondary_port }
     }
 
-    /// Removes the TLS port from a message on a non-TLS bus if a receiver may run protocol revision 1 (Redstart 0.1.0),
-    /// which treats every secondary port as a non-TLS port. If `to` is an incoming link, `sender` is the node at its
-    /// other end.
+    /// Removes the TLS port from a message on a non-TLS bus if a receiver may run Redstart 0.1.0 (protocol revision 1).
+    /// That version mistakes every secondary port for a non-TLS port. If `to` is an incoming link, `sender` is the node
+    /// at its other end.
     pub(super) fn hide_tls_port(&self, message: &mut Message, to: &To, sender: Option<Peer>) {
         let understands = |peer: &Peer| {
             self.nodes.get(*peer).is_some_and(|node| node.data_received.is_some() && !node.is_revision_1())
@@ -68,7 +68,7 @@ impl Cluster {
         }
     }
 
-    /// Handles CLUSTER MEET with a host name. The driver resolves the name and reports the result to
+    /// Handles CLUSTER MEET with a host name. The server resolves the name and reports the result to
     /// `Cluster::on_resolved`.
     pub(crate) fn meet_by_name(&mut self, facts: &Facts, name: &[u8], address: Address) {
         self.add_handshake_node(facts, address, name.to_vec(), None);
@@ -113,8 +113,8 @@ impl Cluster {
         }
     }
 
-    /// Handles a known node that has connected from `remote`. A different address is not adopted while the recorded
-    /// address still responds, because the sender may be a clone with a copy of that node's nodes.conf.
+    /// Handles a known node that has connected from `remote`. If `remote` is a new address, it is not adopted while the
+    /// recorded address still responds, because the sender may be a clone with a copy of that node's nodes.conf.
     pub(super) fn learn_inbound_address(&mut self, facts: &Facts, sender: Peer, remote: Host, message: &Message) {
         let (node, address) = (&mut self.nodes[sender], announced_address(remote, message));
         if address == node.address {
@@ -127,7 +127,8 @@ impl Cluster {
         }
     }
 
-    /// Pings each node that seems to have moved at its recorded address, and adopts the new one if there is no answer.
+    /// For each node that has connected from a new address, pings the old, recorded address. Adopts the new address if
+    /// there is no answer.
     pub(super) fn check_pending_addresses(&mut self, facts: &Facts) {
         let pending = self.nodes.iter().filter_map(|(peer, node)| Some((peer, node.pending_address?)));
         for (peer, (address, since)) in pending.collect::<Vec<_>>() {
@@ -178,7 +179,7 @@ impl Cluster {
     pub(super) fn mark_no_address(&mut self, peer: Peer) {
         let node = &mut self.nodes[peer];
         node.flags.set(Flags::NO_ADDRESS, true);
-        // The ports are still needed to connect by host name.
+        // Keep the address if the node has a host name, because connecting by host name still needs the ports.
         let kept = if node.hostname.is_empty() { Address::default() } else { node.address };
         node.address = Address { host: Host::default(), ..kept };
         node.link = Link::Down;
@@ -186,7 +187,8 @@ impl Cluster {
         self.save_later();
     }
 
-    /// Applies the directives that describe this node, and pings the peers if they have changed.
+    /// Copies this node's announced addresses and names from the configuration, and pings the peers if any of these has
+    /// changed.
     pub(super) fn announce(&mut self, facts: &Facts) {
         let settings = &self.settings;
         let me = self.nodes.me_mut();
@@ -207,7 +209,7 @@ impl Cluster {
     }
 }
 
-/// Returns the address in a message's header, with `seen` as the host unless the sender announces one.
+/// Returns the sender's address from a message header. If the sender announces no host, `seen` is used as the host.
 pub(super) fn announced_address(seen: Host, message: &Message) -> Address {
     let host = if message.address.host.is_empty() { seen } else { message.address.host };
     Address { host, ..message.address }

@@ -45,7 +45,7 @@ impl Cluster {
 
     pub fn forget(&mut self, facts: &Facts, id: NodeId) -> Result<(), String> {
         let Some(peer) = self.nodes.find(id) else {
-            // The node may already have been forgotten through gossip.
+            // Gossip about a CLUSTER FORGET sent to another node may already have removed the node with this id.
             let is_done = self.nodes.is_forgotten(id, facts.now);
             return if is_done { Ok(()) } else { Err(format!("Unknown node {id}")) };
         };
@@ -57,7 +57,7 @@ impl Cluster {
         }
         self.nodes.forget(id, facts.now.plus(FORGOTTEN_MS));
         self.drop_node(peer);
-        // Propagate the blacklist entry now, before a node that still knows the forgotten node gossips it to others.
+        // Send the blacklist entry to the peers now, before one of them reintroduces the forgotten node by gossip.
         for other in self.linked_peers(Node::supports_7_2_extensions) {
             self.ping(facts, other);
         }
@@ -156,8 +156,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Applies a CLUSTER SETSLOT from the replication stream. A Valkey master propagates each one, possibly before it
-    /// applies the command itself, so that a promoted replica can continue the migration.
+    /// Applies a CLUSTER SETSLOT from the replication stream. A Valkey master propagates each CLUSTER SETSLOT, possibly
+    /// before applying it, so that a promoted replica can continue the slot migration.
     pub fn apply_replicated_setslot(&mut self, facts: &Facts, slot: Slot, action: SetSlotAction) {
         let other = match action {
             SetSlotAction::Migrating(id) | SetSlotAction::Importing(id) | SetSlotAction::Node(id) => {
@@ -175,14 +175,14 @@ impl Cluster {
                     self.owners.assign(&mut self.nodes, slot, other);
                 }
             }
-            // The node is not known yet; gossip will introduce it.
+            // The node named in SETSLOT is not known yet; gossip will introduce it.
             (_, None) => {}
         }
         self.owners_changed(facts);
     }
 
-    /// Handles the owner's notice that these slots have been assigned to this node. If this node is importing them it
-    /// finishes the migration, because otherwise both nodes would redirect clients to each other.
+    /// Handles a message in which the owner of `slots` hands them over to this node. If this node is importing the
+    /// slots, it finishes the migration. Without that, the two nodes would redirect clients to each other.
     pub(super) fn on_handoff(&mut self, facts: &Facts, from: Peer, slots: &SlotSet) {
         for slot in slots.iter() {
             if self.nodes.me().is_master() && self.owners.importing.get(&slot) == Some(&from) {
@@ -202,12 +202,12 @@ impl Cluster {
         }
         self.owners.assign(&mut self.nodes, slot, Some(to));
         if is_new {
-            // The new claim needs a higher config epoch than that of the previous owner.
+            // Other nodes accept this node as the slot's owner only if its config epoch exceeds the previous owner's.
             if let Some(epoch) = self.bump_epoch() {
                 self.log(Level::Notice, format!("configEpoch updated after importing slot {slot}: {epoch}"));
             }
-            // Write nodes.conf before broadcasting, so that the claim survives if the process is killed. No fsync is
-            // requested here: only a change of the epoch is worth one.
+            // Write nodes.conf before broadcasting, so that this node still owns the slot if the process is killed. No
+            // fsync is requested here, because only a change of the epoch justifies its cost.
             self.push_action(Action::SaveConfig { sync: false });
             self.broadcast_pong(facts, |_| true);
             if self.nodes.me().slots == 1 {
@@ -267,8 +267,8 @@ impl Cluster {
         if me.is_master() && (me.slots > 0 || has_keys) {
             return Err("To set a master the node must be empty and without assigned slots.".to_owned());
         }
-        // The new master may belong to this replica's own shard, for example if the replica has missed a failover. That
-        // master then continues the same dataset.
+        // The new master may belong to this replica's own shard, for example if the replica has missed a failover. In
+        // that case the replica's data is an earlier state of the new master's data.
         let is_same_shard = me.master.is_some() && me.shard.is_some() && me.shard == self.nodes[master].shard;
         self.become_replica_of(facts, master, is_same_shard);
         // Broadcast the new role, because periodic pings would spread it slowly.

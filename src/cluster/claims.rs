@@ -18,7 +18,8 @@ use super::slots::{SLOTS, Slot, SlotSet};
 use super::wire::{Body, Message};
 
 const UNASSIGNED: u32 = u32::MAX;
-/// For this long after a promotion, messages sent before the promotion may still arrive on the node's other link.
+/// For this long after a node is promoted, messages that it sent as a replica may still arrive, because they can travel
+/// on the other of the two bus links to that node.
 const REORDER_MS: i64 = 1_000;
 
 /// The table that maps each slot to its owner.
@@ -30,10 +31,10 @@ pub struct Owners {
     /// Slots whose owner differs from the owner of the preceding slot.
     borders: SlotSet,
     unowned: usize,
-    /// Slots that their owner no longer claims and for which no new claim has arrived. Clients are still redirected to
-    /// the old owner, which knows the new one.
+    /// Slots that their owner no longer advertises and that no other node has advertised yet. Clients are still
+    /// redirected to the old owner, which knows the new one.
     released: SlotSet,
-    /// Incremented on every change.
+    /// Incremented on every change of the slot ownership table.
     version: u64,
     /// Slots being migrated to another node, and (`importing`) slots being imported from another node.
     pub migrating: BTreeMap<Slot, Peer>,
@@ -102,7 +103,7 @@ impl Owners {
         }
     }
 
-    /// Like `slots_of`, but caches the result, because every outgoing message needs it.
+    /// Like `slots_of`, but caches the result, because the header of every outgoing bus message contains a slot bitmap.
     pub(crate) fn cached_slots_of(&mut self, peer: Peer) -> SlotSet {
         match &self.cache {
             _ if peer == MYSELF => self.own.clone(),
@@ -144,12 +145,14 @@ impl Owners {
         before
     }
 
-    /// Forces claims to be re-evaluated. Call this when a slot's migration state or an owner's config epoch changes.
+    /// Forces the slots that other nodes advertise to be processed again, even if they are unchanged. Call this when a
+    /// slot's migration state or an owner's config epoch changes.
     pub(crate) fn bump_version(&mut self) {
         self.version += 1;
     }
 
-    /// Marks as released the slots that the table assigns to `owner` but that are missing from its claim.
+    /// Marks as released the slots that the table assigns to `owner` but that are missing from `claim`, the slots that
+    /// `owner` now advertises.
     fn update_released(&mut self, owner: Peer, claim: &SlotSet) {
         for slot in self.slots_of(owner).iter() {
             let is_released = !claim.has(slot);
@@ -178,7 +181,7 @@ impl Owners {
 }
 
 impl Cluster {
-    /// Returns true if a node that has just been promoted sent this message while it was still a replica.
+    /// Returns true if the sender has just been promoted and sent this message while it was still a replica.
     pub(super) fn predates_promotion(&self, facts: &Facts, sender: Peer, message: &Message) -> bool {
         let node = &self.nodes[sender];
         let is_recent = node.promoted_at.is_some_and(|at| facts.now.since(at) < REORDER_MS);
@@ -188,12 +191,12 @@ impl Cluster {
     /// Updates the sender's role from its message header.
     pub(super) fn learn_role(&mut self, facts: &Facts, sender: Peer, message: &Message) {
         let Some(master) = message.master else { return self.set_master_role(sender) };
-        // Ignore a master that has not completed its handshake.
+        // Ignore the master that the sender names if the handshake with that master has not completed.
         let is_known = |master: &Peer| *master != sender && !self.nodes[*master].is_in_handshake();
         let master = self.nodes.find(master).filter(is_known);
         // If the sender is a master that has become a replica, its header carries the slots and config epoch of its new
-        // master. Apply them now: the new master's own message may arrive later, and the slots would be unassigned
-        // until then.
+        // master. Assign those slots to the new master now. The new master's own message may arrive later, and the
+        // slots would be unassigned until then.
         let node = &self.nodes[sender];
         if let Some(master) = master.filter(|_| node.owns_slots() && message.config_epoch > node.config_epoch) {
             self.on_update(facts, self.nodes[master].id, message.config_epoch, &message.slots);
@@ -204,8 +207,8 @@ impl Cluster {
             node.flags.set(Flags::REPLICA, true);
             let text = format!("Node {} is a replica now.", node.display_name());
             self.log(Level::Debug, text);
-            // The new owner will claim these slots shortly, so the cluster state is not re-evaluated until the next
-            // tick.
+            // Another master will advertise the sender's former slots shortly, so the cluster state is not re-evaluated
+            // until the next tick.
             self.unassign_slots_of(sender);
             self.save_later();
         }
@@ -221,7 +224,7 @@ impl Cluster {
             return;
         }
         node.promoted_at = Some(self.stall_detector.last_tick);
-        // Forget any votes to replace this peer: they date from an earlier time when it was a master.
+        // Forget this node's votes to replace the sender: they date from when the sender was last a master.
         (node.voted_at, node.failover_vote) = (None, None);
         node.flags.set(Flags::REPLICA, false);
         node.flags.set(Flags::MASTER.or(Flags::MIGRATE_TO), true);
@@ -235,7 +238,7 @@ impl Cluster {
         }
     }
 
-    /// Processes the slots that the sender claims for its shard.
+    /// Processes the slot bitmap in a message header, which lists the slots of the sender or of the sender's master.
     pub(super) fn learn_claims(&mut self, facts: &Facts, via: Via, sender: Peer, message: &Message) {
         let is_master = self.nodes[sender].is_master();
         let (epoch, claim) = (message.config_epoch, message.slots.fingerprint() ^ message.config_epoch.rotate_left(32));
@@ -248,8 +251,8 @@ impl Cluster {
             }
         }
         let me = self.nodes.me();
-        // Of two masters with the same config epoch, the one with the smaller id takes a new epoch. If that master has
-        // no lease it must not take one, so the other master does instead.
+        // Of two masters with the same config epoch, the one with the smaller id takes a new epoch. If that master
+        // holds no write lease from the voters, it must not take a new epoch, so the other master does.
         let lacks_lease = self.has_voter_config()
             && !message.slots.is_empty()
             && message.lease_header.is_some_and(|stamp| !stamp.is_leased);
@@ -268,8 +271,8 @@ impl Cluster {
 
     pub(super) fn on_update(&mut self, facts: &Facts, id: NodeId, epoch: u64, slots: &SlotSet) {
         let Some(peer) = self.nodes.find(id).filter(|peer| !self.nodes[*peer].is_in_handshake()) else { return };
-        // Accept an epoch equal to the recorded one, because the recorded epoch may have come from a message that did
-        // not update the node's slots.
+        // Process the slots even if the config epoch equals the recorded one, because the recorded epoch may have come
+        // from a message that did not update the node's slots.
         if peer == MYSELF || self.nodes[peer].config_epoch > epoch {
             return;
         }
@@ -279,8 +282,8 @@ impl Cluster {
         self.apply_claim(facts, peer, epoch, slots);
     }
 
-    /// Gives a master each slot that it claims if the slot is unassigned, released, or owned by a node with a lower
-    /// config epoch.
+    /// Assigns to the master `claimant` each slot in `claim` that is unassigned, is no longer advertised by its owner,
+    /// or is owned by a node with a lower config epoch.
     fn apply_claim(&mut self, facts: &Facts, claimant: Peer, epoch: u64, claim: &SlotSet) {
         if epoch == self.nodes[claimant].config_epoch {
             self.owners.update_released(claimant, claim);
@@ -290,8 +293,8 @@ impl Cluster {
         let mut changed_owners = BTreeSet::new();
         for slot in claim.iter() {
             let owner = self.owners.of(slot);
-            // The owner of a slot being imported changes only through CLUSTER SETSLOT. The exception is a claimant that
-            // has taken over all slots of the source node.
+            // The owner of a slot being imported changes only through CLUSTER SETSLOT, unless the master that
+            // advertises the slot has taken over all slots of the migration's source node.
             let is_importing = shard != claimant
                 && self.owners.importing.contains_key(&slot)
                 && !owner.is_some_and(|owner| self.owners.slots_of(owner).iter().all(|slot| claim.has(slot)));
@@ -320,8 +323,8 @@ impl Cluster {
         moves.filter(|other| changed_owners.contains(other)).for_each(|other| *other = claimant);
         self.save_later();
         self.push_action(Action::OwnersChanged);
-        // If this shard has lost its last slot, replicate the claimant. The claimant is either the shard's new master,
-        // or a target of replica migration.
+        // If this shard has lost its last slot, become a replica of the master that took it. That master must have
+        // replaced this shard's master, or `cluster-allow-replica-migration` must be on.
         let is_successor = taken_over == claim.len() || self.settings.allow_migration;
         if taken_over > 0 && self.nodes[shard].slots == 0 && is_successor {
             let text = format!(
@@ -336,10 +339,10 @@ impl Cluster {
         self.update_state(facts);
     }
 
-    /// Sends an UPDATE if the sender claims a slot whose owner has a higher config epoch. Returns true if an UPDATE was
-    /// sent.
+    /// Sends an UPDATE if the sender advertises a slot whose owner has a higher config epoch. Returns true if an UPDATE
+    /// was sent.
     ///
-    /// The UPDATE uses the link on which the claim arrived, because this node may not have an outgoing link to the
+    /// The UPDATE uses the link on which the message arrived, because this node may not have an outgoing link to the
     /// sender yet.
     fn correct_stale_claim(&mut self, facts: &Facts, via: Via, sender: Peer, message: &Message) -> bool {
         let is_newer = |owner: &Peer| *owner != sender && self.nodes[*owner].config_epoch > message.config_epoch;
@@ -360,14 +363,14 @@ impl Cluster {
         let master = self.nodes.me().master.and_then(|master| self.nodes[master].master);
         if let Some(master) = master.filter(|master| *master != MYSELF && self.nodes[*master].is_master()) {
             self.log(Level::Notice, "I'm a replica of a replica. Reconfiguring myself to follow the master of both.");
-            // A new master in the same shard continues the same dataset.
+            // If the new master is in the same shard, this replica's data is an earlier state of that master's data.
             let (own, theirs) = (self.nodes.me().shard, self.nodes[master].shard);
             self.become_replica_of(facts, master, own.is_some() && own == theirs);
         }
     }
 
-    /// Makes this node a replica of `master`. `is_same_dataset` is true if the master's dataset is, or continues, this
-    /// node's dataset.
+    /// Makes this node a replica of `master`. `is_same_dataset` is true if the master holds the same data as this node,
+    /// or a later state of that data.
     pub(super) fn become_replica_of(&mut self, facts: &Facts, master: Peer, is_same_dataset: bool) {
         if self.nodes.me().master != Some(master) {
             self.data.is_foreign |= !is_same_dataset;
@@ -389,8 +392,7 @@ impl Cluster {
         self.reset_manual_failover(facts);
         self.save_later();
         self.update_state(facts);
-        // Announce the new role to the shard, because a node forwards shard messages only to the replicas that it
-        // knows.
+        // Announce the new role to the shard, because a node forwards SPUBLISH only to the replicas that it knows.
         self.broadcast_pong(facts, |node| node.id == id || node.master == Some(master));
     }
 }

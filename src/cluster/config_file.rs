@@ -78,8 +78,8 @@ impl Cluster {
         if !slots.is_empty() {
             let _ = write!(text, " {slots}");
         }
-        // A replica omits open slot migrations from CLUSTER NODES. Its copy of them lags behind its master's, and tools
-        // would mistake a stale entry for an unfinished migration.
+        // A replica omits open slot migrations from CLUSTER NODES. The replica's list of them lags behind the master's,
+        // and tools would mistake a stale entry for an unfinished migration.
         if peer == MYSELF && (node.is_master() || client.is_none()) {
             for (moves, arrow) in [(&self.owners().migrating, "->-"), (&self.owners().importing, "-<-")] {
                 for (slot, other) in moves {
@@ -141,7 +141,8 @@ impl Cluster {
         if let Some((line, _)) = nodes.iter().find(|(_, node)| node.flags.has(Flags::MYSELF)) {
             return Err(ParseError { line: *line, message: format!("line {} is already marked 'myself'", own.0) });
         }
-        // Nodes in a handshake are not saved, so this node would write a file without its own line.
+        // Reject `myself,handshake`: nodes in handshake are not saved, so the next nodes.conf would lack this node's
+        // line.
         if own.1.flags.has(Flags::HANDSHAKE) {
             return Err(ParseError { line: own.0, message: "a node cannot be both 'myself' and 'handshake'".into() });
         }
@@ -193,15 +194,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Looks up a node, and creates it without an address if it has no line. Such a node was still in handshake when
-    /// the file was written; gossip will supply its address.
+    /// Looks up a node, and creates it without an address if nodes.conf has no line for it. Such a node was still in
+    /// handshake when the file was written; gossip will supply its address.
     fn find_or_insert_node(&mut self, id: NodeId, now: Millis) -> Peer {
         let unknown = || Node::new(id, Flags::MASTER.or(Flags::NO_ADDRESS), Address::default(), now);
         self.nodes.find(id).unwrap_or_else(|| self.nodes.insert(unknown()))
     }
 
-    /// Applies a line's master, slots and open migrations. Slots that already have another owner are added to
-    /// `duplicates`.
+    /// Applies the master, slots and open migrations from one line of nodes.conf. Slots that already have another owner
+    /// are added to `duplicates`.
     fn load_master_and_slots(&mut self, line: &Line<'_>, now: Millis, duplicates: &mut SlotSet) -> Result<(), String> {
         let peer = self.nodes().find(line.id).expect("all nodes were inserted in the first pass");
         if let Some(master) = line.master {

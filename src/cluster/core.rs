@@ -26,7 +26,7 @@ use crate::base::rng::Rng;
 /// How long a MEET is repeated to a node that answers but does not connect back.
 const MEET_RETRY_MS: i64 = 60_000;
 
-/// The current time and server state, which the driver passes to the core with every input.
+/// The current time and server state, which the server passes to the cluster state machine with every input.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts {
     /// Monotonic time.
@@ -45,7 +45,7 @@ pub struct Facts {
     pub has_keys: bool,
 }
 
-/// The configuration that the core uses. The driver updates it in place.
+/// The configuration of the cluster state machine. The server updates it in place.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// `cluster-node-timeout`, in ms.
@@ -86,7 +86,7 @@ pub enum Via {
     Incoming { link: u64, remote: Host, local: Host },
 }
 
-/// An action for the driver. Actions must be executed in order.
+/// An action that the cluster state machine asks the server to perform. Actions must be executed in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Open a connection to this node, and report the result to `Cluster::on_link`.
@@ -179,7 +179,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the next action. The caller must execute it before calling again.
+    /// Returns the next queued action for the server. The caller must execute it before calling this again.
     pub fn take_action(&mut self) -> Option<Action> {
         if self.actions.is_empty() && std::mem::take(&mut self.unsaved) {
             return Some(Action::SaveConfig { sync: false });
@@ -195,12 +195,12 @@ impl Cluster {
         self.push_action(Action::Log(level, text.into()));
     }
 
-    /// Schedules a write of nodes.conf for when the action queue is empty.
+    /// Schedules a write of nodes.conf, to be done after all queued actions.
     pub(super) fn save_later(&mut self) {
         self.unsaved = true;
     }
 
-    /// Queues a write and fsync of nodes.conf, because the messages that follow depend on it.
+    /// Queues a write and fsync of nodes.conf, for state that must be on disk before the next bus messages are sent.
     pub(super) fn save_now(&mut self) {
         self.unsaved = false;
         self.push_action(Action::SaveConfig { sync: true });
@@ -250,16 +250,16 @@ impl Cluster {
                 self.learn_role(facts, sender, message);
                 self.learn_claims(facts, via, sender, message);
             }
-            // A PONG on an incoming link is a broadcast, which lacks the extensions that depend on the receiver. Keep
-            // the known client address in that case.
+            // A PONG on an incoming link is a broadcast, and broadcasts omit the extension with the sender's client
+            // address. Keep the known client address in that case.
             if !matches!((via, &message.body), (Via::Incoming { .. }, Body::Pong(_))) {
                 self.nodes[sender].client_address = payload.client_address;
             }
             self.process_ping_extensions(facts, sender, payload);
             self.learn_gossip(facts, sender, payload);
         }
-        // Reply last, so that a master that has been replaced receives the UPDATE before the PONG. The PONG alone could
-        // renew its lease and let it keep accepting writes.
+        // Send the PONG last, so that a master that has been replaced receives the UPDATE first. The PONG alone could
+        // renew that master's write lease and let it keep accepting writes.
         if let (Via::Incoming { link, .. }, Body::Ping(_) | Body::Meet(_)) = (via, &message.body) {
             let header =
                 self.handle_lease_request(facts, known.filter(|peer| self.nodes.get(*peer).is_some()), message);
@@ -267,7 +267,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the sender if its header and gossip can be trusted.
+    /// Returns the node that sent a bus message, or `None` if the message's header and gossip cannot be trusted.
     fn identify(&mut self, facts: &Facts, via: Via, known: Option<Peer>, message: &Message) -> Option<Peer> {
         match via {
             Via::Outgoing(peer) => self.on_reply(facts, peer, known, message),
@@ -295,7 +295,7 @@ impl Cluster {
         node.flags.set(Flags::NO_FAILOVER, message.flags.has(Flags::NO_FAILOVER));
         node.is_valkey = message.flags.has(Flags::VALKEY);
         // A replica's header carries its master's config epoch. If the sender has just become a replica and is still
-        // recorded as owning slots, do not adopt that epoch: it would strengthen the sender's stale claim.
+        // recorded as owning slots, do not adopt that epoch: it would make the outdated ownership look newer.
         let is_demoted = node.owns_slots() && message.master.is_some();
         if message.config_epoch > node.config_epoch && !is_demoted {
             node.config_epoch = message.config_epoch;
@@ -361,8 +361,8 @@ impl Cluster {
             self.complete_handshake(facts, peer, message);
         } else if node.id != message.sender {
             if node.is_by_name {
-                // The host name led to a different node. Only disconnect, because the DNS record may be stale, or may
-                // have changed before the node moved.
+                // The host name resolved to a different node. Disconnect but keep the recorded address, because the DNS
+                // record may be stale, or may have changed before the node moved.
                 self.nodes[peer].link = Link::Down;
                 self.push_action(Action::Disconnect(peer));
                 return None;

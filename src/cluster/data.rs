@@ -12,8 +12,8 @@ use crate::base::millis::Millis;
 
 /// The minimum time for which a node does not vote after starting from a damaged nodes.conf.
 const NO_VOTE_MIN_MS: i64 = 5_000;
-/// How long the dataset must stay empty before nodes.conf records that. This avoids rewrites for a queue that drains
-/// now and then.
+/// How long the dataset must stay empty before nodes.conf records that this node has no keys. The delay avoids
+/// rewriting the file for a job queue that is empty now and then.
 const EMPTY_MS: i64 = 10_000;
 
 #[derive(Debug, Default)]
@@ -23,12 +23,12 @@ pub struct DataState {
     /// This node had keys when nodes.conf was last written.
     pub had_keys: bool,
     empty_since: Option<Millis>,
-    /// The election eligibility that this replica last announced to its peers.
+    /// Whether this replica could stand for a failover election, as last announced to its peers.
     announced_eligible: bool,
     /// The initial load of the dataset has finished.
     has_loaded: bool,
-    /// The bus was suspended at the last check. `unanswered` holds the incoming links, and their senders, that await a
-    /// PONG.
+    /// At the last check, this node was deliberately sending nothing on the cluster bus. `unanswered` holds the
+    /// incoming links, and their senders, that await a PONG.
     pub was_bus_suspended: bool,
     unanswered: BTreeMap<u64, Option<NodeId>>,
 }
@@ -50,7 +50,8 @@ impl Cluster {
         if has_nothing { 0 } else { facts.offset.max(u64::from(is_replica && (facts.has_keys || is_initial_load))) }
     }
 
-    /// Updates the recorded state of the dataset, and broadcasts a change in election eligibility.
+    /// Updates this node's record of whether it has keys. Notifies the peers if this replica has become able or unable
+    /// to stand for a failover election.
     pub(crate) fn update_data_state(&mut self, facts: &Facts) {
         if facts.is_in_sync && std::mem::take(&mut self.data.is_foreign) {
             self.save_later();
@@ -71,7 +72,8 @@ impl Cluster {
         }
     }
 
-    /// Records exactly whether there are keys, without the `EMPTY_MS` delay. Called at a clean shutdown.
+    /// Records for nodes.conf whether this node has keys, without waiting `EMPTY_MS` for an empty dataset. Called at a
+    /// clean shutdown.
     pub(super) fn record_final_data_state(&mut self, facts: &Facts) {
         if self.data.had_keys && !facts.has_keys && !facts.is_loading && !self.has_restarted_empty() {
             self.data.had_keys = false;
@@ -79,12 +81,12 @@ impl Cluster {
         }
     }
 
-    /// Once the bus is no longer suspended, sends the deferred PONGs and pings all peers.
+    /// Once this node may send on the cluster bus again, sends the PONGs that it deferred and pings all peers.
     pub(super) fn resume_bus(&mut self, facts: &Facts) {
         let is_suspended = self.is_bus_suspended(facts);
         if std::mem::replace(&mut self.data.was_bus_suspended, is_suspended) && !is_suspended {
             for (link, sender) in std::mem::take(&mut self.data.unanswered) {
-                // The sender may have been forgotten meanwhile.
+                // CLUSTER FORGET may have removed the ping's sender while the PONG was deferred.
                 self.send_pong(facts, link, sender.and_then(|id| self.nodes.find(id)), None);
             }
             for peer in self.linked_peers(|_| true) {
@@ -94,7 +96,8 @@ impl Cluster {
         }
     }
 
-    /// Defers the PONG on this link until the bus is no longer suspended.
+    /// Defers the PONG on this link until this node may send on the cluster bus again, for example after loading its
+    /// data.
     pub(super) fn defer_pong(&mut self, link: u64, sender: Option<NodeId>) {
         self.data.was_bus_suspended = true;
         self.data.unanswered.insert(link, sender);
@@ -112,8 +115,8 @@ impl Cluster {
         }
     }
 
-    /// Makes this master claim the unassigned slots for which it has keys. Slots with keys that belong to another node
-    /// are marked as importing, so that `redis-cli --cluster check` reports them and an administrator can move or
+    /// Makes this master the owner of the unassigned slots in which it has keys. If such a slot belongs to another
+    /// node, it is marked as importing, so that `redis-cli --cluster check` reports it and an administrator can move or
     /// delete the keys.
     pub(crate) fn claim_slots_with_keys(&mut self, filled: &SlotSet) {
         if !self.nodes.me().is_master() {

@@ -17,8 +17,8 @@ use super::nodes::{MYSELF, Node, Peer};
 use super::wire::{Body, Message};
 use crate::base::millis::Millis;
 
-/// The delay between learning of a failure and the first vote request. It lets the FAIL message reach the masters, and
-/// lets better-ranked replicas start first.
+/// The delay between learning that the master has failed and the first vote request. It lets the FAIL message reach the
+/// other masters, and lets replicas with more data start first.
 const DELAY_MS: i64 = 50;
 const DELAY_RANDOM_MS: u64 = 100;
 const DELAY_PER_RANK_MS: i64 = 300;
@@ -29,19 +29,19 @@ const EPOCH_MS: i64 = 500;
 /// The minimum election timeout. An election times out after this or after two node timeouts, whichever is longer.
 const ELECTION_TIMEOUT_MIN_MS: i64 = 2_000;
 
-/// After voting for one replica, a voter refuses for this long to vote in a manual failover of another replica of the
-/// same master, because the first replica may be about to win.
+/// After a node has voted for one replica, it refuses for this long to vote in a manual failover by another replica of
+/// the same master. The first replica may be about to win.
 pub(super) const FORCED_VOTE_GAP_MS: i64 = 500;
 
-/// The state of this node as a candidate.
+/// The state of this replica's failover election.
 #[derive(Debug, Default)]
 pub struct Election {
     /// When the first vote request is, or was, sent.
     starts_at: Option<Millis>,
-    /// The number of sibling replicas that have more data.
+    /// The number of other replicas of the same master that have more data than this one.
     rank: usize,
-    /// The epoch of the current request. `first_epoch` is that of the first request, and `epoch_at` is when the current
-    /// epoch began.
+    /// The epoch of the current vote request. `first_epoch` is the epoch of the first request, and `epoch_at` is when
+    /// the current epoch began.
     epoch: u64,
     first_epoch: u64,
     epoch_at: Option<Millis>,
@@ -58,8 +58,8 @@ impl Cluster {
         self.election = Election::default();
     }
 
-    /// Returns the election timeout: how long votes are valid, and how long a master that has voted ignores the old
-    /// master's pings.
+    /// Returns the election timeout. Votes are valid for this long, and a master that has voted ignores the failed
+    /// master's pings for this long.
     pub(super) fn election_ms(&self) -> i64 {
         ELECTION_TIMEOUT_MIN_MS.max(2 * self.settings.node_timeout)
     }
@@ -82,8 +82,8 @@ impl Cluster {
             Some(begins) if facts.now.since(begins) <= self.election_ms() => {}
             _ => return self.schedule_election(facts, master, is_manual),
         }
-        // Recompute the rank until the first vote request is sent, so that a sibling replica with more data goes first
-        // even if its offset has only just arrived.
+        // Recompute this replica's rank until the first vote request is sent, so that a replica with more data starts
+        // its election first even if its replication offset has only just arrived.
         let rank = if is_manual || self.election.requested_at.is_some() { 0 } else { self.rank(facts, master) };
         if rank > self.election.rank {
             let delay = (rank - self.election.rank) as i64 * DELAY_PER_RANK_MS;
@@ -110,9 +110,9 @@ impl Cluster {
             return Some("This replica is loading its data.");
         }
         let (factor, timeout) = (self.settings.validity_factor, self.settings.node_timeout);
-        // With a validity factor of 0, Redis promotes even an empty replica. Redstart does that only under the masters'
-        // rule. Redis cannot fail over the clusters that need a voter configuration, so there is no behaviour to match
-        // in those.
+        // With `cluster-replica-validity-factor 0`, Redis promotes even an empty replica. Redstart does that only if
+        // the masters vote, as in Redis. An explicit voter configuration is for clusters that Redis cannot fail over,
+        // so there is no Redis behaviour to match in that case.
         let is_any_age_accepted =
             factor == 0 && if facts.has_keys { !self.data.is_foreign } else { !self.has_voter_config() };
         let age = match facts.data_age {
@@ -143,15 +143,16 @@ impl Cluster {
         let text =
             format!("Start of election delayed for {delay} milliseconds (rank #{rank}, offset {}).", facts.offset);
         self.log(Level::Notice, text);
-        // Send this node's offset to the siblings, which use it to compute their rank.
+        // Send this node's replication offset to the master's other replicas, which compute their election rank from
+        // it.
         self.broadcast_pong(facts, move |node| node.master == Some(master));
         if is_manual {
             self.request_votes(facts, true);
         }
     }
 
-    /// Returns the number of eligible siblings that have more of the master's data. The id breaks ties, so that the votes
-    /// are not split.
+    /// Returns this replica's election rank: the number of other eligible replicas of `master` that have more data. The
+    /// node id breaks ties, so that the votes are not split.
     pub(super) fn rank(&self, facts: &Facts, master: Peer) -> usize {
         let is_better = |(peer, node): &(Peer, &Node)| {
             *peer != MYSELF
@@ -162,8 +163,8 @@ impl Cluster {
     }
 
     fn request_votes(&mut self, facts: &Facts, is_manual: bool) {
-        // Each master votes once per epoch, and another shard may have used this epoch first. Votes already received
-        // remain valid in the new epoch.
+        // Retry in a new epoch, because each master votes once per epoch and another shard's election may have used
+        // this one. Votes already received remain valid in the new epoch.
         if self.election.epoch_at.is_none_or(|at| facts.now.since(at) >= EPOCH_MS) {
             self.current_epoch += 1;
             if self.election.epoch_at.is_none() {
@@ -217,7 +218,7 @@ impl Cluster {
         self.broadcast_pong(facts, |_| true);
     }
 
-    /// Handles a replica's vote request under the standard Redis quorum.
+    /// Handles a replica's vote request when the masters with slots vote, as in Redis.
     pub(super) fn on_vote_request(&mut self, facts: &Facts, candidate: Peer, message: &Message) {
         if !self.nodes.me().owns_slots() || self.is_bus_suspended(facts) || self.is_awaiting_voter_config() {
             return;
@@ -249,8 +250,8 @@ impl Cluster {
         if !message.is_forced && self.no_vote_until.is_some_and(|until| facts.now < until) {
             return Some("this node has lost the record of its last vote");
         }
-        // The times of this node's last PONGs and votes are not persisted. After a restart, wait one node timeout, so
-        // that any lease based on them has expired.
+        // A PONG or vote from this node lets a master write for one node timeout, and their times are not persisted.
+        // After a restart, do not vote until that much time has passed.
         if !message.is_forced && facts.now.since(self.stall_detector.started) <= self.settings.node_timeout {
             return Some("this node has just started");
         }

@@ -9,20 +9,21 @@ use super::nodes::{Flags, MYSELF, Node, Peer};
 use super::wire::{Body, LeaseHeader};
 use crate::base::millis::Millis;
 
-/// How long the master waits for a replica with data. This equals the time for which a Redis master refuses writes
-/// after it starts.
+/// How long a master that restarted without its data waits to find a replica with data. This equals the time for which
+/// a Redis master refuses writes after it starts.
 const DISCOVERY_MS: i64 = 2_000;
-/// How long the master waits for the remaining replicas, which may have more data, before it chooses one.
+/// How long a master that restarted without its data waits for its remaining replicas, which may have more data, before
+/// it chooses the replica that takes over.
 const CHOICE_MS: i64 = 500;
-/// How long the chosen replica may take for its election.
+/// How long a master that restarted without its data waits for the chosen replica to win its election.
 const ELECTION_MS: i64 = 3_000;
-/// How long a request to take over is valid. The master repeats the request, and waits for the last one to expire
-/// before it accepts writes.
+/// How long a master's request that a replica take over is valid. The master repeats the request, and waits for the
+/// last one to expire before it accepts writes.
 pub(super) const REQUEST_MS: i64 = 1_000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct EmptyRestart {
-    /// The start of the current wait.
+    /// When this master started its current wait for a replica to respond or to take over.
     since: Millis,
     successor: Option<Peer>,
 }
@@ -40,8 +41,8 @@ impl Cluster {
         self.empty_restart = Some(EmptyRestart { since: facts.now, successor: None });
     }
 
-    /// Returns true if the chosen replica runs protocol revision 1, and therefore takes over only if this master stops
-    /// responding on the bus.
+    /// Returns true if the replica chosen to take over runs Redstart 0.1.0 (protocol revision 1). Such a replica takes
+    /// over only if this master stops responding on the bus.
     pub(super) fn must_appear_failed(&self) -> bool {
         let successor = self.empty_restart.and_then(|restart| self.nodes.get(restart.successor?));
         successor.is_some_and(|node| !node.is_revision_2())
@@ -50,7 +51,8 @@ impl Cluster {
     pub(super) fn check_empty_restart(&mut self, facts: &Facts) {
         let Some(mut restart) = self.empty_restart else { return };
         let must_appear_failed = self.must_appear_failed();
-        // Restart the wait while no quorum responds: the cluster is down anyway, and no election could succeed.
+        // Keep resetting the wait for a replica while no quorum responds: the cluster is down and no election can
+        // succeed.
         let is_present = |peer| self.is_responsive(facts, peer) || self.nodes[peer].is_displaced();
         if !must_appear_failed && !self.is_majority(is_present) {
             restart.since = facts.now;

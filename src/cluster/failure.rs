@@ -15,10 +15,10 @@ use super::nodes::{Flags, Link, MYSELF, Node, Peer};
 use super::wire::Body;
 use crate::base::millis::Millis;
 
-/// How long a master with an expired lease waits for a majority to reply before it gives up. Writes are paused
-/// meanwhile.
+/// How long a master whose write lease has expired waits for a majority of the voting nodes to reply, before it reports
+/// the cluster as down. Writes are paused meanwhile.
 const REVALIDATION_MS: i64 = 1_000;
-/// A longer gap between two ticks means that this node has stalled.
+/// If two cluster timer ticks are further apart than this, this node counts as having stalled.
 const STALL_MS: i64 = 300;
 /// How long a master waits to learn whether it was replaced: after a start, and (`REJOIN_DELAY_MS`) after being in a
 /// minority partition.
@@ -33,7 +33,7 @@ const FAIL_VALIDITY_MULT: i64 = 2;
 pub struct State {
     pub is_ok: bool,
     pub reason: DownReason,
-    /// When this node's lease ends unless it is renewed.
+    /// When this master must stop accepting writes, unless a majority of the voting nodes renews its write lease.
     pub writable_until: Option<Millis>,
 }
 
@@ -44,11 +44,11 @@ pub enum DownReason {
     Starting,
     /// This node has lost its data, but its replicas still have it.
     RestartedEmpty,
-    /// The number of unassigned slots.
+    /// Some slots are unassigned. Holds their number.
     Uncovered(usize),
-    /// The number of slots whose owner has failed.
+    /// The owners of some slots have failed. Holds the number of those slots.
     Failed(usize),
-    /// Other nodes have a voter configuration that this node has not received yet.
+    /// Other nodes use a voter configuration (an explicit set of voting nodes) that this node has not received yet.
     AwaitingVoterConfig,
     /// No quorum is reachable. Holds the number of reachable masters and the number of all masters.
     Minority(usize, usize),
@@ -83,7 +83,8 @@ impl std::fmt::Display for DownReason {
     }
 }
 
-/// Tracks when this node started, last ticked, last stalled and was last in a minority.
+/// Tracks when this node started, when its cluster timer last ran, when it last stalled, and when it was last in a
+/// minority partition.
 #[derive(Debug)]
 pub struct StallDetector {
     pub started: Millis,
@@ -91,7 +92,7 @@ pub struct StallDetector {
     /// The time of the first tick after the last stall. `stall_ms` is the length of that stall.
     pub resumed_at: Millis,
     stall_ms: i64,
-    /// When this master last failed to reach a majority.
+    /// When this master last failed to reach a majority of the voting nodes.
     minority_at: Option<Millis>,
 }
 
@@ -102,7 +103,7 @@ impl StallDetector {
 }
 
 impl Cluster {
-    /// Records a tick, and detects whether this node has stalled since the previous one.
+    /// Records a run of the cluster timer, and detects whether this node has stalled since the previous run.
     pub(super) fn record_tick(&mut self, now: Millis) {
         let resumed_at = self.awake_since(now);
         if resumed_at != self.stall_detector.resumed_at {
@@ -127,17 +128,17 @@ impl Cluster {
         }
         self.clear_failure_if_needed(facts, peer);
         self.renew_lease(facts);
-        // A reply extends the lease from the send time of the oldest unanswered ping. After an outage that time is too
-        // old to be useful, so ping again at once.
+        // A PONG extends this node's write lease, counted from the send time of the oldest unanswered ping. After an
+        // outage that time is too old to be useful, so ping again at once.
         if self.nodes[peer].acked_ping_sent.is_some_and(|at| facts.now.since(at) > self.settings.node_timeout / 2) {
             self.ping(facts, peer);
         }
     }
 
-    /// Returns true if this node has voted to replace `node` and has not learned the outcome yet.
+    /// Returns true if this node has voted to replace `node` and has not learned the outcome of the election yet.
     ///
     /// The outcome is known once the candidate announces itself as a master, or sends any message after the election
-    /// timeout. A voter on the old master's side of a partition receives neither.
+    /// timeout. If a partition separates this node from the candidate, the outcome stays unknown.
     fn has_unresolved_vote(&self, node: &Node) -> bool {
         let Some((at, candidate)) = node.failover_vote else { return false };
         let is_late = |received_at: Millis| received_at.since(at) > self.election_ms();
@@ -146,13 +147,14 @@ impl Cluster {
         !self.nodes.get(candidate).is_none_or(is_known)
     }
 
-    /// Recomputes the end of this node's lease from the replies of a majority.
+    /// Recomputes until when this master may accept writes (its lease), from the PONGs of a majority of the voting
+    /// nodes.
     pub(super) fn renew_lease(&mut self, facts: &Facts) {
         if self.has_voter_config() || self.is_awaiting_voter_config() {
             return self.renew_lease_from_grants(facts);
         }
-        // Do not count a master that this node has voted to replace while the outcome is unknown, because it may no
-        // longer be a master.
+        // A master that this node has voted to replace does not count towards the majority while the outcome is
+        // unknown, because it may no longer be a master.
         let reached = |(peer, node): (Peer, &Node)| match peer {
             MYSELF => Some(facts.now),
             _ if node.is_displaced() => Some(facts.now),
@@ -161,8 +163,8 @@ impl Cluster {
         let mut times: Vec<Millis> = self.nodes.slot_owners().filter_map(reached).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
         let newest = times.get(self.nodes.quorum() - 1).filter(|_| !self.awaits_successor_lease(facts));
-        // A change in the set of masters can shorten the lease. Do not move its end into the past: if it ends now,
-        // writes are paused until the next replies arrive instead of being rejected.
+        // A change in the set of masters can shorten the write lease. End the lease now rather than in the past, so
+        // that writes are paused until the next PONGs arrive instead of being rejected.
         let ended = self.state.writable_until.map(|until| until.min(facts.now));
         self.state.writable_until = newest.map(|at| at.plus(self.settings.node_timeout)).max(ended);
     }
@@ -187,14 +189,14 @@ impl Cluster {
             self.save_later();
             self.mark_failed_if_quorum(facts, *peer);
         }
-        // Broadcast the failure report now, because the other voters need it to reach a quorum.
+        // Broadcast the new PFAIL flags now, because the other voting nodes need a quorum of reports to set FAIL.
         if !timed_out.is_empty() && self.is_voting_member(MYSELF) {
             let config = self.voters.config.clone();
             self.broadcast_pong(facts, |node| node.is_master() || config.has(node.id));
         }
     }
 
-    /// Records a voter's or master's gossip on whether the node `about` is failing.
+    /// Adds or removes the failure report of the voter or master `by` about the node `about`, according to its gossip.
     pub(super) fn update_failure_report(&mut self, facts: &Facts, by: Peer, about: Peer, is_failing: bool) {
         if !(self.nodes[by].is_master() || self.is_voting_member(by)) || by == about {
             return;
@@ -257,7 +259,7 @@ impl Cluster {
         self.set_failed(facts, peer);
     }
 
-    /// Returns true if Redis or Valkey nodes take part in the election for this master. Such nodes replace a failed
+    /// Returns true if Redis or Valkey nodes take part in the election to replace `master`. Such nodes replace a failed
     /// master even if it has recovered, and keep its FAIL flag for that purpose. Redstart nodes let a recovered master
     /// continue.
     pub(super) fn has_mixed_election(&self, master: Peer) -> bool {
@@ -267,7 +269,7 @@ impl Cluster {
         })
     }
 
-    /// Clears the FAIL flag of a node that responds again, unless its failover may still go ahead.
+    /// Clears the FAIL flag of a node that responds again, unless a replica may still be about to replace that node.
     fn clear_failure_if_needed(&mut self, facts: &Facts, peer: Peer) {
         let node = &self.nodes[peer];
         let is_old =
@@ -281,7 +283,7 @@ impl Cluster {
         self.save_later();
     }
 
-    /// Recomputes the cluster state, and logs a change.
+    /// Recomputes the cluster state (`ok` or `fail`), and writes a log line if it has changed.
     pub(super) fn update_state(&mut self, facts: &Facts) {
         self.renew_lease(facts);
         let why = match self.down_reason(facts) {
@@ -313,8 +315,8 @@ impl Cluster {
         if self.has_restarted_empty() {
             return DownReason::RestartedEmpty;
         }
-        // If the cluster state is still ok, this node keeps serving until its lease ends. That is safe, because the new
-        // voters wait at least that long before they vote.
+        // While this node waits for a new voter configuration, it keeps serving until its write lease ends. That is
+        // safe, because the new voters wait at least that long before they elect a replacement.
         if self.is_awaiting_voter_config() && !self.state.is_ok {
             return DownReason::AwaitingVoterConfig;
         }
@@ -343,7 +345,8 @@ impl Cluster {
                 .any(|(peer, node)| *peer != MYSELF && node.acked_ping_sent.is_none() && !node.is_failing());
             return if is_new { DownReason::Starting } else { DownReason::Minority(reached, voters.len()) };
         }
-        // During a manual failover the lease is released, but writes are paused instead of rejected.
+        // A master in a manual failover has given up its write lease on purpose, so that does not take the cluster
+        // down.
         let needs_lease = self.nodes.me().owns_slots() && !self.manual_failover.is_paused();
         if needs_lease && self.revalidation_deadline(facts.now).is_none_or(|ends| facts.now >= ends) {
             return DownReason::Minority(reached, voters.len());
@@ -353,8 +356,9 @@ impl Cluster {
 
     /// Returns true while this master must wait to learn whether it was replaced.
     ///
-    /// Redstart nodes send a replaced master an UPDATE before they answer its ping. Redis and Valkey nodes send it only
-    /// once their own link is up, so with such peers this master waits as long as a Redis master would.
+    /// Redstart nodes send a replaced master an UPDATE before they answer its ping. Redis and Valkey nodes send the
+    /// UPDATE only once their own link to that master is up. With such peers, this master therefore waits as long as a
+    /// Redis master would.
     fn may_be_replaced(&self, facts: &Facts) -> bool {
         let is_other =
             |(peer, node): (Peer, &Node)| peer != MYSELF && node.data_received.is_some() && !node.supports_extensions();
@@ -370,27 +374,28 @@ impl Cluster {
         if now.since(self.stall_detector.last_tick) > STALL_MS { now } else { self.stall_detector.resumed_at }
     }
 
-    /// Returns when revalidation of an expired lease times out. After a stall, the timeout starts when this node
-    /// resumes.
+    /// Returns the time until which this master waits for its expired write lease to be renewed. After a stall, the
+    /// wait starts when this node resumes.
     fn revalidation_deadline(&self, now: Millis) -> Option<Millis> {
         Some(self.state.writable_until?.max(self.awake_since(now)).plus(REVALIDATION_MS))
     }
 
-    /// Returns true if this master holds a lease: a majority has replied recently, so no other node can have replaced
-    /// it.
+    /// Returns true if this master holds a write lease: a majority of the voting nodes has replied recently, so no
+    /// other node can have replaced this master.
     pub fn may_write(&self, now: Millis) -> bool {
         self.state.writable_until.is_some_and(|until| now < until)
     }
 
-    /// If the lease has expired, for example during a stall, returns the time until which writes wait for a majority to
-    /// renew it.
+    /// If this master's write lease has expired, for example during a stall, returns the time until which writes wait
+    /// for the voting nodes to renew the lease.
     pub fn revalidating_until(&self, now: Millis) -> Option<Millis> {
         let ends = self.revalidation_deadline(now)?;
         (self.state.is_ok && self.nodes.me().owns_slots() && !self.may_write(now) && now < ends).then_some(ends)
     }
 
-    /// Returns true while this master sends nothing on the bus, so that a replica takes over. This is the case while it
-    /// loads its data, as with a Redis master, and while `must_appear_failed` is true.
+    /// Returns true while this master deliberately sends nothing on the bus, so that it appears failed and a replica
+    /// takes over. This is the case while it loads its data, as with a Redis master, and while `must_appear_failed` is
+    /// true.
     pub(super) fn is_bus_suspended(&self, facts: &Facts) -> bool {
         self.must_appear_failed()
             || facts.is_loading && self.nodes.me().is_master() && self.nodes.replicas_of(MYSELF).next().is_some()

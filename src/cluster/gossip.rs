@@ -18,17 +18,17 @@ use crate::base::millis::Millis;
 
 /// The interval between pings to a randomly sampled node.
 const RANDOM_PING_MS: i64 = 1_000;
-/// The number of nodes to sample. The least recently pinged one is chosen.
+/// The number of nodes sampled for the random ping. The least recently pinged of them receives it.
 const SAMPLE: usize = 5;
 /// The minimum number of gossip entries in a ping, if there are that many nodes.
 const GOSSIP_MIN: usize = 3;
-/// How far another node's clock may be ahead.
+/// How far in the future a gossiped PONG time may be and still be accepted, to allow for clock skew between nodes.
 const MAX_CLOCK_SKEW_MS: i64 = 500;
 /// The minimum handshake timeout.
 const HANDSHAKE_MIN_MS: i64 = 1_000;
-/// The interval at which a replica pings its master. The replica reports a reply that takes longer than
-/// `LATE_REPLY_MS`, and the voters then ping the master at once. Their node timeout therefore starts soon after the
-/// master has frozen.
+/// The interval at which a replica pings its master. If the PONG takes longer than `LATE_REPLY_MS`, the replica
+/// notifies the voting nodes, which then ping the master at once. The node timeout on the voting nodes therefore starts
+/// soon after the master has frozen.
 const MASTER_PING_MS: i64 = 350;
 const LATE_REPLY_MS: i64 = 150;
 /// The longest interval between pings to the members of the voter configuration. It is short so that an unresponsive
@@ -43,7 +43,8 @@ pub(crate) fn is_hostname(name: &[u8]) -> bool {
 #[derive(Default)]
 pub struct PingState {
     last_random_ping: Option<Millis>,
-    /// The send time of the late ping to the master that was last reported to the voters.
+    /// The send time of the last ping that this replica's master was late to answer and that this replica reported to
+    /// the voting nodes.
     reported_ping: Option<Millis>,
 }
 
@@ -94,7 +95,8 @@ impl Cluster {
         self.send(facts, To::Peers(vec![peer]), body);
     }
 
-    /// Pings this node's Redstart replicas, so that they learn of a change before other nodes do.
+    /// Pings those replicas of this node that run Redstart, so that they receive this node's new state before other
+    /// nodes do.
     pub(super) fn ping_replicas(&mut self, facts: &Facts) {
         for peer in self.linked_peers(|node| node.supports_extensions() && node.master == Some(MYSELF)) {
             self.ping(facts, peer);
@@ -107,8 +109,8 @@ impl Cluster {
         }
         let (timeout_ms, has_voter_config) = (self.election_ms(), self.has_voter_config());
         if let Some(sender) = sender.and_then(|peer| self.nodes.get_mut(peer)) {
-            // The candidate that this node voted for may have won by now. A PONG would let the old master accept writes
-            // concurrently with it.
+            // Do not answer a master that this node has just voted to replace. The candidate may have won by now, and a
+            // PONG would let the old master keep accepting writes.
             if !has_voter_config
                 && sender.owns_slots()
                 && sender.failover_vote.is_some_and(|(at, _)| facts.now.since(at) <= timeout_ms)
@@ -240,7 +242,8 @@ impl Cluster {
         let Some(node) = self.nodes.get_mut(peer) else { return };
         if is_up {
             node.link = Link::Up { since: facts.now };
-            // A new connection does not count as a reply, so an earlier `ping_sent` is kept.
+            // A new connection does not prove that the node is alive, so this keeps the time of an earlier unanswered
+            // ping.
             self.ping(facts, peer);
         } else {
             node.link = Link::Down;
@@ -267,8 +270,8 @@ impl Cluster {
                 let is_old = |at: Millis| facts.now.since(at) > timeout_ms;
                 facts.now.since(since) > self.settings.node_timeout
                     && node.ping_sent.is_some_and(is_old)
-                    // A master may have withheld its PONG on purpose, so ping it again. Use a new connection, so that
-                    // the PONG cannot belong to an older ping.
+                    // A master that still sends data may have withheld its PONG on purpose, so ping it again. Use a new
+                    // connection, so that its PONG cannot be the answer to an older ping.
                     && (node.owns_slots() || node.data_received.is_none_or(is_old))
             };
             match node.link {
@@ -294,8 +297,8 @@ impl Cluster {
                 self.ping(facts, peer);
             }
         }
-        // The lease needs direct replies from a majority of the voters. For other nodes, a recent PONG time from gossip
-        // is enough.
+        // Renewing the write lease needs direct PONGs from a majority of the voting nodes. For other nodes, a recent
+        // PONG time from gossip is enough.
         let limit = self.settings.node_timeout / if self.has_voter_config() { 4 } else { 2 };
         let voter_limit = if self.is_lease_short(facts) { 0 } else { VOTER_PING_MS };
         let pong_age = |node: &Node| node.pong_received.map_or(i64::MAX, |at| facts.now.since(at));
@@ -317,7 +320,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the send time of the ping to this replica's master if the reply is late.
+    /// If this replica's master is late in answering a ping, returns the send time of that ping.
     fn late_master_ping(&self, facts: &Facts) -> Option<Millis> {
         let master = &self.nodes[self.nodes.me().master?];
         master.ping_sent.filter(|at| facts.now.since(*at) > LATE_REPLY_MS + master.round_trip)
@@ -326,7 +329,7 @@ impl Cluster {
     pub(super) fn report_late_master(&mut self, facts: &Facts) {
         let late = self.late_master_ping(facts);
         if late.is_some() && std::mem::replace(&mut self.ping_state.reported_ping, late) != late {
-            // The sibling replicas receive this message too, because they compute their election rank from the
+            // The master's other replicas receive this message too, because they compute their election rank from the
             // replication offset in it.
             let master = self.nodes.me().master;
             self.broadcast_pong(facts, |node| node.owns_slots() && node.is_revision_2() || node.master == master);
@@ -411,7 +414,8 @@ impl Cluster {
             }
             let is_lost = node.is_failing() && node.ping_sent.is_some() || node.flags.has(Flags::NO_ADDRESS);
             if is_lost && is_reported_healthy && entry.address != node.address && !entry.address.host.is_empty() {
-                // The node does not respond at its recorded address, and the sender reaches it at a different one.
+                // The node does not respond at its recorded address, so adopt the address at which the gossip sender
+                // reaches it.
                 self.set_address(facts, peer, entry.address);
             }
         }

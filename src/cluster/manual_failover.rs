@@ -34,7 +34,8 @@ pub enum FailoverMode {
 pub enum ManualFailover {
     #[default]
     None,
-    /// This replica waits to receive the offset at which its master paused, and then to reach that offset.
+    /// This replica waits to learn the replication offset at which its master paused writes, and then to reach that
+    /// offset.
     CatchingUp { ends: Millis, offset: Option<u64> },
     /// This replica may start its election.
     Ready { ends: Millis },
@@ -56,7 +57,8 @@ impl ManualFailover {
         matches!(self, ManualFailover::Paused { .. })
     }
 
-    /// Returns the replica that is taking over. The master pings it at every tick with the current offset.
+    /// Returns the replica that is taking over in a manual failover. The master pings it at every tick with the current
+    /// replication offset.
     pub(crate) fn target_replica(&self) -> Option<Peer> {
         if let ManualFailover::Paused { to, .. } = self { Some(*to) } else { None }
     }
@@ -130,7 +132,7 @@ impl Cluster {
         self.manual_failover = ManualFailover::Paused { ends: facts.now.plus(TIMEOUT_MS), to: from };
         self.push_action(Action::PauseWrites { until: facts.now.plus(2 * TIMEOUT_MS) });
         self.release_lease(facts);
-        // Announce the released lease, so that the voters revoke their grants before they vote.
+        // Announce that this master has given up its write lease, so that the voters need not wait for it to expire.
         if self.has_voter_config() {
             for peer in self.linked_peers(|node| self.voters.config.has(node.id)) {
                 self.ping(facts, peer);
@@ -138,7 +140,7 @@ impl Cluster {
         }
         let text = format!("Manual failover requested by replica {}.", self.nodes[from].display_name());
         self.log(Level::Notice, text);
-        // The offset is sent at the next tick, when it includes all writes accepted so far.
+        // The replica gets this master's replication offset at the next tick, when it includes all accepted writes.
     }
 
     /// Records the offset at which this replica's master has paused writes.
@@ -164,8 +166,8 @@ impl Cluster {
                 self.log(Level::Warning, "Manual failover timed out.");
                 self.reset_manual_failover(facts);
             }
-            // Compare offsets only once this replica is in sync. If it was assigned to this master a moment ago, its
-            // offset still refers to another replication stream.
+            // Compare replication offsets only once this replica is in sync. If it started replicating this master a
+            // moment ago, its offset still refers to another replication stream.
             ManualFailover::CatchingUp { ends, offset: Some(offset) } if facts.is_in_sync && facts.offset >= offset => {
                 self.log(Level::Notice, "All master replication stream processed, manual failover can start.");
                 self.manual_failover = ManualFailover::Ready { ends };

@@ -16,8 +16,8 @@ use super::voters::Grant;
 use super::wire::LeaseHeader;
 use crate::base::millis::Millis;
 
-/// Blacklist entries are gossiped with a delay and in whole seconds. Two expiry times that differ by less than this
-/// belong to the same CLUSTER FORGET.
+/// The blacklist entries of CLUSTER FORGET are gossiped with a delay and in whole seconds. Two entries whose expiry
+/// times differ by less than this are taken to come from the same command.
 const SAME_FORGET_MS: i64 = 5_000;
 
 /// A node's flags, as they appear on the bus and in nodes.conf.
@@ -29,9 +29,9 @@ bitflags::bitflags! {
     impl Flags: u16 {
         const MASTER = 1;
         const REPLICA = 2;
-        /// Possible failure: the node does not respond to this node.
+        /// Possible failure: the flagged node does not answer the local node's pings.
         const PFAIL = 4;
-        /// A majority agrees that the node has failed.
+        /// A majority of the voting nodes agrees that the node has failed.
         const FAIL = 8;
         const MYSELF = 16;
         /// The handshake is in progress, so the node's id is not confirmed yet.
@@ -137,7 +137,7 @@ pub const MYSELF: Peer = Peer(0);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Link {
     Down,
-    /// The driver has been asked to connect.
+    /// The server has been asked to open the connection and has not reported the result yet.
     Connecting,
     Up {
         since: Millis,
@@ -161,7 +161,7 @@ pub struct Node {
     pub link: Link,
     /// The link was opened to the node's host name instead of its recorded address.
     pub is_by_name: bool,
-    /// When the host name was last tried.
+    /// When a connection to the node's host name was last attempted.
     pub looked_up_at: Option<Millis>,
     pub created: Millis,
     /// The send time of the oldest unanswered ping.
@@ -174,35 +174,37 @@ pub struct Node {
     /// When any message was last received from the node.
     pub data_received: Option<Millis>,
     pub failed_at: Option<Millis>,
-    /// When this node last voted to replace the node.
+    /// When the local node last voted for a replica to replace this master.
     pub voted_at: Option<Millis>,
-    /// When this node last sent the node a PONG. The node may accept writes for one node timeout after that.
+    /// When the local node last sent this peer a PONG. The peer may accept writes for one node timeout after that.
     pub answered_at: Option<Millis>,
-    /// The time and the candidate of this node's vote in an automatic failover of the node.
+    /// When, and for which replica, the local node voted in an automatic failover of this master.
     pub failover_vote: Option<(Millis, Peer)>,
     pub offset: u64,
     /// Since when the node has been a master with slots but no working replica.
     pub orphaned_at: Option<Millis>,
     /// Failure reports about the node: the reporter and the time of its latest report.
     pub reports: Vec<(Peer, Millis)>,
-    /// The fingerprint of the node's last fully processed claim, and the slot table version at that time. The same
-    /// claim is skipped until the table changes.
+    /// The hash of the slot claim last processed from this peer, and the version of the slot table at that time. An
+    /// identical claim is skipped until the table changes.
     pub processed_claim: Option<(u64, u64)>,
     /// During a handshake: the node's id came from gossip, and the reply must match it.
     pub has_expected_id: bool,
-    /// The lease header of the node's last message. `None` if the node is not Redstart.
+    /// Redstart's header extension (write lease and voter fields) from the node's last message. `None` if the node does
+    /// not run Redstart.
     pub lease_header: Option<LeaseHeader>,
-    /// With a voter configuration: the last lease that this node granted to the node. `grant_received` is the send time
-    /// of the latest lease request that the node has granted to this node.
+    /// With a voter configuration: the last write lease that the local node granted to this peer. `grant_received` is
+    /// for the other direction: the send time of the local node's latest lease request that the peer granted.
     pub grant_given: Option<Grant>,
     pub grant_received: Option<Millis>,
-    /// The node's last reply refused this node a lease, because the node has voted in a newer epoch.
+    /// In its last reply, this peer refused the local node a write lease, because the peer has voted in a newer epoch.
     pub needs_new_epoch: bool,
-    /// The incarnation in the node's last ping. Receiving a ping proves that the node knows this node.
+    /// The incarnation number in this peer's last ping, which changes when the peer loses its voter state file. `Some`
+    /// also proves that the peer knows the local node.
     pub ping_incarnation: Option<u32>,
     /// The node has answered a MEET but has not connected back. Until this time, pings to it are sent as MEET.
     pub meet_until: Option<Millis>,
-    /// When this node saw the node change from replica to master.
+    /// When the local node saw this peer change from replica to master.
     pub promoted_at: Option<Millis>,
     pub is_valkey: bool,
     /// The node was flagged `noaddr` in nodes.conf.
@@ -263,7 +265,8 @@ impl Node {
         self.flags.has(Flags::MASTER)
     }
 
-    /// Returns true for a master with at least one slot. These nodes vote under the standard Redis quorum.
+    /// Returns true for a master with at least one slot. These nodes are the voters unless there is an explicit voter
+    /// configuration.
     pub fn owns_slots(&self) -> bool {
         self.is_master() && self.slots > 0
     }
@@ -287,10 +290,11 @@ impl Node {
         self.looked_up_at.is_none_or(|at| now.since(at) > node_timeout / 2)
     }
 
-    /// Returns true if a different node now responds at the node's address. Redis keeps serving the other slots in that
-    /// case, so a displaced master is replaced if possible but never takes the cluster down. A node that has not
-    /// answered since startup does not count as displaced, unless nodes.conf already flagged it `noaddr`, because all
-    /// nodes may have restarted with new addresses.
+    /// Returns true if a different node now responds at this node's address. Redis keeps serving the other slots in
+    /// that case, so such a master is replaced if possible but never takes the cluster down.
+    ///
+    /// Returns false for a node that has not answered since startup, because all nodes may have restarted with new
+    /// addresses. The exception is a node that nodes.conf already flagged `noaddr`.
     pub(crate) fn is_displaced(&self) -> bool {
         self.flags.has(Flags::NO_ADDRESS) && (self.acked_ping_sent.is_some() || self.had_no_address)
     }
@@ -314,7 +318,7 @@ impl Node {
         self.supports_extensions() && !self.is_revision_2()
     }
 
-    /// Returns true for a Redstart node that sets `LeaseHeader::is_revision_2`.
+    /// Returns true for a Redstart node newer than 0.1.0, which sets `LeaseHeader::is_revision_2`.
     pub(crate) fn is_revision_2(&self) -> bool {
         self.lease_header.is_some_and(|header| header.is_revision_2)
     }
@@ -357,7 +361,7 @@ impl Nodes {
     }
 
     fn index_of(&self, peer: Peer) -> Option<usize> {
-        // Fast path: unless many nodes were removed, the index is at or just below the handle's value.
+        // Fast path: unless many nodes were removed, the node's index is at or just below `peer.0`.
         let end = self.peers.len().min(peer.0 as usize + 1);
         let near = end.saturating_sub(8);
         match self.peers[near..end].iter().rposition(|other| *other == peer) {
@@ -479,13 +483,13 @@ impl Nodes {
         self.forgotten.get(&id).is_some_and(|until| *until > now)
     }
 
-    /// Returns true if this id was forgotten about a minute ago or less.
+    /// Returns true if CLUSTER FORGET removed the node with this id within about the last minute.
     pub(crate) fn was_forgotten(&self, id: NodeId) -> bool {
         self.forgotten.contains_key(&id)
     }
 
-    /// Returns true if this node has already applied that CLUSTER FORGET. If the forgotten node is in the table anyway,
-    /// it has been met again since.
+    /// Returns true if this node has already applied the CLUSTER FORGET that blacklists `id` until `until`. If the
+    /// forgotten node is in the table anyway, CLUSTER MEET has added it again since.
     pub(crate) fn has_applied_forget(&self, id: NodeId, until: Millis) -> bool {
         self.forgotten.get(&id).is_some_and(|known| until.since(*known) < SAME_FORGET_MS)
     }

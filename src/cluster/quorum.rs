@@ -8,7 +8,7 @@ use super::nodes::{Flags, MYSELF, Node, Peer};
 
 /// A node is unresponsive if a ping has been unanswered for this long, or for the node timeout if that is shorter.
 const PING_LIMIT_MS: i64 = 2_000;
-/// Replaces `PING_LIMIT_MS` while there is no connection to the node.
+/// The time after which a disconnected node counts as unresponsive. `PING_LIMIT_MS` applies to connected nodes.
 const RECONNECT_LIMIT_MS: i64 = 200;
 
 /// Why a master would not be replaced if it failed now.
@@ -18,9 +18,9 @@ pub enum FailoverBlocker {
     NoMasters,
     /// No master has a replica.
     NoReplicas,
-    /// Without the failed master too few voters respond.
+    /// If a master failed, too few of the remaining voters would respond to elect its replacement.
     NoQuorum,
-    /// This master has replicas, but none responds and is eligible.
+    /// This master has replicas, but none of them both responds and may stand for election.
     NoCandidate(Peer),
 }
 
@@ -29,13 +29,14 @@ impl Cluster {
     pub(crate) fn is_responsive(&self, facts: &Facts, peer: Peer) -> bool {
         let node = &self.nodes[peer];
         let limit = if Cluster::is_linked(node) { self.ping_limit() } else { RECONNECT_LIMIT_MS };
-        // After this node has stalled, the reply may be waiting unread.
+        // Do not count the time for which this node was stalled, because the peer's PONG may be waiting unread.
         let awake_since = self.awake_since(facts.now);
         let is_on_time = node.ping_sent.is_none_or(|at| facts.now.since(at.max(awake_since)) <= limit);
         peer == MYSELF || node.acked_ping_sent.is_some() && is_on_time && !node.flags.has(Flags::PFAIL)
     }
 
-    /// Returns true if these nodes are a majority of the masters with slots: the quorum of Redis.
+    /// Returns true if the nodes that satisfy `includes` are a majority of the masters with slots, which is the quorum
+    /// in Redis.
     pub(super) fn is_master_majority(&self, includes: impl Fn(Peer) -> bool) -> bool {
         self.nodes.slot_owners().filter(|(peer, _)| includes(*peer)).count() >= self.nodes.quorum()
     }
@@ -55,8 +56,8 @@ impl Cluster {
         self.is_majority(may_vote) || self.masters_override_voters() && self.is_master_majority(may_answer)
     }
 
-    /// Returns true if a manual failover cannot get a quorum yet: the voter configuration has just changed, and the
-    /// quorum depends on voters of protocol revision 1, which refuse to vote for a while after such a change.
+    /// Returns true if a manual failover cannot get a quorum yet. This happens if the set of voters has just changed
+    /// and the quorum needs voters that run Redstart 0.1.0, which refuse to vote for a while after such a change.
     pub(super) fn older_voters_must_wait(&self, facts: &Facts) -> bool {
         let votes_now = |peer: Peer| !self.nodes[peer].is_revision_1();
         self.has_voter_config() && self.config_changed_recently(facts) && !self.is_majority(votes_now)
@@ -89,8 +90,8 @@ impl Cluster {
             .map(|(peer, _)| peer)
             .filter(|peer| self.is_valid_voter(*peer) && self.is_responsive(facts, *peer))
             .collect();
-        // Checks whether the responsive voters form a quorum without this master. Under the standard Redis quorum, counting
-        // them is enough.
+        // Checks whether the responsive voters form a quorum without `master`. Without a voter configuration only
+        // masters vote, and counting them is enough.
         let has_quorum_without = |master: &Peer| match self.has_voter_config() {
             true => self.is_majority(|peer| peer != *master && responsive.contains(&peer)),
             false => responsive.len() > masters.len() / 2 + usize::from(responsive.binary_search(master).is_ok()),

@@ -40,8 +40,8 @@ impl Slot {
         (0..SLOTS as u16).map(Slot)
     }
 
-    /// Returns the slots from `first` to `last` inclusive. Does not skip through `all()`, which would be slow in
-    /// unoptimized builds.
+    /// Returns the slots from `first` to `last` inclusive. Not implemented with `all().skip(..)`, which would be slow
+    /// in unoptimized builds.
     pub fn range(first: Slot, last: Slot) -> impl Iterator<Item = Slot> {
         (first.0..=last.0).map(Slot)
     }

@@ -34,29 +34,31 @@ pub use selection::NoConfigReason;
 
 #[derive(Debug, Default)]
 pub struct Voters {
-    /// A random number that is generated when the voter state file is created.
+    /// A random number that is generated when the voter state file is created. A new value shows other nodes that this
+    /// node has lost its record of votes.
     pub incarnation: u32,
     pub config: VoterConfig,
     voted: Vec<SlotVote>,
-    /// This node was promoted by CLUSTER FAILOVER TAKEOVER and has not held a lease since.
+    /// This node was promoted by CLUSTER FAILOVER TAKEOVER, and the voters have not granted it a write lease since.
     is_unconfirmed_takeover: bool,
     takeover_at: Option<Millis>,
     stored_at: Option<Millis>,
-    /// When this master last released its lease. Grants for lease requests sent up to this time are void.
+    /// When this master last gave up its write lease. Grants that answer a lease request sent up to this time are
+    /// ignored.
     released_at: Option<Millis>,
-    /// The highest configuration version seen in other nodes' messages.
+    /// The highest version of the voter configuration seen in other nodes' messages.
     newest_seen: ConfigVersion,
     candidate: vote::Candidate,
     change: Option<change::Change>,
-    /// The number of attempts to change the configuration since the last committed change.
+    /// The number of attempts to change the voter configuration since the last committed change.
     attempts: u32,
-    /// Since when the configuration has not matched the topology.
+    /// Since when the set of voters has differed from the one that the current masters and replicas call for.
     outdated_since: Option<Millis>,
     /// The safety rule that a test has disabled.
     disabled_rule: Option<Rule>,
 }
 
-/// A vote that was cast for a set of slots.
+/// A failover vote, with its epoch and the slots that the candidate asked for.
 #[derive(Clone, Debug)]
 struct SlotVote {
     epoch: u64,
@@ -65,11 +67,11 @@ struct SlotVote {
     last: Option<(Millis, NodeId)>,
 }
 
-/// A lease that this node has granted to a master.
+/// A write lease that this node, as a voter, has granted to a master.
 #[derive(Clone, Debug)]
 pub struct Grant {
     at: Millis,
-    /// The send time of the lease request, on the master's clock.
+    /// When the master sent its request for the write lease, on the master's clock.
     request_time: u64,
     slots: SlotSet,
 }
@@ -81,7 +83,7 @@ impl Voters {
 }
 
 impl Cluster {
-    /// Returns true if a voter configuration is in force.
+    /// Returns true if an explicit set of voting nodes is in force. Otherwise the masters with slots vote, as in Redis.
     pub fn has_voter_config(&self) -> bool {
         self.voters.config.is_active()
     }
@@ -98,8 +100,8 @@ impl Cluster {
         self.voters.config.has(self.nodes[peer].id)
     }
 
-    /// Like `is_voting_member`, but also requires the node's incarnation to match, which shows that it has not lost its
-    /// voter state.
+    /// Like `is_voting_member`, but also requires that the node has not lost its voter state file: its incarnation
+    /// number must match the one in the voter configuration.
     pub(crate) fn is_valid_voter(&self, peer: Peer) -> bool {
         self.is_voting_member(peer)
             && (!self.has_voter_config() || self.voters.config.all().any(|voter| self.peer_of(voter) == Some(peer)))
@@ -113,22 +115,23 @@ impl Cluster {
         self.voters.config.has_quorum(|voter| self.nodes.find(voter.node).is_some_and(&holds))
     }
 
-    /// Returns the time after which a granted lease has certainly expired, even if both nodes' clocks drift by 1%.
+    /// Returns the time after which a write lease granted to a master has certainly expired, even if the clocks of the
+    /// voter and the master drift by 1%.
     fn grant_expiry_ms(&self) -> i64 {
         let reserve =
             if self.rule_disabled(Rule::VoteWaitsLongerThanLease) { 0 } else { self.settings.node_timeout / 32 + 1 };
         self.settings.node_timeout + reserve
     }
 
-    /// Returns true if other nodes have a voter configuration and this node has none. Until it arrives, this node
-    /// neither renews its lease nor votes. A node that has an outdated configuration does not wait: it still acts as a
-    /// voter for peers that have the same version.
+    /// Returns true if other nodes have a voter configuration and this node has none. Until the configuration arrives,
+    /// this node neither renews its write lease nor votes. Returns false for a node with an outdated configuration:
+    /// such a node still acts as a voter for peers that have the same version.
     pub(crate) fn is_awaiting_voter_config(&self) -> bool {
         !self.has_voter_config() && self.voters.newest_seen > self.voters.config.version
     }
 
-    /// Returns the epoch of the voter configuration. It is stored in nodes.conf, so that a node notices when it has
-    /// lost the configuration itself.
+    /// Returns the epoch of the voter configuration. The epoch is also stored in nodes.conf, so that a node notices
+    /// when it has lost the separate file that holds the configuration.
     pub(super) fn voter_config_epoch(&self) -> Option<u64> {
         let config = &self.voters.config;
         if config.is_active() {
@@ -144,7 +147,8 @@ impl Cluster {
         self.voters.newest_seen = ConfigVersion { epoch, is_committed: false };
     }
 
-    /// Builds the lease header that this node attaches to every message.
+    /// Builds Redstart's header extension, with the write lease and voter fields, that this node attaches to every bus
+    /// message.
     pub(super) fn build_lease_header(&self, facts: &Facts) -> LeaseHeader {
         LeaseHeader {
             config_version: self.voters.config.version,
@@ -162,7 +166,8 @@ impl Cluster {
         }
     }
 
-    /// Processes the lease header of a message, and sends this node's configuration to a sender that has an older one.
+    /// Processes the write lease and voter fields of a message header. Sends this node's voter configuration to a
+    /// sender that has an older one.
     pub(super) fn on_lease_header(&mut self, facts: &Facts, sender: Peer, message: &Message) {
         let Some(header) = message.lease_header else { return };
         if matches!(message.body, Body::Ping(_) | Body::Meet(_)) {
@@ -215,7 +220,8 @@ impl Cluster {
         self.voters.voted.push(SlotVote { epoch, slots: slots.clone(), last });
     }
 
-    /// Runs the periodic voter tasks: fallback, elections and configuration changes.
+    /// Runs the periodic voter tasks: falling back to a majority of the masters if the voters have no quorum, holding
+    /// elections, and changing the set of voters.
     pub(super) fn tick_voters(&mut self, facts: &Facts) {
         self.check_fallback(facts);
         if self.has_voter_config() {
@@ -224,13 +230,13 @@ impl Cluster {
         self.tick_voter_config(facts);
     }
 
-    /// Returns true if this node may take a new config epoch. Under a voter configuration, a master without a lease may
-    /// not: it may have been replaced, and a new epoch would take the slots back from its successor.
+    /// Returns true if this node may take a new config epoch. Under a voter configuration, a master without a write
+    /// lease must not: it may have been replaced, and a new epoch would take the slots back from its successor.
     pub(super) fn may_take_epoch(&self, facts: &Facts) -> bool {
         !self.has_voter_config() || !self.nodes.me().owns_slots() || self.may_write(facts.now)
     }
 
-    /// Returns this node's `VoterId` if it is a member of the configuration with its current incarnation.
+    /// Returns this node's `VoterId` if the voter configuration lists this node with its current incarnation number.
     fn own_voter_id(&self) -> Option<VoterId> {
         let own = VoterId { node: self.nodes.me().id, incarnation: self.voters.incarnation };
         let is_own =

@@ -34,7 +34,7 @@ pub use voters::ReconfigMsg;
 
 /// The length of the header, which is also the minimum length of a message.
 pub const HEADER: usize = 2256;
-/// The number of bytes that `length` needs.
+/// The number of leading bytes from which the function `length` can read a message's total length.
 pub(crate) const PREFIX: usize = 8;
 const VERSION: u16 = 1;
 const SIGNATURE: &[u8; 4] = b"RCmb";
@@ -45,8 +45,8 @@ const EXTENSION: usize = 8;
 const HAS_EXTENSIONS: u8 = 4;
 /// The number of reserved header bytes, which Redis and Valkey set to zero and ignore.
 const RESERVED: usize = 30;
-/// Marks a `LeaseHeader` in the reserved bytes. It is followed by a flags byte, the configuration epoch, the request
-/// time, the incarnation and a CRC-16.
+/// Marks a `LeaseHeader` in the reserved bytes of the message header. It is followed by a flags byte, the epoch of the
+/// voter configuration, the request time, the incarnation number and a CRC-16.
 const LEASE_MAGIC: &[u8; 2] = b"RS";
 const COMMITTED: u8 = 1;
 const GRANTED: u8 = 2;
@@ -95,30 +95,32 @@ pub struct Message {
     pub body: Body,
 }
 
-/// Redstart's header extension with the lease and voter fields.
+/// Redstart's extension of the bus message header, with the fields for the masters' write leases and the voter
+/// configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseHeader {
     /// The version of the sender's voter configuration.
     pub config_version: ConfigVersion,
-    /// The send time of the request, on the requester's clock. A reply echoes it.
+    /// When the write lease or vote was requested, on the requester's clock. A reply echoes this time.
     pub request_time: u64,
     /// The sender's incarnation, which changes when the sender loses its voter state file.
     pub incarnation: u32,
-    /// In a reply: the sender grants the receiver a lease.
+    /// In a reply: the sender grants the receiver a write lease.
     pub is_granted: bool,
-    /// The sender has stopped accepting writes and releases its lease.
+    /// The sender has stopped accepting writes and gives up its write lease.
     pub is_released: bool,
-    /// The sender holds a lease.
+    /// The sender is a master that holds a write lease from the voters.
     pub is_leased: bool,
-    /// The sender runs protocol revision 2: it sets the fields below, falls back to the standard Redis quorum, takes over from
-    /// a master that restarted empty, and accepts a slot that its owner hands over. Nodes of revision 1 (Redstart
-    /// 0.1.0) leave these bits zero and ignore them.
+    /// The sender runs revision 2 of Redstart's bus extensions. Such a node sets the fields below, falls back to a
+    /// majority of the masters if the voters have no quorum, takes over from a master that restarted empty, and accepts
+    /// a slot that its owner hands over. Redstart 0.1.0 (revision 1) leaves these bits zero and ignores them.
     pub is_revision_2: bool,
     /// The sender is a replica that would stand for election if its master failed.
     pub is_eligible: bool,
     /// The sender is a replica with keys, and has synchronized with its shard since it started.
     pub has_keys: bool,
-    /// In a reply: the lease is refused because the sender has voted on the receiver's slots in a newer epoch.
+    /// In a reply: the sender refuses the receiver a write lease, because the sender has voted on the receiver's slots
+    /// in a newer epoch.
     pub needs_new_epoch: bool,
 }
 
@@ -179,7 +181,7 @@ pub enum Body {
     Pong(PingPayload),
     /// A ping that asks the receiver to add the sender to its cluster.
     Meet(PingPayload),
-    /// A majority agrees that the named node has failed.
+    /// A majority of the voting nodes agrees that the named node has failed.
     Fail(NodeId),
     Publish {
         is_sharded: bool,
@@ -188,8 +190,8 @@ pub enum Body {
     },
     VoteRequest,
     Vote,
-    /// Corrects a stale claim by naming the actual owner of the slots. If sent to the named node itself, it hands these
-    /// slots over.
+    /// Names the actual owner of these slots, to correct a node that advertises them with an outdated config epoch. If
+    /// the receiver is the named owner, the message hands the slots over to it.
     Update {
         node: NodeId,
         config_epoch: u64,
@@ -198,8 +200,8 @@ pub enum Body {
     /// From a replica: asks the master to pause writes, so that the replica can take over without data loss. From a
     /// master that has restarted empty: asks the replica to take over.
     ManualFailover,
-    /// A voter reconfiguration message between Redstart nodes. Redis and Valkey see it as a message for an unknown
-    /// module.
+    /// A message between Redstart nodes that changes the set of voting nodes. Redis and Valkey see it as a message for
+    /// an unknown module.
     Voters(ReconfigMsg),
     /// A module message, which Redstart ignores.
     Module,

@@ -33,7 +33,7 @@ pub const COMMANDS: &[DataCommand] = &[
     random::HRANDFIELD, scan::HSCAN, set::HSET, extended::HSETEX, set::HSETNX, get::HSTRLEN, ttl::HTTL, get::HVALS,
 ];
 
-/// Default specification fields for the hash commands.
+/// Defaults for the command table entries of the hash commands.
 const HASH_SPEC: Spec =
     Spec { acl: Categories::HASH, group: Group::Hash, since: "2.0.0", complexity: "O(1)", ..Spec::BASE };
 
@@ -70,7 +70,7 @@ fn delete_expired_fields<'f>(
     if any {
         call.modified(key, event::FIELD_EXPIRED, 0);
         // On a replica or during an AOF load, the HDEL of the last field deletes the key together with its TTL. Clear
-        // the key's TTL here too, so that fields added afterwards give the same result on both sides.
+        // the key's TTL here too, so that the TTLs still agree if this command then adds fields to the hash.
         if hash.is_empty() {
             hash.clear_expire();
         }
@@ -78,7 +78,8 @@ fn delete_expired_fields<'f>(
 }
 
 /// Deletes `field` if it has expired. A non-hash command must call this before it stores a value derived from the
-/// field, because a replica or an AOF load sees every field that has not been explicitly deleted.
+/// field. Otherwise a replica or an AOF load, which still sees the field until an HDEL arrives, would store a different
+/// value.
 pub(super) fn expire_field_if_needed(ks: &mut Keyspace, key: &[u8], field: &[u8], call: &mut Call<'_>) {
     let now = Keyspace::field_clock(call);
     let is_expired = match ks.inspect_in(call.db(), key, call).map(EntryRef::view) {

@@ -17,7 +17,7 @@ mod debug;
 
 pub const COMMANDS: &[DataCommand] = &[count::PFADD, count::PFCOUNT, debug::PFDEBUG, count::PFMERGE, debug::PFSELFTEST];
 
-/// Default specification fields for the HyperLogLog commands.
+/// Defaults for the command table entries of the HyperLogLog commands.
 const HLL_SPEC: Spec = Spec { acl: Categories::HYPERLOGLOG, group: Group::HyperLogLog, since: "2.8.9", ..Spec::BASE };
 
 /// The keyspace event of both PFADD and PFMERGE.

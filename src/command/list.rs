@@ -77,7 +77,7 @@ fn pop_into_reply(list: &mut List, end: End, count: usize, reply: &mut ReplyBuf)
     list.is_empty()
 }
 
-/// Records the removal of elements: emits the event `change` and, if the list became empty, also `del`.
+/// Records the removal of list elements: emits the keyspace event `change` and, if the list became empty, also `del`.
 fn notify_removed(call: &mut Call<'_>, key: &[u8], change: Event, changes: usize, emptied: bool) {
     call.modified(key, change, changes as u64);
     if emptied {
@@ -85,10 +85,11 @@ fn notify_removed(call: &mut Call<'_>, key: &[u8], change: Event, changes: usize
     }
 }
 
-/// The maximum number of nodes that are freed on the event loop. Freeing more would take too long.
+/// The maximum number of removed quicklist nodes that are freed on the event loop. More nodes than this are freed on
+/// the background thread.
 const LAZYFREE_THRESHOLD: usize = 64;
 
-/// Frees removed nodes: immediately if there are few, otherwise on the background thread.
+/// Frees removed quicklist nodes: immediately if there are few, otherwise on the background thread.
 fn discard(removed: Removed, call: &mut Call<'_>) {
     if removed.free_effort() > LAZYFREE_THRESHOLD {
         call.fx.garbage.push(Garbage { objects: 0, bytes: removed.memory(), what: Box::new(removed), timed: false });

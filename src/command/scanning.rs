@@ -26,8 +26,8 @@ impl<'a> Filter<'a> {
         Filter::parse(call, 2, true, None)
     }
 
-    /// Parses the options of SSCAN, HSCAN and ZSCAN, which follow the key and the cursor. `names_only` is the command's
-    /// option for omitting values or scores, if it has one.
+    /// Parses the options of SSCAN, HSCAN and ZSCAN, which follow the key and the cursor. `names_only` is the keyword
+    /// that omits values or scores (NOVALUES or NOSCORES), if the command has one.
     pub(crate) fn parse_for_collection(call: &Call<'a>, names_only: Option<&str>) -> Result<Filter<'a>, CmdError> {
         Filter::parse(call, 3, false, names_only)
     }
@@ -73,9 +73,10 @@ impl<'a> Filter<'a> {
         self.pattern.is_none() || self.matches(name.to_bytes(&mut Default::default()))
     }
 
-    /// Calls `step` until COUNT elements have been visited, the scan is complete or too many buckets were empty, and
-    /// returns the next cursor. `step` visits one bucket, adds to the count of visited elements and returns the next
-    /// cursor. `parts` is the number of reply items per element.
+    /// Calls `step` until COUNT elements have been visited, the scan is complete or too many buckets were empty.
+    /// Returns the next cursor. Each call of `step` visits one hash table bucket, adds the bucket's elements to the
+    /// counter in its second argument and returns the next cursor. `parts` is the number of reply items per element,
+    /// such as 2 for a field and its value.
     pub fn walk(&self, mut cursor: u64, parts: u64, mut step: impl FnMut(u64, &mut u64) -> u64) -> u64 {
         let (mut visited, mut steps) = (0, self.count.saturating_mul(10 * parts));
         loop {

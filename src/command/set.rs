@@ -40,10 +40,10 @@ pub const COMMANDS: &[DataCommand] = &[
     algebra::SUNIONSTORE,
 ];
 
-/// Default specification fields for the set commands.
+/// Defaults for the command table entries of the set commands.
 const SET_SPEC: Spec = Spec { acl: Categories::SET, group: Group::Set, ..Spec::BASE };
 
-/// The keys of a command that reads one set.
+/// The key specification of a command that reads one set.
 const READ_KEY: &[KeySpec] = &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))];
 
 const ADDED: Event = Event::new(Class::SET, "sadd");

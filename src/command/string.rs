@@ -56,7 +56,7 @@ pub const COMMANDS: &[DataCommand] = &[
     range::SUBSTR,
 ];
 
-/// Default specification fields for the string commands.
+/// Defaults for the command table entries of the string commands.
 const STRING_SPEC: Spec = Spec { acl: Categories::STRING, group: Group::String, complexity: "O(1)", ..Spec::BASE };
 
 /// The keyspace event of every command that replaces a string.

@@ -60,7 +60,7 @@ pub const COMMANDS: &[DataCommand] = &[
     combine::ZUNIONSTORE,
 ];
 
-/// Default specification fields for the sorted set commands.
+/// Defaults for the command table entries of the sorted set commands.
 const BASE: Spec = Spec { acl: Categories::SORTEDSET, group: Group::SortedSet, ..Spec::BASE };
 
 pub(super) const fn event(name: &'static str) -> Event {

@@ -17,7 +17,7 @@ pub struct CommandLine {
     pub file: Option<Vec<u8>>,
     /// Whether to read configuration from standard input, after the file.
     pub stdin: bool,
-    /// The options as configuration lines. They are read last.
+    /// The `--name value` options, converted to configuration lines. They are read after the file and standard input.
     pub options: Vec<u8>,
 }
 
@@ -45,7 +45,8 @@ pub(crate) fn command_line<A: AsRef<[u8]>>(args: &[A]) -> CommandLine {
 }
 
 impl CommandLine {
-    /// Starts a line for `--name` or `--name value`. Returns true if the next argument must be a value.
+    /// Starts a configuration line for the argument `--name` or `"--name value"`. Returns true if the next argument
+    /// must be taken as the option's value.
     fn start_option(&mut self, arg: &[u8], next: Option<&[u8]>) -> bool {
         if !self.options.is_empty() {
             self.options.push(b'\n');

@@ -16,7 +16,8 @@ use super::values::{AppendFsync, LogLevel, Origin};
 /// Passwords shorter than this many bytes can be brute-forced over a fast network.
 const SHORT_PASSWORD: usize = 12;
 
-/// Information about the machine, supplied by the caller. `None` means unknown and disables the related check.
+/// Information about the machine, for checking the configuration against it. A field that is `None` is unknown, and the
+/// check that needs it is skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     pub ram_bytes: Option<u64>,
@@ -24,7 +25,8 @@ pub struct Facts {
     pub cgroup_limit_bytes: Option<u64>,
 }
 
-/// Runs all cross-checks on `loaded` and returns the findings, most severe first.
+/// Checks the loaded configuration for conflicts, exceeded machine limits and likely mistakes. Returns the warnings and
+/// notes, most severe first.
 pub fn check(loaded: &LoadedConfig, facts: &Facts) -> Vec<Finding> {
     let mut checker = Checker { loaded, findings: Vec::new() };
     checker.check_security();
@@ -46,7 +48,8 @@ impl Checker<'_> {
         &self.loaded.config
     }
 
-    /// Adds a finding at the line that set `name`, or without a location if no line set it.
+    /// Adds a warning or note that points at the configuration line that set the directive `name`. If no line set it,
+    /// the finding has no location.
     fn report(&mut self, severity: Severity, name: &str, reason: impl Into<String>, suggestion: &str) {
         let no_origin = Origin::default();
         let origin = self.loaded.origin_of(name).unwrap_or(&no_origin);
@@ -103,7 +106,8 @@ impl Checker<'_> {
 
     fn check_replication(&mut self) {
         let config = self.config();
-        // Only `replicaof` is checked. A cluster replica without `masterauth` authenticates with its own `requirepass`.
+        // Warn only if `replicaof` is set. A cluster replica without `masterauth` authenticates with its own
+        // `requirepass`.
         if config.replicaof.is_some() && !config.requirepass.is_empty() && config.masterauth.is_empty() {
             let reason = "requirepass is set and masterauth is not: \
                           if the master has the same password, this server cannot replicate from it";
@@ -159,7 +163,8 @@ mod tests {
         check(&loaded, facts)
     }
 
-    /// Returns the severity, line number and first word of the reason of each finding for `text`.
+    /// Checks the configuration `text`. For each warning or note, returns the severity, the line number and the first
+    /// word of the reason.
     fn summarize(text: &str) -> Vec<(Severity, u32, String)> {
         let first_word = |reason: &str| reason.split(' ').next().unwrap().to_owned();
         let findings = findings(text, &Facts::default());

@@ -37,7 +37,7 @@ pub struct SetContext {
 #[derive(Clone, Copy)]
 enum Parameter {
     Supported(&'static Directive),
-    /// A directive from a newer release. It accepts any value and has no effect.
+    /// A directive from a Redis or Valkey release newer than Redis 7.0. It accepts any value and has no effect.
     Unsupported(&'static UnsupportedDirective),
 }
 
@@ -54,10 +54,11 @@ impl Parameter {
     }
 }
 
-/// Returns the names and values of the parameters that match `patterns`.
+/// Returns the names and values of the parameters that match `patterns`, for CONFIG GET.
 ///
-/// Each name appears once, spelled as it was requested. Aliases match and appear separately. Hidden parameters match
-/// only by exact name, as do directives from newer releases that have not been set.
+/// Each name appears once, spelled as it was requested. An alias is matched and returned as a separate name. Hidden
+/// parameters match only by exact name. So do the unsupported directives of newer Redis releases, unless they have been
+/// set.
 pub fn get_many<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut found: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
     let mut add = |name: &[u8], parameter: Parameter| {
@@ -182,7 +183,7 @@ fn resolve_settable<B: AsRef<[u8]>>(pairs: &[(B, B)], context: SetContext) -> Re
     Ok(parameters)
 }
 
-/// Returns the error reply for a valid value that could not be applied.
+/// Returns the CONFIG SET error reply for a valid value that the server failed to apply.
 pub(crate) fn apply_failed(directive: &Directive, reason: &str) -> ErrorReplyText {
     set_failed(directive.name.as_bytes(), reason.as_bytes())
 }

@@ -20,9 +20,9 @@ bitflags::bitflags! {
     impl Flags: u16 {
         /// Can be set only at startup, not by CONFIG SET.
         const IMMUTABLE = 1 << 0;
-        /// Accepts several arguments. A single argument is split at spaces.
+        /// The directive accepts several arguments. If only one is given, it is split at spaces.
         const MULTI_ARG = 1 << 1;
-        /// Kept out of the slow log, MONITOR and the crash report.
+        /// The value is secret, and is kept out of the slow log, MONITOR and the crash report.
         const SENSITIVE = 1 << 2;
         /// CONFIG GET returns the directive only by exact name, not for a pattern.
         const HIDDEN = 1 << 3;
@@ -30,12 +30,13 @@ bitflags::bitflags! {
         const PROTECTED = 1 << 4;
         /// Cannot be set while a dataset is being loaded.
         const DENY_LOADING = 1 << 5;
-        /// Corresponds to `DEBUG_CONFIG` in Redis. Test suite runs vary the value.
+        /// Marks a directive whose value is varied between runs of the test suite. Corresponds to `DEBUG_CONFIG` in
+        /// Redis.
         const DEBUG = 1 << 6;
         /// Setting the same value again counts as a change, because the value names a file whose contents may have
         /// changed.
         const VOLATILE = 1 << 7;
-        /// Setting the current value again reapplies its effect.
+        /// CONFIG SET applies the directive again even if the new value equals the current one.
         const REPEATABLE = 1 << 8;
     }
 }
@@ -183,8 +184,8 @@ impl Directive {
         self.has(Flags::VOLATILE) || self.has(Flags::REPEATABLE)
     }
 
-    /// Returns true if setting `text` can be skipped because it equals the formatted current value. Always false for
-    /// multi-argument directives and those that reapply an unchanged value.
+    /// Returns true if CONFIG SET can be skipped because `text` equals the formatted current value. Always false for
+    /// multi-argument directives, and for directives that are applied again even if their value is unchanged.
     pub(crate) fn is_already_set_to(&self, config: &Config, text: &[u8]) -> bool {
         !self.always_reapplies() && !self.has(Flags::MULTI_ARG) && self.get(config) == text
     }
@@ -194,7 +195,7 @@ impl Directive {
         if let Kind::Special { put, .. } = self.kind {
             let before = self.get(config);
             put(config, words)?;
-            // Multi-argument directives always count as changed. Their effects are safe to reapply.
+            // A multi-argument directive always counts as changed. This is harmless, because applying it again is safe.
             let same = !self.has(Flags::MULTI_ARG) && before == self.get(config);
             return Ok(if same { Change::Same } else { Change::Changed });
         }

@@ -48,7 +48,7 @@ const MB: u64 = 1 << 20;
 const GB: u64 = 1 << 30;
 
 config! {
-    // Network.
+    // Network directives.
     bind: Vec<String> = vec!["*".to_owned(), "-::*".to_owned()],
     bind_source_addr: String = none(),
     port: u16 = 6379,
@@ -58,7 +58,7 @@ config! {
     timeout: u32 = 0,
     protected_mode: bool = true,
     unixsocket: String = none(),
-    /// Permission bits; 0 leaves them to the umask.
+    /// The permission bits of the Unix socket file. With 0, the umask determines them.
     unixsocketperm: u32 = 0,
     socket_mark_id: u32 = 0,
     maxclients: u32 = 10_000,
@@ -66,11 +66,11 @@ config! {
     io_threads_do_reads: bool = false,
     client_query_buffer_limit: u64 = GB,
     proto_max_bulk_len: u64 = 512 * MB,
-    /// Indexed by `ClientClass::index`.
+    /// The output buffer limit of each client class, indexed by `ClientClass::index`.
     client_output_buffer_limit: [OutputLimit; 3] =
         [output_limit(0, 0, 0), output_limit(256 * MB, 64 * MB, 60), output_limit(32 * MB, 8 * MB, 60)],
 
-    // TLS.
+    // TLS directives.
     tls_port: u16 = 0,
     tls_cert_file: String = none(),
     tls_key_file: String = none(),
@@ -94,7 +94,7 @@ config! {
     tls_session_cache_size: u32 = 20_480,
     tls_session_cache_timeout: u32 = 300,
 
-    // Process.
+    // Directives for the server process and its logging.
     daemonize: bool = false,
     supervised: Supervised = Supervised::No,
     pidfile: String = none(),
@@ -124,7 +124,7 @@ config! {
     shutdown_on_sigint: ShutdownFlags = ShutdownFlags::default(),
     shutdown_on_sigterm: ShutdownFlags = ShutdownFlags::default(),
     oom_score_adj: OomScoreAdj = OomScoreAdj::No,
-    /// For a master, a replica and a child process.
+    /// The OOM score adjustments of a master, a replica and a child process, in that order.
     oom_score_adj_values: [i32; 3] = [0, 200, 800],
     disable_thp: bool = true,
     huge_pages: bool = true,
@@ -136,7 +136,7 @@ config! {
     config_obsolete: ConfigObsolete = ConfigObsolete::Warn,
     compat_version: CompatVersion = CompatVersion::Redis7,
 
-    // Access control.
+    // Access control directives.
     requirepass: Vec<u8> = Vec::new(),
     aclfile: String = none(),
     acllog_max_len: u64 = 128,
@@ -144,29 +144,30 @@ config! {
     enable_protected_configs: ProtectedAction = ProtectedAction::No,
     enable_debug_command: ProtectedAction = ProtectedAction::No,
     enable_module_command: ProtectedAction = ProtectedAction::No,
-    /// `user NAME RULE…` lines.
+    /// The `user NAME RULE…` lines of the configuration, stored uninterpreted.
     user: Vec<RawDirective> = Vec::new(),
-    /// `rename-command OLD NEW` lines.
+    /// The `rename-command OLD NEW` lines of the configuration, stored uninterpreted.
     rename_command: Vec<RawDirective> = Vec::new(),
-    /// `loadmodule PATH ARG…` lines.
+    /// The `loadmodule PATH ARG…` lines of the configuration, stored uninterpreted.
     loadmodule: Vec<RawDirective> = Vec::new(),
-    /// `MODULE.PARAMETER VALUE…` lines; the name is the first word.
+    /// The `MODULE.PARAMETER VALUE…` lines of the configuration. The first stored word is the parameter's name.
     module_parameters: Vec<RawDirective> = Vec::new(),
-    /// Values of directives from newer releases that have no effect in Redstart, keyed by name.
+    /// The values of directives from newer Redis or Valkey releases that have no effect in Redstart, keyed by name.
     unsupported: BTreeMap<&'static str, Vec<u8>> = BTreeMap::new(),
     /// Values set by included files, keyed by directive name. CONFIG REWRITE needs them because it does not modify
     /// included files.
     included: BTreeMap<&'static str, Vec<u8>> = BTreeMap::new(),
-    /// `sentinel …` lines, kept in sentinel mode only.
+    /// The `sentinel …` lines of the configuration, stored only in sentinel mode.
     sentinel: Vec<RawDirective> = Vec::new(),
 
-    // Memory.
+    // Memory directives.
     /// Memory limit in bytes. 0 means no limit.
     maxmemory: u64 = 0,
     maxmemory_policy: MaxmemoryPolicy = MaxmemoryPolicy::Noeviction,
     maxmemory_samples: u32 = 5,
     maxmemory_eviction_tenacity: u32 = 10,
-    /// Bytes, or a percentage of `maxmemory` when negative; see [`Config::maxmemory_clients_bytes`].
+    /// The memory limit for all clients together, in bytes. A negative value is a percentage of `maxmemory`; see
+    /// [`Config::maxmemory_clients_bytes`].
     maxmemory_clients: i64 = 0,
     lfu_log_factor: u32 = 10,
     lfu_decay_time: u32 = 1,
@@ -185,7 +186,7 @@ config! {
     active_defrag_max_scan_fields: u64 = 1000,
     tracking_table_max_keys: u64 = 1_000_000,
 
-    // Encodings.
+    // Size limits of the compact encodings.
     hash_max_listpack_entries: u64 = 512,
     hash_max_listpack_value: u64 = 64,
     list_max_listpack_size: i32 = -2,
@@ -197,11 +198,11 @@ config! {
     stream_node_max_bytes: u64 = 4 * KB,
     stream_node_max_entries: u64 = 100,
 
-    // Diagnostics.
-    /// Threshold in microseconds. -1 disables the slow log.
+    // Diagnostics directives.
+    /// The execution time in microseconds from which a command enters the slow log. -1 disables the slow log.
     slowlog_log_slower_than: i64 = 10_000,
     slowlog_max_len: u64 = 128,
-    /// Threshold in bytes. -1 disables logging.
+    /// The request size in bytes above which COMMANDLOG records a command. -1 disables this log.
     commandlog_request_larger_than: i64 = 1 << 20,
     commandlog_large_request_max_len: u64 = 128,
     commandlog_reply_larger_than: i64 = 1 << 20,
@@ -210,13 +211,13 @@ config! {
     latency_tracking: bool = true,
     latency_tracking_info_percentiles: Vec<f64> = vec![50.0, 99.0, 99.9],
     notify_keyspace_events: NotifyFlags = NotifyFlags::NONE,
-    /// Milliseconds after which a script counts as slow.
+    /// Milliseconds that a script may run before other clients receive a BUSY error.
     busy_reply_threshold: u64 = 5000,
     lua_enable_deprecated_api: bool = false,
     propagation_error_behavior: PropagationErrorBehavior = PropagationErrorBehavior::Ignore,
     replica_ignore_disk_write_errors: bool = false,
 
-    // Snapshots.
+    // RDB snapshot directives.
     /// The working directory. An empty string keeps the current one. Startup replaces the value with the absolute path.
     dir: String = none(),
     dbfilename: String = "dump.rdb".to_owned(),
@@ -230,10 +231,10 @@ config! {
     rdb_key_save_delay: i32 = 0,
     key_load_delay: i32 = 0,
     loading_process_events_interval_bytes: u64 = 2 * MB,
-    /// Whether to refuse files that another running instance has locked. Redstart extension.
+    /// Whether to refuse to use data files that another running server has locked. Redstart extension.
     file_lock: bool = true,
 
-    // Append only file.
+    // AOF directives.
     appendonly: bool = false,
     appendfilename: String = "appendonly.aof".to_owned(),
     appenddirname: String = "appendonlydir".to_owned(),
@@ -249,7 +250,7 @@ config! {
     /// Whether AOF checksums are written. Redstart extension.
     aof_checksum: bool = true,
 
-    // Replication.
+    // Replication directives.
     replicaof: Option<MasterAddr> = None,
     masterauth: Vec<u8> = Vec::new(),
     masteruser: String = none(),
@@ -273,10 +274,10 @@ config! {
     min_replicas_to_write: u32 = 0,
     min_replicas_max_lag: u32 = 10,
 
-    // Cluster.
+    // Cluster directives.
     cluster_enabled: bool = false,
     cluster_config_file: String = "nodes.conf".to_owned(),
-    /// Milliseconds.
+    /// Milliseconds that a node may be unreachable before it is considered failing.
     cluster_node_timeout: u64 = 15_000,
     /// The cluster bus port. 0 means the client port plus 10000.
     cluster_port: u16 = 0,
@@ -303,7 +304,7 @@ config! {
 }
 
 impl Config {
-    /// Returns the port to report where only one is possible: `port`, or `tls-port` if `port` is 0.
+    /// Returns the port to show where there is room for only one: `port`, or `tls-port` if `port` is 0.
     pub(crate) fn main_port(&self) -> u16 {
         if self.port == 0 { self.tls_port } else { self.port }
     }

@@ -65,12 +65,12 @@ impl Finding {
         self.line > 0 && ![ARGUMENTS, STDIN].contains(&self.source.as_str())
     }
 
-    /// Formats the finding as Redis' FATAL CONFIG FILE ERROR block. `main` is the name of the main configuration file,
-    /// which is omitted after the line number. `version` is the Redis version to print.
+    /// Formats the finding as Redis' FATAL CONFIG FILE ERROR block. `main` is the name of the main configuration file;
+    /// only other files are named after the line number. `version` is the Redis version to print.
     pub(crate) fn fatal_block(&self, main: &str, version: &str) -> String {
         let mut block = format!("\n*** FATAL CONFIG FILE ERROR (Redis {version}) ***\n");
-        // Redis does not print a `Location` line. It comes first here, because scripts match the lines that Redis
-        // prints and read the last line as the reason.
+        // The `Location` line is a Redstart addition. Print it before the lines that Redis prints, because scripts
+        // match those lines and read the last one as the reason.
         if self.is_in_file() {
             block += &format!("Location: {}:{}\n", self.source, self.line);
         }
@@ -120,7 +120,8 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Returns the concatenated fatal blocks of all errors in `findings`, or an empty string if there are none.
+/// Formats each error in `findings` as a FATAL CONFIG FILE ERROR block and concatenates the blocks. Returns an empty
+/// string if there are no errors.
 pub(crate) fn fatal_text(findings: &[Finding], main: &str, version: &str) -> String {
     let errors = findings.iter().filter(|finding| finding.severity == Severity::Error);
     errors.map(|finding| finding.fatal_block(main, version)).collect()

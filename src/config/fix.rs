@@ -16,7 +16,7 @@ use super::table::lookup;
 use super::values::Origin;
 use crate::base::{quote, text_file};
 
-/// Returns the corrected text and one note per corrected line.
+/// Corrects the configuration file `text` for `--fix`. Returns the corrected text and one note per corrected line.
 pub fn fix(text: &[u8], source: &str) -> (Vec<u8>, Vec<Finding>) {
     if text_file::is_utf16(text) {
         return (text.to_vec(), Vec::new());
@@ -46,7 +46,7 @@ pub fn fix(text: &[u8], source: &str) -> (Vec<u8>, Vec<Finding>) {
     (fixed, findings)
 }
 
-/// Returns the `--fix` command, as advice, for each file in which it would correct one of the `findings`.
+/// Returns advice to run `--check-config FILE --fix`, for each file in which that would correct one of the `findings`.
 pub(crate) fn hints(findings: &[Finding], mode: Mode) -> Vec<String> {
     let mut files: Vec<&str> = Vec::new();
     for finding in findings {
@@ -103,7 +103,8 @@ fn line_end(line: &[u8]) -> &[u8] {
     &line[body.len()..]
 }
 
-/// Returns the line ending to insert between the old and the new line if the old line had none.
+/// Returns the line ending to insert between a commented-out line and its replacement, if the original line had no line
+/// ending.
 fn separator(end: &[u8], fixed: &[u8]) -> &'static [u8] {
     match end {
         [] if fixed.contains(&b'\r') => b"\r\n",

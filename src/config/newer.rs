@@ -9,13 +9,13 @@
 
 use super::fields::Config;
 
-/// A directive from a newer release that has no effect in Redstart.
+/// A directive from a Redis or Valkey release newer than Redis 7.0 that has no effect in Redstart.
 #[derive(Debug)]
 pub struct UnsupportedDirective {
     pub name: &'static str,
     /// The release that introduced the directive.
     since: &'static str,
-    /// The default in that release. This value causes no warning.
+    /// The default value in the release that introduced the directive. Setting this value causes no warning.
     default: &'static str,
 }
 
@@ -23,7 +23,7 @@ const fn entry(since: &'static str, name: &'static str, default: &'static str) -
     UnsupportedDirective { name, since, default }
 }
 
-/// Directive names from newer releases, each with the name that Redstart uses.
+/// Directive names from newer Redis or Valkey releases, each paired with Redstart's name for the same directive.
 static RENAMED: &[(&str, &str)] = &[
     ("aof-rewrite-cpulist", "aof_rewrite_cpulist"),
     ("bgsave-cpulist", "bgsave_cpulist"),
@@ -83,13 +83,13 @@ static UNSUPPORTED_DIRECTIVES: &[UnsupportedDirective] = &[
     entry("Valkey", "slot-migration-max-failover-repl-bytes", "0"),
 ];
 
-/// A value that a supported directive accepts only in newer releases.
+/// A value that only newer Redis or Valkey releases accept, for a directive that Redstart supports.
 struct UnsupportedValue {
     directive: &'static str,
     value: &'static str,
     /// The part of the warning that names the release that introduced the value.
     why: &'static str,
-    /// The value to use instead. Empty for a flag that is dropped.
+    /// The supported value to use instead. Empty if the unsupported value is a flag that is simply dropped.
     fallback: &'static str,
 }
 
@@ -127,8 +127,8 @@ static UNSUPPORTED_VALUES: &[UnsupportedValue] = &[
     value(EVENTS, "V", REDIS_8, ""),
 ];
 
-/// Maps values from newer releases to the closest supported ones. Returns the new arguments and a warning, or `None` if
-/// `words` contains no such value.
+/// Replaces values that only newer Redis or Valkey releases accept by the closest supported ones. Returns the new
+/// arguments and a warning, or `None` if `words` contains no such value.
 pub(crate) fn fallback_value(directive: &str, words: &[Vec<u8>]) -> Option<(Vec<Vec<u8>>, String)> {
     let text = words.join(&b' ');
     // In `notify-keyspace-events`, each letter is a separate value.
@@ -158,7 +158,8 @@ pub(crate) fn fallback_value(directive: &str, words: &[Vec<u8>]) -> Option<(Vec<
     (!warnings.is_empty()).then(|| (mapped, warnings.join("; ")))
 }
 
-/// Maps a directive name from a newer release to the name that Redstart uses. Other names are returned unchanged.
+/// Maps a directive name from a newer Redis or Valkey release to the name that Redstart uses. Other names are returned
+/// unchanged.
 pub(crate) fn canonical_name(name: &[u8]) -> &[u8] {
     let known = RENAMED.iter().find(|(later, _)| later.as_bytes().eq_ignore_ascii_case(name));
     known.map_or(name, |(_, ours)| ours.as_bytes())

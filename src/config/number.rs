@@ -75,8 +75,8 @@ pub fn parse_memory(text: &[u8]) -> Option<i128> {
         _ => (&b""[..], rest),
     };
     let scale = unit_scale(unit)?;
-    // Reject longer numbers: they are beyond every directive's bounds or precision, and the multiplications below could
-    // overflow an `i128`.
+    // Reject numbers with too many digits: they are beyond every directive's bounds or precision, and the
+    // multiplications below could overflow an `i128`.
     if whole.len() > 24 || fraction.len() > 18 {
         return None;
     }

@@ -20,12 +20,12 @@ use super::table::{lookup, special};
 use super::values::{ConfigObsolete, Origin, RawDirective};
 use crate::base::{quote, text_file};
 
-/// Deeper nesting is assumed to be an include cycle.
+/// The maximum nesting depth of `include` lines. Deeper nesting is assumed to be an include cycle.
 const MAX_INCLUDE_DEPTH: usize = 16;
 
-/// The source name for lines from the command line.
+/// The name shown in place of a file name for configuration lines from the command line.
 pub(crate) const ARGUMENTS: &str = "the arguments";
-/// The source name for lines from standard input.
+/// The name shown in place of a file name for configuration lines from standard input.
 pub(crate) const STDIN: &str = "standard input";
 
 const BAD_DIRECTIVE: &str = "Bad directive or wrong number of arguments";
@@ -46,7 +46,7 @@ pub struct Include<'a> {
 /// message.
 pub type ReadInclude<'a> = dyn FnMut(Include<'_>) -> Result<Vec<(String, Vec<u8>)>, String> + 'a;
 
-/// The kind of process being configured.
+/// Whether the configuration is for a server or for a sentinel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Server,
@@ -62,16 +62,17 @@ fn sentinel_defaults() -> Config {
     Config { port: 26_379, protected_mode: false, save: Vec::new(), ..Config::default() }
 }
 
-/// Parser state that accumulates a configuration from any number of sources.
+/// Parser state that accumulates one configuration from files, standard input and the command line.
 pub struct Loader {
     config: Config,
     findings: Vec<Finding>,
     origins: Vec<(&'static Directive, Origin)>,
-    /// The name and index in `findings` of each obsolete directive. Its severity is decided after all lines are read.
+    /// The name of each obsolete directive found, and the index of its warning in `findings`. The final severity is
+    /// decided after all lines are read.
     obsolete: Vec<(&'static str, usize)>,
     mode: Mode,
     depth: usize,
-    /// Whether the last `save` line was in a file included by the current source.
+    /// Whether the most recent `save` line came from a file included by the text that is now being parsed.
     save_is_included: bool,
 }
 
@@ -79,7 +80,8 @@ pub struct Loader {
 #[derive(Clone, Debug)]
 pub struct LoadedConfig {
     pub config: Config,
-    /// Findings in line order, followed by those about the configuration as a whole.
+    /// The errors, warnings and notes: first those about single lines, in line order, then those about the whole
+    /// configuration.
     pub findings: Vec<Finding>,
     /// Every line that set a parameter, in reading order. A parameter may appear more than once.
     pub origins: Vec<(&'static Directive, Origin)>,
@@ -93,7 +95,8 @@ impl LoadedConfig {
     }
 }
 
-/// Parses one source into `loader`. Its lines override those of the sources parsed earlier.
+/// Parses the text of one file, of standard input or of the command line into `loader`. Its lines override those parsed
+/// earlier.
 pub fn parse_lines(text: &[u8], source: &str, loader: &mut Loader, read: &mut ReadInclude<'_>) {
     if text_file::is_utf16(text) {
         let origin = Origin { source: source.to_owned(), line: 1, text: String::new() };
@@ -163,7 +166,8 @@ impl Loader {
         self.findings.push(Finding::new(Severity::Error, origin, reason).with_suggestion(suggestion));
     }
 
-    /// Sets the directive. A value from a newer release is replaced by the closest supported value, with a warning.
+    /// Sets the directive. A value that only newer Redis or Valkey releases accept is replaced by the closest supported
+    /// value, with a warning.
     fn set_with_fallback(
         &mut self,
         directive: &'static Directive,
@@ -225,7 +229,7 @@ impl Loader {
             (b"loadmodule", [_, ..]) => self.config.loadmodule.push(kept()),
             (b"sentinel", []) => {}
             (b"sentinel", _) if self.mode == Mode::Sentinel => self.config.sentinel.push(kept()),
-            // All `sentinel` lines fail for the same reason, so report only the first.
+            // Outside sentinel mode every `sentinel` line is an error for the same reason, so report only the first.
             (b"sentinel", _) if self.findings.iter().any(|finding| finding.reason == NO_SENTINEL) => {}
             (b"sentinel", _) => return Err(NO_SENTINEL.to_owned()),
             (dotted, []) if dotted.contains(&b'.') => return Err("Module config specified without value".to_owned()),
@@ -258,7 +262,7 @@ impl Loader {
         Ok(())
     }
 
-    /// Runs the checks that need all lines, and returns the result.
+    /// Runs the checks that are possible only after all lines have been read, and returns the loaded configuration.
     pub fn finish(mut self) -> LoadedConfig {
         self.apply_obsolete_policy();
         if self.mode == Mode::Sentinel {
@@ -273,7 +277,8 @@ impl Loader {
         LoadedConfig { config: self.config, findings: self.findings, origins: self.origins }
     }
 
-    /// Warns about dataset directives and disables them, because a sentinel has no dataset.
+    /// Warns about `save`, `appendonly` and the other `DATASET_DIRECTIVES` and disables them, because a sentinel has no
+    /// dataset.
     fn ignore_dataset_directives(&mut self) {
         for (directive, origin) in &self.origins {
             if DATASET_DIRECTIVES.contains(&directive.name) {
@@ -285,7 +290,7 @@ impl Loader {
         (self.config.appendonly, self.config.replicaof, self.config.cluster_enabled) = (false, None, false);
     }
 
-    /// Adds a warning for an obsolete directive, only at its first occurrence.
+    /// Adds a warning about an obsolete directive, unless the same directive has already been reported.
     fn record_obsolete(&mut self, obsolete: &'static Obsolete, origin: &Origin) {
         if self.obsolete.iter().any(|(name, _)| *name == obsolete.name) {
             return;

@@ -58,8 +58,8 @@ fn without_comment(line: &[u8], name: &[u8], values: &[Vec<u8>]) -> Option<Repai
     let blank_then_hash = |pair: &[u8]| pair[0].is_ascii_whitespace() && pair[1] == b'#';
     let hash = line.windows(2).position(blank_then_hash)?;
     let kept = String::from_utf8(line[..hash].trim_ascii_end().to_vec()).ok()?;
-    // The line was cut at the first `#` after whitespace, which is wrong if that `#` is inside quotes. Verify that the
-    // cut line still has the same values.
+    // The comment was removed by cutting the line at the first `#` after whitespace. That cut is wrong if the `#` is
+    // inside quotes, so verify that the shortened line still has the same values.
     let values_match = quote::split_args(kept.as_bytes())?.get(1..)? == &values[..comment];
     values_match.then_some(Repair { line: kept, why: "a comment needs a line of its own" })
 }
@@ -74,7 +74,8 @@ pub(crate) fn nearest_name(name: &[u8]) -> Option<&'static str> {
 pub(crate) fn nearest<'a>(name: &[u8], known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let name = name.to_ascii_lowercase();
     let max_distance = (name.len() / 4).clamp(1, 4);
-    // The edit distance is at least the difference in length, which is much cheaper to compute.
+    // Skip names whose length differs too much. The edit distance is at least that difference, and is much slower to
+    // compute.
     let known = known.filter(|known| known.len().abs_diff(name.len()) <= max_distance);
     let ranked = known.map(|known| (distance(&name, known.to_ascii_lowercase().as_bytes()), known));
     ranked

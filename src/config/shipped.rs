@@ -18,7 +18,7 @@ fn load(text: &str) -> LoadedConfig {
     loader.finish()
 }
 
-/// Returns the example lines (`# name value`) without the comment marker.
+/// Returns the commented-out example lines (`# name value`) of `conf/redis.conf`, without the `#`.
 fn examples() -> impl Iterator<Item = &'static str> {
     let known = |line: &&str| {
         let name = line.split(' ').next().unwrap_or_default();

@@ -25,7 +25,7 @@ pub trait Choice: Copy + PartialEq + Sized + 'static {
         found.expect("every value of a choice has a name").0
     }
 
-    /// Returns all names, for an error message. `_value` is used only to infer the type.
+    /// Returns all value names of this enumeration, for an error message. `_value` is used only to infer the type.
     fn names_like(_value: Self) -> Vec<&'static str> {
         Self::NAMES.iter().map(|(name, _)| *name).collect()
     }
@@ -100,7 +100,7 @@ pub enum AppendFsync {
 }
 choice!(AppendFsync: "everysec" => Everysec, "always" => Always, "no" => No);
 
-/// `syslog-facility`.
+/// `syslog-facility`: the facility under which messages are sent to syslog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyslogFacility {
     User,
@@ -198,13 +198,14 @@ choice!(ClusterEndpointType: "ip" => Ip, "hostname" => Hostname, "unknown-endpoi
 /// `cluster-voters`: the nodes that decide whether a master has failed and elect its replacement. Redstart extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterVoters {
-    /// The masters with slots or, if there are fewer than three, an automatically chosen set of nodes.
+    /// The voters are the masters that own slots. If there are fewer than three such masters, the cluster chooses the
+    /// voting nodes automatically.
     Auto,
     Masters,
     Nodes(Vec<RunId>),
 }
 
-/// `propagation-error-behavior`: what happens when a propagated command fails.
+/// `propagation-error-behavior`: what happens when a command from the master or the AOF fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PropagationErrorBehavior {
     Ignore,
@@ -301,10 +302,10 @@ bitflags::bitflags! {
         const EXPIRED = 1 << 8;
         const EVICTED = 1 << 9;
         const STREAM = 1 << 10;
-        /// A lookup that found nothing; not part of [`NotifyFlags::ALL`].
+        /// The `keymiss` event, for a read of a missing key. Not part of [`NotifyFlags::ALL`].
         const KEY_MISS = 1 << 11;
         const MODULE = 1 << 13;
-        /// A key that did not exist before; not part of [`NotifyFlags::ALL`].
+        /// The `new` event, for the creation of a key. Not part of [`NotifyFlags::ALL`].
         const NEW = 1 << 14;
         /// The event classes selected by the letter `A`.
         const ALL = 0b0010_0111_1111_1100;
@@ -314,7 +315,8 @@ bitflags::bitflags! {
 impl NotifyFlags {
     pub const NONE: NotifyFlags = NotifyFlags::empty();
 
-    /// The event class letters, in output order. They are omitted from the output when `A` is printed.
+    /// The letters of the event classes, in the order in which CONFIG GET prints them. They are omitted when it prints
+    /// `A`.
     const MEMBERS: [(u8, NotifyFlags); 11] = [
         (b'g', NotifyFlags::GENERIC),
         (b'$', NotifyFlags::STRING),
@@ -371,7 +373,7 @@ pub struct ShutdownFlags {
 }
 
 impl ShutdownFlags {
-    /// The accepted flag names, in output order.
+    /// The accepted flag names, in the order in which CONFIG GET prints them.
     pub const NAMES: [&'static str; 5] = ["default", "save", "nosave", "now", "force"];
 
     /// Parses and combines the flags in `words`. Returns `None` if `words` is empty or contains an unknown flag.

@@ -1,7 +1,7 @@
-//! [`Arena`]: the [`Blocks`] of one large collection, with incremental defragmentation.
+//! [`Arena`]: the slab allocator ([`Blocks`]) of one large collection, with incremental defragmentation.
 //!
-//! The arena tracks how much space removed records have left unused. It steps the owner through its table one bucket at
-//! a time, so that the owner can move records out of sparse pages.
+//! The arena tracks how much space removed records have left unused. During a defragmentation pass it walks the
+//! collection's hash table one bucket at a time, and the collection moves each bucket's records out of sparse pages.
 //!
 //! Invariants: after a pass that left space unused, no new pass starts until the unused space grows.
 //!
@@ -23,27 +23,28 @@ pub struct Arena {
     /// The peak number of bytes in use. Updated only when a block is freed.
     peak: usize,
     pass: Option<Pass>,
-    /// The spare bytes that the last pass could not reclaim, less any that have been reused since.
+    /// The unused bytes that the last defragmentation pass could not reclaim, minus any that have been reused since.
     unreclaimed: usize,
 }
 
-/// A defragmentation pass. It scans the table twice: first to move records from sparse pages into fuller ones, then to
-/// move them out of the chunks that are to be released.
+/// A defragmentation pass over an arena. It scans the collection's hash table twice. The first scan moves records from
+/// sparse pages into fuller ones. The second moves them out of the chunks that are to be released.
 struct Pass {
-    /// The SCAN cursor, or `None` after the last bucket.
+    /// The SCAN cursor into the collection's hash table, or `None` after the last bucket.
     cursor: Option<u64>,
     boundary: EvacuationBoundary,
-    /// The bytes in use at the start of the pass.
+    /// The arena bytes in use at the start of this defragmentation pass.
     used: usize,
-    /// Whether many records were added or removed during the pass. If so, the remaining spare bytes may still be
-    /// reclaimable: removals leave gaps that the pass has missed, and insertions keep chunks in use.
+    /// Whether many records were added or removed during this defragmentation pass. If so, another pass may reclaim
+    /// more space: removals leave gaps that this pass has missed, and insertions keep chunks in use.
     is_disturbed: bool,
 }
 
 impl Pass {
     #[inline]
     fn record_usage(&mut self, used: usize) {
-        // Allow a change of one sixteenth, plus `SMALL_MAX` for the temporary copy of a block that is being moved.
+        // Tolerate a change in used bytes of one sixteenth, plus `SMALL_MAX` for the temporary copy of a block being
+        // moved.
         self.is_disturbed |= self.used.abs_diff(used) > self.used / 16 + SMALL_MAX;
     }
 }
@@ -51,7 +52,7 @@ impl Pass {
 /// Scratch space and statistics shared by all defragmentation passes.
 #[derive(Default)]
 pub struct DefragContext {
-    /// The records of one bucket.
+    /// The records of the hash table bucket that is being defragmented.
     pub bucket: Vec<Handle>,
     /// `scanned` counts the records visited, and `moved` those that were relocated.
     pub scanned: u64,
@@ -68,7 +69,7 @@ impl DefragContext {
     }
 }
 
-/// The next defragmentation action for the arena's owner.
+/// The next defragmentation action for the collection that owns the arena.
 pub(super) enum Step {
     /// Move all records to the global allocator and drop the arena.
     DropArena,
@@ -116,14 +117,14 @@ impl Arena {
         self.blocks.held_bytes()
     }
 
-    /// Returns the bytes left unused by removed records. Capacity that has never been used does not count.
+    /// Returns the bytes that removed records have left unused. Capacity that has never been used is not included.
     #[inline]
     pub(super) fn spare_bytes(&self) -> usize {
         self.peak.min(self.blocks.held_bytes()).saturating_sub(self.blocks.used_bytes())
     }
 
-    /// Returns the next defragmentation step. Returns `None` if the spare bytes are below `percent` percent of the used
-    /// bytes, or cannot be reclaimed.
+    /// Returns the next defragmentation step. Returns `None` if the bytes left unused by removed records are below
+    /// `percent` percent of the used bytes, or cannot be reclaimed.
     pub(super) fn next_step(&mut self, table: &Table, percent: usize, moves: &mut DefragContext) -> Option<Step> {
         let spare = self.spare_bytes();
         if table.len() < MIN_RECORDS && spare > 0 {

@@ -37,16 +37,19 @@ use std::ptr::NonNull;
 
 pub use compact::EvacuationBoundary;
 
-/// The maximum size of a block that is allocated from a page.
+/// The maximum size of a block that is allocated from an arena page. Larger blocks come from the global allocator.
 pub(crate) const SMALL_MAX: usize = 512;
 /// The size and alignment of a page, in bytes.
 const PAGE: usize = 16 * 1024;
-/// The maximum number of pages in a chunk: 512 KiB, well below a huge page.
+/// The maximum number of pages in a chunk, the unit that the arena obtains from the global allocator. That is 512 KiB,
+/// well below a huge page.
 const CHUNK_PAGES_MAX: usize = 32;
-/// An empty chunk is kept if releasing it would leave fewer free pages than this.
+/// An empty chunk is not returned to the global allocator if that would leave the arena with fewer free pages than
+/// this.
 const SPARE_PAGES: usize = 4;
 const ALIGN: usize = 8;
-/// Size classes are numbered by their size in units of 8 bytes; the first two do not exist.
+/// The length of arrays indexed by size class. A class's index is its block size divided by 8, so indexes 0 and 1 are
+/// unused.
 const CLASSES: usize = SMALL_MAX / 8 + 1;
 const SMALLEST_CLASS: usize = 2;
 const HEAD: usize = size_of::<PageHeader>();
@@ -56,9 +59,9 @@ const _: () = assert!(HEAD == 32 && PAGE <= 1 << 16);
 pub struct Blocks {
     /// For each size class, the head of a circular list of the pages that have free blocks.
     pages: [Option<Page>; CLASSES],
-    /// The chunks, indexed by number. `None` marks a released chunk.
+    /// The chunks (groups of pages from the global allocator), indexed by chunk number. `None` marks a released chunk.
     chunks: Vec<Option<Chunk>>,
-    /// The numbers of released chunks, for reuse.
+    /// The indexes in `chunks` of released chunks, to be reused for new ones.
     vacant: Vec<u32>,
     /// A bitset of the chunks that have a free page. All words before index `lowest_room` are zero.
     chunks_with_room: Vec<u64>,
@@ -188,7 +191,8 @@ impl Blocks {
     unsafe fn free_large(&mut self, block: NonNull<u8>, size: usize) {
         self.large_bytes -= size;
         self.large_blocks -= 1;
-        // SAFETY: allocated by `alloc_large` for the same size: above SMALL_MAX every size is a class of its own.
+        // SAFETY: `alloc_large` allocated the block with the same layout. The caller passes a size of the same size
+        // class, and above `SMALL_MAX` each class has only one size.
         unsafe { dealloc(block.as_ptr(), large_layout(size)) }
     }
 
@@ -249,7 +253,8 @@ impl Blocks {
         }
     }
 
-    /// Releases all spare chunks except one small one. Called when the last small block has been freed.
+    /// Returns all empty chunks to the global allocator, except one small chunk. Called when the last block in any page
+    /// has been freed.
     fn release_spares(&mut self) {
         let is_small = |chunk: &Option<Chunk>| chunk.as_ref().is_some_and(|chunk| chunk.pages as usize <= SPARE_PAGES);
         let kept = self.chunks.iter().position(is_small);
@@ -300,7 +305,7 @@ impl Blocks {
         }
     }
 
-    /// Inserts an unlinked page at the front of its class's list.
+    /// Inserts a page that is in no list at the front of its size class's list of pages with free blocks.
     #[inline(never)]
     fn link_first(&mut self, class: usize, page: Page) {
         match self.pages[class] {
@@ -346,8 +351,8 @@ impl Drop for Blocks {
     }
 }
 
-/// Blocks of any size from the global allocator, linked in a circular list and freed on drop. The list lets an owner
-/// free its few large blocks without visiting its many small ones.
+/// Blocks of any size from the global allocator, linked in a circular list and freed on drop. With this list, a
+/// collection can free its few large blocks without visiting its many small ones.
 #[derive(Default)]
 pub struct LargeBlocks {
     first: Option<NonNull<Link>>,
@@ -396,7 +401,7 @@ impl LargeBlocks {
         self.first = Some(link);
         self.count += 1;
         self.bytes += layout.size();
-        // SAFETY: the block follows the link in the same allocation.
+        // SAFETY: the block follows its `Link` header in the same allocation.
         unsafe { link.add(1) }.cast()
     }
 
@@ -406,7 +411,7 @@ impl LargeBlocks {
     /// `block` must be a live allocation from this `LargeBlocks`, and must not be used afterwards.
     #[cold]
     pub unsafe fn free(&mut self, block: NonNull<u8>) {
-        // SAFETY: every block returned by `alloc` is preceded by a link.
+        // SAFETY: every block returned by `alloc` is preceded by a `Link` header.
         let link: NonNull<Link> = unsafe { block.cast::<Link>().sub(1) };
         // SAFETY: the link is live, and its neighbours are live links or the link itself.
         let layout = unsafe {
@@ -498,12 +503,13 @@ impl Page {
         }
         // SAFETY: the free list holds offsets of blocks of this page.
         let block = unsafe { self.0.cast::<u8>().add(offset as usize) };
-        // SAFETY: `put_block` left the next offset in the block; blocks are aligned to 8.
+        // SAFETY: `put_block` stored the offset of the next free block at the start of this one, and blocks are 8-byte
+        // aligned.
         head.free = unsafe { block.cast::<u16>().read() };
         (block, is_full)
     }
 
-    /// Returns a block to the page. Returns the number of live blocks and the page's capacity.
+    /// Adds a freed block to the page's free list. Returns the number of blocks still in use and the page's capacity.
     #[inline]
     fn put_block(self, block: NonNull<u8>) -> (u16, u16) {
         // SAFETY: a `Page` always points to an initialised header, and no other reference to the header exists.

@@ -38,9 +38,9 @@ use crate::base::copy;
 use crate::base::hash::HashSeed;
 use crate::base::rng::Rng;
 
-/// The minimum number of records at which an arena is considered.
+/// The minimum number of records at which a dict may move its records from the global allocator to its own arena.
 const ARENA_LEN: usize = 1000;
-/// The number of records at which the dict always migrates to an arena.
+/// The number of records at which a dict always moves its records from the global allocator to its own arena.
 const ARENA_ALWAYS: usize = 8192;
 /// The size of an arena page in bytes.
 const PAGE: usize = 16 * 1024;
@@ -52,10 +52,10 @@ pub struct Dict {
     table: Table,
     seed: HashSeed,
     arena: Option<Box<Arena>>,
-    /// Bytes in blocks of up to `SMALL_MAX` from the global allocator.
+    /// The total size of the small records (up to `SMALL_MAX` bytes each) that come from the global allocator.
     small_bytes: usize,
     large: LargeBlocks,
-    /// A bitmap of the small size classes used so far.
+    /// A bitmap of the arena size classes that this dict's records have fallen into so far.
     classes: u64,
     has_payloads: bool,
 }
@@ -71,7 +71,7 @@ impl Dict {
         Dict::of_kind(seed, false)
     }
 
-    /// Returns an empty dict of the same kind and with the same seed.
+    /// Returns an empty dict with the same hash seed, which stores payloads only if this one does.
     pub(crate) fn empty_like(&self) -> Dict {
         Dict::of_kind(self.seed, self.has_payloads)
     }
@@ -104,7 +104,7 @@ impl Dict {
         self.seed.hash(key)
     }
 
-    /// Returns the payload of a key, which is empty in a keys-only dict.
+    /// Returns the value (payload) stored with `key`. In a keys-only dict, that value is empty.
     #[inline]
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
         self.get_hashed(self.hash(key), key)
@@ -242,8 +242,8 @@ impl Dict {
         self.arena.as_ref().map_or(0, |arena| arena.spare_bytes())
     }
 
-    /// Runs one defragmentation step if the spare bytes are at least `percent` percent of the used bytes. Returns false
-    /// if there is nothing to do.
+    /// Runs one defragmentation step if the arena bytes left unused by removed records are at least `percent` percent
+    /// of the used bytes. Returns false if there is nothing to do.
     pub(crate) fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool {
         let Some(arena) = &mut self.arena else { return false };
         match arena.next_step(&self.table, percent, moves) {
@@ -342,7 +342,8 @@ impl Dict {
         let len = unsafe { Record::of(handle_of(at)) }.len(self.has_payloads);
         let size = Blocks::class_size(len);
         if len > SMALL_MAX {
-            // SAFETY: a record of this length was allocated from `large`, and it is no longer in use.
+            // SAFETY: a record longer than `SMALL_MAX` was allocated from `self.large`, and this one is no longer in
+            // use.
             return unsafe { self.large.free(at) };
         }
         if let Some(arena) = &mut self.arena {
@@ -355,7 +356,8 @@ impl Dict {
         unsafe { dealloc(at.as_ptr(), layout(size)) }
     }
 
-    /// Migrates the records to an arena if that is now worthwhile.
+    /// Moves the records from the global allocator to an arena, if there are now enough of them for that to save
+    /// memory.
     #[cold]
     fn consider_arena(&mut self) {
         let pages = self.classes.count_ones() as usize;
@@ -383,7 +385,7 @@ impl Dict {
         self.arena = Some(arena);
     }
 
-    /// Migrates the records back to the global allocator.
+    /// Moves the records from the arena back to the global allocator.
     fn leave_arena(&mut self) {
         let (arena, mut table) = (self.arena.take(), std::mem::take(&mut self.table));
         table.remap(|handle| {
@@ -448,7 +450,8 @@ impl<'a> Iterator for Iter<'a> {
     }
 }
 
-/// A record borrowed from its dict. The record does not store whether it has a payload; the dict does.
+/// A record (a key and an optional payload) borrowed from its dict. Only the dict knows whether its records have
+/// payloads.
 #[derive(Clone, Copy)]
 struct Record<'a> {
     at: NonNull<u8>,
@@ -526,7 +529,7 @@ fn prefixed_len(bytes: &[u8]) -> usize {
 }
 
 /// # Safety
-/// `at` must be writable for the `prefixed_len` of both parts and must overlap neither.
+/// `at` must be writable for the combined `prefixed_len` of `key` and `payload`, and must overlap neither of them.
 #[inline]
 unsafe fn write_record(at: NonNull<u8>, key: &[u8], payload: Option<&[u8]>) {
     // SAFETY: guaranteed by the caller.

@@ -27,7 +27,7 @@ pub(super) use walk::{after, find};
 use crate::base::hash::HashSeed;
 use crate::base::{copy, num};
 
-/// The byte offset of an element in a packed sequence. Valid until the sequence is modified before that offset.
+/// The byte offset of an element in a listpack. It stays valid until the bytes before that offset are modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pos(pub(super) u32);
 
@@ -46,7 +46,7 @@ impl Pos {
 /// A buffer large enough for any `i64` in decimal.
 pub type DigitBuf = [u8; 24];
 
-/// An element of a packed collection.
+/// An element of a listpack: an integer or a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Elem<'a> {
     Int(i64),
@@ -66,14 +66,15 @@ impl<'a> Elem<'a> {
         }
     }
 
-    /// Returns the element as [`Elem::parse`] would produce it. Hash tables store integers as strings, and files may do
-    /// so too.
+    /// Returns the element as [`Elem::parse`] would produce it, so that a string of a decimal integer becomes an `Int`.
+    /// Hash tables store integers as strings, and RDB files may do so too.
     #[inline(always)]
     pub(crate) fn canonical(self) -> Elem<'a> {
         if let Elem::Str(string) = self { Elem::parse(string) } else { self }
     }
 
-    /// Hashes the element. An `Int` and its decimal `Str` hash differently, so compare only canonical elements.
+    /// Hashes the element. An `Int` and the `Str` of the same number hash differently, so first normalize the element
+    /// with `canonical`.
     #[inline(always)]
     pub fn hash(self, seed: &HashSeed) -> u64 {
         match self {
@@ -140,7 +141,7 @@ impl<'a> Elem<'a> {
     }
 }
 
-/// A search string, parsed as an integer once instead of once per comparison.
+/// A string to search for in a listpack. It is parsed as an integer once, instead of once per comparison.
 #[derive(Clone, Copy)]
 pub struct Needle<'a> {
     string: &'a [u8],
@@ -306,7 +307,7 @@ fn wide_int(head: u8, bytes: &[u8]) -> Option<(i64, NonZeroUsize)> {
     Some((value, NonZeroUsize::new(len)?))
 }
 
-/// Returns the encoded length of the element at the start of `bytes`, which must be valid.
+/// Returns the encoded length of the element at the start of `bytes`. The element must be validly encoded.
 #[inline]
 pub(super) fn skip(bytes: &[u8]) -> usize {
     match bytes[0] {
@@ -341,14 +342,14 @@ fn skip_long(head: u8, bytes: &[u8]) -> usize {
     }
 }
 
-/// Fast path for validation: returns the encoded length of the first element if it is shorter than 32 bytes and
-/// evidently canonical, meaning identical to the result of [`Elem::parse`] and [`encode`]. `None` means that the slow
-/// path must decide.
+/// Fast path for listpack validation. Returns the encoded length of the first element if it is shorter than 32 bytes
+/// and certain to be canonical (encoded as [`Elem::parse`] and [`encode`] would encode it). Returns `None` if the
+/// caller must decode the element to decide.
 #[inline(always)]
 pub(super) fn canonical_len(bytes: &[u8; 32]) -> Option<usize> {
     let word = i64::from_le_bytes(*bytes.first_chunk().expect("32 bytes contain an 8-byte chunk"));
-    // Returns true if the `bits`-bit integer after the header byte is too large for `fewer` bits, so that no shorter
-    // encoding exists.
+    // Returns true if the `bits`-bit integer after the header byte does not fit in `fewer` bits. In that case it has no
+    // shorter encoding.
     let needs = |bits: u32, fewer: u32| !matches!(word << (56 - bits) >> (64 - bits) >> (fewer - 1), 0 | -1);
     match bytes[0] {
         head @ 0x80..=0x9e => {

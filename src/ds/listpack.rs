@@ -43,7 +43,8 @@ impl Default for Listpack {
 
 /// Returns the size of the back-length for an element whose encoding has `len` bytes.
 ///
-/// As in Redis 7.0, the largest value that would fit in 2, 3 or 4 bytes uses one byte more. See [`AMBIGUOUS_LENGTHS`].
+/// As in Redis 7.0, the largest length that would fit in a back-length of 2, 3 or 4 bytes is stored with one extra
+/// byte. See [`AMBIGUOUS_LENGTHS`].
 #[inline]
 fn backlen_width(len: usize) -> usize {
     match len {
@@ -59,7 +60,8 @@ fn backlen_width(len: usize) -> usize {
 /// RDB version does not say which encoding a file uses.
 pub(crate) const AMBIGUOUS_LENGTHS: [usize; 3] = [16_383, 2_097_151, 268_435_455];
 
-/// Returns true if one of the encoded elements in `run` has one of the [`AMBIGUOUS_LENGTHS`].
+/// Returns true if an element in `run` has a length whose back-length differs between Redis releases (see
+/// [`AMBIGUOUS_LENGTHS`]).
 pub(crate) fn has_ambiguous_element(mut run: &[u8]) -> bool {
     while run.len() >= AMBIGUOUS_LENGTHS[0] {
         let len = element::skip(run);
@@ -74,7 +76,8 @@ pub(crate) fn has_ambiguous_element(mut run: &[u8]) -> bool {
 /// The maximum size of a back-length in bytes.
 pub(crate) const MAX_BACKLEN_WIDTH: usize = 5;
 
-/// Elements shorter than this are copied with a fixed-size copy, which includes some trailing bytes.
+/// An element shorter than this is copied by copying exactly this many bytes, which avoids a `memcpy` call. The excess
+/// bytes are overwritten later.
 const SHORT_COPY: usize = 32;
 
 #[inline]
@@ -118,7 +121,7 @@ impl Listpack {
         Listpack { bytes: EMPTY.to_vec() }
     }
 
-    /// Wraps bytes that came from [`Listpack::into_bytes`]. Bytes from other sources must go through [`Reader`].
+    /// Wraps bytes that came from [`Listpack::into_bytes`]. Bytes from other sources must be validated with [`Reader`].
     pub fn from_bytes(bytes: Vec<u8>) -> Listpack {
         debug_assert!(Listpack::validate(&bytes));
         Listpack { bytes }

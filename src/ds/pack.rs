@@ -54,7 +54,7 @@ impl ForwardListpack {
         ForwardListpack { bytes }
     }
 
-    /// Creates a listpack from a run of `count` encoded elements.
+    /// Creates a listpack from `run`, which holds `count` encoded elements without a header.
     pub(super) fn from_run(run: &[u8], count: usize) -> ForwardListpack {
         let mut pack = ForwardListpack::with_capacity(run.len());
         pack.bytes.extend_from_slice(run);

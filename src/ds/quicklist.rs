@@ -32,8 +32,8 @@ pub enum End {
 /// The size limits and compression settings for the nodes of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeLimits {
-    /// If positive, the maximum number of elements per node, which is also limited to `SAFE_BYTES`. Values from -1 to
-    /// -5 select a node size of 4 to 64 KiB.
+    /// The value of `list-max-listpack-size`. A positive value is the maximum number of elements per node, and a node
+    /// is then also limited to `SAFE_BYTES` bytes. Values from -1 to -5 select a node size of 4 to 64 KiB.
     pub fill: i32,
     /// The number of nodes at each end that are never compressed. 0 disables compression.
     pub depth: usize,
@@ -77,7 +77,7 @@ impl Removed {
         self.0.iter().map(VecDeque::len).sum()
     }
 
-    /// Estimates the heap usage in bytes from one node of each chunk.
+    /// Estimates the heap usage of the removed nodes in bytes, by sampling the first node of each `VecDeque`.
     pub fn memory(&self) -> usize {
         let of_chunk = |nodes: &VecDeque<Node>| nodes.front().map_or(0, Node::capacity) * nodes.len();
         self.0.iter().map(of_chunk).sum()
@@ -92,7 +92,8 @@ pub struct Quicklist {
     tail: Vec<u32>,
 }
 
-/// The offsets of the last node's elements are cached in `tail` only if at least this many remain.
+/// After a pop from the right, the offsets of the last node's elements stay cached in `Quicklist::tail` only if at
+/// least this many elements remain in that node.
 const MIN_CACHED_OFFSETS: usize = 8;
 
 impl Quicklist {
@@ -202,8 +203,8 @@ impl Quicklist {
             self.push(End::Right, elem);
             run = &run[len..];
             if limits.plain_threshold <= limits.bytes() {
-                // The plain-node threshold is so low that any element might need a node of its own. Skip the bulk copy
-                // and push the elements one by one.
+                // `plain_threshold` is so low that any element might be large enough to need a node of its own. Skip
+                // the bulk copy and push the elements one by one.
                 continue;
             }
             let (mut bytes, mut count) = (0, 0);
@@ -228,8 +229,8 @@ impl Quicklist {
     fn add_node(&mut self, end: End, elem: Elem<'_>) {
         let node =
             if element::encoded_len(elem) < self.target_node_bytes() { self.fresh_node() } else { Node::default() };
-        // Clear the offsets cached in `tail` even when adding at the front: the old front node may also be the last
-        // node, and shrinking it can move its elements.
+        // `tail` caches the element offsets of the last node. Clear it even when adding at the front: the old front
+        // node may also be the last node, and shrinking that node can move its elements.
         if self.nodes.edit_end(end, Node::shrink).is_some() || end == End::Right {
             self.tail.clear();
         }
@@ -272,7 +273,8 @@ impl Quicklist {
         self.compress_ends();
     }
 
-    /// Pops the buffer position of the last element from `tail`, refilling `tail` first if it is empty.
+    /// Takes the buffer position of the list's last element from the offset cache `tail`. If the cache is empty, first
+    /// refills it from the last node.
     #[inline]
     fn pop_last_pos(&mut self) -> Option<usize> {
         if let Some(pos) = self.tail.pop() {
@@ -320,8 +322,8 @@ impl Quicklist {
                 let mut first = Some(within + 1);
                 for node in self.nodes.leftwards(node) {
                     let run = node.elements(&mut scratch);
-                    // Most backward walks stop early, so compute the offsets of the nearest elements first and the
-                    // others only if needed.
+                    // Walking backwards needs the elements' offsets. Most walks stop early, so compute the offsets of
+                    // the nearest elements first and the others only if needed.
                     let (near, end) = first.take().map_or((run.len(), run.len()), |count| {
                         let near = node.offset_among(run, count.saturating_sub(NEAR));
                         (near, element::after(run, near, count.min(NEAR)))
@@ -351,7 +353,7 @@ impl Quicklist {
         Ok(())
     }
 
-    /// Returns true if `test` holds for the encoded elements of a node with at least `min_bytes`.
+    /// Returns true if any node has at least `min_bytes` bytes and `test` returns true for its encoded elements.
     pub(crate) fn any_large_node(&self, min_bytes: usize, test: impl Fn(&[u8]) -> bool) -> bool {
         let mut scratch = Vec::new();
         self.nodes.iter().any(|node| node.size() >= min_bytes && test(node.elements(&mut scratch)))
@@ -467,7 +469,7 @@ impl Quicklist {
             return Removed::default();
         }
         let (first, within) = self.locate(index);
-        // The location of the first element after the removed range.
+        // Find the first element after the removed range: its node, and its index within that node.
         let (end, rest) = if index + left == self.len { (self.nodes.len(), 0) } else { self.locate(index + left) };
         self.tail.clear();
         self.len -= left;
@@ -526,7 +528,8 @@ impl Quicklist {
         self.limits.depth > 0 && at >= self.limits.depth && at + self.limits.depth < self.nodes.len()
     }
 
-    /// Compresses or decompresses the nodes from `first` to `last`, as their distance from the ends requires.
+    /// Compresses or decompresses the nodes from `first` to `last`, so that only nodes beyond `list-compress-depth`
+    /// from both ends are compressed.
     fn compress_around(&mut self, first: usize, last: usize) {
         if self.limits.depth == 0 || self.nodes.is_empty() {
             return;
@@ -537,8 +540,8 @@ impl Quicklist {
         }
     }
 
-    /// Updates the compression of the nodes that crossed the depth boundary after one node was added or removed at an
-    /// end.
+    /// Compresses or decompresses the nodes that moved across `list-compress-depth` when one node was added or removed
+    /// at an end of the list.
     fn compress_ends(&mut self) {
         let (depth, len) = (self.limits.depth, self.nodes.len());
         if depth == 0 {
@@ -551,7 +554,8 @@ impl Quicklist {
         }
     }
 
-    /// Updates the compression of the outer nodes at both ends after nodes were added or removed anywhere.
+    /// Compresses or decompresses the nodes near both ends of the list according to `list-compress-depth`, after nodes
+    /// were added or removed anywhere.
     fn compress_sides(&mut self) {
         let (depth, len) = (self.limits.depth, self.nodes.len());
         if depth > 0 && len > 0 {
@@ -592,7 +596,7 @@ pub struct PackRun<'a> {
 }
 
 impl<'a> PackRun<'a> {
-    /// Returns a run of all the elements of `pack`.
+    /// Returns a view of all the encoded elements of `pack`.
     pub fn of(pack: ForwardListpackRef<'a>) -> PackRun<'a> {
         PackRun { elements: pack.run(), count: pack.len(), is_plain: false }
     }

@@ -43,33 +43,37 @@ use std::ptr::NonNull;
 
 pub use walk::{Iter, TableStats};
 
-/// The load factor above which a bucket is split, in eighths of an entry per bucket.
+/// The load factor above which a bucket is split, in eighths of an entry per bucket (62 means 7.75 entries).
 ///
-/// It trades memory against entries in overflow nodes, which cost a second cache miss. Measured at 0.6 / 1.0 / 1.2
-/// million entries: 56 gives 10.6 / 10.3 / 10.6 bytes per entry with 13 / 10 / 13 % in overflow nodes, 62 gives 10.0 /
-/// 9.6 / 10.0 with 15 / 12 / 15 %, and 68 gives 9.4 / 9.4 / 9.4 with 17 / 18 / 17 %. The differences in lookup time are
-/// within noise.
+/// A higher value saves memory but puts more entries in overflow nodes, which cost a second cache miss. Measured at 0.6
+/// / 1.0 / 1.2 million entries: 56 gives 10.6 / 10.3 / 10.6 bytes per entry with 13 / 10 / 13 % in overflow nodes, 62
+/// gives 10.0 / 9.6 / 10.0 with 15 / 12 / 15 %, and 68 gives 9.4 / 9.4 / 9.4 with 17 / 18 / 17 %. The differences in
+/// lookup time are within noise.
 const LOAD_EIGHTHS: usize = 62;
-/// Buckets are merged when the number of entries falls below this many eighths of the split threshold.
+/// The table shrinks by merging buckets when it has fewer than `SHRINK_EIGHTHS / 8` times the entries at which it would
+/// grow.
 const SHRINK_EIGHTHS: usize = 5;
-/// While resizing is paused, the table still splits once it reaches this multiple of its split threshold.
+/// While resizing is paused, the table still grows once it has this many times the entries at which it would normally
+/// grow.
 const FORCE_RESIZE_FACTOR: usize = 3;
-/// Buckets per segment.
+/// The number of buckets per segment. The bucket array is allocated in segments, so that growing it does not copy every
+/// bucket.
 const SEGMENT: usize = 1024;
 const BUCKET_BYTES: usize = 64;
 /// The maximum number of buckets, limited by the 32 hash bits that select a bucket.
 const BUCKETS_MAX: usize = 1 << 31;
-/// Lanes of a full-sized node; the last one doubles as the child pointer.
+/// The number of entry slots (lanes) in a bucket or a full-sized overflow node. If the node overflows, its last lane
+/// points to the next node instead.
 const LANES: usize = 9;
 const LAST: usize = LANES - 1;
 const ALL_LANES: u32 = (1 << LANES) - 1;
-/// Offsets within a node.
+/// The byte offsets of the fields within a bucket or overflow node.
 const META: usize = 9;
 const HANDLES: usize = 10;
 const CHAINED: u8 = 0x80;
 const MISSING_LANES: u8 = 0x0f;
 
-/// The value stored in the table: a non-zero 48-bit number.
+/// The value stored in the table: a non-zero 48-bit number, usually the address of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Handle(NonZeroU64);
 
@@ -99,7 +103,8 @@ impl Handle {
 pub struct Slot {
     handle: Handle,
     bucket: u32,
-    /// The node's depth in the chain and the lane within it, as `depth << 4 | lane`.
+    /// The position within the bucket's chain, as `depth << 4 | lane`. `depth` selects the node (0 is the bucket
+    /// itself), and `lane` selects the entry within that node.
     position: u32,
 }
 
@@ -118,15 +123,15 @@ impl Slot {
 
 /// A linear hash table of handles. See the module documentation.
 pub struct Table {
-    /// The first segment; dangling while `first_capacity` is 0.
+    /// The first segment of the bucket array. The pointer is dangling while `first_capacity` is 0.
     first: NonNull<u8>,
-    /// All further segments, each of full size.
+    /// The other segments of the bucket array, each with `SEGMENT` buckets.
     rest: Vec<NonNull<u8>>,
     len: usize,
     overflow_bytes: usize,
     /// The number of buckets (N in the module documentation).
     buckets: u32,
-    /// The smallest `2^k - 1` that is at least `buckets - 1`.
+    /// The mask that selects a bucket from a hash: the smallest `2^k - 1` that is at least `buckets - 1`.
     mask: u32,
     first_capacity: u16,
     resize_paused: bool,
@@ -177,8 +182,8 @@ impl Table {
         segments + self.overflow_bytes + self.rest.capacity() * size_of::<NonNull<u8>>()
     }
 
-    /// Returns the approximate cost of dropping the table, in calls to `free`. This counts each overflow node and
-    /// segment, plus the scan of all buckets for overflow nodes.
+    /// Returns the approximate cost of dropping the table, in calls to `free`. It includes each overflow node, each
+    /// segment of the bucket array, and the scan of all buckets to find the overflow nodes.
     pub fn free_effort(&self) -> usize {
         const NODE_BYTES: usize = 40;
         const BUCKETS_PER_FREE: usize = 2;
@@ -229,8 +234,8 @@ impl Table {
         old
     }
 
-    /// Inserts an entry without checking for duplicates. `rehash` must return the hash of any entry in the table; a
-    /// split calls it for about two buckets' worth of entries.
+    /// Inserts an entry without checking for duplicates. `rehash` must return the hash of any entry in the table. If
+    /// the insert splits a bucket, `rehash` is called for about two buckets' worth of entries.
     #[inline]
     pub fn insert(&mut self, hash: u64, handle: Handle, rehash: impl Fn(Handle) -> u64) {
         if self.len >= split_point(self.buckets as usize) {
@@ -264,14 +269,14 @@ impl Table {
         handle
     }
 
-    /// Pauses or resumes resizing, to limit copy-on-write while a forked child is running. A paused table never merges,
-    /// and splits only at three times the normal load.
+    /// Pauses or resumes resizing, to limit copy-on-write while a forked child is running. A paused table never
+    /// shrinks, and grows only at three times the normal load.
     pub fn set_resize_paused(&mut self, paused: bool) {
         self.resize_paused = paused;
     }
 
-    /// Performs up to `steps` pending splits or merges, for example after resizing was paused. Returns true if more
-    /// remain.
+    /// Performs up to `steps` pending bucket splits or merges, for example after resizing was paused. Returns true if
+    /// more remain.
     pub fn rebalance(&mut self, steps: usize, rehash: impl Fn(Handle) -> u64) -> bool {
         if self.resize_paused {
             return false;
@@ -316,17 +321,17 @@ impl Table {
         }
     }
 
-    /// Prefetches the first entry with a matching tag, or the overflow node if there is none. This is step two of a
-    /// batched lookup, once the bucket is in the cache.
+    /// Prefetches the bucket's first entry whose 8-bit hash tag matches `hash`. If no tag matches, prefetches the
+    /// overflow node. This is step two of a batched lookup, after `prefetch_bucket`.
     #[inline]
     pub(crate) fn prefetch_candidates(&self, hash: u64) {
         if self.buckets == 0 {
             return;
         }
         let node = self.bucket(self.index(hash));
-        // Branch-free, because the bucket may still be loading: a misprediction would stall on it and delay all later
-        // prefetches. Without a match the last lane is used, which in a chained bucket holds the overflow node's
-        // address.
+        // Avoid a branch: the bucket may still be loading, so a misprediction would stall and delay all later
+        // prefetches. If no tag matches, use the bucket's last slot, which holds the address of the overflow node if
+        // there is one.
         let lane = (node.lanes_with(tag_of(hash)).trailing_zeros() as usize).min(LAST);
         prefetch(node.handle_bits(lane));
     }
@@ -365,8 +370,8 @@ impl Table {
         node
     }
 
-    /// Grows the table when an insert reaches the split threshold. Splits at most two buckets, so a table catches up
-    /// after a pause without making any insert slow.
+    /// Grows the table when an insert reaches the maximum load. Splits at most two buckets per call, so that after
+    /// resizing was paused the table catches up without making any insert slow.
     #[inline(never)]
     fn grow(&mut self, rehash: impl Fn(Handle) -> u64) {
         if self.resize_paused && self.buckets > 0 && self.len < split_point(self.buckets as usize) * FORCE_RESIZE_FACTOR
@@ -379,11 +384,11 @@ impl Table {
         }
     }
 
-    /// Appends a bucket and moves the entries that now hash to it.
+    /// Appends a bucket, and moves into it the entries of one old bucket that now hash to the new one.
     ///
-    /// Rehashing the entries of the old bucket would cost one cache miss each. Because the order of splits is known,
-    /// each split prefetches the entries of the next bucket to split and the cache line of the one after it, several
-    /// inserts in advance.
+    /// Rehashing the old bucket's entries would cost one cache miss each. But buckets split in a fixed order, so each
+    /// split prefetches for the following splits, several inserts in advance: the entries of the next bucket, and the
+    /// cache line of the bucket after that.
     fn split(&mut self, rehash: &impl Fn(Handle) -> u64) {
         let new = self.buckets as usize;
         if new == 0 {
@@ -425,7 +430,7 @@ impl Table {
         after_next.prefetch();
     }
 
-    /// Performs up to `steps` merges while the table is below the merge threshold.
+    /// Performs up to `steps` bucket merges while the table has fewer entries than its `merge_point`.
     fn rebalance_down(&mut self, steps: usize) {
         for _ in 0..steps {
             if self.buckets <= 1 || self.len >= merge_point(self.buckets as usize) {
@@ -435,7 +440,7 @@ impl Table {
         }
     }
 
-    /// Moves the entries of the last bucket back to the one it was split from.
+    /// Moves the entries of the last bucket back to the bucket from which it was split.
     fn merge(&mut self) {
         let last = self.buckets as usize - 1;
         let home = self.bucket(last - (1 << last.ilog2()));
@@ -485,8 +490,8 @@ impl Table {
         tail.set(tail.free_lanes().trailing_zeros() as usize, tag, handle);
     }
 
-    /// Removes an entry from a chain of several nodes. The gap is filled from the last node, which is then shrunk or
-    /// freed if possible.
+    /// Removes an entry from a bucket that has overflow nodes. An entry from the chain's last node fills the gap, and
+    /// that node is then shrunk or freed if possible.
     #[inline(never)]
     fn remove_chained(&mut self, bucket: Node, node: Node, lane: usize) {
         let mut parent = bucket;
@@ -513,7 +518,7 @@ impl Table {
         }
     }
 
-    /// Replaces the last node of a chain by one with `lane_count` lanes.
+    /// Replaces `tail`, the last overflow node of a chain, by a node with room for `lane_count` entries.
     fn resize_node(&mut self, parent: Node, tail: Node, lane_count: usize) -> Node {
         let other = self.allocate_node(lane_count);
         for (to, lane) in lanes(tail.used_lanes()).enumerate() {
@@ -539,7 +544,8 @@ impl Table {
     fn free_node(&mut self, node: Node) {
         let layout = node_layout(node.lane_count());
         self.overflow_bytes -= layout.size();
-        // SAFETY: an overflow node, allocated with the layout of its lane count; the caller has unlinked it.
+        // SAFETY: this is an overflow node that was allocated with the same layout, and the caller has unlinked it from
+        // its chain.
         unsafe { dealloc(node.0.as_ptr(), layout) }
     }
 
@@ -548,8 +554,8 @@ impl Table {
         let new = self.buckets as usize;
         if new < SEGMENT {
             if new == self.first_capacity as usize {
-                // Grow the first segment by an eighth to a quarter of its size, which matches the allocator's size
-                // classes.
+                // Grow the bucket array's first segment by an eighth to a quarter, in steps that match the allocator's
+                // size classes.
                 let step = if new < 8 { 1 } else { (1 << new.ilog2()) / 4 };
                 self.resize_first(new + step);
             }
@@ -563,7 +569,8 @@ impl Table {
         self.bucket(new).erase(BUCKET_BYTES);
     }
 
-    /// Removes the last bucket, which must be empty, and frees its segment if no other bucket uses it.
+    /// Removes the last bucket, which must be empty. Frees its segment of the bucket array if no other bucket is in
+    /// that segment.
     fn pop_bucket(&mut self) {
         self.buckets -= 1;
         self.mask = self.buckets.next_power_of_two() - 1;
@@ -618,20 +625,21 @@ impl Drop for Table {
 /// A pointer to a live bucket or overflow node.
 ///
 /// Its methods are safe within this module: a `Node` is created only from an existing bucket or from a node that was
-/// just allocated or linked, and is never used after that memory is freed. It has at least 32 bytes, all of its lanes
-/// are initialised, and callers pass only lanes below its lane count.
+/// just allocated or linked, and is never used after that memory is freed. A node has at least 32 bytes, and all of its
+/// entry slots (lanes) are initialised. Callers pass only the indexes of lanes that the node has.
 #[derive(Clone, Copy)]
 struct Node(NonNull<u8>);
 
 impl Node {
-    /// Returns a bitmask of the lanes whose tag is `tag`. Tag 0 matches free and missing lanes.
+    /// Returns a bitmask of the node's entry slots (lanes) whose hash tag is `tag`. Tag 0 matches the free lanes, and
+    /// also the lanes that a shortened overflow node lacks.
     #[inline(always)]
     fn lanes_with(self, tag: u8) -> u32 {
         self.lanes_and_chain(tag).0
     }
 
-    /// Like [`Node::lanes_with`], but also returns whether the node has a child. That flag is the top bit of the byte
-    /// after the tags, so one load yields both.
+    /// Like [`Node::lanes_with`], but also returns whether an overflow node follows this node. That flag is the top bit
+    /// of the byte after the tags, so one load yields both results.
     #[cfg(all(target_arch = "x86_64", target_feature = "sse2"))]
     #[inline(always)]
     fn lanes_and_chain(self, tag: u8) -> (u32, bool) {
@@ -661,13 +669,14 @@ impl Node {
         !self.lanes_with(0) & ALL_LANES
     }
 
-    /// Returns a bitmask of the free lanes of a bucket. In a chained bucket the last lane is never free.
+    /// Returns a bitmask of the free entry slots (lanes) of a bucket. If the bucket has an overflow node, the last lane
+    /// points to that node and is not free.
     #[inline]
     fn free_lanes_of_bucket(self) -> u32 {
         self.lanes_with(0) & !(u32::from(self.is_chained()) << LAST)
     }
 
-    /// Returns a bitmask of the free lanes of a node of any size.
+    /// Returns a bitmask of the free entry slots (lanes) of a bucket or an overflow node of any size.
     fn free_lanes(self) -> u32 {
         let existing = (1 << self.lane_count()) - 1;
         self.free_lanes_of_bucket() & existing
@@ -683,11 +692,11 @@ impl Node {
         unsafe { self.0.add(lane).read() }
     }
 
-    /// Returns the raw handle bits of a lane. A free lane yields whatever it held last.
+    /// Returns the raw handle bits in the entry slot `lane`. A free slot yields whatever it held last.
     #[inline]
     fn handle_bits(self, lane: usize) -> u64 {
-        // SAFETY: the 8-byte load starts no earlier than the node's header and ends with the lane's handle, so it is
-        // inside the node.
+        // SAFETY: the 8-byte load covers the 6-byte handle and the two bytes before it. The node's header precedes the
+        // first handle, so all eight bytes are inside the node.
         u64::from_le(unsafe { self.0.add(HANDLES - 2 + 6 * lane).cast::<u64>().read_unaligned() }) >> 16
     }
 
@@ -695,7 +704,8 @@ impl Node {
     fn handle(self, lane: usize) -> Handle {
         let bits = self.handle_bits(lane);
         debug_assert!(bits != 0);
-        // SAFETY: the lane is in use or holds the child's address: written by `set_handle`, never zero.
+        // SAFETY: this lane holds an entry or the address of the next overflow node. `set_handle` wrote it, so it is
+        // not zero.
         Handle(unsafe { NonZeroU64::new_unchecked(bits) })
     }
 
@@ -756,7 +766,8 @@ impl Node {
         NonNull::new(std::ptr::with_exposed_provenance_mut(self.handle(LAST).bits() as usize)).map(Node)
     }
 
-    /// Links `child` after this node. The last lane must be free or hold the previous child.
+    /// Links `child` as the next overflow node after this node. The node's last entry slot stores the link, so it must
+    /// be free or hold the previous link.
     fn link_child(self, child: Node) {
         self.set_handle(LAST, Handle::new(child.0.as_ptr().expose_provenance() as u64));
         self.set_tag(LAST, 0);
@@ -770,7 +781,7 @@ impl Node {
         child
     }
 
-    /// Iterates over this node and its successors.
+    /// Iterates over this node and the overflow nodes that follow it.
     fn chain(self) -> impl Iterator<Item = Node> {
         std::iter::successors(Some(self), |node| node.child())
     }
@@ -807,20 +818,21 @@ fn lanes(mut mask: u32) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Returns the tag for a hash: bits 32..40, with 0 mapped to 1. The lower bits select the bucket.
+/// Returns the 8-bit tag that is stored with an entry to filter lookups: bits 32..40 of the hash, with 0 mapped to 1.
+/// The lower bits select the bucket.
 #[inline]
 fn tag_of(hash: u64) -> u8 {
     ((hash >> 32) as u8).max(1)
 }
 
 /// Returns the number of entries at which a table with this many buckets splits a bucket. Adding 2 lets a table with a
-/// single bucket fill all nine lanes before it splits.
+/// single bucket fill all nine entry slots before it splits.
 #[inline]
 fn split_point(buckets: usize) -> usize {
     if buckets == 0 { 0 } else { buckets * LOAD_EIGHTHS / 8 + 2 }
 }
 
-/// Returns the number of entries below which a table with this many buckets merges two.
+/// Returns the number of entries below which a table with this many buckets shrinks by merging two buckets.
 #[inline]
 fn merge_point(buckets: usize) -> usize {
     buckets.saturating_sub(1) * LOAD_EIGHTHS / 8 * SHRINK_EIGHTHS / 8

@@ -25,15 +25,15 @@ use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 use levels::{Levels, Record};
 
-/// The bits of a hash that a record holds.
+/// The mask of the low 40 bits of a key's hash, which a timing wheel record stores to identify the key.
 pub(crate) const HASH_MASK: u64 = (1 << 40) - 1;
 
-/// An id that distinguishes the records of one key. It is derived from the stored deadline, so it does not change when
-/// a record moves between levels.
+/// An id that distinguishes a key's current timing wheel record from its outdated ones. It is derived from the record's
+/// deadline, so it does not change when the record moves between the wheel's levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SlotId(pub u16);
 
-/// A record that is due.
+/// A timing wheel record whose deadline has been reached, as returned by [`Wheel::advance`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fired {
     /// The low 40 bits of the key's hash.
@@ -51,12 +51,13 @@ pub struct Progress {
 #[derive(Default)]
 pub struct Wheel {
     levels: Levels,
-    /// Earlier `Levels` that were in use when the clock was set back. They cannot accept deadlines before their current
-    /// time, so a new `levels` replaced them, and their records are moved to it incrementally.
+    /// Old sets of wheel slots that were in use when the system clock was set back. A `Levels` cannot accept deadlines
+    /// before its current time, so a new one replaced each of these. Their records are moved to `levels` incrementally.
     draining: Vec<Levels>,
     stale: usize,
     sweep: Option<levels::Sweep>,
-    /// The number of records that became stale since the current sweep began.
+    /// The number of records that became stale (their key was overwritten or deleted) since the current sweep of
+    /// [`Wheel::compact`] began.
     stale_since_sweep: usize,
 }
 
@@ -66,7 +67,7 @@ impl Wheel {
         Wheel::default()
     }
 
-    /// Returns the number of records, including stale ones.
+    /// Returns the number of records, including stale ones whose key has been overwritten or deleted.
     pub fn len(&self) -> usize {
         self.levels.len() + self.draining.iter().map(Levels::len).sum::<usize>()
     }
@@ -92,7 +93,7 @@ impl Wheel {
     }
 
     /// Appends the records that are due at `now` to `fired`. `budget` limits the number of records fired, moved or
-    /// examined; it may be exceeded by up to 15.
+    /// examined, but the call may exceed that limit by up to 15 records.
     pub fn advance(&mut self, now: Millis, budget: usize, fired: &mut Vec<Fired>) -> Progress {
         let now = unsigned(now);
         let mut budget = budget;
@@ -120,26 +121,27 @@ impl Wheel {
         is_due.map_or(0, |earliest| since(earliest) as i64)
     }
 
-    /// Counts one more stale record. Called when the owner overwrites or deletes a key whose record is still in the
-    /// wheel.
+    /// Increments the count of stale records. Called when the keyspace overwrites or deletes a key whose record is
+    /// still in the wheel.
     pub(crate) fn mark_stale(&mut self) {
         self.stale += 1;
         self.stale_since_sweep += 1;
     }
 
-    /// Decrements the stale count. Called when a fired record turns out to be stale.
+    /// Decrements the count of stale records. Called when a due record turns out to belong to an overwritten or deleted
+    /// key.
     pub(crate) fn on_stale_fired(&mut self) {
         self.stale = self.stale.saturating_sub(1);
     }
 
-    /// Returns the number of stale records in the wheel, as reported by the owner.
+    /// Returns the number of records whose key has been overwritten or deleted, as counted by `mark_stale`.
     pub fn stale(&self) -> usize {
         self.stale.min(self.len())
     }
 
-    /// Continues a sweep that drops the records for which `keep` returns false, examining about `budget` records. Call
-    /// it until no work remains; the next call starts a new sweep. Records that move between calls may be missed or
-    /// visited twice.
+    /// Continues an incremental sweep that drops the records for which `keep` returns false, examining about `budget`
+    /// records. Call it repeatedly until it reports that no work remains; a call after that starts a new sweep. Records
+    /// that move between calls may be missed or visited twice.
     pub(crate) fn compact(&mut self, budget: usize, mut keep: impl FnMut(u64, SlotId) -> bool) -> Progress {
         let mut sweep = self.sweep.take().unwrap_or_else(|| {
             self.stale_since_sweep = 0;
@@ -153,15 +155,16 @@ impl Wheel {
         });
         self.stale = self.stale.saturating_sub(dropped);
         if !more {
-            // The sweep is complete, so only records that became stale during it can remain. Cap the count at their
-            // number, so that an overestimate cannot make the caller sweep forever.
+            // The sweep has visited all records, so only those that became stale during the sweep can remain. Cap the
+            // stale count accordingly, so that an overestimate cannot make the caller sweep forever.
             self.stale = self.stale.min(self.stale_since_sweep);
         }
         self.sweep = more.then_some(sweep);
         Progress { more }
     }
 
-    /// Returns the 40-bit hash of an approximately uniformly chosen record, which may be stale.
+    /// Returns the 40-bit key hash of an approximately uniformly chosen record. That key may have been overwritten or
+    /// deleted since.
     pub fn random(&self, rng: &mut Rng) -> Option<u64> {
         let mut index = rng.index(self.len());
         for levels in std::iter::once(&self.levels).chain(&self.draining) {
@@ -185,8 +188,9 @@ impl Wheel {
     }
 }
 
-/// Moves records from `old` to `levels`. A record so far in the future that moving it would change its id stays in
-/// `old` and fires from there. Returns true if work remains.
+/// Moves records from `old`, the wheel from before the clock was set back, to `levels`. A record stays in `old` and
+/// fires from there if it is so far in the future that moving it would change its `SlotId`. Returns true if work
+/// remains.
 fn reschedule(levels: &mut Levels, old: &mut Levels, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) -> bool {
     while *budget > 0 {
         let Some(record) = old.pop_any() else { return false };

@@ -32,7 +32,7 @@ use crate::base::hash::HashSeed;
 use crate::ds::arena::{Arena, DefragContext, Step};
 use crate::ds::table::{Handle, Slot, Table};
 
-/// The number of members at which records move to an arena.
+/// The number of members at which a sorted set moves its records from the global allocator to its own arena.
 const ARENA_FROM: usize = 1024;
 /// The number of records that an iterator prefetches.
 const PREFETCH_DISTANCE: usize = 8;
@@ -127,7 +127,8 @@ impl ZsetTree {
     }
 
     /// Returns the number of members that satisfy `below`, like `partition_point`. The predicate must be true for a
-    /// prefix of the members and false for the rest. This converts a score or lex bound to a rank without a scan.
+    /// prefix of the members and false for the rest. Used to convert a score or lexicographic bound to a rank without a
+    /// scan.
     pub fn partition(&self, mut below: impl FnMut(f64, &[u8]) -> bool) -> usize {
         self.tree.partition(&self.records, |score, record| below(score, self.records.member(record)))
     }
@@ -234,7 +235,8 @@ impl ZsetTree {
         let ZsetTree { tree, records, .. } = self;
         let member = records.member(record);
         let (leaf, i, _) = tree.find(record, old, member, records);
-        // The first record of a leaf is a separator key in an inner node, so its score cannot change in place.
+        // An inner node holds a copy of the score of each leaf's first record, so that record's score cannot change in
+        // place.
         let stays = i > 0
             && if new > old {
                 let next = (i + 1 < leaf.len()).then(|| leaf.get(i + 1));
@@ -302,12 +304,13 @@ impl std::fmt::Debug for ZsetTree {
 #[derive(Clone)]
 pub struct Iter<'a> {
     zset: &'a ZsetTree,
-    /// The start of the remaining ranks, `next..end`.
+    /// The first rank that the iterator has not yielded yet. The remaining ranks are `next..end`.
     next: usize,
     end: usize,
-    /// The leaf and the index within it for rank `next`.
+    /// The B+ tree leaf that holds the member at rank `next`, and the member's index in that leaf.
     front: Option<(&'a Leaf, usize)>,
-    /// The leaf and the index within it for rank `end`. The index may be one past the leaf's last entry.
+    /// The B+ tree leaf and the index in that leaf that correspond to rank `end`. The index may be one past the leaf's
+    /// last entry.
     back: Option<(&'a Leaf, usize)>,
 }
 

@@ -38,13 +38,13 @@ impl AccessClock {
         self.minutes = (now.secs() / 60) as u32 & 0xffff;
     }
 
-    /// Returns the access bits for a new key.
+    /// Returns the LRU or LFU bits for a new key.
     #[inline]
     pub(crate) fn initial_bits(&self) -> u32 {
         if self.lfu { self.minutes << 8 | LFU_INIT } else { self.seconds }
     }
 
-    /// Returns the access bits after one more access.
+    /// Returns a key's LRU or LFU bits after one more access.
     #[inline]
     pub(crate) fn after_access(&self, bits: u32, rng: &mut Rng) -> u32 {
         if !self.lfu {
@@ -70,7 +70,7 @@ impl AccessClock {
         self.seconds.wrapping_sub(bits) & CLOCK_MAX
     }
 
-    /// Returns the access bits for the given idle time. Used by RDB loading and RESTORE.
+    /// Returns the LRU bits that represent the given idle time. Used by RDB loading and RESTORE.
     pub(crate) fn bits_for_idle(&self, seconds: u64) -> u32 {
         self.seconds.wrapping_sub(seconds.min(CLOCK_MAX as u64) as u32) & CLOCK_MAX
     }

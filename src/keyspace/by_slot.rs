@@ -14,9 +14,11 @@
 pub type SlotOf = fn(&[u8]) -> usize;
 
 pub const SLOTS: usize = 16_384;
-/// The number of hash bits in a fingerprint: enough to identify the bucket in a table of 130 million keys.
+/// The number of bits of a key's hash that the slot index stores as its fingerprint. They are enough to identify the
+/// key's bucket in a table of 130 million keys.
 pub(crate) const FINGERPRINT_BITS: u32 = 24;
-/// The maximum number of fingerprints in a leaf. A full leaf is split, unless it is at the last level.
+/// The maximum number of key fingerprints in a leaf of a slot's trie. A full leaf is split, unless it is at the last
+/// level.
 const LEAF_MAX: usize = 128;
 const LEVEL_BITS: u32 = 2;
 
@@ -35,7 +37,7 @@ fn bits_of([a, b, c]: Fingerprint) -> u32 {
 
 #[derive(Default)]
 pub struct KeysBySlot {
-    /// One trie per slot. Empty until the first key is inserted.
+    /// One trie of key fingerprints per cluster slot. Empty until the first key is inserted.
     slots: Vec<FingerprintTrie>,
     len: usize,
 }
@@ -71,7 +73,7 @@ impl KeysBySlot {
         self.slots.get(slot).map_or(0, FingerprintTrie::len)
     }
 
-    /// Calls `visit` once for each distinct fingerprint in `slot`, until it returns false.
+    /// Calls `visit` once for each distinct key fingerprint in `slot`, until `visit` returns false.
     pub(crate) fn fingerprints(&self, slot: usize, mut visit: impl FnMut(u32) -> bool) {
         if let Some(fingerprints) = self.slots.get(slot) {
             fingerprints.each(&mut visit);
@@ -90,7 +92,7 @@ impl Default for FingerprintTrie {
     }
 }
 
-/// Returns the index of the child that holds a fingerprint at this level.
+/// Returns the index of the child node that holds `fingerprint` at this level of the trie.
 fn branch(fingerprint: Fingerprint, level: u32) -> usize {
     (bits_of(fingerprint) >> (level * LEVEL_BITS)) as usize & ((1 << LEVEL_BITS) - 1)
 }

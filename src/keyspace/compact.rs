@@ -12,8 +12,8 @@ use super::Keyspace;
 use crate::ds::arena::DefragContext;
 use crate::ds::blocks::EvacuationBoundary;
 
-/// The thresholds for starting a pass. A database must have at least `idle_bytes` of unused arena memory, and that must
-/// be at least `percent` percent of the memory in use.
+/// The thresholds for starting a defragmentation pass over a database. The database must have at least `idle_bytes` of
+/// unused arena memory, and that must be at least `percent` percent of the memory in use.
 #[derive(Clone, Copy, Debug)]
 pub struct CompactionThreshold {
     pub idle_bytes: usize,
@@ -23,7 +23,7 @@ pub struct CompactionThreshold {
 #[derive(Default)]
 pub struct Compaction {
     pass: Option<Pass>,
-    /// For each database, the unused bytes that remained after an ineffective pass, or 0.
+    /// For each database, the unused bytes that remained after a defragmentation pass that freed little memory, or 0.
     unreclaimed: Vec<usize>,
     pub moves: DefragContext,
 }
@@ -31,15 +31,15 @@ pub struct Compaction {
 struct Pass {
     db: usize,
     cursor: u64,
-    /// `NONE` during the first scan, which moves entries from sparse pages into fuller ones. During the second scan,
-    /// the first chunk to evacuate.
+    /// The first arena chunk that the second scan of the database empties. `NONE` during the first scan, which only
+    /// moves entries from sparse pages into fuller ones.
     boundary: EvacuationBoundary,
-    /// `idle` is the number of unused bytes at the start of the pass, `least` the minimum since then, and `freed` the
-    /// number of bytes released.
+    /// `idle` is the number of unused bytes at the start of this defragmentation pass, `least` the minimum since then,
+    /// and `freed` the number of bytes released.
     idle: usize,
     least: usize,
     freed: usize,
-    /// The percentage of unused memory at which a large collection is also compacted.
+    /// A large collection is defragmented too if its unused memory reaches this percentage.
     percent: usize,
 }
 
@@ -50,7 +50,8 @@ impl Compaction {
 }
 
 impl Keyspace {
-    /// Starts a pass on the first database that exceeds the thresholds, unless a pass is already running.
+    /// Starts a defragmentation pass on the first database that exceeds the thresholds, unless a pass is already
+    /// running.
     pub(crate) fn begin_compacting(&mut self, threshold: CompactionThreshold) {
         let Compaction { pass, unreclaimed, .. } = &mut self.compaction;
         unreclaimed.resize(self.dbs.len(), 0);
@@ -73,7 +74,8 @@ impl Keyspace {
         }
     }
 
-    /// Compacts one more bucket, either of the large collection at the cursor or of the database's main table.
+    /// Runs one step of defragmentation. It processes one bucket, either of a large collection at the scan cursor or of
+    /// the database's main table.
     pub(crate) fn compact_step(&mut self) {
         let Compaction { pass, unreclaimed, moves } = &mut self.compaction;
         let Some(Pass { db, cursor, boundary, idle, least, freed, percent }) = pass else { return };
@@ -87,8 +89,8 @@ impl Keyspace {
         if next == Some(0) && *boundary == EvacuationBoundary::NONE {
             *boundary = entries.evacuation_boundary();
         } else if next == Some(0) {
-            // If the pass freed less than a quarter of the unused memory, record the rest as unreclaimable. Memory that
-            // became unused during the pass is left out, because the pass may simply have missed it.
+            // If this defragmentation pass freed less than a quarter of the unused memory, record the rest as
+            // unreclaimable. Leave out memory that became unused during the pass, which may just have been missed.
             unreclaimed[*db] = if *freed < *idle / 4 { (*idle - *freed).min(*least) } else { 0 };
             *pass = None;
         }
@@ -106,7 +108,7 @@ mod tests {
 
     const THRESHOLD: CompactionThreshold = CompactionThreshold { idle_bytes: 1 << 20, percent: 25 };
 
-    /// Runs passes until none is needed. Returns the number of passes.
+    /// Runs defragmentation passes until none is needed. Returns the number of passes.
     fn compact(ks: &mut Keyspace) -> usize {
         for passes in 0..20 {
             ks.begin_compacting(THRESHOLD);
@@ -154,8 +156,8 @@ mod tests {
                 (0..40_000)
                     .for_each(|n| _ = if kept(n) { set.insert(&member(n), &limits) } else { set.remove(&member(n)) });
             };
-            // Case 1: the set ends with fewer members than the pass started with. Case 2: it ends with as many, after
-            // being refilled.
+            // The set is modified during a defragmentation pass. In case 1 it ends with fewer members than it had when
+            // the pass started. In case 2 it is refilled and ends with the same number.
             for (first, refilled) in [((|n| n % 10 < 7) as fn(usize) -> bool, false), (|n| n % 20 == 7, true)] {
                 keep(&mut ks, |_| true);
                 keep(&mut ks, first);

@@ -49,12 +49,12 @@ pub enum KeyScope {
     Volatile,
 }
 
-/// The maximum number of wheel records drawn to find a live one. After [`Db::prepare_sampling`], at least one in 17 is
-/// live.
+/// The maximum number of timing wheel records drawn at random to find a live one, that is, one that still belongs to a
+/// key. After [`Db::prepare_sampling`], at least one in 17 is live.
 const RANDOM_DRAWS: usize = 512;
-/// The stale records that sampling tolerates, in addition to two for each live record.
+/// Random sampling of keys tolerates this many stale timing wheel records, plus two for each live record.
 const SAMPLING_STALE: usize = 14;
-/// The number of stale records up to which a sweep is not worthwhile.
+/// A timing wheel with at most this many stale records is not worth sweeping to remove them.
 const STALE_FLOOR: usize = 4096;
 
 impl Db {
@@ -91,7 +91,7 @@ impl Db {
         self.wheel.lag(now)
     }
 
-    /// Returns true if neither timing wheel holds a record, not even a stale one.
+    /// Returns true if the timing wheels for key expiry and hash field expiry are both empty, even of stale records.
     pub(crate) fn wheel_is_empty(&self) -> bool {
         self.wheel.is_empty() && self.hashes.is_empty()
     }
@@ -132,8 +132,8 @@ impl Db {
         }
     }
 
-    /// Like [`Db::put`], but takes the key's hash and reports what was replaced. `access` maps the old access bits to
-    /// the new ones.
+    /// Like [`Db::put`], but takes the key's hash and reports what was replaced. `access` maps the key's old LRU/LFU
+    /// bits to the new ones.
     #[inline]
     pub fn set(
         &mut self,
@@ -200,7 +200,8 @@ impl Db {
     }
 
     /// Returns the occupied or vacant entry for `key`, whose hash is `hash`. A key that has expired at `cutoff` is
-    /// removed first, and its value is returned too. `cutoff` is `now`, or the minimum time to ignore TTLs.
+    /// removed first, and its value is returned too. Pass `now` as `cutoff`, or pass the minimum time so that no key
+    /// counts as expired.
     // Inlined so that the large `KeyEntry` is constructed in the caller's frame.
     #[inline(always)]
     pub(crate) fn key_entry(
@@ -228,7 +229,7 @@ impl Db {
     }
 
     /// Deletes expired keys, doing at most `budget` steps of work. Calls `expired` with each key before its removal,
-    /// and then with the removed value. Returns true if more may be due.
+    /// and then with the removed value. Returns true if more expired keys may remain.
     pub(crate) fn expire_some(&mut self, now: Millis, budget: usize, mut expired: impl FnMut(ExpireStep<'_>)) -> bool {
         let mut fired = std::mem::take(&mut self.fired);
         let progress = self.wheel.advance(now, budget, &mut fired);
@@ -264,20 +265,21 @@ impl Db {
         expired(ExpireStep::Value(entry.remove()));
     }
 
-    /// Drops stale wheel records while they are the majority, doing about `budget` steps of work. Returns true if they
-    /// are still the majority.
+    /// Removes stale records from the expiry timing wheels while they outnumber the live ones, doing about `budget`
+    /// steps of work. Returns true if stale records are still the majority.
     pub(crate) fn sweep(&mut self, budget: usize) -> bool {
         let Db { entries, wheel, hashes, .. } = self;
         let keys = sweep(wheel, budget, |hash40, id| entries.by_record(hash40, id.0).is_some());
         hashes.sweep(budget, entries) || keys
     }
 
-    /// Drops stale wheel records until enough records are live, so that keys with a TTL can be sampled through the wheel.
-    /// Each stale record is dropped once, so the amortized cost is constant.
+    /// Removes stale records from the expiry timing wheel until a random record is likely enough to belong to a key.
+    /// Keys with a TTL can then be sampled through the wheel. Each stale record is removed once, so the amortized cost
+    /// is constant.
     pub(crate) fn prepare_sampling(&mut self) {
         let Db { entries, wheel, volatile, .. } = self;
-        // The background sweep starts at one stale record per live record. The threshold here is twice that, so that
-        // the background sweep normally cleans a large wheel first.
+        // Background cleanup of the timing wheel starts at one stale record per live record. The threshold here is
+        // twice that, so that a large wheel is normally cleaned in the background first.
         while *volatile > 0 && wheel.stale() > 2 * *volatile + SAMPLING_STALE {
             wheel.compact(STALE_FLOOR, |hash40, id| entries.by_record(hash40, id.0).is_some());
         }
@@ -329,7 +331,7 @@ impl Db {
     }
 }
 
-/// Runs one step of [`Db::sweep`] on one of the two wheels.
+/// Removes some stale records from one timing wheel (for keys or for hash fields), as one step of [`Db::sweep`].
 fn sweep(wheel: &mut Wheel, budget: usize, is_live: impl FnMut(u64, SlotId) -> bool) -> bool {
     let is_due = |wheel: &Wheel| wheel.stale() > STALE_FLOOR && wheel.stale() * 2 > wheel.len();
     if is_due(wheel) {
@@ -340,7 +342,7 @@ fn sweep(wheel: &mut Wheel, budget: usize, is_live: impl FnMut(u64, SlotId) -> b
 
 const PREFETCH: usize = 16;
 
-/// A step in the deletion of an expired key: first the key, then its removed value.
+/// What the callback of active expiry receives for an expired key: first the key's name, then its removed value.
 pub enum ExpireStep<'a> {
     Key(EntryRef<'a>),
     Value(RemovedValue),
@@ -389,7 +391,7 @@ impl KeyEntry<'_> {
         }
     }
 
-    /// Writes back a modified copy of the key's value, or inserts the key. An existing key keeps its TTL and access
+    /// Writes back a modified copy of the key's value, or inserts the key. An existing key keeps its TTL and LRU/LFU
     /// bits. For a hash, the caller must have called `schedule_field_expiry` first.
     pub(super) fn set(&mut self, key: &[u8], access: u32, value: NewValue<'_>) {
         match &mut self.state {
@@ -421,7 +423,8 @@ impl KeyEntry<'_> {
     }
 
     /// Finishes an in-place modification of the value: deletes the key if the value is empty, and otherwise schedules
-    /// the expiry of hash fields. `spare` is the value's spare byte count before the modification.
+    /// the expiry of hash fields. `spare` is the number of allocated but unused bytes that the value had before the
+    /// modification.
     pub(super) fn on_value_changed(&mut self, spare: usize) {
         let KeyEntryState::Occupied(entry) = &mut self.state else { return };
         entry.update_spare_bytes(spare);

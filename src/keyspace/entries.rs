@@ -26,7 +26,7 @@ pub struct Entries {
     blocks: Blocks,
     seed: HashSeed,
     external_count: usize,
-    /// The sum of [`Value::spare_bytes`].
+    /// The allocated but unused bytes in all values: the sum of [`Value::spare_bytes`].
     spare_in_values: usize,
     /// The index of keys by hash slot. Present only in cluster mode.
     by_slot: Option<Box<(SlotOf, KeysBySlot)>>,
@@ -261,8 +261,8 @@ impl Entries {
         self.table.rebalance(steps, |h| seed.hash(unsafe { entry_of(h) }.key()))
     }
 
-    /// Runs one [`Value::compact`] step on a large collection in the bucket at this SCAN cursor. Returns false if no
-    /// collection there needs compaction.
+    /// Runs one defragmentation step ([`Value::compact`]) on a large collection in the bucket at this SCAN cursor.
+    /// Returns false if no collection there needs it.
     pub(crate) fn compact_value(&mut self, cursor: u64, percent: usize, moves: &mut DefragContext) -> bool {
         if self.spare_in_values == 0 {
             return false;
@@ -283,7 +283,8 @@ impl Entries {
         })
     }
 
-    /// Moves entries of the bucket at this SCAN cursor out of sparse pages. Returns the next cursor.
+    /// Defragments the bucket at this SCAN cursor by moving its entries out of sparsely used arena pages. Returns the
+    /// next cursor.
     pub(crate) fn compact(&mut self, cursor: u64, boundary: &mut EvacuationBoundary, moves: &mut DefragContext) -> u64 {
         let next = moves.load_bucket(&self.table, cursor);
         for &handle in &moves.bucket {
@@ -306,12 +307,13 @@ impl Entries {
         next
     }
 
-    /// Returns the first arena chunk that compaction should evacuate.
+    /// Returns the first arena chunk that defragmentation should empty by moving its entries elsewhere.
     pub(crate) fn evacuation_boundary(&self) -> EvacuationBoundary {
         self.blocks.evacuation_boundary()
     }
 
-    /// Returns the bytes used by entries in arena pages, which are the entries that compaction can move.
+    /// Returns the bytes used by entries that are small enough to be stored in arena pages. Defragmentation can move
+    /// only these entries.
     pub(crate) fn small_bytes(&self) -> usize {
         self.blocks.small_bytes()
     }
@@ -321,7 +323,8 @@ impl Entries {
         self.table.set_resize_paused(paused);
     }
 
-    /// Returns the bytes allocated for the table, the arena and the slot index, plus the spare bytes in values.
+    /// Returns the bytes allocated for the table, the arena and the slot index, plus the allocated but unused bytes in
+    /// values.
     pub(crate) fn held_bytes(&self) -> usize {
         self.table.memory_usage() + self.blocks.held_bytes() + self.by_slot_bytes() + self.spare_in_values
     }
@@ -410,8 +413,8 @@ impl<'a> EntryMut<'a> {
         self.cell().object_mut().map(|v| unsafe { &mut *std::ptr::from_mut(v) })
     }
 
-    /// Updates the spare byte total after an in-place modification. `before` is the value's previous
-    /// [`Value::spare_bytes`].
+    /// Updates the database's total of unused bytes in values after this value was modified in place. `before` is the
+    /// value's previous [`Value::spare_bytes`].
     #[inline]
     pub(super) fn update_spare_bytes(&mut self, before: usize) {
         if let Some(now) = self.entry().object().map(Value::spare_bytes) {
@@ -437,7 +440,7 @@ impl<'a> EntryMut<'a> {
         self.cell().edit_buffer(edit).expect("the value was just given a buffer")
     }
 
-    /// Replaces the entry's value, TTL and access bits. Returns the old value's heap allocations.
+    /// Replaces the entry's value, TTL and LRU/LFU bits. Returns the old value's heap allocations.
     pub fn replace(&mut self, meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) -> RemovedValue {
         let capacity = Blocks::class_size(self.entry().block_len());
         if self.entry().expire_meta().is_some() == meta.is_some() {
@@ -503,8 +506,8 @@ impl<'a> EntryMut<'a> {
         removed
     }
 
-    /// Rewrites the entry in a new block of the right size. The caller must already have taken the old value's external
-    /// allocations.
+    /// Rewrites the entry in a new block of the right size. The caller must already have taken the heap allocations
+    /// that the old value owns outside the block.
     fn rebuild(&mut self, meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) {
         let needed = entry::encoded_len(self.entry().key(), meta.is_some(), &value);
         let at = self.entries.blocks.alloc(needed);
@@ -513,7 +516,8 @@ impl<'a> EntryMut<'a> {
         self.move_to(at);
     }
 
-    /// Points the table at the new block `at` and frees the old block, which must no longer own external allocations.
+    /// Points the table at the entry's new block `at` and frees the old block, which must no longer own any heap
+    /// allocation.
     fn move_to(&mut self, at: NonNull<u8>) {
         let old_len = self.entry().block_len();
         self.entries.table.replace(self.slot, handle_of(at));

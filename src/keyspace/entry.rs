@@ -47,9 +47,10 @@ const LIST: u8 = 4;
 const SET: u8 = 5;
 const HASH: u8 = 6;
 const ZSET: u8 = 7;
-/// Marks a `SET` that is stored as an intset. Shares its bit with `GROWN`, which only raw strings use.
+/// Entry flag that marks a set stored as an intset. Shares its bit with `GROWN`, which only raw strings use.
 const INTS: u8 = GROWN;
-/// Marks a `HASH` that is stored as (field, value, expire time) triples. Shares its bit with `GROWN`.
+/// Entry flag that marks a hash stored as (field, value, expire time) triples. Shares its bit with `GROWN`, which only
+/// raw strings use.
 const FIELD_TTLS: u8 = GROWN;
 
 const HEAD: usize = 4;
@@ -95,7 +96,7 @@ impl NewValue<'_> {
         }
     }
 
-    /// See [`Value::spare_bytes`].
+    /// Returns the value's allocated but unused bytes. See [`Value::spare_bytes`].
     #[inline]
     pub(super) fn spare_bytes(&self) -> usize {
         if let NewValue::Object(value) = self { value.spare_bytes() } else { 0 }
@@ -527,7 +528,8 @@ impl EntryCell {
         true
     }
 
-    /// Edits the buffer of a raw string in place and sets the `GROWN` flag. Returns `None` for other kinds of value.
+    /// Edits the buffer of a raw string in place and sets the `GROWN` flag, which marks the string as edited. Returns
+    /// `None` for other kinds of value.
     pub(super) fn edit_buffer<R>(&mut self, edit: impl FnOnce(&mut Vec<u8>) -> R) -> Option<R> {
         let entry = self.entry();
         if entry.kind() != RAW {
@@ -540,7 +542,7 @@ impl EntryCell {
         let mut vec = unsafe { Vec::from_raw_parts(ptr, len, cap) };
         let result = edit(&mut vec);
         let mut writer = BlockWriter(self.0.as_ptr().wrapping_add(at));
-        // SAFETY: the three words overwrite the old parts in place.
+        // SAFETY: the vector's pointer, length and capacity overwrite the old ones in place.
         unsafe { put_vec(&mut writer, vec) };
         self.store(0, &[flags]);
         Some(result)
@@ -594,8 +596,8 @@ pub(super) unsafe fn overwrite_plain(at: NonNull<u8>, capacity: usize, access: u
         _ => return false,
     };
     let total = value_at + len;
-    // When a block is freed, its size class is computed from the entry's length at that time, so the new length must be
-    // in the same class. For a large block, the class is its exact size.
+    // Freeing a block derives its size class from the entry's length, so the new length must stay in the same size
+    // class. For a large block, the class is its exact size.
     let same_class = if capacity <= SMALL_MAX { total <= capacity && total + 8 > capacity } else { total == capacity };
     if !same_class {
         return false;

@@ -45,7 +45,7 @@ struct Candidate {
 }
 
 const POOL: usize = 16;
-/// The number of fruitless sampling rounds after which the keyspace is scanned for a victim.
+/// If this many rounds of random sampling find no key to evict, the keyspace is scanned for one instead.
 const MAX_SAMPLING_ROUNDS: usize = 8;
 
 /// The eviction state: the candidate pool, and the database that the last random victim came from.
@@ -102,7 +102,7 @@ impl Eviction {
         None
     }
 
-    /// Takes back a victim's key buffer for reuse.
+    /// Takes back the buffer that held an evicted key's name, for reuse.
     pub(crate) fn recycle(&mut self, name: Vec<u8>) {
         if self.names.len() < POOL {
             self.names.push(name);

@@ -50,7 +50,7 @@ pub struct Settings {
     /// Replica behaviour: an expired key is hidden from reads but kept until the master deletes it or a client writes
     /// to it.
     pub hide_expired: bool,
-    /// Disables updates of the access bits, to avoid copy-on-write while a forked child is running.
+    /// Disables updates of the keys' LRU/LFU bits, to avoid copy-on-write while a forked child is running.
     pub freeze_access: bool,
     /// `proto-max-bulk-len`: the maximum length of a string, in bytes.
     pub max_string: u64,
@@ -96,9 +96,9 @@ impl Settings {
 enum LookupMode {
     Read,
     Write,
-    /// The value is about to be overwritten. Does not count as an access.
+    /// The value is about to be overwritten. Does not count as an access for LRU/LFU.
     Replace,
-    /// An internal lookup by the server. Does not count as an access.
+    /// An internal lookup by the server. Does not count as an access for LRU/LFU.
     Inspect,
 }
 
@@ -111,7 +111,7 @@ pub struct Keyspace {
     pub settings: Settings,
     pub rng: Rng,
     pub compaction: compact::Compaction,
-    /// A reusable buffer in which `ValueGuard` modifies inline collections.
+    /// A reusable buffer into which `ValueGuard` copies a small collection from its entry in order to modify it.
     scratch: Vec<u8>,
 }
 
@@ -119,9 +119,9 @@ pub struct Keyspace {
 /// second.
 const INITIAL_DATABASES: usize = 16;
 
-/// A value that takes more calls to `free` than this is freed on the background thread. `LAZY_EFFORT` applies when lazy
-/// freeing is enabled. `SYNC_FREE_EFFORT` applies otherwise, so that the event loop never stalls for more than about 1
-/// ms: freeing a cold block takes up to 0.8 us.
+/// Thresholds for freeing a value on the background thread, as the number of `free` calls that the value needs.
+/// `LAZY_EFFORT` applies when lazy freeing is enabled. `SYNC_FREE_EFFORT` applies otherwise, so that the event loop
+/// never stalls for more than about 1 ms: freeing a block that is not in the CPU cache takes up to 0.8 us.
 const LAZY_EFFORT: usize = 64;
 const SYNC_FREE_EFFORT: usize = 1024;
 /// The size in bytes from which a string buffer is freed on the background thread when lazy freeing is enabled.
@@ -131,14 +131,14 @@ const SYNC_FREE_KEYS: usize = 4096;
 const SYNC_FREE_BYTES: usize = 64 * 1024 * 1024;
 
 pub mod event {
-    //! Events that more than one command family raises.
+    //! Keyspace notification events that more than one command family raises.
     use super::{Class, Event};
 
     pub(crate) const DEL: Event = Event::new(Class::GENERIC, "del");
     pub(crate) const EXPIRED: Event = Event::new(Class::EXPIRED, "expired");
     pub(crate) const EXPIRE: Event = Event::new(Class::GENERIC, "expire");
     pub(crate) const PERSIST: Event = Event::new(Class::GENERIC, "persist");
-    /// Fields of a hash expired.
+    /// Keyspace event: fields of a hash have expired.
     pub(crate) const FIELD_EXPIRED: Event = Event::new(Class::HASH, "hexpired");
     pub(crate) const KEY_MISS: Event = Event::new(Class::KEY_MISS, "keymiss");
     pub(crate) const NEW: Event = Event::new(Class::NEW, "new");
@@ -204,8 +204,8 @@ impl Keyspace {
         }
     }
 
-    /// Looks up a key for writing, without counting a hit or miss. An expired key is always deleted, never just hidden,
-    /// so that the old key is also gone wherever the write is replayed.
+    /// Looks up a key for writing, without counting a hit or miss. An expired key is always deleted, even on a replica,
+    /// where a read would only hide it. The old key is then also gone wherever the write is replayed.
     pub fn write(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<EntryMut<'_>> {
         self.lookup(call.db(), key, call, LookupMode::Write)
     }
@@ -274,8 +274,8 @@ impl Keyspace {
         }
     }
 
-    /// Returns whether `key` holds a `T`, or `WRONGTYPE`. Like [`Keyspace::write_typed`], but does not copy an inline
-    /// value.
+    /// Returns whether `key` exists, or `WRONGTYPE` if it does not hold a `T`. Looks the key up like
+    /// [`Keyspace::write_typed`], but does not copy a small value out of its entry.
     pub(crate) fn exists_for_write<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<bool, CmdError> {
         match self.write(key, call).map(|entry| entry.into_entry().view()) {
             None => Ok(false),
@@ -302,8 +302,8 @@ impl Keyspace {
         }
     }
 
-    /// Returns the `KeyEntry` for `key` in the selected database, the scratch buffer for a `ValueGuard`, and the access
-    /// bits for a new key.
+    /// Returns the `KeyEntry` for `key` in the selected database, the scratch buffer for a `ValueGuard`, and the
+    /// initial LRU/LFU bits for a new key.
     #[inline(always)]
     fn key_entry<'k>(&'k mut self, key: &[u8], call: &mut Call<'_>) -> (KeyEntry<'k>, &'k mut Vec<u8>, u32) {
         let Keyspace { dbs, access, settings, rng, scratch, .. } = self;
@@ -329,7 +329,7 @@ impl Keyspace {
 
     pub(crate) fn put_in(&mut self, db: DbId, key: &[u8], value: NewValue<'_>, expire: Expire, call: &mut Call<'_>) {
         if self.settings.hide_expired {
-            // An earlier read may have hidden an expired key without deleting it. Delete it now.
+            // An earlier read may have reported an expired key as missing without deleting it. Delete it now.
             self.lookup(db, key, call, LookupMode::Replace);
         }
         let access = self.access.initial_bits();
@@ -396,7 +396,7 @@ impl Keyspace {
         self.dbs[call.db().0 as usize].set_expire(key, expire_at, call.now)
     }
 
-    /// Returns the `KeyEntry` of an existing key, to change its TTL or delete it. Counts as an access, like
+    /// Returns the `KeyEntry` of an existing key, to change its TTL or delete it. Counts as an access for LRU/LFU, like
     /// [`Keyspace::write`].
     pub(crate) fn write_entry(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<KeyEntry<'_>> {
         self.existing_entry(call.db(), key, call, true)
@@ -442,8 +442,8 @@ impl Keyspace {
         self.settings.active_expire && !self.settings.hide_expired && any()
     }
 
-    /// Performs a bounded amount of active expiry of keys and hash fields in each database, limited by `budget`.
-    /// Returns true if more work is already due.
+    /// Runs active expiry of keys and hash fields in each database, with the work limited by `budget`. Returns true if
+    /// more expired keys or fields are waiting for deletion.
     pub fn expire_slice(&mut self, now: Millis, budget: usize, fx: &mut Effects) -> bool {
         if self.settings.hide_expired || !self.settings.active_expire {
             return false;
@@ -474,9 +474,9 @@ impl Keyspace {
         more
     }
 
-    /// Removes stale timing wheel records from databases that have many, stopping at the first that needs more than
-    /// `budget` steps. Clients cannot observe this, so it may run even while expiry is disabled. Returns true if work
-    /// remains.
+    /// Removes stale records from the expiry timing wheels of databases that have many. Stops at the first database
+    /// that needs more than `budget` steps. Clients cannot observe this cleanup, so it may run even while expiry is
+    /// disabled. Returns true if work remains.
     pub(crate) fn sweep_stale_records(&mut self, budget: usize) -> bool {
         self.dbs.iter_mut().any(|db| db.sweep(budget))
     }
@@ -513,14 +513,15 @@ impl Keyspace {
         self.dbs.iter().map(Db::len).sum()
     }
 
-    /// Pauses or resumes table resizing and access bit updates, to limit copy-on-write while a forked child is running.
+    /// Pauses or resumes table resizing and updates of the keys' LRU/LFU bits, to limit copy-on-write while a forked
+    /// child is running.
     pub(crate) fn set_fork_child_active(&mut self, active: bool) {
         self.settings.freeze_access = active;
         self.dbs.iter_mut().for_each(|db| db.entries.set_resize_paused(active));
     }
 
-    /// Returns the unused bytes in all arenas, including those of values. They are subtracted from the allocator's
-    /// count of used memory.
+    /// Returns the allocated but unused bytes in all arenas, including the arenas of values. These bytes are subtracted
+    /// from the allocator's count of used memory.
     pub(crate) fn spare_bytes(&self) -> usize {
         self.dbs.iter().map(|db| db.entries.spare_bytes()).sum()
     }
@@ -572,7 +573,7 @@ fn on_key_expired(lazy: bool, db: DbId, key: &[u8], fx: &mut Effects) {
 }
 
 /// Frees a removed value, synchronously if that is cheap and otherwise on the background thread. `lazy` is the
-/// applicable `lazyfree-*` setting, which lowers the threshold.
+/// applicable `lazyfree-*` setting. If it is true, smaller values go to the background thread too.
 #[inline]
 pub(crate) fn discard(removed: RemovedValue, lazy: bool, fx: &mut Effects) {
     if !matches!(removed, RemovedValue::Plain) {
@@ -580,7 +581,7 @@ pub(crate) fn discard(removed: RemovedValue, lazy: bool, fx: &mut Effects) {
     }
 }
 
-/// Like `discard`, for an expired value.
+/// Frees the value of an expired key, either synchronously or on the background thread, like `discard`.
 #[inline]
 fn discard_expired(removed: RemovedValue, lazy: bool, fx: &mut Effects) {
     if !matches!(removed, RemovedValue::Plain) {

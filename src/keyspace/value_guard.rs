@@ -18,15 +18,15 @@ use crate::value::{InlineEncoding, Typed, Value};
 
 pub struct ValueGuard<'a, T: Typed> {
     key_entry: KeyEntry<'a>,
-    /// The copied or newly created value. `None` if the value is borrowed in place.
+    /// A copy of a small collection, or the value of a new key. `None` if the guard borrows the value from its entry.
     held: Option<Value>,
     /// The reusable buffer in which inline collections are modified.
     scratch: &'a mut Vec<u8>,
-    /// The name and access bits to use if the key has to be created.
+    /// The name and LRU/LFU bits to use if the key has to be created.
     key: &'a [u8],
     access: u32,
     changed: bool,
-    /// The initial spare byte count of a value that is borrowed in place.
+    /// The value's allocated but unused bytes when the guard was created. Applies to a value that is modified in place.
     spare: usize,
     kind: PhantomData<T>,
 }
@@ -88,7 +88,8 @@ impl<'a, T: Typed> ValueGuard<'a, T> {
     }
 }
 
-/// Copies an inline collection into the scratch buffer. Returns `None` if it is not a `T`.
+/// Copies a small collection that is stored inside its entry into the scratch buffer. Returns `None` if it is not a
+/// `T`.
 #[inline]
 fn copy_inline<T: Typed>(encoding: InlineEncoding, bytes: &[u8], scratch: &mut Vec<u8>) -> Option<Value> {
     let mut buffer = std::mem::take(scratch);

@@ -19,7 +19,7 @@ use slab::Slab;
 
 use super::timer::Timer;
 
-/// A readiness event for one route.
+/// A readiness event for one registered socket or descriptor, which the caller's route value `R` identifies.
 #[derive(Clone, Copy, Debug)]
 pub struct Ready<R> {
     pub route: R,
@@ -37,14 +37,14 @@ pub struct Reactor<R> {
     timer: Option<Timer>,
 }
 
-/// The token of the timer. No route uses it.
+/// The mio token of the reactor's own timer. No other event source uses it.
 const TIMER: Token = Token(usize::MAX);
 
 /// The maximum number of events per poll.
 const MAX_EVENTS: usize = 1024;
 
-/// The interests of a stream. `PRIORITY` is included only to detect urgent data, which the kernel then reports along
-/// with each readable event.
+/// The epoll events that each stream is registered for. `PRIORITY` is included only to detect TCP urgent data, which
+/// the kernel then reports along with each readable event.
 const STREAM_INTERESTS: Interest = Interest::READABLE.add(Interest::WRITABLE).add(Interest::PRIORITY);
 
 impl<R: Copy> Reactor<R> {
@@ -97,15 +97,16 @@ impl<R: Copy> Reactor<R> {
         self.poll(Some(timeout), ready)
     }
 
-    /// Like `wait`, but cheaper when called in a loop. May return early when the timeout of an earlier call expires.
-    /// `now_us` is monotonic time.
+    /// Like `wait`, but cheaper when called in a loop, because it does not rearm the timer on each call. May return
+    /// early when the timeout of an earlier call expires. `now_us` is monotonic time.
     pub fn sleep(&mut self, now_us: u64, at_most_us: u64, ready: &mut VecDeque<Ready<R>>) -> io::Result<()> {
         let timer = self.timer.as_mut().filter(|_| at_most_us > 0);
         let is_timed = timer.is_some_and(|timer| timer.fire_within(now_us, at_most_us).is_ok());
         self.poll((!is_timed).then(|| Duration::from_micros(at_most_us)), ready)
     }
 
-    /// Returns true if the last poll fetched all pending events, rather than filling its buffer.
+    /// Returns true if the last poll fetched all pending events, and false if it filled the event buffer, so that more
+    /// may be pending.
     pub(crate) fn fetched_all_events(&self) -> bool {
         self.events.iter().count() < MAX_EVENTS
     }
@@ -155,11 +156,11 @@ mod tests {
         net.add_timer().unwrap();
         let (mut ours, mut theirs) = UnixStream::pair().unwrap();
         net.add(&mut ours, ()).unwrap();
-        // A long sleep that an event interrupts, then sleeps that time out.
+        // An event interrupts the first, long sleep. The next two sleeps time out.
         assert_eq!(sleep(&mut net, 60_000).0, 1);
         assert!(matches!(sleep(&mut net, 5), (0, 5..30_000)));
         assert!(matches!(sleep(&mut net, 5), (0, 5..30_000)));
-        // A sleep whose timer event is consumed by `wait`.
+        // Sleeping must still work after `wait` has consumed the timer event of an earlier sleep.
         theirs.write_all(b"x").unwrap();
         assert_eq!(sleep(&mut net, 20).0, 1);
         net.wait(Duration::from_secs(1), &mut VecDeque::new()).unwrap();

@@ -36,7 +36,7 @@ pub struct Stream {
     more: bool,
     /// Whether to keep reading after short reads, until the socket is empty.
     draining: bool,
-    /// Whether the low-water mark is raised, so that fewer than `LOW_WATER_MARK` bytes cause no event.
+    /// Whether the socket's `SO_RCVLOWAT` is raised, so that fewer than `LOW_WATER_MARK` bytes cause no readable event.
     low_water_raised: bool,
 }
 
@@ -112,7 +112,8 @@ impl Stream {
         outcome
     }
 
-    /// Returns true if the last read may have left data for which no further event will arrive.
+    /// Returns true if the last read may have left data in the socket. Edge-triggered polling does not report such data
+    /// again.
     #[inline]
     pub(crate) fn may_have_more(&self) -> bool {
         self.more
@@ -126,8 +127,8 @@ impl Stream {
     }
 
     /// Declares that `missing` more bytes are needed before the input can be used (0 if unknown). A large value raises
-    /// the low-water mark, so smaller amounts cause no event. The caller must call this again after each read, and must
-    /// read periodically in case the peer is slow.
+    /// the socket's `SO_RCVLOWAT`, so smaller amounts of data cause no readable event. The caller must call this again
+    /// after each read, and must read periodically in case the peer is slow.
     pub(crate) fn expect_bytes(&mut self, missing: usize) {
         let Socket::Tcp(tcp) = &self.socket else { return };
         // Raise the low-water mark only if the socket's receive buffer is well above it. Some kernels do not enlarge
@@ -145,7 +146,7 @@ impl Stream {
         }
     }
 
-    /// Returns true if the low-water mark is raised, so that data may have arrived without an event.
+    /// Returns true if the socket's `SO_RCVLOWAT` is raised, so that data may have arrived without a readable event.
     pub(crate) fn is_low_water_raised(&self) -> bool {
         self.low_water_raised
     }

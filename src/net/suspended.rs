@@ -18,7 +18,7 @@ use crate::net::Listener;
 use crate::sys::socket::listen;
 
 pub struct SuspendedListeners {
-    /// Duplicates of the descriptors, so that the guard does not borrow the listeners.
+    /// Duplicates of the suspended listeners' descriptors, so that this guard does not borrow the listeners.
     sockets: Vec<OwnedFd>,
     backlog: u32,
 }
@@ -47,7 +47,7 @@ impl SuspendedListeners {
         self.sockets.iter().map(AsRawFd::as_raw_fd)
     }
 
-    /// Consumes the guard without resuming the sockets.
+    /// Consumes the guard without making the suspended sockets listen again.
     pub(crate) fn retire(mut self) {
         self.sockets.clear();
     }
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn suspended_listener_frees_its_port_and_resumes_on_drop() {
-        // Bind an explicit port, because a kernel-assigned port would change when the socket resumes.
+        // Bind an explicit port, because a kernel-assigned port would change when the socket listens again.
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let at = |address: [u8; 4]| std::net::SocketAddr::from((address, port));
         let (here, everywhere) = (at([127, 0, 0, 1]), at([0; 4]));

@@ -49,8 +49,8 @@ const RECORD_OVERHEAD: usize = 64;
 const HANDSHAKE_MAX: usize = 100 * 1024;
 /// The record type of a handshake, which is the first byte of every TLS connection.
 const HANDSHAKE: u8 = 22;
-/// The time per event loop iteration that incoming handshakes may use. One handshake costs as much as a hundred
-/// commands.
+/// The time per event loop iteration that incoming TLS handshakes may use. One handshake costs as much CPU time as a
+/// hundred commands.
 const HANDSHAKE_BUDGET: Duration = Duration::from_millis(1);
 
 thread_local! {
@@ -65,7 +65,7 @@ pub(crate) fn reset_handshake_budget() {
     SPENT_NS.set(0);
 }
 
-/// Calls `act` with the shared record buffer.
+/// Calls `act` with the scratch buffer for TLS records that all connections share.
 fn with_records<T>(act: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     let mut records = RECORDS.take();
     let done = act(&mut records);
@@ -169,7 +169,7 @@ impl Tls {
         self.phase == Phase::Handshaking
     }
 
-    /// Returns true if a read may make progress even though no event will arrive.
+    /// Returns true if another read may make progress without waiting for a readable event.
     #[inline]
     pub(crate) fn may_have_more(&self) -> bool {
         self.more || self.plaintext_pos < self.plaintext.len() || self.phase == Phase::PeerClosed
@@ -219,7 +219,7 @@ impl Tls {
             return self.read_records(buf, draining);
         }
         self.flush()?;
-        // If the handshake budget is used up, retry this connection in the next event loop iteration.
+        // If handshakes have used up their time in this event loop iteration, retry in the next iteration.
         self.more = SPENT_NS.get() > HANDSHAKE_BUDGET.as_nanos() as u64;
         if self.more {
             return Ok(IoStatus::WouldBlock);
@@ -438,14 +438,15 @@ impl Tls {
         }
     }
 
-    /// Stops sending on a session that a child process has taken over. If this process sent another record, it would
-    /// have the same sequence number as the child's next record.
+    /// Stops sending on a TLS session that a child process has taken over. If this process sent another TLS record,
+    /// that record would have the same sequence number as the child's next one.
     pub(crate) fn hand_off(&mut self) {
         self.close_notify_done = true;
         self.outgoing = Vec::new();
     }
 
-    /// Declares that the caller will not retry the last partial write. Its records are still sent, before any others.
+    /// Declares that the caller will not retry the last partial write. The TLS records already encrypted for that write
+    /// are still sent, before any others.
     pub(crate) fn abandon_retry(&mut self) {
         self.unreported_len = 0;
     }
@@ -539,7 +540,7 @@ fn step<Data>(
             *phase = Phase::PeerClosed;
             StepResult::Continue
         }
-        // Early data is never enabled.
+        // This includes the state for TLS early data (0-RTT), which is never enabled.
         Ok(_) => StepResult::NeedInput,
     };
     (used, next)

@@ -16,7 +16,7 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::value::ValueRef;
 
-/// A reported item other than a loaded key.
+/// An item of an RDB file, other than a loaded key, that redis-check-rdb reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckNote {
     Aux { name: Vec<u8>, value: Vec<u8> },
@@ -27,7 +27,7 @@ pub enum CheckNote {
     Checksum(Checksum),
 }
 
-/// An event that is passed to the callback during a check.
+/// An event that is passed to the callback while an RDB file is validated.
 #[derive(Clone, Debug)]
 pub enum CheckEvent<'a> {
     Note(CheckNote),
@@ -52,7 +52,7 @@ pub struct KeyInfo<'a> {
     pub elements: u64,
 }
 
-/// Statistics collected by a check.
+/// Statistics collected while an RDB file is validated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckStats {
     pub keys: u64,
@@ -68,7 +68,7 @@ pub struct CheckStats {
     pub end: u64,
 }
 
-/// The location and cause of a failed check.
+/// The location and cause of an error found while validating an RDB file.
 #[derive(Debug)]
 pub struct CheckFailure {
     pub error: RdbError,
@@ -154,7 +154,7 @@ fn step<R: Read>(
     Ok(more)
 }
 
-/// Summary of an entry that remains available after its value is dropped.
+/// The details of an RDB entry that are kept for reporting after its value is dropped.
 struct EntrySummary {
     db: u64,
     type_name: &'static str,

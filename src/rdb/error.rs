@@ -62,7 +62,7 @@ pub enum RdbErrorKind {
         encoding: &'static str,
         reason: &'static str,
     },
-    /// The encoding is intact, but its elements are invalid.
+    /// A compact encoding such as a listpack is structurally intact, but its elements are invalid.
     BadElements {
         value: &'static str,
         encoding: &'static str,

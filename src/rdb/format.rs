@@ -8,7 +8,8 @@
 pub const VERSION: u32 = 10;
 /// The version used for files and payloads with hash field TTLs, which Redis 7.4 introduced.
 pub const EXPIRING_VERSION: u32 = 12;
-/// The newest supported Redis RDB version, written by Redis 8.10. Its hash templates are not supported.
+/// The newest supported Redis RDB version, written by Redis 8.10. The hash template records of that version are not
+/// supported.
 pub const MAX_VERSION: u32 = 15;
 /// The version in the `VALKEY080` header.
 pub const VALKEY_VERSION: u32 = 80;
@@ -36,7 +37,8 @@ pub enum Dialect {
 }
 
 pub(super) mod op {
-    /// In Redis 8.6 and later, module metadata for the next key. In Valkey, an unfinished slot import.
+    /// An opcode with two meanings. In Redis 8.6 and later, it holds module metadata for the next key. In Valkey, it
+    /// records an unfinished slot import.
     pub(crate) const KEY_META_OR_SLOT_IMPORT: u8 = 243;
     pub(crate) const SLOT_INFO: u8 = 244;
     pub(crate) const FUNCTION: u8 = 245;
@@ -74,7 +76,7 @@ pub(super) mod kind {
     pub(crate) const STREAM_2: u8 = 19;
     pub(crate) const SET_LISTPACK: u8 = 20;
     pub(crate) const STREAM_3: u8 = 21;
-    /// The layout of this type depends on the `Dialect`.
+    /// A hash with field TTLs. Redis and Valkey use this type number for different layouts (see `Dialect`).
     pub(crate) const HASH_EXPIRING_ABSOLUTE: u8 = 22;
     pub(crate) const HASH_EXPIRING_ABSOLUTE_LISTPACK: u8 = 23;
     pub(crate) const HASH_EXPIRING: u8 = 24;

@@ -51,7 +51,7 @@ pub(super) struct Output<W> {
     compressed: Vec<u8>,
     /// Scratch listpack for converting compact collections to the file format, created on first use.
     pub(super) listpack: Option<Listpack>,
-    /// Selects the encoding of hashes with field TTLs.
+    /// Whether hashes with field TTLs are written in the Redis or the Valkey encoding.
     pub(super) dialect: Dialect,
 }
 
@@ -174,8 +174,8 @@ struct CompressionBackoff {
 impl CompressionBackoff {
     const MAX_MISSES: u32 = 64;
     const TRY_EVERY: u32 = 8;
-    /// Strings of at least this length are always tried, because the gain is larger and the compressor gives up early
-    /// by itself.
+    /// Compression is always attempted for strings of at least this length, because the gain is larger and the
+    /// compressor gives up early by itself.
     const ALWAYS_FROM: usize = 1024;
 
     #[inline]

@@ -25,7 +25,7 @@ const CHECKSUM_BYTES: usize = 8;
 /// once.
 const BUFFER_BYTES: usize = 4096;
 
-/// The reasons for rejecting a payload that RESTORE distinguishes.
+/// The reasons for rejecting a DUMP payload. RESTORE replies with a different error for each.
 #[derive(Debug)]
 pub enum PayloadError {
     /// The payload is too short, has an unsupported version, or fails its checksum.
@@ -153,7 +153,7 @@ pub fn downgrade_functions(payload: &[u8]) -> Option<Vec<u8>> {
     (payload_version(payload) > Some(VERSION)).then(|| with_footer(payload, VERSION))
 }
 
-/// Returns the payload with this version and a checksum that matches.
+/// Returns the DUMP payload with its footer replaced by `version` and a recomputed checksum.
 fn with_footer(payload: &[u8], version: u32) -> Vec<u8> {
     let mut bytes = payload[..payload.len() - FOOTER_BYTES].to_vec();
     bytes.extend_from_slice(&u16::try_from(version).expect("the version fits in 16 bits").to_le_bytes());
@@ -162,7 +162,8 @@ fn with_footer(payload: &[u8], version: u32) -> Vec<u8> {
     bytes
 }
 
-/// Validates the footer. Returns the payload's body and the dialect that its version implies.
+/// Validates the payload's footer (version and checksum). Returns the body, and whether the version implies the Redis
+/// or the Valkey format.
 fn checked_body(payload: &[u8], checksum: bool) -> Option<(&[u8], Dialect)> {
     let version = payload_version(payload)?;
     let (body, footer) = payload.split_at(payload.len() - FOOTER_BYTES);

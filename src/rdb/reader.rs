@@ -44,7 +44,7 @@ pub struct Reader<R> {
     /// The type of the entry that is being read.
     code: Option<u8>,
     key: Vec<u8>,
-    /// Holds borrowed item data that is not in the source's buffer.
+    /// Holds data that the returned item borrows, when that data is not in the input buffer.
     scratch: Vec<u8>,
     attributes: Attributes,
     ended: Option<Checksum>,
@@ -86,7 +86,8 @@ pub enum Item<'a> {
     /// Skipped module aux data. C Redis refuses to load such a file without the module.
     ModuleAux {
         module: [u8; 9],
-        /// The record holds only counts of zero, as Redis Stack writes it for modules that were never used.
+        /// True if the module's aux data holds only counts of zero. Redis Stack writes such data for modules that were
+        /// never used.
         is_empty: bool,
     },
     Eof(Checksum),

@@ -402,7 +402,7 @@ fn reads_older_newer_and_valkey_versions() {
     let bytes = b"VALKEY080\xf4\x01\x02\x03\xff\0\0\0\0\0\0\0\0";
     assert_eq!(read(bytes).unwrap().0, []);
     assert_eq!(Reader::new(&bytes[..], ReadOptions::default()).header().unwrap(), VALKEY_VERSION);
-    // Redis 8.8. Its opcode for key metadata has a different meaning in a Valkey file.
+    // A Redis 8.8 file. Valkey uses the opcode of Redis's key metadata for something else.
     assert_eq!(read(b"REDIS0014\xff\0\0\0\0\0\0\0\0").unwrap().0, []);
     let refused = read(b"REDIS0014\xf3\x01kmet\x02\x05\x00\x00\x01k\x01v").unwrap_err();
     assert!(matches!(refused.kind, RdbErrorKind::KeyMeta), "{refused}");
@@ -645,7 +645,7 @@ fn absolute_field_ttls_are_decoded_by_dialect() {
     for (signature, entry) in [(b"REDIS0012", &valkey), (b"VALKEY080", &redis), (b"VALKEY080", &redis_packed)] {
         assert!(read(&file(signature, entry)).is_err());
     }
-    // A payload's version selects its dialect. Its body is the entry without the key.
+    // A DUMP payload's version selects the Redis or Valkey format. Its body is the RDB entry without the key.
     let body = |entry: &[u8]| [&entry[..1], &entry[3..]].concat();
     for (entry, version) in [(&redis, 12), (&redis_packed, 12), (&valkey, 80)] {
         assert_eq!(expiring_fields(&parse(&payload(&body(entry), version)).unwrap()), expected);

@@ -19,7 +19,7 @@ use crate::base::millis::Millis;
 pub struct Writer<W> {
     out: Output<W>,
     keys: u64,
-    /// The progress last returned by `progress_every`.
+    /// The progress that `progress_every` last returned to the caller.
     reported: Progress,
 }
 

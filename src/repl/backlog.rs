@@ -15,14 +15,14 @@ use std::collections::VecDeque;
 
 use crate::base::copy;
 
-/// Bounds of the block size. The minimum lets small commands share a block, and the maximum lets trimming get close to
-/// the configured size.
+/// The minimum and maximum size of a backlog block. The minimum lets small commands share a block. The maximum keeps
+/// the backlog close to `repl-backlog-size`, because only whole blocks are freed.
 const BLOCK_MIN: u64 = 16 << 10;
 const BLOCK_MAX: u64 = 64 << 10;
 /// Smaller values of `repl-backlog-size` are rounded up to this.
 const SIZE_MIN: u64 = 16 << 10;
-/// The maximum number of blocks freed per call, which takes some tens of microseconds. When a lagging replica
-/// disconnects, later calls free the rest.
+/// The maximum number of backlog blocks that one call to `trim` frees, which takes some tens of microseconds. When a
+/// lagging replica disconnects, later calls free the rest.
 const TRIM_BLOCKS: usize = 256;
 /// The unused capacity, in blocks, that the block queue may keep without being shrunk.
 const SPARE_CAPACITY: usize = 64;
@@ -30,7 +30,7 @@ const BLOCK_OVERHEAD: u64 = size_of::<Block>() as u64;
 
 #[derive(Debug)]
 struct Block {
-    /// The offset before the block's first byte.
+    /// The replication offset just before the block's first byte.
     start: u64,
     /// The data. It never grows beyond its initial capacity.
     bytes: Vec<u8>,
@@ -46,7 +46,8 @@ impl Block {
     }
 }
 
-/// A handle for one replica's read position, which the backlog stores. Valid until it is detached.
+/// A handle for one replica's read position in the backlog. The backlog stores the position itself. The handle is valid
+/// until it is passed to `Backlog::detach`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor(usize);
 
@@ -55,11 +56,11 @@ pub struct Cursor(usize);
 pub struct Memory {
     /// `mem_total_replication_buffers`.
     pub total: u64,
-    /// `mem_replication_backlog`: the part that would be held without any replica.
+    /// `mem_replication_backlog`: the memory that the backlog would use without any replica.
     pub backlog: u64,
-    /// `mem_clients_slaves`: the part retained for slow replicas.
+    /// `mem_clients_slaves`: the memory that is retained only for slow replicas.
     pub replicas: u64,
-    /// The part that is not counted toward `maxmemory`, because evicting keys cannot reduce it.
+    /// The replication buffer memory that is not counted toward `maxmemory`, because evicting keys cannot reduce it.
     pub not_counted: u64,
 }
 
@@ -68,14 +69,15 @@ pub struct Backlog {
     active: bool,
     /// `repl-backlog-size`.
     size: u64,
-    /// The offset before the first stored byte.
+    /// The replication offset just before the oldest byte in the backlog.
     first: u64,
     /// `master_repl_offset`.
     end: u64,
     blocks: VecDeque<Block>,
     /// The total capacity of all blocks.
     allocated: u64,
-    /// The offset of each cursor. `None` marks a free slot, which is reused.
+    /// The replication offset up to which the stream has been sent to each replica, indexed by `Cursor`. `None` marks a
+    /// free slot, which is reused.
     cursors: Vec<Option<u64>>,
 }
 
@@ -94,7 +96,7 @@ impl Backlog {
         }
     }
 
-    /// Starts storing appended data.
+    /// Activates the backlog, so that it stores appended data from now on.
     pub fn activate(&mut self) {
         self.active = true;
         // Allocate the first block now, so that the first write does not increase memory use and trigger eviction.
@@ -107,14 +109,15 @@ impl Backlog {
         self.active
     }
 
-    /// Discards all data and stops storing, but keeps the offset. All cursors must have been detached.
+    /// Discards all data and stops storing appended data, but keeps the replication offset. The cursors of all replicas
+    /// must have been detached.
     pub fn deactivate(&mut self) {
         self.restart_at(self.end);
         self.active = false;
     }
 
-    /// Discards all data and continues at `offset`, such as the master's offset after a full sync. All cursors must
-    /// have been detached.
+    /// Discards all data and continues at `offset`, such as the master's offset after a full sync. The cursors of all
+    /// replicas must have been detached.
     pub fn restart_at(&mut self, offset: u64) {
         assert!(self.cursors.iter().all(Option::is_none), "a replica still reads the backlog that is being discarded");
         self.blocks.clear();
@@ -147,7 +150,8 @@ impl Backlog {
         self.end - self.first
     }
 
-    /// Returns true if all bytes after `offset` are stored, which includes `offset` being the end of the stream.
+    /// Returns true if the backlog holds all bytes after `offset`, so that a partial resync is possible from there.
+    /// This is also true if `offset` is the end of the stream.
     pub fn can_continue_from(&self, offset: u64) -> bool {
         self.active && (self.first..=self.end).contains(&offset)
     }
@@ -195,8 +199,8 @@ impl Backlog {
         self.blocks.push_back(block);
     }
 
-    /// Frees at most `max_blocks` blocks that are needed neither for the configured size nor by a cursor. Returns true
-    /// if more could be freed; later calls do that incrementally.
+    /// Frees at most `max_blocks` old blocks that are neither within `repl-backlog-size` nor still unsent to a replica.
+    /// Returns true if more could be freed; later calls do that incrementally.
     pub fn trim(&mut self, max_blocks: usize) -> bool {
         if self.len() <= self.size {
             return false;
@@ -221,8 +225,8 @@ impl Backlog {
         self.blocks.len() > 1 && front.end() <= min_cursor && self.end - front.end() >= self.size
     }
 
-    /// Adds a cursor for a reader that has the stream up to `offset`. Panics unless [`Backlog::can_continue_from`] is
-    /// true for `offset`.
+    /// Adds a read position for a replica that has received the stream up to `offset`. Panics unless
+    /// [`Backlog::can_continue_from`] is true for `offset`.
     pub fn attach(&mut self, offset: u64) -> Cursor {
         assert!(
             self.can_continue_from(offset),
@@ -238,19 +242,19 @@ impl Backlog {
         Cursor(free)
     }
 
-    /// Removes a cursor and frees the blocks that only this cursor needed.
+    /// Removes a replica's cursor and frees the blocks that only this replica needed.
     pub fn detach(&mut self, cursor: Cursor) {
         self.position(cursor);
         self.cursors[cursor.0] = None;
         self.trim(TRIM_BLOCKS);
     }
 
-    /// Returns the offset up to which the stream has been sent to the reader.
+    /// Returns the offset up to which the stream has been sent to the cursor's replica.
     pub fn position(&self, cursor: Cursor) -> u64 {
         self.cursors[cursor.0].expect("the cursor is attached")
     }
 
-    /// Advances a cursor after `bytes` more bytes were written to its reader.
+    /// Advances a replica's cursor after `bytes` more bytes were written to that replica.
     pub fn advance(&mut self, cursor: Cursor, bytes: u64) {
         let to = self.position(cursor) + bytes;
         assert!(to <= self.end, "cursor advanced past the end of the backlog");
@@ -258,14 +262,14 @@ impl Backlog {
         self.trim(TRIM_BLOCKS);
     }
 
-    /// Returns the number of bytes not yet sent to the reader.
+    /// Returns the number of bytes not yet sent to the cursor's replica.
     #[cfg(test)]
     pub fn pending(&self, cursor: Cursor) -> u64 {
         self.end - self.position(cursor)
     }
 
-    /// Returns the memory used by the cursor's block and all later blocks. It counts as the replica's output buffer
-    /// size, although the blocks are shared.
+    /// Returns the memory of the blocks that a replica has yet to receive, starting with the block at its cursor. This
+    /// is reported as the replica's output buffer size, although all replicas share the blocks.
     pub fn output_memory(&self, cursor: Cursor) -> u64 {
         let at = self.position(cursor);
         self.blocks.range(self.block_of(at)..).map(|block| block.capacity() + BLOCK_OVERHEAD).sum()

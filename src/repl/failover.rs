@@ -15,15 +15,17 @@ use super::replica::Address;
 use crate::base::millis::Millis;
 use crate::base::num;
 
-/// An operation for the driver. Actions must be executed in order.
+/// An operation that the FAILOVER state machine asks the server to perform. Actions must be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FailoverAction {
-    /// Pause writes like CLIENT PAUSE WRITE, without a timeout. Expiry, eviction and PINGs in the stream stop as well.
+    /// Pause writes like CLIENT PAUSE WRITE, without a timeout. Expiry, eviction and the periodic PINGs to replicas
+    /// stop as well.
     PauseWrites,
     ResumeWrites,
-    /// Become a replica of this address, with `MasterLink::failover` set.
+    /// Become a replica of this address. `MasterLink::failover` is set, so that PSYNC asks the other server to become
+    /// the master.
     ReplicateFrom(Address),
-    /// Become the master again, as with REPLICAOF NO ONE, because the target did not take over.
+    /// Become the master again, as with REPLICAOF NO ONE, because the target replica did not take over.
     StayMaster,
     Log(LogLine),
 }
@@ -31,14 +33,15 @@ pub enum FailoverAction {
 /// The arguments of FAILOVER.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FailoverArgs {
-    /// The host and port of the TO option. The port is not range-checked, because it only has to match a replica's.
+    /// The host and port of the TO option. The port is not range-checked, because it is only compared with the ports of
+    /// the connected replicas.
     pub target: Option<(String, i64)>,
     pub timeout_ms: i64,
     pub force: bool,
 }
 
 impl FailoverArgs {
-    /// Returns true if this replica is an acceptable target.
+    /// Returns true if the arguments of FAILOVER allow this replica to become the new master.
     pub fn allows_target(&self, replica: &Candidate) -> bool {
         self.target.as_ref().is_none_or(|(host, port)| replica.host.eq_ignore_ascii_case(host) && replica.port == *port)
     }
@@ -88,7 +91,7 @@ fn integer(text: &[u8]) -> Result<i64, &'static str> {
     num::parse_i64(text).ok_or("value is not an integer or out of range")
 }
 
-/// A replica as a possible target, with the address that it announced or else the one it connected from.
+/// A replica that FAILOVER could promote. Its address is the one that it announced, or else the one it connected from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     pub host: String,
@@ -102,7 +105,7 @@ pub struct Candidate {
 pub struct FailoverFacts<'a> {
     pub now: Millis,
     pub is_replica: bool,
-    /// The replication offset after the last write.
+    /// This master's replication offset after its last write.
     pub offset: u64,
     pub replicas: &'a [Candidate],
 }
@@ -189,7 +192,8 @@ impl Failover {
         Ok(())
     }
 
-    /// Handles the target's reply to PSYNC (`Action::FailoverAccepted` or `Action::FailoverRejected`).
+    /// Handles the target replica's reply to `PSYNC ... FAILOVER` (`Action::FailoverAccepted` or
+    /// `Action::FailoverRejected`).
     pub fn on_psync_reply(&mut self, accepted: bool) {
         match self.phase {
             Phase::InProgress { .. } if accepted => self.end(),
@@ -198,8 +202,8 @@ impl Failover {
         }
     }
 
-    /// Checks whether a target has caught up or the timeout has expired. Called periodically and after each ACK from a
-    /// replica.
+    /// Checks whether a replica that may be promoted has caught up, or the FAILOVER timeout has expired. Called
+    /// periodically and after each ACK from a replica.
     pub fn tick(&mut self, facts: &FailoverFacts<'_>) {
         let Phase::WaitForSync { target, deadline, force } = self.phase.clone() else { return };
         if deadline.is_some_and(|deadline| deadline <= facts.now) {

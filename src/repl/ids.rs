@@ -47,18 +47,20 @@ impl Ids {
         self.second.map_or(RunId::ZERO, |second| second.id)
     }
 
-    /// Returns `second_repl_offset`: the number of the first byte that the second id does not cover, or -1. A PSYNC for
-    /// exactly this byte is still valid, because the replica has only earlier bytes.
+    /// Returns `second_repl_offset`: the number of the first stream byte that `master_replid2` does not cover, or -1. A
+    /// PSYNC for exactly this byte is still valid, because the replica has only earlier bytes.
     pub fn second_offset(&self) -> i64 {
         self.second.map_or(-1, |second| byte_number(second.offset))
     }
 
-    /// Starts an unrelated history and clears the second id. Used when the backlog is created or freed.
+    /// Sets a new replication id and clears `master_replid2`, so that no replica can resync partially under an old id.
+    /// Used when the backlog is created or freed.
     pub fn change(&mut self, new: RunId) {
         *self = Ids::new(new);
     }
 
-    /// Switches to a new id on promotion, keeping the old one as the second id up to `offset`. Returns the log line.
+    /// Switches to a new replication id when this replica is promoted. The old id becomes `master_replid2`, valid up to
+    /// `offset`. Returns the log line.
     pub fn shift(&mut self, new: RunId, offset: u64) -> LogLine {
         self.rotate(new, offset);
         LogLine::warning(format!(
@@ -69,20 +71,21 @@ impl Ids {
         ))
     }
 
-    /// Switches to a new id, keeping the old one as the second id up to `offset`. Used when a promoted master replies
-    /// `+CONTINUE` with a new id.
+    /// Switches to a new replication id. The old id becomes `master_replid2`, valid up to `offset`. Used on a replica
+    /// whose newly promoted master replies `+CONTINUE` with a new id.
     pub fn rotate(&mut self, new: RunId, offset: u64) {
         self.second = Some(SecondId { id: self.id, offset });
         self.id = new;
     }
 
-    /// Adopts the master's id and clears the second id, after a full sync.
+    /// Adopts the master's replication id and clears `master_replid2`, after a full sync.
     pub fn adopt(&mut self, master: RunId) {
         *self = Ids::new(master);
     }
 
-    /// Uses the snapshot's id as the second id when a master restarts. Writes made after the snapshot are lost, so the
-    /// main id must be new, but replicas that were not ahead of the snapshot can resync partially.
+    /// Makes the replication id saved in the RDB file `master_replid2` when a master restarts. Writes made after the
+    /// snapshot are lost, so `master_replid` must be new. Replicas that were not ahead of the snapshot can still resync
+    /// partially.
     pub fn resume_as_master(&mut self, saved: &RdbReplInfo) {
         self.second = Some(SecondId { id: saved.id, offset: saved.offset });
     }
@@ -113,7 +116,8 @@ pub enum Decision {
     FullResync(FullResyncReason),
 }
 
-/// Which of the two ids the request matched. If it is the second, the replica learns the new id from `+CONTINUE id`.
+/// Whether a PSYNC request matched `master_replid` or `master_replid2`. In the second case, the replica learns the new
+/// id from `+CONTINUE id`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Match {
     Current,
@@ -127,7 +131,7 @@ pub enum FullResyncReason {
     Requested,
     /// The requested id matches neither replication id.
     UnknownId { requested: Vec<u8>, ids: Ids },
-    /// The replica has bytes of the old history that this server lacks.
+    /// The request matches `master_replid2`, but the replica has writes under that id that this server never received.
     BeyondSecond { byte: i64, limit: i64 },
     /// The id matches, but the offset is outside the backlog.
     NotInBacklog { byte: i64, ahead: bool },
@@ -226,7 +230,7 @@ pub fn full_resync_line(id: RunId, offset: u64) -> String {
     format!("+FULLRESYNC {id} {offset}\r\n")
 }
 
-/// The replication fields of an RDB file: `repl-id`, `repl-offset` and `repl-stream-db`.
+/// The replication aux fields of an RDB file: `repl-id`, `repl-offset` and `repl-stream-db`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RdbReplInfo {
     pub id: RunId,
@@ -238,15 +242,17 @@ pub struct RdbReplInfo {
 /// The server's role, with the state that determines the replication fields of an RDB file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplRole {
-    /// `selected` is the database of the last SELECT in the stream, or `None` if the next write will emit a SELECT.
+    /// `selected` is the database of the last SELECT in the replication stream, or `None` if the next write will emit a
+    /// SELECT.
     Master { selected: Option<u32> },
-    /// `stream_db` is the database selected on the master link, or on a lost link that can still be resumed; otherwise
-    /// `None`.
+    /// `stream_db` is the database that the master's replication stream has selected. It is `None` if the link is down
+    /// and no partial resync is possible.
     Replica { stream_db: Option<u32> },
 }
 
 impl RdbReplInfo {
-    /// Returns the fields for a snapshot taken now, or `None` if no partial resync would be possible from it.
+    /// Returns the replication fields for an RDB file saved now, or `None` if no partial resync would be possible from
+    /// that file.
     pub fn current(ids: &Ids, backlog: &Backlog, role: ReplRole) -> Option<RdbReplInfo> {
         let stream_db = match role {
             ReplRole::Master { .. } if !backlog.is_active() => return None,
@@ -257,8 +263,8 @@ impl RdbReplInfo {
         Some(RdbReplInfo { id: ids.id, offset: backlog.offset(), stream_db })
     }
 
-    /// Parses the fields of an RDB file. Returns `None` unless all three are present and valid. Old servers wrote -1 as
-    /// the database, and such a snapshot does not allow a partial resync.
+    /// Parses the replication aux fields of an RDB file. Returns `None` unless all three are present and valid. Old
+    /// servers wrote -1 as the database, and such a snapshot does not allow a partial resync.
     pub fn parse(id: Option<&[u8]>, offset: Option<&[u8]>, stream_db: Option<&[u8]>) -> Option<RdbReplInfo> {
         Some(RdbReplInfo {
             id: RunId::parse(&id?.to_ascii_lowercase())?,

@@ -19,7 +19,7 @@ use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 pub use options::{Acked, Filter, Options, Replconf};
 
-/// The driver's id for a replica's connection.
+/// An opaque id that the server assigns to a replica's connection.
 pub type PeerId = u64;
 
 /// The replication state of a replica, as seen by its master.
@@ -49,9 +49,9 @@ impl PeerState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Child {
     None,
-    /// Writes an RDB file, for replication or any other reason.
+    /// The child writes an RDB file, for replication or any other reason.
     Disk,
-    /// Streams an RDB to replicas (diskless sync).
+    /// The child streams an RDB to replicas (diskless sync).
     Sockets,
     /// Any other child, such as an AOF rewrite.
     Other,
@@ -93,37 +93,39 @@ impl Job {
 /// How a replica that needs a full sync gets its snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FullSyncPlan {
-    /// The replica shares the running child. Send it `line`, if any (SYNC has no reply).
+    /// The replica shares the snapshot that the running child process is already writing. Send `line` to the replica,
+    /// if there is one (SYNC has no reply).
     Joined { offset: u64, line: Option<String> },
-    /// The replica waits for the running child to exit or for more replicas to arrive. [`Replicas::due_job`] returns
-    /// the job when it is time.
+    /// The replica waits for the running child process to exit, or for more replicas to arrive. [`Replicas::due_job`]
+    /// reports when to start the snapshot for it.
     Waits,
-    /// Start this child now, then call [`Replicas::started`] or [`Replicas::failed_to_start`].
+    /// Fork a child process for this snapshot now, then call [`Replicas::started`] or [`Replicas::failed_to_start`].
     Start(Job),
 }
 
-/// What to do with a replica after its child has exited.
+/// What to do with a replica after the child process that wrote its full sync snapshot has exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AfterChild {
     /// Close the connection, because the save failed.
     Fail,
-    /// Send the file: `$<length>`, then its bytes, then call [`Replicas::bulk_sent`].
+    /// Send the RDB file to the replica (`$<length>`, then the contents), then call [`Replicas::bulk_sent`].
     SendFile,
-    /// The diskless transfer is complete. The stream starts with the replica's first ACK, or now if that has already
-    /// arrived.
+    /// The diskless transfer is complete. Start sending the replication stream at the replica's first ACK, or now if
+    /// that ACK has already arrived.
     Streamed,
     /// Close the connection, because the replica requested only the RDB.
     Close,
 }
 
-/// The result of processing an ACK.
+/// The result of processing a REPLCONF ACK from a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ack {
     Recorded,
-    /// The replica is ready for the stream, so the driver starts writing.
+    /// The replica has loaded its snapshot, so the server starts sending it the replication stream.
     StartStream,
-    /// The replica has loaded the RDB, but the child's exit has not been seen yet. The driver checks the child and
-    /// calls `ack` again. If the child is still running, this ACK takes effect when it exits.
+    /// The replica has loaded the RDB, but the server has not yet seen the snapshot child process exit. The caller
+    /// checks whether the child has exited and calls `ack` again. If the child is still running, this ACK takes effect
+    /// when it exits.
     CheckChild,
     /// No replica has this id.
     Unknown,
@@ -135,7 +137,7 @@ pub struct Peer {
     /// `host:port` for the log.
     pub name: String,
     pub options: Options,
-    /// True if the replica used SYNC, so it gets no reply line and sends no ACKs.
+    /// True if the replica used SYNC instead of PSYNC, so it gets no `+FULLRESYNC` reply and sends no ACKs.
     pub old_protocol: bool,
     pub state: PeerState,
     /// The highest offset that the replica has acknowledged; 0 before its first ACK.
@@ -145,12 +147,12 @@ pub struct Peer {
     pub disk_offset: Option<u64>,
     pub ack_time: Millis,
     requested_at: Millis,
-    /// The offset of the replica's snapshot, where its stream begins.
+    /// The replication offset at which the replica's snapshot was taken. The replica receives the stream from there.
     initial_offset: u64,
     cursor: Option<Cursor>,
     /// True if the replica is online but gets no stream data until its first ACK.
     waits_for_ack: bool,
-    /// True if the replica acknowledged its snapshot before the child's exit was seen.
+    /// True if the replica acknowledged its snapshot before the server saw the snapshot child process exit.
     loaded: bool,
     /// The time of the last partial write during a diskless transfer; `None` once the write has completed.
     stuck_since: Option<Millis>,
@@ -162,25 +164,27 @@ impl Peer {
         if self.state == PeerState::Online { now.since(self.ack_time) / 1_000 } else { 0 }
     }
 
-    /// Returns the cursor to write from, if the stream may be sent to this replica now.
+    /// Returns the replica's read position in the backlog, or `None` if the replication stream may not be sent to it
+    /// yet.
     pub fn streams_from(&self) -> Option<Cursor> {
         self.cursor.filter(|_| self.state == PeerState::Online && !self.waits_for_ack)
     }
 
-    /// Returns the filter for this replica's snapshot. Valkey's encoding is used only for diskless transfers to Valkey
-    /// replicas, never for a file, because the file is also this server's own snapshot.
+    /// Returns what this replica's snapshot omits and which encoding it uses. Valkey's encoding is used only for
+    /// diskless transfers to Valkey replicas. An RDB file never uses it, because the file is also this server's own
+    /// snapshot.
     fn rdb_filter(&self, config: &Config) -> Filter {
         let for_valkey = config.has_field_ttls && self.options.valkey && self.options.eof;
         Filter { for_valkey, ..self.options.filter }
     }
 
-    /// Returns the replica's cursor in any state, for memory accounting.
+    /// Returns the replica's read position in the backlog, even during a full sync. Used for memory accounting.
     pub fn cursor(&self) -> Option<Cursor> {
         self.cursor
     }
 }
 
-/// The conditions under which SYNC and PSYNC are rejected up front.
+/// The server and client state that determines whether SYNC or PSYNC is rejected outright.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncFacts {
     pub failing_over: bool,
@@ -330,9 +334,9 @@ impl Replicas {
         }
     }
 
-    /// Lets a replica share the snapshot that the running child is writing for another replica. The other replica must
-    /// use the same filter and compatible capabilities. If the new replica needs the stream, the other one must need it
-    /// too, so that the stream has been retained since the snapshot's offset.
+    /// Lets a replica share the snapshot that the running child process is writing for another replica. Both must have
+    /// requested the same RDB contents and have compatible capabilities. A replica that needs the replication stream
+    /// cannot join an `rdb-only` replica, because the writes since that snapshot were not retained.
     fn join(&mut self, id: PeerId, ids: &Ids, backlog: &mut Backlog) -> Option<FullSyncPlan> {
         let wanted = self.get(id)?.options.clone();
         let fits = |peer: &&Peer| {
@@ -341,8 +345,8 @@ impl Replicas {
                 && (wanted.eof || !peer.options.eof)
                 && (wanted.psync2 || !peer.options.psync2)
                 && peer.options.filter == wanted.filter
-                // A Valkey replica may share only a file that is being written for another Valkey replica, because such
-                // a file uses an encoding that all servers can read.
+                // A Valkey replica may share only an RDB file that is being written for another Valkey replica. Only
+                // such a file is known to use an encoding that all servers can read.
                 && (peer.options.valkey || !wanted.valkey)
         };
         let offset = self.peers.iter().find(fits)?.initial_offset;
@@ -350,7 +354,7 @@ impl Replicas {
         Some(FullSyncPlan::Joined { offset, line })
     }
 
-    /// Returns the job that serves all waiting replicas with this filter.
+    /// Returns the snapshot job for all waiting replicas that need the RDB contents and encoding given by `filter`.
     fn job(&self, filter: Filter, config: &Config) -> Job {
         let waiting =
             self.peers.iter().filter(|p| p.state == PeerState::WaitBgsaveStart && p.rdb_filter(config) == filter);
@@ -360,7 +364,7 @@ impl Replicas {
         Job { target, filter, peers: waiting.map(|peer| peer.id).collect() }
     }
 
-    /// Returns the job to start now, if any. Called every second and when a child has exited.
+    /// Returns the full sync snapshot to start now, if any. Called every second and when a child process has exited.
     pub fn due_job(&self, now: Millis, child: Child, config: &Config) -> Option<Job> {
         if child != Child::None {
             return None;
@@ -372,8 +376,9 @@ impl Replicas {
         (!config.diskless || enough || waited >= Some(config.delay_secs * 1_000)).then_some(job)
     }
 
-    /// Records that the child of `job` was forked at the current offset, and retains the stream for its replicas from
-    /// there. Returns the reply lines to send to them immediately. The next write must emit a SELECT.
+    /// Records that the snapshot child process of `job` was forked at the current offset, and retains the replication
+    /// stream from there for the job's replicas. Returns the `+FULLRESYNC` lines to send to them immediately. The next
+    /// propagated write must be preceded by a SELECT.
     pub fn started(&mut self, job: &Job, ids: &Ids, backlog: &mut Backlog) -> Vec<(PeerId, String)> {
         let offset = backlog.offset();
         let mut lines = Vec::new();
@@ -391,7 +396,8 @@ impl Replicas {
         (waiting.map(|peer| peer.id).collect(), "BGSAVE failed, replication can't continue")
     }
 
-    /// Handles the exit of the child. Returns the next step and a log line for each of its replicas.
+    /// Handles the exit of the child process that wrote a snapshot. Returns the next step and a log line for each
+    /// replica that was waiting for that snapshot.
     pub fn child_done(&mut self, saved: bool, target: Target, now: Millis) -> Vec<(PeerId, AfterChild, LogLine)> {
         let waiting = self.peers.iter_mut().filter(|peer| peer.state == PeerState::WaitBgsaveEnd);
         waiting.map(|peer| peer.child_done(saved, target, now)).collect()
@@ -458,8 +464,8 @@ impl Replicas {
         Some(peer)
     }
 
-    /// Returns true if a replica other than `except` is waiting for the running child. If none is, and the file is not
-    /// otherwise needed, the child may be killed.
+    /// Returns true if a replica other than `except` is waiting for the snapshot of the running child process. If none
+    /// is, and the RDB file is not otherwise needed, the child may be killed.
     pub fn another_waits(&self, except: PeerId) -> bool {
         self.peers.iter().any(|peer| peer.id != except && peer.state == PeerState::WaitBgsaveEnd)
     }
@@ -477,7 +483,7 @@ impl Replicas {
         let limit = i64::from(timeout_secs) * 1_000;
         let late = |peer: &&Peer| match peer.state {
             PeerState::Online => !peer.old_protocol && now.since(peer.ack_time) > limit,
-            // A stalled replica blocks the child, and with it all other replicas.
+            // In a diskless sync, a stalled replica blocks the RDB child and thus all other replicas.
             PeerState::WaitBgsaveEnd if child == Child::Sockets => {
                 peer.stuck_since.is_some_and(|since| now.since(since) > limit)
             }
@@ -500,7 +506,7 @@ impl Replicas {
         due && !self.peers.is_empty()
     }
 
-    /// Returns true if a replica is waiting for the output of the running child.
+    /// Returns true if a replica is waiting for the snapshot that the running child process is writing.
     pub fn wait_for_file(&self) -> bool {
         self.peers.iter().any(|peer| peer.state == PeerState::WaitBgsaveEnd)
     }
@@ -542,13 +548,12 @@ impl Replicas {
     }
 }
 
-/// Acknowledged offsets.
+/// Queries about the offsets that replicas have acknowledged, for WAIT, WAITAOF, SHUTDOWN and `min-replicas-to-write`.
 impl Replicas {
     /// Returns the number of replicas that have applied the stream up to `offset`, for WAIT.
     pub fn count_acks(&self, offset: u64) -> usize {
-        // Comparing offsets is not enough, because writes made before the backlog existed have offset 0, like a replica
-        // that has sent no ACK. Such a replica is online as soon as its RDB has been sent, and may still have its old
-        // dataset.
+        // Also require an ACK. A replica without one has offset 0, which would match writes made before the backlog
+        // existed. Yet that replica may still have its old dataset, as it counts as online once its RDB is sent.
         let has = |peer: &&Peer| peer.state == PeerState::Online && peer.has_acked && peer.ack_offset >= offset;
         self.peers.iter().filter(has).count()
     }

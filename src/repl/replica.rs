@@ -32,11 +32,13 @@ use handshake::Step;
 use link_failure::{Cause, LinkFailure, Phase};
 use transfer::{Kind, Piece, Transfer};
 
-/// The delay after a failed attempt when an immediate retry would not help.
+/// The delay before reconnecting to the master after a failure for which an immediate retry would not help.
 const RETRY_MS: i64 = 500;
-/// The maximum backoff after a data error. The backoff starts at one second and doubles.
+/// The maximum delay before reconnecting after the master's data was invalid or could not be stored. The delay starts
+/// at one second and doubles with each such failure.
 const BACK_OFF_MAX_MS: i64 = 16_000;
-/// The maximum number of immediate reconnections while no useful data arrives.
+/// The maximum number of times in a row that the replica reconnects without delay while no useful data arrives from the
+/// master.
 const MAX_IMMEDIATE_RETRIES: u32 = 3;
 /// A link that has been online for this long is considered stable, which resets the retry counters.
 const STABLE_MS: i64 = 10_000;
@@ -68,13 +70,13 @@ impl fmt::Display for Address {
     }
 }
 
-/// The configuration of the link. The driver updates it in place.
+/// The configuration of a replica's link to its master. The server updates it in place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// `masteruser`, `masterauth`.
     pub user: Option<Vec<u8>>,
     pub password: Option<Vec<u8>>,
-    /// Tried when the master replies NOAUTH and there is no `password`: a cluster node's own `requirepass`.
+    /// This cluster node's own `requirepass`. It is tried when the master replies NOAUTH and `masterauth` is not set.
     pub fallback_password: Option<Vec<u8>>,
     /// `replica-announce-port`, or the port this server listens on.
     pub listening_port: u16,
@@ -84,8 +86,8 @@ pub struct Settings {
     pub timeout_secs: u32,
 }
 
-/// The identity of the cluster node that this replica follows. It is verified because a different server may later
-/// listen at the same address.
+/// The identity of the cluster node that this replica follows. The handshake verifies it with CLUSTER MYID, because a
+/// different server may later listen at the same address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MasterNode {
     pub id: RunId,
@@ -93,7 +95,8 @@ pub struct MasterNode {
     pub address_lost: bool,
 }
 
-/// The point from which a partial resync is possible: the dataset matches the history `id` at `offset`.
+/// The point from which a partial resync is possible: the dataset is the one that the replication id `id` had at
+/// `offset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resume {
     pub id: RunId,
@@ -102,23 +105,23 @@ pub struct Resume {
     pub db: Option<u32>,
 }
 
-/// An operation for the driver. Actions must be executed in order.
+/// An operation that the master link's state machine asks the server to perform. Actions must be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Open a connection and report the result with `on_connected` or `on_connect_failed`.
     Connect(Address),
     Send(Vec<u8>),
-    /// Close the connection without reporting back.
+    /// Close the connection to the master, without calling `on_closed`.
     Close,
     /// The RDB payload follows: open a temporary file or start a diskless load.
     BeginTransfer(Kind),
-    /// Discard the payload received so far.
+    /// Discard the part of the RDB received so far.
     AbortTransfer,
-    /// The payload is complete: load it and report the result with `on_load_result`.
+    /// The whole RDB has been received: load it and report the result with `on_load_result`.
     Load,
-    /// All further input is the command stream.
+    /// All further input from the master is the replication stream.
     Online(StreamStart),
-    /// The stream has ended: discard any incomplete command or transaction.
+    /// The replication stream has ended: discard any incomplete command or transaction.
     Offline,
     /// The FAILOVER target has taken over as master (see `failover.rs`). The next variant, `FailoverRejected`, means
     /// that the target refused and this link is dropped.
@@ -130,24 +133,25 @@ pub enum Action {
 /// How the command stream begins: after a partial resync or after a full sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamStart {
-    /// Partial resync: the dataset is kept. With a `new_id`, the history continues under that id (`Ids::rotate`), and
-    /// sub-replicas are disconnected so that they learn it.
+    /// Partial resync: the dataset is kept. If the master has a new replication id (`new_id`), this server adopts it
+    /// (`Ids::rotate`) and disconnects its own replicas so that they learn it too.
     Continued { new_id: Option<RunId>, offset: u64, db: Option<u32> },
     /// Full sync: the dataset was replaced. The server adopts the master's id (`Ids::adopt`) and restarts the backlog
     /// at `offset`. A master that supports only SYNC has no id, so the driver picks a random one.
     Loaded { id: Option<RunId>, offset: u64, db: Option<u32> },
 }
 
-/// The classification of the start of the input, returned by `MasterLink::on_bytes`.
+/// What the first bytes of the input from the master are, as returned by `MasterLink::on_bytes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consumed {
     /// More input is needed. Pass the same bytes again, followed by the new ones.
     NeedMore,
-    /// This many bytes were protocol data that the link itself consumed.
+    /// This many bytes were replication protocol, such as handshake replies, and have been handled. The caller discards
+    /// them.
     Protocol(usize),
-    /// This many bytes are RDB payload for the file or parser.
+    /// This many bytes are RDB data, which the caller writes to the temporary file or passes to the RDB parser.
     Payload(usize),
-    /// Keep the input until `on_load_result` has been called.
+    /// The received RDB is being loaded. Keep the input until `on_load_result` has been called.
     Hold,
     /// This and all further input is the command stream.
     Stream,
@@ -169,8 +173,8 @@ pub enum ConnectError {
 pub enum CloseReason {
     Eof,
     Io(String),
-    /// This server closed it after an invalid command. The dataset may differ from the master's, so a full sync
-    /// follows.
+    /// This replica closed the connection after the master sent an invalid command. The two datasets may differ, so a
+    /// full sync follows.
     InvalidStream(String),
     /// Closed locally, for example by CLIENT KILL.
     Killed,
@@ -213,7 +217,8 @@ enum State {
         offset: u64,
         transfer: Box<Transfer>,
     },
-    /// `lost` is set if the connection closed during the load. The loaded dataset is still used.
+    /// The received RDB is being loaded. `lost` is set if the connection closed during the load; the loaded dataset is
+    /// still used in that case.
     Loading {
         id: Option<RunId>,
         offset: u64,
@@ -222,13 +227,14 @@ enum State {
         lost: bool,
     },
     Online(Online),
-    /// Stopped permanently, by `stop` or by a rejected failover.
+    /// The link is stopped permanently, by `stop` or because the target of FAILOVER refused to take over.
     Stopped,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Online {
-    /// `None` for a master that supports only SYNC. Such a master allows no partial resync and accepts no ACKs.
+    /// The master's replication id. `None` for a master that supports only SYNC, which allows no partial resync and
+    /// accepts no ACKs.
     id: Option<RunId>,
     /// The replication offset up to which commands have been applied. The next field, `read`, is the offset up to which
     /// the stream has been received.
@@ -256,11 +262,13 @@ pub struct MasterLink {
     pub settings: Settings,
     /// Set during FAILOVER, so that PSYNC asks the other server to become the master.
     pub failover: bool,
-    /// The offset fsynced to this server's AOF, if the AOF is enabled. It is sent with each ACK.
+    /// The replication offset that this replica has fsynced to its AOF, if the AOF is enabled. It is sent with each
+    /// ACK.
     pub on_disk: Option<u64>,
-    /// The offset before the first command that this replica could not execute. Only a full sync clears it.
+    /// The replication offset just before the first command from the master that this replica could not execute. Only a
+    /// full sync clears it.
     pub skipped_at: Option<u64>,
-    /// `None` outside cluster mode.
+    /// The cluster node that is expected at the master's address. `None` outside cluster mode.
     node: Option<MasterNode>,
     state: State,
     resume: Option<Resume>,
@@ -270,20 +278,21 @@ pub struct MasterLink {
     /// When data was last received before the link went down.
     last_stream_io: Option<Millis>,
     failure: Option<LinkFailure>,
-    /// Which of the optional commands the current handshake has sent.
+    /// Whether the current handshake has sent each of its optional commands: AUTH, REPLCONF ip-address and CLUSTER
+    /// MYID.
     sent_auth: bool,
     sent_ip: bool,
     sent_myid: bool,
-    /// The use of `fallback_password` is logged only once.
+    /// True once the use of `fallback_password` has been logged, so that it is logged only once.
     logged_fallback: bool,
-    /// The number of immediate reconnections since useful data last arrived. `data_errors` counts consecutive data
-    /// errors.
+    /// The number of reconnections without delay since useful data last arrived from the master. The next field,
+    /// `data_errors`, counts consecutive attempts whose data was invalid or could not be stored.
     immediate_retries: u32,
     data_errors: u32,
     actions: VecDeque<Action>,
 }
 
-/// When the next attempt is made.
+/// When to reconnect to the master after a failure.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Retry {
     Immediately,
@@ -291,8 +300,8 @@ enum Retry {
 }
 
 impl MasterLink {
-    /// Creates a link and starts connecting. `resume` is the point from which to try a partial resync: a former
-    /// master's own id and offset, or after a restart those of the RDB file.
+    /// Creates a link and starts connecting. `resume` is the replication id and offset from which to try a partial
+    /// resync. A demoted master passes its own; a restarted replica passes those of its RDB file.
     pub fn new(address: Address, settings: Settings, resume: Option<Resume>, now: Millis) -> MasterLink {
         let mut link = MasterLink {
             address,
@@ -324,7 +333,8 @@ impl MasterLink {
         self.actions.pop_front()
     }
 
-    /// Switches to another master (REPLICAOF). The resume point is kept for a partial resync with the new master.
+    /// Switches to another master (REPLICAOF). The replication id and offset are kept for a partial resync with the new
+    /// master.
     pub fn retarget(&mut self, address: Address, now: Millis) {
         self.disconnect(now, true);
         self.address = address;
@@ -339,7 +349,7 @@ impl MasterLink {
     pub fn expect_node(&mut self, node: MasterNode, now: Millis) {
         let Some(before) = self.node.replace(node) else { return };
         let needs_recheck = node.id != before.id || node.address_lost && !before.address_lost;
-        // A load cannot be interrupted, so the change is handled after it.
+        // Loading an RDB cannot be interrupted, so keep the old node for now and reconnect after the load.
         if needs_recheck && self.is_loading() {
             self.node = Some(before);
         } else if needs_recheck && self.phase() != Phase::Connecting {
@@ -353,7 +363,8 @@ impl MasterLink {
         self.discard_resume();
     }
 
-    /// Discards the resume point, because the dataset was flushed, replaced or otherwise modified.
+    /// Forgets the replication id and offset saved for a partial resync, because the dataset was flushed, replaced or
+    /// otherwise modified.
     pub fn discard_resume(&mut self) {
         if self.resume.take().is_some() {
             self.notice("Discarding previously cached master state.");
@@ -389,7 +400,7 @@ impl MasterLink {
         self.fail(now, cause, Retry::Delayed);
     }
 
-    /// Handles a closed connection, whichever side closed it. The driver has already closed its end.
+    /// Handles a closed connection to the master, whichever side closed it. The caller has already closed the socket.
     pub fn on_closed(&mut self, now: Millis, lost: CloseReason) {
         let how = match &lost {
             CloseReason::Eof => "connection lost".to_string(),
@@ -433,9 +444,10 @@ impl MasterLink {
         self.fail(now, cause, retry);
     }
 
-    /// Classifies the start of `input`. Call it until the input is consumed or it returns `NeedMore`, `Hold`, `Stream`
-    /// or `Dropped`. After each call, first handle the result (write any payload), then execute the actions: the same
-    /// call yields both the last payload and `Load`.
+    /// Classifies the first bytes of `input` from the master. Call it until the input is consumed or it returns
+    /// `NeedMore`, `Hold`, `Stream` or `Dropped`. After each call, first write any RDB data that the result reports,
+    /// then execute the queued actions. The order matters, because the call that returns the last RDB data also queues
+    /// `Action::Load`.
     pub fn on_bytes(&mut self, now: Millis, input: &[u8]) -> Consumed {
         match &mut self.state {
             State::Waiting { .. } | State::Stopped | State::Connecting => Consumed::Dropped,
@@ -463,8 +475,8 @@ impl MasterLink {
         }
     }
 
-    /// Starts the load if a transfer with a known length is complete. This cannot wait for the next call to `on_bytes`,
-    /// because no further bytes may arrive after the payload.
+    /// Starts loading the RDB if its length is known and all of it has arrived. This cannot wait for the next call to
+    /// `on_bytes`, because the master may send nothing after the RDB.
     fn begin_load_if_complete(&mut self) {
         if let State::Transfer { transfer, .. } = &self.state
             && transfer.kind() == Kind::Size(transfer.read())
@@ -481,8 +493,8 @@ impl MasterLink {
         }
     }
 
-    /// Hands the transfer over for a diskless load. The parser reads the payload from the connection itself, using the
-    /// returned `Transfer`, and reports the result with `on_load_result`.
+    /// Starts a diskless load, in which the RDB parser reads directly from the connection, using the returned
+    /// `Transfer`. The caller reports the result with `on_load_result`.
     pub fn begin_diskless_load(&mut self) -> Option<Transfer> {
         let State::Transfer { id, offset, transfer } = &self.state else { return None };
         let (state, kind) = ((**transfer).clone(), transfer.kind());
@@ -490,7 +502,8 @@ impl MasterLink {
         Some(state)
     }
 
-    /// Handles a local failure during the transfer: the file cannot be created or written, or the parser stopped early.
+    /// Handles a local failure during the RDB transfer: the temporary file cannot be created or written, or the RDB
+    /// parser stopped early.
     pub fn on_transfer_failed(&mut self, now: Millis, error: LoadError) {
         if matches!(self.state, State::Transfer { .. } | State::Header { .. }) {
             self.load_failed(now, error);
@@ -640,8 +653,8 @@ impl MasterLink {
         self.state = State::Connecting;
     }
 
-    /// Ends the current connection or attempt and saves the resume point. `close` is true if the connection is still
-    /// open.
+    /// Ends the current connection or connection attempt, and saves the replication id and offset for a partial resync.
+    /// `close` is true if the connection is still open.
     fn disconnect(&mut self, now: Millis, close: bool) {
         let connected =
             !matches!(self.state, State::Waiting { .. } | State::Stopped | State::Loading { lost: true, .. });
@@ -717,7 +730,7 @@ impl MasterLink {
     }
 }
 
-/// Queries for INFO, ROLE and the pre-execution checks.
+/// Queries about the link's state, for INFO, ROLE and the checks that run before each command.
 impl MasterLink {
     pub fn address(&self) -> &Address {
         &self.address
@@ -749,7 +762,8 @@ impl MasterLink {
         }
     }
 
-    /// Returns the applied offset of the running stream, or else the offset of the resume point.
+    /// Returns the replication offset that this replica has applied. While the link is down, this is the offset saved
+    /// for a partial resync, if any.
     pub fn offset(&self) -> Option<u64> {
         match &self.state {
             State::Online(online) => Some(online.offset),
@@ -757,7 +771,8 @@ impl MasterLink {
         }
     }
 
-    /// Returns `offset`, or the offset before the first command that this replica could not execute if that is lower.
+    /// Caps `offset` at the point just before the first command from the master that this replica could not execute, if
+    /// there was one.
     pub fn complete_up_to(&self, offset: u64) -> u64 {
         self.skipped_at.map_or(offset, |at| at.min(offset))
     }
@@ -783,8 +798,8 @@ impl MasterLink {
         self.resume
     }
 
-    /// Returns the replication id of the running or pending transfer. If it equals this server's id, the old dataset
-    /// may be served during the load.
+    /// Returns the master's replication id for the full sync in progress. If it equals this server's id, the old
+    /// dataset may be served while the new one loads.
     pub fn transfer_id(&self) -> Option<RunId> {
         match &self.state {
             State::Header { id, .. } | State::Transfer { id, .. } | State::Loading { id, .. } => *id,
@@ -797,8 +812,8 @@ impl MasterLink {
         self.is_online().then(|| now.since(self.last_io) / 1_000)
     }
 
-    /// Returns how stale the data may be: the milliseconds since data was last received while the link was online.
-    /// `None` if it never was.
+    /// Returns how stale this replica's data may be: the milliseconds since it last received data over an online link.
+    /// `None` if the link has never been online.
     pub fn data_age(&self, now: Millis) -> Option<i64> {
         let since = if self.is_online() { Some(self.last_io) } else { self.last_stream_io };
         since.map(|since| now.since(since))

@@ -107,7 +107,7 @@ fn blackholed_link_times_out_and_resyncs_partially() {
 fn replicas_switch_to_promoted_replica_without_full_sync() {
     for seed in 0..30 {
         let mut world = in_sync(3, 1 << 20, seed);
-        // A sub-replica learns the new id through its own master.
+        // A sub-replica learns the new replication id through its own master.
         world.replicaof(3, 1);
         world.run_until_converged(0, "the chain");
         let before = syncs(&world).0;
@@ -132,7 +132,7 @@ fn old_master_needs_full_sync_only_if_it_diverged() {
         world.promote(1);
         world.replicaof(2, 1);
         if writes_on {
-            // Both servers accept writes, under different ids.
+            // Both servers accept writes, under different replication ids.
             (0..5).for_each(|_| world.write(0));
             (0..5).for_each(|_| world.write(1));
         }
@@ -240,7 +240,7 @@ fn failover_is_rolled_back_if_target_is_already_a_master() {
     world.blackhole(conn);
     world.write(0);
     world.failover(0, options).unwrap();
-    // The target is promoted by other means before it receives PSYNC FAILOVER.
+    // The failover target is promoted manually before it receives PSYNC FAILOVER.
     world.promote(1);
     world.run(3_000);
     assert!(world.nodes[0].is_master() && !world.nodes[0].paused);
@@ -265,7 +265,8 @@ fn corrupt_snapshots_are_retried_until_one_loads() {
     }
 }
 
-/// Combines all faults. The simulator checks every frame, and all servers must converge at the end.
+/// Combines all kinds of faults. After each replicated write, the simulator checks that the replica's data matches the
+/// master's at that offset. All servers must converge at the end.
 #[test]
 fn random_faults_never_corrupt_data_and_all_servers_converge() {
     for seed in 0..30 {
@@ -315,7 +316,7 @@ fn random_faults_never_corrupt_data_and_all_servers_converge() {
     }
 }
 
-/// Checks the PSYNC decision for every offset in and around a simulated history.
+/// Checks the choice between a partial and a full resync for every offset in and around a promoted replica's backlog.
 #[test]
 fn psync_continues_only_within_the_history() {
     let mut world = in_sync(1, 16 << 10, 2);

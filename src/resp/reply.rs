@@ -23,14 +23,16 @@ pub enum Proto {
 /// An output buffer of replies in one protocol version.
 #[derive(Debug)]
 pub struct ReplyBuf {
-    /// The block being filled. It is the only block unless `uses_blocks` is set.
+    /// The block of output that replies are currently appended to. It holds the whole output unless `uses_blocks` is
+    /// set.
     bytes: Vec<u8>,
     /// Offset of the start of `bytes` within the whole output.
     base: usize,
     full: Option<Box<FullBlocks>>,
     uses_blocks: bool,
     pub proto: Proto,
-    /// Number of leading bytes that have already been sent. Stored here so that it moves with the buffer.
+    /// Number of leading bytes that have already been written to the socket. Stored here so that the count stays with
+    /// the buffer when the buffer is moved.
     pub sent: usize,
     /// The output length at which the connection is closed and its output discarded. Appending beyond it still
     /// succeeds, but a command with a very large reply should poll `ReplyBuf::is_full` and stop early.
@@ -58,8 +60,8 @@ static BULK_HEADERS: [[u8; 8]; 100] = {
     heads
 };
 
-/// Upper bound on the encoded length of a header or a double. Both are edited in place after they are appended, so each
-/// must fit in one block.
+/// Upper bound on the encoded length of a RESP header or a double. Both are edited in place after they are appended, so
+/// neither may be split across two blocks of the reply buffer.
 const SHORT_MAX: usize = 48;
 
 /// Position of an aggregate header that is written once its length is known.
@@ -240,7 +242,7 @@ impl ReplyBuf {
         if let Some(whole) = float::as_whole(value) {
             return self.double_text(num::format_i64(whole, &mut Default::default()));
         }
-        // Format the digits in place after a placeholder header that fits a two-digit length, the most common case.
+        // Write a placeholder header, then format the digits in place. The header assumes the usual two-digit length.
         self.reserve(SHORT_MAX);
         let start = self.bytes.len();
         self.raw(if self.proto == Proto::Resp2 { b"$00\r\n" } else { b"," });

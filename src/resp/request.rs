@@ -32,7 +32,8 @@ pub(crate) const BATCH_MAX: usize = 32;
 const UNAUTH_ARGS: i64 = 10;
 const UNAUTH_BULK: i64 = 16 * 1024;
 
-/// Location of one argument: a range of the read buffer, or an index into `BigArgs`.
+/// Location of one argument: a range of the read buffer or, for a big argument with its own buffer, an index into
+/// `BigArgs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     pub at: u32,
@@ -40,8 +41,8 @@ pub struct Span {
 }
 
 impl Span {
-    /// Returns the span for big argument `index`. Its range is out of bounds for any buffer, so the bounds check of a
-    /// lookup in the read buffer also detects big arguments, at no extra cost.
+    /// Returns the span for the big argument with this index in `BigArgs`. The span's range is out of bounds for any
+    /// buffer. The ordinary bounds check on the read buffer therefore also detects big arguments, at no extra cost.
     fn big_arg(index: usize) -> Span {
         Span { at: !(index as u32), len: u32::MAX }
     }
@@ -51,7 +52,8 @@ impl Span {
         (self.len == u32::MAX).then_some(!self.at as usize)
     }
 
-    /// Returns the span after the buffer contents have moved by `distance`, with wrapping arithmetic.
+    /// Returns this span adjusted for read buffer contents that have moved by `distance` bytes. The addition wraps
+    /// around.
     fn shifted(self, distance: u32) -> Span {
         if self.big_arg_index().is_some() { self } else { Span { at: self.at.wrapping_add(distance), ..self } }
     }
@@ -63,7 +65,8 @@ impl Span {
     }
 }
 
-/// One parsed command: its range of spans, and the buffer offset just past its end.
+/// One parsed command: the range of its arguments in the batch's list of spans, and the buffer offset just past its
+/// end.
 #[derive(Clone, Copy, Debug)]
 pub struct Parsed {
     first: u32,
@@ -77,8 +80,8 @@ pub struct Parsed {
 pub struct Batch {
     spans: Vec<Span>,
     commands: Vec<Parsed>,
-    /// The big arguments of the first command, if that command was resumed from a `Partial` that had moved them out of
-    /// the read buffer. The caller takes them from here.
+    /// The big arguments of the first command, each in its own buffer. They were moved out of the read buffer while
+    /// that command was still incomplete (see `Partial`). The caller takes them from here.
     pub big_args: BigArgs,
 }
 
@@ -179,7 +182,7 @@ pub enum End {
     NeedMore,
     /// The batch is full; there may be more commands.
     BatchFull,
-    /// The input after `consumed` is invalid. The connection must be closed after the batch has run.
+    /// The input after `consumed` is invalid. The connection must be closed after the commands parsed so far have run.
     Error(ProtocolError),
 }
 
@@ -199,7 +202,7 @@ pub fn parse(
     batch: &mut Batch,
 ) -> Progress {
     batch.clear();
-    // An unauthenticated client's limits can change with each command, so parse only one at a time.
+    // The request size limits change once a client authenticates, so until then parse one command at a time.
     let max_commands = if limits.authenticated { BATCH_MAX } else { 1 };
     let mut at = from;
     while at < buf.len() {
@@ -348,7 +351,7 @@ fn multibulk(
     Step::NeedMore
 }
 
-/// Resumes the multibulk command saved in `partial`. It is always the first command of a batch.
+/// Continues parsing the incomplete multibulk command saved in `partial`. That command is always the first of a batch.
 #[inline(never)]
 fn resume_multibulk(
     buf: &[u8],

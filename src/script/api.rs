@@ -24,17 +24,17 @@ use super::scoped_host::ScopedHost;
 use crate::call::Args;
 use crate::resp::{Argv, Proto, ReplyBuf};
 
-/// State of the current run, shared by all Rust functions of one Lua state.
+/// State of the running script, shared by all Rust functions of one Lua state.
 #[derive(Default)]
 pub struct RunContext {
     pub host: ScopedHost,
     /// Protocol version of command replies, set by `redis.setresp`.
     pub proto: Proto,
-    /// The host has asked to abort the script.
+    /// True if the server has asked to abort the script.
     pub stopped: bool,
     /// A debugger is attached and must be notified of each command.
     pub debugging: bool,
-    /// Bytes processed by library functions since the last timeout check.
+    /// Bytes that Lua library functions have processed since the script's time limit was last checked.
     pub bytes: usize,
     /// Reusable buffers for the arguments and the reply of a command called by the script.
     pub argv: Argv,
@@ -45,8 +45,8 @@ pub struct RunContext {
 pub const MAX_RETAINED_BYTES: usize = 64 * 1024;
 /// Maximum total size of a command's arguments, because argument offsets are 32 bits wide.
 pub const ARGV_MAX: usize = u32::MAX as usize;
-/// The number of bytes that `redis.sha1hex` hashes at a time. Each chunk is charged to the `StepBudget`, so that a
-/// timeout check can run in between.
+/// The number of bytes that `redis.sha1hex` hashes at a time. Each chunk counts as script work in the `StepBudget`, so
+/// that the script's time limit can be checked between chunks.
 const HASH_CHUNK_LEN: usize = 1024 * 1024;
 pub const NO_ARGUMENT: &str = "ERR Please specify at least one argument for this redis lib call";
 pub const NO_HOST: &str = "ERR redis.call/pcall can only be called inside a script invocation";
@@ -105,11 +105,12 @@ fn redis(lua: &Lua, (version, number): (&str, u32)) -> mlua::Result<Table> {
 /// # Safety
 /// Must only be called from a running function of `FUNCTIONS`.
 pub unsafe fn lua_of<'a>(state: *mut ffi::lua_State) -> &'a Lua {
-    // SAFETY: `redis` stored the pointer in this upvalue.
+    // SAFETY: `raw` stored a pointer to the `Lua` value in this upvalue when it registered the functions.
     unsafe { &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(3)).cast() }
 }
 
-/// Calls `f` with the run context. `f` must not raise a Lua error, which would leave the context borrowed.
+/// Calls `f` with the state of the running script. `f` must not raise a Lua error, which would leave that state
+/// borrowed.
 fn with_context<R>(lua: &Lua, f: impl FnOnce(&mut RunContext) -> R) -> Option<R> {
     lua.try_app_data_mut::<RunContext>().ok().flatten().map(|mut run| f(&mut run))
 }
@@ -181,7 +182,8 @@ unsafe extern "C-unwind" fn sha1hex(state: *mut ffi::lua_State) -> c_int {
     1
 }
 
-/// Returns the SHA-1 in hex, or `None` if the script must be aborted. In that case the error to raise is on the stack.
+/// Returns the SHA-1 of `bytes` in hex, or `None` if the script must be aborted. In that case the error to raise is on
+/// the Lua stack.
 fn hash(bytes: &[u8], steps: StepBudget) -> Option<[u8; 40]> {
     let mut digest = Sha1::new();
     for slice in bytes.chunks(HASH_CHUNK_LEN) {
@@ -194,7 +196,7 @@ fn hash(bytes: &[u8], steps: StepBudget) -> Option<[u8; 40]> {
 }
 
 unsafe extern "C-unwind" fn log(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: no Lua error is raised while the run context is borrowed.
+    // SAFETY: no Lua error is raised while the `RunContext` is borrowed.
     unsafe {
         if ffi::lua_gettop(state) < 2 {
             return raise_argument_error(state, "ERR redis.log() requires two arguments or more.");
@@ -264,7 +266,7 @@ unsafe extern "C-unwind" fn set_repl(state: *mut ffi::lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn acl_check_cmd(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the borrow of the run context ends before any error is raised.
+    // SAFETY: the borrow of the `RunContext` ends before any Lua error is raised.
     unsafe {
         if ffi::lua_gettop(state) == 0 {
             return raise_argument_error(state, NO_ARGUMENT);

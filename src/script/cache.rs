@@ -67,10 +67,10 @@ impl ScriptFlags {
 pub struct Script {
     /// Index of the script in the engine's function table.
     pub number: usize,
-    /// `None` if the script has no shebang line. The script is then not checked up front; each of its commands is
-    /// checked when it is called.
+    /// The flags of the script's shebang line, or `None` if it has none. Without flags, conditions such as OOM or a
+    /// read-only replica are checked for each command that the script calls, not before the script starts.
     pub flags: Option<ScriptFlags>,
-    /// Memory used outside the Lua state.
+    /// The memory that this script uses outside the Lua state, in bytes.
     bytes: usize,
     /// Value of the cache's use counter when the script was last used.
     last_used: u64,
@@ -108,13 +108,13 @@ pub struct Cache {
     /// Recent EVAL sources and their digests, indexed by length modulo `RECENT_SLOTS`. Comparing a source costs about a
     /// tenth of hashing it.
     recent: [(Vec<u8>, Digest); RECENT_SLOTS],
-    /// Evictable scripts, with the oldest recorded use on top.
+    /// A min-heap of the evictable scripts, ordered by the time of use that was recorded for each.
     lru: BinaryHeap<Reverse<(u64, Digest)>>,
     uses: u64,
     bytes: usize,
 }
 
-/// Bytes accounted per script in addition to its source.
+/// The bookkeeping bytes per cached script that are added to its source length in the cache's memory usage.
 const OVERHEAD: usize = 112;
 /// Maximum number of evictable scripts.
 const MAX_EVICTABLE: usize = 500;

@@ -52,12 +52,13 @@ enum CommandOutcome {
 /// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
 /// values that need dropping.
 unsafe fn call_and_push_reply(state: *mut ffi::lua_State) -> bool {
-    // SAFETY: `run` has released its borrow of the context. The reply buffer is not modified while it is converted.
+    // SAFETY: `run` has released its borrow of the `RunContext`. The reply buffer is not modified while it is
+    // converted.
     unsafe {
         let (outcome, verdict) = run(lua_of(state), state);
         if verdict == Verdict::Stop {
-            // The host has asked to abort the script. Running the timeout check sets the instruction hook to fire at
-            // the next instruction, where the script then fails.
+            // The server has asked to abort the script. `check_timeout` makes the Lua instruction hook fire at the next
+            // instruction, where the script then fails.
             if !StepBudget::of(state).check_timeout() {
                 ffi::lua_settop(state, -2);
             }
@@ -86,7 +87,7 @@ fn run(lua: &Lua, state: *mut ffi::lua_State) -> (CommandOutcome, Verdict) {
     };
     let run = &mut *run;
     run.argv.clear();
-    // SAFETY: these are the arguments, which stay on the stack.
+    // SAFETY: the Lua stack holds the command's arguments, which stay there during this call.
     let count = unsafe { ffi::lua_gettop(state) };
     if count == 0 {
         return (CommandOutcome::Rejected(NO_ARGUMENT), Verdict::Continue);

@@ -19,11 +19,12 @@ use super::raw::bytes_at;
 use crate::resp::reply::Deferred;
 use crate::resp::{Proto, ReplyBuf};
 
-/// Lua stack limit of Redis 7.0.15 while it converts a reply. A value nested beyond this limit becomes an error.
+/// The Lua stack limit of Redis 7.0.15, which is emulated when a script's return value is converted to a reply. A value
+/// nested so deeply that it would exceed the limit becomes an error.
 const STACK_LIMIT: usize = 8000;
-/// Free stack slots that Redis requires for each value.
+/// The number of free Lua stack slots that Redis requires before it converts each value to a reply.
 const SLOTS_PER_VALUE: usize = 4;
-/// Stack slots that Redis has in use before the conversion starts.
+/// The number of Lua stack slots that Redis has in use before it starts to convert a script's return value.
 const INITIAL_SLOTS: usize = 2;
 
 /// Field that marks an error table as already counted in the error stats.
@@ -125,7 +126,8 @@ struct OpenTable {
     kind: Kind,
     mark: Deferred,
     count: usize,
-    /// Stack slots that Redis 7.0.15 would have in use at this table.
+    /// The Lua stack slots that Redis 7.0.15 would have in use while converting this table. Used to apply the same
+    /// nesting limit.
     used: usize,
 }
 
@@ -140,8 +142,8 @@ enum Kind {
 }
 
 impl OpenTable {
-    /// Pushes the next element and returns how many more stack slots Redis 7.0.15 would use for it than for the table.
-    /// Returns `None` after the last element.
+    /// Pushes the table's next element onto the Lua stack. Returns the number of additional stack slots that Redis
+    /// 7.0.15 would use for that element, or `None` after the last element.
     ///
     /// # Safety
     /// The table must be on top of the stack, or the stack must be as it was after the previous element was written.
@@ -257,8 +259,9 @@ impl Writer<'_> {
         }
     }
 
-    /// If the table represents a scalar, writes it and returns `None`. Otherwise returns the kind of aggregate and
-    /// leaves the table of elements on the stack, followed by an initial nil key for a map or set.
+    /// If the Lua table represents a single value, such as `{ok = ...}`, writes that reply and returns `None`.
+    /// Otherwise returns the kind of aggregate and leaves the table of elements on the stack. For a map or set, also
+    /// pushes nil as the first key for `lua_next`.
     unsafe fn table(&mut self, state: *mut ffi::lua_State, names: &Names) -> Option<Kind> {
         // SAFETY: the table is on top of the stack. Its fields are pushed above it one at a time.
         unsafe {
@@ -286,8 +289,8 @@ impl Writer<'_> {
         Some(Kind::Array)
     }
 
-    /// Writes the scalar reply given by special field `name`, whose value is on top of the stack above its table.
-    /// Returns false if a verbatim string lacks `string` or `format`.
+    /// Writes the reply for a Lua table with the special field `name`, such as `ok` or `err`. The field's value is on
+    /// top of the stack, above the table. Returns false if a verbatim string lacks `string` or `format`.
     unsafe fn special(&mut self, state: *mut ffi::lua_State, names: &Names, name: Name) -> bool {
         // SAFETY: the field is on the stack and has the type listed in `SPECIAL_FIELDS`. `table` has reserved stack
         // space.

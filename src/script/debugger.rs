@@ -33,7 +33,7 @@ pub trait Console: Any {
 
 /// Lua functions that the debugger uses to evaluate code and run commands.
 pub struct EvalFunctions {
-    /// See `Sandbox::run`.
+    /// Calls a Lua function and returns `true` and its result, or `false` and an error table. See `Sandbox::run`.
     pub run: Function,
     pub pcall: Function,
 }

@@ -22,21 +22,22 @@ use crate::resp::{Proto, ReplyBuf};
 
 /// Lua instructions between two timeout checks.
 const TICK_INSTRUCTIONS: u32 = 100_000;
-/// Instructions between two timeout checks once the Lua heap exceeds `LARGE_HEAP`. Strings and tables may then be so
-/// large that one instruction takes 10 ms.
+/// Lua instructions between two script timeout checks once the Lua heap exceeds `LARGE_HEAP`. Strings and tables may
+/// then be so large that one instruction takes 10 ms.
 const LARGE_HEAP_TICK_INSTRUCTIONS: u32 = 1000;
 const LARGE_HEAP: usize = 64 * 1024 * 1024;
-/// Bytes that library functions may read or write between two timeout checks.
+/// Bytes that Lua library functions may read or write between two script timeout checks.
 const TICK_BYTES: usize = 4 * 1024 * 1024;
-/// Minimum Lua heap size at which the engine starts a GC cycle, which advances by one step after each script. For much
-/// larger heaps the threshold approaches Lua's default of twice the live size.
+/// Minimum Lua heap size at which the engine starts a GC cycle. The cycle then advances by one step after each script.
+/// For much larger heaps the threshold approaches Lua's default of twice the live size.
 const GC_MIN_THRESHOLD: usize = 92 * 1024;
-/// A heap larger than this holds more than the garbage of short scripts, so `collect` drops `KEYS` and `ARGV` and runs
-/// extra GC cycles.
+/// Lua heap size above which `collect` drops `KEYS` and `ARGV` and runs extra GC cycles. The garbage of short scripts
+/// alone does not reach this size.
 const GC_HIGH_WATERMARK: usize = 4 * GC_MIN_THRESHOLD;
 /// Minimum heap growth between two GC cycles.
 const GC_MIN_GROWTH: usize = 16 * 1024;
-/// Size of the incremental GC step that follows each run until the cycle completes. A step takes about 10 us.
+/// Size of the incremental Lua GC step that follows each script run until the GC cycle completes. A step takes about 10
+/// us.
 const GC_STEP_KB: i32 = 10;
 const STOPPED: &str = "Script killed by user with SCRIPT KILL...";
 
@@ -48,7 +49,7 @@ pub struct ScriptEngine {
     entry: Entry,
     /// Heap size, in bytes, at which the next GC cycle starts.
     gc_threshold: usize,
-    /// GC cycles that remain to be completed before stepping stops.
+    /// Number of Lua GC cycles left to complete. While it is above 0, a GC step follows each script run.
     gc_cycles_left: u8,
 }
 
@@ -63,7 +64,7 @@ impl ScriptEngine {
         engine.sandbox.lua.set_app_data(RunContext::default());
         set_tick_hook(&engine.sandbox.lua, TICK_INSTRUCTIONS)?;
         hook_gc_cycles(&engine.sandbox.lua)?;
-        // Free the garbage left by the setup.
+        // Free the garbage left by setting up the Lua state.
         engine.sandbox.lua.gc_collect()?;
         Ok(engine)
     }
@@ -107,7 +108,7 @@ impl ScriptEngine {
         self.run((script as i64, ArgPassing::Globals), args, host, reply)
     }
 
-    /// Attaches a debugger to subsequent runs.
+    /// Attaches a Lua debugger to subsequent script runs.
     pub fn debug(&self, mut debugger: Debugger) -> mlua::Result<()> {
         let lua = &self.sandbox.lua;
         debugger.set_eval_functions(EvalFunctions {
@@ -161,8 +162,8 @@ impl ScriptEngine {
             self.entry.write(returned, &mut writer);
         });
         match &result {
-            // Free the script's memory right away after an out-of-memory error. If this fails too, later runs collect
-            // it.
+            // Free the script's memory right away after an out-of-memory error. If this collection fails too, the GC
+            // steps after later scripts free it.
             Err(raised) if raised.out_of_memory => _ = self.sandbox.lua.gc_collect(),
             _ => self.collect(),
         }
@@ -172,10 +173,10 @@ impl ScriptEngine {
         result
     }
 
-    /// Restores the default instruction hook after an aborted or debugged run.
+    /// Restores the default Lua count hook after a script was aborted or debugged.
     fn reset_hook(&self) {
-        // Setting the hook has succeeded before and should not fail now. If it did, timeout checks would only run more
-        // often.
+        // Setting the Lua count hook has succeeded before and should not fail now. If it did, script timeout checks
+        // would only run more often.
         let _ = set_tick_hook(&self.sandbox.lua, TICK_INSTRUCTIONS);
     }
 }
@@ -220,13 +221,13 @@ impl ScriptEngine {
             }
             let above_watermark = self.memory() > GC_HIGH_WATERMARK;
             if above_watermark {
-                // `KEYS` and `ARGV` may account for most of the heap. Extra cycles are needed because a cycle that is
-                // already in progress keeps whatever was alive when it started.
+                // `KEYS` and `ARGV` may account for most of the heap, so drop them. Freeing them takes extra GC cycles,
+                // because a cycle already in progress keeps whatever was alive when it started.
                 self.entry.drop_arg_tables(&self.sandbox.globals);
             }
             self.gc_cycles_left = if above_watermark { 3 } else { 1 };
         }
-        // A step only fails if a finalizer fails, which does not concern the run that just ended.
+        // A GC step only fails if a Lua finalizer fails, which is not an error of the script that just ended.
         if self.sandbox.lua.gc_step_kbytes(GC_STEP_KB).unwrap_or(true) {
             self.gc_cycles_left -= 1;
             let left = self.memory();
@@ -248,7 +249,7 @@ pub fn handler_message(error: &Value) -> Vec<u8> {
     }
 }
 
-/// Installs a hook that calls `tick` every `count` instructions.
+/// Installs a Lua count hook that calls `tick` every `count` instructions.
 fn set_tick_hook(lua: &Lua, count: u32) -> mlua::Result<()> {
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(count), |lua, _| tick(lua))
 }
@@ -272,8 +273,8 @@ pub fn tick(lua: &Lua) -> mlua::Result<VmState> {
     Err(mlua::Error::runtime(STOPPED))
 }
 
-/// Accounts for bytes that a library function is about to process. Runs the timeout check every `TICK_BYTES`, counted
-/// across calls.
+/// Counts bytes that a Lua library function is about to process. Runs the script timeout check every `TICK_BYTES`
+/// bytes, summed across calls.
 pub fn spend(lua: &Lua, bytes: usize) -> mlua::Result<()> {
     let due = lua.try_app_data_mut::<RunContext>().ok().flatten().is_some_and(|mut run| {
         run.bytes += bytes;
@@ -284,8 +285,8 @@ pub fn spend(lua: &Lua, bytes: usize) -> mlua::Result<()> {
     if due { tick(lua).map(|_| ()) } else { Ok(()) }
 }
 
-/// Makes the instruction hook fire on every instruction, once the script must be aborted. A script that catches the
-/// abort error with `pcall` gets the error again at its next instruction, until no `pcall` is left.
+/// Makes the Lua count hook fire on every instruction, once the script must be aborted. A script that catches the abort
+/// error with `pcall` gets the error again at its next instruction, until no `pcall` is left.
 pub fn stop_soon(lua: &Lua) -> mlua::Result<()> {
     set_tick_hook(lua, 1)
 }

@@ -40,7 +40,7 @@ impl<'a> KeysAndArgs<'a> {
     }
 }
 
-/// How a function receives its keys and arguments.
+/// How a script or library function receives its keys and arguments.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ArgPassing {
     /// As the globals `KEYS` and `ARGV`.
@@ -48,12 +48,12 @@ pub enum ArgPassing {
     Parameters,
 }
 
-/// Input of `enter`.
+/// Describes the script call that the Lua C function `enter` is to make.
 struct Job<'a> {
     function: c_int,
     args: KeysAndArgs<'a>,
     passing: ArgPassing,
-    /// The `KEYS` and `ARGV` tables of the previous run may be reused.
+    /// True if the `KEYS` and `ARGV` tables of the previous script run may be reused.
     reuse_tables: bool,
 }
 
@@ -65,7 +65,7 @@ pub struct ScriptError {
     err: Option<Vec<u8>>,
     source: Option<Vec<u8>>,
     line: Option<Vec<u8>>,
-    /// The error came from a command, so it is already counted in the error stats.
+    /// True if the error came from a Redis command, which has already counted it in INFO errorstats.
     pub counted: bool,
     /// The script ran out of memory.
     pub out_of_memory: bool,
@@ -96,13 +96,14 @@ pub struct Returned {
     base: c_int,
 }
 
-/// Registry references needed to call a script in one Lua state.
+/// The Lua registry references needed to call a script in one Lua state.
 pub struct Entry {
     state: *mut ffi::lua_State,
     enter: c_int,
     handler: c_int,
     names: Names,
-    /// The current `KEYS` and `ARGV` tables were only ever filled with short lists, so they may be reused.
+    /// True if the current `KEYS` and `ARGV` tables were only ever filled with short lists, so the next script may
+    /// reuse them.
     tables_reusable: Cell<bool>,
 }
 
@@ -156,17 +157,17 @@ impl Entry {
         }
     }
 
-    /// Drops `KEYS` and `ARGV` between runs, so that the next run creates new tables.
+    /// Drops `KEYS` and `ARGV` between script runs, so that the next run creates new tables.
     pub fn drop_arg_tables(&self, globals: &Table) {
         for name in ["KEYS", "ARGV"] {
-            // If this fails, the table just stays alive until the next run.
+            // If clearing the global fails, its table just stays alive until the next script run.
             let _ = globals.raw_set(name, mlua::Nil);
         }
     }
 
-    /// Writes the return value of a run and pops it.
+    /// Writes a script's return value as the reply, and pops it from the Lua stack.
     pub fn write(&self, returned: Returned, writer: &mut Writer<'_>) {
-        // SAFETY: the value is still where `run` left it.
+        // SAFETY: the script's return value is still on the Lua stack, where `run` left it.
         unsafe {
             writer.write(self.state, &self.names);
             ffi::lua_settop(self.state, returned.base);
@@ -201,7 +202,7 @@ unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
-/// Maximum length of a `KEYS` or `ARGV` table that is reused.
+/// Maximum length of a `KEYS` or `ARGV` table that is reused for the next script.
 const MAX_REUSED_LEN: usize = 8;
 
 /// Sets the global whose name is at stack index `name` to a list of strings.
@@ -218,7 +219,7 @@ unsafe fn set_list<'a>(
     strings: impl ExactSizeIterator<Item = &'a [u8]>,
     reuse_table: bool,
 ) {
-    // SAFETY: at most four values are pushed above the job, and none remain.
+    // SAFETY: at most four values are pushed onto the Lua stack above the `Job` pointer, and none remain.
     unsafe {
         ffi::lua_pushvalue(state, name);
         ffi::lua_rawget_(state, ffi::lua_upvalueindex(1));
@@ -275,8 +276,8 @@ unsafe fn is_list_of(state: *mut ffi::lua_State, len: usize) -> bool {
 /// # Safety
 /// The stack must hold the error and have two free slots, and `names` must belong to `state`.
 unsafe fn read_error(state: *mut ffi::lua_State, names: &Names) -> ScriptError {
-    // SAFETY: the caller guarantees the stack layout. Numbers are formatted in Rust, because Lua's conversion allocates
-    // and could raise an error.
+    // SAFETY: the caller guarantees that the error is on top of the Lua stack, with two free slots. Numbers are
+    // formatted in Rust, because Lua's conversion allocates and could raise an error.
     unsafe {
         let text = || match ffi::lua_type(state, -1) {
             ffi::LUA_TSTRING => Some(bytes_at(state, -1).to_vec()),

@@ -23,7 +23,7 @@ const CHUNK_NAME: &str = "@user_function";
 
 pub struct FunctionEngine {
     engine: ScriptEngine,
-    /// Environment of all libraries: an empty proxy table that forwards reads to the current globals.
+    /// The Lua environment of all function libraries: an empty proxy table that forwards reads to the current globals.
     environment: Table,
     /// The globals that are visible while a library loads.
     api: Table,

@@ -16,9 +16,10 @@ use mlua::{Lua, Table, Value, ffi};
 
 use super::raw::{bytes_at, raise_error};
 
-/// Upvalue that maps each read-only proxy to the table it protects.
+/// Index of the upvalue whose table maps each read-only proxy table to the real table behind it.
 const REAL: c_int = ffi::lua_upvalueindex(1);
-/// Upvalue with a function-specific value; see the list in `open`.
+/// Index of the upvalue whose meaning differs per function, such as Lua's built-in `next` for `pairs`. `open` lists the
+/// values.
 const EXTRA: c_int = ffi::lua_upvalueindex(2);
 
 /// Adds the tables `guards` (the functions), `real` and `bare` to the table that is passed to `sandbox.lua`.
@@ -64,8 +65,8 @@ unsafe fn find(state: *mut ffi::lua_State, map: c_int) -> bool {
 /// # Safety
 /// Same requirements as `find`.
 unsafe fn table_and_key(state: *mut ffi::lua_State) {
-    // SAFETY: the caller meets the requirements of `find`. If the second argument is missing, the nil that `find`
-    // pushes takes its place.
+    // SAFETY: the caller meets the safety requirements of `find`. If the second Lua argument is missing, the nil that
+    // `find` pushes takes its place.
     unsafe {
         if find(state, REAL) {
             ffi::lua_replace(state, 1);
@@ -92,7 +93,7 @@ unsafe fn check_writable(state: *mut ffi::lua_State) {
 /// # Safety
 /// Must only be called by Lua, like all functions registered by `open`.
 unsafe extern "C-unwind" fn next(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the key is directly above its table.
+    // SAFETY: on the Lua stack, the key is directly above its table.
     unsafe {
         table_and_key(state);
         if ffi::lua_next(state, 1) != 0 {
@@ -103,9 +104,10 @@ unsafe extern "C-unwind" fn next(state: *mut ffi::lua_State) -> c_int {
     1
 }
 
-/// Implements `pairs`. Ordinary tables use Lua's built-in `next`, which avoids the proxy lookup.
+/// Implements `pairs`. For ordinary tables it returns Lua's built-in `next`, which skips the check for a read-only
+/// proxy table.
 unsafe extern "C-unwind" fn pairs(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: `next` uses only the upvalue `REAL`, which the new closure is given.
+    // SAFETY: this module's `next` uses only the upvalue `REAL`, and the closure created here gets that upvalue.
     unsafe {
         if find(state, REAL) {
             ffi::lua_pushvalue(state, REAL);
@@ -120,7 +122,7 @@ unsafe extern "C-unwind" fn pairs(state: *mut ffi::lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn rawget(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the key is directly above its table.
+    // SAFETY: on the Lua stack, the key is directly above its table.
     unsafe {
         table_and_key(state);
         ffi::lua_rawget_(state, 1);
@@ -131,7 +133,7 @@ unsafe extern "C-unwind" fn rawget(state: *mut ffi::lua_State) -> c_int {
 /// Implements `rawset`. Ignores attempts to set `__gc` on a metatable created by `newproxy`; these are listed in the
 /// table `bare`.
 unsafe extern "C-unwind" fn rawset(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the key and value are directly above the table when they are set.
+    // SAFETY: on the Lua stack, the key and value are directly above the table when they are set.
     unsafe {
         check_writable(state);
         ffi::lua_settop(state, 3);
@@ -145,9 +147,10 @@ unsafe extern "C-unwind" fn rawset(state: *mut ffi::lua_State) -> c_int {
     1
 }
 
-/// Implements `getmetatable`. A library proxy has `__metatable = false` and is reported as having no metatable.
+/// Implements `getmetatable`. The read-only proxy of a library table has `__metatable = false` and is reported as
+/// having no metatable.
 unsafe extern "C-unwind" fn getmetatable(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the result is the last value pushed.
+    // SAFETY: the value returned to Lua is the last one pushed onto the stack.
     unsafe {
         ffi::luaL_checkany(state, 1);
         let has_none = ffi::lua_getmetatable(state, 1) == 0;
@@ -160,7 +163,7 @@ unsafe extern "C-unwind" fn getmetatable(state: *mut ffi::lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn setmetatable(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the new metatable, or nil, is directly above the target table.
+    // SAFETY: on the Lua stack, the new metatable, or nil, is directly above the target table.
     unsafe {
         check_writable(state);
         if !matches!(ffi::lua_type(state, 2), ffi::LUA_TNIL | ffi::LUA_TTABLE) {

@@ -84,10 +84,11 @@ pub struct Library {
     pub functions: Vec<RegisteredFunction>,
 }
 
-/// Bytes accounted per library and per function in addition to their strings.
+/// Fixed overhead in bytes that the reported memory usage includes per library and per function, in addition to their
+/// strings.
 const LIBRARY_OVERHEAD: usize = 112;
 const FUNCTION_OVERHEAD: usize = 96;
-/// Maximum length of a name that is lowercased without allocating.
+/// Maximum length of a function name that a lookup can lowercase without allocating.
 const MAX_INLINE_NAME_LEN: usize = 64;
 
 impl Library {
@@ -107,7 +108,7 @@ pub enum Policy {
     Replace,
 }
 
-/// The data needed to call a function.
+/// The data that FCALL needs to call a registered function.
 #[derive(Clone, Copy, Debug)]
 pub struct Callable {
     pub callback: i64,
@@ -144,7 +145,7 @@ impl Libraries {
         self.functions.len()
     }
 
-    /// Returns the bytes accounted to library sources and their bookkeeping, excluding the Lua state.
+    /// Returns the memory used by library sources and their bookkeeping in bytes, excluding the Lua state.
     pub fn memory(&self) -> usize {
         self.bytes
     }
@@ -173,8 +174,8 @@ impl Libraries {
         found.map(|(_, callable)| *callable)
     }
 
-    /// Returns the name of a function of `library` that another library already defines. The library that it would
-    /// replace is ignored.
+    /// Returns the name of a function of `library` that another library already defines. An existing library with the
+    /// same name is ignored, because `library` would replace it.
     pub fn conflicting_function<'l>(&self, library: &'l Library) -> Option<&'l str> {
         let other = |function: &&'l RegisteredFunction| {
             let owner = self.functions.get(&function.name.to_ascii_lowercase().into_bytes());

@@ -15,8 +15,8 @@ use std::os::raw::c_void;
 
 use mlua::{Lua, ffi};
 
-/// Allocations of at least this size may fail. Growing the Lua stack for a C function needs far less, so it never
-/// fails.
+/// Lua allocations of at least this size may fail with an out-of-memory error in the script. Growing the Lua stack for
+/// a C function needs far less, so it never fails.
 const MIN_FALLIBLE_SIZE: usize = 1024 * 1024;
 /// Maximum allocation size. With overcommit, a larger allocation could succeed and get the server killed when the
 /// script fills it. No command accepts a string this long.
@@ -35,8 +35,8 @@ pub struct AllocatorGuard {
 impl AllocatorGuard {
     pub fn install(lua: &Lua) -> mlua::Result<AllocatorGuard> {
         let mut found = None;
-        // SAFETY: outside a run, `state` is the main Lua thread. `allocate` can take over the blocks of mlua's
-        // allocator, which use the same layout.
+        // SAFETY: while no script runs, `state` is the main Lua thread. `allocate` can resize and free the blocks that
+        // mlua's allocator made, because both use the same layout.
         unsafe {
             lua.exec_raw::<()>((), |state| {
                 let mut data = std::ptr::null_mut();

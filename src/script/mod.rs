@@ -35,7 +35,7 @@ pub use entry::{KeysAndArgs, ScriptError};
 use crate::call::Args;
 use crate::resp::ReplyBuf;
 
-/// Errors for commands from a script that are rejected before execution.
+/// Error messages for commands that a script calls and that are rejected before they run.
 pub mod refusal {
     pub const UNKNOWN: &str = "ERR Unknown Redis command called from script";
     pub const ARITY: &str = "ERR Wrong number of args calling Redis command from script";
@@ -55,7 +55,7 @@ pub struct ScriptPermissions {
     pub single_slot: bool,
 }
 
-/// The host's decision on whether a running script may continue.
+/// The server's decision on whether a running script may continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Continue,
@@ -83,6 +83,7 @@ pub trait Host {
     /// unknown.
     fn acl_allows(&mut self, args: Args<'_>) -> Option<bool>;
 
-    /// Records an error reply that was produced by the script itself and not by a command.
+    /// Counts in the error stats an error reply that the script itself produced, as opposed to one from a command that
+    /// it called.
     fn record_error(&mut self, message: &[u8]);
 }

@@ -18,15 +18,15 @@ use std::os::raw::c_int;
 use super::engine::spend;
 use mlua::{Function, IntoLua, IntoLuaMulti, Lua, MultiValue, Result, Table, Value, ffi};
 
-/// Maximum number of arguments that are passed individually. As in C, a function with fixed parameters ignores the
-/// rest.
+/// Maximum number of arguments that Lua passes individually to a wrapped Rust function. As in C, a function with fixed
+/// parameters ignores the rest.
 const MAX_DIRECT_ARGS: c_int = 250;
 
-/// String arguments up to this total size do not count toward the number of processed bytes that triggers a timeout
-/// check.
+/// The script timeout check runs after a certain number of processed bytes. A call's string arguments are not added to
+/// that number if they total at most this size.
 const MAX_UNCOUNTED_BYTES: usize = 1024;
 
-/// The error of a wrapped Rust function.
+/// The error of a Rust function that is called from Lua.
 #[derive(Debug)]
 pub enum CallError {
     /// Like `luaL_error`: a message that gets prefixed with the caller's position.
@@ -139,7 +139,7 @@ pub fn truncate(value: f64) -> i64 {
     if (-LIMIT..LIMIT).contains(&value) { value as i64 } else { i64::MIN }
 }
 
-/// How many arguments a wrapped function accepts.
+/// How many arguments a Rust function that is called from Lua accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArgCount {
     /// Up to `MAX_DIRECT_ARGS` arguments. Further arguments are dropped.
@@ -148,7 +148,7 @@ pub enum ArgCount {
     Many,
 }
 
-/// The result of a wrapped Rust function.
+/// The result of a Rust function that is called from Lua.
 pub type CallResult = std::result::Result<MultiValue, CallError>;
 
 /// Creates a Lua function that runs `body`. `upvalue` is bound to the function and lives as long as it does.

@@ -18,17 +18,18 @@ use mlua::{AnyUserData, Function, Lua, Table, Value, ffi};
 
 use crate::base::copy;
 
-/// Steps between two timeout checks, about 5 ms of work.
+/// Work steps that Lua C functions may perform between two script timeout checks, about 5 ms of work.
 const STEPS_PER_CHECK: usize = 2_000_000;
-/// Bytes that can be copied or compared in the time of one step.
+/// Bytes copied or compared that count as one work step in `StepBudget`.
 pub const BYTES_PER_STEP: usize = 16;
 
-/// Registry keys of the two upvalues that `closure` binds to every function.
+/// Lua registry keys of the two upvalues that `closure` binds to every function: the step counter and the timeout check
+/// function.
 const COUNTER: &str = "steps";
 const TIMEOUT_CHECK: &str = "look up";
 
-/// Prepares a Lua state. Must be called once, before the first `closure`. `timeout_check` raises an error if the script
-/// must be aborted.
+/// Prepares a Lua state for raw C functions. Must be called once, before the first call of `closure`. `timeout_check`
+/// raises an error if the script must be aborted.
 pub fn init(lua: &Lua, timeout_check: Function) -> mlua::Result<()> {
     lua.set_named_registry_value(COUNTER, new_userdata(lua, STEPS_PER_CHECK)?)?;
     lua.set_named_registry_value(TIMEOUT_CHECK, timeout_check)
@@ -135,13 +136,13 @@ unsafe fn create_gc_sentinel(state: *mut ffi::lua_State) {
     }
 }
 
-/// Finalizer that creates the next GC sentinel and schedules the hook. Hooks are disabled inside a finalizer, so the
-/// hook fires right after it.
+/// Lua finalizer that runs once per GC cycle. Creates a new unreferenced userdata for the next cycle and schedules the
+/// Lua count hook. Hooks are disabled inside a finalizer, so the hook fires right after it.
 ///
 /// # Safety
 /// Must only be called by Lua's collector, as the closure created by `hook_gc_cycles`.
 unsafe extern "C-unwind" fn on_gc_cycle(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the hook function is unchanged; only its instruction count is lowered.
+    // SAFETY: the Lua count hook keeps its function; only its instruction count is lowered.
     unsafe {
         ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
         create_gc_sentinel(state);
@@ -150,7 +151,7 @@ unsafe extern "C-unwind" fn on_gc_cycle(state: *mut ffi::lua_State) -> c_int {
     0
 }
 
-/// Makes the hook fire after `count` instructions.
+/// Makes the Lua count hook fire after `count` instructions.
 ///
 /// # Safety
 /// `state` must be a running Lua thread.
@@ -159,7 +160,7 @@ unsafe fn set_hook_count(state: *mut ffi::lua_State, count: c_int) {
     unsafe { ffi::lua_sethook(state, ffi::lua_gethook(state), ffi::lua_gethookmask(state), count) };
 }
 
-/// Makes the hook of the current Lua thread fire after the given number of instructions.
+/// Makes the count hook of the current Lua thread fire after the given number of instructions.
 pub fn schedule_hook(lua: &Lua, instructions: u32) -> mlua::Result<()> {
     // SAFETY: nothing is left on the stack.
     unsafe { lua.exec_raw((), |state| set_hook_count(state, instructions as c_int)) }
@@ -177,15 +178,15 @@ impl StepBudget {
     /// # Safety
     /// Must only be called from a running function created by `closure`, and the result is only valid during that call.
     pub unsafe fn of(state: *mut ffi::lua_State) -> StepBudget {
-        // SAFETY: `closure` stored the counter in this upvalue.
+        // SAFETY: `closure` stored the step counter in this upvalue.
         StepBudget { state, left: unsafe { ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast() } }
     }
 
-    /// Charges `steps` and runs the timeout check if the budget is used up. Returns false if the script must be
-    /// aborted; the error to raise is then on the stack.
+    /// Subtracts `steps` from the work budget, and runs the script timeout check if the budget is used up. Returns
+    /// false if the script must be aborted; the error to raise is then on the Lua stack.
     #[inline]
     pub fn spend(self, steps: usize) -> bool {
-        // SAFETY: the counter is valid by the safety contract of `of`.
+        // SAFETY: the pointer to the step counter is valid by the safety contract of `StepBudget::of`.
         unsafe {
             if steps < *self.left {
                 *self.left -= steps;
@@ -196,11 +197,12 @@ impl StepBudget {
         self.check_timeout()
     }
 
-    /// Runs the timeout check immediately. The return value is the same as for `spend`.
+    /// Runs the script timeout check immediately. Returns false if the script must be aborted; the error to raise is
+    /// then on the Lua stack.
     #[cold]
     pub fn check_timeout(self) -> bool {
-        // SAFETY: the upvalue is valid by the safety contract of `of`. The check runs in protected mode and uses the
-        // one stack slot that callers keep free.
+        // SAFETY: the upvalue is valid by the safety contract of `StepBudget::of`. The timeout check runs in protected
+        // mode and uses the one Lua stack slot that callers keep free.
         unsafe {
             ffi::lua_pushvalue(self.state, ffi::lua_upvalueindex(2));
             ffi::lua_pcall(self.state, 0, 0, 0) == 0
@@ -222,14 +224,14 @@ impl StepBudget {
 
 /// Capacity of the inline storage of a `LuaBuffer`.
 const INLINE_CAPACITY: usize = 512;
-/// Maximum bytes to copy between two charges to the step budget.
+/// Maximum bytes to copy before the work is counted in `StepBudget`, which may run the script timeout check.
 pub const COPY_CHUNK_LEN: usize = 8 * 1024 * 1024;
 
 /// A string builder. Short contents are stored inline, and longer contents in a userdata that Lua's collector frees.
 pub struct LuaBuffer {
     pub state: *mut ffi::lua_State,
     pub steps: StepBudget,
-    /// Stack index of the userdata.
+    /// Lua stack index of the userdata that holds long contents.
     slot: c_int,
     heap: *mut u8,
     capacity: usize,

@@ -23,18 +23,20 @@ pub const SOURCE: &str = "=sandbox";
 
 /// A sandboxed Lua state and the handles needed to run scripts in it.
 pub struct Sandbox {
-    /// Declared before `lua` so that it is dropped first.
+    /// Declared before `lua` so that it is dropped first: it must restore mlua's allocator while the Lua state is
+    /// alive.
     _allocator: AllocatorGuard,
     pub lua: Lua,
     /// The real globals table, which scripts cannot reach.
     pub globals: Table,
-    /// Calls a function without arguments. Returns `true` and its result, or `false` and an error table.
+    /// Lua helper that calls a given function without arguments. It returns `true` and the result, or `false` and an
+    /// error table.
     pub run: Function,
     /// Error handler that converts an error to a table and adds its source location.
     pub handler: Function,
     /// The real `redis` table, not its read-only proxy.
     pub redis: Table,
-    /// Creates a read-only proxy for a table.
+    /// Lua helper that creates a read-only proxy for a table.
     pub protect: Function,
 }
 

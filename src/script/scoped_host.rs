@@ -45,8 +45,8 @@ impl ScopedHost {
     /// Calls `f` with the host. Returns `None` if no script is running.
     pub fn with<R>(&mut self, f: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
         let mut host = self.host?;
-        // SAFETY: the pointer comes from a `&mut` that `scope` holds, and does not use, for as long as the pointer is
-        // set. `&mut self` prevents a second reference while `f` runs.
+        // SAFETY: the pointer comes from a `&mut` that `scope` holds. `scope` does not use that reference while the
+        // pointer is set. `&mut self` prevents a second reference while `f` runs.
         Some(f(unsafe { host.as_mut() }))
     }
 }

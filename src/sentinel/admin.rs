@@ -41,7 +41,8 @@ impl Sentinel {
         }
     }
 
-    /// Notifies all masters that this sentinel is shutting down, so that they do not wait for its lease grants.
+    /// Notifies all masters that this sentinel is shutting down, so that they do not wait for it to renew their write
+    /// leases.
     pub fn stop(&mut self) {
         for key in self.masters.keys().copied().collect::<Vec<_>>() {
             self.send_lease_leave(key);
@@ -230,7 +231,7 @@ impl Sentinel {
         }
         self.push_action(Action::Save { sync: true });
         if name.to_ascii_lowercase().starts_with(b"sentinel-") {
-            // Reconnect to the peers with the new credentials.
+            // Reconnect to the other sentinels with the new credentials.
             let peers = self.masters.values().flat_map(|master| master.peers.values().map(|peer| peer.instance_link));
             for link in peers.collect::<Vec<_>>() {
                 self.close(link, Purpose::Commands);

@@ -14,8 +14,8 @@ use super::instance::{Key, Master};
 use crate::base::num;
 use crate::base::quote;
 
-/// Returns the phase in which a line is applied, regardless of its position in the file: 0 for global options, 1 for
-/// `monitor`, 2 for everything else.
+/// Returns the order in which a sentinel.conf line is applied, regardless of its position in the file: 0 for global
+/// options, 1 for `monitor`, 2 for everything else.
 pub fn load_phase(args: &[Vec<u8>]) -> u8 {
     const GLOBAL_OPTIONS: [&[u8]; 9] = [
         b"announce-ip",
@@ -36,8 +36,8 @@ pub fn load_phase(args: &[Vec<u8>]) -> u8 {
     }
 }
 
-/// Returns the host argument of a line, if any. A hostname must be resolved and passed to [`Sentinel::set_address`]
-/// before the line is applied.
+/// Returns the host argument of a sentinel.conf line, if any. A hostname must be resolved and passed to
+/// [`Sentinel::set_address`] before the line is applied.
 pub fn host(args: &[Vec<u8>]) -> Option<&[u8]> {
     let name = args.first()?.to_ascii_lowercase();
     let has_host = matches!(name.as_slice(), b"monitor" | b"known-replica" | b"known-slave" | b"known-sentinel");
@@ -64,7 +64,8 @@ fn parse_utf8(arg: &[u8]) -> Result<String, String> {
 }
 
 impl Sentinel {
-    /// Applies one line, given without the leading word `sentinel`. The caller must sort the lines by [`load_phase`].
+    /// Applies one sentinel.conf line, given without the leading word `sentinel`. The caller must sort the lines by
+    /// [`load_phase`].
     pub fn read_line(&mut self, facts: &Facts, args: &[Vec<u8>]) -> Result<(), String> {
         let unknown = || Err("Unrecognized sentinel configuration statement.".to_string());
         let Some((name, values)) = args.split_first() else { return unknown() };
@@ -119,10 +120,11 @@ impl Sentinel {
         match (name, values) {
             (b"known-replica" | b"known-slave", [host, port]) => {
                 let address = self.read_address(host, port)?;
-                // Duplicates are skipped: release 0.1.0 wrote some, and two names can resolve to one address.
+                // `add_replica` skips duplicate addresses: Redstart 0.1.0 wrote some, and two names can resolve to one
+                // address.
                 self.add_replica(facts, key, address);
             }
-            // Older versions wrote this line without an id. The sentinel will be discovered through its hello messages.
+            // Older versions wrote this line without a sentinel id. Ignore it: that sentinel's hellos will announce it.
             (b"known-sentinel", [_, _]) => {}
             (b"known-sentinel", [host, port, id]) => {
                 let (address, id) = (self.read_address(host, port)?, parse_utf8(id)?);
@@ -176,7 +178,7 @@ impl Sentinel {
         Ok(())
     }
 
-    /// Returns all lines that belong in the file, each starting with the word `sentinel`.
+    /// Returns all lines that belong in sentinel.conf, each starting with the word `sentinel`.
     pub fn config_lines(&self) -> Vec<Vec<u8>> {
         let settings = &self.settings;
         let mut lines = Lines(Vec::new());
@@ -212,7 +214,7 @@ impl Sentinel {
     fn write_master_lines(&self, lines: &mut Lines, master: &Master) {
         let (config, name, times) = (&master.config, master.name.as_bytes(), &self.times);
         let current = master.current_address();
-        // A hostname can be read back only with `resolve-hostnames yes`.
+        // Write a hostname only with `resolve-hostnames yes`; otherwise the file could not be loaded again.
         let host_and_port = |address: &Address| match self.settings.resolve_hostnames {
             true => (self.display_host(address).into_owned(), address.port.to_string()),
             false => (address.ip.to_string(), address.port.to_string()),

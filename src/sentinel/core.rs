@@ -14,7 +14,8 @@ use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 
-/// The current time and other inputs from the environment, supplied by the driver with each call.
+/// The current time and other inputs from the environment. The I/O layer passes them with each call into the sentinel
+/// state machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts {
     /// Monotonic time.
@@ -25,7 +26,7 @@ pub struct Facts {
     pub is_executable: fn(&str) -> bool,
 }
 
-/// Identifies a connection that the core requested. Ids are never reused.
+/// Identifies a connection that the sentinel opened with [`Action::Connect`]. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LinkId(pub u64);
 
@@ -53,7 +54,7 @@ impl Address {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     Commands,
-    /// Subscribed to the channel on which sentinels publish their hello messages.
+    /// The connection that is subscribed to the channel on which sentinels publish their hello messages.
     PubSub,
 }
 
@@ -62,8 +63,8 @@ pub enum Purpose {
 pub enum LinkEvent {
     /// The connection is established between these two addresses.
     Up { remote: IpAddr, local: IpAddr },
-    /// The connection attempt failed or the connection was lost, for the given reason. The core does not need to close
-    /// it.
+    /// The connection attempt failed or the connection was lost, for the given reason. No [`Action::Disconnect`] is
+    /// needed for it.
     Down(String),
 }
 
@@ -92,7 +93,7 @@ pub struct Script {
     pub arguments: Vec<String>,
 }
 
-/// An operation for the driver. Actions must be executed in order.
+/// An I/O operation that the sentinel state machine asks its caller to perform. Actions must be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Open a connection and report the result to [`Sentinel::on_link`].
@@ -101,15 +102,15 @@ pub enum Action {
         purpose: Purpose,
         to: Address,
     },
-    /// Close a connection without reporting back.
+    /// Close a connection. No [`LinkEvent`] is reported for it.
     Disconnect(LinkId),
     /// Send a request on an established connection. Each reply and each Pub/Sub message is passed to
     /// [`Sentinel::on_reply`].
     Send(LinkId, Vec<Vec<u8>>),
     /// Resolve this hostname and pass the result to [`Sentinel::set_address`].
     Resolve(String),
-    /// Write the configuration file. With `sync`, write it before the next action. If that write fails and
-    /// [`Sentinel::grants_leases`] is true, the driver must not send this sentinel's replies and requests.
+    /// Write sentinel.conf. With `sync`, write it before the next action. If that write fails and
+    /// [`Sentinel::grants_leases`] is true, the caller must not send this sentinel's replies and requests.
     Save {
         sync: bool,
     },
@@ -130,7 +131,7 @@ pub struct Sentinel {
     pub times: Times,
     pub(super) id: String,
     pub(super) current_epoch: u64,
-    /// The epoch at the last tick, and when it last changed.
+    /// The value of `current_epoch` at the last timer tick, and when it last changed.
     pub(super) epoch_change: (u64, Option<Millis>),
     pub(super) rng: Rng,
     pub(super) masters: BTreeMap<Key, Master>,
@@ -193,7 +194,7 @@ impl Sentinel {
         self.tilt_since
     }
 
-    /// Returns true if the lease is enabled for any master.
+    /// Returns true if this sentinel is configured to grant a write lease to any of its masters.
     pub(crate) fn grants_leases(&self) -> bool {
         self.masters.values().any(|master| master.config.lease)
     }
@@ -202,7 +203,7 @@ impl Sentinel {
         self.simulated
     }
 
-    /// Runs the periodic work. Called ten times a second.
+    /// Runs the sentinel's periodic checks, like `sentinelTimer`. Called ten times a second.
     pub fn tick(&mut self, facts: &Facts) {
         self.check_tilt(facts);
         if self.epoch_change.0 != self.current_epoch {
@@ -242,7 +243,7 @@ impl Sentinel {
         }
     }
 
-    /// Returns the next action. The caller must execute it before taking another one.
+    /// Returns the next queued I/O action. The caller must execute it before taking another one.
     pub fn take_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
@@ -292,8 +293,8 @@ impl Sentinel {
         }
     }
 
-    /// Describes an instance for an event, such as `master mymaster 10.0.0.1 6379`. Replicas and sentinels are followed
-    /// by their master.
+    /// Describes an instance for an event, such as `master mymaster 10.0.0.1 6379`. For a replica or sentinel, the name
+    /// and address of its master are appended.
     fn describe_for_event(&self, master: &Master, instance: InstanceId) -> String {
         let host_and_port = |address: &Address| format!("{} {}", self.display_host(address), address.port);
         let master_suffix = || format!("@ {} {}", master.name, host_and_port(&master.server.address));

@@ -8,7 +8,8 @@ use super::core::{Facts, Level, Refusal, Sentinel};
 use super::instance::{Key, Master, Role};
 use crate::base::millis::Millis;
 
-/// How long a diagnosis must stay the same before it is logged. At startup, every check fails for a moment.
+/// How long a SENTINEL DOCTOR diagnosis must stay the same before it is logged. The delay hides the failures that every
+/// check reports briefly at startup.
 const LOG_DELAY_MS: i64 = 5_000;
 const PERIOD_MS: i64 = 1_000;
 
@@ -18,7 +19,7 @@ pub struct Diagnosis {
     pub text: String,
 }
 
-/// The latest diagnosis of a master and the last one that was logged.
+/// The latest SENTINEL DOCTOR diagnosis of a master, and the last one that was logged.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     logged: Option<Diagnosis>,
@@ -134,8 +135,8 @@ impl Sentinel {
         Ok(text)
     }
 
-    /// Logs the diagnosis once it has changed and then stayed the same for `LOG_DELAY_MS`. A change in which replica
-    /// would be promoted is ignored, because it happens all the time.
+    /// Logs a master's SENTINEL DOCTOR diagnosis once it has changed and then stayed the same for `LOG_DELAY_MS`. A
+    /// change in which replica would be promoted is ignored, because it happens all the time.
     pub(super) fn check_health(&mut self, facts: &Facts, key: Key) {
         let health = &self.masters[&key].health;
         if health.checked_at.is_some_and(|at| facts.now.since(at) < PERIOD_MS) {

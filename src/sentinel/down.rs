@@ -14,7 +14,8 @@ use super::instance_link::PendingRequest;
 use crate::base::millis::Millis;
 use crate::resp::reader::Element;
 
-/// How many times per `ask_period` a peer is asked while it does not consider the master down yet, or has not voted.
+/// How many times per `ask_period` another sentinel is sent IS-MASTER-DOWN-BY-ADDR while it does not consider the
+/// master down yet, or has not voted.
 const URGENT_ASKS_PER_PERIOD: i64 = 10;
 
 impl Sentinel {
@@ -97,7 +98,7 @@ impl Sentinel {
         let age = |conn: &Option<super::instance_link::Conn>| {
             conn.as_ref().filter(|conn| conn.local.is_some()).map_or(0, |conn| facts.now.since(conn.since))
         };
-        // Reconnect quickly at first, then back off: the listen backlog of a stopped process must not fill up.
+        // Reconnect quickly at first, then back off, so as not to fill the listen backlog of a suspended server.
         let min_age = (silence / 2).clamp(2 * times.ping_period, times.min_link_reconnect_period);
         let is_waiting = link.ping_since.is_some_and(|since| facts.now.since(since) > down_after / 2);
         let is_commands_idle = is_waiting && silence > down_after / 2 && age(&link.commands) > min_age;
@@ -121,7 +122,7 @@ impl Sentinel {
         }
         let master = self.masters.get_mut(&key).expect("master exists");
         master.odown_since = is_down.then_some(facts.now);
-        // Failed attempts during an earlier outage must not delay the failover of the next one.
+        // Reset the failover backoff: failed attempts in an earlier outage must not delay the next failover.
         master.failures = 0;
         match is_down {
             true => self.emit(Level::Warning, "+odown", instance, &format!(" #quorum {agreed}/{quorum}")),
@@ -190,7 +191,7 @@ impl Sentinel {
             return;
         };
         let Some(master) = self.masters.get_mut(&key) else { return };
-        // The master may have changed since the request was sent.
+        // The monitored master's address may have changed since the request was sent.
         let is_current = (master.server.address.ip, master.server.address.port) == master_address;
         let Some(it) = master.peers.get_mut(&peer).filter(|_| is_current) else { return };
         it.answered_at = Some(facts.now);

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use super::core::{Action, Facts, Level, Sentinel};
 use super::instance::{FailoverBackoff, Key, Master, Vote};
 
-/// The maximum random delay added to the backoff after a vote, so that the sentinels do not all start a failover at
-/// once.
+/// The maximum random delay added to the failover backoff after this sentinel votes, so that the sentinels do not all
+/// start a failover at once.
 const DESYNC_MS: u64 = 1_000;
 
 /// The reply to SENTINEL IS-MASTER-DOWN-BY-ADDR.
@@ -27,16 +27,16 @@ pub struct IsMasterDownReply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Won,
-    /// Another sentinel has won.
+    /// Another sentinel has won the leader election.
     Lost,
-    /// No candidate can win any more.
+    /// A split vote: no sentinel can get enough votes in this epoch any more.
     Split,
     Undecided,
 }
 
 impl Sentinel {
-    /// Handles SENTINEL IS-MASTER-DOWN-BY-ADDR, which also requests a vote unless `run_id` is `*`. The driver must
-    /// execute the resulting actions before it sends the reply.
+    /// Handles SENTINEL IS-MASTER-DOWN-BY-ADDR, which also requests a vote unless `run_id` is `*`. The caller must
+    /// execute the queued actions, which save the vote, before it sends the reply.
     pub fn is_master_down(
         &mut self,
         facts: &Facts,
@@ -88,8 +88,8 @@ impl Sentinel {
             .filter(|vote| vote.epoch == epoch)
             .filter_map(|vote| vote.leader.as_deref())
             .collect();
-        // Count the votes that may still be cast. A peer that is down is not expected to vote. If it did vote without
-        // this sentinel's knowledge and so produced a winner, the election in the next epoch supersedes that result.
+        // Count the votes that may still be cast, leaving out sentinels that are down. If one of those did vote and so
+        // produced a winner unknown to this sentinel, the election in the next epoch supersedes that result.
         let may_vote = |vote: &Vote| vote.epoch != epoch || vote.leader.is_none();
         let outstanding =
             master.peers.values().filter(|peer| peer.down_since.is_none() && may_vote(&peer.vote)).count()
@@ -105,8 +105,8 @@ impl Sentinel {
         }
     }
 
-    /// Returns this sentinel's position among the reachable sentinels, sorted by id. The sentinel of rank 0 starts an
-    /// election immediately; the others wait, and start one only if it has not.
+    /// Returns this sentinel's rank: its position among the reachable sentinels, sorted by id. The sentinel of rank 0
+    /// starts a leader election immediately. The others wait, and start one only if none has begun.
     pub(super) fn rank(&self, master: &Master) -> i64 {
         let is_before = |id: &str| id < self.id.as_str();
         master.peers.values().filter(|peer| peer.down_since.is_none() && is_before(&peer.id)).count() as i64

@@ -18,8 +18,8 @@ use super::selection::is_ahead;
 use crate::base::millis::Millis;
 use crate::resp::reader::Element;
 
-/// A sentinel waits this long, multiplied by its rank, before it starts an election. The delay exceeds the differences
-/// between the times at which the sentinels reach ODOWN.
+/// Before starting a leader election, a sentinel waits this long multiplied by its rank (its position in id order). The
+/// delay is longer than the spread of the times at which the sentinels reach ODOWN.
 pub(super) const RANK_MS: i64 = 250;
 /// The time that a master has to reply to FAILOVER TO.
 const REPLY_MS: i64 = 1_000;
@@ -29,12 +29,12 @@ const LINK_MS: i64 = 10_000;
 /// the master still accepts writes.
 const CHOICE_MS: i64 = 500;
 const HEALTHY_CHOICE_MS: i64 = 2_000;
-/// How long a master that has stepped down is given to promote its replica.
+/// After a master has stepped down for FAILOVER TO, how long the sentinel waits before it promotes the replica itself.
 const TAKEOVER_MS: i64 = 500;
-/// The maximum time for which writes are paused during a handover.
+/// The maximum time for which the master pauses writes during SENTINEL FAILOVER.
 const PAUSE_MAX_MS: i64 = 5_000;
-/// If the master does not hand over, how long the replica is given to receive the last writes after the master is
-/// paused.
+/// If SENTINEL FAILOVER cannot use FAILOVER TO, the sentinel pauses the master itself. The replica then has this long
+/// to receive the last writes.
 const CATCH_UP_MS: i64 = 200;
 /// REPLICAOF NO ONE is resent after this time if the replica has not become a master.
 const REPEAT_MS: i64 = 2_000;
@@ -106,7 +106,8 @@ impl Sentinel {
         Ok(())
     }
 
-    /// Re-evaluates a master after new input: updates ODOWN, then starts or advances a failover or a reconfirmation.
+    /// Re-evaluates a master after new input. Updates ODOWN, then starts or advances a failover, or an election that
+    /// confirms the current master in a new epoch.
     pub(super) fn evaluate_master(&mut self, facts: &Facts, key: Key) {
         if self.tilt_since.is_some() {
             return;
@@ -125,8 +126,8 @@ impl Sentinel {
         let usable = 1 + master.peers.values().filter(|peer| peer.down_since.is_none()).count();
         let cannot_succeed =
             usable < master.majority() || (master.failures > 0 && self.select_replica(facts, master).is_none());
-        // A sentinel that reaches no replica gets the last rank: it could not promote one, so its winning the election
-        // would only delay the failover.
+        // A sentinel that reaches no replica is the last to start an election: it could not promote a replica, so if it
+        // won, the failover would only be delayed.
         let is_reachable = |replica: &Replica| replica.server.down_since.is_none() && self.is_up(&replica.server);
         let is_last = !master.replicas.values().any(is_reachable);
         let rank = self.rank(master) + if is_last { master.peers.len() as i64 + 1 } else { 0 };
@@ -170,7 +171,7 @@ impl Sentinel {
         master.peers.values_mut().for_each(|peer| peer.asked_at = None);
         self.emit(Level::Warning, "+try-failover", InstanceId::Master(key), "");
         if is_forced {
-            // The hello carries the new epoch. When the other sentinels see it, they request INFO more often.
+            // The hello message carries the new epoch, which makes the other sentinels poll INFO more often.
             self.broadcast_hello(facts, key);
             self.poll(facts, InstanceId::Master(key));
         } else {
@@ -225,7 +226,7 @@ impl Sentinel {
         let limit = self.times.election_timeout.min(master.config.failover_timeout);
         let outcome = self.outcome(master, failover.epoch);
         match outcome {
-            // The votes may predate a partition, so a majority must also be reachable now.
+            // The votes may predate a network partition, so a majority of the sentinels must also be reachable now.
             Outcome::Won if self.reaches_majority(master) => self.on_elected(facts, key),
             Outcome::Undecided | Outcome::Won if waited <= limit => {}
             _ => {
@@ -233,7 +234,7 @@ impl Sentinel {
                 let rank = self.rank(master);
                 self.abort_failover(facts, key, "-failover-abort-not-elected", leader);
                 if outcome == Outcome::Split {
-                    // Every sentinel sees the split vote. Retry soon, staggered by rank.
+                    // Every sentinel sees the split vote. Retry soon, with a delay that differs for each sentinel.
                     let until = facts.now.plus(RANK_MS / 2 + rank * RANK_MS);
                     let master = self.masters.get_mut(&key).expect("master exists");
                     master.backoff = Some(FailoverBackoff { until, leader: None, is_logged: true });
@@ -259,8 +260,8 @@ impl Sentinel {
         is_healthy && !server.info.is_loading && master.failover.as_ref().is_some_and(|failover| failover.is_forced)
     }
 
-    /// Returns true if promoting this replica would lose the writes of a healthy master. A master that restarted with less
-    /// data than the replica has is not protected.
+    /// Returns true if promoting this replica would lose the writes of a healthy master, because the replica is
+    /// disconnected from it. Returns false if the master has restarted with less data than the replica.
     fn would_lose_writes(&self, master: &Master, replica: &Server) -> bool {
         self.replaces_healthy_master(master) && has_lost_link(replica) && !is_ahead(&replica.info, &master.server.info)
     }
@@ -347,8 +348,9 @@ impl Sentinel {
         self.check_promotion_timeout(facts, key, replica, since);
     }
 
-    /// Returns true once the replica can be promoted without losing writes that the old master is still acknowledging:
-    /// after the catch-up pause of a manual failover, or after the master's lease has expired.
+    /// Returns true once the replica can be promoted without losing writes that the old master is still acknowledging.
+    /// For SENTINEL FAILOVER, that is after the pause in which the replica catches up. Otherwise it is after the
+    /// master's write lease has expired.
     fn may_promote(&self, facts: &Facts, master: &Master) -> bool {
         let Some(failover) = &master.failover else { return false };
         let waited = facts.now.since(failover.since);
@@ -368,7 +370,8 @@ impl Sentinel {
         self.abort_failover(facts, key, "-failover-abort-no-good-slave", None);
     }
 
-    /// Promotes the selected replica directly because the master did not hand over. Pauses the master's writes first.
+    /// Promotes the selected replica directly, as the fallback when FAILOVER TO is not possible. Pauses the master's
+    /// writes first.
     fn skip_handover(&mut self, facts: &Facts, key: Key) {
         let master = &self.masters[&key];
         let selected = master.failover.as_ref().and_then(|failover| master.replicas.get(&failover.promoted?));
@@ -401,7 +404,7 @@ impl Sentinel {
         let Some(replica) = failover.promoted else { return };
         let waited = facts.now.since(failover.since);
         let master = &self.masters[&key];
-        // A master that has stepped down has sent all its writes, but its handover can still stall, for example if it
+        // FAILOVER TO can stall after the master has sent all its writes and stepped down, for example if the master
         // cannot authenticate to the replica.
         let is_stuck = master.server.role == Role::Replica && facts.now.since(master.server.role_since) > TAKEOVER_MS;
         let is_late = waited > handover_ms(master) + REPLY_MS || !self.is_up(&master.server);
@@ -473,8 +476,8 @@ impl Sentinel {
         }
         self.broadcast_hello(facts, key);
         if is_handed_over {
-            // The new master must also rewrite its configuration file and disconnect its clients, so that they
-            // reconnect to write.
+            // Also make the new master rewrite its configuration and disconnect its clients, so that they reconnect to
+            // write.
             self.send_replicaof(InstanceId::Replica(key, replica), None);
         }
         self.advance_failover(facts, key);
@@ -528,8 +531,8 @@ impl Sentinel {
         // If the new master is down too, end this failover now: the new master can itself be failed over only once it
         // is monitored as the master.
         let is_down = master.replicas[&promoted].server.down_since.is_some();
-        // The new master must have executed REPLICAOF NO ONE and rewritten its configuration first, because ending the
-        // failover closes this connection.
+        // Wait until the new master has acknowledged REPLICAOF NO ONE and rewritten its configuration, because ending
+        // the failover closes the connection to it.
         let is_unacked = master.failover.as_ref().is_some_and(|failover| !failover.is_promotion_acked);
         if !is_late && !is_down && (is_unacked || master.replicas.iter().any(is_pending)) {
             return;
@@ -543,8 +546,8 @@ impl Sentinel {
         self.switch_master(facts, key, to);
     }
 
-    /// Aborts the failover with the event `name` and starts a backoff. `leader` is the sentinel that won the election
-    /// instead, if any.
+    /// Aborts the failover, emits the event `name` and delays the next attempt. `leader` is the sentinel that won the
+    /// election instead, if any.
     fn abort_failover(&mut self, facts: &Facts, key: Key, name: &'static str, leader: Option<String>) {
         self.emit(Level::Warning, name, InstanceId::Master(key), "");
         self.abandon_failover(key);

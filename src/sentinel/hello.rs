@@ -59,7 +59,7 @@ impl Sentinel {
     pub(super) fn send_hello(&mut self, facts: &Facts, instance: InstanceId) {
         let local = self.instance_link_of(instance).and_then(|key| self.instance_links[&key].commands.as_ref()?.local);
         let (Some(local), Some(master)) = (local, self.masters.get(&instance.master())) else { return };
-        // PUBLISH would block on a master that is paused for a handover, and delay the commands that follow it.
+        // Send no hello to a master that SENTINEL FAILOVER has paused: PUBLISH would block and delay later commands.
         let is_pausing = |it: &Failover| it.is_forced && it.promoted.is_some() && !it.is_promoted();
         if matches!(instance, InstanceId::Master(_)) && master.failover.as_ref().is_some_and(is_pausing) {
             return;
@@ -98,7 +98,8 @@ impl Sentinel {
         }
     }
 
-    /// Sends a hello to a master and all its replicas and sentinels immediately, to spread a change.
+    /// Sends a hello to a master and all its replicas and sentinels immediately, to spread a new epoch or master
+    /// address.
     pub(super) fn broadcast_hello(&mut self, facts: &Facts, key: Key) {
         let Some(master) = self.masters.get(&key) else { return };
         let replicas = master.replicas.keys().map(|replica| InstanceId::Replica(key, *replica));
@@ -166,7 +167,7 @@ impl Sentinel {
         let replaced = peers.iter().find(|(_, peer)| peer.address.is_same(&address)).map(|(peer, _)| *peer);
         if let Some(replaced) = replaced {
             // The sentinel at this address has lost its configuration and has a new id. Reuse its entry, so that the
-            // size of the majority does not change.
+            // number of sentinels needed for a majority does not change.
             self.emit(Level::Notice, "+sentinel-invalid-addr", InstanceId::Peer(key, replaced), "");
             let old = self.masters[&key].peers[&replaced].id.clone();
             self.rename_peer(&old, hello.id);
@@ -179,7 +180,7 @@ impl Sentinel {
         Some(peer)
     }
 
-    /// Updates the address of a peer for all masters that it monitors.
+    /// Updates the address of another sentinel in its entries under all masters that it monitors.
     fn move_peer(&mut self, instance: InstanceId, id: &str, address: &Address) {
         let mut moved = 0;
         for peer in self.masters.values_mut().flat_map(|master| master.peers.values_mut()) {
@@ -233,12 +234,12 @@ impl Sentinel {
         let master = self.masters.get_mut(&key).expect("master exists");
         master.config_epoch = hello.config_epoch;
         if master.server.address.is_same(&address) {
-            // Adopt the announced hostname. The addresses may match only because the IP address cached for the old
-            // hostname has been reassigned to the new master.
+            // Adopt the master's hostname from the hello, even though the addresses match. They may match only because
+            // the new master now has the IP address that is cached for the old hostname.
             if address.host.parse::<IpAddr>().is_err() {
                 master.server.address = address;
             }
-            // The newer epoch confirms the current master, so the backoff is no longer needed.
+            // The newer epoch confirms the current master, so stop delaying the next failover attempt.
             master.backoff = None;
             if master.failover.as_ref().is_some_and(|failover| failover.epoch <= hello.config_epoch) {
                 self.abandon_failover(key);
@@ -285,8 +286,8 @@ impl Sentinel {
         self.push_action(Action::Run(Script { path, arguments }));
     }
 
-    /// Returns true if the sentinels with a recent hello, together with this one, form a majority. The local
-    /// configuration is then up to date.
+    /// Returns true if this sentinel and those that recently sent it a hello form a majority of all sentinels. This
+    /// sentinel then knows the latest master address, because the hellos would have carried a newer one.
     pub(super) fn has_recent_majority(&self, facts: &Facts, master: &Master) -> bool {
         let limit = self.times.publish_period + self.times.publish_period / 2;
         let is_recent = |peer: &&Peer| peer.has_received_hello && facts.now.since(peer.hello_received_at) <= limit;

@@ -33,12 +33,14 @@ pub struct Info {
     pub is_cluster_node: bool,
     /// The number of keys in all databases.
     pub keys: u64,
-    /// True if an earlier INFO showed keys, and the server has neither restarted nor changed its replication id since.
+    /// True if an earlier INFO showed that the server had keys, and it has neither restarted nor changed its
+    /// replication id since.
     pub had_keys: bool,
     pub is_loading: bool,
-    /// The replica could not execute a command of its master.
+    /// True if the replica has skipped a command from its master because it could not execute it.
     pub has_skipped: bool,
-    /// A sentinel has offered this master a lease, or its lease file requires one.
+    /// True if a sentinel has offered this master a write lease, or if its lease file says that it needed one before a
+    /// restart.
     pub uses_lease: bool,
 }
 

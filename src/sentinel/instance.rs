@@ -18,7 +18,7 @@ use crate::base::millis::Millis;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(pub(super) u64);
 
-/// Identifies an instance: the key of its master and, for a replica or peer, its own key.
+/// Identifies a monitored instance: the id (`Key`) of its master and, for a replica or another sentinel, its own id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InstanceId {
     Master(Key),
@@ -107,7 +107,7 @@ pub struct MasterConfig {
     pub client_reconfig_script: Option<String>,
     pub auth_user: Option<Vec<u8>>,
     pub auth_pass: Option<Vec<u8>>,
-    /// Whether the master gets a lease.
+    /// Whether this sentinel grants the master a write lease (`sentinel lease NAME yes`).
     pub lease: bool,
     /// `master-reboot-down-after-period`; 0 means that a restart alone does not count as a failure.
     pub reboot_down_after: i64,
@@ -116,7 +116,7 @@ pub struct MasterConfig {
     pub renamed: BTreeMap<Vec<u8>, (Vec<u8>, Vec<u8>)>,
 }
 
-/// The latest vote of a sentinel.
+/// A sentinel's latest vote in a leader election.
 #[derive(Clone, Debug, Default)]
 pub struct Vote {
     /// The id of the sentinel voted for. It is not persisted: after a restart only the epoch is known.
@@ -128,7 +128,8 @@ pub struct Vote {
 #[derive(Clone, Debug)]
 pub struct FailoverBackoff {
     pub until: Millis,
-    /// The sentinel that is expected to run the failover. If it goes down, the backoff ends early.
+    /// The sentinel that is expected to run the failover. If it goes down, this sentinel may try its own failover
+    /// early.
     pub leader: Option<String>,
     pub is_logged: bool,
 }
@@ -186,7 +187,7 @@ impl Master {
         self.peers.len().div_ceil(2) + 1
     }
 
-    /// Returns the sentinel with the most known votes in `epoch`.
+    /// Returns the id of the sentinel with the most known votes in the leader election of `epoch`.
     pub(super) fn leader_of(&self, epoch: u64) -> Option<String> {
         let votes = self.peers.values().map(|peer| &peer.vote).chain([&self.vote]).filter(|vote| vote.epoch == epoch);
         let leaders: Vec<&String> = votes.filter_map(|vote| vote.leader.as_ref()).collect();
@@ -226,7 +227,8 @@ pub struct Replica {
     pub(super) reconf: Option<Reconf>,
     /// True if the server has reported the replica role since it was added.
     pub(super) has_followed: bool,
-    /// True if the server does not support leases, so as a master it would accept writes without one.
+    /// True if the server does not support write leases from sentinels, so as a master it would accept writes without
+    /// one.
     pub(super) lacks_leases: bool,
     /// True if the server reports that it restarted as a master and has not been promoted since.
     pub(super) restarted_as_master: bool,
@@ -257,7 +259,7 @@ pub struct Peer {
     pub(super) asked_at: Option<Millis>,
     pub(super) answered_at: Option<Millis>,
     pub(super) vote: Vote,
-    /// Whether the peer supports leases; `None` if not known yet.
+    /// Whether this other sentinel supports granting write leases to masters; `None` if not known yet.
     pub(super) supports_leases: Option<bool>,
 }
 

@@ -37,17 +37,18 @@ pub(super) enum PendingRequest {
         ip: IpAddr,
         port: u16,
     },
-    /// FAILOVER TO, sent to the master by the failover of this epoch.
+    /// FAILOVER TO, sent to the master during the failover with the given epoch.
     HandOver {
         epoch: u64,
     },
-    /// The transaction with REPLICAOF NO ONE, sent by the failover of this epoch.
+    /// The MULTI/EXEC that contains REPLICAOF NO ONE, sent during the failover with the given epoch.
     Promote {
         epoch: u64,
     },
-    /// SENTINEL DOCTOR, which only Redstart sentinels support, sent to detect lease support.
+    /// SENTINEL DOCTOR, sent to another sentinel to detect whether it supports write leases. Only Redstart sentinels
+    /// know this subcommand.
     LeaseProbe,
-    /// FAILOVER LEASE, with or without a grant.
+    /// FAILOVER LEASE, which either grants the server a write lease or only exchanges lease state with it.
     Lease {
         is_granted: bool,
     },
@@ -63,7 +64,8 @@ pub(super) struct Conn {
 
 #[derive(Debug)]
 pub(super) struct InstanceLink {
-    /// The instances that use this link: one server, or one peer entry per master.
+    /// The instances that use this link: one server, or the entries of one other sentinel (one entry per master that it
+    /// monitors).
     pub users: Vec<InstanceId>,
     pub commands: Option<Conn>,
     pub pubsub: Option<Conn>,
@@ -86,7 +88,7 @@ impl InstanceLink {
         !matches!(self.users.first(), Some(InstanceId::Peer(..)))
     }
 
-    /// Resets all timestamps, discarding earlier observations.
+    /// Resets all PING, reply and connection timestamps, as if the link had just been created.
     pub fn reset(&mut self, now: Millis) {
         (self.ping_since, self.pinged_at, self.tried_at) = (Some(now), None, None);
         (self.available_at, self.answered_at, self.pubsub_active_at) = (now, now, now);
@@ -98,7 +100,7 @@ impl InstanceLink {
         conn.local.map(|_| conn.since)
     }
 
-    /// Returns true if all required connections are established.
+    /// Returns true if the command connection, and the Pub/Sub connection where one is needed, are established.
     pub fn is_up(&self) -> bool {
         let is_up = |conn: &Option<Conn>| conn.as_ref().is_some_and(|conn| conn.local.is_some());
         is_up(&self.commands) && (is_up(&self.pubsub) || !self.needs_pubsub())
@@ -124,7 +126,7 @@ impl Sentinel {
         key
     }
 
-    /// Returns the key of the link that an instance uses.
+    /// Returns the id of the `InstanceLink` that an instance uses.
     pub(super) fn instance_link_of(&self, instance: InstanceId) -> Option<InstanceLinkKey> {
         let master = self.masters.get(&instance.master())?;
         match instance {
@@ -184,7 +186,7 @@ impl Sentinel {
         let instance_link = &self.instance_links[&key];
         let is_complete =
             instance_link.commands.is_some() && (instance_link.pubsub.is_some() || !instance_link.needs_pubsub());
-        // Retry quickly at first, because a master that has merely restarted is waiting for its lease.
+        // Retry quickly at first: a master that has just restarted accepts no writes until it gets a write lease.
         let pause = (facts.now.since(instance_link.answered_at) / 4).min(period);
         if is_complete || instance_link.tried_at.is_some_and(|at| facts.now.since(at) < pause) {
             return;
@@ -217,7 +219,8 @@ impl Sentinel {
         }
     }
 
-    /// Handles a change in the state of a connection. Connections that the core has closed are ignored.
+    /// Handles a connection being established or lost. Events for connections that the sentinel has already closed are
+    /// ignored.
     pub fn on_link(&mut self, facts: &Facts, link: LinkId, event: LinkEvent) {
         let Some(key) = self.links.get(&link).copied() else { return };
         let instance_link = self.instance_links.get_mut(&key).expect("every connection belongs to an instance link");

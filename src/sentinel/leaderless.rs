@@ -11,11 +11,13 @@ use super::core::{Facts, Level, Sentinel};
 use super::instance::{InstanceId, Key, Master, Replica, Role, Server};
 use super::selection::is_ahead;
 
-/// A sentinel that is still running announces its handover within this time.
+/// After a master has handed over its role with FAILOVER TO, the sentinel that ordered this announces the new master
+/// within this time, unless it has stopped.
 const ANNOUNCEMENT_MS: i64 = 1_000;
 
 impl Sentinel {
-    /// Returns true if the master has handed its role over to this replica.
+    /// Returns true if the roles are swapped, as after FAILOVER TO: this replica reports the master role, and the
+    /// monitored master replicates from it.
     pub(super) fn is_successor(&self, master: &Master, replica: &Server) -> bool {
         let is_followed = |(host, port): &(String, u16)| self.matches_address(host, *port, &replica.address);
         replica.role == Role::Master && master.server.info.master.as_ref().is_some_and(is_followed)
@@ -32,7 +34,8 @@ impl Sentinel {
             && master.replicas.values().any(is_eligible)
     }
 
-    /// Returns true if the master has replicated from one of its own replicas for a while, and no server is a master.
+    /// Returns true if the monitored master has for a while been a replica of one of its own replicas, and none of
+    /// these servers reports the master role.
     pub(super) fn has_no_leader(&self, facts: &Facts, master: &Master) -> bool {
         let server = &master.server;
         let Some((host, port)) = server.info.master.as_ref().filter(|_| server.role == Role::Replica) else {
@@ -44,8 +47,8 @@ impl Sentinel {
             && self.replicates_from_replica(master, server, host, *port)
     }
 
-    /// Returns true if no server in the group is a master and a replica may have newer data than the monitored master.
-    /// The monitored master then counts as down, so that it is replaced.
+    /// Returns true if the monitored master and all its replicas report the replica role, and a replica may have newer
+    /// data. The monitored master then counts as down, so that it is replaced.
     pub(super) fn is_behind_replica(&self, facts: &Facts, master: &Master) -> bool {
         let is_better = |replica: &Replica| {
             let server = &replica.server;
@@ -54,8 +57,8 @@ impl Sentinel {
         self.has_no_leader(facts, master) && master.replicas.values().any(is_better)
     }
 
-    /// If no server in the group is a master, sends REPLICAOF NO ONE to the monitored master, provided that it has the
-    /// newest data.
+    /// If the monitored master and all its replicas report the replica role, sends REPLICAOF NO ONE to the monitored
+    /// master, provided that it has the newest data.
     pub(super) fn restore_master_role(&mut self, facts: &Facts, key: Key) {
         let master = &self.masters[&key];
         let is_better = |replica: &Replica| is_ahead(&replica.server.info, &master.server.info);

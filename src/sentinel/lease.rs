@@ -18,78 +18,83 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::lease_command::{LeaseCommand, OffReason, Renewal, Status};
 use crate::base::millis::Millis;
 
-/// A sentinel counts as present for this long after its last message.
+/// A master assumes that a sentinel still monitors it for this long after that sentinel's last message.
 const PRESENT_MS: i64 = 10_000;
-/// A sentinel is assumed to grant no leases if it publishes hellos for this long without sending a lease command.
+/// A master assumes that a sentinel grants no write leases if that sentinel publishes hellos for this long without
+/// sending FAILOVER LEASE.
 const HELLOS_ONLY_MS: i64 = 1_500;
 /// The maximum time between a sentinel's announcement that this server will be promoted and the promotion itself.
 const PROMOTION_MS: i64 = 30_000;
-/// The longest wait for the first lease after a restart or a promotion.
+/// How long a master waits for its first write lease after a restart or a promotion, before it accepts writes without
+/// one.
 const FIRST_LEASE_MS: i64 = 60_000;
-/// How long a restarted master waits for any sentinel that grants leases, if its lease file may belong to another
-/// server. Sentinels reconnect every second.
+/// How long a restarted master waits for a sentinel that grants write leases to connect. Applies if the lease file,
+/// which records that the master needs a lease, may belong to another server. Sentinels reconnect every second.
 const UNCONFIRMED_MS: i64 = 1_500;
-/// Bounds the memory that clients can occupy with invented sentinel ids.
+/// The maximum number of sentinels that a master tracks. Bounds the memory that clients can occupy with invented
+/// sentinel ids.
 const SENTINELS_MAX: usize = 100;
-/// A renewal is late after this many renewal periods, counted from the timestamp in the last grant. That timestamp is
-/// already one or two periods old when the grant arrives.
+/// A sentinel's renewal of the write lease is late after this many renewal periods, counted from the timestamp in its
+/// last renewal. That timestamp is already one or two periods old when it arrives.
 const LATE_PERIODS: i64 = 5;
 
-/// Delimiters of the list of failover candidates in the lease file, so that a truncated list is detected.
+/// Delimiters of the list of promotable replicas in the lease file, so that a truncated list is detected.
 const LIST_START: &str = "replicas ";
 const LIST_END: &str = " end\n";
 
-/// Returns the interval between renewals of a lease that lasts `ms`.
+/// Returns the interval at which a sentinel renews a write lease that lasts `ms` milliseconds.
 pub(super) fn period(ms: i64) -> i64 {
     (ms / 8).clamp(100, 1_000)
 }
 
-/// A sentinel that has sent lease commands.
+/// A master's record of one sentinel that has sent it FAILOVER LEASE.
 #[derive(Clone, Debug)]
 struct Grantor {
     seen_at: Millis,
     last: Renewal,
     granted_until: Option<Millis>,
-    /// The time from which this sentinel's next renewal counts as late.
+    /// The time from which this sentinel's next renewal of the write lease counts as late.
     on_time_until: Option<Millis>,
 }
 
-/// The state that is reset at each change of role.
+/// The part of the write lease state that is reset whenever the server is promoted or demoted.
 #[derive(Clone, Debug, Default)]
 struct Term {
-    /// Grants for timestamps before this time belong to an earlier term or process.
+    /// When this term as master began. Lease grants with an older timestamp are ignored: they were meant for an earlier
+    /// term or process.
     since: Option<Millis>,
     until: Option<Millis>,
     on_time_until: Option<Millis>,
     has_held: bool,
     /// The failover candidates: the replicas that could be promoted. `None` while the master cannot know all of them.
     candidates: Option<BTreeSet<String>>,
-    /// The number of sentinels from which the majority is computed.
+    /// The total number of sentinels, from which the majority needed for the write lease is computed.
     group_size: usize,
-    /// True if the group size was reported by the sentinel that won the election.
+    /// True if `group_size`, the number of sentinels, was reported by the leader that promoted this server.
     is_elected: bool,
-    /// True if grants from half of the sentinels are enough to keep the lease. This requires that no sentinel reported
-    /// a group larger than `group_size` when a majority last granted.
+    /// True if renewals from half of the sentinels, rather than a majority, are enough to keep the write lease. Set
+    /// when a majority renews and no sentinel reports more than `group_size` sentinels.
     keeps_with_half: bool,
-    /// When a sentinel began to report a group smaller than `group_size`.
+    /// When a sentinel began to report that there are fewer sentinels than `group_size`.
     smaller_since: Option<Millis>,
-    /// How many sentinels have left since the group was last complete.
+    /// How many sentinels have stopped monitoring this master since all of them were last present.
     departed: usize,
-    /// The master continues without a lease if it has not held one by this time.
+    /// If the master has not obtained a write lease by this time, it accepts writes without one.
     wait_until: Option<Millis>,
-    /// True if the term began with a restart and no lease has been held since.
+    /// True if the server restarted as a master and has not held a write lease since.
     is_restarted: bool,
     is_unconfirmed: bool,
 }
 
 #[derive(Clone, Debug)]
 pub struct Lease {
-    /// Why the lease is disabled; `None` while writes depend on the lease.
+    /// Why the master accepts writes without a lease from the sentinels; `None` while it needs one.
     off: Option<OffReason>,
     grantors: BTreeMap<String, Grantor>,
-    /// For each sentinel, the times of its first and last hello since its last lease command.
+    /// For each sentinel, the times of its first and last hello message since it last sent FAILOVER LEASE.
     hellos: BTreeMap<String, (Millis, Millis)>,
-    /// An announced promotion: its time limit, and the size of the group that elected the announcing sentinel.
+    /// Set when a sentinel announces that it will promote this server: when that announcement expires, and the total
+    /// number of sentinels that it reported.
     promotion: Option<(Millis, usize)>,
     term: Term,
 }
@@ -102,9 +107,9 @@ impl Default for Lease {
 }
 
 impl Lease {
-    /// Restores the state of a restarted master from the output of [`Lease::to_file`]. The master may have been
-    /// replaced while it was down, so it first waits for a lease. If `is_confirmed` is false, the file may belong to
-    /// another server, and it applies only if a sentinel that grants leases connects within `UNCONFIRMED_MS`.
+    /// Restores the lease state of a restarted master from the output of [`Lease::to_file`]. The master may have been
+    /// replaced while it was down, so it first waits for a write lease. If `is_confirmed` is false, the file may belong
+    /// to another server. The file then applies only if a sentinel that grants leases connects within `UNCONFIRMED_MS`.
     pub fn resume(now: Millis, text: &str, is_confirmed: bool) -> Lease {
         let list = text.strip_suffix(LIST_END).and_then(|text| text.rsplit('\n').next()?.strip_prefix(LIST_START));
         let term = Term {
@@ -118,7 +123,8 @@ impl Lease {
         Lease { off: None, term, ..Lease::default() }
     }
 
-    /// Returns the text of the lease file, or `None` if the master needs no lease.
+    /// Returns the text of the lease file, from which a restarted master learns that it needs a write lease. Returns
+    /// `None` if it needs none.
     pub fn to_file(&self) -> Option<String> {
         self.is_on().then(|| {
             let list = self.term.candidates.iter().map(|all| {
@@ -129,7 +135,7 @@ impl Lease {
         })
     }
 
-    /// Returns true if writes depend on the lease.
+    /// Returns true if the master needs a lease from the sentinels to accept writes.
     #[inline]
     pub fn is_on(&self) -> bool {
         self.off.is_none()
@@ -143,29 +149,31 @@ impl Lease {
         self.is_on() && self.term.until.is_some_and(|until| now < until)
     }
 
-    /// Returns true if the lease is held and its renewals arrive on time.
+    /// Returns true if the master holds the write lease and the sentinels' renewals arrive on time.
     pub fn is_on_time(&self, now: Millis) -> bool {
         self.is_held(now) && self.term.on_time_until.is_some_and(|until| now < until)
     }
 
-    /// Returns true during the short wait after a restart in which the only reason to require a lease is a lease file
-    /// that may belong to another server.
+    /// Returns true while a restarted master briefly waits for a sentinel to confirm that it needs a write lease. Until
+    /// then, the only evidence is a lease file that may belong to another server.
     pub(crate) fn is_unconfirmed(&self) -> bool {
         self.term.is_unconfirmed
     }
 
-    /// Returns true if sentinels monitor this master, or have used a lease on it.
+    /// Returns true if sentinels monitor this master, or have granted it a write lease before.
     pub fn is_monitored(&self, now: Millis) -> bool {
         let has_hello = self.hellos.values().any(|(_, last)| now.since(*last) < PRESENT_MS);
         self.off != Some(OffReason::NotOffered) || !self.grantors.is_empty() || has_hello
     }
 
-    /// Returns the replicas that must have a write before it is acknowledged without a lease, if they are known.
+    /// Returns the replicas that the sentinels could promote, if known. While the write lease is not held, a write is
+    /// acknowledged only once all of them have it.
     pub fn candidates(&self) -> Option<&BTreeSet<String>> {
         self.term.candidates.as_ref()
     }
 
-    /// Turns the lease off if the wait for the first lease has timed out. Returns true if it did.
+    /// Lets the master accept writes without a lease if its wait for the first lease has timed out. Returns true if
+    /// this call ended the wait.
     pub fn stop_waiting_if_due(&mut self, now: Millis) -> bool {
         let is_due = self.term.wait_until.is_some_and(|until| now >= until);
         if is_due {
@@ -190,7 +198,7 @@ impl Lease {
         }
     }
 
-    /// Handles the change to a replica.
+    /// Updates the write lease state when this server becomes a replica.
     pub fn on_demotion(&mut self, now: Millis) {
         self.promotion = None;
         self.hellos.clear();
@@ -203,15 +211,15 @@ impl Lease {
         self.grantors.values_mut().for_each(|grantor| (grantor.granted_until, grantor.on_time_until) = (None, None));
     }
 
-    /// Disables the lease. Unlike `start_term`, keeps the grants, so that the lease resumes as soon as `reason` no
-    /// longer applies.
+    /// Stops requiring a write lease. Unlike `start_term`, keeps the sentinels' lease grants, so that the lease resumes
+    /// as soon as `reason` no longer applies.
     fn turn_off(&mut self, reason: OffReason) {
         self.off = Some(reason);
         self.term = Term { since: self.term.since, ..Term::default() };
     }
 
-    /// Handles a hello that a sentinel published on this master. Hellos reveal the sentinels that cannot send lease
-    /// commands at all: Redis sentinels, and those whose ACL user may not run FAILOVER.
+    /// Handles a hello that a sentinel published on this master. Hellos reveal the sentinels that cannot send FAILOVER
+    /// LEASE at all: Redis sentinels, and those whose ACL user may not run FAILOVER.
     pub fn on_hello(&mut self, now: Millis, sentinel: &str) {
         self.hellos.retain(|_, (_, last)| now.since(*last) < PRESENT_MS);
         if let Some((_, last)) = self.hellos.get_mut(sentinel) {
@@ -224,7 +232,7 @@ impl Lease {
         }
     }
 
-    /// Handles FAILOVER LEASE. A replica only accepts the announcement of its promotion.
+    /// Handles FAILOVER LEASE. A replica ignores every form except the one that announces its promotion.
     pub fn on_command(&mut self, now: Millis, command: &LeaseCommand, is_master: bool) {
         match command {
             LeaseCommand::Promote(renewal) => {
@@ -279,8 +287,8 @@ impl Lease {
         self.grantors.values().filter(move |grantor| now.since(grantor.seen_at) < PRESENT_MS)
     }
 
-    /// Looks for a sentinel that grants no leases. Such a sentinel could promote a replica without waiting for this
-    /// lease to expire.
+    /// Returns a reason to disable the write lease if some sentinel grants no leases. Such a sentinel could promote a
+    /// replica without waiting for this master's lease to expire.
     fn non_granting(&self, now: Millis) -> Option<OffReason> {
         if let Some(grantor) = self.present(now).find(|grantor| grantor.last.ms == 0) {
             return Some(OffReason::Disabled(grantor.last.sentinel.clone()));
@@ -294,10 +302,10 @@ impl Lease {
         observed.chain(reported).next().cloned().map(OffReason::Unsupported)
     }
 
-    /// Updates the group size to the smallest size that a sentinel reports. Larger reports may include dead peers,
-    /// which sentinels remember until SENTINEL RESET. However, a sentinel that was just reset or lost its configuration
-    /// file reports too few. The size therefore shrinks only after `PRESENT_MS`, and only if at least as many sentinels
-    /// as the new size are granting.
+    /// Updates `group_size`, the total number of sentinels, to the smallest number that any sentinel reports. Larger
+    /// numbers may include dead sentinels, which are remembered until SENTINEL RESET. However, a sentinel that was just
+    /// reset or lost its configuration file reports too few. The number therefore shrinks only after `PRESENT_MS`, and
+    /// only if at least that many sentinels are renewing the write lease.
     fn update_group_size(&mut self, now: Millis) {
         let sizes = || self.present(now).map(|grantor| grantor.last.sentinels);
         let (smallest, largest, present) = (sizes().min().unwrap_or(0), sizes().max().unwrap_or(0), sizes().count());
@@ -351,7 +359,7 @@ impl Lease {
         }
     }
 
-    /// Returns the state for the reply to FAILOVER LEASE.
+    /// Returns the write lease state that is reported in the reply to FAILOVER LEASE.
     pub fn status(&self, now: Millis) -> Status {
         let grantors = self.grantors.iter().map(|(id, grantor)| (id.clone(), grantor.granted_until > Some(now)));
         Status {

@@ -12,33 +12,35 @@ use crate::base::num;
 const NEXT: &str = "next";
 const ON: &str = "on";
 const RESTARTED: &str = "back";
-/// An extra entry in the reply's list of grantors, which means that the master holds the lease. Release 0.1.0 ignores
-/// it as an unknown sentinel id.
+/// A marker in the list of sentinel ids in the FAILOVER LEASE reply, meaning that the master holds the write lease.
+/// Redstart 0.1.0 ignores it as an unknown sentinel id.
 const HELD: &str = "held";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseCommand {
     Renew(Renewal),
-    /// The server is about to be promoted, and needs a lease before its first write.
+    /// The server is about to be promoted, and needs a write lease from the sentinels before its first write.
     Promote(Renewal),
     /// The sentinel with this id stops monitoring the server.
     Leave(String),
-    /// The master continues without a lease until a majority grants one again.
+    /// FAILOVER LEASE OFF: the master accepts writes without a lease until a majority of the sentinels grants one
+    /// again.
     Off,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Renewal {
     pub sentinel: String,
-    /// The duration of a grant; 0 if leases are disabled on this sentinel.
+    /// The duration of the granted write lease in milliseconds; 0 if leases are disabled on the sending sentinel.
     pub ms: i64,
-    /// The timestamp from the server's last reply, from which the grant runs. With 0, the command grants nothing.
+    /// The server's own timestamp, echoed from its last reply. The granted write lease starts at this time. With 0, the
+    /// command grants no lease.
     pub stamp: i64,
     /// The number of sentinels that the sender knows, alive or not.
     pub sentinels: usize,
-    /// The ids of running sentinels that do not support leases.
+    /// The ids of running sentinels that do not support write leases.
     pub non_granting: Vec<String>,
-    /// The failover candidates, as `host:port`.
+    /// The replicas that could be promoted in a failover, as `host:port`.
     pub replicas: Vec<String>,
 }
 
@@ -84,14 +86,14 @@ impl LeaseCommand {
     }
 }
 
-/// Why a master accepts writes without a lease.
+/// Why a master accepts writes without a lease from the sentinels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OffReason {
     NotOffered,
     /// There is only one sentinel, which cannot distinguish whether it or the master is cut off from the network.
     SingleSentinel,
     NoMajority,
-    /// The sentinel with this id sends no lease commands.
+    /// The sentinel with this id does not send FAILOVER LEASE, so it grants no write leases.
     Unsupported(String),
     /// The sentinel with this id is configured with `lease no`.
     Disabled(String),
@@ -100,7 +102,8 @@ pub enum OffReason {
     TimedOut,
 }
 
-/// The text of [`OffReason::NotOffered`], by which a sentinel recognizes in INFO that no lease is in use.
+/// The text of [`OffReason::NotOffered`]. A sentinel that finds it in a master's INFO knows that the master uses no
+/// write lease.
 pub(super) const NOT_OFFERED: &str = "no sentinel has offered one";
 
 impl std::fmt::Display for OffReason {
@@ -120,17 +123,19 @@ impl std::fmt::Display for OffReason {
 /// The reply to FAILOVER LEASE, except for the timestamp that precedes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The [`OffReason`], if the lease is off.
+    /// The text of the [`OffReason`], if the master accepts writes without a lease.
     pub off: Option<String>,
-    /// The server restarted as a master and has not held a lease since, so no sentinel has promoted it.
+    /// True if the server restarted as a master and has not held a write lease since. This shows that no sentinel has
+    /// promoted it.
     pub is_restarted: bool,
     pub is_held: bool,
-    /// The sentinels that have sent lease commands, and whether the grant of each is valid.
+    /// The ids of the sentinels that have sent FAILOVER LEASE, each with whether the write lease that it granted is
+    /// still valid.
     pub grantors: Vec<(String, bool)>,
 }
 
 impl Status {
-    /// Returns the two strings of the reply.
+    /// Returns the two strings that follow the timestamp in the FAILOVER LEASE reply.
     pub fn encode(&self) -> (String, String) {
         let state = self.off.as_deref().unwrap_or(if self.is_restarted { RESTARTED } else { ON });
         let grantors = self.grantors.iter().map(|(id, is_valid)| format!("{id}{}", if *is_valid { "+" } else { "" }));

@@ -85,7 +85,8 @@ impl Sentinel {
         Some(key)
     }
 
-    /// Adds a peer to a master. If the same sentinel is already known for another master, both entries share one link.
+    /// Records another sentinel as monitoring a master. If that sentinel is already known for another master, both
+    /// entries share one link.
     pub(super) fn add_peer(&mut self, facts: &Facts, master: Key, id: String, address: Address) -> Key {
         let key = Key(self.next_id());
         let instance = InstanceId::Peer(master, key);

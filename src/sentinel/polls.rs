@@ -8,7 +8,8 @@ use super::instance::{InstanceId, Role};
 use super::instance_link::PendingRequest;
 use crate::base::millis::Millis;
 
-/// The INFO period while waiting for a role change. It is short because it adds directly to the write outage.
+/// The INFO polling period while waiting for a server to change its role. It is short because it adds directly to the
+/// time in which no master accepts writes.
 const URGENT_MS: i64 = 50;
 
 impl Sentinel {
@@ -59,7 +60,7 @@ impl Sentinel {
             InstanceId::Master(_) if is_awaited && failover.is_some_and(|failover| failover.is_handed_over) => {
                 URGENT_MS
             }
-            // The decision to reconfirm the master needs a current INFO.
+            // A current INFO is needed to decide whether to confirm this master in a new epoch.
             InstanceId::Master(_) if self.election_deadline(master).is_some_and(is_new) => URGENT_MS,
             InstanceId::Replica(_, key)
                 if is_awaited && failover.and_then(|failover| failover.promoted) == Some(key) =>

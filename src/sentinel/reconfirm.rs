@@ -19,15 +19,16 @@ use super::failover::RANK_MS;
 use super::instance::{Key, Master};
 use crate::base::millis::Millis;
 
-/// The timeout for collecting votes.
+/// The timeout for collecting votes in an election that confirms the current master in a new epoch.
 const VOTE_TIMEOUT_MS: i64 = 1_000;
-/// The backoff after an attempt without enough votes, in addition to `down-after-milliseconds`. The sentinels that
-/// voted resume granting the master's lease before the backoff ends.
+/// How long to wait, in addition to `down-after-milliseconds`, after an election to confirm the master got too few
+/// votes. The sentinels that voted resume granting the master's write lease before this wait ends.
 const BACKOFF_MS: i64 = 10_000;
-/// If two masters share an epoch for this long, neither has a majority.
+/// If sentinels announce two different masters in the same epoch for this long, neither master is backed by a majority
+/// of the sentinels.
 const TIE_MS: i64 = 10_000;
 
-/// The latest attempt to reconfirm a master.
+/// This sentinel's latest attempt to win an election that confirms the current master in a new epoch.
 #[derive(Clone, Copy, Debug)]
 pub struct Reconfirmation {
     epoch: u64,
@@ -38,7 +39,7 @@ pub struct Reconfirmation {
     next_at: Option<Millis>,
 }
 
-/// Hellos that name a different master in the current configuration epoch.
+/// A record that other sentinels' hellos name a different master in the current configuration epoch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EpochConflict {
     pub epoch: u64,
@@ -47,7 +48,7 @@ pub(super) struct EpochConflict {
 }
 
 impl Master {
-    /// Returns the epoch of the running reconfirmation, in which this sentinel requests votes.
+    /// Returns the epoch in which this sentinel is requesting votes to confirm the current master, if it is doing so.
     pub(super) fn reconfirmation_epoch(&self) -> Option<u64> {
         self.reconfirmation.filter(|attempt| attempt.next_at.is_none()).map(|attempt| attempt.epoch)
     }
@@ -60,9 +61,10 @@ impl Master {
 }
 
 impl Sentinel {
-    /// Starts a reconfirmation if one is needed, or advances the running one.
+    /// Starts an election that confirms the current master in a new epoch if one is needed, or advances the running
+    /// one.
     pub(super) fn advance_reconfirmation(&mut self, facts: &Facts, key: Key) {
-        // The conflict expires when the conflicting hellos stop, for example because that sentinel was removed.
+        // Forget the epoch conflict once no hello names the other master any more, as when its sender was removed.
         let master = self.masters.get_mut(&key).expect("master exists");
         master.epoch_conflict.take_if(|conflict| facts.now.since(conflict.seen_at) > TIE_MS);
         let master = &self.masters[&key];
@@ -77,8 +79,8 @@ impl Sentinel {
         match self.outcome(master, attempt.epoch) {
             Outcome::Won if is_wanted => self.commit_reconfirmation(facts, key, attempt.epoch),
             Outcome::Undecided if is_wanted => {}
-            // Several sentinels started at once. Retry staggered by rank and with exponential backoff: each vote is
-            // fsynced, so frequent retries would make a slow disk slower.
+            // Several sentinels started an election at once. Retry with a different delay on each sentinel and
+            // exponential backoff: each vote is fsynced, so frequent retries would make a slow disk slower.
             Outcome::Split if is_wanted && master.has_other_votes(attempt.epoch) => {
                 let delay = self.rank(master) * RANK_MS;
                 self.abort_reconfirmation(key, facts.now.plus((RANK_MS / 2 + delay) << attempt.failures.min(8)));
@@ -95,15 +97,16 @@ impl Sentinel {
         let is_healthy = self.looks_sane(facts, master) && !master.server.info.is_handing_over;
         let usable = 1 + master.peers.values().filter(|peer| peer.down_since.is_none()).count();
         let can_win = usable >= master.majority().max(master.config.quorum as usize);
-        // After voting, a Redis 7.0.15 sentinel starts no failover for a long time, even if the master then fails.
+        // Do not ask Redis sentinels to vote: they would then start no failover for a long time, even if the master
+        // fails.
         let is_mixed = master.peers.values().any(|peer| peer.supports_leases == Some(false));
         let may_try = master.failover.is_none() && is_backoff_over && can_win && !is_mixed;
         if !may_try || !is_healthy || !self.has_recent_majority(facts, master) {
             return false;
         }
         let delay = self.rank(master) * RANK_MS;
-        // An epoch conflict calls for a reconfirmation. The sentinels that follow the other master will not vote in it,
-        // because they do not monitor a master at this address.
+        // If two masters share an epoch, confirm this one in a new epoch. The sentinels that follow the other master
+        // will not vote, because they do not monitor a master at this address.
         let is_conflict_due = |since: Millis| facts.now.since(since) >= delay;
         // The master's INFO must be newer than the end of the election, because the master may already have been
         // demoted.
@@ -112,7 +115,8 @@ impl Sentinel {
             || self.election_deadline(master).is_some_and(is_missed)
     }
 
-    /// Returns true if an epoch conflict has lasted so long that only an administrator can resolve it.
+    /// Returns true if sentinels have announced two different masters in the same epoch for so long that only an
+    /// administrator can resolve the conflict.
     pub(super) fn is_tied(&self, facts: &Facts, master: &Master) -> bool {
         master.epoch_conflict_since().is_some_and(|since| facts.now.since(since) >= TIE_MS)
     }

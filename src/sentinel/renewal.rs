@@ -21,15 +21,16 @@ use super::lease_command::{LeaseCommand, Renewal, Status};
 use crate::base::millis::Millis;
 use crate::resp::reader::Element;
 
-/// The interval between offers while the master lacks this sentinel's grant.
+/// The interval between FAILOVER LEASE commands while the master has no valid write lease grant from this sentinel.
 const URGENT_MS: i64 = 100;
-/// The interval at which a sentinel with `lease no` reports this setting to a master that uses a lease.
+/// The interval at which a sentinel with `lease no` reports this setting to a master that uses a write lease.
 const DISABLED_MS: i64 = 1_000;
-/// A state is logged only after it has lasted this long.
+/// The write lease state that a master reports is logged only after it has lasted this long.
 const LOG_DELAY_MS: i64 = 15_000;
 /// The winner of an election promotes a replica or gives up within this time after the vote.
 const ELECTION_MS: i64 = 3_000;
-/// The additional time for reconfirming the master in a new epoch (see `reconfirm`) if no promotion was announced.
+/// If a leader election announces no new master, the sentinels withhold the old master's write lease this much longer,
+/// to have time to confirm that master in a new epoch (see `reconfirm`).
 const RECONFIRM_MS: i64 = 500;
 
 type Endpoint = (IpAddr, u16);
@@ -38,7 +39,7 @@ fn endpoint(address: &Address) -> Endpoint {
     (address.ip, address.port)
 }
 
-/// The master's last reply to a lease command.
+/// The write lease state from the master's last reply to FAILOVER LEASE.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum Reported {
     #[default]
@@ -51,25 +52,26 @@ enum Reported {
 
 #[derive(Clone, Debug)]
 pub struct Grants {
-    /// The server that may hold this sentinel's grant, and until when.
+    /// The server that may still hold a write lease granted by this sentinel, and until when.
     granted: Option<(Endpoint, Millis)>,
-    /// The last timestamp received: its sender, its value and its arrival time.
+    /// The timestamp from the last reply to FAILOVER LEASE: the server that sent it, its value and its arrival time.
     timestamp: Option<(Endpoint, i64, Millis)>,
-    /// The master reports that this sentinel's grant is valid.
+    /// True if the master reports that the write lease granted by this sentinel is still valid.
     is_valid: bool,
-    /// True if the master reports that it holds the lease, regardless of which sentinels granted it.
+    /// True if the master reports that it holds the write lease, regardless of which sentinels granted it.
     is_held: bool,
     sent_at: Option<Millis>,
     awaits_reply: bool,
     reported: Reported,
     reported_since: Millis,
     logged: Reported,
-    /// The lease was on at the last reply, on any connection.
+    /// True if the master required a write lease according to its last FAILOVER LEASE reply, even one on an earlier
+    /// connection.
     was_on: bool,
-    /// A server that gets no grant until this time, because an election may replace it.
+    /// A server to which this sentinel grants no write lease until the given time, because a failover may replace it.
     withheld: Option<(Endpoint, Millis)>,
-    /// When monitoring began. Grants from before a restart of this sentinel expire within one lease duration of this
-    /// time.
+    /// When this sentinel began to monitor the master. Any write lease that it granted before a restart expires within
+    /// one lease duration of this time.
     created_at: Millis,
 }
 
@@ -91,8 +93,8 @@ impl Grants {
         }
     }
 
-    /// Resets the state for a new connection or a new master. After a reboot of the master's host, an old timestamp
-    /// could be mistaken for a current one.
+    /// Resets the write lease state for a new connection or a new master. After a reboot of the master's host, an old
+    /// timestamp from the master could be mistaken for a current one.
     pub(super) fn reset(&mut self) {
         (self.is_valid, self.is_held, self.awaits_reply) = (false, false, false);
         (self.timestamp, self.sent_at, self.reported) = (None, None, Reported::Nothing);
@@ -106,26 +108,26 @@ impl Grants {
     }
 }
 
-/// Returns the duration of a grant, which is shorter than `down-after-milliseconds`.
+/// Returns the duration of the write lease that this sentinel grants, which is shorter than `down-after-milliseconds`.
 fn lease_ms(master: &Master) -> i64 {
     (master.config.down_after - master.config.down_after / 10 - 1).max(1)
 }
 
-/// Returns the duration of a grant plus a margin for clock drift.
+/// Returns the duration of a write lease plus a margin for clock drift.
 fn lease_with_drift_ms(master: &Master) -> i64 {
     let ms = lease_ms(master);
     ms + ms / 32 + 1
 }
 
 impl Sentinel {
-    /// Returns the server that should hold the lease: the master, or during a failover the promoted replica.
+    /// Returns the server that should hold the write lease: the master, or during a failover the promoted replica.
     fn holder(master: &Master, key: Key) -> InstanceId {
         let promoted = master.failover.as_ref().filter(|failover| failover.is_promoted()).and_then(|it| it.promoted);
         promoted.map_or(InstanceId::Master(key), |replica| InstanceId::Replica(key, replica))
     }
 
-    /// Returns true if lease commands should be sent to the master. With `lease no`, they are sent only to end a lease
-    /// that the master is using.
+    /// Returns true if FAILOVER LEASE should be sent to the master. With `lease no`, it is sent only to end a write
+    /// lease that the master is still using.
     fn sends_lease_commands(&self, master: &Master, key: Key) -> bool {
         let uses_lease = self.server(Sentinel::holder(master, key)).is_some_and(|server| server.info.uses_lease);
         match master.grants.reported {
@@ -135,7 +137,7 @@ impl Sentinel {
         }
     }
 
-    /// Handles a new connection to a server, or its promotion.
+    /// Starts the FAILOVER LEASE exchange with a server, after connecting to it or promoting it.
     pub(super) fn begin_lease(&mut self, facts: &Facts, instance: InstanceId) {
         let key = instance.master();
         let Some(master) = self.masters.get_mut(&key) else { return };
@@ -149,7 +151,8 @@ impl Sentinel {
         self.offer_without_grant(instance);
     }
 
-    /// Sends the lease command that precedes a hello.
+    /// Sends FAILOVER LEASE before a hello message. A master that receives only hellos from a sentinel disables its
+    /// write lease.
     pub(super) fn before_hello(&mut self, facts: &Facts, instance: InstanceId) {
         let master = &self.masters[&instance.master()];
         match Sentinel::holder(master, instance.master()) == instance {
@@ -158,9 +161,9 @@ impl Sentinel {
         }
     }
 
-    /// Sends a lease command without a grant to a server other than the current master. The reply shows whether the
-    /// server supports leases. The command also lists the current master as a failover candidate, so a replaced master
-    /// learns that a candidate lacks its writes.
+    /// Sends a FAILOVER LEASE that grants nothing to a server other than the current master. The reply shows whether
+    /// the server supports write leases. The command also lists the current master among the replicas that could be
+    /// promoted. A replaced master thus learns that one of those servers lacks its writes.
     fn offer_without_grant(&mut self, instance: InstanceId) {
         let master = &self.masters[&instance.master()];
         if !master.config.lease {
@@ -173,8 +176,8 @@ impl Sentinel {
                 offer.replicas.retain(|other| *other != own);
                 offer.replicas.push(format!("{}:{}", master.server.address.host, master.server.address.port));
             }
-            // The instance is the old master, and this sentinel is still finishing the failover. Send the offer
-            // unchanged.
+            // The instance is the old master of a failover that is still finishing. Leave the list of replicas as it
+            // is.
             InstanceId::Master(_) => {}
             _ => return,
         }
@@ -185,7 +188,7 @@ impl Sentinel {
         );
     }
 
-    /// Renews the grant if that is due. Called on each tick.
+    /// Renews the master's write lease if a renewal is due. Called on each timer tick.
     pub(super) fn renew(&mut self, facts: &Facts, key: Key) {
         let Some(master) = self.masters.get(&key) else { return };
         let grants = &master.grants;
@@ -228,7 +231,7 @@ impl Sentinel {
         let grants = &master.grants;
         let is_free = match grants.granted {
             Some((holder, until)) => holder == to || facts.now >= until,
-            // A grant from before this sentinel's restart may still be valid, unless the master's reply rules that out.
+            // Another server may still hold a lease that this sentinel granted before restarting. Rule that out first.
             None => {
                 let is_old = facts.now.since(grants.created_at) >= lease_with_drift_ms(master);
                 grants.is_valid || grants.is_held || is_old || Sentinel::all_follow(master)
@@ -241,8 +244,9 @@ impl Sentinel {
         master.config.lease && is_free && !is_replaced && !is_down && !is_withheld
     }
 
-    /// Returns true if every other server has reported the replica role since this sentinel started, so that none holds
-    /// an older grant, and no election can still produce another master.
+    /// Returns true if every replica has reported the replica role since this sentinel started, and this sentinel has
+    /// not voted in an election that could still produce another master. No other server can then hold a write lease
+    /// from this sentinel.
     fn all_follow(master: &Master) -> bool {
         let has_followed = |replica: &Replica| {
             let server = &replica.server;
@@ -252,30 +256,31 @@ impl Sentinel {
         !has_voted && !master.replicas.is_empty() && master.replicas.values().all(has_followed)
     }
 
-    /// Stops the grants to the master after a vote for a failover.
+    /// Stops renewing the master's write lease after this sentinel has voted for a failover.
     pub(super) fn withhold_lease(&mut self, facts: &Facts, key: Key) {
         let master = self.masters.get_mut(&key).expect("master exists");
-        // If this sentinel still reaches the master, allow extra time: the winner of the election first waits for this
-        // sentinel's last grant to expire.
+        // If this sentinel still reaches the master, withhold the write lease longer: the elected leader first waits
+        // for the last lease granted by this sentinel to expire.
         let grant_ms = if master.server.down_since.is_some() { 0 } else { lease_with_drift_ms(master) };
         let until = facts.now.plus(grant_ms + ELECTION_MS + RECONFIRM_MS);
         master.grants.withheld = Some((endpoint(&master.server.address), until));
     }
 
-    /// Returns the time by which the election in which this sentinel voted should have produced a new master.
+    /// If this sentinel has voted in a leader election whose result is unknown, returns the time by which a new master
+    /// should have been announced.
     pub(super) fn election_deadline(&self, master: &Master) -> Option<Millis> {
         let grants = &master.grants;
         let has_open_vote = master.vote.epoch > master.config_epoch && master.config.lease && grants.was_on;
-        // After a restart the time of the vote is unknown, because sentinel.conf stores only its epoch. Count from the
-        // start of monitoring instead.
+        // After a restart the time of this sentinel's vote is unknown, because sentinel.conf stores only its epoch.
+        // Measure the election timeout from the start of monitoring instead.
         let over = grants.withheld.map_or(grants.created_at.plus(ELECTION_MS), |(_, until)| until.plus(-RECONFIRM_MS));
         has_open_vote.then_some(over)
     }
 
-    /// Returns true if the master's lease has certainly expired, `waited` ms after the election of `epoch`. That is the
-    /// case once a full lease duration has passed, or once too few sentinels are still granting. A peer is known to
-    /// have stopped granting only if it sees the master down and has voted: without the vote it could grant again at
-    /// any moment.
+    /// Returns true if the master's write lease has certainly expired, `waited` ms after the election of `epoch`. That
+    /// is the case once a full lease duration has passed, or once too few sentinels still renew the lease. Another
+    /// sentinel is known to have stopped renewing only if it sees the master down and has voted: without the vote it
+    /// could resume at any moment.
     pub(super) fn is_lease_over(&self, master: &Master, epoch: u64, waited: i64) -> bool {
         let is_bound = |peer: &&Peer| peer.sees_master_down && peer.vote.epoch >= epoch;
         let missing = 1 + master.peers.values().filter(is_bound).count();
@@ -285,16 +290,16 @@ impl Sentinel {
 
     fn lease_offer(&self, master: &Master, stamp: i64) -> Renewal {
         let is_non_granting = |peer: &&Peer| peer.supports_leases == Some(false) && peer.down_since.is_none();
-        // Replicas that are down are candidates too, because they can return and be promoted. A replica with port 0 is
-        // not: it is a backup client that used SYNC.
+        // Replicas that are down are failover candidates too, because they can return and be promoted. A replica with
+        // port 0 is no candidate: it is a backup client that used SYNC.
         let is_candidate = |replica: &&Replica| replica.server.info.priority != 0 && replica.server.address.port != 0;
         let candidates = master.replicas.values().filter(is_candidate);
         Renewal {
             sentinel: self.id.clone(),
             ms: if master.config.lease { lease_ms(master) } else { 0 },
             stamp,
-            // Report at least the quorum, because a sentinel that lost its configuration file may not have discovered
-            // its peers yet.
+            // Report at least `quorum` sentinels, because after losing its configuration file this sentinel may not
+            // have discovered the others yet.
             sentinels: (master.peers.len() + 1).max(master.config.quorum as usize),
             non_granting: master.peers.values().filter(is_non_granting).map(|peer| peer.id.clone()).collect(),
             replicas: candidates.map(|replica| self.candidate_name(master, replica)).collect(),
@@ -306,7 +311,7 @@ impl Sentinel {
         format!("{host}:{port}")
     }
 
-    /// Sends a peer a subcommand that only Redstart has, to detect whether the peer supports leases.
+    /// Sends another sentinel a subcommand that only Redstart has, to detect whether it supports write leases.
     pub(super) fn probe_lease_support(&mut self, instance: InstanceId) {
         let Some(master) = self.masters.get(&instance.master()).filter(|_| matches!(instance, InstanceId::Peer(..)))
         else {
@@ -330,8 +335,9 @@ impl Sentinel {
             .for_each(|peer| peer.supports_leases = Some(supports_leases));
     }
 
-    /// Prepares a server for its promotion. After an election it must wait for a majority of grants. After SENTINEL
-    /// FAILOVER it accepts writes at once, as in Redis: that command must work without a majority.
+    /// Announces to a server that it is about to be promoted. After an automatic failover, the server must wait for a
+    /// write lease from a majority of the sentinels. After SENTINEL FAILOVER it accepts writes at once, as in Redis,
+    /// because that command must work without a majority.
     pub(super) fn announce_promotion(&mut self, instance: InstanceId) {
         let master = &self.masters[&instance.master()];
         if !master.config.lease {
@@ -391,14 +397,14 @@ impl Sentinel {
         grants.is_valid = status.grantors.iter().any(|(id, is_valid)| *id == self.id && *is_valid);
         grants.is_held = status.is_held;
         grants.record(facts.now, status.off.map_or(Reported::On, Reported::Off));
-        // The timestamp that has just arrived makes the first grant possible.
+        // Granting a write lease needs a timestamp from the master. One has just arrived, so grant the lease now.
         if !is_granted && !grants.is_valid && Sentinel::may_grant(facts, master, from) {
             self.renew_now(facts, key);
         }
     }
 
-    /// Releases the grant of a server that reports the replica role, because a server drops its lease when it is
-    /// demoted.
+    /// Forgets the write lease granted to a server once it reports the replica role, because a server drops its lease
+    /// when it is demoted.
     pub(super) fn release_lease(&mut self, instance: InstanceId, role: Role) {
         let Some(from) = self.server(instance).map(|server| endpoint(&server.address)) else { return };
         let Some(master) = self.masters.get_mut(&instance.master()) else { return };
@@ -407,8 +413,8 @@ impl Sentinel {
         }
     }
 
-    /// Returns true if this server may still hold this sentinel's grant, which cannot go to the new master until it is
-    /// released or has expired.
+    /// Returns true if this server may still hold a write lease from this sentinel. The new master cannot get one until
+    /// that lease is released or has expired.
     pub(super) fn awaits_release(&self, facts: &Facts, instance: InstanceId) -> bool {
         let Some(master) = self.masters.get(&instance.master()) else { return false };
         let from = self.server(instance).map(|server| endpoint(&server.address));
@@ -451,7 +457,8 @@ impl Sentinel {
     }
 }
 
-/// Returns false for temporary errors, which do not mean that the server lacks lease support.
+/// Returns false if an error reply to FAILOVER LEASE is temporary, and so does not mean that the server lacks lease
+/// support.
 fn is_permanent(error: &[u8]) -> bool {
     ![&b"LOADING"[..], b"BUSY", b"MASTERDOWN", b"NOAUTH"].iter().any(|start| error.starts_with(start))
 }

@@ -105,7 +105,7 @@ impl Sentinel {
             return;
         }
         let it = &master.replicas[&replica];
-        // If the server had been promoted, the newer configuration would have arrived within this time.
+        // Had another sentinel promoted this server, a hello announcing that would have arrived within this time.
         let has_waited = facts.now.since(it.server.role_since) > self.times.publish_period * 4;
         let is_sure = has_waited || self.is_former_master(facts, key, it);
         if self.looks_sane(facts, master) && is_sure && may_retry(facts, it) {
@@ -114,16 +114,16 @@ impl Sentinel {
     }
 
     /// Returns true if this server is a former master that has come back, rather than one that another sentinel has
-    /// promoted. That is the case if it has not been a replica since it was replaced, a majority has announced no newer
-    /// configuration, and its replication ids are not those of a successor.
+    /// promoted. Three conditions must hold. The server has not been a replica since it was replaced. Recent hellos
+    /// from a majority of the sentinels name no newer master. The server's replication ids do not suggest that it was
+    /// promoted after the current master.
     fn is_former_master(&self, facts: &Facts, key: Key, replica: &Replica) -> bool {
         let master = &self.masters[&key];
         let (old, new) = (&replica.server.info, &master.server.info);
-        // If one of this server's replication ids is the current master's previous id, the current master branched off
-        // from the history that this server is still on, or has restarted from.
+        // Look for the current master's previous replication id (`replid2`) among this server's ids. A match means that
+        // this server has, or restarted from, the history that preceded the current master's promotion.
         let is_past = |replid: &str| is_replid_set(replid) && replid == new.replid2;
-        // The server may also have lost its data and have no previous replication id, or have restarted from an even
-        // older snapshot.
+        // The server also predates the current master if it restarted as a master or has no previous replication id.
         let is_older = replica.restarted_as_master
             || is_past(&old.replid)
             || is_past(&old.replid2)
@@ -160,14 +160,15 @@ impl Sentinel {
         }
     }
 
-    /// Returns true if a replica gets nothing from its master, or replicates from another replica.
+    /// Returns true if a replica is neither connected to nor syncing with its master, or if it replicates from another
+    /// replica.
     fn has_bad_upstream(&self, master: &Master, replica: &Replica, host: &str, port: u16) -> bool {
         let info = &replica.server.info;
         !info.is_link_up && !info.is_syncing || self.replicates_from_replica(master, &replica.server, host, port)
     }
 
-    /// Returns true if `server` replicates from a known replica that has reported the replica role since `server` began
-    /// to follow it.
+    /// Returns true if `server` replicates from a known replica. That replica must have reported the replica role after
+    /// `server` began to replicate from it.
     pub(super) fn replicates_from_replica(&self, master: &Master, server: &Server, host: &str, port: u16) -> bool {
         let follows = |other: &&Replica| self.matches_address(host, port, &other.server.address);
         let is_replica = |other: &Server| other.role == Role::Replica && other.info_at > Some(server.followed_since);

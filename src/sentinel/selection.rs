@@ -43,8 +43,8 @@ fn data_origin(master: &Server, replica: &Server) -> DataOrigin {
     }
 }
 
-/// Returns true if the server described by `info` has no keys while `other` has some, unless it is known to be empty
-/// because it replicated their deletion.
+/// Returns true if the server described by `info` has no keys while `other` has some. Returns false if the server is
+/// known to be empty because the keys were deleted, not lost.
 fn lacks_data_of(info: &Info, other: &Info) -> bool {
     let continues = [&info.replid, &info.replid2].contains(&&other.replid) && info.offset >= other.offset;
     !info.has_data() && other.has_data() && !continues && !info.had_keys
@@ -70,14 +70,15 @@ impl Sentinel {
         let info_max = if is_master_down { times.ping_period * 5 } else { times.info_period * 3 };
         let silence =
             self.instance_links.get(&server.instance_link).map_or(i64::MAX, |link| facts.now.since(link.available_at));
-        // A master that reports the replica role has accepted no writes since then, so that time counts like downtime
-        // when a replica's staleness is judged.
+        // A master accepts no writes once it reports the replica role, so treat the time since its demotion as master
+        // downtime when judging whether a replica is stale.
         let demoted_at = (master.server.role == Role::Replica).then_some(master.server.role_since);
         let missed_since = master.server.down_since.into_iter().chain(demoted_at).min();
         let down_ms = missed_since.map_or(0, |since| facts.now.since(since));
         let link_down_max = master.config.down_after.saturating_mul(10).saturating_add(down_ms);
-        // After a partition, a former master may become reachable before the current master does. Do not promote it
-        // until it has been connected for four ping periods, within which the current master replies if it is alive.
+        // After a partition, a former master may become reachable before the current master does. Promote the former
+        // master only after four ping periods of being connected: by then the current master has replied if it is
+        // alive.
         let is_old_master = info.role == Some(Role::Master) && !replica.has_followed;
         let is_recent = |at: Millis| facts.now.since(at) < times.ping_period * 4;
         let is_new =
@@ -94,13 +95,13 @@ impl Sentinel {
         }
     }
 
-    /// Returns the best replica.
+    /// Returns the best replica to promote, if any is eligible.
     pub(super) fn select_replica(&self, facts: &Facts, master: &Master) -> Option<Key> {
         self.select_among(facts, master, |_| true)
     }
 
-    /// Returns the best of the replicas for which `accepts` returns true. The state of the data ranks first; then, as
-    /// in Redis, the lowest priority, the highest offset and the lowest run id.
+    /// Returns the best replica to promote among those for which `accepts` returns true. Replicas with suspect data
+    /// rank last. The rest is as in Redis: the lowest priority, the highest offset, then the lowest run id.
     pub(super) fn select_among(
         &self,
         facts: &Facts,

@@ -9,7 +9,7 @@ use crate::base::num;
 
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The port on which this sentinel listens. The driver keeps this field and `password` up to date.
+    /// The port on which this sentinel listens. The server copies this field and `password` from its configuration.
     pub port: u16,
     /// `requirepass`. It is also used to authenticate to other sentinels, unless `peer_password` is set.
     pub password: Option<Vec<u8>>,
@@ -55,7 +55,8 @@ pub struct Times {
     pub replica_reconf_timeout: i64,
     pub min_link_reconnect_period: i64,
     pub election_timeout: i64,
-    /// This field and the next are used by the driver, which runs the scripts.
+    /// This field and the next are limits for notification and reconfiguration scripts. The I/O layer, which runs the
+    /// scripts, applies them.
     pub script_max_runtime: i64,
     pub script_retry_delay: i64,
 }

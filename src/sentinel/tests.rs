@@ -1,4 +1,4 @@
-//! Unit tests that feed single inputs to one sentinel. `tests/sim/` simulates whole groups.
+//! Unit tests that feed single inputs to one sentinel. `tests/sim/` simulates several sentinels and servers together.
 
 use super::core::*;
 use super::*;
@@ -183,7 +183,8 @@ fn hello_with_newer_config_epoch_switches_master() {
     }
 }
 
-/// A sentinel that lost its configuration replaces its old entry, so that the size of the majority does not change.
+/// A sentinel that lost its configuration returns with a new id. It must replace its old entry, so that the number of
+/// sentinels needed for a majority does not change.
 #[test]
 fn hello_with_new_id_replaces_peer_at_same_address() {
     let mut sentinel = read(FILE).unwrap();
@@ -243,7 +244,7 @@ fn doctor_reports_replica_monitored_as_master() {
     assert!(text.contains("127.0.0.1:27312 is itself a replica of 10.0.0.7:6379; no replica is known"), "{text}");
 }
 
-/// This happens when a configuration file is copied. Sentinels ignore hellos that carry their own id.
+/// Two sentinels share an id when a configuration file is copied. Each then ignores the other's hellos.
 #[test]
 fn doctor_reports_duplicate_sentinel_id() {
     let mut sentinel = read(FILE).unwrap();

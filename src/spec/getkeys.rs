@@ -106,8 +106,8 @@ fn streams(args: Args<'_>) -> KeyRefs {
     (at + 1..).take(remaining / 2).map(|at| (at, READ)).collect()
 }
 
-/// Returns the single key or, if that argument is empty, the keys after KEYS. A request with both is invalid and yields
-/// no keys.
+/// Returns the keys of MIGRATE: its `key` argument or, if that is empty, the keys after KEYS. A request with both is
+/// invalid and yields no keys.
 fn migrate(args: Args<'_>) -> KeyRefs {
     let mut at = 6;
     while at < args.len() {

@@ -76,7 +76,8 @@ impl KeyFlags {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Begin {
     Index(i16),
-    /// After the keyword `word`. The search starts at argument `from` and runs backwards if `from` is negative.
+    /// The first key follows the keyword `word`. The search for it starts at argument `from` and runs backwards if
+    /// `from` is negative.
     Keyword {
         word: &'static str,
         from: i16,
@@ -87,8 +88,9 @@ pub enum Begin {
 /// How to find the keys, starting from the `Begin` position (`find_keys` in Redis).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Find {
-    /// Every `step`th argument up to `last`, which is relative to the first key or, if negative, to the end of the
-    /// request. With a negative `last` and a `limit` of 2 or more, only `1/limit` of the remaining arguments are keys.
+    /// Every `step`th argument up to `last` is a key. `last` counts from the first key or, if negative, from the end of
+    /// the request. With a negative `last` and a `limit` of 2 or more, only `1/limit` of the remaining arguments are
+    /// keys.
     Range {
         last: i16,
         step: i16,
@@ -117,7 +119,8 @@ impl KeySpec {
         KeySpec::range(index, 0, 1, flags)
     }
 
-    /// Keys from argument `index` to `last` (relative, or from the end when negative).
+    /// Builds a key specification for every `step`th argument from `index` to `last`. `last` counts from `index` or, if
+    /// negative, from the end of the request.
     pub const fn range(index: i16, last: i16, step: i16, flags: KeyFlags) -> KeySpec {
         KeySpec { begin: Begin::Index(index), find: Find::Range { last, step, limit: 0 }, flags }
     }

@@ -59,7 +59,8 @@ impl NameIndex {
         NameIndex(slots)
     }
 
-    /// Probes the entries for this word and length, and returns the first table index that `is_match` accepts.
+    /// Probes the hash table for a name with these first eight bytes (`word`) and this length. Returns the first
+    /// command table index that `is_match` accepts.
     #[inline(always)]
     pub fn find(&self, word: u64, len: usize, is_match: impl Fn(usize) -> bool) -> Option<usize> {
         let mut at = slot(word, len);

@@ -69,7 +69,8 @@ impl ArgumentType {
 pub struct Argument {
     pub name: Cow<'static, str>,
     pub kind: ArgumentType,
-    /// The literal token that precedes the argument. For a pure token, this is the argument itself.
+    /// The literal token that precedes the argument, such as `EX`. An argument such as `NX` consists of the token
+    /// alone.
     pub token: Option<&'static str>,
     /// The index of the key specification that locates this argument.
     pub key_spec: Option<usize>,
@@ -77,7 +78,7 @@ pub struct Argument {
     pub deprecated_since: Option<&'static str>,
     pub optional: bool,
     pub multiple: bool,
-    /// The token is repeated with each of several values.
+    /// True if the token is repeated before each value, as in `GET pattern [GET pattern ...]`.
     pub multiple_token: bool,
     pub arguments: Vec<Argument>,
 }
@@ -108,7 +109,7 @@ impl Argument {
         Argument { arguments, ..Argument::new("", kind) }
     }
 
-    /// Applies the annotation of a group or word.
+    /// Applies an annotation from the syntax string, such as `#1` or `@7.0.0`, to this argument.
     fn annotated(mut self, annotation: Annotation) -> Argument {
         if let Some(text) = annotation.text {
             self.name = text.into();
@@ -135,7 +136,7 @@ fn try_parse(spec: &Spec) -> Result<Vec<Argument>, String> {
     Ok(arguments)
 }
 
-/// Converts a sequence of items to arguments.
+/// Converts a sequence of parsed items of the syntax string (words and brackets) to arguments.
 fn sequence(items: &[Item]) -> Result<Vec<Argument>, String> {
     let mut arguments = Vec::new();
     let mut rest = items;
@@ -160,7 +161,7 @@ fn sequence(items: &[Item]) -> Result<Vec<Argument>, String> {
     Ok(arguments)
 }
 
-/// Converts a single item to an argument.
+/// Converts one parsed item of the syntax string (a word or a bracket) to an argument.
 fn single(item: &Item) -> Result<Argument, String> {
     Ok(match item {
         Item::Token(word, annotation) => {
@@ -184,8 +185,8 @@ fn single(item: &Item) -> Result<Argument, String> {
     })
 }
 
-/// Converts the contents of a bracket to one argument, which is a block if there are several. A leading token applies
-/// to the whole contents.
+/// Converts the items inside a pair of brackets to one argument. Several items become a block argument. A leading token
+/// applies to all of the items.
 fn enclosed(items: &[Item]) -> Result<Argument, String> {
     if let [Item::Token(word, annotation), rest @ ..] = items
         && !rest.is_empty()
@@ -220,7 +221,8 @@ fn name_groups(argument: &mut Argument) {
     }
 }
 
-/// Returns the conventional name of a common choice, or else the names of the parts joined by `_`.
+/// Returns the name for an unnamed group of arguments: the conventional name if it is a common set of alternatives, or
+/// else the names of its parts joined by `_`.
 fn group_name(parts: &[Argument]) -> Cow<'static, str> {
     let joined = parts.iter().map(|part| &*part.name).collect::<Vec<_>>().join("_");
     Cow::Borrowed(match joined.as_str() {
@@ -292,8 +294,8 @@ fn mark_as_key(argument: &mut Argument, key_spec: usize) {
     argument.key_spec = Some(key_spec);
 }
 
-/// Returns the index of the key specification that always has a key at argument `at`. The first key of a
-/// variable-length list counts.
+/// Returns the index of the key specification for which argument `at` is a key in every request. This includes the
+/// first key of a variable-length key list.
 fn key_spec_at(spec: &Spec, at: usize) -> Option<usize> {
     spec.keys.iter().position(|key| {
         let Begin::Index(begin) = key.begin else { return false };

@@ -16,7 +16,7 @@ pub struct Table {
 
 pub struct Entry {
     pub spec: &'static Spec,
-    /// Whether the command needs only the keyspace.
+    /// True if the command needs only the keyspace, and no other server state.
     pub is_data: bool,
     subcommands: Vec<usize>,
 }

@@ -42,10 +42,11 @@ pub(crate) fn bind_thread(list: &str) -> io::Result<()> {
     if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Returns true if `sched_setaffinity` is safe to call. A service manager's seccomp filter may kill the process for it.
+/// Returns true if `sched_setaffinity` is safe to call. A service manager's seccomp filter may kill a process that
+/// calls it.
 fn is_allowed() -> bool {
     static ALLOWED: OnceLock<bool> = OnceLock::new();
-    // SAFETY: the kernel rejects the null set without accessing memory.
+    // SAFETY: the kernel rejects the null CPU set without accessing memory.
     let harmless = || _ = unsafe { libc::sched_setaffinity(0, 0, std::ptr::null()) };
     *ALLOWED.get_or_init(|| !kernel::has_seccomp_filter() || fork::survives_syscall(harmless))
 }

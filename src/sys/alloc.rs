@@ -95,7 +95,7 @@ unsafe impl GlobalAlloc for Counting {
         if before == after {
             return block;
         }
-        // SAFETY: as above.
+        // SAFETY: the caller keeps the contract of `GlobalAlloc::realloc`.
         let moved = unsafe { Jemalloc.realloc(block, layout, new_size) };
         if !moved.is_null() {
             count(after as isize - before as isize);
@@ -104,7 +104,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// Counts a new block, unless its allocation failed.
+/// Adds a new block to the `used_memory` counters, unless its allocation failed.
 #[inline(always)]
 fn counted(layout: Layout, block: *mut u8) -> *mut u8 {
     if !block.is_null() {
@@ -122,8 +122,9 @@ fn count(delta: isize) {
     }
 }
 
-/// Makes the calling thread the one that counts without atomic read-modify-write instructions. Only the first call has
-/// an effect, and accounting is exact even without it. Returns true if the calling thread is the main thread.
+/// Registers the calling thread as the main thread, whose allocations are counted without atomic read-modify-write
+/// instructions. Only the first call has an effect. Memory accounting is exact even if this is never called. Returns
+/// true if the calling thread is the main thread.
 pub(crate) fn claim_main_thread() -> bool {
     if !CLAIMED.swap(true, Relaxed) {
         IS_MAIN.set(true);
@@ -165,8 +166,8 @@ pub(crate) fn size_class(size: usize) -> usize {
 
 #[inline]
 fn small_class(size: usize) -> usize {
-    // There are four classes per doubling, at least 16 bytes apart. The step is a quarter of the next lower power of
-    // two.
+    // jemalloc has four size classes between two powers of two. They are a quarter of the lower power apart, but at
+    // least 16 bytes.
     let log2 = (2 * size - 1).ilog2();
     let step_mask = (1usize << log2.saturating_sub(3).max(4)) - 1;
     (size + step_mask) & !step_mask
@@ -273,9 +274,9 @@ pub(crate) fn allocator_stats() -> AllocatorStats {
 
 /// Returns all unused pages to the kernel (MEMORY PURGE). Returns false if jemalloc reports an error.
 pub(crate) fn purge() -> bool {
-    // 4096 stands for "all arenas" in the names of this interface.
+    // In the `mallctl` name below, arena 4096 stands for all arenas.
     let nothing = std::ptr::null_mut::<c_void>();
-    // SAFETY: both names are C strings of controls that neither read nor write a value.
+    // SAFETY: both names are C strings, and these `mallctl` operations neither read nor write a value.
     unsafe {
         _rjem_mallctl(c"thread.tcache.flush".as_ptr(), nothing, std::ptr::null_mut(), nothing, 0);
         _rjem_mallctl(c"arena.4096.purge".as_ptr(), nothing, std::ptr::null_mut(), nothing, 0) == 0
@@ -335,14 +336,14 @@ pub fn control_number(name: &CStr, new: Option<i64>) -> Result<i64, c_int> {
 
 /// Reads a string-valued `mallctl` control.
 pub(crate) fn control_string(name: &CStr) -> Result<Option<String>, c_int> {
-    // Only allow controls known to be strings. A numeric control has the size of a pointer too, but must not be
-    // dereferenced.
+    // Only allow `mallctl` names known to hold strings. A 64-bit number would pass jemalloc's size check too, and then
+    // be dereferenced as a pointer.
     let known = name == c"version" || name == c"thread.prof.name" || name.to_bytes().starts_with(b"config.malloc_conf");
     if !known {
         return Err(libc::EINVAL);
     }
     let text = control::<*const c_char>(name).ok_or(libc::ENOENT)?;
-    // SAFETY: the controls allowed above return C strings that remain valid.
+    // SAFETY: the `mallctl` names allowed above return C strings that remain valid.
     Ok((!text.is_null()).then(|| unsafe { CStr::from_ptr(text) }.to_string_lossy().into_owned()))
 }
 
@@ -356,7 +357,7 @@ pub fn control_action(name: &CStr) -> Result<(), c_int> {
     }
 }
 
-/// Reads one control of type `T`, which must be the type that jemalloc documents for `name`.
+/// Reads the jemalloc `mallctl` value `name`. `T` must be the type that jemalloc documents for it.
 fn control<T: Copy>(name: &CStr) -> Option<T> {
     let mut value = std::mem::MaybeUninit::<T>::uninit();
     let mut len = size_of::<T>();
@@ -419,7 +420,7 @@ mod tests {
 
     #[test]
     fn used_memory_tracks_alloc_realloc_and_free() {
-        // Other tests allocate meanwhile, so the block is large enough to stand out.
+        // Other tests allocate concurrently, so use a block large enough to dominate the change in `used_memory`.
         const SIZE: usize = 256 << 20;
         let before = used_memory();
         let mut block: Vec<u8> = Vec::with_capacity(SIZE);
@@ -436,7 +437,7 @@ mod tests {
 
     #[test]
     fn used_memory_is_exact_in_single_threaded_process() {
-        // A forked child has only one thread, so no other test affects the counter.
+        // A forked child has only one thread, so no other test affects `used_memory`.
         let status = crate::sys::fork::tests::in_child(|| {
             claim_main_thread();
             let before = used_memory() as isize;

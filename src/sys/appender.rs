@@ -56,7 +56,7 @@ impl Appender {
     /// Starts the writer thread. Also minimizes the calling thread's timer slack, so that its short waits do not
     /// overshoot by up to 50 us.
     pub fn start() -> io::Result<Appender> {
-        // On failure, waits merely end slightly later.
+        // Ignore a failure: timed waits then merely end slightly later.
         let _ = nix::sys::prctl::set_timerslack(1);
         let (requests, queue) = channel();
         let (done, results) = channel();
@@ -104,9 +104,9 @@ fn work(queue: &Receiver<AppendRequest>, done: &Sender<AppendResult>, mut notifi
         let began = clock::monotonic_ns();
         let synced = if sync && failure.is_none() { file.sync_data() } else { Ok(()) };
         let sync_ns = clock::monotonic_ns() - began;
-        // If the event loop is gone, no client is waiting for the result.
+        // Ignore a send error: if the event loop is gone, no client is waiting for the result.
         let _ = done.send(AppendResult { file, bytes, written, failure, synced, sync_ns });
-        // The write fails only if the counter is full, in which case the event loop has already been woken.
+        // This fails only if the eventfd counter is full, in which case the event loop has already been woken.
         let _ = notifier.write(&1u64.to_ne_bytes());
     }
 }

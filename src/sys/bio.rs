@@ -60,10 +60,11 @@ enum Message {
     Barrier(SyncSender<()>),
 }
 
-/// The nice value of the thread, which is the lowest priority.
+/// The nice value of the background I/O thread. 19 is the lowest priority.
 const BIO_NICE: libc::c_int = 19;
 
-/// Handle for submitting jobs. The counters are process-wide, because there is only one such thread.
+/// Handle for submitting jobs to the background I/O thread. The job counters are global, because there is only one such
+/// thread.
 pub struct Bio {
     queue: Sender<Message>,
 }
@@ -98,7 +99,8 @@ impl Bio {
             PENDING_OBJECTS.fetch_add(*objects, Ordering::Relaxed);
             PENDING_BYTES.fetch_add(*bytes, Ordering::Relaxed);
         }
-        // In a forked child there is no thread to take the job. Its memory and descriptors end with the child.
+        // Sending fails in a forked child, which has no background thread. The job's resources are freed when the child
+        // exits.
         if let Err(unsent) = self.queue.send(Message::Job(job)) {
             PENDING[kind as usize].fetch_sub(1, Ordering::Relaxed);
             drop(unsent);
@@ -133,8 +135,8 @@ impl Bio {
 
     /// Returns the fsynced offset and any fsync error that has not been cleared.
     pub(crate) fn fsync_state(&self) -> FsyncState {
-        // Load the offset before the errno. In the opposite order, the offset of a successful fsync could be returned
-        // without the error of an earlier fsync that failed.
+        // Load the offset before the errno. Otherwise the caller could see a newer synced offset but miss the error of
+        // an earlier fsync.
         let synced_upto = SYNCED_UPTO.load(Ordering::Acquire);
         let errno = FSYNC_ERRNO.load(Ordering::Acquire);
         FsyncState { synced_upto, errno, failed_upto: FAILED_UPTO.load(Ordering::Acquire) }
@@ -209,7 +211,7 @@ fn work(jobs: Receiver<Message>) {
                 COMPLETED[kind].fetch_add(1, Ordering::Relaxed);
                 PENDING[kind].fetch_sub(1, Ordering::Release);
             }
-            // It is harmless if the waiter is gone.
+            // Wake the caller of `drain`. It is harmless if that caller is gone.
             Message::Barrier(waiter) => drop(waiter.send(())),
         }
     }
@@ -224,7 +226,7 @@ fn fsync(fd: &OwnedFd) -> i32 {
         }
         match std::io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO) {
             libc::EINTR => {}
-            // A pipe or a device: there is nothing to flush.
+            // The file is a pipe or a device, so there is nothing to fsync.
             libc::EINVAL | libc::EROFS => return 0,
             errno => return errno,
         }
@@ -259,7 +261,7 @@ impl SignalsBlocked {
 
 impl Drop for SignalsBlocked {
     fn drop(&mut self) {
-        // SAFETY: `before` is the mask that was in force.
+        // SAFETY: `before` is the valid signal mask that was saved when this guard was created.
         unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &self.before, std::ptr::null_mut()) };
     }
 }
@@ -270,7 +272,7 @@ mod tests {
     use std::io::Read;
     use std::sync::mpsc;
 
-    // The counters are process-wide, so a single test covers all of them.
+    // The job counters are global, so they are all checked in one test to avoid races between tests.
     #[test]
     fn jobs_run_in_order_and_are_counted() {
         let before = mask_of("thread-self");
@@ -307,7 +309,7 @@ mod tests {
 
         let (reader, writer) = nix::unistd::pipe().unwrap();
         bio.submit(Job::Close { fd: writer, fsync: true });
-        // Only the close of the last writer ends this read.
+        // This read returns end of file only once the pipe's last write end has been closed.
         assert_eq!(std::fs::File::from(reader).read(&mut [0]).unwrap(), 0);
         bio.drain();
         assert_eq!(bio.completed(JobKind::Close), 1);

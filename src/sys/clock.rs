@@ -26,15 +26,16 @@ static TSC: AtomicBool = AtomicBool::new(false);
 /// rate is accurate to 1 part in 20,000.
 const FIRST_SPIN_NS: u64 = 1_000_000;
 
-/// The calibration is repeated each time the time since startup has doubled, until it reaches this value. The tick rate
-/// is then accurate to 1 part in 10^9.
+/// The tick rate is recalibrated each time the uptime has doubled, until the uptime reaches this value. The rate is
+/// then accurate to 1 part in 10^9.
 const LONGEST_SPAN_NS: u64 = 64_000_000_000;
 
 /// Interval between reads of the kernel clocks. In between, time is extrapolated from ticks, which costs a quarter as
 /// much and is off by at most 50 ns.
 const READ_EVERY_NS: u64 = 1_000_000;
 
-/// Age at which the cached time is stale. A lock whose TTL is computed from an older time would expire too early.
+/// Age at which the cached time is stale and must be refreshed. A TTL computed from an older time, such as that of a
+/// client's lock key, would expire too early.
 const STALE_NS: u64 = 1_000_000;
 
 /// The cached time of the current event loop iteration.
@@ -53,7 +54,7 @@ pub struct Clock {
     calibration: Calibration,
 }
 
-/// A saved pair of clock readings.
+/// A saved reading of the wall clock and the monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Frozen {
     wall_us: i64,
@@ -61,7 +62,7 @@ pub struct Frozen {
 }
 
 impl Clock {
-    /// Reads both clocks and calibrates the tick counter, which takes a millisecond.
+    /// Reads the wall and monotonic clocks, and calibrates the tick counter, which takes a millisecond.
     pub fn new() -> Clock {
         let calibration = Calibration::start();
         let read = Frozen { wall_us: wall_us(), mono_ns: monotonic_ns() };
@@ -98,8 +99,8 @@ impl Clock {
         }
     }
 
-    /// Returns true if the cached time is stale at tick count `ticks`. The commands of one event loop iteration can
-    /// take long in total.
+    /// Returns true if the cached time is stale at tick count `ticks`. This happens when the commands of one event loop
+    /// iteration take long in total.
     #[inline]
     pub(crate) fn is_stale(&self, ticks: u64) -> bool {
         ticks >= self.stale_at
@@ -198,8 +199,8 @@ pub(crate) fn ticks() -> u64 {
     awake_ns()
 }
 
-/// Reads CLOCK_MONOTONIC, which excludes time in suspend. Ticks are read for every command, and this clock never needs
-/// a system call, whereas CLOCK_BOOTTIME does before Linux 5.3.
+/// Reads CLOCK_MONOTONIC, which excludes time in suspend. It serves as the tick counter, which is read for every
+/// command. CLOCK_BOOTTIME would need a system call before Linux 5.3.
 fn awake_ns() -> u64 {
     nanoseconds(libc::CLOCK_MONOTONIC)
 }
@@ -223,7 +224,7 @@ pub(crate) fn ns_to_ticks(ns: u64) -> u64 {
     u64::try_from(ticks).unwrap_or(u64::MAX)
 }
 
-/// The pair of readings from which the rate is computed, and when to compute it again.
+/// The initial TSC and clock readings from which the tick rate is computed, and when to compute it again.
 struct Calibration {
     start_ticks: u64,
     start_ns: u64,
@@ -251,7 +252,7 @@ impl Calibration {
         if span_ticks > 0 {
             let rate = ((u128::from(span_ns) << 32) / u128::from(span_ticks)) as u64;
             let known = NS_PER_TICK.load(Relaxed);
-            // The counter may reset when the machine resumes from suspend, so ignore an implausible rate.
+            // The TSC may reset when the machine resumes from suspend, so ignore a tick rate that changed by over 0.1%.
             if !TSC.load(Relaxed) || rate.abs_diff(known) <= known / 1_000 {
                 NS_PER_TICK.store(rate, Relaxed);
             }
@@ -260,8 +261,8 @@ impl Calibration {
     }
 }
 
-/// Samples the TSC and the monotonic clock together. Picks the tightest of three attempts, so that preemption does not
-/// skew the pair.
+/// Reads the TSC and the monotonic clock at nearly the same moment. Uses the fastest of three attempts, in case the
+/// thread is preempted between the reads.
 fn sample_tsc_and_clock() -> (u64, u64) {
     let mut best = (u64::MAX, 0, 0);
     for _ in 0..3 {
@@ -352,7 +353,7 @@ mod tests {
     fn calibration_is_cheap() {
         let start = std::time::Instant::now();
         let text = Clock::new().description();
-        // Spinning takes one millisecond; the rest of the allowance is for a busy machine.
+        // Calibration takes one millisecond. The limit is much higher to tolerate a busy machine.
         assert!(start.elapsed().as_millis() < 100);
         assert!(text.starts_with("X86 TSC @ ") || text == "POSIX clock_gettime", "{text}");
     }

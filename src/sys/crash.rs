@@ -79,8 +79,8 @@ pub(crate) fn set_exit_on_panic(exit: bool) {
 /// exits.
 pub(crate) fn register_section<T: 'static>(title: &'static str, state: &T, text: fn(&T) -> String) {
     let at = std::ptr::from_ref(state) as usize;
-    // SAFETY: the caller keeps `state` at this address. It may be partially modified by the crashed thread or by one
-    // that is still running; a resulting second fault ends the report.
+    // SAFETY: the caller keeps `state` at this address. The crashed thread or a running one may have left `state`
+    // inconsistent. If reading it causes a second fault, the crash report ends there.
     let text = Box::new(move || text(unsafe { &*(at as *const T) }));
     let free = SECTIONS.iter().find(|slot| slot.get().is_none());
     free.and_then(|slot| slot.set(Section { title, text }).ok()).expect("at most MAX_SECTIONS sections are registered");
@@ -210,7 +210,7 @@ fn sections() {
             raw("\n");
         }
     }
-    // The essential parts are written, so restart the timeout for the memory test.
+    // The essential parts of the crash report are written. Restart its timeout to leave time for the memory test.
     start_report_timeout();
     memory::test();
 }
@@ -237,8 +237,8 @@ fn give_up() -> ! {
 /// Terminates the process with `signal`, so that the parent sees the cause and a core dump is written if enabled.
 fn die(signal: libc::c_int) -> ! {
     reset(signal);
-    // SAFETY: `raise` has no preconditions. The signal is not blocked in this thread, so it is delivered before the
-    // call returns. The exception is PID 1, which the kernel protects; it exits below with the status that a shell
+    // SAFETY: `raise` has no preconditions. The signal is not blocked in this thread, so it ends the process before the
+    // call returns. Only PID 1 survives, because the kernel protects it; it exits below with the status that a shell
     // would report.
     unsafe { libc::raise(signal) };
     exit_now(128 + signal)

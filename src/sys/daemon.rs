@@ -33,8 +33,8 @@ const LOADING: u8 = b'L';
 const READY: u8 = b'R';
 const FAILED: u8 = b'F';
 
-/// How long the parent waits after loading starts. This is enough to load small files and to detect corruption near the
-/// start of a file.
+/// How long the daemon's parent process waits after dataset loading starts. This is enough to load small files and to
+/// detect corruption near the start of a file.
 const LOADING_WAIT: Duration = Duration::from_secs(2);
 
 /// The child's channel for reporting its startup status. If it is dropped without a report, the parent assumes that the
@@ -54,8 +54,8 @@ impl Daemon {
     /// Reports that the server is ready. The parent exits with 0, and further output is discarded.
     pub fn ready(mut self) -> io::Result<()> {
         let silenced = null_output().and_then(|null| redirect_output(&null));
-        // Notify the parent even if the redirection failed, or it would wait until the server exits. A parent that was
-        // killed meanwhile is not an error.
+        // Notify the parent even if redirecting the output failed, or the parent would wait until the server exits.
+        // Ignore a write error, which means that the parent was killed.
         let _ = self.parent.write_all(&[READY]);
         silenced
     }
@@ -72,7 +72,7 @@ impl Daemon {
 /// the last lines of `log`.
 pub fn daemonize(log: Option<&Path>) -> io::Result<Daemon> {
     let (from_child, to_parent) = pipe2(OFlag::O_CLOEXEC)?;
-    // Without an in-memory file, the output of a child that dies is lost.
+    // If no in-memory file can be created, use `/dev/null`. The output of a child that dies is then lost.
     let output = memory_file().or_else(|_| File::options().read(true).write(true).open("/dev/null"))?;
     let log = log.map(|path| (path.to_path_buf(), std::fs::metadata(path).map_or(0, |meta| meta.len())));
     // SAFETY: the process has only one thread at this point, so the child is a complete copy.
@@ -83,7 +83,7 @@ pub fn daemonize(log: Option<&Path>) -> io::Result<Daemon> {
         }
         ForkResult::Child => {
             drop(from_child);
-            // These steps are best effort; the server can run without them.
+            // Detach from the terminal. Errors are ignored, because the server can run without these steps.
             let _ = setsid();
             let _ = File::open("/dev/null").and_then(|null| duplicate(&null, 0));
             let _ = redirect_output(&output);
@@ -153,7 +153,7 @@ fn readable_until(file: &File, end: Instant) -> bool {
         match poll(&mut polled, PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX)) {
             Ok(0) => return false,
             Err(Errno::EINTR) => {}
-            // The following read reports any error.
+            // Treat a poll error as readable, so that the caller's next read reports it.
             Ok(_) | Err(_) => return true,
         }
     }

@@ -31,7 +31,7 @@ use crate::sys::files::parent_dir;
 pub struct LockInfo {
     pub pid: i32,
     pub port: u16,
-    /// The configuration file; empty when there is none.
+    /// The path of the lock holder's configuration file; empty when there is none.
     pub config: String,
 }
 
@@ -80,8 +80,8 @@ pub struct FileLock {
 #[derive(Debug)]
 pub struct FlockGuard(File);
 
-/// Lock descriptors that a forked child must close. There are only a few: RDB, AOF (two while `dir` changes),
-/// nodes.conf and the pid file.
+/// The descriptors of all held file locks, which a forked child must close. There are only a few: RDB, AOF (two while
+/// `dir` changes), nodes.conf and the pid file.
 static HELD: [AtomicI32; 16] = [const { AtomicI32::new(-1) }; 16];
 
 const ATTEMPTS_MAX: u32 = 1000;
@@ -157,13 +157,13 @@ impl FileLock {
         }
     }
 
-    /// Returns what a process has recorded about itself in the lock files that it has open.
+    /// Returns the holder details that process `pid` has written to the lock files that it has open.
     pub(crate) fn info_of_process(pid: u32) -> Option<LockInfo> {
         let lock_files = super::procfs::open_files(pid).filter(|path| path.extension().is_some_and(|e| e == "lock"));
         lock_files.filter(|path| path.is_file()).filter_map(|path| read_info(&path)).find(|info| info.pid == pid as i32)
     }
 
-    /// Converts the lock to another mode.
+    /// Converts the lock from shared to exclusive, or the reverse.
     pub(crate) fn set_mode(&mut self, mode: LockMode) -> Result<(), LockError> {
         if mode == self.mode {
             return Ok(());
@@ -211,7 +211,8 @@ pub(crate) fn close_in_child() {
     for slot in &HELD {
         let fd = slot.swap(-1, SeqCst);
         if fd >= 0 {
-            // SAFETY: the child never uses this descriptor again, because children exit without dropping its owner.
+            // SAFETY: the child never uses or closes this descriptor again, because it exits without running
+            // destructors.
             unsafe { libc::close(fd) };
         }
     }
@@ -366,7 +367,7 @@ mod tests {
         let saver = crate::sys::fork::Pid::from_raw(grandchild.latest().unwrap().keys_total as i32);
         assert_eq!(code, 9);
         assert!(dir.join(".dump.rdb.lock").exists(), "killed without tidying up");
-        // The child closes its copy of the descriptor when it starts, which may not have happened yet.
+        // Retry for a while, because the forked child may not have closed its copy of the lock descriptor yet.
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
         let lock = loop {
             match FileLock::acquire(&data, LockMode::Exclusive, &info(6380, "")) {

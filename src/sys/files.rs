@@ -68,7 +68,7 @@ pub(crate) fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()
     let mut temp = path.as_os_str().to_owned();
     temp.push(format!(".{}.tmp", std::process::id()));
     let temp = PathBuf::from(temp);
-    // Remove a leftover from an earlier process with the same pid. A running instance has a different pid.
+    // Remove a temporary file left by an earlier process with the same pid. No running server can be using it.
     let _ = std::fs::remove_file(&temp);
     let mut file = create_new_private(&temp)?;
     let written = file

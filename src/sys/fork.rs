@@ -27,8 +27,8 @@ use crate::sys::{crash, file_lock, log, signals};
 
 /// Forks a child that runs `work` and exits with the returned code. Returns the child's pid in the parent.
 pub(crate) fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
-    // SAFETY: the caller is the main thread, and the bio thread holds no lock that the child uses. Children do not
-    // touch its queue, and the allocator handles its own locks at the fork.
+    // SAFETY: the caller is the main thread, and the background I/O thread holds no lock that the child uses. The child
+    // does not touch that thread's job queue, and the allocator handles its own locks at the fork.
     match unsafe { nix::unistd::fork() }? {
         nix::unistd::ForkResult::Parent { child } => Ok(child),
         nix::unistd::ForkResult::Child => {
@@ -109,8 +109,8 @@ pub fn wait(pid: Pid) -> ExitStatus {
 pub(crate) fn reap_unknown_children(is_ours: impl Fn(Pid) -> bool) {
     let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     let ended = || waitid(Id::All, flags).ok().and_then(|status| status.pid());
-    // Stop at the first child that the server started itself, because its exit status is collected elsewhere. Its
-    // SIGCHLD wakes the event loop again.
+    // Stop at the first child that the server started itself, because its exit status is collected elsewhere. That
+    // child's SIGCHLD wakes the event loop, so any remaining children are reaped later.
     while let Some(pid) = ended().filter(|pid| !is_ours(*pid)) {
         wait_nohang(pid);
     }
@@ -128,7 +128,7 @@ fn wait_with(pid: Pid, flags: Option<WaitPidFlag>) -> Option<ExitStatus> {
     }
 }
 
-/// Asks a child to stop immediately. The signal is SIGUSR1, which distinguishes this from a crash.
+/// Asks a child to stop immediately. Uses SIGUSR1, so that the exit status shows a deliberate kill and not a crash.
 pub(crate) fn kill_child(pid: Pid) {
     // This fails only if the child is already gone.
     let _ = kill(pid, Signal::SIGUSR1);
@@ -171,7 +171,8 @@ impl ChildReport {
 pub struct ReportWriter(File);
 
 impl ReportWriter {
-    /// Sends a report. If the pipe is full, a progress report is dropped, while the final report waits.
+    /// Sends a report to the parent. If the pipe is full, a progress report is dropped, but the final report blocks
+    /// until there is room.
     pub fn send(&mut self, report: &ChildReport) -> io::Result<()> {
         loop {
             match self.0.write(&report.encode()) {
@@ -322,7 +323,7 @@ pub mod tests {
         for n in 0..10_000 {
             writer.send(&ChildReport { keys_processed: n, ..ChildReport::default() }).unwrap();
         }
-        // A pipe holds 64 KB, which are 2,048 reports; the later ones were dropped.
+        // A pipe holds 64 KB, or 2,048 reports. The reports sent after it was full were dropped.
         assert!(reader.latest().unwrap().keys_processed < 10_000);
     }
 

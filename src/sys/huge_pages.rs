@@ -23,7 +23,8 @@ use std::time::{Duration, Instant};
 use crate::sys::bio::SignalsBlocked;
 use crate::sys::{crash, kernel};
 
-/// Maximum non-resident bytes in a range that is collapsed. RSS grows by that amount.
+/// A memory range is collapsed into a huge page only if at most this many of its bytes are not resident. RSS grows by
+/// those bytes.
 const MAX_MISSING_BYTES: usize = 32 << 10;
 /// Maximum supported huge page size. Larger huge pages would rarely be full, and would take too long to collapse.
 const MAX_HUGE_PAGE_BYTES: usize = 2 << 20;
@@ -31,7 +32,7 @@ const MAX_HUGE_PAGE_BYTES: usize = 2 << 20;
 const PAGEMAP_ENTRY_BYTES: usize = 8;
 /// If `MADV_COLLAPSE` returns in less than this time, the range was already a huge page.
 const MIN_COLLAPSE_TIME: Duration = Duration::from_micros(50);
-/// Sleep time after a collapse, as a multiple of its duration.
+/// After collapsing a range into a huge page, the thread sleeps this many times as long as the collapse took.
 const SLEEP_FACTOR: u32 = 2;
 const MAX_SLEEP: Duration = Duration::from_millis(20);
 
@@ -40,27 +41,27 @@ static STOP: AtomicBool = AtomicBool::new(false);
 static COLLAPSED_BYTES: AtomicUsize = AtomicUsize::new(0);
 static FAILURE_ERRNO: AtomicI32 = AtomicI32::new(0);
 
-/// Returns true if a pass is running.
+/// Returns true if the background thread is currently collapsing memory into huge pages.
 pub(crate) fn is_collapsing() -> bool {
     RUNNING.load(Relaxed)
 }
 
-/// Returns the bytes that the last complete pass collapsed or found already in huge pages.
+/// Returns the bytes that the last complete scan of memory collapsed into huge pages or found already in huge pages.
 pub(crate) fn collapsed_bytes() -> usize {
     COLLAPSED_BYTES.load(Relaxed)
 }
 
-/// Returns the error if a pass has found that the kernel cannot collapse huge pages.
+/// Returns the error if an earlier attempt found that the kernel cannot collapse memory into huge pages.
 pub(crate) fn last_error() -> Option<io::Error> {
     Some(FAILURE_ERRNO.load(Relaxed)).filter(|&errno| errno != 0).map(io::Error::from_raw_os_error)
 }
 
-/// Stops a running pass after its current range.
+/// Asks the thread that collapses memory into huge pages to stop after its current address range.
 pub fn stop() {
     STOP.store(true, Relaxed);
 }
 
-/// Starts a pass, unless one is already running.
+/// Starts a thread that collapses densely used memory into huge pages, unless one is already running.
 pub(crate) fn start_collapse() -> io::Result<()> {
     if RUNNING.swap(true, Relaxed) {
         return Ok(());
@@ -80,7 +81,8 @@ pub(crate) fn start_collapse() -> io::Result<()> {
     started.map(drop).inspect_err(|_| RUNNING.store(false, Relaxed))
 }
 
-/// Runs one pass. Returns the number of bytes in huge pages, or `None` if the pass was stopped.
+/// Scans all anonymous memory once and collapses the dense ranges into huge pages. Returns the number of bytes in huge
+/// pages, or `None` if the scan was stopped.
 fn pass() -> io::Result<Option<usize>> {
     if read_to_string("/sys/kernel/mm/transparent_hugepage/enabled")?.contains("[never]") {
         return Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP));
@@ -102,7 +104,7 @@ fn pass() -> io::Result<Option<usize>> {
             }
             match collapse(range, huge) {
                 0 => collapsed += huge,
-                // A single failure is not fatal: the range may have been remapped, or no huge page is free.
+                // Go on if one range fails to collapse: it may have been remapped, or no huge page may be free.
                 errno => last_errno = errno,
             }
         }
@@ -180,7 +182,7 @@ mod tests {
     /// Returns true if the kernel has `MADV_COLLAPSE` and huge pages of a supported size are enabled.
     fn kernel_can_collapse() -> bool {
         let setting = |name: &str| read_to_string(format!("/sys/kernel/mm/transparent_hugepage/{name}"));
-        // SAFETY: with a length of 0 the kernel only checks that it knows the advice.
+        // SAFETY: with a length of 0 no memory is affected; the kernel only checks that it supports `MADV_COLLAPSE`.
         let has_advice = unsafe { libc::madvise(std::ptr::null_mut(), 0, libc::MADV_COLLAPSE) } == 0;
         has_advice
             && setting("enabled").is_ok_and(|modes| !modes.contains("[never]"))
@@ -213,7 +215,7 @@ mod tests {
                 return i32::from(last_error().is_none() || collapsed_bytes() != 0);
             }
             assert!(last_error().is_none(), "{:?}", last_error());
-            // The total may include memory inherited from other tests.
+            // Check only a lower bound, because the process may also hold memory from other tests.
             assert!(collapsed_bytes() >= 7 * HUGE, "{}", collapsed_bytes());
             let rollup = read_to_string("/proc/self/smaps_rollup").unwrap();
             let line = rollup.lines().find(|line| line.starts_with("AnonHugePages:")).unwrap();

@@ -53,8 +53,8 @@ pub(crate) fn disable_transparent_hugepages() -> io::Result<()> {
 /// Returns true if a seccomp filter may apply to this process. A service manager's filter can kill the process for an
 /// unexpected system call, so callers skip optional calls in that case.
 pub(crate) fn has_seccomp_filter() -> bool {
-    // Read `/proc`, because the filter could also forbid `prctl`. A kernel without seccomp has no such line. Without
-    // `/proc`, assume a filter.
+    // Read `/proc` instead of calling `prctl`, which a filter could forbid. A kernel without seccomp has no `Seccomp`
+    // line. If `/proc` is unreadable, assume that there is a filter.
     read_to_string("/proc/self/status").map_or(true, |status| {
         status.lines().filter_map(|line| line.strip_prefix("Seccomp:")).any(|mode| mode.trim() != "0")
     })
@@ -103,8 +103,8 @@ fn cgroup_limit(groups: &str, mount: &Path) -> Option<u64> {
     limits.min()
 }
 
-/// Returns the lowest limit from `group` up to the root. Inside a container, `group` may be a host path that does not
-/// exist; the root is then the container's own cgroup.
+/// Returns the lowest memory limit of the cgroup `group` and its ancestors. Inside a container, `group` may be a host
+/// path that does not exist; the root is then the container's own cgroup.
 fn smallest(root: &Path, group: &str, file: &str) -> Option<u64> {
     let mut dir = PathBuf::from(group);
     let mut found: Option<u64> = None;

@@ -83,7 +83,8 @@ struct Settings {
 static SETTINGS: AtomicPtr<Settings> = AtomicPtr::new(std::ptr::null_mut());
 static LEVEL: AtomicU8 = AtomicU8::new(Level::Notice as u8);
 static ROLE: AtomicU8 = AtomicU8::new(Role::Master as u8);
-/// The cached UTC offset in seconds east, and the minute for which it was computed.
+/// The cached offset of local time from UTC, in seconds (positive east of UTC), and the minute for which it was
+/// computed.
 static UTC_OFFSET: AtomicI64 = AtomicI64::new(0);
 static OFFSET_MINUTE: AtomicI64 = AtomicI64::new(i64::MIN);
 
@@ -138,7 +139,7 @@ thread_local! {
     static CAPTURED: Cell<Option<Vec<String>>> = const { Cell::new(None) };
 }
 
-/// Number of most recent warnings that are captured.
+/// The maximum number of recent warnings that are kept to explain a startup failure.
 const MAX_CAPTURED: usize = 12;
 
 /// Starts capturing this thread's warnings, so that a startup failure can be explained to a user who does not see the
@@ -312,7 +313,7 @@ enum Offset {
     Cached,
 }
 
-/// `pid:R DD Mon YYYY HH:MM:SS.mmm L `; the longest possible one has 49 bytes.
+/// The prefix of a log line, `pid:R DD Mon YYYY HH:MM:SS.mmm L `. It is at most 49 bytes long.
 type Prefix = StackText<64>;
 
 fn prefix(level: Level, offset: Offset) -> Prefix {
@@ -324,8 +325,8 @@ fn prefix(level: Level, offset: Offset) -> Prefix {
     Prefix::of(format_args!("{pid}:{role} {date}.{ms:03} {mark} "))
 }
 
-/// Returns the UTC offset in seconds east at Unix time `secs`. Queries the C library at most once per minute, because
-/// offsets change only at minute boundaries.
+/// Returns the offset of local time from UTC, in seconds, at Unix time `secs`. Queries the C library at most once per
+/// minute, because offsets change only at minute boundaries.
 pub(crate) fn local_offset(secs: i64) -> i64 {
     let minute = secs.div_euclid(60);
     if OFFSET_MINUTE.swap(minute, Relaxed) != minute {

@@ -32,7 +32,7 @@ impl<T: Send + 'static> BackgroundTask<T> {
         let (sender, result) = channel();
         let blocked = SignalsBlocked::now();
         std::thread::Builder::new().name(name.to_owned()).stack_size(STACK).spawn(move || {
-            // The caller may have dropped the handle.
+            // Ignore a send error: the caller may have dropped the `BackgroundTask` and no longer wants the result.
             let _ = sender.send(work());
             signals::wake();
         })?;

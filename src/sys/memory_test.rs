@@ -16,8 +16,8 @@ pub const PAGE: usize = 4096;
 pub struct PageChecksum(u64);
 
 impl PageChecksum {
-    /// Runs one pass over a page. Passes 0 and 1 invert every bit, and pass 2 only reads. If the memory works, all
-    /// three passes produce the checksum of the original contents.
+    /// Runs pass number `pass` of the three-pass memory test on one page. Passes 0 and 1 invert every bit, and pass 2
+    /// only reads. If the memory works, all three passes produce the checksum of the original contents.
     ///
     /// # Safety
     /// The page must be mapped, and nothing else may access it from the start of pass 0 to the end of pass 1.
@@ -72,10 +72,10 @@ mod tests {
         assert_eq!(page, before);
         assert!(sums[0] == sums[1] && sums[1] == sums[2] && sums[0] != PageChecksum::default());
         let mut sums = [PageChecksum::default(); 2];
-        // SAFETY: as above.
+        // SAFETY: the vector is one page long, and only this test uses it.
         unsafe { sums[0].test_page(page.as_mut_ptr(), 0) };
         page[100] ^= 1 << 40;
-        // SAFETY: as above.
+        // SAFETY: the vector is one page long, and only this test uses it.
         unsafe { sums[1].test_page(page.as_mut_ptr(), 1) };
         assert_ne!(sums[0], sums[1]);
     }

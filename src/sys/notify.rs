@@ -17,10 +17,10 @@ use nix::sys::signal::{Signal, raise};
 use super::clock;
 
 static SUPERVISED: AtomicBool = AtomicBool::new(false);
-/// Sending `READY=1` failed and must be retried.
+/// True if sending `READY=1` to systemd failed and must be retried.
 static READY_DUE: AtomicBool = AtomicBool::new(false);
 
-/// Monotonic time of the last timeout extension.
+/// Monotonic time at which systemd was last asked to extend its start or stop timeout.
 static EXTENDED_NS: AtomicU64 = AtomicU64::new(0);
 
 /// The notification that extends systemd's start or stop timeout by 90 seconds. It is repeated as work progresses, so
@@ -81,7 +81,7 @@ pub(crate) fn extend_timeout() {
     let last = EXTENDED_NS.load(Relaxed);
     if last == 0 || now - last >= EXTEND_EVERY_NS {
         EXTENDED_NS.store(now, Relaxed);
-        // Ignore the error, because the next extension replaces a lost one.
+        // Ignore a send error, because the request to extend the timeout is repeated periodically.
         let _ = send(EXTENSION);
     }
 }

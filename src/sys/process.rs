@@ -109,7 +109,7 @@ pub enum CpuScope {
     Process,
     /// The calling thread.
     Thread,
-    /// Children that have been waited for.
+    /// Child processes that have exited and been reaped.
     Children,
 }
 
@@ -139,7 +139,7 @@ pub(crate) fn user_name() -> String {
 #[derive(Debug)]
 pub struct PidFile {
     path: PathBuf,
-    /// `None` if the file system does not support locks.
+    /// The lock on the pid file, or `None` if the file system does not support locks.
     _lock: Option<FlockGuard>,
 }
 

@@ -13,7 +13,7 @@ pub fn fill(bytes: &mut [u8]) -> io::Result<()> {
     if usize::try_from(got) == Ok(bytes.len()) {
         return Ok(());
     }
-    // `getrandom` can be blocked by seccomp, interrupted by a signal, or short of entropy just after boot.
+    // Fall back to `/dev/urandom`: `getrandom` can be blocked by seccomp, interrupted, or short of entropy after boot.
     File::open("/dev/urandom")?.read_exact(bytes)
 }
 

@@ -43,7 +43,7 @@ pub struct Pending {
 pub fn install() -> io::Result<()> {
     if WAKE_FD.load(SeqCst) < 0 {
         let wake = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
-        // The descriptor lives as long as the process: a handler may write to it at any time.
+        // Never close the eventfd, because a signal handler may write to it at any time.
         WAKE_FD.store(OwnedFd::from(wake).into_raw_fd(), SeqCst);
     }
     let handler = SigHandler::Handler(on_signal);
@@ -85,7 +85,8 @@ pub(crate) fn shutdown_requested() -> bool {
 /// again.
 pub(crate) fn take_pending() -> Pending {
     let mut count = [0u8; 8];
-    // Drain first, so that a signal that arrives in between causes a spurious wake-up rather than being missed.
+    // Drain the eventfd before reading the signal flags, so that a signal in between causes a spurious wake-up rather
+    // than being missed.
     // SAFETY: the buffer has room for the eight bytes that an eventfd returns.
     unsafe { libc::read(WAKE_FD.load(SeqCst), count.as_mut_ptr().cast(), count.len()) };
     let terminate = match TERMINATE.swap(0, SeqCst) {
@@ -131,7 +132,7 @@ extern "C" fn on_signal(signal: libc::c_int) {
         let _ = TERMINATE.compare_exchange(0, signal, SeqCst, SeqCst);
     }
     wake();
-    // SAFETY: as above.
+    // SAFETY: the address of this thread's errno is always valid.
     unsafe { *libc::__errno_location() = errno };
 }
 
@@ -155,7 +156,7 @@ mod tests {
     fn readable() -> bool {
         let fd = std::os::fd::AsRawFd::as_raw_fd(&wake_fd().unwrap());
         let mut poll = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
-        // SAFETY: one valid entry.
+        // SAFETY: the pointer refers to one valid `pollfd`, and the count is 1.
         unsafe { libc::poll(&mut poll, 1, 0) == 1 }
     }
 

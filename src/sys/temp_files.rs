@@ -22,17 +22,18 @@ use super::lookup::BackgroundTask;
 /// The naming scheme for this process's temporary files.
 #[derive(Debug, Default)]
 pub struct TempNames {
-    /// The directory in which this server may use names that contain only the pid, and the lock that it holds on that
-    /// directory.
+    /// The directory in which this server may use Redis's temporary file names (`temp-PID.rdb`), and the directory lock
+    /// that reserves those names.
     plain: Option<(PathBuf, FlockGuard)>,
-    /// The random number that precedes the process id in all other directories.
+    /// A random number put before the pid in temporary file names, except in the directory in `plain`.
     number: u32,
 }
 
 impl TempNames {
-    /// Claims the pid-only names in `dir`, unless another server has them. `number` should be random.
+    /// Locks `dir` to reserve Redis's temporary file names (`temp-PID.rdb`), unless another server has done so.
+    /// Otherwise names also include `number`, which should be random.
     pub fn claim(dir: &Path, number: u32) -> TempNames {
-        // If the directory cannot be locked, the names with a random number work equally well.
+        // If the directory cannot be locked, temporary file names get a random number, which works equally well.
         let lock = FlockGuard::acquire_dir(dir).ok();
         TempNames { plain: lock.map(|lock| (dir.to_owned(), lock)), number }
     }
@@ -64,7 +65,7 @@ pub fn create(path: &Path, mode: u32) -> io::Result<File> {
     Ok(file)
 }
 
-/// The result of `clear` for the temporary files that have no writer.
+/// The leftover temporary files that `clear` has removed or kept.
 #[derive(Debug, Default)]
 pub struct Cleared {
     pub removed: Vec<PathBuf>,
@@ -72,8 +73,8 @@ pub struct Cleared {
     pub kept: Vec<PathBuf>,
 }
 
-/// Removes the temporary files of killed processes at startup, but never the file named `snapshot`. A file that is still
-/// locked, perhaps by a killed save that waits for its disk, is removed when the lock is released.
+/// At startup, removes the temporary files left by killed processes, but never the file named `snapshot`. A file that
+/// is still locked is removed once the lock is released; a killed process may hold it while blocked on disk I/O.
 pub fn clear(dir: &Path, snapshot: &str) -> io::Result<Cleared> {
     let mut cleared = Cleared::default();
     for entry in std::fs::read_dir(dir)? {
@@ -114,8 +115,8 @@ fn is_disposable(file: &File, path: &Path) -> bool {
         let start = len.saturating_sub(tail.len() as u64);
         let tail = &mut tail[..(len - start) as usize];
         file.read_exact_at(tail, start)?;
-        // The marker is followed by nothing before RDB version 5, else by a checksum of 8 bytes. `redis-cli --rdb -` adds
-        // the 40 bytes that end a diskless transfer.
+        // Look for the RDB end marker. It is followed by 0 bytes (before RDB version 5), by an 8-byte checksum, or by
+        // 48 bytes (`redis-cli --rdb -` adds the 40-byte delimiter of a diskless transfer).
         let has_end = [0, 8, 48].into_iter().any(|after| tail.iter().rev().nth(after) == Some(&END_MARKER));
         io::Result::Ok((head.starts_with(b"REDIS") || head.starts_with(b"VALKEY")) && !has_end)
     };
@@ -135,7 +136,7 @@ fn remove_later(file: File, path: PathBuf) {
             let _ = std::fs::remove_file(&path);
         }
     };
-    // If the thread cannot be started, the next startup removes the file. The result is not needed.
+    // Ignore errors: if the thread cannot be started, the next startup removes the file.
     let _ = BackgroundTask::spawn("leftovers", wait_and_remove);
 }
 
@@ -161,8 +162,8 @@ fn writer_pid(name: &str) -> Option<i32> {
     numbers.split('.').all(is_number).then(|| numbers.rsplit('.').next())??.parse().ok()
 }
 
-/// Returns true if `pid` may be a running Redis-compatible server, which does not lock its temporary files. The process
-/// name is checked because pids are reused, in containers on every start.
+/// Returns true if `pid` may be a running server such as Redis, which does not lock its temporary files. The process
+/// name is checked too, because pids are reused (in containers, on every start).
 fn may_be_other_server(pid: i32) -> bool {
     // For kill(2), values below 1 denote process groups, so they cannot be a writer's pid.
     let is_there = pid > 0 && pid as u32 != std::process::id() && kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH);

@@ -21,8 +21,8 @@ struct Area {
 }
 
 impl Area {
-    /// Returns true if the area starts with `args`. Under an emulator such as valgrind, the kernel reports the
-    /// emulator's own arguments, which must not be overwritten.
+    /// Returns true if this memory area starts with `args`. It does not under an emulator such as valgrind: the kernel
+    /// then reports the emulator's own arguments, which must not be overwritten.
     fn starts_with_args(&self, args: &[OsString]) -> bool {
         let mut expected: Vec<u8> = Vec::new();
         for arg in args {
@@ -67,7 +67,7 @@ pub fn set(title: &str) -> bool {
 /// Reads the bounds of the arguments and the environment from fields 48 to 51 of `/proc/self/stat`.
 fn find() -> Option<Area> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name in parentheses may contain anything; field 3 follows it.
+    // Skip field 2, the process name in parentheses, which may contain spaces and parentheses itself.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let field = |number: usize| fields.get(number - 3)?.parse::<usize>().ok();
     let (arg_start, arg_end, env_start, env_end) = (field(48)?, field(49)?, field(50)?, field(51)?);

@@ -66,8 +66,9 @@ impl X509 {
             .map(X509::with_openssl_leniency)
     }
 
-    /// Neutralizes two extensions that OpenSSL accepts and AWS-LC rejects: a path length on a certificate that is not
-    /// a CA, and critical CRL distribution points. Signatures are still verified over the original encoding.
+    /// Makes AWS-LC ignore two certificate extensions that it rejects but OpenSSL accepts: a path length on a
+    /// certificate that is not a CA, and critical CRL distribution points. Signatures are still verified over the
+    /// original encoding.
     fn with_openssl_leniency(certificate: Owned<lc::X509>) -> X509 {
         let x509 = certificate.get();
         // SAFETY: the certificate is valid and not shared yet. Each index comes from a successful lookup, and the
@@ -101,7 +102,7 @@ impl X509 {
 
     /// Returns true if the issuer name of this certificate is the subject name of `issuer`.
     pub(crate) fn names_as_issuer(&self, issuer: &X509) -> bool {
-        // SAFETY: both certificates are valid, and each has both names.
+        // SAFETY: both certificates are valid, and each has an issuer name and a subject name.
         unsafe {
             lc::X509_NAME_cmp(lc::X509_get_issuer_name(self.0.get()), lc::X509_get_subject_name(issuer.0.get())) == 0
         }
@@ -146,7 +147,8 @@ pub enum VerifyError {
 
 const OUT_OF_MEMORY: VerifyError = VerifyError::Other("out of memory");
 
-/// A certificate at which chains may end. Its own validity period, key usage and constraints are enforced.
+/// A trust anchor: a trusted certificate at which a chain may end. Its own validity period, key usage and constraints
+/// are enforced.
 #[derive(Debug)]
 pub struct Anchor {
     certificate: X509,

@@ -213,14 +213,14 @@ fn idle(options: &Options, target: &Target, out: &mut dyn Write) -> Result<(), S
         .and_then(|()| out.flush())
         .map_err(|error| output_error(&error))?;
     with_pool(&load_config(options, target, Test::from_command(&[b"PING".to_vec()]), 0), |pool| {
-        // Write errors are ignored so that the connections stay open if standard output is closed.
+        // Ignore errors when printing progress, so that the idle connections stay open if standard output is closed.
         let on_progress =
             &mut |progress: pool::Progress| drop(write!(out, "clients: {}\r", progress.clients).and(out.flush()));
         pool.run(Job::Idle, on_progress).map(|_| ())
     })
 }
 
-/// Returns the job for one of `parts` equal parts of a test.
+/// Returns a job that runs `1/parts` of a test's requests or duration.
 fn test_job(options: &Options, parts: u64) -> Job {
     let within_ns = options.duration.map_or(u64::MAX, seconds_to_ns) / parts;
     let requests = options.requests.unwrap_or(if options.duration.is_some() { u64::MAX } else { DEFAULT_REQUESTS });

@@ -35,9 +35,9 @@ const MAX_ANSWER_LEN: u64 = 1000;
 enum Mode {
     Check,
     Fix,
-    /// Keep every well-formed file as it is, and replace checksums that do not match it.
+    /// `--accept`: leave every well-formed AOF file unchanged, and replace its checksums if they do not match.
     Accept,
-    /// Truncate the last file before the first annotation that is later than this Unix time.
+    /// Truncate the last AOF file before the first `#TS` annotation that is later than this Unix time.
     Timestamp(i64),
 }
 
@@ -62,7 +62,7 @@ enum Verdict {
     Empty,
     Truncated,
     TimestampTruncated,
-    /// The file is unchanged, and its checksums were replaced.
+    /// The AOF file is unchanged, and `--accept` has replaced its checksums.
     Accepted,
     /// The file is well-formed, but this many of its commands would abort the server's startup.
     Refused(u64),
@@ -79,7 +79,7 @@ struct Check<'o> {
     check_libraries: LibraryCheck,
     /// The current line number. As in Redis's tool, it continues across files.
     line: u64,
-    /// Commands and RDB preambles that the server would refuse, in all files.
+    /// The number of commands and RDB preambles, over all files, that the server would refuse to load.
     refused: u64,
 }
 
@@ -118,7 +118,7 @@ pub fn run(
         [b"--fix", file] => (file, Mode::Fix),
         [b"--accept", file] => (file, Mode::Accept),
         [b"--truncate-to-timestamp", timestamp, file] => match scan::leading_number(timestamp) {
-            // As in Redis's tool, zero means no limit.
+            // As in Redis's tool, a timestamp of zero means that nothing is truncated.
             (0, used) if used == timestamp.len() && used > 0 => (file, Mode::Check),
             (at, used) if used == timestamp.len() && used > 0 => (file, Mode::Timestamp(at)),
             _ => {
@@ -187,8 +187,8 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Returns true if `part` is missing because a running server has rewritten its AOF. The caller must then restart
-    /// the check.
+    /// Returns true if the AOF file `part` is missing because a running server has rewritten its AOF. The caller must
+    /// then start over with the new manifest.
     fn was_replaced(&mut self, manifest_path: &Path, manifest: &Manifest, part: &Path) -> Result<bool, CheckError> {
         if part.exists() || self.read_manifest(manifest_path)? == *manifest {
             return Ok(false);
@@ -279,7 +279,8 @@ enum FileKind {
 
 impl FileKind {
     fn of(path: &Path) -> io::Result<FileKind> {
-        /// Large enough to skip any comments before a manifest's first entry.
+        /// How many bytes are read to detect the kind of a file. This is enough to skip any comments before a
+        /// manifest's first entry.
         const PROBE_BYTES: u64 = 64 * 1024;
         let mut head = Vec::new();
         File::open(path)?.take(PROBE_BYTES).read_to_end(&mut head)?;

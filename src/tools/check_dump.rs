@@ -26,7 +26,7 @@ use crate::sys::clock;
 use loadable::LoadCheck;
 use stats::{Format, Stats};
 
-/// Output to print in addition to the lines of Redis 7.0.15.
+/// Selects the output that is printed in addition to the lines of Redis 7.0.15's redis-check-rdb.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Extra {
     pub summary: bool,
@@ -34,7 +34,7 @@ pub(super) struct Extra {
     /// Whether to print the final lines of redis-check-dump.
     pub opcodes: bool,
     pub stats: Option<Format>,
-    /// The snapshot is the base of an AOF, from which the server also loads expired keys.
+    /// True if the snapshot is the base file of an AOF. The server then loads even its expired keys.
     pub is_aof_base: bool,
 }
 
@@ -292,7 +292,7 @@ fn generic_info(checked: &CheckStats, keys: u64, out: &mut dyn Write) -> io::Res
     writeln!(out, "[info] {} already expired", checked.already_expired)
 }
 
-/// Prints an error in the layout of Redis's tool, with its message where it has one.
+/// Prints an error in the layout of Redis's redis-check-rdb, using that tool's message if it has one for this error.
 fn print_failure(failure: &CheckFailure, out: &mut dyn Write) -> io::Result<()> {
     let kind = &failure.error.kind;
     let known = match kind {

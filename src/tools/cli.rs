@@ -199,7 +199,7 @@ fn eval_command(options: &Options, file: &[u8]) -> Result<Vec<Vec<u8>>, CliError
     Ok(args)
 }
 
-/// Returns the start of a file of commands without its byte order mark, or an error if the file is UTF-16.
+/// Strips the byte order mark from `text`, the start of a file of commands. Returns an error if the file is UTF-16.
 fn utf8_text<'a>(text: &'a [u8], name: &str) -> Result<&'a [u8], CliError> {
     if text_file::is_utf16(text) {
         return Err(CliError::new(format!("Error reading {name}: {}.", text_file::UTF16_ERROR)));

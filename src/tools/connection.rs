@@ -177,7 +177,7 @@ impl ConnectOptions {
 pub struct Server {
     pub host: String,
     pub port: u16,
-    /// Overrides host and port.
+    /// The Unix socket path. If set, it is used instead of the host and port.
     pub socket: Option<PathBuf>,
     pub login: Login,
     pub tls: tls::Options,
@@ -251,7 +251,7 @@ impl Server {
         };
         let plain = |part: &'_ [u8]| part.iter().position(|b| matches!(b, b'?' | b'#' | b'/')).unwrap_or(part.len());
         let (address, database) = (&address[..plain(address)], &database[..plain(database)]);
-        // The colons of an IPv6 address are inside brackets.
+        // Find the colon before the port. Colons inside brackets belong to an IPv6 address.
         let colon = address.iter().rposition(|b| *b == b':').filter(|colon| !address[*colon..].contains(&b']'));
         if let Some(colon) = colon {
             self.port = port_of(&address[colon + 1..])?;
@@ -391,7 +391,7 @@ impl Session {
             }
             let found = socket[0].revents().unwrap_or(PollFlags::empty());
             let (can_read, can_write) = (found.intersects(!PollFlags::POLLOUT), found.contains(PollFlags::POLLOUT));
-            // With TLS, a readable socket may hold no application data. The next iteration checks that.
+            // With TLS, a readable socket may hold no application data, so loop again to check for decrypted input.
             if can_write || !is_tls {
                 return Ok(Some((can_read && !is_tls, can_write)));
             }

@@ -25,8 +25,8 @@ use std::path::Path;
 
 use crate::base::errors::reason;
 
-/// Returns the error with which the server would reject these function libraries. The binary supplies this function, so
-/// that the other tools are not linked with Lua.
+/// A function that checks Redis Functions libraries and returns the error with which the server would reject them. The
+/// checker's binary passes it in, so that the other tools need not be linked with Lua.
 pub type LibraryCheck = fn(&[Vec<u8>]) -> Result<(), Vec<u8>>;
 
 /// Returns the output of `--version`. Scripts parse the first two words, which have the same form as in Redis.

@@ -237,7 +237,8 @@ fn csv_file(path: &Path, verbose: bool) -> Result<(File, String), ExitError> {
     Ok((file, name))
 }
 
-/// Writes the report of a check or of the doctor and returns its exit code, even if the reader has closed the pipe.
+/// Writes the report of `--check` or `redis-stat doctor` and returns the exit code for `status`, even if the reader has
+/// closed the pipe.
 fn write_report(report: &[u8], status: Status, out: &mut dyn Write) -> Result<i32, ExitError> {
     match out.write_all(report) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
@@ -245,7 +246,8 @@ fn write_report(report: &[u8], status: Status, out: &mut dyn Write) -> Result<i3
     }
 }
 
-/// Runs `--check` and returns the exit code. Samples one interval, or more while a lag check is undecided.
+/// Runs `--check` and returns the exit code. Samples for one interval, or longer if a condition on replication lag
+/// cannot be decided yet.
 fn checks(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     let mut fleet = fleet(options);
     fleet.poll(POLL_TIMEOUT);
@@ -272,9 +274,9 @@ fn checks(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     write_report(format!("{} {lines}", status.word()).as_bytes(), status, out)
 }
 
-/// Returns true if more samples are needed to decide a lag check. That is the case if a replica still lacks data that
-/// existed at the first sample, so that the measured lag is only a lower bound, and a larger lag would change the
-/// result of the check.
+/// Returns true if more samples are needed to decide a `--check` condition on replication lag. While a replica still
+/// lacks data that existed at the first sample, the measured lag is only a lower bound. The condition is then undecided
+/// if a larger lag would change its result.
 fn lag_is_undecided(checks: &[Check], pair: &SamplePair<'_>, first_sampled: Instant) -> bool {
     let could_change = |check: &Check| match check {
         Check::Limit(limit) if limit.is_on_lag() => {
@@ -286,7 +288,7 @@ fn lag_is_undecided(checks: &[Check], pair: &SamplePair<'_>, first_sampled: Inst
     pair.now.pending.oldest().is_some_and(|at| at <= first_sampled) && checks.iter().any(could_change)
 }
 
-/// Returns the status of one server and its line of the report.
+/// Evaluates all `--check` conditions on one server. Returns the server's status and its line of the report.
 fn check_server(checks: &[Check], member: &Member) -> (Status, String) {
     let worst = current_problems(member).into_iter().find(|verdict| verdict.level == Level::Error);
     let Some(pair) = pair(member) else {
@@ -304,7 +306,7 @@ fn check_server(checks: &[Check], member: &Member) -> (Status, String) {
     (status, results.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(", "))
 }
 
-/// Returns the status of one threshold and its text.
+/// Evaluates one `--check` threshold, such as `p99<5ms`. Returns its status and the text for the report.
 fn check_limit(limit: &Limit, pair: &SamplePair<'_>) -> (Status, String) {
     let (value, column) = (limit.metric.of(pair), limit.metric.column);
     if limit.is_on_lag() && value == Value::Idle {

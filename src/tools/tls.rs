@@ -101,7 +101,7 @@ impl TlsStream {
         Ok(TlsStream { socket, session })
     }
 
-    /// Processes the available records without blocking. Returns true if data or EOF can be read.
+    /// Processes the available TLS records without blocking. Returns true if data or EOF can be read.
     pub(crate) fn has_input(&mut self) -> io::Result<bool> {
         loop {
             match self.session.reader().read(&mut []) {
@@ -169,7 +169,7 @@ impl AsFd for TlsStream {
 impl Drop for TlsStream {
     fn drop(&mut self) {
         self.session.send_close_notify();
-        // The connection may be lost already.
+        // Ignore a flush error, because the connection may already be lost.
         let _ = self.flush();
     }
 }

@@ -17,7 +17,7 @@ use crate::base::hash::HashSeed;
 use crate::call::ClientRef;
 use crate::ds::table::{Handle, Table};
 
-/// Identifies a tracking client in the key table.
+/// Identifies a CLIENT TRACKING client (a tracker) in the table of tracked keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrackerId(u32);
 
@@ -27,11 +27,11 @@ pub struct Keys {
     seed: HashSeed,
     keys: Slab<Key>,
     trackers: Slab<Tracker>,
-    /// Unregistered trackers that have not been removed from all their keys yet.
+    /// Clients that have stopped tracking but are still listed as readers of some keys.
     pending_removal: Vec<u32>,
     /// The number of (key, client) pairs.
     items: usize,
-    /// The position in `keys` at which the search for an eviction candidate resumes.
+    /// The position in `keys` at which the search for a tracked key to evict (`tracking-table-max-keys`) resumes.
     eviction_cursor: usize,
     last_generation: u32,
 }
@@ -39,7 +39,7 @@ pub struct Keys {
 struct Key {
     name: Box<[u8]>,
     readers: Readers,
-    /// Distinguishes this key from earlier keys that had the same index.
+    /// Distinguishes this key from earlier tracked keys that were stored at the same index in `Keys::keys`.
     generation: u32,
 }
 
@@ -49,7 +49,7 @@ impl Key {
     }
 }
 
-/// The sorted indices of the trackers that have read a key. Nearly all keys have only one.
+/// The sorted indices of the tracking clients that have read a key. Nearly all keys have only one reader.
 enum Readers {
     One(u32),
     Many(Vec<u32>),
@@ -63,7 +63,7 @@ impl Readers {
         }
     }
 
-    /// Adds a tracker. Returns false if it was already present.
+    /// Adds a tracking client to the key's readers. Returns false if it was already present.
     fn add(&mut self, tracker: u32) -> bool {
         let Err(at) = self.as_slice().binary_search(&tracker) else { return false };
         match self {
@@ -80,9 +80,10 @@ impl Readers {
 
 struct Tracker {
     client: ClientRef,
-    /// The index and generation of each key that the client has read.
+    /// Each key that the client has read, as its index in `Keys::keys` and the generation that detects reuse of that
+    /// index.
     keys: Vec<(u32, u32)>,
-    /// The position in `keys` at which the search for stale entries resumes.
+    /// The position in `keys` at which the search resumes for entries whose key is no longer tracked.
     cursor: usize,
 }
 
@@ -130,13 +131,14 @@ impl Keys {
         TrackerId(self.trackers.insert(Tracker { client, keys: Vec::new(), cursor: 0 }) as u32)
     }
 
-    /// Schedules a tracker for removal. `purge_unregistered` later removes it, along with the keys that only it had
-    /// read.
+    /// Schedules a tracking client for removal. `purge_unregistered` later removes it, along with the keys that no
+    /// other client has read.
     pub fn unregister(&mut self, tracker: TrackerId) {
         self.pending_removal.push(tracker.0);
     }
 
-    /// Removes unregistered trackers from at most `budget` keys. Returns true if more work remains.
+    /// Removes unregistered tracking clients from the reader lists of at most `budget` keys. Returns true if more work
+    /// remains.
     pub fn purge_unregistered(&mut self, mut budget: usize) -> bool {
         while let Some(tracker) = self.pending_removal.last().copied() {
             if budget == 0 {
@@ -202,7 +204,7 @@ impl Keys {
         self.trackers[tracker.0 as usize].keys.push((number as u32, generation));
     }
 
-    /// Checks two entries of a tracker's list and removes them if they are stale.
+    /// Checks two entries in a tracking client's list of read keys, and removes those whose key is no longer tracked.
     fn prune_stale(&mut self, tracker: u32) {
         let Tracker { keys: tracked, cursor, .. } = &mut self.trackers[tracker as usize];
         for _ in 0..tracked.len().min(2) {
@@ -231,7 +233,8 @@ impl Keys {
         readers.iter().map(|tracker| self.trackers[*tracker as usize].client).collect()
     }
 
-    /// Returns the name of a key to evict when the table is over its limit. Successive calls cycle through the keys.
+    /// Returns the name of a key to stop tracking when the table exceeds `tracking-table-max-keys`. Successive calls
+    /// cycle through the keys.
     pub fn eviction_candidate(&mut self) -> Option<Box<[u8]>> {
         if self.keys.is_empty() {
             return None;
@@ -245,7 +248,7 @@ impl Keys {
         }
     }
 
-    /// Removes all keys. The trackers stay registered.
+    /// Removes all tracked keys. The tracking clients stay registered.
     pub fn clear(&mut self) -> ClearedKeys {
         (self.items, self.eviction_cursor) = (0, 0);
         for (_, tracker) in &mut self.trackers {

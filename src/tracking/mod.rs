@@ -17,7 +17,8 @@ pub struct Tracking {
     pub prefixes: Prefixes,
     /// The number of clients that have tracking enabled.
     pub clients: usize,
-    /// The number of consecutive eviction rounds after which the key table was still over its limit.
+    /// The number of consecutive attempts to evict tracked keys after which the table still exceeded
+    /// `tracking-table-max-keys`.
     pub too_large: u32,
 }
 

@@ -87,7 +87,7 @@ impl Prefixes {
         !self.pending.is_empty()
     }
 
-    /// Takes the pending broadcasts, ordered by prefix.
+    /// Removes and returns the pending invalidation broadcasts, ordered by prefix.
     pub fn take_pending(&mut self) -> Vec<Broadcast> {
         let mut messages = Vec::new();
         for prefix in std::mem::take(&mut self.pending) {

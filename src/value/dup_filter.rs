@@ -7,7 +7,8 @@ use crate::base::hash::HashSeed;
 use crate::ds::element::Elem;
 use crate::ds::pack::ForwardListpackRef;
 
-/// A low load factor keeps the first probe almost always empty, so that its branch is predictable.
+/// Hash table slots per member. A low load factor means that the first probed slot is almost always empty, which keeps
+/// the branch predictable.
 const SLOTS_PER_MEMBER: usize = 4;
 
 pub struct DupFilter {
@@ -24,8 +25,8 @@ impl DupFilter {
         DupFilter { slots: Vec::new(), left: 0, expected }
     }
 
-    /// Records a canonical member (see [`Elem::parse`]). Returns true if it is certainly new, and false if it may be a
-    /// duplicate.
+    /// Records a member, which must be an integer element if it parses as one (see [`Elem::parse`]). Returns true if it
+    /// is certainly new, and false if it may be a duplicate.
     #[inline(always)]
     pub(super) fn insert(&mut self, member: Elem<'_>, seed: &HashSeed) -> bool {
         self.insert_hash(member.hash(seed))

@@ -54,7 +54,7 @@ pub enum HashRef<'a> {
     Packed(ForwardListpackRef<'a>),
     ListpackEx(ListpackExRef<'a>),
     Table(&'a TableHash),
-    /// A hash table that hides the fields that have expired at the given time.
+    /// A view of a `hashtable`-encoded hash that hides the fields that have expired at the given time.
     TableAt(&'a TableHash, Millis),
 }
 
@@ -66,8 +66,9 @@ impl Default for Hash {
 }
 
 impl Hash {
-    /// Creates a hash from alternating fields and values. Returns `None` if a field is duplicated; `known_unique` skips
-    /// that check for a packed result. Only the number of fields is checked against the limits, not their lengths.
+    /// Creates a hash from alternating fields and values. Returns `None` if a field is duplicated. If `known_unique` is
+    /// set and the hash stays a listpack, that check is skipped. Only the number of fields is checked against the
+    /// limits, not their lengths.
     pub(crate) fn from_pairs(mut pairs: ForwardListpack, known_unique: bool, limits: &Limits) -> Option<Hash> {
         let fields = pairs.len() / 2;
         if fields > limits.hash_max_listpack_entries || pairs.as_ref().byte_len() > PACK_MAX {
@@ -177,9 +178,11 @@ impl Hash {
         }
     }
 
-    /// Sets the same expire time on many fields in one pass. Returns false, without changing anything, if that is not
-    /// faster than setting them individually. `decide` is called for each field in order with its current expire time,
-    /// or with `None` if the field does not exist, and returns whether to set it.
+    /// Sets the expire time `at` on many fields in one scan of the hash. Returns false, without changing anything, if
+    /// setting them individually would be as fast.
+    ///
+    /// `decide` is called for each field in order, and returns whether that field gets the new time. It receives the
+    /// field's current expire time, or `None` if the field does not exist.
     pub(crate) fn try_set_expires_batched<'f>(
         &mut self,
         fields: &[&'f [u8]],
@@ -228,7 +231,7 @@ impl Hash {
         }
     }
 
-    /// Stores the firing time and id of the hash's record in the timing wheel, for `HashRef::wheel_record`. Does
+    /// Stores the firing time and id of the timing wheel record that triggers active expiry of this hash's fields. Does
     /// nothing if the hash has no storage for field TTLs.
     pub(crate) fn set_wheel_record(&mut self, record: Option<(Millis, u16)>) {
         match self {
@@ -435,7 +438,7 @@ impl<'a> HashRef<'a> {
         self.expire_at(field).is_some_and(|at| at <= now)
     }
 
-    /// Returns the firing time and id of the hash's record in the database's timing wheel.
+    /// Returns the firing time and id of the timing wheel record that triggers active expiry of this hash's fields.
     pub(crate) fn wheel_record(self) -> Option<(Millis, u16)> {
         match self {
             HashRef::Packed(_) => None,

@@ -32,7 +32,7 @@ pub use sparse::{Run, runs};
 pub const HEADER: usize = 16;
 pub(crate) const REGISTERS: usize = 1 << INDEX_BITS;
 pub(crate) const DENSE_LEN: usize = HEADER + REGISTERS / 4 * 3;
-/// The largest value that a dense register can hold. No hash produces it.
+/// The largest value that a 6-bit dense register can hold. Adding elements never produces a value this large.
 pub(crate) const REGISTER_MAX: u8 = 63;
 
 const INDEX_BITS: u32 = 14;
@@ -116,7 +116,8 @@ pub(crate) fn raise(hll: &mut Vec<u8>, index: usize, value: u8, sparse_max: usiz
     raise_from(hll, &mut from, index, value, sparse_max)
 }
 
-/// Like [`raise`], but resumes the sparse search at `from`. For updates in ascending register order.
+/// Like [`raise`], but in the sparse encoding the search for the register starts at `from`. Intended for updates in
+/// ascending register order.
 fn raise_from(
     hll: &mut Vec<u8>,
     from: &mut sparse::RunPos,
@@ -198,7 +199,7 @@ pub(crate) fn merge(registers: &mut Registers, hll: &[u8]) -> Result<(), Corrupt
     }
     sparse::for_each_run(hll, |at, run| {
         let values = &mut registers[at..at + run.len];
-        // Most runs are zeros and can be skipped.
+        // Skip runs of zero registers, which are the most common and do not change the maximum.
         if run.value > 0 {
             values.iter_mut().for_each(|register| *register = (*register).max(run.value));
         }
@@ -217,8 +218,8 @@ pub fn store(hll: &mut Vec<u8>, registers: &Registers, force_dense: bool, sparse
     Ok(())
 }
 
-/// Updates only the registers that are higher in `registers`. There are usually few, because most registers are zero in
-/// both.
+/// Sets each register of `hll` to its value in `registers` if that is higher. Usually few change, because most
+/// registers are zero in both.
 fn raise_all(hll: &mut Vec<u8>, registers: &Registers, sparse_max: usize) -> Result<(), Corrupt> {
     const CHUNK_LEN: usize = 64;
     let mut own = [0; REGISTERS];

@@ -16,7 +16,7 @@ use crate::ds::pack::{ForwardListpack, ForwardListpackRef};
 pub use crate::ds::quicklist::{End, Removed};
 use crate::ds::quicklist::{NodeLimits, PackRun, Quicklist};
 
-/// The maximum size of a packed list in bytes.
+/// The maximum size in bytes of a list that is stored as a single listpack instead of a quicklist.
 const PACKED_BYTES: usize = 512;
 /// The size in bytes at which a quicklist is converted back to a packed list. It is well below `PACKED_BYTES`, so that
 /// alternating pushes and pops do not convert every time.
@@ -317,7 +317,8 @@ impl<'a> ListRef<'a> {
         }
     }
 
-    /// Returns the list's node limits, or for a packed list the limits it would get as a quicklist.
+    /// Returns the limits of the list's quicklist nodes. For a list that is still a single listpack, returns the limits
+    /// that it would get on conversion.
     pub(crate) fn node_limits(self, limits: &Limits) -> NodeLimits {
         match self {
             ListRef::Quick(list) => list.limits(),

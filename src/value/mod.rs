@@ -133,7 +133,7 @@ impl Value {
         std::mem::size_of::<Value>() + self.as_ref().memory()
     }
 
-    /// Returns the arena bytes left unused by removed members.
+    /// Returns the number of bytes that removed members have left unused in the collection's arena.
     #[inline]
     pub(crate) fn spare_bytes(&self) -> usize {
         match self {

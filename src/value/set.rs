@@ -25,10 +25,11 @@ use crate::ds::element::{Elem, encoded_len};
 use crate::ds::intset::{Intset, IntsetRef};
 use crate::ds::pack::{self, ForwardListpack, ForwardListpackRef};
 
-/// The minimum number of remaining members for a batched insert. For fewer, a linear search per member is faster.
+/// The minimum number of members left to insert for `insert_all` to deduplicate them as a batch. For fewer, a linear
+/// search per member is faster.
 const MIN_BATCH: usize = 8;
-/// The maximum number of members collected in a temporary `DistinctMembers`. A larger set becomes a hash table, which
-/// removes duplicates itself.
+/// The maximum number of members to deduplicate in a temporary `DistinctMembers` table. A larger set becomes a hash
+/// table, which removes duplicates itself.
 pub(crate) const MAX_BATCH: usize = 1024;
 /// The maximum size of an intset regardless of the configured limit, as in Redis 7.0.
 const INTS_MAX: usize = 1 << 30;
@@ -173,8 +174,8 @@ impl Set {
         added
     }
 
-    /// Adds a batch of `batch_len` members in linear time, where searching the listpack for each would be quadratic.
-    /// `capacity` is the size that the set may reach soon. Returns the number of new members.
+    /// Adds a batch of `batch_len` members in linear time; searching the listpack for each would be quadratic.
+    /// `capacity` is the expected size of the set after all batches. Returns the number of new members.
     fn insert_batch<'a>(
         &mut self,
         members: impl Iterator<Item = &'a [u8]>,
@@ -189,7 +190,7 @@ impl Set {
         let all = distinct.into_members();
         let added = all.len() - before;
         if added > 0 {
-            // If most of this batch were duplicates, the rest probably are too, so do not presize for them.
+            // If most of this batch were duplicates, the remaining input probably is too, so reserve no space for it.
             *self = Set::from_strings(&all, if 2 * added >= batch_len { capacity } else { all.len() }, limits);
         }
         added
@@ -290,7 +291,7 @@ impl Set {
             Set::Table(dict) => {
                 let member = dict.random(rng)?.0;
                 let result = take(Elem::Str(member));
-                // `member` borrows the record that is about to be freed, so copy it first.
+                // `member` points into hash table memory that the removal frees, so copy it first.
                 let mut small = [0; 64];
                 match small.get_mut(..member.len()) {
                     Some(copy) => {
@@ -402,8 +403,8 @@ impl<'a> SetRef<'a> {
     pub(crate) fn sample(self, count: usize, rng: &mut Rng) -> Vec<Elem<'a>> {
         let len = self.len();
         match self {
-            // For a small fraction of the set, draw until enough are distinct. Otherwise a partial shuffle of all
-            // members is faster.
+            // To sample a small fraction of the set, draw random members until `count` are distinct. For a larger
+            // fraction, a partial shuffle of all members is faster.
             SetRef::Table(dict) if count <= len / 3 => {
                 let mut members = Vec::new();
                 let mut drawn = BTreeSet::new();
@@ -416,7 +417,7 @@ impl<'a> SetRef<'a> {
                 }
                 members
             }
-            // Shuffle positions, because skipping a member is cheaper than decoding it.
+            // Shuffle listpack positions rather than members, so that only the chosen members are decoded.
             SetRef::Packed(pack) => {
                 let mut positions = pack.positions();
                 keep_random(&mut positions, count, rng);

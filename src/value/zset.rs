@@ -203,8 +203,8 @@ impl Zset {
     }
 }
 
-/// A builder for bulk-loading a sorted set. While members arrive in order, they are appended to the listpack without a
-/// search.
+/// A builder for bulk-loading a sorted set. As long as members arrive in sorted order, they are appended to the
+/// listpack without a search.
 pub struct ZsetBuilder {
     zset: Zset,
     seen: DupFilter,

@@ -45,7 +45,7 @@ fn rfr_selects_masters_replicas_or_both() {
     let (master, mut replica) = (nodes[0].client().call(&["CLUSTER", "MYID"]).text(), nodes[3].client());
     assert_eq!(replica.call(&["CLUSTER", "MEET", "127.0.0.1", &nodes[0].port.to_string()]), status("OK"));
     wait_until("the new node to become a replica", || replica.call(&["CLUSTER", "REPLICATE", &master]) == status("OK"));
-    // The replica gets load only once the other nodes know its role, and it answers only once it has synced.
+    // Wait until all nodes know the replica, so that the benchmark finds it, and until the replica has synced.
     let knows = |node: &Server| node.client().call(&["CLUSTER", "NODES"]).text().contains(&format!("slave {master}"));
     wait_until("all to know the replica", || nodes.iter().all(knows));
     wait_until("the data", || replica.call(&["INFO", "replication"]).text().contains("master_link_status:up"));

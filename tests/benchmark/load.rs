@@ -8,7 +8,7 @@ use std::path::Path;
 fn each_test_sends_the_requested_number_of_commands() {
     let server = Server::start();
     let mut client = server.client();
-    // The harness may have sent PING while it waited for the start.
+    // Reset the statistics, because the test harness may have sent PING while it waited for the server to start.
     client.call(&["CONFIG", "RESETSTAT"]);
     let out = run_ok(server.port, "-n 300 -c 7 -r 100 -q");
     assert_eq!(out.lines().filter(|line| line.contains("requests per second")).count(), 22, "{out}");
@@ -42,7 +42,7 @@ fn command_sequence_is_sent_in_order() {
     let out = run_ok(server.port, "-n 700 -P 5 --json -- multi ; 5 incr a ; exec");
     assert!(out.contains("\"test\":\"multi ; 5 incr a ; exec\",\"requests\":700,"), "{out}");
     assert_eq!((client.call(&["GET", "a"]), calls(&mut client, "exec")), (bulk("500"), 100));
-    // Each repetition of the sequence gets new numbers.
+    // Each repetition of the command sequence gets a new value for `__rand_1st__`.
     run_ok(server.port, "-n 600 -r 1000 --sequential set key:__rand_1st__ x ; rpush list __rand_1st__ ; ping");
     assert_eq!(
         (client.call(&["LLEN", "list"]), client.call(&["EXISTS", "key:000000000199"])),
@@ -81,7 +81,7 @@ fn rand_int_is_replaced_and_seed_is_reproducible() {
     }
     let lists = ["one", "two"].map(|list| client.call(&["LRANGE", list, "0", "-1"]));
     assert!(lists[0] == lists[1] && lists[0].list()[0] != lists[0].list()[1], "{lists:?}");
-    // With `--sequential`, each number is used exactly once across all threads.
+    // With `--sequential`, each key number is used exactly once across all threads.
     client.call(&["FLUSHALL"]);
     run_ok(server.port, "-r 5000 --sequential -n 5000 --threads 3 -P 4 -q set key:__rand_int__ __data__");
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(5000));
@@ -184,7 +184,7 @@ fn rps_duration_and_warmup_are_honored() {
     let server = Server::start();
     let mut client = server.client();
     let out = run_ok(server.port, "--rps 1000 -n 200 --json incr a");
-    // The first request is due at once, the last one 199 ms later.
+    // At the requested rate, the first request is sent at once and the last one 199 ms later.
     assert!(number(&out, "requests") == 200.0 && number(&out, "seconds") >= 0.19, "{out}");
     let out = run_ok(server.port, "--duration 0.2 --json incr b");
     let sent: f64 = client.call(&["GET", "b"]).text().parse().unwrap();
@@ -202,10 +202,10 @@ fn vs_alternates_between_two_servers() {
     assert!(out.starts_with(&names), "{out}");
     for name in ["SET ", "LPUSH ", "LRANGE_100 "] {
         let row = out.lines().find(|line| line.starts_with(name)).unwrap();
-        // Both ratios are there: the servers are local, so their processor time is known.
+        // The row compares both speed and CPU time. CPU time is known because the servers are local.
         assert_eq!(row.matches('[').count(), 2, "{out}");
     }
-    // Nine measured pairs and one warm-up pair, with 100 requests per run.
+    // Each server gets nine measured runs and one warm-up run, with 100 requests per run.
     assert_eq!([one, two].map(|server| calls(&mut server.client(), "set")), [1000, 1000]);
 }
 

@@ -87,7 +87,7 @@ fn help_lists_every_redis_benchmark_flag() {
 #[test]
 fn progress_line_is_shown_except_with_csv() {
     let server = Server::start();
-    // Long enough for the first progress line, which appears after 250 ms.
+    // Run long enough for the first progress line, which appears after 250 ms.
     let out = run_ok(server.port, "--duration 0.6 --rps 500 -q get key");
     let running = out.split('\r').find(|part| part.contains("rps=")).unwrap();
     assert_eq!(shape(running), "get key: rps=N (overall: N) avg_msec=N (overall: N)");

@@ -42,14 +42,14 @@ pub fn resp() -> Vec<Vec<u8>> {
     streams.iter().flat_map(|stream| [0, 1, 3].map(|flags| [&[flags, 7], &stream[..]].concat())).collect()
 }
 
-/// Returns a bus message. The target fills in the length field.
+/// Builds a cluster bus message. The fuzz target fills in the length field.
 fn bus_message(kind: u8, gossip_count: u8, extension_count: u8, body: &[u8]) -> Vec<u8> {
     let mut header = vec![0; 2256];
     header[..4].copy_from_slice(b"RCmb");
     (header[9], header[13], header[15], header[2215], header[2253]) = (1, kind, gossip_count, extension_count, 4);
     header[40..80].copy_from_slice(IDS[0].as_bytes());
     header[2168..2177].copy_from_slice(b"192.0.2.1");
-    // The lease fields of the header, with their CRC-16.
+    // Fill in Redstart's extension of the bus header, which carries the write lease fields, and its CRC-16.
     header[2216..2219].copy_from_slice(b"RS\x15");
     let checksum = crc16::State::<crc16::XMODEM>::calculate(&header[2216..2239]);
     header[2239..2241].copy_from_slice(&checksum.to_be_bytes());

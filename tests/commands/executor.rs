@@ -19,7 +19,7 @@ use redstart::resp::{Argv, Proto, ReplyBuf};
 
 use crate::reply;
 
-/// Initial clock value of each block.
+/// The time at which the simulated clock starts in each block of a transcript file.
 const START: Millis = Millis(1000);
 const EXPIRE_BUDGET: usize = 100;
 
@@ -31,7 +31,7 @@ pub struct Executor {
     commands: BTreeMap<&'static str, &'static DataCommand>,
 }
 
-/// The reply and effects of a step, as transcript lines.
+/// The reply and side effects of one transcript step, formatted as transcript lines.
 #[derive(Default)]
 pub struct Outcome {
     pub reply: Vec<String>,
@@ -147,7 +147,8 @@ fn all_effects() -> Effects {
     Effects { mask, ..Effects::default() }
 }
 
-/// Renders the effects as transcript lines: propagated commands, then keyspace events, then the blocking request.
+/// Renders a command's side effects as transcript lines: propagated commands, then keyspace events, then its request to
+/// block the client, if any.
 fn effect_lines(fx: &Effects) -> Vec<String> {
     let mut lines = Vec::new();
     for op in fx.ops.iter() {

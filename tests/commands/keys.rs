@@ -41,7 +41,8 @@ const REQUESTS: &[&str] = &[
 /// Key names, most of which are also option names of some command.
 const NAMES: &[&str] = &["store", "STOREDIST", "count", "streams", "GROUP", "noack", "limit", "get", "by", "1", "a"];
 
-/// Commands that populate every key before the request. `None` leaves the keyspace empty.
+/// Command templates that each create the key `K`. One is run for every key name before the tested request. `None`
+/// leaves the keyspace empty.
 const CONTENTS: &[Option<&str>] =
     &[None, Some("geoadd K 1 1 1"), Some("rpush K 1"), Some("sadd K 1"), Some("xgroup create K g 0 mkstream")];
 
@@ -61,7 +62,8 @@ fn request(template: &str, rng: &mut Rng) -> Vec<String> {
     words.into_iter().map(|word| if word == "K" { NAMES[rng.index(NAMES.len())] } else { word }.to_owned()).collect()
 }
 
-/// Runs a request. Returns the keys that it missed and the keys that it modified, or `None` if it failed.
+/// Runs a request. Returns the keys that it looked up without finding them and the keys that it modified, or `None` if
+/// it failed.
 fn run(ks: &mut Keyspace, argv: &Argv) -> Option<[BTreeSet<Vec<u8>>; 2]> {
     let mask = EffectMask { touched: true, events: Class(u16::MAX), ..EffectMask::default() };
     let (mut fx, mut reply) = (Effects { mask, ..Effects::default() }, ReplyBuf::new(Proto::Resp2));

@@ -186,7 +186,7 @@ const NEWER_OPTIONS: &[&[u8]] = &[b"KEEPREF", b"DELREF", b"ACKED", b"ONE", b"DIF
 
 /// Write commands that have no template in `REQUESTS`.
 const EXCLUDED_COMMANDS: &[&str] = &[
-    // These need a DUMP payload.
+    // These commands need a DUMP payload as an argument.
     "restore",
     "restore-asking",
     // Changes only the encoding of a value, not its content.

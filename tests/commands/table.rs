@@ -117,7 +117,7 @@ fn sequence(mut rest: &str) -> (usize, bool, &str) {
             }
             Some(_) => {
                 let end = rest.find([' ', '[', ']', '<', '>', '|']).unwrap_or(rest.len());
-                // A token attached to a closing bracket annotates the group and is not an argument.
+                // Text directly after a closing bracket is an annotation of the bracketed group, not an argument.
                 min_count += usize::from(!rest.starts_with([':', ')', '@', '#', '!']));
                 rest = &rest[end..];
             }

@@ -16,18 +16,19 @@ pub enum Action {
 
 #[derive(Debug)]
 pub struct Step {
-    /// Line number of the step in the file. `text` holds the line itself.
+    /// The line number of the step in the transcript file. The `text` field holds the line itself.
     pub line: usize,
     pub text: String,
     pub action: Action,
-    /// Expected reply lines, which start with `<`. `effects` holds those that start with `~`.
+    /// The expected reply lines, which start with `<`. The `effects` field holds the expected side effect lines, which
+    /// start with `~`.
     pub reply: Vec<String>,
     pub effects: Vec<String>,
 }
 
 #[derive(Debug, Default)]
 pub struct Block {
-    /// True if the effects of every step are compared.
+    /// True if the side effects of every step in this block, such as propagated commands, are compared too.
     pub effects: bool,
     pub resp3: bool,
     pub steps: Vec<Step>,
@@ -90,7 +91,7 @@ fn add_outcome_line(block: &mut Block, line: &str) -> Option<()> {
     Some(())
 }
 
-/// Returns `text` with the outcome lines of each step replaced by those in `outcomes`.
+/// Returns the transcript `text` with each step's expected reply and effect lines replaced by those in `outcomes`.
 pub fn with_outcomes(text: &str, outcomes: &BTreeMap<usize, Vec<String>>) -> String {
     let mut out = String::new();
     for (i, line) in text.lines().enumerate() {

@@ -116,7 +116,7 @@ fn stream(entries: u64, limits: &Limits) -> Stream {
     stream
 }
 
-/// Returns bodies in encodings that the reader accepts but the writer does not produce.
+/// Returns DUMP payloads, without footers, in encodings that the RDB reader accepts but the writer does not produce.
 fn old_bodies() -> Vec<Vec<u8>> {
     let elements: Vec<Vec<u8>> = (0..30).map(element).collect();
     let elements: Vec<&[u8]> = elements.iter().map(Vec::as_slice).collect();
@@ -204,8 +204,8 @@ fn zipmap(elements: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// Returns a stream body of RDB type `code`: one node with two entries, and one group whose consumer has one pending
-/// entry.
+/// Returns the DUMP payload, without footer, of a stream of RDB type `code`: one node with two entries, and one group
+/// whose consumer has one pending entry.
 fn old_stream(code: u8) -> Vec<u8> {
     let mut node = Vec::<&[u8]>::new();
     node.extend([&b"2"[..], b"0", b"1", b"field", b"0"]);
@@ -229,8 +229,8 @@ fn old_stream(code: u8) -> Vec<u8> {
     out
 }
 
-/// Returns complete RDB files: those in tests/data/rdb, and a generated one with a key for each body shorter than 2000
-/// bytes.
+/// Returns complete RDB files: those in tests/data/rdb, and a generated one with a key for each serialized value in
+/// `bodies` that is shorter than 2000 bytes.
 pub fn files(bodies: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data/rdb");
     let mut paths: Vec<PathBuf> =

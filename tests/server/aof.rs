@@ -46,8 +46,8 @@ fn startup_removes_orphaned_checksum_files() {
     assert!(server.dir.join(&checksum_path(1)).exists() && server.dir.join("appendonlydir/mine.sum").exists());
 }
 
-/// Redis 8.6 writes XADD to the AOF with the entry's producer (IDMP), and does so even for an XADD that it has
-/// discarded as a duplicate.
+/// Redis 8.6 writes XADD to the AOF with its idempotency option (IDMP), even for an XADD that it has discarded as a
+/// duplicate. Loading must discard the duplicate too.
 #[test]
 fn idempotent_xadd_in_an_aof_is_loaded_once() {
     let dir = TempDir::new();
@@ -103,7 +103,7 @@ fn bgrewriteaof_moves_the_aof_to_a_new_dir() {
     wait_until("the AOF in the new directory to be loaded", || moved.log().contains(READY));
     assert_eq!(get_keys(moved.client()), [bulk("1"), bulk("1"), bulk("1")]);
     drop(moved);
-    // The old directory is complete too, because both directories share the same INCR file.
+    // The AOF in the old directory has all the data too, because both directories share the same INCR file.
     let old = start(dir, ON);
     assert_eq!(get_keys(old.client()), [bulk("1"), bulk("1"), bulk("1")]);
 }
@@ -213,7 +213,7 @@ fn checksums_detect_bit_flips() {
     for i in 0..20 {
         client.call(&["SET", &format!("key:{i}"), &format!("value {i}")]);
     }
-    // Checksums are written by cron or at shutdown.
+    // Stop the server cleanly, because AOF checksums are written only by cron or at shutdown.
     let mut server = server;
     server.stop();
     let dir = server.into_dir();
@@ -288,8 +288,8 @@ int fdatasync(int fd) { count(); return syscall(SYS_fdatasync, fd); }
 int rename(const char *from, const char *to) { count(); return syscall(SYS_rename, from, to); }
 "#;
 
-/// Kills the server at each step of creating its first AOF from an RDB. Until a complete AOF exists, the RDB must be
-/// loaded, even if keys were added to it before the next attempt.
+/// Kills the server at each step of creating its first AOF from an RDB file. Until a complete AOF exists, a restart
+/// must load the RDB file, even if that file has gained keys since the interrupted attempt.
 #[test]
 fn rdb_stays_authoritative_wherever_aof_bootstrap_is_killed() {
     let server = start(TempDir::new(), "save \"\"\n");
@@ -378,7 +378,7 @@ fn two_servers_cannot_share_an_aof() {
     assert_eq!(refused.code, Some(1));
     assert!(refused.output.contains("Another running instance writes"), "{}", refused.output);
     assert!(refused.output.contains("appendfilename"), "{}", refused.output);
-    // With different AOF names, both servers may use the same RDB file, because each loads its AOF and not the RDB.
+    // If their AOF file names differ, two servers may share an RDB file, because each loads its own AOF at startup.
     let config = format!("dir {dir_path}\nsave 3600 1\nappendonly yes\nappendfilename other.aof\n");
     assert_eq!(start(other, &config).client().call(&["PING"]), status("PONG"));
     assert_eq!(server.client().call(&["CONFIG", "SET", "save", "3600 1"]), status("OK"));
@@ -415,7 +415,7 @@ fn promoted_replica_persists_new_writes_in_its_aof() {
     }
 }
 
-/// Expiry entries of deleted keys must not accumulate while the AOF is loading.
+/// The expiry index must not accumulate entries for deleted keys while the AOF is loading.
 #[test]
 fn aof_loading_retains_no_memory_for_deleted_keys() {
     let dir = TempDir::new();
@@ -427,7 +427,7 @@ fn aof_loading_retains_no_memory_for_deleted_keys() {
     let server = start(dir, &format!("{ON}loading-process-events-interval-bytes 65536\n"));
     let mut client = server.client();
     let peak: u64 = client.info("used_memory_peak").parse().unwrap();
-    // Retaining all expiry entries would take 650,000 bytes, on top of about 1 MB for reading the file.
+    // Keeping the deleted keys in the expiry index would add 650,000 bytes to the roughly 1 MB needed to read the AOF.
     assert!(peak < 1_700_000, "{peak}");
 }
 

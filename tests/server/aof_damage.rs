@@ -52,8 +52,8 @@ fn keys(client: &mut Client) -> BTreeSet<String> {
     client.call(&["KEYS", "*"]).list().iter().map(Reply::text).collect()
 }
 
-/// A prepared AOF. `ends` has the end offset of each execution unit in the last INCR file, and the keys that exist at
-/// that point.
+/// An AOF prepared for truncation tests. For each command or transaction in the last INCR file, `ends` has its end
+/// offset and the keys that exist at that point.
 struct PreparedAof {
     dir: TempDir,
     ends: Vec<(usize, BTreeSet<String>)>,
@@ -97,7 +97,7 @@ fn truncation_at_any_byte_keeps_exactly_the_complete_commands() {
     let step = if is_exhaustive() { 1 } else { (bytes.len() - ends[0].0) / 12 };
     for cut in (ends[0].0..bytes.len()).step_by(step) {
         let (end, expected) = ends.iter().rfind(|(end, _)| *end <= cut).unwrap();
-        // A file that ends with a complete command is valid, with or without checksums.
+        // An AOF that ends with a complete command is valid, with or without a checksum file.
         for has_checksums in [true, false] {
             restore(&dir, &whole);
             if !has_checksums {
@@ -147,8 +147,8 @@ fn aof_modified_by_another_server_is_not_treated_as_corrupt() {
     let others: String = (0..40).map(|n| command(&format!("other:{n}"))).collect();
     let config = format!("{ON}aof-load-truncated no\n");
     let mut expected_warnings = 0;
-    // The cases: truncated and appended to, as Redis 7.0.15 does after a partial write; recreated under the same name;
-    // truncated after a complete command.
+    // Three ways to modify the INCR file: truncate it and append, as Redis 7.0.15 does after a partial write; recreate
+    // it under the same name; truncate it after a complete command.
     for (kept, added) in [(*cut, others.as_bytes()), (0, others.as_bytes()), (*cut, b"")] {
         restore(&dir, &before);
         write_backdated(path, &[&aof[..kept], added].concat());
@@ -250,7 +250,7 @@ fn bit_flips_in_base_and_incr_files_never_corrupt_data_silently() {
             let (path, bytes) = find(&whole, end).clone();
             let (mut detected, mut harmless, mut silent) = (0, 0, 0);
             for n in 0..flips / 4 {
-                // Spread the flips over the file and over the bit positions.
+                // Spread the bit flips over the file and over the bit positions within a byte.
                 let (at, bit) = (n * bytes.len() / (flips / 4), n * 5 % 8);
                 let mut flipped = bytes.clone();
                 flipped[at] ^= 1 << bit;

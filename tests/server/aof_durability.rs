@@ -26,8 +26,8 @@ fn pipeline(client: &mut Client, requests: &[&[&str]]) -> Vec<Reply> {
 
 /// Starts a server with fault injection, controlled by files in its directory.
 ///
-/// While `refuse` exists, fsync fails (only for directories if the file is not empty). While `back` exists, the wall
-/// clock is set back.
+/// While a file named `refuse` exists, fsync fails. If that file is not empty, only the fsync of directories fails.
+/// While a file named `back` exists, the wall clock is set back.
 fn start_with_faults(config: &str) -> Option<Server> {
     let dir = TempDir::new();
     let library = shim(&dir)?;
@@ -92,7 +92,7 @@ fn aof_moves_to_another_filesystem_only_after_the_rewrite_completes() {
         client.call(&["SET", "meanwhile", "2"]);
         (server, client)
     };
-    // Kill the server during the move: the old directory must still have all data.
+    // Kill the server while it moves the AOF to a new `dir`. The old directory must still have all data.
     drop(start_move("30000000"));
     let server = disk.start_with(&log, &options);
     assert_eq!(Client::connect(server.port).call(&["EXISTS", "before", "meanwhile"]), Reply::Int(2));
@@ -127,7 +127,7 @@ fn fsync_failure_fails_the_writer_but_not_a_client_that_only_published() {
     reader.call(&["SET", "key", "value"]);
     assert_eq!(reader.call(&["PUBLISH", "channel", "message"]), Reply::Int(0));
     fs::write(server.dir().join("refuse"), "").unwrap();
-    // Stop the server so that it handles both commands in the same event loop iteration.
+    // Suspend the server so that it handles both commands in the same event loop iteration when it resumes.
     server.signal(Signal::SIGSTOP);
     reader.send(&["GET", "key"]);
     writer.send(&["SET", "other", "1"]);
@@ -252,7 +252,7 @@ fn write_that_hit_a_full_disk_is_stored_only_in_the_rewritten_base() {
     disk.run("head -c 40000 /dev/zero > room; cat /dev/zero > full 2> /dev/null; rm room");
     let refused = client.call(&["RPUSH", "list", &"x".repeat(100_000)]).text();
     assert!(refused.starts_with("MISCONF"), "{refused}");
-    // The server periodically retries the write, which briefly uses up the free space.
+    // Retry the rewrite, because the server's periodic retry of the failed AOF write briefly uses up the free space.
     wait_until("a rewrite to find enough disk space", || {
         assert_eq!(client.call(&["BGREWRITEAOF"]), status("Background append only file rewriting started"));
         wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "0");
@@ -399,7 +399,7 @@ fn aof_files_without_a_manifest_are_loaded_or_left_untouched() {
     assert_eq!(refused.code, Some(1));
     assert!(refused.output.contains("file names in the AOF directory are ambiguous"), "{}", refused.output);
     assert_eq!(all(), before);
-    // Enabling the AOF in the same directory must not overwrite these files either.
+    // Enabling the AOF with CONFIG SET must not overwrite the ambiguously named AOF files either.
     let server = start(dir, OFF);
     let mut client = server.client();
     client.call(&["CONFIG", "SET", "appendonly", "yes"]);
@@ -423,7 +423,7 @@ fn rdb_saved_after_appendonly_no_supersedes_the_aof() {
     wait_until("the snapshot", || {
         server.dir().join("dump.rdb").exists() && client.info("rdb_bgsave_in_progress") == "0"
     });
-    // The RDB also supersedes the AOF after an intermediate restart with the AOF disabled.
+    // The newer RDB file must still be loaded instead of the AOF after an extra restart with the AOF disabled.
     let server = start(kill(server), OFF);
     let mut client = server.client();
     assert_eq!(client.call(&["EXISTS", "a", "b"]), Reply::Int(2));
@@ -434,7 +434,7 @@ fn rdb_saved_after_appendonly_no_supersedes_the_aof() {
     let server = start(kill(server), ON);
     assert_eq!(server.client().call(&["EXISTS", "a", "b", "c"]), Reply::Int(3), "the keys must be in the AOF by now");
 
-    // An RDB that does not derive from the AOF must not supersede it.
+    // An RDB file whose data did not come from this AOF must not be loaded instead of the AOF.
     let dir = kill(server);
     fs::remove_file(dir.join("dump.rdb")).unwrap();
     let server = start(dir, OFF);
@@ -476,7 +476,7 @@ fn rdb_supersedes_a_reenabled_aof_until_the_aof_has_a_base() {
     assert_eq!(server.client().call(&["MGET", "a", "b"]), Reply::Array(vec![bulk("2"), bulk("1")]));
 }
 
-/// After a failed move, the AOF stays in the old directory and the move can be retried.
+/// If moving the AOF to a new `dir` fails, the AOF stays in the old directory and the move can be retried.
 #[test]
 fn aof_move_can_be_retried_after_the_target_ran_out_of_space() {
     let dir = TempDir::new();
@@ -518,7 +518,8 @@ fn cancelled_bgsave_does_not_supersede_the_aof() {
     assert_eq!(server.client().call(&["EXISTS", "a", "b"]), Reply::Int(2));
 }
 
-/// Simulates another server appending to the AOF, as Redis 7.0.15 does because it ignores the `#newer-snapshot` marker.
+/// Simulates Redis 7.0.15 appending to an AOF that Redstart has marked as older than the RDB file. Redis ignores that
+/// `#newer-snapshot` marker.
 #[test]
 fn aof_appended_to_after_the_rdb_was_saved_takes_precedence() {
     let server = start(TempDir::new(), ON);
@@ -550,7 +551,8 @@ fn shutdown_completes_an_aof_move_to_a_new_dir() {
     assert_eq!(moved.client().call(&["EXISTS", "a"]), Reply::Int(1));
 }
 
-/// A blocked client has no reply yet that a failed fsync could invalidate.
+/// A failed fsync turns unsent replies to writes into errors. A blocked client has no reply yet, so it must get no
+/// error.
 #[test]
 fn blocked_client_gets_no_error_from_an_fsync_failure() {
     let Some(server) = start_with_faults(&format!("{ON}appendfsync always\n")) else { return };
@@ -562,7 +564,8 @@ fn blocked_client_gets_no_error_from_an_fsync_failure() {
     assert_eq!(client.call(&["ECHO", "a"]), bulk("a"));
 }
 
-/// A moved AOF is in both directories until the next rewrite. A server started in one must not write to the other.
+/// After the AOF is moved to a new `dir`, it exists in both directories until the next rewrite. A server started in one
+/// directory must not write to the AOF in the other.
 #[test]
 fn old_and_new_aof_directories_are_independent_after_a_move() {
     let server = start(TempDir::new(), &format!("{ON}enable-protected-configs yes\n"));

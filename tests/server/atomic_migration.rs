@@ -14,7 +14,7 @@ const CONFIG: &str = "save \"\"\nenable-debug-command yes\nrepl-diskless-sync-de
 const REDIS_HEADER: &[u8] = b"REDIS0014";
 const VALKEY_HEADER: &[u8] = b"VALKEY080";
 
-/// Payloads of version 14 with a zero checksum: a string, a set, and a hash with a field TTL.
+/// DUMP payloads of RDB version 14 with a zero checksum: a string, a set, and a hash with a field TTL.
 const PAYLOADS: [(&str, &[u8]); 3] = [
     ("{a}string", b"\x00\x01v"),
     ("{a}set", b"\x14\n\n\x00\x00\x00\x01\x00\x81a\x02\xff"),
@@ -25,7 +25,7 @@ const PAYLOADS: [(&str, &[u8]); 3] = [
 struct Master {
     stream: TcpStream,
     offset: usize,
-    /// The cluster bus port of both masters. It never replies.
+    /// Listens on the cluster bus port that both masters announce, and never replies.
     _bus: TcpListener,
 }
 
@@ -86,7 +86,7 @@ impl Master {
         self.offset += bytes.len();
     }
 
-    /// Sends commands, and waits until the replica has run them without an error.
+    /// Sends commands on the replication stream, and waits until the replica has run them without an error.
     #[track_caller]
     fn run(&mut self, replica: &mut Client, lines: &[&str]) {
         for line in lines {

@@ -64,7 +64,7 @@ fn config_set_dir_and_bgsave_leave_the_aof_in_place() {
 #[test]
 fn config_set_dir_does_not_redirect_a_rewrite_in_progress() {
     let (server, mut client, backup) = server_and_directory();
-    // Send both commands in one write, so that the server handles them before it reaps the child.
+    // Send both commands in one write, so that the server handles both before it reaps the AOF rewrite child.
     client.send_raw(format!("BGREWRITEAOF\r\nCONFIG SET dir {}\r\n", backup.display()).as_bytes());
     assert_eq!([client.reply(), client.reply()][1], status("OK"));
     wait_for_children(&mut client);
@@ -170,7 +170,7 @@ fn a_small_full_sync_with_an_aof_causes_no_loading_errors() {
     let mut client = replica.client();
     client.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
     wait_until("the full sync", || {
-        // Many requests for each poll, so that some arrive while the dataset is loaded.
+        // Send many requests per poll, so that some arrive while the replica is loading the master's dataset.
         let replies: Vec<Reply> = (0..500).map(|_| client.call(&["GET", "synced"])).collect();
         assert_eq!(replies.iter().find(|reply| matches!(reply, Reply::Error(_))), None);
         replies.last() != Some(&Reply::Nil)
@@ -214,7 +214,7 @@ fn a_base_that_is_a_hard_link_to_the_snapshot_is_rewritten_at_startup() {
 
 #[test]
 fn startup_removes_only_unfinished_files_with_a_temporary_name() {
-    // The numbers in the file names are above the largest possible process id, so they never match a running process.
+    // The numbers in these file names exceed the largest possible process id, so they never match a running process.
     let config = format!("{ON}dbfilename temp-20240130.rdb\n");
     let server = start(TempDir::new(), &config);
     server.client().call(&["SET", "key", "value"]);
@@ -239,7 +239,7 @@ fn startup_removes_only_unfinished_files_with_a_temporary_name() {
 
 const INCR: &str = "appendonlydir/appendonly.aof.1.incr.aof";
 
-/// Returns the directory of a server that ran these commands and stopped, with complete checksums.
+/// Returns the directory of a server that ran these commands and stopped. Its AOF checksum file is complete.
 fn dir_after_commands(commands: &[&[&str]]) -> TempDir {
     let mut server = start(TempDir::new(), ON);
     commands.iter().for_each(|command| _ = server.client().call(command));
@@ -247,7 +247,8 @@ fn dir_after_commands(commands: &[&[&str]]) -> TempDir {
     server.into_dir()
 }
 
-/// Replaces a file as `tar` or `rsync -a` does, so that it is older than the checksum file.
+/// Replaces a file as `tar` or `rsync -a` does, so that its modification time is older than that of the AOF checksum
+/// file.
 fn restore(path: &Path, bytes: &str) {
     fs::write(path, bytes).unwrap();
     fs::File::options().write(true).open(path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();

@@ -157,12 +157,13 @@ fn blocked_xreadgroup_claim_is_served_by_an_idle_pending_entry() {
     client.call(&["XREADGROUP", "GROUP", "g", "other", "STREAMS", "s", ">"]);
     let claim = ["XREADGROUP", "GROUP", "g", "me", "BLOCK", "0", "CLAIM", "200", "STREAMS", "s", ">"];
     block_client(&mut client, &mut worker, &claim);
-    // No write occurs here: the entry's idle time alone unblocks the client.
+    // No write occurs here: the blocked XREADGROUP CLAIM is served just because the pending entry has been idle long
+    // enough.
     assert!(matches!(worker.reply(), Reply::Array(streams) if streams.len() == 1));
     let owned = client.call(&["XPENDING", "s", "g", "-", "+", "10", "me"]);
     assert!(matches!(owned, Reply::Array(entries) if entries.len() == 1));
 
-    // CLIENT PAUSE delays the claim, and the BLOCK timeout still applies.
+    // CLIENT PAUSE delays a blocked XREADGROUP CLAIM, and the BLOCK timeout still applies.
     block_client(&mut client, &mut worker, &claim);
     client.call(&["CLIENT", "PAUSE", "100000", "WRITE"]);
     client.call(&["DEBUG", "SLEEP", "0.25"]);

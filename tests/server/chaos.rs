@@ -26,7 +26,7 @@ const FIRST: usize = 1;
 const SECOND: usize = 2;
 const CHAINED: usize = 3;
 const NAMES: [&str; 4] = ["master", "first", "second", "chained"];
-/// The node that each replica replicates from.
+/// For each node, the index of the node that it replicates from.
 const UPSTREAM: [usize; 4] = [MASTER, MASTER, MASTER, FIRST];
 
 const WRITERS: usize = 3;
@@ -40,7 +40,7 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Default)]
 struct SharedState {
     ports: [AtomicU16; 4],
-    /// Incremented before a node is terminated, and again when it has restarted.
+    /// A counter per node, incremented before the node is terminated and again when it has restarted.
     generations: [AtomicU64; 4],
     stop: AtomicBool,
 }
@@ -77,7 +77,7 @@ fn verify_wait(shared: &SharedState, key: &str, counter: &mut u64, mut rng: Rng)
                 continue;
             }
             match found {
-                // A replica that is loading or does not reply is inconclusive.
+                // If the replica is loading or does not reply, it is unknown whether it has the write.
                 None | Some(Reply::Error(_)) => {}
                 Some(Reply::Bulk(bytes)) if String::from_utf8_lossy(&bytes).parse::<u64>().unwrap() >= *counter => {
                     has += 1
@@ -131,7 +131,7 @@ struct Topology {
     undo: Vec<(Instant, Undo)>,
     stopped: [bool; 4],
     faults: BTreeMap<String, u64>,
-    /// Number of full syncs per node that the injected faults justify.
+    /// For each node, the number of full syncs that the injected faults can explain. Any more fail the test.
     allowed_full_syncs: [u64; 4],
 }
 
@@ -178,8 +178,8 @@ impl Topology {
         self.nodes[node].as_ref().expect("a node is absent only during its restart")
     }
 
-    /// Publishes a node's port to the clients and proxies. Port 0 marks the node as down, so that they do not connect
-    /// to its old port, which another process may reuse.
+    /// Publishes a node's port to the clients and proxies. Port 0 marks the node as down, so that clients and proxies
+    /// do not connect to its old port, which another process may reuse.
     fn publish_port(&self, node: usize, port: u16) {
         self.shared.ports[node].store(port, Ordering::SeqCst);
         (1..4)
@@ -240,11 +240,12 @@ impl Topology {
         let server = start(dir, &self.configs[node]);
         let port = server.port;
         self.nodes[node] = Some(server);
-        // Increment the generation first: a client that sees the new port must know that the node has restarted and may
-        // have lost writes that it acknowledged.
+        // Increment the node's restart counter before publishing its port: a client that sees the new port must know
+        // that the node has restarted and may have lost acknowledged writes.
         self.shared.generations[node].fetch_add(1, Ordering::SeqCst);
         self.publish_port(node, port);
-        // The node's data may predate its master's backlog, and its own replication stream starts afresh.
+        // Allow one more full sync for the node and its replicas: the node's data may predate its master's backlog, and
+        // its own replication stream starts afresh.
         (1..4).filter(|n| *n == node || UPSTREAM[*n] == node).for_each(|n| self.allowed_full_syncs[n] += 1);
     }
 
@@ -420,7 +421,7 @@ fn resumes_with_partial_resync(topology: &mut Topology, workload: &mut Workload,
     let more = if termination == Termination::Graceful { [2, 2, 2] } else { [1, 1, 1] };
     let mut all_partial = true;
     for (node, (fulls, partials)) in (1..4).zip(before) {
-        // The return value reports these full syncs, so exclude them from the final check.
+        // The return value already reports these full syncs, so the final check of the full sync count must allow them.
         topology.allowed_full_syncs[node] += topology.full_syncs(node) - fulls;
         all_partial &= topology.full_syncs(node) == fulls && topology.partial_syncs(node) >= partials + more[node - 1];
     }

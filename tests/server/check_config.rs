@@ -4,7 +4,8 @@ use std::net::TcpListener;
 
 use crate::harness::{ExitInfo, Server, TempDir, cluster_ports, free_port, run, status};
 
-/// Checks a new file in an empty directory. `lines` override its free port.
+/// Runs `--check-config` on a new configuration file in an empty directory. The file sets a free port, which `lines`
+/// may override.
 fn check(lines: &str) -> ExitInfo {
     let dir = TempDir::new();
     let file = dir.write("new.conf", &format!("bind 127.0.0.1\nport {}\n{lines}\n", free_port()));
@@ -36,7 +37,7 @@ fn check_config_reports_ports_and_files_of_another_server() {
     assert_result(&check(&format!("dir {dir}\nappendonly yes")), 1, "Change 'appendfilename appendonly.aof'");
     let second_instance = format!("port {port}\ndir {dir}\ndbfilename second.rdb");
     assert_result(&check(&second_instance), 1, &format!("error: Port {port} {holder}"));
-    // A server starts with each of these files.
+    // A server could start with each of these configurations, so `--check-config` exits with 0.
     assert_result(&check(&format!("pidfile {dir}/redis.pid")), 0, "warning: The PID file");
     assert_result(&check(&format!("dir {dir}\nfile-lock no")), 0, ": usable");
     assert_result(&check(&format!("port {port}\nbind 127.0.0.2")), 0, ": usable");
@@ -69,8 +70,8 @@ fn check_config_passes_the_file_of_a_running_server_also_when_edited_or_copied()
     for config in ["", "save \"\"\n", "appendonly yes\nrequirepass 0123456789abcdef\npidfile redis.pid\n"] {
         let server = started(config);
         let (text, other_dir) = (server.dir.read("redis.conf"), TempDir::new());
-        // Configuration management tools validate a temporary copy of a running server's file, so its port being in use
-        // is not an error.
+        // Configuration management tools validate a temporary copy of a running server's configuration file. It is
+        // therefore not an error that the port is in use.
         assert_result(&check(&text), 0, "note: Port");
         for edit in [String::new(), format!("port {}", free_port()), format!("dir {}", other_dir.path().display())] {
             server.dir.write("redis.conf", &format!("{text}{edit}\n"));

@@ -31,7 +31,7 @@ fn start_with_slow_save(save_points: &str) -> (Server, Client) {
 fn child_crash_keeps_the_pid_file_of_the_server() {
     let (server, mut client) = start_with_slow_save("\"\"");
     let child = save_slowly(&server, &mut client);
-    // Once the temporary file exists, the child has installed its own signal handlers.
+    // Once the temporary RDB file exists, the BGSAVE child has installed its own signal handlers.
     wait_until("the child writes", || {
         std::fs::read_dir(server.dir().path())
             .unwrap()
@@ -45,7 +45,7 @@ fn child_crash_keeps_the_pid_file_of_the_server() {
     assert_eq!(server.dir().read("server.pid").trim(), server.pid().to_string());
 }
 
-/// With the same score as the server, the OOM killer would choose the server instead of the child, because the server
+/// If the BGSAVE child had the same OOM score adjustment as the server, the OOM killer would choose the server, which
 /// has more memory.
 #[test]
 fn child_raises_its_oom_score() {
@@ -62,7 +62,7 @@ fn child_raises_its_oom_score() {
     wait_until("the hint", || server.log().contains("signal 9. Unless it was sent manually, the kernel's OOM killer"));
 }
 
-/// Writes are rejected after a failed save, so the retry must not wait for the next save point.
+/// The server rejects writes after a failed BGSAVE, so it must retry without waiting for the next save point.
 #[test]
 fn failed_bgsave_is_retried() {
     let (server, mut client) = start_with_slow_save("3600 1");

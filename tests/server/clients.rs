@@ -164,7 +164,7 @@ fn tracking_redirect_sends_invalidations_to_a_resp2_subscriber() {
     let keys = Reply::Array(vec![bulk("u:1"), bulk("u:2")]);
     let message = listener.reply();
     let expected = Reply::Array(vec![bulk("message"), bulk("__redis__:invalidate"), keys]);
-    // Both keys are in one message, unless the server received the three commands in two reads.
+    // One invalidation message names both keys, unless the server received the three commands in two reads.
     assert!(message == expected || message.list()[2].list().len() == 1, "{message:?}");
     assert_eq!(reader.call(&["CLIENT", "GETREDIR"]), Reply::Int(listener_id.parse().unwrap()));
 }
@@ -302,7 +302,7 @@ fn client_list_and_kill_apply_filters() {
     assert_eq!(admin.call(&["CLIENT", "KILL", "NAME", "other", "NOT-DB", "2"]), Reply::Int(1));
 }
 
-/// The master does not have to exist, because REDIRECT only reports its address.
+/// The master does not have to exist, because the REDIRECT error only reports the master's address.
 #[test]
 fn replica_redirects_only_clients_with_capa_redirect() {
     let server = Server::start();

@@ -65,7 +65,7 @@ impl ClusterClient {
     }
 }
 
-/// The outcome of the writes of a `Load`.
+/// The outcome of the writes of a background writer (`Load`).
 #[derive(Default)]
 struct WriteResults {
     /// Writes that were acknowledged with OK.
@@ -184,7 +184,7 @@ fn failover_works_in_a_mixed_cluster_with_redis() {
     assert_fails_over_in_time(&mut cluster, 1, 4);
 }
 
-/// Covers the cluster bus, replication and MIGRATE, each in both directions.
+/// Covers the cluster bus, replication and MIGRATE, each from Redis to Redstart and from Redstart to Redis.
 #[test]
 fn mixed_cluster_with_redis_works_over_tls() {
     let Some(redis) = redis7_binary("redis-server") else { return };
@@ -201,7 +201,8 @@ fn mixed_cluster_with_redis_works_over_tls() {
     }
 }
 
-/// One node is Redis 7.0.15, which needs its own CLUSTER FORGET.
+/// One node is Redis 7.0.15, which does not learn of a CLUSTER FORGET from other nodes and must be sent the command
+/// directly.
 #[test]
 fn cluster_forget_propagates_to_all_nodes() {
     let older = redis7_binary("redis-server");
@@ -217,7 +218,8 @@ fn cluster_forget_propagates_to_all_nodes() {
     wait_until("the other nodes to forget the node", || !cluster.0[..3].iter().any(knows));
     std::thread::sleep(2 * NODE_TIMEOUT);
     assert!(!cluster.0[..3].iter().any(knows));
-    // Tools send CLUSTER FORGET to each node in turn, so it must still succeed here.
+    // Tools send CLUSTER FORGET to each node in turn, so it must succeed even on a node that has already forgotten the
+    // id.
     cluster.0[0].call_ok(&["CLUSTER", "FORGET", &gone]);
     assert_eq!(
         cluster.0[0].call(&["CLUSTER", "FORGET", &"0".repeat(40)]),
@@ -242,7 +244,8 @@ fn cluster_failover_swaps_roles_in_all_three_modes() {
         wait_until("the roles to change", || replica.is_master() && old.is_replica_of(replica));
         load.wait_for_progress();
         let written = load.stop();
-        // Only a plain CLUSTER FAILOVER waits for the replica to catch up with the master.
+        // CLUSTER FAILOVER waits for the replica to catch up only without FORCE or TAKEOVER. With them, only replicated
+        // writes must survive.
         let kept = if command.len() == 2 { &written.acknowledged } else { &written.replicated };
         assert_keys_exist(&cluster, &tag, kept);
         cluster.wait_until_healthy();
@@ -266,7 +269,7 @@ fn cluster_failover_never_promotes_the_data_of_a_previous_shard() {
     wait_until("the key to be there", || client.call(&["GET", &key]) == Some(bulk("there")));
 }
 
-/// Three of the four nodes are voters, regardless of which nodes are masters.
+/// Three of the four nodes vote in failover elections, regardless of which nodes are masters.
 #[test]
 fn failover_replaces_both_masters_of_a_two_master_cluster_in_sequence() {
     let mut cluster = Cluster::form(vec![binary(); 4], 2);
@@ -288,7 +291,8 @@ fn failover_replaces_both_masters_of_a_two_master_cluster_in_sequence() {
     }
 }
 
-/// Rolling switch from Redis to Redstart and back. While any node runs Redis, only the masters vote.
+/// Replaces Redis with Redstart one node at a time, and then switches back. While any node runs Redis, only the masters
+/// vote.
 #[test]
 fn two_master_cluster_switches_from_redis_and_back_node_by_node() {
     let Some(redis) = redis7_binary("redis-server") else { return };
@@ -404,7 +408,8 @@ fn busy_master_keeps_its_role_and_its_clients() {
     assert_eq!(busy.call(&["EVAL", script, "1", &key]), Reply::Int(2));
     assert_eq!(client.call(&["SET", &key, "3"]), status("OK"));
     assert!(master.is_master());
-    // DEBUG SLEEP blocks everything, so the master's last confirmation by a majority becomes stale.
+    // DEBUG SLEEP also blocks the cluster bus, so for most of a node timeout no majority of the voters confirms that
+    // this node is still the master.
     let sleep_seconds = (NODE_TIMEOUT * 7 / 10).as_secs_f64().to_string();
     busy.send(&["DEBUG", "SLEEP", &sleep_seconds]);
     client.send(&["SET", &key, "4"]);
@@ -569,14 +574,14 @@ fn node_keeps_its_identity_unless_nodes_conf_is_removed() {
         started.unwrap_or_else(|(_, exited)| panic!("the node did not start: {}", exited.output))
     };
     let id = |server: &Server| server.client().call(&["CLUSTER", "MYID"]).text();
-    // The incarnation in the voter state file must not change. With a new one, a node that had become a voter would no
-    // longer count as one.
+    // The first line of the voter state file holds the node's random incarnation number, which must not change. With a
+    // new number, a node that had become a voter would no longer count as one.
     let incarnation = |server: &Server| server.dir().read("nodes.conf.voters").lines().next().map(str::to_owned);
     let mut server = start(TempDir::new());
     let (own, first) = (id(&server), incarnation(&server));
     assert!(first.is_some());
     assert_eq!(server.client().call(&["CLUSTER", "ADDSLOTS", "1"]), status("OK"));
-    // Simulate a file that was truncated by a full disk or a power failure.
+    // Simulate a nodes.conf that was truncated by a full disk or a power failure.
     for kept in [40, 0] {
         server.stop();
         let dir = server.into_dir();
@@ -585,7 +590,7 @@ fn node_keeps_its_identity_unless_nodes_conf_is_removed() {
         server = start(dir);
         assert_eq!((id(&server), incarnation(&server)), (own.clone(), first.clone()), "{kept} bytes kept");
     }
-    // A typo in the file fails the startup and is reported with its line number.
+    // A typo in nodes.conf fails the startup and is reported with its line number.
     server.stop();
     let dir = server.into_dir();
     let text = dir.read("nodes.conf");

@@ -11,7 +11,7 @@ use crate::nodes::{Cluster, NODE_TIMEOUT, Node};
 
 const MACHINES: [&str; 4] = ["10.9.0.1", "10.9.0.2", "10.9.0.3", "10.9.0.4"];
 
-/// Roles: two masters and their replicas. The voters are both masters and the first replica.
+/// Indexes of the roles: two masters and their replicas. Both masters and the first replica vote in failover elections.
 const M1: usize = 0;
 const M2: usize = 1;
 const S1: usize = 2;
@@ -24,7 +24,7 @@ enum Outcome {
     MasterKept,
     /// The replica accepts writes and the old master does not.
     FailedOver,
-    /// No node accepts writes until a lost node returns.
+    /// No node accepts writes for these slots until a failed node returns.
     Unavailable,
 }
 use Outcome::{FailedOver, MasterKept, Unavailable};
@@ -60,7 +60,7 @@ const SCENARIOS: &[(Fault, [Outcome; 2])] = &[
     (Suspend(M1), [FailedOver, MasterKept]),
 ];
 
-/// Returns the sorted voters in the view of `node`, or an empty list while the voter configuration is changing.
+/// Returns the sorted voters as `node` sees them, or an empty list while the set of voters is changing.
 fn voters_at(node: &Node) -> Vec<String> {
     let reply = node.call(&["CLUSTER", "VOTERS"]);
     let mut voters: Vec<String> = reply.list()[5].list().iter().map(Reply::text).collect();
@@ -94,7 +94,8 @@ impl Fixture {
         node.is_up() && node.call(&["SET", &self.keys[shard], "x"]) == status("OK")
     }
 
-    /// Waits until the cluster is healthy, determines the current roles, and restores the standard voter configuration.
+    /// Waits until the cluster is healthy, determines the current roles, and makes both masters and the first replica
+    /// the voters again.
     #[track_caller]
     fn prepare(&mut self) {
         self.cluster.wait_until_healthy();
@@ -120,7 +121,8 @@ impl Fixture {
         wait_until("both masters and the first replica to be the voters", || {
             let is_right = !poll_until(NODE_TIMEOUT / 2, is_unstable);
             if !is_right {
-                // This fails if the node is not a voter, or while another change is in progress.
+                // Ignore the reply: CLUSTER VOTERS fails if the node is not a voter, or while another voter change is
+                // in progress.
                 _ = self.node(M1).call(&["CLUSTER", "VOTERS", &ids[0], &ids[1], &ids[2]]);
             }
             is_right

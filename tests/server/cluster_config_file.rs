@@ -56,7 +56,8 @@ fn an_edit_while_the_node_is_stopped_is_applied_or_kept() {
     assert!(server.dir().read("nodes.conf").contains("0-10000"));
     assert!(!server.dir().join("nodes.conf.edited").exists());
 
-    // Without a final newline a mistake looks like a truncated file, and the node falls back to the previous version.
+    // Without a final newline, a nodes.conf with a typo looks truncated, so the node falls back to the file's previous
+    // version.
     let server = restart(server, |text| text.replace("myself,master", "myself,mister").trim_end().to_owned());
     assert!(server.dir().read("nodes.conf.damaged").contains("mister"));
     assert!(server.log().contains("nodes.conf.damaged"), "{}", server.log());

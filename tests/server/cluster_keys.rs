@@ -49,7 +49,7 @@ fn is_up(client: &mut Client) -> bool {
     client.call(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok")
 }
 
-/// Returns true once the node redirects [`SLOT`]. Until then the reply may be a value or nil.
+/// Returns true once the node replies with a redirection for [`SLOT`]. Until then the reply may be a value or nil.
 fn redirects(client: &mut Client) -> bool {
     matches!(client.call(&["GET", "{b}:1"]), Reply::Error(text) if text.starts_with("MOVED 3300 "))
 }
@@ -117,7 +117,7 @@ fn keys_of_a_lost_slot_are_deleted_even_if_the_slot_returns() {
     }
     wait_until("the keys are gone", || here.call(&["DBSIZE"]) == Reply::Int(1));
     assert_eq!(loser.server.log().matches("Deleting 50000 keys of slots that another node now owns: 3300").count(), 2);
-    // The deletions were propagated to the AOF.
+    // Reload the AOF, to check that the deletions of the slot's keys were written to it.
     here.call(&["DEBUG", "LOADAOF"]);
     assert_eq!((here.call(&["DBSIZE"]), here.call(&["GET", "a"]).text()), (Reply::Int(1), "stays".to_owned()));
 }
@@ -164,7 +164,7 @@ fn slot_stats_reports_cpu_and_network_usage() {
         assert_eq!(names, ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"][..names.len()]);
         entry.list().iter().skip(1).step_by(2).map(number).collect()
     };
-    // Returns the key count and the bytes in and out. The CPU time varies, so it is not compared.
+    // Returns a slot's key count and network bytes in and out. The CPU time varies, so it is not compared.
     let costs = |client: &mut Client, key: &str| {
         let slot = slot_of(client, key);
         let found = slot_stats(client, &slot);
@@ -178,7 +178,7 @@ fn slot_stats_reports_cpu_and_network_usage() {
     client.call(&["SET", "key", "value"]);
     client.call(&["EXEC"]);
     assert_eq!(costs(&mut client, "key"), (1, 33, 5));
-    // Commands that a script calls are not counted in addition to the script.
+    // The slot statistics count the script, but not also the commands that it calls.
     let script = ["EVAL", "for i = 1, 100000 do redis.call('GET', KEYS[1]) end return 1", "1", "key"];
     client.call(&script);
     let slot = slot_of(&mut client, "key");
@@ -186,7 +186,7 @@ fn slot_stats_reports_cpu_and_network_usage() {
     let all: i64 = all.split(&['=', ','][..]).nth(3).unwrap().parse().unwrap();
     assert!(spent > 1000 && (spent - all).abs() <= 1 + all / 1000, "{spent} of {all}");
     client.call(&["CONFIG", "RESETSTAT"]);
-    // A blocking command is counted when it arrives, and its reply when the client is served.
+    // The slot statistics count a blocking command's bytes on arrival, and its reply's bytes when the client is served.
     let mut blocked = node.server.client();
     blocked.send(&["BLPOP", "FOO", "0"]);
     wait_until("the client to block", || client.info("blocked_clients") == "1");
@@ -241,7 +241,7 @@ fn enabling_cluster_mode_claims_the_slots_of_existing_keys() {
 fn bumpepoch_fails_if_nodes_conf_cannot_be_written() {
     let node = Node::with_all_slots("");
     let mut client = node.server.client();
-    // A directory at the path of the temporary file makes the write fail.
+    // Create a directory at the path of the temporary file, so that writing nodes.conf fails.
     let temp_path = node.server.dir().join(&format!("nodes.conf.tmp-{}", node.server.pid()));
     std::fs::create_dir(&temp_path).unwrap();
     let refusal = client.call(&["CLUSTER", "BUMPEPOCH"]).text();
@@ -263,7 +263,7 @@ fn admin_commands_fail_while_nodes_conf_cannot_be_written() {
         let refusal = client.call(&[&["CLUSTER"], *command].concat()).text();
         assert!(refusal.starts_with("ERR nodes.conf can't be written."), "{command:?}: {refusal}");
         assert!(!is_up(&mut client), "CLUSTER INFO must report the cluster as down");
-        // Let several cron ticks retry the write. The failure must be logged only once.
+        // Let several cron ticks retry writing nodes.conf. The failure must be logged only once.
         client.wait_server_ms(350);
         assert_eq!(times("Writing nodes.conf failed"), at + 1, "{}", node.server.log());
         std::fs::remove_dir(&temp_path).unwrap();

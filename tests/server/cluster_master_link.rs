@@ -1,5 +1,5 @@
-//! The replication link of a cluster node: it verifies the master's node id, and falls back to the node's own
-//! `requirepass`.
+//! The replication link of a cluster node: the replica verifies the master's node id, and authenticates with its own
+//! `requirepass` if `masterauth` is not set.
 
 use std::process::Command;
 

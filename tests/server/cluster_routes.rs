@@ -128,7 +128,8 @@ fn routing_considers_every_key_of_a_request() {
     }
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(1));
 
-    // Each command is checked when it is queued, and all are checked together at EXEC.
+    // A command's hash slot is checked when it is queued, and the slots of all queued commands are checked together at
+    // EXEC.
     client.call(&["MULTI"]);
     assert_eq!(client.call(&["GET", "{a}"]), moved);
     assert_eq!(client.call(&["EXEC"]), error(ABORTED));
@@ -336,7 +337,8 @@ fn topology_commands_work_while_loading() {
     assert!(matches!(replica.call(&["DBSIZE"]), Reply::Error(_)), "loading finished too early for the test");
 }
 
-/// If CLUSTER RESET were allowed, the dataset being loaded would be installed after the node has forgotten its master.
+/// If CLUSTER RESET were allowed during the load, the replica would forget its master and then still install that
+/// master's dataset.
 #[test]
 fn cluster_reset_is_rejected_during_async_loading() {
     let nodes = Nodes::start(true);
@@ -374,7 +376,7 @@ fn replication_uses_the_plain_port_when_only_the_bus_uses_tls() {
     wait_until("CLUSTER REPLICATE to succeed", || replica.call(&["CLUSTER", "REPLICATE", &id]) == status("OK"));
     wait_until("the link is up", || replica.info("master_link_status") == "up");
     assert_eq!(replica.info("master_port"), nodes[0].0.port.to_string());
-    // The link must also come up after a restart, although `nodes.conf` stores only one port per node.
+    // The replication link must also come up after a restart, although `nodes.conf` stores only one port per node.
     let (mut server, tls_port, bus) = nodes.pop().unwrap();
     assert_eq!(server.stop(), Some(0));
     let text = format!("{}tls-cluster yes\ncluster-enabled yes\ncluster-port {bus}\n", tls::tls_config(tls_port));
@@ -415,7 +417,8 @@ fn replica_redirects_reads_of_migrated_keys_as_its_master_does() {
     assert!(replica.call(&words("mget {b}gone {b}here")).text().starts_with("TRYAGAIN"));
     assert_eq!(replica.call(&words("set {b}gone 3")), nodes.redirect("MOVED", 3300, 0));
 
-    // A shard channel does not count as a missing key, and a replica accepts SPUBLISH without READONLY.
+    // During slot migration a shard channel does not count as a missing key. A replica accepts SPUBLISH without
+    // READONLY.
     let transaction = |client: &mut Client, lines: &[&str]| {
         client.call(&["MULTI"]);
         lines.iter().for_each(|line| assert_eq!(client.call(&words(line)), status("QUEUED")));

@@ -42,7 +42,7 @@ fn config_set_keeps_the_old_values_if_one_cannot_be_applied() {
     let text = config_set_error("port", "Unable to listen on this port. Check server logs.");
     assert_eq!(set(&mut client, &["maxmemory", "1gb", "port", &port]), text);
     assert_eq!((client.config("port"), client.config("maxmemory")), (server.port.to_string(), "0".into()));
-    // This address is reserved for documentation, so no machine has it.
+    // The IP address used here is reserved for documentation, so no machine can bind to it.
     let text = config_set_error("bind", "Failed to bind to specified addresses.");
     assert_eq!(set(&mut client, &["bind", "192.0.2.1"]), text);
     assert_eq!(server.client().call(&["ECHO", "still here"]), bulk("still here"));
@@ -273,7 +273,7 @@ fn failed_config_rewrite_leaves_the_file_unchanged() {
     let mut client = server.client();
     let before = server.dir.read("redis.conf");
     client.call(&["CONFIG", "SET", "timeout", "6"]);
-    // A directory at the path of the temporary file makes the write fail.
+    // Create a directory at the path of the temporary file, so that CONFIG REWRITE fails.
     let temp_path = server.dir.join(&format!("redis.conf.{}.tmp", server.pid()));
     std::fs::create_dir(&temp_path).unwrap();
     assert_eq!(client.call(&["CONFIG", "REWRITE"]), error("ERR Rewriting config file: File exists"));

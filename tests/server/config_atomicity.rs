@@ -8,7 +8,8 @@ use std::net::TcpStream;
 
 use crate::harness::{Client, Reply, Server, bulk, status, wait_until};
 
-/// Candidate values. For every parameter that is not an enum, at least one is valid and differs from the current value.
+/// Values to try with CONFIG SET. For every parameter that is not an enum, at least one is valid and differs from the
+/// current value.
 const VALUES: &[&str] = &[
     "yes",
     "no",
@@ -73,7 +74,8 @@ fn state(server: &Server, client: &mut Client) -> Vec<(String, String)> {
     found
 }
 
-/// Starts a server with state that a briefly applied value could destroy: a second password, a slow log and a backlog.
+/// Starts a server with state that CONFIG SET could destroy by applying a value even briefly: a second password, a slow
+/// log and a replication backlog.
 fn server_with_state(text: &str) -> (Server, Client) {
     let server = Server::with_config(&format!(
         "save \"\"\nenable-protected-configs yes\nlogfile log\nslowlog-log-slower-than 0\nrepl-diskless-sync-delay 0\n{text}"

@@ -249,7 +249,7 @@ fn client_list_reports_traffic_and_command_counters() {
     ];
     let replies = "+OK\r\n+OK\r\n$300000\r\n\r\n".len() + value.len();
     assert_eq!(listed(&id), [2, received + requests.concat().len(), sent + replies, commands + 3]);
-    // A blocked command is not counted until it completes.
+    // The client's command count in CLIENT LIST does not include a blocked command until it completes.
     other.send(&["BLPOP", "q", "0"]);
     wait_until("the client to block", || listed(&id)[1] > received + requests.concat().len());
     assert_eq!(listed(&id)[3], commands + 3);
@@ -428,8 +428,8 @@ fn input_after_tcp_urgent_data_is_read_immediately() {
     let server = Server::with_config(DEBUG);
     let mut client = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    // Keep the server asleep until all bytes have arrived. A read stops at the TCP urgent mark, and no later readiness
-    // event then announces the bytes after it.
+    // Keep the server asleep until all bytes have arrived. Its read then stops at the TCP urgent byte, and the kernel
+    // sends no further readiness event for the bytes after it.
     let mut sleeper = server.client();
     sleeper.send(&["DEBUG", "SLEEP", "0.3"]);
     sleeper.wait_until_read();

@@ -40,7 +40,7 @@ pub struct Model {
     stream: Vec<(String, String)>,
     expire_times: BTreeMap<String, i64>,
     transaction: Vec<String>,
-    /// Acknowledgement time of each operation in this round.
+    /// The time at which each operation was acknowledged, since the server was last started.
     times: Vec<Instant>,
 }
 
@@ -161,12 +161,12 @@ impl Model {
         found
     }
 
-    /// If `found` equals this model after at most `operations` more operations, returns their number and the resulting
-    /// model.
+    /// Applies up to `operations` more operations to a copy of this model. If the copy then equals `found`, returns the
+    /// number of operations applied and the copy.
     pub fn reaches(&self, found: &Model, operations: usize) -> Option<(usize, Model)> {
         let mut model = Model { times: Vec::new(), ..self.clone() };
         let mut found = found.clone();
-        // Take the last match, so that an operation that changes nothing counts as applied.
+        // Use the last state that equals `found`, so that an operation that changes nothing counts as applied.
         let mut reached = None;
         for done in 0..=operations {
             found.next = model.next;
@@ -215,7 +215,8 @@ pub fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// Repeats `command`, so that a child is nearly always running, until `stop` is set or the connection fails.
+/// Repeats `command` until `stop` is set or the connection fails, so that a BGSAVE or AOF rewrite child is nearly
+/// always running.
 fn keep_saving(port: u16, command: &str, stop: &AtomicBool) {
     let mut client = Client::connect(port);
     while !stop.load(Ordering::Relaxed) && client.try_call(&[&[command]]).is_some() {
@@ -235,14 +236,13 @@ fn kill_under_load(server: &mut Server, models: &mut [Model], meanwhile: &str, r
         rng.sleep_up_to(Duration::from_millis(550));
         server.signal(Signal::SIGKILL);
         server.wait();
-        // Stop the writers explicitly, because one whose connection was established but never accepted could wait
-        // forever.
+        // Stop the writers explicitly. A writer whose connection the killed server never accepted could wait forever.
         stop.store(true, Ordering::Relaxed);
         writers.into_iter().map(|writer| writer.join().unwrap()).sum()
     })
 }
 
-/// Returns the number of children that started but did not finish, according to the log.
+/// Returns the number of BGSAVE and AOF rewrite children that started but did not finish, according to the log.
 fn unfinished_children(log: &str) -> usize {
     log.matches(" started by pid ").count() - log.matches(" terminated with ").count()
 }
@@ -266,7 +266,7 @@ fn acknowledged_writes_survive_kills_under_load() {
         let fsync = ["always", "everysec"][(round % 2) as usize];
         let meanwhile = ["", "BGREWRITEAOF", "BGSAVE"][(round / 2 % 3) as usize];
         let preamble = ["yes", "no"][(round / 6 % 2) as usize];
-        // A delay per key keeps the child running long enough for the kill to hit it in most rounds.
+        // A delay per saved key keeps the forked child running long enough that most kills happen while it runs.
         let delay = [0, 100, 1000][rng.below(3) as usize];
         let config = format!(
             "save \"\"\nappendonly yes\nappendfsync {fsync}\naof-use-rdb-preamble {preamble}\n\

@@ -61,7 +61,7 @@ fn cpulist_directives_set_thread_affinity() {
                 let read = |name: &str| std::fs::read_to_string(task.as_ref().unwrap().path().join(name)).unwrap();
                 (read("comm").trim().to_owned(), allowed(&read("status")))
             })
-            // jemalloc's background thread is not pinned.
+            // Skip jemalloc's background thread, which is not pinned to a CPU.
             .filter(|(name, _)| !name.starts_with("jemalloc"))
             .collect();
         found.sort();

@@ -60,7 +60,7 @@ fn sync_session_steps_through_a_script() {
     assert_eq!(call("c"), "<endsession>");
     assert_eq!(client.reply(), Reply::Array(vec![Reply::Int(1), Reply::Int(2)]));
     assert_eq!(client.read_until_closed(), b"");
-    // In SYNC mode, the script's writes are kept.
+    // In the debugger's SYNC mode, the script's writes are kept.
     assert_eq!(server.client().call(&["GET", "k"]), bulk("2"));
 }
 
@@ -77,12 +77,12 @@ fn forked_session_discards_its_writes_and_does_not_block_other_clients() {
     assert!(aborted.ends_with(", on @user_script:1."), "{aborted}");
     assert_eq!(client.read_until_closed(), b"");
     assert_eq!(other.call(&["GET", "k"]), Reply::Nil);
-    // The child must not remain as a zombie.
+    // The child that was forked for the debugging session must not remain as a zombie.
     let children = format!("/proc/{0}/task/{0}/children", server.pid());
     wait_until("the child to be reaped", || std::fs::read_to_string(&children).unwrap().trim().is_empty());
 }
 
-/// Redis 7.0.15 differs: its MIGRATE really moves the key in a forked session.
+/// Redis 7.0.15 differs: there, MIGRATE really moves the key even in a forked debugging session.
 #[test]
 fn forked_session_has_no_external_side_effects() {
     let (server, target) = (Server::with_config("save \"\"\nenable-debug-command yes\n"), Server::start());

@@ -43,8 +43,8 @@ fn active_defrag_empties_sparse_pages_while_clients_write() {
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(KEYS as i64 / 12));
 }
 
-/// Aggressive settings. A pass may start while members are still being removed, so the fragmentation left after it must
-/// trigger another pass.
+/// Aggressive active defragmentation settings. A defragmentation pass may start while the test is still removing
+/// members, so the thresholds are low enough for the remaining fragmentation to trigger another pass.
 const EAGER: &str = "activedefrag yes\nactive-defrag-ignore-bytes 100kb\nactive-defrag-cycle-min 60\n";
 
 /// The commands that add and remove a member of each large collection.
@@ -83,7 +83,8 @@ fn shrunken_large_collection_releases_its_pages() {
         let empty = info_number(&mut client, "used_memory");
         send_for_each(&mut client, 0..KEYS, |n| with_member(add, n));
         send_for_each(&mut client, (0..KEYS).filter(|n| n % 10 != 0), |n| with_member(&[remove, "k", ""], n));
-        // After MOVE, the value's unused space must be accounted to the other database, so that it is released there.
+        // After MOVE, the value's unused space must count for the new database, so that defragmentation releases it
+        // there.
         assert_eq!(client.call(&["MOVE", "k", "1"]), Reply::Int(1));
         client.call(&["SELECT", "1"]);
         let digest = client.call(&["DEBUG", "DIGEST"]);

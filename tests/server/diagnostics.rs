@@ -174,7 +174,8 @@ fn memory_command_reports_per_key_and_total_usage() {
 #[test]
 fn hash_field_ttls_add_at_most_50_percent_memory_to_small_hashes() {
     const HASHES: u64 = 5_000;
-    // Returns the bytes used per hash, including timing wheel entries, after HEXPIRE has run with each of `expiries`.
+    // Returns the bytes used per hash, including its expiry index entries, after HEXPIRE has run with each of
+    // `expiries`.
     let bytes = |expiries: &[&str]| {
         let server = Server::start();
         let mut client = server.client();
@@ -215,7 +216,7 @@ fn debug_skip_checksum_validation_lets_restore_accept_bad_checksum() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\n");
     let mut client = server.client();
     client.call(&["SET", "k", "v"]);
-    // A one-byte string in RDB version 9 with an invalid checksum.
+    // The DUMP payload of a one-byte string, in RDB version 9 and with an invalid checksum.
     let payload = "\0\u{1}v\t\0--------";
     let refused = error("ERR DUMP payload version or checksum are wrong");
     assert_eq!(client.call(&["RESTORE", "a", "0", payload]), refused);

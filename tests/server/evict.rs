@@ -76,8 +76,8 @@ fn every_policy_enforces_maxmemory_and_volatile_ones_spare_persistent_keys() {
         for i in 0..300 {
             client.call(&["SET", &format!("stays:{i}"), "x"]);
         }
-        // Wait for lazy freeing to finish. Otherwise that memory would count as used, and `limit_to` would set a higher
-        // limit.
+        // Wait for lazy freeing to finish. Memory not yet freed would count as used, and `limit_to` would set a higher
+        // `maxmemory`.
         wait_until("all is freed", || client.info("lazyfree_pending_objects") == "0");
         let limit = limit_to(&mut client, 3 << 20, policy);
         client.call(&["CONFIG", "RESETSTAT"]);
@@ -107,7 +107,7 @@ fn writes_fail_with_oom_when_no_key_is_evictable() {
             info_number(&mut client, "current_eviction_exceeded_time")
                 <= info_number(&mut client, "total_eviction_exceeded_time")
         );
-        // Queuing any command in a transaction takes memory, so even GET is rejected. DISCARD still works.
+        // Queuing any command in a transaction takes memory, so even GET is rejected with OOM. DISCARD still works.
         client.call(&["MULTI"]);
         assert_eq!(client.call(&["GET", "k0"]), error(OOM));
         assert_eq!(client.call(&["DISCARD"]), status("OK"));
@@ -207,8 +207,8 @@ fn expiry_index_bytes(client: &mut Client) -> i64 {
     }
 }
 
-/// A replica sees an expiry only as a DEL and runs no active expiry until it is promoted, but must still shrink its
-/// expiry index.
+/// A replica sees an expiry only as a DEL, and runs no active expiry until it is promoted. It must still shrink its
+/// index of keys with a TTL.
 #[test]
 fn expiry_index_shrinks_after_deletions_on_master_and_replica() {
     let (master, replica) = (Server::with_config("repl-diskless-sync-delay 0\n"), Server::start());
@@ -221,7 +221,8 @@ fn expiry_index_shrinks_after_deletions_on_master_and_replica() {
     client.call(&["SET", "last", "1", "EX", "1000"]);
     wait_until("the replica to catch up", || follower.call(&["DBSIZE"]) == Reply::Int(2));
     for client in [&mut client, &mut follower] {
-        // A few thousand stale entries do not trigger a sweep. All 30,000 would take 270,000 bytes.
+        // The expiry index may keep a few thousand entries of deleted keys. All 30,000 entries would take 270,000
+        // bytes.
         wait_until("the index is small again", || expiry_index_bytes(client) < 150_000);
     }
 }
@@ -268,7 +269,8 @@ fn script_may_write_once_memory_is_freed_after_config_resetstat() {
     client.call(&["SETRANGE", "large", "8000000", "x"]);
     client.call(&["CONFIG", "SET", "maxmemory", &limit]);
     assert_eq!(client.call(&["SET", "k", "v"]), error(OOM));
-    // No command may run between RESETSTAT and the script, so the key expires and a subscriber observes that.
+    // No command may run between RESETSTAT and the script. So free the memory by letting the key expire, and wait for
+    // that as a subscriber.
     let mut subscriber = server.client();
     client.call(&["CONFIG", "SET", "notify-keyspace-events", "Ex"]);
     subscriber.call(&["SUBSCRIBE", "__keyevent@0__:expired"]);

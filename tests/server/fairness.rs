@@ -37,7 +37,7 @@ fn endless_pipeline_does_not_starve_other_clients() {
     let server = Server::start();
     let mut greedy = TcpStream::connect(("127.0.0.1", server.port)).expect("the server listens");
     greedy.set_nonblocking(true).expect("a socket can be made non-blocking");
-    // Disable replies, so that only the server's read rate limits the greedy client.
+    // Disable replies, so that the client that floods the server is limited only by how fast the server reads.
     let mut pipeline = b"CLIENT REPLY OFF\r\n".to_vec();
     pipeline.extend(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n".repeat(5000));
     let mut patient = server.client();
@@ -127,7 +127,7 @@ fn key_expires_on_time_among_many_keys_with_long_ttls() {
     let event = listener.reply();
     let late = set.elapsed().saturating_sub(Duration::from_millis(500));
     assert_eq!(event.list()[2].text(), "short");
-    // The design target is 100 ms on a dedicated machine. Test machines are shared, so allow more.
+    // The target for an expiry event's delay is 100 ms on a dedicated machine. Test machines are shared, so allow more.
     assert!(late < Duration::from_millis(400), "the event came {late:?} after the expire time");
     assert_eq!(client.call(&["EXISTS", "short", "long:0:0"]), Reply::Int(1));
 }

@@ -9,7 +9,7 @@ use crate::harness::{Reply, Server, TempDir, bulk, status, wait_until};
 
 const CONFIG: &str = "save \"\"\n";
 
-/// Returns a directory with a snapshot of these records and no checksum.
+/// Returns a directory with an RDB file that consists of these records and has no checksum.
 fn with_snapshot(version: u32, records: &[&[u8]]) -> TempDir {
     let (directory, head) = (TempDir::new(), format!("REDIS{version:04}"));
     fs::write(directory.join("dump.rdb"), [head.as_bytes(), &records.concat(), b"\xff", &[0; 8]].concat()).unwrap();
@@ -26,7 +26,7 @@ fn listpack(count: u16, elements: &[&[u8]]) -> Vec<u8> {
     rdb_string(&[&(body.len() as u32 + 7).to_le_bytes()[..], &count.to_le_bytes(), &body, b"\xff"].concat())
 }
 
-/// Returns the record of the stream `s` with the entry 1-1, whose field `f` has this encoded value.
+/// Returns the RDB record of a stream `s` with one entry, 1-1. The entry's field `f` has the listpack-encoded `value`.
 fn stream(value: &[u8], stored_length: u8) -> Vec<u8> {
     let master_entry = b"\x01\x01\x00\x01\x01\x01\x81f\x02\x00\x01";
     let node = listpack(10, &[master_entry, b"\x02\x01\x00\x01\x00\x01", value, b"\x04\x01"]);

@@ -47,7 +47,8 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Returns how many bytes of the INCR file are durable: its size at the start of the last successful fsync.
+/// Returns how many bytes of the AOF's INCR file are durable: the file's size at the start of the last successful
+/// fsync.
 fn synced(log: &Path) -> usize {
     let text = fs::read(log).unwrap_or_default();
     let whole = text.rsplit(|&byte| byte == b'\n').nth(1).unwrap_or_default();
@@ -59,7 +60,7 @@ fn reads_and_writes_are_answered_only_after_the_fsync() {
     let Some(server) = start("always", "2") else { return };
     let incr_file = server.dir().join("appendonlydir/appendonly.aof.1.incr.aof");
     let log = server.dir().join("synced");
-    // Discard the sizes of other files that were fsynced during startup.
+    // Empty the fsync log, which so far lists the sizes of other files that were fsynced during startup.
     fs::write(&log, "").unwrap();
     let on_disk = |text: &str| {
         let size = synced(&log);

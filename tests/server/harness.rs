@@ -53,8 +53,8 @@ pub fn wait_until(what: &str, condition: impl FnMut() -> bool) {
     assert!(poll_until(TEST_TIMEOUT, condition), "timed out after {TEST_TIMEOUT:?} waiting for: {what}");
 }
 
-/// The kernel's state of one end of a loopback TCP connection. On a busy machine, events may reach one connection later
-/// than another.
+/// The kernel's state of one end of a loopback TCP connection. Tests need it because, on a busy machine, data may reach
+/// one connection later than another.
 pub struct SocketState {
     pub is_established: bool,
     /// Bytes that were sent but have not reached the peer.
@@ -354,11 +354,11 @@ impl Server {
 
     /// Returns true if the server logs to a `logfile` and replies to PING.
     ///
-    /// If it logs to stdout, only the ready line counts, because the first listener opens before the other listeners
-    /// and before the data is loaded.
+    /// A server that logs to stdout counts as ready only once it has logged that it is. A PING reply is weaker
+    /// evidence, because the first listener opens before the other listeners and before the data is loaded.
     fn is_ready_by_ping(&self, before: usize) -> bool {
-        // Check this before sending PING as well as afterwards, because a needless PING would show in the statistics
-        // that tests compare.
+        // Check the log destination before sending PING as well as afterwards, because a needless PING would show in
+        // the statistics that tests compare.
         let logs_to_stdout = || self.dir.read("stdout")[before..].contains("Redis is starting");
         if logs_to_stdout() {
             return false;

@@ -102,7 +102,7 @@ fn eventloop_duration_max_is_tracked_until_config_resetstat() {
     let longest = number(&mut client, "eventloop_duration_max");
     assert!((200_000..=number(&mut client, "eventloop_duration_sum")).contains(&longest), "{longest}");
     assert!(number(&mut client, "eventloop_duration_cmd_sum") >= 200_000);
-    // The reset also discards time spent earlier in the same event loop iteration.
+    // CONFIG RESETSTAT also discards time spent earlier in the same event loop iteration.
     client.send(&["DEBUG", "SLEEP", "0.2"]);
     client.send(&["CONFIG", "RESETSTAT"]);
     assert_eq!((client.reply(), client.reply()), (status("OK"), status("OK")));

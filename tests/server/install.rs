@@ -145,7 +145,8 @@ fn programs_and_config_can_be_installed_with_cp() {
     assert!(server.dir.join("var/dump.rdb").is_file());
 }
 
-/// Runs sample tests without Tcl, Redis, `unshare` or `ip`. Most of them need one of these and must skip cleanly.
+/// Runs a sample of the tests without access to Tcl, Redis, `unshare` or `ip`. Most of the sampled tests need one of
+/// these programs and must skip cleanly.
 #[test]
 fn tests_pass_without_external_programs() {
     let dir = TempDir::new();
@@ -229,7 +230,7 @@ fn rollback_guide_lists_every_directive_unknown_to_redis_7_0() {
     let reply = server.client().call(&["CONFIG", "GET", "*"]);
     let names: Vec<String> = reply.list().iter().step_by(2).map(|name| name.text()).collect();
     assert!(names.iter().any(|name| is_known(name)));
-    // The guide's `sed` command comments out every directive that starts with one of these prefixes.
+    // The rollback guide's `sed` command comments out every directive that starts with one of these prefixes.
     let lists = rollback_guide.lines().filter_map(|line| line.trim().strip_prefix("names="));
     let prefixes: Vec<&str> = lists.flat_map(|list| list.trim_matches(['\'', '"']).split('|')).collect();
     for name in names.iter().filter(|name| !is_known(name)) {

@@ -40,7 +40,7 @@ fn second_instance_cannot_use_the_data_files_of_the_first() {
     }
     assert_eq!(first.client().call(&["GET", "mine"]), bulk("1"));
     assert_eq!(first.stop(), Some(0));
-    // The lock is released when its process exits.
+    // The lock on the data files is released when the process that holds it exits.
     let dir = std::mem::replace(&mut first.dir, TempDir::new());
     let again = Server::in_dir(dir, "save 900 1\n");
     assert_eq!(again.client().call(&["GET", "mine"]), bulk("1"));
@@ -91,7 +91,7 @@ fn default_is_to_bind_all_addresses_in_protected_mode() {
     let mut client = server.client();
     assert_eq!(client.config("bind"), "* -::*");
     assert_eq!(client.config("protected-mode"), "yes");
-    // 0.0.0.0 in hexadecimal, the port, state 0A = listening.
+    // The socket's line in `/proc/net/tcp`: 0.0.0.0 in hexadecimal, the port, and state 0A (listening).
     let listening = format!(" 00000000:{:04X} 00000000:0000 0A ", server.port);
     assert!(std::fs::read_to_string("/proc/net/tcp").unwrap().contains(&listening));
 }
@@ -165,7 +165,7 @@ fn shutdown_releases_locks_and_ports_before_removing_the_pid_file() {
 
 #[test]
 fn startup_waits_for_a_file_lock() {
-    // The server waits only briefly for the lock, so a stalled test process may release it too late. Retry in that
+    // The server waits only briefly for the file lock, so a stalled test process may release it too late. Retry in that
     // case.
     wait_until("a server to start after waiting for the lock", || {
         let directory = TempDir::new();

@@ -177,7 +177,8 @@ fn large_and_small_replies_are_sent_in_one_write() {
             let before = writes(&mut client);
             client.send_raw(b"GET k\r\nTTL k\r\nGET k\r\nPING\r\n");
             assert!([(); 4].map(|()| client.reply()) == [bulk(&value), Reply::Int(-1), bulk(&value), status("PONG")]);
-            // Expect two writes: one for all four replies, and one for the reply to the INFO that read the counter.
+            // Expect two socket writes: one for all four replies, and one for the reply to the INFO that read the write
+            // count.
             writes(&mut client) - before == 2
         });
     }
@@ -219,8 +220,9 @@ fn slowlog_attributes_the_time_for_a_huge_reply_to_its_command() {
     assert!(log.list().iter().any(|entry| entry.list()[3].list()[0] == bulk("GET")), "{log:?}");
 }
 
-/// Flushing a zero-copy reply must not send the reply to an earlier write before that write is replicated. Otherwise a
-/// master that crashes after the GET would have acknowledged a write that no replica has received.
+/// Sending a zero-copy reply must not also send the reply to an earlier write command before that command is
+/// replicated. Otherwise a master that crashes after the GET would have acknowledged a write that no replica has
+/// received.
 #[test]
 fn zero_copy_reply_does_not_flush_a_write_ack_before_replication() {
     let master = Server::start();
@@ -235,16 +237,16 @@ fn zero_copy_reply_does_not_flush_a_write_ack_before_replication() {
     assert_eq!(sent(after), sent(before));
 }
 
-/// Zero-copy replies, unlike copied ones, are flushed before any command that is not a read. The test detects them by
-/// checking that the second INFO in the pipeline already counts their bytes.
+/// The server sends pending zero-copy replies, unlike copied ones, before it runs any command that is not a read. So if
+/// the replies were zero-copy, the second INFO in the pipeline already counts their bytes as sent.
 #[test]
 fn get_and_mget_send_large_values_without_copying() {
     let server = Server::start();
     let (mut client, value) = (server.client(), "x".repeat(150_000));
     client.call(&["SET", "k", &value]);
     for reader in ["GET k", "MGET k"] {
-        // Read the value twice, because a single large reply would be copied. The two replies are flushed only if the
-        // first is still a zero-copy reply after the reads in between.
+        // Read the value twice, because a single large reply would be copied. Both replies are sent before the second
+        // INFO only if the reads in between have left the first one a zero-copy reply.
         client.send_raw(format!("INFO\r\n{reader}\r\nTTL k\r\nGET other\r\n{reader}\r\nINFO\r\n").as_bytes());
         let [before, .., after] = [(); 6].map(|()| client.reply());
         assert!(field(&after, "total_net_output_bytes") > field(&before, "total_net_output_bytes"), "{reader}");
@@ -320,7 +322,7 @@ fn big_arguments_in_a_transaction_arrive_intact() {
     assert_eq!(client.call(&["DEBUG", "DIGEST"]), digest);
 }
 
-/// A temporary copy would be freed before any command could observe it, so this test checks the peak RSS.
+/// A temporary copy of the values would be freed before any command could observe it, so this test checks the peak RSS.
 #[test]
 fn mset_of_large_values_peaks_at_twice_their_size() {
     let value = "x".repeat(20 << 20);
@@ -405,7 +407,7 @@ fn multiple_big_arguments_behave_like_small_ones() {
     assert_eq!((client.call(&["DEBUG", "LOADAOF"]), client.call(&["DEBUG", "DIGEST"])), (status("OK"), digest));
 }
 
-/// Replaces `a` and `b` in a reply with `A` and `B`, and their combined length with `both`.
+/// Replaces the values `a` and `b` in a reply with the placeholders `A` and `B`, and their combined length with `both`.
 fn normalize_reply(reply: Reply, a: &str, b: &str) -> Reply {
     match reply {
         Reply::Array(list) => Reply::Array(list.into_iter().map(|reply| normalize_reply(reply, a, b)).collect()),
@@ -415,7 +417,7 @@ fn normalize_reply(reply: Reply, a: &str, b: &str) -> Reply {
     }
 }
 
-/// Consecutive large commands are read in one event loop iteration, but not while replies are pending.
+/// The server reads consecutive large commands in one event loop iteration, but stops reading while replies are unsent.
 #[test]
 fn pipelined_large_set_and_get_stay_within_the_output_buffer_limit() {
     let server = Server::with_config("client-output-buffer-limit normal 256kb 0 0\n");

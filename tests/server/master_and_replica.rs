@@ -27,8 +27,8 @@ fn slaveof_directive_works_and_a_mistyped_port_is_diagnosed() {
     wait_for_link(&mut replica.client());
     assert!(replica.log().contains("MASTER <-> REPLICA sync: Finished with success"));
 
-    // Nothing listens on port 6739, whose digits are a permutation of 6379. The replica must suggest 6379 without
-    // connecting to it, because that port was not configured.
+    // Port 6739 is a typo for 6379, and nothing listens on it. The replica must suggest 6379, but must not connect to
+    // that port, which was not configured.
     let host = "127.91.195.67";
     let default_port_listener = TcpListener::bind((host, 6379)).ok();
     let replica = Server::with_config(&format!("{NO_SAVE}replicaof {host} 6739\nmasterauth johnny\n"));

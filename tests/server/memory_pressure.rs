@@ -61,7 +61,7 @@ fn queued_commands_count_against_the_query_buffer_limit() {
     assert_eq!(server.client().info("client_query_buffer_limit_disconnections"), "2");
 }
 
-/// Writes a million keys that expire at once, in scripts that keep the event loop busy. Returns how many are left.
+/// Writes a million keys with a TTL of 1 ms, in scripts that keep the event loop busy. Returns how many are left.
 fn keys_left_after_batches(server: &Server) -> i64 {
     const BATCH: &str = "for i = 1, 10000 do redis.call('set', ARGV[1] .. ':' .. i, 'v', 'px', 1) end \
                          return redis.call('dbsize')";

@@ -16,7 +16,7 @@ pub const NODE_TIMEOUT: Duration = Duration::from_millis(1000);
 pub struct Node {
     pub program: PathBuf,
     pub host: &'static str,
-    /// The client port. Other nodes use `announced_port`, which differs only if the cluster uses TLS.
+    /// The client port. Other nodes use `announced_port`, which differs from `port` only if the cluster uses TLS.
     pub port: u16,
     pub announced_port: u16,
     /// Command line options that override the defaults.

@@ -168,7 +168,7 @@ fn bgsave_child_dies_with_server_and_restart_removes_temp_file() {
 #[track_caller]
 fn assert_rdb_rejected(dir: &TempDir, bytes: &[u8]) -> String {
     fs::write(dir.join("dump.rdb"), bytes).unwrap();
-    // Another process may have taken the previous port.
+    // Use a new port, because another process may have taken the one in redis.conf.
     let mut ended = run(dir, &["redis.conf", "--port", &free_port().to_string()]);
     while ended.output.contains("in use") {
         ended = run(dir, &["redis.conf", "--port", &free_port().to_string()]);
@@ -460,12 +460,12 @@ fn idle_memory_collapses_into_huge_pages_and_data_survives_fork() {
     let refused = || server.log().contains("Cannot collapse memory into huge pages");
     wait_until("memory is in huge pages", || client.info("mem_huge_pages") != "0" || refused());
     if refused() {
-        // The kernel cannot collapse huge pages. The rest of the test applies to regular pages too.
+        // This kernel cannot merge regular pages into huge pages. The rest of the test applies to regular pages too.
         assert_eq!(client.info("mem_huge_pages"), "0");
     } else {
         assert!(client.info("mem_huge_pages").parse::<u64>().unwrap() > 10 << 20);
     }
-    // Write keys while their pages are shared with the child.
+    // Write keys while their memory pages are shared with the BGSAVE child.
     assert_eq!(client.call(&["BGSAVE"]), status("Background saving started"));
     fill(&mut client, 0..5000, "other");
     wait_until("the end of the BGSAVE", || client.info("rdb_bgsave_in_progress") == "0");

@@ -179,7 +179,8 @@ fn full_sync_with_corrupt_rdb_keeps_old_dataset() {
     }
 }
 
-/// Covers errors that a checksum cannot detect, because the master itself generated the unloadable content.
+/// Covers RDB errors that a checksum cannot detect, because the master computed the checksum over the unloadable
+/// content.
 #[test]
 fn full_sync_with_unloadable_rdb_keeps_old_dataset_without_checksum_error() {
     const BAD: [(&[u8], &str); 3] = [

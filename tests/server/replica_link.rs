@@ -147,7 +147,7 @@ fn stalled_sub_replica_is_disconnected_at_output_buffer_limit() {
         client.call(&["SET", "k", "v"]);
         middle.call(&["GET", "k"]) == bulk("v")
     });
-    // Pause cron, so that the limit must be enforced when data is appended to the stream.
+    // Pause cron, so that the output buffer limit must be enforced when data is appended to the replication stream.
     assert_eq!(middle.call(&["DEBUG", "PAUSE-CRON", "1"]), status("OK"));
     let value = "x".repeat(100_000);
     wait_until("the sub-replica is disconnected", || {
@@ -164,7 +164,7 @@ fn sub_replica_rejects_stream_for_out_of_range_database() {
     client.call(&["SET", "k", "v"]);
     client.call(&["DEL", "k"]);
     assert_eq!(client.call(&["WAIT", "1", "10000"]), Reply::Int(1));
-    // A replica forwards the stream unchanged and does not send another SELECT.
+    // A replica forwards the replication stream unchanged, and sends no extra SELECT to a new sub-replica.
     let last = Server::with_config(&format!("{BASE_CONFIG}replicaof 127.0.0.1 {}\n", second.port));
     wait_until("the sub-replica is online", || middle.info("slave0").contains("state=online"));
     client.call(&["SET", "k", "v"]);
@@ -196,7 +196,8 @@ fn replica_reads_stream_during_busy_script() {
     assert_eq!(client.info("sync_full"), "1");
 }
 
-/// The write must not wait for the script, which may run long enough for a failover to happen.
+/// Replicating the write must not wait for the script to end, because the script may run long enough for a failover to
+/// happen.
 #[test]
 fn write_before_busy_script_is_replicated_while_script_runs() {
     let (first, second) = start_pair("busy-reply-threshold 10\n", "");
@@ -253,7 +254,7 @@ fn wall_clock_jump_does_not_time_out_replica() {
     wait_until("the link is up", || replica.info("master_link_status") == "up");
     let time = |client: &mut Client| client.call(&["TIME"]).list()[0].text().parse::<u64>().unwrap();
     let before = time(&mut client);
-    // Stop the replica, because an ACK after the clock jump would refresh its timestamp on the master.
+    // Suspend the replica, because an ACK after the clock jump would reset its timeout on the master.
     second.signal(Signal::SIGSTOP);
     fs::remove_file(&late).unwrap();
     wait_until("the clock to jump", || time(&mut client) > before + 3000);

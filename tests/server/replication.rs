@@ -124,8 +124,8 @@ fn full_sync_is_followed_by_stream_of_writes() {
     assert!(line.starts_with("ip=127.0.0.1,port=7001,state=online,"), "{line}");
 }
 
-/// In the opposite order, a master that crashes between the two sends would have acknowledged a write that no replica
-/// received.
+/// If the reply were sent first, a master that crashes between the two sends would have acknowledged a write that no
+/// replica received.
 #[test]
 fn write_is_sent_to_replicas_before_client_gets_reply() {
     let server = Server::with_config(&format!("{DISK}unixsocket redis.sock\n"));
@@ -228,7 +228,8 @@ fn replicas_attach_to_running_disk_based_sync() {
     for peer in &mut peers {
         peer.call("REPLCONF capa eof capa psync2");
         assert!(peer.call("PSYNC ? -1").starts_with("+FULLRESYNC"));
-        // This write is missing from the shared RDB, so every replica must receive it in the stream.
+        // This write is not in the RDB that the replicas share, so every replica must receive it in the replication
+        // stream.
         client.call(&["INCR", "n"]);
     }
     let sets: Vec<Vec<u8>> = peers.iter_mut().map(FakeReplica::read_rdb).collect();
@@ -404,7 +405,7 @@ fn replica_that_sends_only_keepalives_does_not_time_out() {
         replica.read_rdb();
         replica
     });
-    // The loading replica went online first, so without its keepalives it would also time out first.
+    // The loading replica went online before the silent one, so without its keepalive newlines it would time out first.
     wait_until("the silent replica is disconnected", || {
         loading.send("");
         server.log().contains("Disconnecting timedout replica")

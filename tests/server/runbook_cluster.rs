@@ -65,8 +65,8 @@ steps! {
 
 /// Panics if `step` or an earlier step failed.
 ///
-/// The first caller runs all the steps. It also panics if a later step fails, because its captured output contains the
-/// node logs.
+/// The first test to call this runs all the steps. That test also panics if a later step fails, because only its
+/// captured output contains the node logs.
 #[track_caller]
 fn assert_step_passed(step: &str) {
     static FAILED: OnceLock<Option<(usize, String)>> = OnceLock::new();
@@ -247,7 +247,8 @@ fn a_node_claims_the_slots_of_its_keys(nodes: &mut Nodes) {
 fn cluster_meet_connects_all_nodes(nodes: &mut Nodes) {
     let ids = nodes.each_ref().map(Machine::id);
     let port = nodes[0].port.to_string();
-    // Two nodes claim slot 5474. Without this bump, it would be random which claim has the higher epoch.
+    // Two nodes claim slot 5474. Without BUMPEPOCH, it would be random which node has the higher epoch and keeps the
+    // slot.
     assert!(nodes[1].call(&["CLUSTER", "BUMPEPOCH"]).text().starts_with("BUMPED"));
     let is_master = |node: &Machine, id: &String| {
         node.cluster_nodes_fields(id).get(2).is_some_and(|word| word.trim_start_matches("myself,") == "master")
@@ -311,7 +312,7 @@ fn key_in_lost_slot_is_deleted(nodes: &mut Nodes) {
     assert_eq!(nodes[1].call(&["KEYS", "*"]).list(), [bulk("user")]);
 }
 
-/// The edited ranges overlap some slots of the other master, which keeps those slots.
+/// The slot ranges added to nodes.conf include some slots of the other master, which keeps those slots.
 fn slots_added_to_nodes_conf_are_served(nodes: &mut Nodes) {
     let ids = nodes.each_ref().map(Machine::id);
     for (node, slots) in nodes.iter_mut().zip(["0-10000", "10001-16383", "", ""]) {

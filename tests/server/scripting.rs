@@ -163,7 +163,7 @@ fn eval_cache_keeps_500_most_recently_used_scripts() {
     let digest = |client: &mut Client, i: usize| {
         client.call(&["EVAL", "return redis.sha1hex(ARGV[1])", "0", &format!("return {i}")]).text()
     };
-    // The script that computes the digests evicts the first EVAL script.
+    // Caching the script that computes the SHA1 digests evicts the oldest EVAL script from the script cache.
     let digests = [1, 2].map(|i| digest(&mut client, i));
     assert_eq!(client.call(&["EVALSHA", &digests[0], "0"]), Reply::Int(1));
     send(&mut client, 1000..1001);
@@ -316,7 +316,8 @@ fn script_effects_are_written_to_aof_as_one_transaction() {
     assert_eq!(words.join(" "), expected);
 }
 
-/// Each Lua value held by Rust occupies one of about 8,000 reference slots in mlua, which panics when they run out.
+/// Each Lua value held by Rust occupies one of about 8,000 reference slots in the mlua crate, which panics when the
+/// slots run out.
 #[test]
 fn scripts_with_very_many_values_do_not_crash_server() {
     let server = Server::start();
@@ -387,7 +388,7 @@ fn script_reply_depth_is_limited_by_lua_stack_size() {
     }
 }
 
-/// Lua garbage is eventually collected, whereas evicted keys are lost for good.
+/// Uncollected Lua garbage must not cause evictions: it is eventually freed, whereas evicted keys are lost for good.
 #[test]
 fn lua_garbage_does_not_trigger_eviction() {
     let server = Server::with_config("save \"\"\nmaxmemory 30mb\nmaxmemory-policy allkeys-lru\n");

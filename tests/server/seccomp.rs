@@ -10,7 +10,8 @@ use std::process::Command;
 
 use crate::harness::{Server, TempDir, binary, skip_missing, status, wait_until};
 
-/// Returns a command that runs `program` under the unit's filter, or `None` if a prerequisite is missing.
+/// Returns a command that runs `program` under the systemd unit's system call filter, or `None` if a prerequisite is
+/// missing.
 fn filtered(program: &Path) -> Option<Command> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let under = |program: &Path| {
@@ -62,7 +63,8 @@ fn server_needs_no_system_call_that_its_systemd_unit_forbids() {
     assert_eq!(client.call(&["FLUSHALL", "ASYNC"]), status("OK"));
     assert_eq!(replica.stop(), Some(0));
 
-    // The crash report reads the memory of the process and its threads.
+    // Crash the server, because the crash report makes further system calls to read the memory of the process and its
+    // threads.
     client.send(&["DEBUG", "SEGFAULT"]);
     assert_eq!(master.wait(), None, "the server must be killed by a signal");
     let log = master.log();

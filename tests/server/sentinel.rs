@@ -92,7 +92,7 @@ impl Deployment {
             servers: started,
             sentinels: sentinels.map(|program| sentinel(program, TempDir::new(), &lines, free_port())).into(),
         };
-        // Sentinels discover replicas through INFO, so poll it more often for now.
+        // Sentinels discover replicas through the master's INFO, so make them poll INFO more often for now.
         deployment.set_info_period("500");
         wait_until("discovery", || deployment.sentinels.iter().all(Deployment::knows_all));
         deployment.set_info_period("10000");
@@ -117,7 +117,7 @@ impl Deployment {
             && replicas.list().iter().all(is_linked)
     }
 
-    /// Enables the lease, and waits until the master holds it.
+    /// Makes the sentinels grant write leases, and waits until the master holds one.
     #[track_caller]
     fn wait_for_lease(&self) {
         self.sentinels.iter().for_each(enable_lease);
@@ -249,7 +249,8 @@ fn sentinel_config_rewrite_persists_state_and_keeps_comments() {
 fn unwritable_file_stops_the_votes_of_a_sentinel_that_grants_leases() {
     let server = redstart_sentinel("sentinel monitor main 127.0.0.1 1 1\nsentinel lease main yes\n");
     let path = server.dir.join("sentinel.conf");
-    // A directory at this path can be neither replaced by a rename nor written in place.
+    // Put a directory in place of sentinel.conf, so that the file can be neither replaced by a rename nor written in
+    // place.
     fs::remove_file(&path).unwrap();
     fs::create_dir(&path).unwrap();
     let mut client = server.client();
@@ -305,7 +306,8 @@ fn killed_master_fails_over_and_rejoins_as_replica() {
     let new = deployment.wait_for_switch(old);
     assert_eq!(Client::connect(new).call(&["GET", "k"]), bulk("v"));
     deployment.servers.push(data_server(&redstart, dir, old, None));
-    // The restarted master remembers that it needs a lease, so it holds client commands until it has become a replica.
+    // The restarted master remembers that it needs a write lease from the sentinels. It has none, so it delays client
+    // commands until it has become a replica.
     let late = Client::connect(old).try_call(&[&["SET", "late", "v"]]);
     assert!(late.is_none() || matches!(&late, Some(Reply::Error(text)) if text.starts_with("READONLY")), "{late:?}");
     wait_for_replica_of(old, new);
@@ -343,7 +345,7 @@ fn spawn_writer(port: u16, name: &'static str) -> JoinHandle<Vec<(usize, Instant
     })
 }
 
-/// In contrast, Redis 7.0.15 accepts writes after it resumes, until it learns about the failover.
+/// In contrast, a Redis 7.0.15 master accepts writes after SIGCONT, until it learns about the failover.
 #[test]
 fn stopped_master_acknowledges_no_lost_writes_after_resuming() {
     const WRITERS: [&str; 4] = ["a", "b", "c", "d"];
@@ -373,7 +375,7 @@ fn stopped_master_acknowledges_no_lost_writes_after_resuming() {
     }
 }
 
-/// Covers a master whose lease no sentinel renews, and the manual override FAILOVER LEASE OFF.
+/// Covers a master whose write lease no sentinel renews, and the manual override FAILOVER LEASE OFF.
 #[test]
 fn master_without_sentinels_falls_back_to_replica_acknowledgements() {
     let redstart = binary();
@@ -444,7 +446,7 @@ fn redis_sentinel_in_group_disables_lease_and_reason_is_reported() {
     });
 }
 
-/// After a system suspend, a master must not treat its expired lease as valid.
+/// After a system suspend, a master must not treat an expired write lease from its sentinels as still valid.
 #[test]
 fn lease_clock_includes_time_in_system_suspend() {
     // In this time namespace, only CLOCK_BOOTTIME is shifted forward.
@@ -464,8 +466,8 @@ fn lease_clock_includes_time_in_system_suspend() {
     assert!(matches!(now, Reply::Int(ms) if ms > AHEAD_S * 1_000), "{now:?}");
 }
 
-/// Starts a master whose lease is still valid but whose renewals are late. `replica` is the address of its replica, or
-/// `-` for none.
+/// Starts a master whose write lease is still valid, but which the sentinels are late to renew. `replica` is the
+/// address of its replica, or `-` for none.
 ///
 /// Returns the server, a client blocked in BLMOVE, and a client that has pushed the awaited element and then started an
 /// endless script.
@@ -488,8 +490,8 @@ fn master_with_late_lease_and_busy_script(replica: &str) -> (Server, Client, Cli
     (server, blocked, writer)
 }
 
-/// With a late lease renewal, the master may be partitioned from both its sentinels and its replica, so it must not
-/// acknowledge a write that the replica lacks.
+/// If the sentinels are late to renew the master's write lease, the master may be partitioned from both them and its
+/// replica. It must then not acknowledge a write that the replica lacks.
 #[test]
 fn late_lease_during_busy_script_withholds_unreplicated_write_replies() {
     let (server, blocked, writer) = master_with_late_lease_and_busy_script("127.0.0.1:1");
@@ -501,7 +503,7 @@ fn late_lease_during_busy_script_withholds_unreplicated_write_replies() {
     assert_eq!(other.call(&["LLEN", "to"]), Reply::Int(1));
 }
 
-/// Lease renewals are always late during a long script, because the server rejects commands while it is busy. A master
+/// During a long script the server rejects commands, so the sentinels cannot renew its write lease in time. A master
 /// without replicas cannot be replaced, so it still acknowledges the write.
 #[test]
 fn late_lease_during_busy_script_acknowledges_write_without_replicas() {

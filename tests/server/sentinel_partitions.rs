@@ -75,7 +75,8 @@ impl Machine {
     }
 }
 
-/// Starts the three machines and waits until discovery is complete and the master holds its lease.
+/// Starts the three machines and waits until discovery is complete and the sentinels have granted the master a write
+/// lease.
 fn three_machines() -> [Machine; 3] {
     let all = MACHINES.map(Machine::start);
     let set = |name, ms| {
@@ -117,8 +118,8 @@ fn writer<'s>(
                     std::thread::sleep(Duration::from_millis(10));
                     continue;
                 }
-                // The master closes the connection when it becomes a replica, or instead of acknowledging a write that
-                // may be lost.
+                // The master closed the connection. It does so when it becomes a replica, or to avoid acknowledging a
+                // write that may be lost.
                 None => {
                     client = Client::connect_to(MACHINES[0], SERVER_PORT);
                     continue;
@@ -146,8 +147,8 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Retries a write to the master that the sentinels of `machines` report until it succeeds. Returns the machine that
-/// accepted it.
+/// Asks the sentinels of `machines` for the master and writes to it, retrying until a write succeeds. Returns the
+/// machine that accepted the write.
 #[track_caller]
 fn first_write(machines: &[Machine]) -> &Machine {
     let mut found = None;
@@ -203,8 +204,8 @@ fn partitioned_master_stops_writes_before_new_master_accepts_them() {
             let (plain, safe) = (plain.join().unwrap(), safe.join().unwrap());
             let last = plain.iter().chain(&safe).map(|(_, sent, _)| *sent).max().unwrap();
             assert!(last < first, "the old master accepted a write {:?} after the new master did", last - first);
-            // The old master must stop accepting writes within a second, because its lease is shorter than
-            // `down-after-milliseconds`.
+            // The old master must stop accepting writes within a second, because the write lease from its sentinels is
+            // shorter than `down-after-milliseconds`.
             assert!(
                 last < partitioned + Duration::from_secs(1),
                 "the old master accepted writes for {:?}",

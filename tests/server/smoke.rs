@@ -86,7 +86,7 @@ fn sigterm_exits_with_0_and_saves_if_save_points_exist() {
     assert!(server.dir.join("dump.rdb").exists());
 }
 
-/// A lock must get its full TTL, however long the earlier commands in the same event loop iteration took.
+/// A key used as a lock must get its full TTL, however long the earlier commands in the same event loop iteration took.
 #[test]
 fn slow_commands_do_not_shorten_ttl_of_later_set() {
     const TTL_MS: i64 = 1_000_000;

@@ -82,7 +82,7 @@ fn daemonize_returns_0_only_when_the_server_is_ready() {
     let conf = dir.write("redis.conf", &text);
     let parent = run(&dir, &[&conf]);
     assert_eq!(parent.code, Some(0), "{}", parent.output);
-    // The parent exits only once the server is ready, so the test does not wait.
+    // The daemonizing parent exits only once the server is ready, so the test need not wait for startup.
     let daemon = Daemon::from_pid_file(&dir, "server.pid");
     let mut client = crate::harness::Client::connect(port);
     assert_eq!(client.call(&["PING"]), status("PONG"));
@@ -152,7 +152,7 @@ fn systemd_timeout_is_extended_while_loading_or_saving() {
     const MORE_TIME: &str = "EXTEND_TIMEOUT_USEC=";
     let (mut server, socket) = supervised(TempDir::new(), "3600 1");
     assert!(!receive_until(&socket, "READY=1").contains(MORE_TIME), "there was nothing to load");
-    // The file must exceed 2 MB, because loading first reports progress at that point.
+    // The RDB file must exceed 2 MB, because the server first reports loading progress after 2 MB.
     assert_eq!(server.client().call(&["DEBUG", "POPULATE", "5000", "k", "1000"]), status("OK"));
     assert_eq!(server.stop(), Some(0));
     assert!(receive_until(&socket, "STOPPING=1").contains(MORE_TIME), "saving");
@@ -177,8 +177,8 @@ fn timeout_closes_idle_clients_but_not_subscribers_or_replicas() {
     let (mut subscriber, mut replica, mut idle) = (server.client(), server.client(), server.client());
     subscriber.call(&["SUBSCRIBE", "news"]);
     replica.send(&["PSYNC", "?", "-1"]);
-    // Poll through the client `idle`. When that client times out, the subscriber and the replica have then been idle
-    // for even longer.
+    // Poll through the client `idle`, so that it is the last one active. When it times out, the subscriber and the
+    // replica have been idle for even longer.
     wait_until("the replica to be registered", || idle.info("connected_slaves") == "1");
     assert_eq!(idle.read_until_closed(), b"");
     assert_eq!(server.client().info("connected_slaves"), "1");

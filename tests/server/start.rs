@@ -167,7 +167,7 @@ fn add_seccomp_filter(command: &mut Command, calls: &[i64], action: u32) {
         };
         if refused { Err(std::io::Error::last_os_error()) } else { Ok(()) }
     };
-    // SAFETY: the hook makes two system calls and does not allocate.
+    // SAFETY: the `pre_exec` closure makes two system calls and does not allocate.
     unsafe { command.pre_exec(install) };
 }
 
@@ -213,8 +213,8 @@ fn server_makes_no_syscall_forbidden_by_systemd_filter() {
     let lists = "server_cpulist 0\nbio_cpulist 0\nbgsave_cpulist 0\naof_rewrite_cpulist 0\n";
     let conf = dir.write("redis.conf", &format!("appendonly yes\n{lists}"));
     if geteuid().is_root() {
-        // A rewrite would normally preserve the owner, but that needs a forbidden system call, so the server must skip
-        // it.
+        // CONFIG REWRITE normally preserves the file's owner. The filter forbids that system call, so the server must
+        // skip it.
         std::os::unix::fs::chown(&conf, Some(NOBODY), Some(NOBODY)).unwrap();
     }
     let mut command = Command::new(binary());
@@ -246,7 +246,7 @@ fn server_tolerates_failure_of_optional_syscalls() {
 #[test]
 fn sigterm_works_when_blocked_in_inherited_signal_mask() {
     let mut command = Command::new(binary());
-    // SAFETY: the hook makes one system call and does not allocate.
+    // SAFETY: the `pre_exec` closure makes one system call and does not allocate.
     unsafe { command.pre_exec(|| Ok(SigSet::all().thread_set_mask()?)) };
     assert_eq!(start_server(TempDir::new(), command.args(["--save", ""])).stop(), Some(0));
 }
@@ -254,7 +254,7 @@ fn sigterm_works_when_blocked_in_inherited_signal_mask() {
 #[test]
 fn file_size_limit_does_not_kill_server() {
     let mut command = Command::new(binary());
-    // SAFETY: the hook makes one system call and does not allocate.
+    // SAFETY: the `pre_exec` closure makes one system call and does not allocate.
     unsafe { command.pre_exec(|| Ok(setrlimit(Resource::RLIMIT_FSIZE, 200_000, 200_000)?)) };
     let server = start_server(TempDir::new(), command.args(["--save", "", "--appendonly", "yes"]));
     let mut client = server.client();
@@ -341,7 +341,8 @@ fn containers_sharing_a_dir_use_distinct_temp_files() {
         (server, client)
     };
     let mut both = ["one.rdb", "two.rdb"].map(begin);
-    // Both BGSAVE children have the same process id, so temporary file names based only on it would collide.
+    // Each in its own PID namespace, both BGSAVE children get the same pid. Temporary file names must not depend on the
+    // pid alone.
     both.iter_mut().for_each(|(_, client)| drop(client.call(&["BGSAVE"])));
     for (at, name) in ["one.rdb", "two.rdb"].iter().enumerate() {
         let (server, client) = &mut both[at];

@@ -141,7 +141,8 @@ fn start_cluster_script_reports_why_startup_failed() {
     assert!(!cluster.dir.join("a cluster").exists());
 }
 
-/// Nodes started by another user could be mistaken for stopped nodes, whose data `clean` deletes.
+/// The script could mistake nodes started by another user for stopped nodes, and its `clean` command would then delete
+/// their data.
 #[test]
 fn nodes_of_another_user_are_not_treated_as_stopped() {
     if !geteuid().is_root() {
@@ -206,7 +207,7 @@ fn idle_cluster_nodes_use_little_cpu() {
         let nodes = client.call(&["CLUSTER", "NODES"]).text();
         nodes.matches("slave ").count() == usize::from(masters) && client.info("aof_rewrite_in_progress") == "0"
     };
-    // Replica assignments spread only through PING messages, which each node sends infrequently.
+    // Nodes learn which master a replica has only through PING messages, which each node sends infrequently.
     assert!(poll_until(Duration::from_secs(60), || cluster.ports().all(knows_all)));
     let (pids, started) = (cluster.pids(), Instant::now());
     let before = cpu_time_ns(&pids);

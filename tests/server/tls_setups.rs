@@ -114,7 +114,8 @@ fn tls_enforces_the_constraints_of_every_ca_in_the_file() {
     let rejected = ["web", "outside", "outside-ca", "too-deep", "by-leaf"];
     pki.check("node", "tls-ca-cert-file @all.crt", &["node", "inside"], &rejected);
 
-    // Redis rejects every client if the root is missing. This server trusts the intermediates, within their constraints.
+    // If the CA file lacks the root CA, Redis rejects every client. Redstart trusts the intermediate CAs, within their
+    // constraints.
     pki.bundle("rootless", &["for-servers", "limited"]);
     let (_server, port) = pki.start(&binary(), "node", "tls-ca-cert-file @rootless.crt");
     for client in ["inside", "web", "outside", "outside-ca", "node"] {
@@ -214,7 +215,7 @@ fn tls_names_a_pinned_client_among_the_accepted_issuers() {
     pki.issue("by-pinned", "pinned", LEAF);
     pki.bundle("all", &["ca", "pinned"]);
     pki.check("node", "tls-ca-cert-file @all.crt", &["node", "pinned"], &["unknown", "by-pinned"]);
-    // Java presents a certificate only if the server names its issuer.
+    // A Java client presents its certificate only if the server lists that certificate's issuer in the handshake.
     let (_server, port) = pki.start(&binary(), "node", "tls-ca-cert-file @all.crt");
     let output = pki.connect(port, "pinned", "").replace(' ', "");
     assert!(output.contains("CAnames\nCN=ca\nCN=pinned\n"), "{output}");

@@ -13,7 +13,7 @@ fn watch_of_many_keys_takes_linear_time() {
         client.call(&["SET", "done", "1"]);
         client.call(&["EXEC"])
     };
-    // A quadratic duplicate check would take minutes, and the client would time out.
+    // If WATCH checked for duplicate keys in quadratic time, this would take minutes and the client would time out.
     assert_eq!(client.call(&request), status("OK"));
     assert_eq!(other.call(&["SET", "key:199999", "1"]), status("OK"));
     assert_eq!(transact(&mut client), Reply::Nil);

@@ -9,7 +9,7 @@ use crate::world::{TIMEOUT, World};
 type Gap = Option<i64>;
 
 const NONE: Gap = Some(0);
-/// A failover takes one node timeout plus a few ticks.
+/// The allowed write downtime of a failover: one node timeout plus a few cron ticks.
 const FAILOVER: Gap = Some(TIMEOUT + 500);
 
 struct Case {

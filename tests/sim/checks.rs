@@ -15,18 +15,18 @@ use super::{EPOCH, World};
 
 #[derive(Default)]
 pub struct Ledger {
-    /// For each node and epoch: the candidate that it voted for, and its incarnation at the time.
+    /// For each node and epoch: the candidate that the node voted for, and the node's incarnation number at the time.
     votes: BTreeMap<(usize, u64), (RunId, u32)>,
-    /// The winner of each epoch, in a failover or in a configuration change.
+    /// The node that won the election of each epoch, for a failover or for a change of the voter configuration.
     won: BTreeMap<u64, usize>,
     configs: BTreeMap<ConfigVersion, VoterConfig>,
-    /// For each shard, identified by its first slot: the last writer and the times of all writes.
+    /// For each shard, identified by its first slot: the node that last accepted a write, and the times of all writes.
     written: BTreeMap<Slot, (usize, Vec<i64>)>,
 }
 
 impl World {
     pub fn fail(&self, what: &str) -> ! {
-        // A failure is expected when a rule is disabled, so the logs are not needed.
+        // A test that disables a safety rule expects a failure, so it does not need the logs.
         if self.disabled_rule.is_none() {
             self.show();
         }
@@ -62,8 +62,8 @@ impl World {
         }
     }
 
-    /// Checks that an epoch has only one winner, and that a quorum of `config` voted for it. The winner's own vote is
-    /// counted if needed.
+    /// Checks that an epoch has only one election winner, and that a quorum of the voters in `config` voted for that
+    /// node. The winner's own vote is counted if needed.
     pub(super) fn check_winner(&mut self, number: usize, epoch: u64, config: &VoterConfig) {
         if self.has_unelected_epoch {
             return;
@@ -72,7 +72,8 @@ impl World {
             self.fail(&format!("nodes {other} and {number} win epoch {epoch}"));
         }
         let own = self.nodes[number].core.nodes().me().id;
-        // A vote counts only if the voter's incarnation matches the configuration.
+        // A vote counts only if it was cast with the incarnation number that the voter configuration lists for that
+        // node.
         let voted = |voter_id: &VoterId| {
             let voter = self.nodes.iter().position(|node| node.core.nodes().me().id == voter_id.node);
             voter.is_some_and(|voter| self.ledger.votes.get(&(voter, epoch)) == Some(&(own, voter_id.incarnation)))
@@ -88,7 +89,7 @@ impl World {
         self.count_vote(number, epoch, own);
     }
 
-    /// Checks the configuration that a node has just persisted against all other configurations.
+    /// Checks the voter configuration that a node has just persisted against all other voter configurations.
     pub(super) fn check_configs(&mut self, number: usize, before: &VoterConfig) {
         let config = self.nodes[number].config.clone();
         if config.version.epoch == 0 {
@@ -114,8 +115,8 @@ impl World {
         }
     }
 
-    /// Returns true if the two configurations can form disjoint quorums. A node with a newer configuration does not
-    /// support an older one.
+    /// Returns true if two voter configurations can each form a quorum with no node in common. A node that has a newer
+    /// configuration does not count towards the quorum of an older one.
     fn have_disjoint_quorums(&self, one: &VoterConfig, other: &VoterConfig) -> bool {
         let helps = |config: &VoterConfig, number: usize| {
             let node = &self.nodes[number];
@@ -149,7 +150,8 @@ impl World {
                 continue;
             }
             let slot = self.first_slot(number);
-            // As in Redis, a manual failover without a voter configuration does not wait for the old master to stop.
+            // If only masters vote, then as in Redis a manual failover does not wait for the old master to stop
+            // accepting writes.
             let is_manual = |other: usize| {
                 self.has_unelected_epoch && [other, number].iter().all(|at| !self.nodes[*at].config.is_active())
             };
@@ -160,9 +162,9 @@ impl World {
         }
     }
 
-    /// Returns true if two nodes have no voter configuration, so that only masters vote, and disagree on the masters of
-    /// the other shards. This happens when a partition hides an earlier failover from one of them. Their majorities
-    /// need not intersect then.
+    /// Returns true if two nodes both let only masters vote, and disagree on which nodes are the masters of the other
+    /// shards. This happens when a partition hides an earlier failover from one of the two. The majorities that they
+    /// count then need not overlap.
     fn count_different_masters(&self, one: usize, other: usize) -> bool {
         let masters = |at: usize| {
             let ids = self.nodes[at].core.nodes().slot_owners().map(|(_, node)| node.id);
@@ -171,7 +173,8 @@ impl World {
         !self.nodes[one].config.is_active() && !self.nodes[other].config.is_active() && masters(one) != masters(other)
     }
 
-    /// Records a write. If the shard's writer has changed, checks that the new one lacks only the most recent writes.
+    /// Records a write. If a different node now accepts the shard's writes, checks that this node lacks only the most
+    /// recent writes.
     pub(super) fn record_write(&mut self, number: usize) {
         let (now, Some(slot)) = (self.now, self.first_slot(number)) else { return };
         let had_until = std::mem::replace(&mut self.nodes[number].synced_until, now);

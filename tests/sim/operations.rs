@@ -303,12 +303,12 @@ fn routine_operations_keep_the_cluster_serving() {
             "REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim routine_operations -- --nocapture"
         );
         let (masters, replicas, witnesses) = SHAPES[seed as usize % SHAPES.len()];
-        // With the longer node timeout, a single needless wait for that timeout exceeds every allowed downtime and
-        // fails the test.
+        // With the longer node timeout, even one needless wait for that timeout exceeds the allowed downtime and fails
+        // the test.
         let mut world = World::new(masters + replicas, seed, if seed % 3 == 0 { 1_000 } else { 5_000 });
         world.form(masters);
-        // Disable the epoch and single-writer checks, because admin commands and slot migrations suspend those
-        // guarantees. `scenarios` checks them.
+        // Do not check that epochs are unique and that a slot has one writable node: admin commands and slot migrations
+        // suspend those guarantees. The `scenarios` tests check them.
         (world.has_unelected_epoch, world.has_two_writers) = (true, true);
         let mut operator = Operator { world, is_persistent: seed % 2 == 0 };
         for _ in 0..witnesses {

@@ -71,7 +71,7 @@ impl World {
             config.version.is_committed && config.members.len() == named.len() && named.iter().all(|id| config.has(*id))
         };
         self.when("the configured voters are in force", |w| (0..w.nodes.len()).all(|node| has_them(w, node)));
-        // Voters do not vote right after a start or a configuration change.
+        // Wait, because voters do not vote right after a start or a change of the voter configuration.
         self.run(5 * self.timeout() / 4);
     }
 
@@ -80,7 +80,7 @@ impl World {
         let ids: Vec<RunId> = voters.iter().map(|node| self.id(*node)).collect();
         self.nodes[at].core.settings.voters = Policy::Auto;
         self.apply(at, |core, facts| core.set_voters(facts, &ids, false)).unwrap();
-        // An unknown id in `cluster-voters` prevents all automatic changes.
+        // An unknown node id in `cluster-voters` prevents all automatic changes of the voters.
         self.nodes.iter_mut().for_each(|node| node.core.settings.voters = Policy::Explicit(vec![RunId::ZERO]));
     }
 
@@ -117,7 +117,8 @@ impl World {
         self.nodes[node].core.voter_config().version.epoch
     }
 
-    /// Sorts nodes by id. If several voters could continue a configuration change, the one with the smallest id does.
+    /// Sorts nodes by id. Tests need this order because, among the voters that could continue a change of the voter
+    /// configuration, the one with the smallest id does so.
     fn sorted_by_id<const N: usize>(&self, mut nodes: [usize; N]) -> [usize; N] {
         nodes.sort_by_key(|node| self.id(*node));
         nodes
@@ -135,7 +136,7 @@ impl World {
 }
 
 const MUTATIONS: &[Mutation] = &[
-    // S1 cannot reach M1, but all other nodes can.
+    // The replica S1 cannot reach its master M1, but all other nodes can.
     Mutation {
         rule: Rule::VoteWaitsForGrants,
         world: (TIMEOUT, 2, 1),
@@ -146,7 +147,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // S1 receives no PONGs from M1, and asks M1 itself for a vote.
+    // The replica S1 receives no PONGs from its master M1, and asks M1 itself for a vote.
     Mutation {
         rule: Rule::VoteWaitsForOwnLease,
         world: (TIMEOUT, 2, 1),
@@ -157,7 +158,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M2 grants M1 a lease, restarts, and has forgotten the grant.
+    // The voter M2 grants the master M1 a write lease, restarts, and has forgotten that lease.
     Mutation {
         rule: Rule::VoteWaitsAfterStart,
         world: (TIMEOUT, 2, 1),
@@ -171,7 +172,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // The new voters have never granted M1 a lease, but the previous voters have.
+    // The voters change. The new voters have never granted the master M1 a write lease, but the previous voters have.
     Mutation {
         rule: Rule::VoteWaitsAfterConfigChange,
         world: (TIMEOUT, 2, 2),
@@ -186,8 +187,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // The cluster drops its voter configuration, so that only masters vote, and the other masters cannot reach the
-    // first master. The previous voters have just granted that master a lease.
+    // The cluster drops its voter configuration, so that only masters vote. The other masters cannot reach the first
+    // master, but the previous voters have just granted that master a write lease.
     Mutation {
         rule: Rule::VoteWaitsAfterConfigChange,
         world: (TIMEOUT, 3, 1),
@@ -201,8 +202,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // The cluster drops its voter configuration, so that only masters vote, just after the voters have elected a
-    // successor that the masters have not learned of.
+    // The voters elect a new master. Before the other masters learn of it, the cluster drops its voter configuration,
+    // so that only masters vote.
     Mutation {
         rule: Rule::VoteWaitsAfterConfigChange,
         world: (TIMEOUT, 3, 1),
@@ -235,7 +236,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: "votes twice in epoch",
     },
-    // A voter that crashes after an unpersisted vote would vote again.
+    // A voter that crashes before it has persisted its vote would vote again in the same epoch.
     Mutation {
         rule: Rule::VoteOnDiskFirst,
         world: (TIMEOUT, 2, 1),
@@ -246,7 +247,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: "gives a vote that is not on disk",
     },
-    // M2 loses contact with M1 for a while and votes for S1. M1 is back before M2 learns the outcome.
+    // The voter M2 loses contact with the master M1 for a while and votes for M1's replica S1. M1 is reachable again
+    // before M2 learns the election result.
     Mutation {
         rule: Rule::GrantChecksVotes,
         world: (TIMEOUT, 2, 1),
@@ -263,7 +265,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // The grants to M1 are delayed. Without the rule, its lease would start when they arrive.
+    // The voters' replies that grant the master M1 its write lease are delayed. With the rule disabled, the lease would
+    // start when they arrive, not when M1 requested it.
     Mutation {
         rule: Rule::LeaseFromRequestTime,
         world: (TIMEOUT, 2, 1),
@@ -292,7 +295,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: "without a majority",
     },
-    // M1 and S2 are a quorum of the old configuration, and have not learned that three other nodes are the voters now.
+    // M1 and S2 are a quorum of the old voter configuration, and have not learned that three other nodes are the voters
+    // now.
     Mutation {
         rule: Rule::ChangeNeedsBothMajorities,
         world: (TIMEOUT, 2, 2),
@@ -304,7 +308,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: DISJOINT_QUORUMS,
     },
-    // S2 votes for S1 and restarts without its voter state file. It would then grant M1 a lease again.
+    // The voter S2 votes for S1 to replace M1, and restarts without its voter state file. With the rule disabled, S2
+    // would then grant M1 a write lease again.
     Mutation {
         rule: Rule::VoterHasIncarnation,
         world: (TIMEOUT, 2, 1),
@@ -341,7 +346,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M1's clock is slow and the other clocks are fast, so the voters would vote before M1's lease ends.
+    // The master M1's clock is slow and the other clocks are fast. With the rule disabled, the voters would elect a
+    // successor before M1's write lease ends.
     Mutation {
         rule: Rule::VoteWaitsLongerThanLease,
         world: (10 * TIMEOUT, 2, 1),
@@ -378,7 +384,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: WRITES_LOST,
     },
-    // M1 has not learned of the new configuration, and would keep its lease with the grant of one node that has.
+    // The master M1 has not learned of the new voter configuration. With the rule disabled, M1 would keep its write
+    // lease through a grant from one node that has the new configuration.
     Mutation {
         rule: Rule::GrantForSameConfig,
         world: (TIMEOUT, 2, 1),
@@ -391,7 +398,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // A delayed grant for an old ping is mistaken for the reply to a newer ping that never arrived.
+    // A delayed reply to an old ping grants a write lease. With the rule disabled, the master mistakes it for the reply
+    // to a newer ping, which never arrived.
     Mutation {
         rule: Rule::GrantEchoesRequestTime,
         world: (TIMEOUT, 2, 2),
@@ -410,8 +418,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M1 releases its lease for S1. An earlier grant arrives late, and M1 would resume writes when the manual failover
-    // times out.
+    // The master M1 gives up its write lease for a manual failover to S1. An earlier lease grant then arrives late.
+    // With the rule disabled, M1 would use it to resume writes when the failover times out.
     Mutation {
         rule: Rule::ReleaseVoidsGrants,
         world: (15 * TIMEOUT, 2, 1),
@@ -427,8 +435,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M1 releases its lease for S1. S1 is partitioned, so M1 gets a new lease. Then M2 receives the delayed release and
-    // would revoke the new grant.
+    // The master M1 releases its write lease so that S1 can take over. S1 is partitioned, so M1 gets a new lease. The
+    // voter M2 then receives the delayed release message and, with the rule disabled, would revoke the new lease.
     Mutation {
         rule: Rule::ReleaseIsNewer,
         world: (TIMEOUT, 2, 1),
@@ -451,8 +459,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M2 and R2 vote for S1 during a configuration change, when they are not a quorum. Once the change is committed,
-    // their old votes would form a quorum.
+    // M2 and R2 vote for S1 while the voter configuration is changing, when the two are not a quorum. Once the change
+    // is committed, their old votes would form a quorum.
     Mutation {
         rule: Rule::VotesCountForOneConfig,
         world: (400, 2, 2),
@@ -470,7 +478,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M2 has voted for S1. The new voters would not know of that vote, and would grant M1 a lease.
+    // M2 has voted for S1 to replace M1, and then the voters change. With the rule disabled, the new voters would not
+    // know of that vote, and would grant M1 a write lease.
     Mutation {
         rule: Rule::ChangeTransfersVotes,
         world: (TIMEOUT, 2, 1),
@@ -488,7 +497,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // S1 replaced M1 long ago. S2 and R2 become voters without knowing that, and would vote for M1.
+    // S1 replaced the master M1 long ago. With the rule disabled, S2 and R2 become voters without knowing that, and
+    // would vote for M1.
     Mutation {
         rule: Rule::ChangeTransfersOwners,
         world: (TIMEOUT, 2, 2),
@@ -504,8 +514,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: WRITES_LOST,
     },
-    // S2 and R2 have granted M1 a lease, but are only two of five voters. Among the three new voters they would be a
-    // quorum.
+    // S2 and R2 have granted the master M1 a write lease, but are only two of five voters. After a change to three
+    // voters, their old grants would be a quorum.
     Mutation {
         rule: Rule::ChangeClearsGrants,
         world: (TIMEOUT, 2, 2),
@@ -524,7 +534,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // As in the previous case, but both grants arrive after the change.
+    // S2 and R2, two of five voters, grant the master M1 a write lease. Both grants arrive only after a change to three
+    // voters, among which the two are a quorum.
     Mutation {
         rule: Rule::ChangeClearsGrants,
         world: (TIMEOUT, 2, 2),
@@ -548,8 +559,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // S2 commits a change and is partitioned before it announces the commit. The next proposer must finish that change
-    // before starting another.
+    // S2 commits a change of the voters and is partitioned before it announces the commit. The next node that proposes
+    // a change must finish S2's change first.
     Mutation {
         rule: Rule::PendingChangeFinishesFirst,
         world: (TIMEOUT, 2, 2),
@@ -566,7 +577,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: DISJOINT_QUORUMS,
     },
-    // S2 wins an epoch for a change and stalls. M1 wins a later epoch, and S2 resumes before M2 has M1's configuration.
+    // S2 wins an election to change the voters, and stalls. M1 wins one in a later epoch, and S2 resumes before M2 has
+    // received M1's voter configuration.
     Mutation {
         rule: Rule::ChangeRejectsStaleProposer,
         world: (TIMEOUT, 2, 2),
@@ -583,8 +595,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: DISJOINT_QUORUMS,
     },
-    // Two changes compete. A node that has stored the later change receives the delayed Accept of the earlier one, and
-    // must not acknowledge it.
+    // Two changes of the voters compete. A node that has stored the later change receives the delayed `Accept` message
+    // of the earlier one, and must not acknowledge it.
     Mutation {
         rule: Rule::AcceptedMatchesEpoch,
         world: (TIMEOUT, 2, 2),
@@ -609,8 +621,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: DISJOINT_QUORUMS,
     },
-    // R1 and R2 have had the joint configuration for a while, and S1 learns at once that the new one is committed. S2
-    // has just granted M1 a lease.
+    // During a change of the voters, R1 and R2 have had the joint (old and new) configuration for a while. S1 learns at
+    // once that the new configuration is committed. S2 has just granted the master M1 a write lease.
     Mutation {
         rule: Rule::VoteForSameConfig,
         world: (400, 2, 2),
@@ -633,7 +645,7 @@ const MUTATIONS: &[Mutation] = &[
     },
 ];
 
-/// Runs a scenario, and returns the violation that the checks report, if any.
+/// Runs a scenario, and returns the safety violation that the simulator reports, if any.
 fn run_scenario(mutation: &Mutation, seed: u64, disabled_rule: Option<Rule>) -> Option<String> {
     let result = catch_unwind(AssertUnwindSafe(|| {
         let (timeout, masters, replicas) = mutation.world;
@@ -644,7 +656,7 @@ fn run_scenario(mutation: &Mutation, seed: u64, disabled_rule: Option<Rule>) -> 
         }
         world.disable_rule(disabled_rule);
         (mutation.run)(&mut world);
-        // A violation was expected, so print the logs.
+        // A safety rule was disabled but the expected violation did not occur, so print the logs.
         if disabled_rule.is_some() {
             world.show();
         }

@@ -43,7 +43,8 @@ fn failover_completes_within_a_second_after_node_timeout() {
     check_failover_of_dead_master(3);
 }
 
-/// The surviving master is not a majority of the masters, so this needs a tie-breaker.
+/// The surviving master is not a majority of the masters, so the election also needs the vote of a replica (the
+/// tie-breaker).
 #[test]
 fn failover_works_with_two_masters() {
     check_failover_of_dead_master(2);
@@ -107,7 +108,7 @@ fn replaced_master_accepts_no_writes_after_a_stall() {
 }
 
 /// On a slow network, the old master receives replies to its pings before it learns of its successor. The simulator
-/// checks at every step that no slot has two writers.
+/// checks at every step that no slot is writable on two nodes.
 #[test]
 fn master_resuming_during_election_never_overlaps_with_successor() {
     for sleep in (TIMEOUT..2 * TIMEOUT).step_by(5) {
@@ -137,7 +138,7 @@ fn cluster_recovers_after_all_nodes_restart() {
     }
 }
 
-/// The replica's files may lack any number of writes that the master has acknowledged.
+/// A restarted replica's files may lack any number of writes that the master has acknowledged.
 #[test]
 fn restarted_replica_takes_over_unsynchronized_only_with_validity_factor_0() {
     for masters in [2, 3] {
@@ -201,8 +202,9 @@ fn frozen_master_is_replaced_within_a_second_after_the_timeout() {
     }
 }
 
-/// The election is one vote short, and the master returns. The node that voted must then grant the master leases again.
-/// Otherwise the master would stop accepting writes when the tie-breaker is lost, although both masters are running.
+/// An election is one vote short, and the master returns. The node that voted must then grant the master write leases
+/// again. Otherwise the master would stop accepting writes when the one voting replica fails, although both masters are
+/// running.
 #[test]
 fn master_regains_a_voter_after_an_election_without_a_winner() {
     let mut world = World::formed(2, 1, 1);
@@ -256,7 +258,7 @@ fn forgotten_node_can_rejoin_with_meet() {
     let address = world.nodes[0].core.nodes().me().address;
     world.apply(5, |core, facts| core.meet(facts, address));
     world.until("it is met", 2 * TIMEOUT, |w| w.nodes[0].known() == 6);
-    // The other nodes ignore gossip about the node until their blacklist entries expire.
+    // The other nodes ignore gossip about the forgotten node until their CLUSTER FORGET blacklist entries expire.
     world.until("all nodes know it", 70_000, |w| w.nodes.iter().all(|node| node.known() == 6));
 }
 
@@ -334,34 +336,36 @@ pub fn seeds(usual: u64) -> std::ops::Range<u64> {
     first..first + env_number("REDSTART_SIM_SEEDS").unwrap_or(usual)
 }
 
-/// The admin commands that are issued during faults. Each level includes the previous ones.
+/// Which admin commands a randomized run issues along with the faults. Each variant includes the previous ones.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum AdminCommands {
     None,
-    /// CLUSTER VOTERS.
+    /// Changes of the voters with CLUSTER VOTERS.
     VoterChanges,
     Failovers,
-    /// Slot migrations too.
+    /// All admin commands, including slot migrations.
     All,
 }
 
 /// Injects random faults, then heals the network and starts all nodes, and checks that their views converge.
 fn run_random_faults(name: &str, masters: usize, replicas: usize, commands: AdminCommands) {
-    // Each of these seeds once led to a state that needed an administrator.
+    // Always run these seeds: each once led to a state from which the cluster could not recover without an
+    // administrator.
     let regressions = [120, 149, 562].into_iter().filter(|_| env_number("REDSTART_SIM_SEED").is_none());
     for seed in seeds(40).chain(regressions) {
         println!("REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim {name} -- --nocapture");
         let mut world = World::formed(masters, replicas, seed);
         world.has_unelected_epoch = commands > AdminCommands::VoterChanges;
-        // FORCE and TAKEOVER do not wait for the old master's lease.
+        // Allow two writable masters: CLUSTER FAILOVER FORCE and TAKEOVER do not wait for the old master's write lease
+        // to end.
         world.has_two_writers = commands > AdminCommands::VoterChanges;
         world.loss = 200;
         for node in 0..world.nodes.len() {
             let drift = world.rng.below(21) as i64 - 10;
             world.set_clock(node, drift);
         }
-        // The moments right after a vote, promotion or configuration change are the most critical, so most runs inject
-        // faults there.
+        // The moments right after a vote, a promotion or a change of the voters are the most critical, so most runs
+        // inject faults then.
         let waits = !seed.is_multiple_of(3);
         for _ in 0..20 {
             let ms = world.rng.below(2 * TIMEOUT as u64) as i64;
@@ -395,7 +399,8 @@ fn run_random_faults(name: &str, masters: usize, replicas: usize, commands: Admi
     }
 }
 
-/// Injects one random fault or admin command, often at the node that has just made a transition.
+/// Injects one random fault or admin command. Often targets `decided`, the node that has just voted, become a master or
+/// persisted a voter configuration.
 fn inject_fault(world: &mut World, decided: Option<usize>, commands: AdminCommands) {
     let any = world.rng.index(world.nodes.len());
     let node = decided.filter(|_| world.rng.below(2) == 0).unwrap_or(any);
@@ -423,7 +428,7 @@ fn inject_fault(world: &mut World, decided: Option<usize>, commands: AdminComman
         11 if world.nodes[node].is_up => {
             let modes = [FailoverMode::Default, FailoverMode::Force, FailoverMode::Takeover];
             let mode = modes[world.rng.index(modes.len())];
-            // The command fails on a master, and on a replica whose master is unreachable.
+            // Ignore errors: CLUSTER FAILOVER fails on a master, and on a replica whose master is unreachable.
             _ = world.apply(node, |core, facts| core.fail_over(facts, mode));
         }
         _ => {}
@@ -482,7 +487,7 @@ fn choose_voters(world: &mut World, node: usize) {
     let first = world.rng.index(count);
     let ids: Vec<RunId> = (0..3).map(|at| world.nodes[(first + at) % count].core.nodes().me().id).collect();
     if world.nodes[node].is_up {
-        // The command fails on a node that is not a voter or cannot reach a named node.
+        // Ignore errors: CLUSTER VOTERS fails on a node that is not a voter or cannot reach one of the named nodes.
         _ = world.apply(node, |core, facts| core.set_voters(facts, &ids, false));
     }
 }
@@ -492,13 +497,13 @@ fn close_open_slots(world: &mut World, node: usize) {
     let owners = world.nodes[node].core.owners();
     let open: Vec<Slot> = owners.importing.keys().chain(owners.migrating.keys()).copied().collect();
     for slot in open {
-        // The command fails on a replica, which gets the new state from its master.
+        // Ignore errors: CLUSTER SETSLOT fails on a replica, which gets the new state from its master.
         _ = world.apply(node, |core, facts| core.set_slot(facts, slot, SetSlotAction::Stable, false));
     }
 }
 
 /// Assigns unowned slots to the first master, as `redis-cli --cluster fix` does. A slot ends up unowned if its last
-/// owner was replaced before other nodes learned of its claim.
+/// owner was replaced before the other nodes learned that it owned the slot.
 fn cover_slots(world: &mut World) {
     let is_claimed = |slot: &Slot| world.nodes.iter().any(|node| node.core.owners().of(*slot) == Some(MYSELF));
     let free: Vec<Slot> = Slot::all().filter(|slot| !is_claimed(slot)).collect();
@@ -512,8 +517,9 @@ fn cover_slots(world: &mut World) {
     }
 }
 
-/// Migrates a slot between two masters, possibly without finishing. Both may briefly own the slot, so this uses the
-/// source's last slot: the writer check compares only first slots.
+/// Migrates a slot between two masters, possibly without finishing. Both masters may briefly own the slot. This
+/// therefore moves the source's last slot, because the check for two writable masters compares only each node's first
+/// slot.
 fn move_slot(world: &mut World, from: usize, to: usize) {
     let owned = |world: &World| {
         let owners = world.nodes[from].core.owners();
@@ -656,7 +662,8 @@ fn cluster_voters_masters_makes_a_stopped_master_writable() {
 
 #[test]
 fn commands_that_cannot_take_effect_return_errors() {
-    // One replica has given up its vote, and the master dies before it can make that replica a voter again.
+    // One replica stops being a voter when it shuts down, and the master dies before it can make that replica a voter
+    // again.
     let mut world = single_master_with_voters(15_000);
     world.pause(0, 10_000);
     world.stop(1);
@@ -685,7 +692,7 @@ fn voters_chosen_by_command_stay_until_one_fails() {
     world.until("both masters vote", 3 * TIMEOUT, |w| voters_of(w, 0).contains(&w.id(0)));
 }
 
-/// The two masters cannot reach each other, but the tie-breaker reaches both.
+/// The two masters cannot reach each other, but the third voter, a replica, reaches both.
 #[test]
 fn voter_unreachable_from_one_node_stays_a_voter() {
     for seed in 0..10 {

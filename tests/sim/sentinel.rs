@@ -29,7 +29,8 @@ fn seeds(usual: u64) -> std::ops::Range<u64> {
 fn dead_master_is_replaced_in_time_and_rejoins_as_replica() {
     let (mut longest, mut back) = (0, 0);
     for seed in 0..30 {
-        // Without its lease file, a master with an old snapshot looks like a promoted replica for 8 seconds.
+        // A master that restarts with an old snapshot looks like a promoted replica for 8 seconds, unless its lease
+        // file shows otherwise. So those seeds enable the write lease.
         let mut world = World::formed_with(3, 3, seed, seed % 3 == 1);
         (world.servers[0].is_persistent, world.servers[0].has_old_snapshot) = (seed % 3 != 0, seed % 3 == 1);
         world.kill(0);
@@ -72,7 +73,8 @@ fn manual_failover_works_if_master_lacks_failover_command() {
     }
 }
 
-/// The sentinel knows only the old master, which is back, and sees the new master as a misconfigured replica.
+/// A sentinel has missed a failover. It knows only the old master, which is running again, and sees the new master as a
+/// misconfigured replica.
 #[test]
 fn sentinel_that_missed_a_failover_does_not_demote_new_master() {
     for seed in seeds(20) {
@@ -101,7 +103,8 @@ fn sentinel_that_missed_a_failover_does_not_demote_new_master() {
     }
 }
 
-/// The sentinels are partitioned from both servers, and the replaced master responds first afterwards.
+/// The sentinels are partitioned from both the old and the new master. When the partition heals, the old master
+/// responds first.
 #[test]
 fn old_master_that_returns_first_does_not_take_over() {
     for seed in seeds(60) {
@@ -122,14 +125,15 @@ fn old_master_that_returns_first_does_not_take_over() {
     }
 }
 
-/// The sentinels that voted for the leader wait for it only until they see that it is down, whichever step of the
-/// failover it had reached.
+/// The sentinels that voted for the failover leader stop waiting for it as soon as they see that it is down, whichever
+/// step of the failover it had reached.
 #[test]
 fn failover_completes_after_its_leader_dies() {
     for seed in 0..20 {
         let mut world = World::formed(3, 3, seed);
         let failure = SimulatedFailure { crash_after_election: seed % 2 == 0, crash_after_promotion: seed % 2 != 0 };
-        // Only the first leader must crash, so the failure is disarmed afterwards.
+        // Make whichever sentinel leads the failover crash. Only the first leader must crash, so this is switched off
+        // below.
         (0..3).for_each(|number| world.apply(number, |core, _| core.simulate_failure(failure)));
         world.kill(0);
         world.until("a leader dies", 5_000, |w| w.sentinels.iter().any(|watcher| !watcher.is_up));
@@ -190,7 +194,7 @@ fn replica_with_unrelated_data_is_the_last_choice() {
             world.kill(0);
         }
         world.run(10_000);
-        // As in Redis, it replaces a dead master if it is the only replica.
+        // As in Redis, even a replica with unrelated data replaces a dead master if it is the only replica.
         assert_eq!(world.advertised_master(0), Some(1), "seed {seed}");
     }
 }
@@ -246,8 +250,8 @@ fn replication_cycle_gets_a_master_again() {
     }
 }
 
-/// The old master never changed its role, but it had been replaced. Only an explicit promotion lets it accept writes
-/// again.
+/// The sentinels choose the old master again. It never changed its role, but it had been replaced, so it accepts writes
+/// again only after an explicit promotion.
 #[test]
 fn reselected_old_master_is_promoted_explicitly() {
     for seed in seeds(30) {
@@ -306,7 +310,8 @@ fn doctor_reports_why_a_failover_would_fail() {
     assert!(!would_succeed && text.contains("2 of 3 sentinels are needed"), "{text}");
 }
 
-/// Returns a group whose master holds a lease, and whose clients keep writing to any server that accepts writes.
+/// Returns a group whose sentinels have granted the master a write lease, and whose clients keep writing to any server
+/// that accepts writes.
 fn leased(servers: usize, sentinels: usize, seed: u64) -> World {
     let mut world = World::formed_with(servers, sentinels, seed, true);
     world.until("the master has a lease", 5_000, |w| w.servers[0].lease.is_held(Millis(w.clock(0))));
@@ -352,21 +357,21 @@ fn partitioned_master_stops_before_successor_accepts_writes() {
         world.cuts.clear();
         world.until("all agree", 20_000, World::is_converged);
         world.run(1_000);
-        // Writes that were acknowledged before the renewals became late may not have been replicated.
+        // Writes that the master acknowledged before its write lease renewals became late may not have been replicated.
         println!("{} writes lost", lost_writes(&world, 0));
         assert_eq!(lost_writes(&world, cut + DOWN_AFTER * 6 / 10), 0, "seed {seed}");
     }
 }
 
-/// The sentinel knows no other sentinel, or only an unreachable one, so it believes that it alone makes up at least
-/// half of all sentinels.
+/// A sentinel that has lost its configuration knows no other sentinel, or only an unreachable one. It therefore
+/// believes that it alone makes up at least half of all sentinels.
 #[test]
 fn sentinel_that_lost_its_config_cannot_sustain_a_lease_alone() {
     for seed in seeds(20) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
         world.kill(3);
-        // With even seeds it discovers one other sentinel before the partition.
+        // With even seeds, the reset sentinel discovers one other sentinel before the partition.
         let meets = seed % 2 == 0;
         if meets {
             world.cuts.extend([(3, 5), (5, 3), (0, 5), (5, 0), (1, 5), (5, 1), (2, 5), (5, 2)]);
@@ -386,7 +391,7 @@ fn sentinel_that_lost_its_config_cannot_sustain_a_lease_alone() {
     }
 }
 
-/// The new master has never received anything from that sentinel, and the restarted sentinels have lost their in-memory
+/// One sentinel has never been able to reach the new master, and the restarted sentinels have lost their in-memory
 /// state.
 #[test]
 fn sentinel_that_cannot_reach_the_master_does_not_end_the_lease() {
@@ -403,8 +408,8 @@ fn sentinel_that_cannot_reach_the_master_does_not_end_the_lease() {
     }
 }
 
-/// Two of five sentinels cannot reach the master. The others vote for a failover although they, and the clients, still
-/// reach it.
+/// Two of five sentinels cannot reach the master. The other three vote for a failover, although they and the clients
+/// still reach the master.
 #[test]
 fn master_reachable_by_majority_has_no_lease_when_replaced() {
     for seed in seeds(20) {
@@ -442,7 +447,7 @@ fn master_replaced_while_down_accepts_no_write_after_restart() {
     }
 }
 
-/// The sentinel has forgotten its grant to the old master, which it can still reach.
+/// The restarted sentinel has forgotten the write lease that it granted to the old master, which it can still reach.
 #[test]
 fn restarted_sentinel_waits_before_granting_lease_to_new_master() {
     for seed in seeds(20) {
@@ -462,8 +467,8 @@ fn restarted_sentinel_waits_before_granting_lease_to_new_master() {
     }
 }
 
-/// Replicas without lease support accept writes as soon as they are promoted, so the sentinels must delay the
-/// promotion.
+/// Replicas that do not support write leases accept writes as soon as they are promoted. The sentinels must therefore
+/// delay the promotion until the old master's lease has expired.
 #[test]
 fn replica_without_lease_support_is_promoted_after_lease_expires() {
     let mut failovers = 0;
@@ -490,8 +495,8 @@ fn replica_without_lease_support_is_promoted_after_lease_expires() {
     assert!(failovers > 0);
 }
 
-/// One sentinel reports the master as down, and then grants it a lease again while a leader is elected without that
-/// sentinel's vote.
+/// One sentinel reports the master as down, and then renews the master's write lease. Meanwhile a failover leader is
+/// elected without that sentinel's vote.
 #[test]
 fn promotion_waits_for_lease_renewed_by_non_voting_sentinel() {
     for seed in seeds(20) {
@@ -499,8 +504,8 @@ fn promotion_waits_for_lease_renewed_by_non_voting_sentinel() {
         let mut world = leased(3, 3, seed);
         world.ledger.counts_all = true;
         world.servers[1..].iter_mut().for_each(|server| server.supports_leases = false);
-        // The first sentinel in election order always reaches the master, so the second one becomes the leader, after a
-        // delay.
+        // Sentinels start elections in order of id. The first always reaches the master, so the second becomes the
+        // failover leader, after a delay.
         let mut order = [0, 1, 2];
         order.sort_by_key(|number| world.sentinels[*number].core.id().to_string());
         let [_, leader, non_voter] = order;
@@ -540,7 +545,8 @@ fn long_absent_replica_can_take_over_safely() {
     }
 }
 
-/// The master stalls, resumes, and continues with the other sentinels, which never learn of the promoted replica.
+/// The failover leader is partitioned together with the replica that it promotes. The master stalls, resumes, and
+/// continues with the other sentinels, which never learn of the promoted replica.
 #[test]
 fn leader_partitioned_with_promoted_replica_loses_no_writes() {
     for seed in seeds(30) {
@@ -601,8 +607,8 @@ fn cause_aborted_failover(world: &mut World) {
     });
 }
 
-/// The quorum needs all sentinels, and one is down. No election can reconfirm the master, and attempts must not keep
-/// revoking its lease.
+/// The quorum needs all sentinels, and one is down. No election can therefore confirm the current master in a new
+/// epoch, and the attempts must not keep revoking the master's write lease.
 #[test]
 fn lost_election_with_high_quorum_does_not_stop_the_master() {
     for seed in seeds(10) {
@@ -718,8 +724,8 @@ fn restarted_master_resumes_writes_without_sentinels() {
     }
 }
 
-/// Serving without a lease is safe here, because a replica must disconnect in order to be promoted, and each write is
-/// replicated before it is acknowledged.
+/// The master may serve without a write lease from the sentinels here. This is safe because a replica must disconnect
+/// in order to be promoted, and each write is replicated before it is acknowledged.
 #[test]
 fn master_without_sentinel_majority_serves_while_all_replicas_follow() {
     for seed in 0..10 {
@@ -762,15 +768,15 @@ fn inject_fault(world: &mut World, with_manual_failovers: bool) {
         _ => {
             let number = world.rng.index(sentinels);
             if world.sentinels[number].is_up {
-                // The sentinel may legitimately refuse.
+                // Ignore errors: the sentinel may legitimately refuse SENTINEL FAILOVER.
                 _ = world.apply(number, |core, facts| core.failover(facts, world::NAME));
             }
         }
     }
 }
 
-/// Injects random faults while the ledger checks safety, and then checks that the group converges. `regressions` lists
-/// seeds that once found a bug.
+/// Injects random faults while checking the safety invariants, and then checks that the group converges. `regressions`
+/// lists seeds that once found a bug.
 fn run_random_faults(
     servers: usize,
     sentinels: usize,
@@ -786,13 +792,15 @@ fn run_random_faults(
         world.loss = 500;
         world.has_sticky_clients = true;
         world.disturb_clocks();
-        // A replica promoted by a manual failover without votes may accept writes without a lease.
+        // A replica promoted by a manual failover without votes may accept writes without a write lease. So writes
+        // without a lease are checked only in runs without manual failovers.
         world.ledger.counts_all = has_lease && !with_manual_failovers;
         let mut renewed_at = 0;
         let end = world.now + 30_000;
         while world.now < end {
             inject_fault(&mut world, with_manual_failovers);
-            // Space out these faults: two sentinels that lose their configuration at once can undo a majority decision.
+            // Reset a sentinel's configuration at most every 15 s: two sentinels that lose it at once can undo a
+            // majority decision.
             if world.rng.below(12) == 0 && world.now - renewed_at > 15_000 {
                 renewed_at = world.now;
                 let number = world.rng.index(sentinels);

@@ -48,7 +48,8 @@ struct Conn {
     from: usize,
     peer: Peer,
     to: usize,
-    /// The start counts of both ends when the connection was opened. A restart of either end breaks it.
+    /// How often each of the two nodes had been restarted when the connection was opened. A restart of either node
+    /// breaks the connection.
     start_counts: (u32, u32),
     is_open: bool,
     /// A message on this connection was lost, so no later message arrives.
@@ -66,7 +67,7 @@ pub struct Node {
     /// without fsync is deferred until the node is killed.
     disk: String,
     votes: String,
-    /// The persisted voter configuration and incarnation.
+    /// The voter configuration and the node's incarnation number, as persisted in its voter state file.
     config: VoterConfig,
     incarnation: u32,
     is_unwritten: bool,
@@ -76,7 +77,7 @@ pub struct Node {
     pub offset: u64,
     /// The node has all of its shard's writes up to this time.
     synced_until: i64,
-    /// The node that this node replicates. `fresh_at` is when it was last fully caught up.
+    /// The index of this node's master. `fresh_at` is when this node was last fully caught up with it.
     source: Option<usize>,
     fresh_at: Option<i64>,
     /// Whether the replication link is up.
@@ -130,27 +131,28 @@ pub struct World {
     ledger: checks::Ledger,
     /// The node that most recently voted, became a master or persisted a voter configuration.
     last_transition: Option<usize>,
-    /// The cluster has been formed. Until then, nodes resolve epoch collisions without an election.
+    /// True once the cluster has been formed. Until then, nodes resolve config epoch collisions without an election.
     is_formed: bool,
     /// The maximum span of writes, in ms, that a failover may lose, if known.
     pub max_lost_ms: Option<i64>,
-    /// The number of messages that the cores have sent. A broadcast counts once.
+    /// The number of cluster bus messages that the nodes have sent. A broadcast counts once.
     sent: u64,
     pub messages: u64,
     /// The estimated bus traffic, measured on one in `SAMPLE` messages.
     pub bytes: u64,
     /// `cluster-node-timeout`.
     timeout: i64,
-    /// The index of each node's IP address.
+    /// For each node, the number from which its IP address is derived.
     host_indexes: Vec<usize>,
-    /// Some node's claim has changed since the last check.
+    /// True if the slots that some node claims have changed since slot ownership was last checked.
     is_unchecked: bool,
-    /// The node whose view differed from the first node's at the last check.
+    /// The node whose view of the cluster differed from the first node's in the last call of `is_converged`.
     differed: Cell<usize>,
     /// An admin command has given a node an epoch without an election, so two nodes may temporarily have the same
     /// epoch.
     pub has_unelected_epoch: bool,
-    /// Disables the single-writer check. After some admin commands, a replaced master may briefly accept writes.
+    /// Disables the check that no slot is writable on two nodes. After some admin commands, a replaced master may
+    /// briefly accept writes.
     pub has_two_writers: bool,
     disabled_rule: Option<Rule>,
 }
@@ -173,7 +175,7 @@ fn settings(number: usize, node_timeout: i64) -> Settings {
     }
 }
 
-/// Returns the incarnation from the first line of the voter state file.
+/// Returns the node's incarnation number, from the first line of its voter state file.
 fn incarnation_of(votes: &str) -> u32 {
     votes.lines().next().unwrap().strip_prefix("token ").unwrap().parse().unwrap()
 }
@@ -322,7 +324,8 @@ impl World {
         self.events.push(std::cmp::Reverse((self.now + delay.max(0), self.count, key)));
     }
 
-    /// Runs a closure on a node's core, executes the resulting actions, and checks a newly won epoch.
+    /// Runs a closure on a node's cluster state machine and executes the resulting actions. If the node has just won an
+    /// election, checks that the win is valid.
     pub fn apply<T>(&mut self, number: usize, apply: impl FnOnce(&mut Cluster, &Facts) -> T) -> T {
         let facts = self.facts_of(Some(&self.nodes[number]));
         let claim = |core: &Cluster| (core.nodes().me().config_epoch, core.owners().version());
@@ -343,7 +346,7 @@ impl World {
         result
     }
 
-    /// Executes a core's pending actions.
+    /// Executes the actions that a node's cluster state machine has queued.
     fn perform(&mut self, number: usize) {
         while let Some(action) = self.nodes[number].core.take_action() {
             match action {
@@ -380,7 +383,7 @@ impl World {
                 Action::Log(Level::Debug, _) if std::env::var_os("REDSTART_SIM_DEBUG").is_none() => {}
                 Action::DropKeys(_) | Action::OwnersChanged | Action::Deliver { .. } => {}
                 Action::Log(_, text) => {
-                    // After the cluster falls back to voting by masters only, it gives only the guarantees of Redis, so
+                    // Once the cluster falls back to letting only masters vote, it guarantees no more than Redis, so
                     // disable the stricter checks.
                     if text.contains("A majority of the masters decides until") {
                         (self.has_unelected_epoch, self.has_two_writers, self.max_lost_ms) = (true, true, None);
@@ -447,7 +450,7 @@ impl World {
             let arrives = (leaves + latency).max(link.busy_until[usize::from(back)]);
             link.busy_until[usize::from(back)] = arrives;
             if self.is_cut(from, target) {
-                continue; // TCP would retransmit, but the connection is abandoned before the partition heals.
+                continue; // Drop the message. TCP would retransmit, but the connection is abandoned before the partition heals.
             }
             let is_late = |late: &(usize, usize, MessageFilter)| (late.0, late.1) == (from, target) && late.2(&message);
             if self.hold_rules.iter().any(is_late) || self.held.iter().any(|held| (held.0, held.1) == (conn, back)) {
@@ -613,7 +616,8 @@ impl World {
             && now.0 >= node.writes_paused_until
     }
 
-    /// Returns true if writes at this node wait for a lease instead of being refused.
+    /// Returns true if this node delays client writes until the voters grant it a write lease, instead of refusing
+    /// them.
     pub fn holds_writes(&self, number: usize) -> bool {
         let node = &self.nodes[number];
         node.core.revalidating_until(node.clock.at(self.now)).is_some()
@@ -654,8 +658,8 @@ impl World {
         self.host_indexes[number] += 1_000;
     }
 
-    /// Returns true if the voters would still have a quorum without this node's voter state, based on the other nodes'
-    /// disks.
+    /// Returns true if the voters would still have a quorum after this node lost its voter state file. Uses the state
+    /// that the other nodes have persisted.
     pub fn can_lose_votes(&self, number: usize) -> bool {
         let others = || self.nodes.iter().enumerate().filter(|(at, _)| *at != number).map(|(_, node)| node);
         let holds = |node: &Node, voter: &VoterId| {
@@ -719,12 +723,13 @@ impl World {
         self.nodes[number].paused_until = self.now + ms;
     }
 
-    /// Sets a short replica validity window, so that the checks detect a failover with stale data.
+    /// Sets a low `cluster-replica-validity-factor`, so that the simulator detects the promotion of a replica with
+    /// stale data.
     pub fn limit_data_age(&mut self) {
         for node in &mut self.nodes {
             (node.core.settings.validity_factor, node.core.settings.replica_ping_ms) = (2, 500);
         }
-        // Add the failure detection time and the tick granularity.
+        // A failover may lose the writes of the replica validity window, plus the failure detection time and two ticks.
         self.max_lost_ms = Some(500 + 3 * self.timeout + 2 * TICK);
     }
 
@@ -759,7 +764,8 @@ impl World {
         let end = self.now + ms;
         while self.events.peek().is_some_and(|next| next.0.0 <= end) {
             self.step();
-            // Events in the same millisecond count as simultaneous.
+            // Check the invariants only after the last event of a millisecond, because its events count as
+            // simultaneous.
             if self.events.peek().is_none_or(|next| next.0.0 > self.now) {
                 if !self.has_unelected_epoch && std::mem::take(&mut self.is_unchecked) {
                     self.check();
@@ -818,7 +824,7 @@ impl World {
             return false;
         };
         let view = first.view();
-        // Computing a view is slow, so first check the node that differed last time.
+        // Computing a node's view of the cluster is slow, so first check the node whose view differed last time.
         let suspect = self.differed.get();
         let differs = |node: &Node| node.is_up && node.view() != view;
         if differs(&self.nodes[suspect]) {
@@ -830,7 +836,7 @@ impl World {
     }
 }
 
-/// A node's view by node id: the slots at which the owner changes, and each node's master.
+/// One node's view of the cluster, in terms of node ids: the slots at which the owner changes, and each node's master.
 type View = (Vec<(Slot, Option<RunId>)>, Vec<(RunId, Option<RunId>)>);
 
 impl Node {

@@ -1,4 +1,5 @@
-//! `--check` and `doctor` on servers that refuse clients, the lag check, and totals over replicas.
+//! Tests of redis-stat: `--check` and `doctor` on servers that refuse clients, the replication lag check, and totals
+//! over replicas.
 
 use std::process::Command;
 
@@ -59,7 +60,8 @@ fn lost_sentinel_lease_is_critical() {
     let sentinels: Vec<Server> = (0..3).map(start_sentinel).collect();
     wait_until("the lease", || master.client().info("sentinel_lease") == "held");
     drop((sentinels, replica));
-    // Wait until the lease is lost, because an earlier write would get its connection closed instead of an error.
+    // Wait until the master has lost its write lease. An earlier write would get its connection closed instead of an
+    // error.
     wait_until("the loss of the lease", || master.client().info("sentinel_lease") == "lost");
     wait_for_error(&mut master.client(), &["SET", "k", "v"], "READONLY");
     assert_critical(&master, "lost its sentinel lease");
@@ -68,7 +70,7 @@ fn lost_sentinel_lease_is_critical() {
 #[test]
 fn failed_snapshot_is_critical_only_while_writes_are_refused() {
     let server = server_with("save 3600 1");
-    // The snapshot cannot be renamed onto a directory.
+    // Make saving fail: the temporary RDB file cannot be renamed onto a directory.
     std::fs::create_dir(server.dir().join("dump.rdb")).unwrap();
     let mut client = server.client();
     client.call(&["BGSAVE"]);

@@ -9,7 +9,7 @@ use crate::harness::binary;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// Returns the page of a program, with `.so` followed and font and hyphen escapes removed.
+/// Returns the man page of a program, after following `.so` includes and removing font and hyphen escapes.
 fn page(name: &str) -> String {
     let path = Path::new(ROOT).join(format!("docs/man/{name}.1"));
     let source = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));

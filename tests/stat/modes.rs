@@ -65,7 +65,7 @@ fn keys_mode_samples_all_databases() {
         client.call(&["HSET", &format!("hash:{number}"), "field", "value"]);
     }
     let out = run_ok(&format!("keys 127.0.0.1:{} samplesize 500", server.port));
-    // The sample is larger than the number of keys.
+    // The requested sample size of 500 is larger than the number of keys.
     assert!(out.contains("51 keys, sampled 50"), "{out}");
     assert!(out.contains("hash:") && out.contains("\"a \\x1b[2Jlarge one\""), "{out}");
     let out = run_ok(&format!("ondisk-size host 127.0.0.1 port {} samplesize 200 logscale", server.port));

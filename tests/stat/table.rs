@@ -62,7 +62,7 @@ fn percentiles_come_from_server_histogram() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\n");
     let running = start(&format!("127.0.0.1:{} 0.2 --json", server.port), &[]);
     let mut client = server.client();
-    // Without commands the percentile is null, not 0.
+    // If no commands have run, the latency percentile is null, not 0.
     running.wait_for_output("\"p99_seconds\":null");
     wait_until("a percentile", || {
         client.call(&["SET", "key", "value"]);

@@ -26,7 +26,7 @@ fn open(port: u16, path: &str, extra_headers: &str) -> TcpStream {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     let host = if extra_headers.contains("Host:") { "" } else { "Host: localhost\r\n" };
-    // If the server has rejected the connection, the next read shows it.
+    // Ignore write errors. If the server has rejected the connection, the next read shows it.
     let _ = write!(stream, "GET {path} HTTP/1.1\r\n{host}{extra_headers}\r\n");
     stream
 }
@@ -122,8 +122,8 @@ fn slow_browsers_do_not_block_others_and_connections_are_limited() {
     }));
 }
 
-/// Runs the page's script against `answers`, one HTTP response per line, and returns what the page shows after each.
-/// Returns `None` if Node.js is not installed.
+/// Runs the web page's JavaScript against `answers`, which has one HTTP response per line. Returns what the page shows
+/// after each response, or `None` if Node.js is not installed.
 fn render_page(answers: &str, hash: &str) -> Option<String> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stat/page.js");
     let node = Command::new("node").args([script, PAGE, hash]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
@@ -152,7 +152,7 @@ fn page_escapes_names_and_lists_problems_first() {
     let text = text + &read_until(&mut events, "\n\n");
     let body = text.split_once("\r\n\r\n").unwrap().1;
     let body = &body[..body.rfind("\n\n").unwrap() + 2];
-    // Split the stream in the middle, as a network may. The next connection attempt then fails.
+    // Split the event stream in the middle, as a network may. The page's next connection attempt then fails.
     let (first, second) = body.split_at(body.len() / 2);
     let quoted = |text: &str| {
         let mut out = Vec::new();
@@ -170,7 +170,8 @@ fn page_escapes_names_and_lists_problems_first() {
     ] {
         assert!(seen.contains(words), "no {words} in {seen}");
     }
-    // The unreachable server comes first, and only the page's own element types were created.
+    // The page lists the unreachable server first. It created only its own element types, so no name was parsed as
+    // markup.
     let servers = seen.split("\"servers\": ").nth(1).unwrap();
     assert!(servers.find(&gone.to_string()) < servers.find(&format!(":{}", server.port)), "{servers}");
     let made = seen.split("\"made\": ").nth(1).unwrap().replace(['\n', ' '], "");

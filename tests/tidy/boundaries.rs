@@ -25,7 +25,7 @@ pub fn connections(source: &Source) -> Vec<Finding> {
     named.map(|(path, line)| source.finding(line, format!("`{}`: {why}", path.join("::")))).collect()
 }
 
-/// Checks that exactly one file of the server executes each core's actions.
+/// Checks that, for each protocol state machine (core), exactly one file of the server executes its actions.
 pub fn drivers(sources: &[Source]) -> Vec<Finding> {
     let shell: Vec<_> = sources
         .iter()
@@ -53,7 +53,7 @@ pub fn drivers(sources: &[Source]) -> Vec<Finding> {
     findings
 }
 
-/// Returns the action type and line number of each `take_action` in a core.
+/// Returns the action type and line number of each `take_action` function in a protocol state machine's file.
 fn actions<'a>(core: &Source, tokens: &[Token<'a>]) -> Vec<(&'a str, usize)> {
     let tests = test_lines(tokens);
     let is_test = |line: usize| core.is_test_file() || tests.iter().any(|range| range.contains(&line));
@@ -66,7 +66,7 @@ fn actions<'a>(core: &Source, tokens: &[Token<'a>]) -> Vec<(&'a str, usize)> {
         .collect()
 }
 
-/// Returns every path outside test code, with groups expanded.
+/// Returns every Rust path outside test code, with `use` groups such as `a::{b, c}` expanded.
 fn named_paths(source: &Source) -> Vec<(Vec<&str>, usize)> {
     if source.is_test_file() {
         return Vec::new();

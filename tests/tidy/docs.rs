@@ -17,8 +17,8 @@ pub fn read_all(root: &Path) -> Vec<Source> {
     pages.chain(read_matching(root, "docs", |path| path.extension().is_some_and(|e| e == "md"))).collect()
 }
 
-/// Returns the links and paths of a page that do not exist. `read` returns the text of a file, and for a directory any
-/// error except `NotFound`.
+/// Returns the links and file paths in a manual page whose targets do not exist. `read` must return the text of a file.
+/// For a directory, it may return any error except `NotFound`.
 pub fn dead_links(page: &Source, read: impl Fn(&str) -> io::Result<String>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let exists = |path: &str| !matches!(read(path), Err(error) if error.kind() == io::ErrorKind::NotFound);
@@ -44,13 +44,14 @@ pub fn dead_links(page: &Source, read: impl Fn(&str) -> io::Result<String>) -> V
     findings
 }
 
-/// Returns the names of the server's pre-execution checks, in the order in which they run.
+/// Returns the names of the checks that the server runs before it executes a command, in the order in which they run.
 pub fn checks_in_source(source: &str) -> Vec<&str> {
     let list = source.lines().skip_while(|line| !line.starts_with("const CHECKS")).skip(1);
     list.take_while(|line| *line != "];").map(|line| line.trim().trim_end_matches(',')).collect()
 }
 
-/// Returns the checks that the manual lists: the names in backticks in the first column of the section's table.
+/// Returns the pre-execution checks of commands that the manual lists: the names in backticks in the first column of
+/// their table.
 pub fn checks_in_manual(page: &str) -> Vec<&str> {
     let chapter = page
         .lines()

@@ -19,14 +19,15 @@ pub const UNSAFE: &[&str] = &[
     "src/ds/zset_tree/records.rs",
     "src/keyspace/entries.rs",
     "src/keyspace/entry.rs",
-    // Fast copies of short strings.
+    // These files use `unsafe` for fast copies of short strings.
     "src/base/copy.rs",
     "src/resp/reply.rs",
-    // Vector instructions.
+    // These files use `unsafe` for SIMD instructions.
     "src/base/crc64/folded.rs",
     "src/command/bitmap/words.rs",
     "src/value/hll/dense.rs",
-    // The scoped host pointer, used by functions that outlive a script run.
+    // Holds a raw pointer to the script's host, for Rust functions that are registered in Lua and outlive one script
+    // run.
     "src/script/scoped_host.rs",
     // Lua errors use `longjmp`, so one C closure sits between Lua and the Rust functions.
     "src/script/raise.rs",
@@ -34,12 +35,12 @@ pub const UNSAFE: &[&str] = &[
     "src/script/frames.rs",
     // The Lua allocator is a C callback.
     "src/script/memory.rs",
-    // Library functions are implemented as C functions.
+    // The Lua library functions are implemented directly against Lua's C API.
     "src/script/raw.rs",
     "src/script/api.rs",
     "src/script/command.rs",
     "src/script/guards.rs",
-    // Entering a script and converting its result take a single call into Lua.
+    // These files use Lua's C API, so that running a script and converting its result take a single call into Lua.
     "src/script/entry.rs",
     "src/script/convert.rs",
     "src/script/standard/",
@@ -55,7 +56,7 @@ pub const UNSAFE: &[&str] = &[
 /// The files that may share state between threads. The AOF appender is not listed because it uses channels.
 pub const SHARING: &[&str] = &["src/sys/bio.rs", "src/net/tls/"];
 
-/// Token sequences that are forbidden in pure modules, each with the reason.
+/// Token sequences that are forbidden in pure (I/O-free) modules, each with the reason.
 const IMPURE: &[(&[&str], &str)] = &[
     (&["SystemTime"], "pass the time in as `now: Millis`"),
     (&["Instant", "::", "now"], "pass the time in as `now: Millis`"),
@@ -69,7 +70,7 @@ const IMPURE: &[(&[&str], &str)] = &[
     (&["static", "mut"], "no global state"),
 ];
 
-/// Path prefixes that are forbidden in pure modules, including in grouped imports.
+/// Path prefixes that are forbidden in pure (I/O-free) modules, including in grouped imports.
 const IMPURE_PATHS: &[(&[&str], &str)] = &[
     (&["std", "net"], "no sockets in pure modules"),
     (&["std", "fs"], "no files in pure modules"),
@@ -86,8 +87,8 @@ const IMPURE_PATHS: &[(&[&str], &str)] = &[
     (&["env_logger"], "no logger setup in pure modules"),
 ];
 
-/// Among the pure modules, only the codecs may read streams. `io::Write` is allowed because writing to a `Vec` is only
-/// formatting.
+/// Stream reading, which among the pure (I/O-free) modules only the codecs may use. `io::Write` is allowed everywhere,
+/// because writing to a `Vec` is only formatting.
 const READERS: &[(&[&str], &str)] = &[
     (&["std", "io", "Read"], "only the codecs (rdb/, aof/, resp/) read a stream"),
     (&["std", "io", "BufRead"], "only the codecs (rdb/, aof/, resp/) read a stream"),

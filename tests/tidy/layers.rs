@@ -23,7 +23,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
     ("keyspace", &["base", "ds", "value", "call"]),
     ("command", &["base", "ds", "resp", "call", "spec", "value", "keyspace", "rdb"]),
     ("acl", &["base", "spec"]),
-    // These two store clients as `call::ClientRef`.
+    // `pubsub` and `tracking` need `call`, because they store clients as `call::ClientRef`.
     ("pubsub", &["base", "call"]),
     ("tracking", &["base", "ds", "call"]),
     ("script", &["base", "resp", "call"]),

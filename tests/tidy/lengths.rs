@@ -18,7 +18,8 @@ pub struct Exception {
     pub reason: &'static str,
 }
 
-/// Keep this list short: each entry is code that does not fit on one screen.
+/// The files and functions that may exceed the length limit. Keep this list short: each entry is code that does not fit
+/// on one screen.
 pub const EXCEPTIONS: &[Exception] = &[];
 
 /// Returns the length violations of one file, given the exceptions.

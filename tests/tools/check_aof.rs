@@ -91,7 +91,7 @@ fn fix_asks_truncates_and_saves_the_tail() {
     let kept = dir.names().into_iter().find(|name| name.starts_with("a.aof.cut-66-")).unwrap();
     let mode = std::fs::metadata(dir.path().join(kept)).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    // A second fix at the same offset does not overwrite the saved tail.
+    // A second `--fix` at the same offset does not overwrite the file in which the first one saved the truncated bytes.
     dir.write("a.aof", &bytes);
     assert_eq!(dir.run(CHECK_AOF, &["--fix", "a.aof"], "Y").code, Some(0));
     assert_eq!(dir.saved_tails("a.aof"), [&bytes[66..], &bytes[66..]]);
@@ -259,7 +259,7 @@ fn random_damage_is_reported_as_in_redis_and_can_be_fixed() {
     }
 }
 
-/// The command table that the checker uses does not refer to any handler.
+/// redis-check-aof uses a command table that refers to no command handler, so the server's code is not linked in.
 #[test]
 fn the_program_is_not_linked_with_the_server() {
     let contains =
@@ -267,6 +267,7 @@ fn the_program_is_not_linked_with_the_server() {
     for reply in ["Background saving started", "increment would produce NaN"] {
         assert!(contains(crate::harness::SERVER, reply) && !contains(CHECK_AOF, reply), "{reply}");
     }
-    // The checkers need Lua to load function libraries. redis-cli uses the command table without it.
+    // The RDB and AOF checkers need Lua to load function libraries. redis-cli uses the command table but must not
+    // contain Lua.
     assert!(contains(crate::harness::SERVER, "Lua 5.1") && !contains(crate::cli::CLI, "Lua 5.1"));
 }

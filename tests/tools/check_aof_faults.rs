@@ -42,7 +42,7 @@ fn check_restarts_after_concurrent_rewrite() {
     let manifest = |n| format!("file a.{n}.base.aof seq {n} type b\nfile a.{n}.incr.aof seq {n} type i\n");
     let set = command(&["set", "k", "v"]);
     let dir = TempDir::with(&[("a.manifest", manifest(1).as_bytes()), ("a.2.base.aof", &set), ("a.2.incr.aof", &set)]);
-    // A FIFO blocks the checker until the other thread opens it for writing.
+    // The base file is a FIFO, which blocks redis-check-aof until the other thread opens it for writing.
     let base = dir.path().join("a.1.base.aof");
     nix::unistd::mkfifo(&base, nix::sys::stat::Mode::S_IRWXU).unwrap();
     thread::scope(|scope| {
@@ -93,7 +93,7 @@ fn aof_of_running_server_is_not_truncated() {
     assert_eq!(dir.read(incr).len(), bytes.len() - TORN.len());
 }
 
-/// A read-only directory also stands in for a full disk.
+/// The directory is read-only, so the truncated bytes cannot be saved. This also stands in for a full disk.
 #[test]
 fn fix_works_after_confirmation_if_tail_cannot_be_saved() {
     let whole = commands(&[&["set", "foo", "hello"], &["set", "bar", "world"]]);

@@ -69,7 +69,7 @@ fn truncated_rdb_is_reported_as_in_redis() {
         let Some(redis_tool) = &redis_tool else { continue };
         let theirs = dir.run(redis_tool, &["cut.rdb"], "");
         assert_eq!(theirs.code, Some(1));
-        // Compare the lines before the error, the read phase and the key counts.
+        // Compare only these parts of the output: the lines before the error, the read phase and the key counts.
         let of = |out: &str| {
             let kept = |line: &&str| !line.starts_with("[additional info] ") || line.contains("While doing");
             let after = out.lines().position(|line| line.starts_with("---")).unwrap() + 1;
@@ -129,7 +129,8 @@ fn program_name_selects_the_checker() {
         symlink(program, dir.path().join(name)).unwrap();
         let result = dir.run(dir.path().join(name), &["a.rdb"], "");
         assert!(result.code == Some(0) && result.out.contains("RDB looks OK"), "{name}: {result:?}");
-        // Only under the name redis-check-dump (Redis 3.0 and earlier) is the opcode count printed.
+        // The opcode count is printed only when the program runs as redis-check-dump, its name in Redis 3.0 and
+        // earlier.
         let old = name == "redis-check-dump";
         assert_eq!(result.out.contains("\n==== Processed 13 valid opcodes (in "), old, "{}", result.out);
         assert_eq!(result.out.ends_with("CRC64 checksum is OK\n"), old);

@@ -66,8 +66,8 @@ fn every_flipped_bit_is_detected() {
         dir.write("a.aof", &damaged);
         let result = dir.run(CHECK_AOF, &["a.aof"], "");
         assert_eq!(result.code, Some(1), "bit {bit}: {}", result.out);
-        // A malformed command may be reported at its own offset, but nothing after the start of the damaged group
-        // counts as valid.
+        // A malformed command may be reported at its own offset, but the valid part ends where the commands covered by
+        // the failed checksum begin.
         let group = ends.iter().position(|end| bit / 8 < *end).unwrap();
         let good = if group == 0 { 0 } else { ends[group - 1] };
         let manifest = damaged.starts_with(b"REDIS") || damaged.starts_with(b"file");

@@ -276,7 +276,8 @@ fn moves_slots(nodes: &Nodes) {
     let import = ["import", &first, "--cluster-from", &from, "--cluster-from-pass", "secret"];
     nodes.run_ok(&[&import[..], &["--cluster-copy"]].concat());
     assert_eq!(summary(nodes), EXPECTED);
-    // The keys already exist in the cluster. Without `--cluster-copy`, they are also removed from the source.
+    // The import fails without `--cluster-replace`, because the keys already exist. Without `--cluster-copy`, it
+    // empties the source.
     nodes.assert_fails(&import, "BUSYKEY");
     nodes.run_ok(&[&import[..], &["--cluster-replace"]].concat());
     assert_eq!(source.dir.run(CLI, &["-a", "secret", "-p", &source.port, "dbsize"], "").out, "0\n");
@@ -372,12 +373,13 @@ fn fix_closes_many_open_slots() {
     let (first, ids) = (nodes.0[0].address(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());
     let fill = "for i = 1, 3000 do redis.pcall('set', 'key:' .. i, i) end";
     nodes.0.iter().for_each(|node| drop(node.call(&["eval", fill, "0"])));
-    // A node that the script blocked for too long may be marked as failed, and the next node then rejects its script's
-    // writes.
+    // A node that the fill script blocked for too long may be marked as failed, and the other nodes then reject writes.
+    // Wait for the cluster to recover.
     nodes.wait_until_agreed();
     let keys = nodes.keys();
     assert!(keys > 500);
-    // Simulate an interrupted reshard: some slots are open on both nodes, others on only one.
+    // Simulate an interrupted reshard: some slots are marked as migrating or importing on both nodes, others on only
+    // one.
     let open = |node: &Node, slots: std::ops::Range<u32>, state: &str| {
         let count = slots.len();
         let commands: String = slots.map(|slot| format!("cluster setslot {slot} {state}\n")).collect();
@@ -432,7 +434,8 @@ fn target_crash_during_reshard_loses_no_key() {
         let fill = "local n = 0 for i = 1, 60000 do local r = redis.pcall('set', 'key:' .. i, i) if not r.err then n = n + 1 end end return n";
         node.call(&["eval", fill, "0"]);
     }
-    // A node that was blocked for this long may be marked as failed.
+    // The fill script may have blocked a node long enough to get it marked as failed, so wait for the cluster to
+    // recover.
     nodes.wait_until_agreed();
     let count = nodes.keys();
     let mut command = Command::new(CLI);

@@ -17,7 +17,7 @@ use crate::cli_cluster::{Nodes, wait_until};
 /// What the proxy does with a batch of requests.
 enum ProxyAction {
     Forward,
-    /// Holds the requests until the next batch is forwarded.
+    /// Delays the requests until the next batch of requests is forwarded.
     Hold,
     /// Sends this reply for each request without forwarding it.
     Reply(&'static str),
@@ -106,7 +106,8 @@ fn reshard_keeps_slot_if_final_key_check_fails() {
     let nodes = Nodes::redstart(3, 3);
     fill(&nodes, 1);
     let mut key_queries = 0;
-    // The first GETKEYSINSLOT returns no keys, so the key is still there at the final check.
+    // The proxy answers the first GETKEYSINSLOT with no keys, so the key is still on the source when redis-cli checks
+    // again.
     let address = start_proxy(&nodes.0[0].address(), move |requests| {
         key_queries += usize::from(requests.contains("GETKEYSINSLOT"));
         match key_queries {
@@ -125,7 +126,8 @@ fn reshard_keeps_slot_if_final_key_check_fails() {
 #[test]
 fn reshard_unblocks_node_that_stalls_pipelined_requests() {
     let nodes = Nodes::redstart(3, 3);
-    // Valkey 9.1 also holds pipelined requests until more input arrives, while CLUSTER SETSLOT waits for its replicas.
+    // The proxy imitates Valkey 9.1: while CLUSTER SETSLOT waits for replicas, pipelined requests stall until more
+    // input arrives.
     let address = start_proxy(&nodes.0[0].address(), |requests| match requests.matches("SETSLOT").count() {
         0 | 1 => ProxyAction::Forward,
         _ => ProxyAction::Hold,
@@ -247,7 +249,8 @@ fn reshard_aborts_when_hung_source_is_failed_over() {
     let result = nodes.run(&two, "");
     kill(process, Signal::SIGCONT).unwrap();
     assert!(result.code == Some(1) && result.out.contains("is unresponsive and has been failed over"), "{result:?}");
-    // The target must not own the slot: the promoted replica may have accepted new keys in it and would drop them.
+    // The target must not own the slot: the source's promoted replica may have accepted new keys in it and would drop
+    // them.
     let known = nodes.0[1].call(&["cluster", "nodes"]);
     let target = known.lines().find(|line| line.contains("myself")).unwrap();
     assert!(!target.split(' ').skip(8).any(|word| word == "0"), "{known}");

@@ -202,7 +202,7 @@ fn cli_reconnects_after_server_restart() {
     server.process =
         Command::new(SERVER).args(args).current_dir(server.dir.path()).stdout(Stdio::null()).spawn().unwrap();
     while server.cli(&["ping"], "").out != "PONG\n" {}
-    // The previously selected database is restored.
+    // After reconnecting, redis-cli selects the previously selected database again.
     assert_eq!(call("set there 1"), "OK");
     assert_eq!(server.call(&["-n", "3", "dbsize"]), "1\n");
     drop(typed);

@@ -41,7 +41,7 @@ impl TempDir {
         fs::read(self.0.join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
     }
 
-    /// Returns the contents of each tail file that was saved when `name` was truncated.
+    /// Returns the contents of each file in which `--fix` saved the bytes that it truncated from `name`.
     pub fn saved_tails(&self, name: &str) -> Vec<Vec<u8>> {
         let prefix = format!("{name}.cut-");
         self.names().iter().filter(|name| name.starts_with(&prefix)).map(|name| self.read(name)).collect()

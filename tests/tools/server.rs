@@ -1,4 +1,4 @@
-//! The checkers and the server agree: the server loads exactly the files that the checkers accept.
+//! redis-check-rdb and redis-check-aof agree with the server: the server loads exactly the files that they accept.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

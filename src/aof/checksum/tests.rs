@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Returns an AOF made of groups of the given lengths, and its checksum file.
+/// Returns an AOF and its checksum file. Each element of `groups` is the number of bytes that one checksum record
+/// covers.
 fn aof_with_checksums(groups: &[usize]) -> (Vec<u8>, Vec<u8>) {
     let (mut aof, mut checksums, mut running) = (Vec::new(), HEADER.to_vec(), RunningChecksum::new());
     for (i, len) in groups.iter().enumerate() {
@@ -17,7 +18,7 @@ fn aof_with_checksums(groups: &[usize]) -> (Vec<u8>, Vec<u8>) {
     (aof, checksums)
 }
 
-/// Feeds `aof` in pieces of `piece` bytes.
+/// Verifies `aof` against `checksums`, feeding the verifier `piece` bytes at a time.
 fn verify(aof: &[u8], checksums: &[u8], piece: usize) -> Result<Coverage, Damage> {
     let mut verifier = Verifier::new(Checksums::parse(checksums).unwrap());
     for bytes in aof.chunks(piece) {
@@ -56,7 +57,8 @@ fn corruption_is_distinguished_from_external_modification() {
     let mut zeros = aof.clone();
     zeros[50..120].fill(0);
     assert!(is_corruption(&zeros));
-    // After truncating and appending, replacing the file, or deleting a byte, no later group matches its record.
+    // If the AOF was truncated and appended to, was replaced, or lost a byte, no later range matches its checksum
+    // record.
     let foreign: Vec<u8> = (0..700).map(|k| (k * 13 % 251) as u8).collect();
     for cut in [0, 10, 50, 130, 500] {
         assert!(!is_corruption(&[&aof[..cut], &foreign].concat()), "{cut}");
@@ -64,7 +66,7 @@ fn corruption_is_distinguished_from_external_modification() {
     assert!(!is_corruption(&[&aof[..60], &aof[61..], &foreign].concat()));
 }
 
-/// The reported range is exactly the group that contains the flipped bit.
+/// The range reported as corrupt is exactly the range of the checksum record that covers the flipped bit.
 #[test]
 fn flipped_aof_bit_is_reported_with_its_group() {
     let groups = [40, 7, 1, 90, 33];
@@ -85,7 +87,8 @@ fn flipped_aof_bit_is_reported_with_its_group() {
     }
 }
 
-/// A corrupt record is detected. It neither causes a false mismatch nor hides corruption that the next record covers.
+/// A corrupt checksum record is detected. It neither causes a false mismatch nor hides AOF corruption that the next
+/// record covers.
 #[test]
 fn flipped_record_bit_is_detected_as_corrupt_record() {
     let (aof, checksums) = aof_with_checksums(&[40, 7, 21]);
@@ -119,7 +122,7 @@ fn flipped_header_bit_is_rejected() {
     assert_eq!(Checksums::parse(b"*1\r\n$4\r\nPING\r\n"), Err(ChecksumFileError::NoHeader));
 }
 
-/// Valid data is never reported as corrupt, wherever a crash truncates the two files.
+/// Valid data is never reported as corrupt, wherever a crash truncates the AOF and its checksum file.
 #[test]
 fn truncating_either_file_causes_no_false_mismatch() {
     let (aof, checksums) = aof_with_checksums(&[40, 7, 21]);
@@ -175,7 +178,7 @@ fn bytes_up_to_keeps_records_within_truncated_aof() {
     assert_eq!((kept(&[], 68), kept(&checksums[..7], 68), kept(&[0; 90], 68)), (0, 0, 0));
 }
 
-/// A restarted server appends to both files.
+/// Simulates a restarted server that verifies the AOF and then appends to the AOF and its checksum file.
 #[test]
 fn running_checksum_continues_after_verification() {
     let (aof, checksums) = aof_with_checksums(&[40, 7, 21]);
@@ -202,7 +205,7 @@ fn from_reader_checksums_existing_file() {
     assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
 }
 
-/// With short writes, the records cover only the bytes that the sink accepted.
+/// With short writes, the checksum records cover only the bytes that the underlying writer accepted.
 #[test]
 fn checksum_writer_handles_short_writes() {
     struct ShortWriter(Vec<u8>);

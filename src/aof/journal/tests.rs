@@ -37,13 +37,13 @@ struct SimDir {
 struct Disk {
     files: Vec<SimFile>,
     dirs: [SimDir; 2],
-    /// Index of the directory in use. After a move, `previous_dir` is the one that a restart uses until the new
-    /// directory is fsynced.
+    /// Index of the AOF directory in use. After the AOF has moved, a power failure falls back to `previous_dir` until
+    /// the new directory is fsynced.
     current_dir: usize,
     previous_dir: Option<usize>,
     /// Closed files that wait for a background fsync, in order.
     closing: Vec<(usize, AofOffset)>,
-    /// The base file written by the child, until it is renamed.
+    /// The temporary base file that the rewrite child wrote. `None` once it has been renamed.
     base: Option<usize>,
     /// Percentage of operations that fail.
     failure_percent: u64,
@@ -64,8 +64,8 @@ impl Disk {
         &mut self.dirs[self.current_dir].names
     }
 
-    /// Appends `bytes`, or on failure possibly a prefix that cannot be rolled back. Returns the number of bytes
-    /// written.
+    /// Appends `bytes` to a simulated file. A failed write may leave a prefix of them in the file. Returns the number
+    /// of bytes written.
     fn append(&mut self, file: usize, bytes: &[u8]) -> usize {
         let written = match self.attempt() {
             Ok(()) => bytes.len(),
@@ -88,7 +88,7 @@ impl Disk {
     }
 
     /// Returns the changes that a restart would load. After a power failure, only fsynced data and a random prefix of
-    /// the remaining writes survive. The flag is false if a failed fsync may have left a gap.
+    /// the remaining writes survive. The returned `bool` is false if a failed fsync may have left a gap.
     fn recover(&self, power_fails: bool, rng: &mut Rng) -> (Vec<Change>, bool) {
         let dir = &self.dirs[self.previous_dir.filter(|_| power_fails).unwrap_or(self.current_dir)];
         let names = if power_fails && rng.below(2) == 0 { &dir.synced } else { &dir.names };
@@ -343,7 +343,8 @@ impl Simulation {
 
     fn switch(&mut self) {
         if self.journal.state() == State::Off {
-            // The changes since the fork were not logged, so the child's base file is unusable.
+            // The AOF was off, so the changes since the fork were not logged and a running rewrite's base file is
+            // unusable.
             self.child = None;
             return self.journal.switch_on();
         }
@@ -374,7 +375,8 @@ impl Simulation {
         self.durable = self.durable.max(durable);
     }
 
-    /// Asserts that a restart would load a prefix of the log that includes all guaranteed changes.
+    /// Asserts that a restart would load a prefix of the log. The prefix must include all acknowledged changes after a
+    /// kill, and all durable changes after a power failure.
     fn check(&mut self, seed: u64, step: usize) {
         for (power_fails, guaranteed) in [(false, self.acknowledged), (true, self.durable)] {
             let (found, intact) = self.disk.recover(power_fails, &mut self.rng);

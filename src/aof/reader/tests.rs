@@ -188,7 +188,8 @@ fn annotation_length_is_limited() {
     assert!(matches!(parsed.error, Some(ReadError::Format(Fault { kind: FaultKind::LongAnnotation, .. }))));
 }
 
-/// Changing any byte yields valid parts or an error, never a panic, and does not affect the commands before that byte.
+/// After any single byte is changed, the reader returns commands or an error and never panics. The commands before that
+/// byte are unaffected.
 #[test]
 fn reader_handles_any_single_byte_change() {
     let parts = sample();
@@ -209,7 +210,8 @@ fn reader_handles_any_single_byte_change() {
     }
 }
 
-/// Reads more than the buffer holds, in small and large commands. A declared length alone must not grow the buffer.
+/// Reads a file larger than the read buffer, with small and large commands. A large `$` length without its data must
+/// not grow the buffer.
 #[test]
 fn large_files_and_large_commands() {
     let mut parts: Vec<Vec<u8>> =
@@ -237,7 +239,7 @@ fn large_files_and_large_commands() {
     assert_eq!(fault.kind, FaultKind::ShortArgument { expected: 2_147_483_649, got: 3 });
 }
 
-/// Returns checksums with one record per part.
+/// Returns the checksums of an AOF made of `parts`, with one checksum record for each element of `parts`.
 fn checksums_for(parts: &[Vec<u8>]) -> Checksums {
     let (mut checksum, mut file) = (RunningChecksum::new(), checksum::HEADER.to_vec());
     for part in parts {
@@ -282,7 +284,7 @@ fn reader_reports_coverage_when_file_and_checksums_differ_in_length() {
         |bytes: &[u8], checksums: &Checksums| read(Reader::new(bytes, 0).verified(Verifier::new(checksums.clone())));
     assert_eq!(with(&bytes, &all).coverage, Some(Coverage::Complete));
     assert_eq!(with(&bytes, &checksums_for(&parts[..5])).coverage, Some(Coverage::UpTo(starts[5])));
-    // A cut between two commands is detectable only through the checksums.
+    // An AOF that is truncated between two commands still parses, so only the checksums reveal the truncation.
     let cut = with(&bytes[..starts[6] as usize], &all);
     assert!(cut.error.is_none());
     assert_eq!(cut.coverage, Some(Coverage::Truncated { verified: starts[6], written: len }));

@@ -13,7 +13,7 @@ use std::arch::x86_64::*;
 
 use super::POLYNOMIAL;
 
-/// The minimum input length for which folding is faster than the tables.
+/// The minimum input length for which carry-less multiplication (folding) is faster than the table-driven CRC.
 const MIN_FOLD_LEN: usize = 128;
 
 const LANES: usize = 4;

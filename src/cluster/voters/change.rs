@@ -25,16 +25,16 @@ use crate::cluster::nodes::{MYSELF, Node, Peer};
 use crate::cluster::wire::voters::VoterState;
 use crate::cluster::wire::{Message, ReconfigMsg};
 
-/// How long the configuration must be outdated before a non-urgent change. A cluster that is being created gains its
-/// masters one by one.
+/// How long the set of voters must be outdated before a non-urgent change starts. The delay avoids repeated changes
+/// while a new cluster gains its masters one by one.
 const DEBOUNCE_MS: i64 = 1_000;
-/// The base interval between two attempts of one node. It doubles after each of the first failures (exponential
-/// backoff).
+/// The base interval between two attempts by one node to change the voter configuration. It doubles after each of the
+/// first few failures (exponential backoff).
 const BACKOFF_MS: i64 = 500;
 const DOUBLINGS: u32 = 3;
 const BACKOFF_JITTER_MS: u64 = 500;
 
-/// A configuration change that this node is proposing.
+/// A change of the voter configuration that this node is proposing.
 #[derive(Debug)]
 pub(super) struct Change {
     wanted: VoterConfig,
@@ -43,12 +43,12 @@ pub(super) struct Change {
     ends: Millis,
     promised: BTreeSet<Peer>,
     state: VoterState,
-    /// The joint configuration, and the nodes that have persisted it.
+    /// The joint configuration (old and new voters together), and the nodes that have persisted it.
     record: Option<(VoterConfig, BTreeSet<Peer>)>,
 }
 
 impl Cluster {
-    /// Continues the current configuration change, or starts one if needed. Called once per tick.
+    /// Continues the current change of the voter configuration, or starts one if needed. Called once per tick.
     pub(super) fn tick_voter_config(&mut self, facts: &Facts) {
         if let Some(change) = &self.voters.change {
             if facts.now < change.ends {
@@ -71,8 +71,9 @@ impl Cluster {
         }
     }
 
-    /// Returns true if this node is the one voter that proposes changes, so that proposals do not compete. Masters are
-    /// preferred, because their view of the other nodes decides whether they can write.
+    /// Returns true if this node is the voter that proposes changes of the voter configuration. Only one voter does, so
+    /// that proposals do not compete. Masters are preferred, because whether a master can write depends on which nodes
+    /// it reaches.
     fn is_proposer(&self, facts: &Facts) -> bool {
         let is_up_to_date =
             |node: &Node| node.lease_header.is_some_and(|header| header.config_version >= self.voters.config.version);
@@ -117,7 +118,7 @@ impl Cluster {
         if !self.may_reach_quorum(facts) {
             return Err("Too few voters are reachable to agree on a change. Add FORCE if they are down".to_owned());
         }
-        // A change in progress must be completed first, because it may already be in force on other nodes.
+        // Finish a voter change in progress first, because it may already be in force on other nodes.
         if !self.voters.config.version.is_committed {
             return Err("A change of the voter set is in progress. Try again in a moment".to_owned());
         }
@@ -126,7 +127,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Replaces a forgotten voter at once, because another voter may be forgotten right afterwards.
+    /// Handles CLUSTER FORGET of a voter by replacing that voter at once. Another voter may be forgotten right
+    /// afterwards.
     pub(in crate::cluster) fn on_forgotten(&mut self, facts: &Facts, id: NodeId) {
         if self.voters.config.has(id) {
             self.check_fallback(facts);
@@ -164,12 +166,12 @@ impl Cluster {
         self.linked_peers(|node| node.lease_header.is_some()).into_iter().filter(|peer| !done.contains(peer)).collect()
     }
 
-    /// Handles a Prepare message. A proposer of protocol revision 1 lists the voters that it wants to remove for not
-    /// responding.
+    /// Handles a Prepare message, the first phase of a change of the voter configuration. A proposer that runs Redstart
+    /// 0.1.0 lists in `failing` the unresponsive voters that it wants to remove.
     pub(super) fn on_prepare(&mut self, facts: &Facts, from: Peer, message: &Message, failing: &[VoterId]) {
         let is_older = message.lease_header.is_none_or(|header| header.config_version < self.voters.config.version);
-        // Reply even if this node is still waiting for the newest configuration. It may have rejected that
-        // configuration, in which case only a further change can end the wait.
+        // Reply even if this node is still waiting for the newest voter configuration. This node may have rejected that
+        // configuration, and then only a further change can end its wait.
         if self.is_bus_suspended(facts) || is_older || !self.is_valid_voter(MYSELF) {
             return;
         }
@@ -231,7 +233,8 @@ impl Cluster {
         self.continue_change(facts);
     }
 
-    /// Handles an Accept message, sent by the elected proposer or relayed by a node that has the configuration.
+    /// Handles an Accept message, which carries a voter configuration to persist. The sender is the elected proposer,
+    /// or another node that has the configuration.
     pub(super) fn on_accept(&mut self, facts: &Facts, from: Peer, config: &VoterConfig, state: &VoterState) {
         let is_late = !config.version.is_committed && config.version.epoch < self.last_vote_epoch;
         if config.version > self.voters.config.version
@@ -239,7 +242,7 @@ impl Cluster {
         {
             self.store_voter_config(facts, config, state);
         }
-        // A node that has moved on to a later change must not acknowledge this one.
+        // Do not acknowledge this voter configuration if this node already has one from a later epoch.
         let own = self.voters.config.version;
         let is_same_epoch = own.epoch == config.version.epoch || self.rule_disabled(Rule::AcceptedMatchesEpoch);
         if is_same_epoch && own >= config.version {
@@ -267,8 +270,9 @@ impl Cluster {
         self.send_reconfig(facts, all, ReconfigMsg::Accept(committed, state));
     }
 
-    /// Returns true if `peers` and this node form a quorum of `config`. Responsive Redis and Valkey nodes are counted
-    /// as if they had acknowledged, because they do not support these messages and never will acknowledge.
+    /// Returns true if `peers`, which have acknowledged `config`, and this node form a quorum of `config`. Responsive
+    /// Redis and Valkey nodes count as having acknowledged, because they do not support voter changes and never reply
+    /// to them.
     fn has_ack_quorum(&self, facts: &Facts, config: &VoterConfig, peers: &BTreeSet<Peer>) -> bool {
         config.has_quorum(|voter| match self.peer_of(voter) {
             Some(peer) => peer == MYSELF || peers.contains(&peer),
@@ -276,8 +280,8 @@ impl Cluster {
         })
     }
 
-    /// Returns true for a responsive Redis or Valkey node. Such a node cannot acknowledge a change, and follows the
-    /// standard Redis quorum.
+    /// Returns true for a responsive Redis or Valkey node. Such a node cannot acknowledge a change of the voter
+    /// configuration, and always uses a majority of the masters as its quorum.
     fn is_foreign(&self, facts: &Facts, peer: Peer) -> bool {
         peer != MYSELF && !self.nodes[peer].supports_extensions() && self.is_responsive(facts, peer)
     }
@@ -297,12 +301,12 @@ impl Cluster {
         self.voters.config = config.clone();
         self.voters.newest_seen = self.voters.newest_seen.max(config.version);
         self.voters.stored_at = Some(facts.now);
-        // Reset the backoff only on commit. With a slow disk, an uncommitted change needs more time at the next
-        // attempt.
+        // Reset the retry backoff only on commit: with a slow disk, an uncommitted change needs more time per attempt.
         if config.version.is_committed {
             self.voters.attempts = 0;
         }
-        // A grant is valid only for the configuration under which it was given.
+        // Discard the write lease grants received so far, because they are valid only under the old voter
+        // configuration.
         if !self.rule_disabled(Rule::ChangeClearsGrants) {
             self.nodes.iter_mut().for_each(|(_, node)| node.grant_received = None);
         }
@@ -320,7 +324,7 @@ impl Cluster {
             self.log(Level::Notice, text);
         }
         self.update_state(facts);
-        // Request a lease from the new voters at once.
+        // Request a write lease from the new voters at once.
         for peer in self.linked_peers(|node| node.lease_header.is_some()) {
             self.ping(facts, peer);
         }
@@ -331,7 +335,7 @@ impl Cluster {
         self.send_reconfig(facts, to, ReconfigMsg::Accept(config, state));
     }
 
-    /// Returns the slot owners and votes to hand on to new voters.
+    /// Returns the slot owners and past failover votes that this node knows, to be sent to new voters.
     pub(super) fn voter_state(&mut self) -> VoterState {
         let owners: Vec<(Peer, u64)> = self.nodes.slot_owners().map(|(peer, node)| (peer, node.config_epoch)).collect();
         let owners = owners.into_iter().map(|(peer, epoch)| (self.nodes[peer].id, epoch, self.owners.slots_of(peer)));
@@ -348,7 +352,7 @@ impl Cluster {
 }
 
 impl VoterState {
-    /// Merges `other` into this state, keeping the newest claim of each owner and all votes.
+    /// Merges `other` into this state, keeping the newest slot set of each master and all past failover votes.
     fn merge(&mut self, other: &VoterState) {
         for (node, epoch, slots) in &other.owners {
             match self.owners.iter_mut().find(|known| known.0 == *node) {

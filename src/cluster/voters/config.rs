@@ -8,10 +8,11 @@ use crate::cluster::NodeId;
 /// The value of `cluster-voters`, which selects the voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// The masters with slots, plus tie-breakers if there are too few masters for a failover.
+    /// The voters are the masters with slots, plus other nodes as tie-breakers if there are too few masters for a
+    /// failover.
     Auto,
     Masters,
-    /// These nodes, regardless of the number of masters.
+    /// The voters are exactly these nodes, regardless of the number of masters.
     Explicit(Vec<NodeId>),
 }
 
@@ -26,7 +27,8 @@ pub struct VoterId {
 /// The version of a voter configuration. The higher version wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigVersion {
-    /// The epoch that the proposer won to create the configuration, or 0 if there has been no configuration yet.
+    /// The epoch in which a node was elected to write this voter configuration, or 0 if there has been no configuration
+    /// yet.
     pub epoch: u64,
     pub is_committed: bool,
 }
@@ -42,9 +44,9 @@ pub struct VoterConfig {
     pub version: ConfigVersion,
     /// The current voters. If empty, the masters with slots vote.
     pub members: Vec<VoterId>,
-    /// During a change, the new voters.
+    /// The new voters while the set of voters is being changed.
     pub next: Vec<VoterId>,
-    /// The change in progress returns to the standard Redis quorum.
+    /// The change in progress ends the voter configuration, so that the masters with slots vote again, as in Redis.
     pub ends: bool,
     /// An administrator has chosen these voters with CLUSTER VOTERS.
     pub is_pinned: bool,
@@ -72,13 +74,15 @@ impl VoterConfig {
         self.members.len() / 2 + 1
     }
 
-    /// Returns true if a majority of each set satisfies `predicate`.
+    /// Returns true if a majority of the current voters satisfies `predicate` and, during a change, a majority of the
+    /// new voters does too.
     pub fn has_quorum(&self, predicate: impl Fn(&VoterId) -> bool) -> bool {
         self.is_active()
             && self.sets().all(|members| members.iter().filter(|voter| predicate(voter)).count() > members.len() / 2)
     }
 
-    /// Returns the latest time that a majority of each set has reached, given each voter's time.
+    /// Returns the latest time `t` for which a quorum of the voters has `when(voter) >= t`. During a change, a quorum
+    /// is a majority of both the current and the new voters.
     pub(crate) fn quorum_time(&self, when: impl Fn(&VoterId) -> Option<Millis>) -> Option<Millis> {
         let of_set = |members: &Vec<VoterId>| {
             let mut times: Vec<Option<Millis>> = members.iter().map(&when).collect();
@@ -88,7 +92,7 @@ impl VoterConfig {
         self.sets().map(of_set).min()?
     }
 
-    /// Returns the configuration that results from committing this change.
+    /// Returns the voter configuration that is in force once the change in progress is committed.
     pub(crate) fn committed(&self) -> VoterConfig {
         let members = if self.ends { Vec::new() } else { self.next.clone() };
         VoterConfig {

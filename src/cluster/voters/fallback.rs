@@ -8,12 +8,14 @@ use super::{Policy, VoterConfig, VoterId};
 use crate::cluster::core::{Cluster, Facts, Level};
 use crate::cluster::nodes::{Flags, MYSELF, Node};
 
-/// How long the other nodes have to connect and reply after this node starts.
+/// How long after startup this node waits for other nodes to connect and reply, before it may change or end the voter
+/// configuration.
 pub(super) const STARTUP_GRACE_MS: i64 = 500;
-/// How long the voters have to grant a lease after CLUSTER FAILOVER TAKEOVER.
+/// How long a master promoted by CLUSTER FAILOVER TAKEOVER waits for a write lease from the voters, before it ends the
+/// voter configuration.
 const TAKEOVER_GRACE_MS: i64 = 300;
-/// The number of epochs that a forced configuration skips. A regular change may be using the next epoch, and two
-/// configurations must not share a version.
+/// The number of epochs to skip when a voter configuration is put into force without a quorum. A regular change may be
+/// using the next epoch, and two configurations must not share a version.
 const FORCED_EPOCH_STEP: u64 = 10;
 
 impl Cluster {
@@ -58,9 +60,9 @@ impl Cluster {
         }
     }
 
-    /// Returns true if a majority of the masters may end a voter configuration that has no quorum. By default the only
-    /// master of a cluster may not, because it cannot know whether the other two voters are dead or have elected its
-    /// replacement.
+    /// Returns true if a majority of the masters may end a voter configuration whose voters have no quorum. By default
+    /// this is false in a cluster with one master. That master cannot know whether the other two voters are dead or
+    /// have elected its replacement.
     pub(in crate::cluster) fn masters_override_voters(&self) -> bool {
         match self.settings.voters {
             Policy::Auto => self.nodes.slot_owners().count() > 1,
@@ -72,9 +74,8 @@ impl Cluster {
     /// Returns true if there is evidence that this voter will never vote again.
     fn has_left(&self, facts: &Facts, voter: &VoterId) -> bool {
         let Some(peer) = self.nodes.find(voter.node) else {
-            // The voter is not in the node table. Unless it was forgotten, wait one node timeout before concluding that
-            // it has left, because a node that has just joined receives the configuration before it knows all the
-            // members.
+            // The voter is not in the node table. Unless CLUSTER FORGET removed it, wait one node timeout before
+            // concluding that it has left. This node may have just joined, and may not know all the voters yet.
             let known_since = self.voters.stored_at.unwrap_or(self.stall_detector.started);
             return self.nodes.was_forgotten(voter.node) || facts.now.since(known_since) > self.settings.node_timeout;
         };
@@ -102,8 +103,8 @@ impl Cluster {
         }
     }
 
-    /// Puts a voter configuration into force without a quorum of the current one. An empty `members` selects the
-    /// standard Redis quorum.
+    /// Puts a voter configuration into force without a quorum of the current voters. If `members` is empty, the masters
+    /// with slots vote, as in Redis.
     pub(super) fn force_voter_config(&mut self, facts: &Facts, members: Vec<VoterId>) {
         self.current_epoch += FORCED_EPOCH_STEP;
         self.voters.change = None;
@@ -114,13 +115,13 @@ impl Cluster {
         self.send_voter_config(facts, peers);
     }
 
-    /// Gives up this node's vote at a clean shutdown, if it is a tie-breaker in a cluster with a single master. It does
-    /// so by taking and announcing a new incarnation. The master can then keep serving even if both tie-breakers stop
-    /// at the same time.
+    /// Stops being a voter at a clean shutdown, if this node is one of the two tie-breaking voters of a cluster with a
+    /// single master. The node announces a new incarnation number, so it no longer counts as the configured voter. The
+    /// master can then keep serving even if both tie-breakers stop at the same time.
     pub(in crate::cluster) fn resign(&mut self, facts: &Facts) {
         self.check_fallback(facts);
         let masters: Vec<_> = self.nodes.slot_owners().collect();
-        // Resign only if the master is up. While it is down, this node's vote is needed to replace it.
+        // Stop being a voter only if the master is up. While it is down, this node's vote is needed to replace it.
         let has_one_live_master = matches!(masters[..], [(peer, node)]
             if peer != MYSELF && node.is_revision_2() && Cluster::is_linked(node) && !node.is_failing());
         if has_one_live_master && self.own_voter_id().is_some() && self.settings.voters == Policy::Auto {

@@ -76,8 +76,8 @@ impl Cluster {
                         members: set().ok_or_else(error)?,
                         next: set().ok_or_else(error)?,
                         ends: *state == b"ending",
-                        // This flag is stored in nodes.conf, because a new keyword here would make the file unreadable
-                        // after a downgrade.
+                        // `is_pinned` is stored in nodes.conf, because older releases would reject a new keyword in the
+                        // voter file.
                         is_pinned: self.voters.config.is_pinned,
                     };
                 }

@@ -12,7 +12,8 @@ use crate::cluster::nodes::{MYSELF, Peer};
 use crate::cluster::wire::{LeaseHeader, Message};
 
 impl Cluster {
-    /// Decides whether to grant the lease that `ping` requests, and returns the lease header for the PONG.
+    /// Decides whether this voter grants the write lease that a master requests in `ping`. Returns the lease header for
+    /// the PONG.
     pub(in crate::cluster) fn handle_lease_request(
         &mut self,
         facts: &Facts,
@@ -36,7 +37,8 @@ impl Cluster {
         LeaseHeader { request_time, is_granted, needs_new_epoch, ..self.build_lease_header(facts) }
     }
 
-    /// Revokes the grant of a master that has released its lease, unless the grant is newer than the release.
+    /// Revokes the write lease that this voter granted to `master`, which has given it up. A lease that the master
+    /// requested after giving up the old one is kept.
     fn revoke_grant(&mut self, master: Peer, request_time: u64) {
         let is_any = self.rule_disabled(Rule::ReleaseIsNewer);
         self.nodes[master].grant_given.take_if(|grant| grant.request_time < request_time || is_any);
@@ -46,8 +48,8 @@ impl Cluster {
         let Some(header) = ping.lease_header.filter(|header| !header.is_released) else { return false };
         let node = &self.nodes[sender];
         let is_owner = |slot| self.owners.of(slot) == Some(sender);
-        // Grant no lease to a master that does not answer this node's pings. Such a master will lose its lease anyway,
-        // and a new grant would only delay the election of its successor.
+        // Grant no write lease to a master that does not answer this node's pings. Such a master will lose its lease
+        // anyway, and renewing the lease would only delay the election of its successor.
         let is_recent = |at: Millis| facts.now.since(at) <= self.settings.node_timeout / 2;
         self.has_voter_config()
             && !self.is_awaiting_voter_config()
@@ -58,14 +60,14 @@ impl Cluster {
             && node.acked_ping_sent.is_some_and(is_recent)
     }
 
-    /// Records the lease grant, if any, in a PONG from `by`.
+    /// Records the write lease, if any, that the voter `by` has granted to this master in a PONG.
     pub(in crate::cluster) fn record_grant(&mut self, by: Peer, header: &LeaseHeader) {
         let request_time = Millis(header.request_time as i64);
         self.nodes[by].needs_new_epoch = header.needs_new_epoch;
         let is_released = self.voters.released_at.is_some_and(|at| request_time <= at)
             && !self.rule_disabled(Rule::ReleaseVoidsGrants);
-        // Ignore a grant given under an older configuration. The voter may not know yet about the votes and slot owners
-        // that come with the new configuration.
+        // Ignore a write lease granted under an older voter configuration. The voter may not know yet about the votes
+        // and slot owners that come with the new configuration.
         let is_older =
             header.config_version < self.voters.config.version && !self.rule_disabled(Rule::ChangeClearsGrants);
         if header.is_granted && request_time >= self.stall_detector.started && !is_released && !is_older {
@@ -78,7 +80,7 @@ impl Cluster {
         }
     }
 
-    /// Extends this node's lease to the time that a quorum of the voter configuration has granted.
+    /// Extends this master's write lease up to the time that a quorum of the voters has granted.
     pub(in crate::cluster) fn renew_lease_from_grants(&mut self, facts: &Facts) {
         let slots = self.owners.cached_slots_of(MYSELF);
         let is_own_good = self.nodes.me().config_epoch >= self.last_vote_epoch_for(&slots);
@@ -92,8 +94,8 @@ impl Cluster {
         }
     }
 
-    /// Releases this master's lease for a successor. If the failover does not happen, the master must request a new
-    /// lease.
+    /// Gives up this master's write lease, so that a replica can take over. If the failover does not happen, the master
+    /// must request a new lease.
     pub(in crate::cluster) fn release_lease(&mut self, facts: &Facts) {
         if self.has_voter_config() {
             self.voters.released_at = Some(facts.now);
@@ -102,13 +104,15 @@ impl Cluster {
         }
     }
 
-    /// Returns true while this master waits for a replica to take over and does not request a lease.
+    /// Returns true while this master has given up its write lease and waits for a replica to take over. It requests no
+    /// new lease meanwhile.
     pub(in crate::cluster) fn has_released_lease(&self) -> bool {
         self.manual_failover.is_paused() || self.has_restarted_empty()
     }
 
-    /// Requests a lease at once if this master has none, so that writes wait for the replies instead of being rejected.
-    /// Called when this node becomes a master with slots, or resumes after a manual failover.
+    /// Requests a write lease from the voters at once if this master has none, so that writes wait for the replies
+    /// instead of being rejected. Called when this node becomes a master with slots, or resumes after a manual
+    /// failover.
     pub(in crate::cluster) fn request_lease(&mut self, facts: &Facts) {
         self.renew_lease(facts);
         if self.has_voter_config() && self.nodes.me().owns_slots() && !self.may_write(facts.now) {
@@ -119,22 +123,23 @@ impl Cluster {
         }
     }
 
-    /// Returns true if the voters should be pinged at every tick, because half of the lease has passed without a
-    /// renewal.
+    /// Returns true if half of this master's write lease has passed without a renewal. The voters are then pinged at
+    /// every tick.
     pub(in crate::cluster) fn is_lease_short(&self, facts: &Facts) -> bool {
         let is_needed = self.has_voter_config() && self.nodes.me().owns_slots() && !self.has_released_lease();
         is_needed && !self.may_write(facts.now.plus(self.settings.node_timeout / 2))
     }
 
-    /// Records a CLUSTER FAILOVER TAKEOVER. If the voters then grant no lease, `fallback` ends the voter configuration.
+    /// Records a CLUSTER FAILOVER TAKEOVER. If the voters then grant this node no write lease, the `fallback` module
+    /// ends the voter configuration.
     pub(in crate::cluster) fn record_takeover(&mut self, facts: &Facts) {
         (self.voters.is_unconfirmed_takeover, self.voters.takeover_at) =
             (self.has_voter_config() || self.is_awaiting_voter_config(), Some(facts.now));
         self.release_lease(facts);
     }
 
-    /// Returns true if this master has no lease and must not take one yet: the voter configuration has just ended, and
-    /// a replica elected in its place may still hold a lease.
+    /// Returns true if this master has no write lease and must not take one yet. The voter configuration has just
+    /// ended, and a replica that the old voters elected to replace this master may still hold a lease.
     pub(in crate::cluster) fn awaits_successor_lease(&self, facts: &Facts) -> bool {
         let is_leased = self.state.writable_until.is_some_and(|until| facts.now < until);
         let epoch = self.nodes.me().config_epoch.max(1);

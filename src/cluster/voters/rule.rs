@@ -9,7 +9,8 @@
 
 use crate::cluster::core::Cluster;
 
-/// A safety rule. `tests/sim/rule_mutations.rs` shows what goes wrong without each one.
+/// A safety rule of the voter protocol that a test can disable. `tests/sim/rule_mutations.rs` shows what goes wrong
+/// without each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
     VoteWaitsForGrants,

@@ -9,33 +9,33 @@ use crate::cluster::NodeId;
 use crate::cluster::core::{Cluster, Facts};
 use crate::cluster::nodes::{Flags, MYSELF, Peer};
 
-/// Three voters tolerate the loss of one.
+/// The number of voters in a cluster of one or two masters. Three voters keep a majority if one fails.
 const VOTER_COUNT: usize = 3;
-/// The configuration is not changed for this many node timeouts after a master stops responding, because a change would
-/// delay the election.
+/// The set of voters is not changed for this many node timeouts after a master stops responding, because a change would
+/// delay the failover election.
 const FAILOVER_TIMEOUTS: i64 = 3;
 
-/// A configuration change that should be proposed.
+/// A change of the voter configuration that this node should propose.
 #[derive(Clone, Debug)]
 pub(super) struct Proposal {
     pub config: VoterConfig,
-    /// The current configuration tolerates fewer failures than it should, so the change does not wait for the topology
-    /// to stabilize.
+    /// The current voters tolerate fewer failures than they should, so the change starts without waiting for the
+    /// cluster topology to stabilize.
     pub is_urgent: bool,
 }
 
 /// Why a cluster of one or two masters has no voter configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoConfigReason {
-    /// `cluster-voters masters`.
+    /// The setting `cluster-voters masters` lets only the masters vote.
     Policy,
-    /// Some node is not Redstart.
+    /// The cluster has a node that does not run Redstart.
     Foreign,
     /// Fewer than three nodes respond, or a single master has no replica that may replace it.
     TooFew,
     /// `cluster-voters` names an unknown node.
     Unknown,
-    /// The configuration is about to be created.
+    /// The voter configuration is about to be created.
     Soon,
 }
 
@@ -62,7 +62,8 @@ impl Cluster {
             .any(|(peer, node)| peer != MYSELF && node.data_received.is_some() && !node.supports_extensions())
     }
 
-    /// Returns the change to propose, or `None` if the current configuration fits or cannot be improved now.
+    /// Returns the change of the voter configuration to propose, or `None` if the current voters fit the cluster
+    /// topology or cannot be improved now.
     pub(super) fn propose_config(&self, facts: &Facts) -> Option<Proposal> {
         let masters: Vec<Peer> = self.nodes.slot_owners().map(|(peer, _)| peer).collect();
         match &self.settings.voters {
@@ -82,15 +83,15 @@ impl Cluster {
         }
     }
 
-    /// Returns true if some replica may take over. Making a single master depend on tie-breakers is worthwhile only in
-    /// that case.
+    /// Returns true if some replica could replace its master. Without such a replica, it is not worth making a single
+    /// master's writes depend on other voting nodes.
     fn has_replica_for_failover(&self) -> bool {
         self.nodes.iter().any(|(_, node)| node.master.is_some() && !node.flags.has(Flags::NO_FAILOVER))
     }
 
-    /// Returns true if the configuration must stay until a member fails or leaves. This applies if it was chosen with
-    /// CLUSTER VOTERS, or has voters of protocol revision 1. Those voters refuse manual failovers for a while after
-    /// each change, which would disturb a rolling upgrade.
+    /// Returns true if the voter configuration must stay until a voter fails or leaves. This applies if it was chosen
+    /// with CLUSTER VOTERS, or has voters that run Redstart 0.1.0. Those voters refuse manual failovers for a while
+    /// after each change, which would disturb a rolling upgrade.
     fn keeps_config(&self) -> bool {
         let is_present = |voter: &VoterId| self.peer_of(voter).is_some_and(|peer| !self.nodes[peer].is_failing());
         let is_not_seen_yet = |voter: &VoterId| {
@@ -110,8 +111,8 @@ impl Cluster {
         })
     }
 
-    /// Returns true if the standard Redis quorum should apply and all masters respond. A voter configuration would be ended at
-    /// once in that state, so none is needed.
+    /// Returns true if the masters with slots should be the voters, as in Redis, and all of them respond. An explicit
+    /// voter configuration would be ended at once in that state, so none is needed.
     pub(super) fn needs_no_voter_config(&self, facts: &Facts) -> bool {
         let has_enough_masters =
             self.settings.voters == Policy::Auto && self.nodes.slot_owners().count() >= VOTER_COUNT;
@@ -119,19 +120,21 @@ impl Cluster {
             && self.nodes.slot_owners().all(|(peer, _)| self.is_responsive(facts, peer))
     }
 
-    /// Returns the change back to the standard Redis quorum, if it is possible now.
+    /// Returns the proposal to end the voter configuration and let the masters with slots vote as in Redis, if that is
+    /// possible now.
     fn propose_masters_rule(&self, facts: &Facts, masters: &[Peer]) -> Option<Proposal> {
         if !self.has_voter_config() || !masters.iter().all(|peer| self.is_responsive(facts, *peer)) {
             return None;
         }
-        // A Redis or Valkey master has no incarnation.
+        // A Redis or Valkey master has no voter incarnation number, so use 0.
         let voter =
             |peer: &Peer| self.voter_id_of(*peer).unwrap_or(VoterId { node: self.nodes[*peer].id, incarnation: 0 });
         let (members, next) = (self.voters.config.members.clone(), masters.iter().map(voter).collect());
         Some(Proposal { config: VoterConfig { members, next, ends: true, ..VoterConfig::default() }, is_urgent: true })
     }
 
-    /// Returns the change to the nodes that `cluster-voters` names. These nodes stay voters while they are down.
+    /// Returns the proposal to make the nodes that `cluster-voters` names the voters. These nodes stay voters while
+    /// they are down.
     fn propose_explicit_voters(&self, facts: &Facts, masters: &[Peer], ids: &[NodeId]) -> Option<Proposal> {
         let voters: Vec<Peer> = ids.iter().map(|id| self.nodes.find(*id)).collect::<Option<_>>()?;
         let is_ready = |peer: &Peer| self.is_current_voter(*peer) || self.can_vote(facts, *peer);
@@ -143,7 +146,7 @@ impl Cluster {
             |peers: &[Peer]| peers.iter().map(|peer| self.voter_id_of(*peer)).collect::<Option<Vec<_>>>();
         let (current, next) = (&self.voters.config.members, voter_ids_of(voters)?);
         let is_same = next.len() == current.len() && next.iter().all(|voter| current.contains(voter));
-        // A change that the new voters cannot acknowledge would block the old voters too.
+        // Most new voters must respond, because once a change has started, every decision needs their majority too.
         let can_finish = voters.iter().filter(|peer| self.is_responsive(facts, **peer)).count() > voters.len() / 2;
         if is_same || !can_finish {
             return None;
@@ -151,16 +154,17 @@ impl Cluster {
         let is_healthy = |voter: &VoterId| self.peer_of(voter).is_some_and(|peer| self.is_responsive(facts, peer));
         let is_urgent = match self.has_voter_config() {
             true => !(current.iter().all(is_healthy) && masters.iter().all(|peer| self.is_current_voter(*peer))),
-            // Creating a configuration is urgent if the cluster has had one before. Otherwise the cluster may still be
-            // being set up, so wait for its topology to stabilize.
+            // Creating a voter configuration is urgent if the cluster has had one before. Otherwise the cluster's setup
+            // may be incomplete, so wait for its topology to stabilize.
             false => self.voters.config.version.epoch > 0,
         };
         let members = if self.has_voter_config() { current.clone() } else { voter_ids_of(masters)? };
         Some(Proposal { config: VoterConfig { members, next, ..VoterConfig::default() }, is_urgent })
     }
 
-    /// Returns the masters and enough tie-breakers, or `None` if there are too few. The order of preference is a master
-    /// without slots, a node on a host without another voter, and a node that votes already.
+    /// Returns the voters to use: the masters plus enough other nodes as tie-breakers, or `None` if there are too few
+    /// nodes. The preferred tie-breakers are, in order: a master without slots, a node on a host without another voter,
+    /// and a node that votes already.
     fn with_tie_breakers(&self, facts: &Facts, masters: &[Peer]) -> Option<Vec<Peer>> {
         let mut chosen = masters.to_vec();
         while chosen.len() < VOTER_COUNT {
@@ -194,7 +198,8 @@ impl Cluster {
         } else {
             node.lease_header.map(|header| header.incarnation)
         };
-        // For a voter that has been down since this node started, use the incarnation recorded in the configuration.
+        // For a voter that has been down since this node started, use its incarnation number from the voter
+        // configuration.
         let recorded =
             || self.voters.config.members.iter().find(|voter| voter.node == node.id && node.data_received.is_none());
         incarnation.map(|incarnation| VoterId { node: node.id, incarnation }).or_else(|| recorded().copied())

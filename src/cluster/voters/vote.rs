@@ -21,28 +21,29 @@ use crate::cluster::wire::{Body, LeaseHeader, Message};
 /// How long a candidate without a quorum waits before it moves to a new epoch, plus random jitter.
 const EPOCH_MS: i64 = 200;
 const EPOCH_RANDOM_MS: u64 = 200;
-/// How often the epoch duration doubles after failed attempts. A vote is fsynced before it is sent, so without backoff
-/// all votes would arrive too late on a slow disk.
+/// The maximum number of times that a candidate doubles its wait for votes after failed attempts. A vote is fsynced
+/// before it is sent, so without backoff all votes would arrive too late on a slow disk.
 const DOUBLINGS: u32 = 3;
-/// The election delay per rank. Voters do not vote until their last grant to the old master has expired, and that grant
-/// can be up to one ping interval newer than the replicas' last contact with the master. The delay must exceed that
-/// interval, or a better-ranked replica would lose its head start while it waits.
+/// How long a replica delays its election for each replica of the same master that has more data. Voters do not vote
+/// until the write lease that they last granted to the old master has expired. They may have granted it up to one ping
+/// interval after the replicas last reached the master. The delay must exceed that interval, or the replica with more
+/// data would lose its head start.
 const DELAY_PER_RANK_MS: i64 = 1_000;
 
-/// The state of this node as a candidate for its shard.
+/// The state of this node as a candidate in an election for its shard's slots.
 #[derive(Debug, Default)]
 pub(super) struct Candidate {
     starts_at: Option<Millis>,
     epoch: u64,
     epoch_at: Option<Millis>,
     epoch_ends: Option<Millis>,
-    /// The number of epochs tried so far.
+    /// The number of epochs in which this node has requested votes in the current election.
     attempts: u32,
     config_version: ConfigVersion,
-    /// This master requested votes while holding a lease. No other node can write its slots during the lease, so the
-    /// voters need not wait for grants to expire. Their votes count only while the lease lasts.
+    /// This master requested votes while holding a write lease. No other node can write to its slots during the lease,
+    /// so the voters may vote without waiting for a lease to expire. Their votes count only while the lease lasts.
     relies_on_lease: bool,
-    /// The nodes that have voted, each with the send time of the request that it answered.
+    /// The nodes that have voted for this node, each with the send time of the vote request that it answered.
     votes: BTreeMap<Peer, Millis>,
     logged_blocker: Option<&'static str>,
 }
@@ -89,7 +90,8 @@ impl Cluster {
         self.voters.candidate = Candidate::default();
     }
 
-    /// Returns true if this replica should replace its master, or this master needs a new epoch to get its lease back.
+    /// Returns true if this replica should replace its master, or if this master must win an election in a new epoch to
+    /// get its write lease back.
     fn wants_votes(&self, facts: &Facts, shard: Peer) -> bool {
         let limit = self.settings.node_timeout;
         let is_late = |at: Millis| facts.now.since(at) > limit;
@@ -103,21 +105,21 @@ impl Cluster {
             return self.nodes[shard].slots > 0 && self.manual_failover.can_start_election();
         }
         if shard == MYSELF {
-            // As a last resort, start an election if the lease has been expired for a long time. This is needed for
-            // voters of protocol revision 1, which do not say why they refuse a lease. Starting sooner would only delay
-            // the grants if the disk is slow.
+            // As a last resort, this master starts an election if its write lease expired long ago. This is needed for
+            // voters that run Redstart 0.1.0, which do not say why they refuse a lease. Starting sooner would only
+            // delay the lease renewal if the disk is slow.
             let expired_at = self.state.writable_until.unwrap_or(self.stall_detector.started);
             return facts.now.since(expired_at) > 3 * limit;
         }
-        // An old acknowledged ping is not enough: a newly promoted master was pinged rarely while it was a replica. The
-        // master must also be unresponsive now.
+        // The master must also be unresponsive now. An old last PONG does not prove a failure, because a newly promoted
+        // master was pinged rarely while it was a replica.
         let has_timed_out = self.nodes[shard].acked_ping_sent.is_none_or(is_late) && !self.is_responsive(facts, shard);
         self.manual_failover.can_start_election()
             || has_timed_out && !self.supports_other(facts, self.grant_expiry_ms())
     }
 
     /// Returns true if this node has voted within the last `ms` milliseconds for another node of its shard. This node
-    /// must then not stand for election itself, because each of the two might end up with the other's vote and without
+    /// must then not stand for election, because the two nodes might each get the other's vote and neither would have
     /// its own.
     fn supports_other(&self, facts: &Facts, ms: i64) -> bool {
         let (own, slots) = (self.nodes.me().id, self.owners.slots_of(self.shard_master()));
@@ -125,8 +127,8 @@ impl Cluster {
         self.voters.voted.iter().any(|voted| voted.last.is_some_and(is_for_other) && voted.slots.intersects(&slots))
     }
 
-    /// Returns true if a voter has voted on this master's slots in an election that had no winner. That voter grants no
-    /// lease until the master has won a newer epoch.
+    /// Returns true if a voter has voted on this master's slots in an election that had no winner. That voter refuses
+    /// this master a write lease until the master has won an election in a newer epoch.
     fn is_outvoted(&self, facts: &Facts) -> bool {
         let refuses = |peer: Peer| match peer {
             MYSELF => self.nodes.me().config_epoch < self.last_vote_epoch_for(&self.owners.slots_of(MYSELF)),
@@ -161,14 +163,14 @@ impl Cluster {
         self.count_votes(facts);
     }
 
-    /// Returns true if the configuration has changed since the election began. Votes do not carry over to a new
+    /// Returns true if the voter configuration has changed since the election began. Votes do not carry over to a new
     /// configuration.
     fn has_config_changed(&self) -> bool {
         self.voters.candidate.config_version != self.voters.config.version
             && !self.rule_disabled(Rule::VotesCountForOneConfig)
     }
 
-    /// Handles a vote request under a voter configuration.
+    /// Handles a failover vote request when an explicit set of voters (a voter configuration) is in force.
     pub(in crate::cluster) fn on_config_vote_request(&mut self, facts: &Facts, candidate: Peer, message: &Message) {
         if self.own_voter_id().is_none() || self.is_bus_suspended(facts) {
             return;
@@ -195,7 +197,7 @@ impl Cluster {
         self.last_vote_epoch = epoch;
         let id = self.nodes[candidate].id;
         self.remember_vote(epoch, slots, Some((facts.now, id)));
-        // A vote also serves as the candidate's first lease grant.
+        // A vote also grants the candidate its first write lease.
         self.nodes[candidate].grant_given = Some(Grant { at: facts.now, request_time, slots: slots.clone() });
         if self.rule_disabled(Rule::VoteOnDiskFirst) {
             return self.save_later();
@@ -217,7 +219,7 @@ impl Cluster {
         {
             return Some("a slot that it claims has an owner with a higher config epoch");
         }
-        // If this node is a candidate for the same slots, it yields only to a node with more data.
+        // If this node is itself a candidate for the same slots, it votes only for a node with more data.
         let is_candidate = candidate != MYSELF && self.voters.candidate.epoch_at.is_some();
         if is_candidate && !message.is_forced && self.owners.slots_of(self.shard_master()).intersects(slots) {
             let own = (self.advertised_offset(facts), self.nodes.me().id);
@@ -237,15 +239,15 @@ impl Cluster {
         has_voted.then_some("already voted for this epoch")
     }
 
-    /// Returns true if the configuration changed so recently that a lease granted by the previous voters may still be
-    /// valid.
+    /// Returns true if the voter configuration changed so recently that a write lease granted by the previous voters
+    /// may still be valid.
     pub(in crate::cluster) fn config_changed_recently(&self, facts: &Facts) -> bool {
         let is_fresh = |at: Millis| facts.now.since(at) <= self.grant_expiry_ms();
         self.voters.stored_at.is_some_and(is_fresh) && !self.rule_disabled(Rule::VoteWaitsAfterConfigChange)
     }
 
-    /// Returns the reason why this node must not vote on these slots yet, if any: another node may still be allowed to
-    /// write them. A forced request does not wait for leases to expire.
+    /// Returns the reason why this node must not vote on these slots yet, if another node may still be allowed to write
+    /// to them. A forced vote request (manual failover) does not wait for write leases to expire.
     fn must_wait(&self, facts: &Facts, candidate: NodeId, slots: &SlotSet, is_forced: bool) -> Option<&'static str> {
         let limit = if is_forced { FORCED_VOTE_GAP_MS } else { self.grant_expiry_ms() };
         let is_fresh = |at: Millis| facts.now.since(at) <= limit;
@@ -280,8 +282,8 @@ impl Cluster {
     pub(in crate::cluster) fn on_config_vote(&mut self, facts: &Facts, by: Peer, message: &Message) {
         let Some(header) = message.lease_header else { return };
         let request_time = Millis(header.request_time as i64);
-        // Count only a vote that carries a grant for a request of the current epoch. This excludes the vote of a node
-        // that lacks the configuration and votes under the standard Redis quorum.
+        // Count a vote only if it also grants a write lease and answers a request of the current epoch. This excludes
+        // the vote of a node that lacks the voter configuration and votes as a Redis master would.
         let is_answer = header.is_granted && self.voters.candidate.epoch_at.is_some_and(|at| request_time >= at);
         if is_answer && message.current_epoch == self.voters.candidate.epoch {
             self.nodes[by].lease_header = Some(header);

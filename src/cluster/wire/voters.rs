@@ -20,23 +20,25 @@ const PINNED: u8 = 4;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReconfigMsg {
-    /// Phase 1 of a change of the voter configuration, proposed in the sender's epoch. A sender of protocol revision 1
-    /// lists the voters that it considers failed and wants to remove.
+    /// Phase 1 of a change of the voter configuration, proposed in the sender's epoch. A sender that runs Redstart
+    /// 0.1.0 lists the voters that it considers failed and wants to remove.
     Prepare(Vec<VoterId>),
-    /// A voter's consent to a `Prepare`, with the state that the proposer must hand on to the new voters.
+    /// A voter's consent to a `Prepare`. It carries the slot owners and past votes that the proposer must pass to the
+    /// new voters.
     Promise(VoterState),
-    /// Phase 2: a joint or committed configuration for the receiver to persist.
+    /// Phase 2 of a change: a voter configuration for the receiver to persist. It is either joint (old and new voters)
+    /// or committed (new voters only).
     Accept(VoterConfig, VoterState),
-    /// The sender has persisted this version.
+    /// The sender has persisted this version of the voter configuration.
     Accepted(ConfigVersion),
 }
 
-/// The state that a new voter needs before it can vote or grant leases.
+/// The slot owners and past votes that a new voter must know before it can vote or grant write leases to masters.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct VoterState {
     /// Each master with its config epoch and its slots.
     pub owners: Vec<(NodeId, u64, SlotSet)>,
-    /// The latest votes: the epoch, and the slots that were voted on.
+    /// The latest failover votes, each as its epoch and the slots that the candidate asked for.
     pub voted: Vec<(u64, SlotSet)>,
 }
 

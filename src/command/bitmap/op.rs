@@ -90,7 +90,8 @@ impl Operation {
         }
     }
 
-    /// Combines `first` with `others`, the OR of all other sources, and leaves the result in `others`.
+    /// Applies the operation to the first source and `others`, which is the OR of all other sources. Leaves the result
+    /// in `others`.
     fn combine_with_first(self, others: &mut Vec<u8>, first: &[u8]) {
         if others.len() < first.len() {
             others.resize(first.len(), 0);

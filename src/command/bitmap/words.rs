@@ -21,7 +21,7 @@ pub(crate) fn count_ones(bytes: &[u8]) -> u64 {
     count_ones_portable(bytes)
 }
 
-/// The same loop compiled for AVX2, which is three times as fast as the baseline version.
+/// The popcount loop compiled for AVX2, which is three times as fast as the baseline version.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2")]
 fn count_ones_avx2(bytes: &[u8]) -> u64 {

@@ -212,8 +212,8 @@ pub fn store(
     Ok(())
 }
 
-/// Returns true if the key should be deleted immediately. As with EXPIRE, a replica or a server loading the AOF waits
-/// for the explicit DEL instead.
+/// Returns true if `expire_at` has passed and the key should be deleted immediately. As with EXPIRE, a replica or a
+/// server loading the AOF waits for the explicit DEL instead.
 fn has_passed(expire_at: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
     expire_at <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
 }

@@ -48,8 +48,8 @@ fn rename(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     ks.write(key, call).ok_or(CmdError::NoSuchKey)?;
     call.reply.ok();
     if key != newkey {
-        // If the destination has expired, delete it through lazy expiration, with its side effects, before overwriting
-        // it.
+        // If the destination key has expired, this lookup deletes it first, with the usual notification and
+        // propagation.
         ks.write(newkey, call);
         rename_key(ks, call);
     }
@@ -129,7 +129,7 @@ fn move_entry(ks: &mut Keyspace, from: (DbId, &[u8]), to: (DbId, &[u8]), call: &
     let entry =
         source.entries.get(source.entries.hash(from.1), from.1).expect("the caller has checked that the key exists");
     let (access, expire) = (entry.access(), expire_of(entry));
-    // An inline value is copied. A value stored outside the entry is moved.
+    // A small value stored inside the key's entry is copied. A value with its own allocation is moved.
     let mut buf = Vec::new();
     let plain = if entry.external_len() == 0 { duplicate(entry, &mut buf) } else { NewValue::Bytes(b"") };
     let value = match source.remove(from.1).expect("the key was just looked up") {
@@ -213,7 +213,8 @@ fn copy_options(ks: &mut Keyspace, call: &Call<'_>) -> Result<(DbId, bool), CmdE
     Ok((to, replace))
 }
 
-/// Returns a copy of the entry's value. `buf` holds the bytes of a value that will be stored inline.
+/// Returns a copy of the entry's value. `buf` holds the bytes of a small value that will be stored inside the new key's
+/// entry.
 fn duplicate<'t>(entry: EntryRef<'_>, buf: &'t mut Vec<u8>) -> NewValue<'t> {
     match entry.view() {
         View::Int(i) => NewValue::Int(i),
@@ -223,7 +224,7 @@ fn duplicate<'t>(entry: EntryRef<'_>, buf: &'t mut Vec<u8>) -> NewValue<'t> {
         }
         View::Str(s) => NewValue::Owned(s.to_vec()),
         View::Object(_) => match entry.small() {
-            // Store the copy as an object, so that it gets its own record for tracking field expire times.
+            // Store a copied hash with field TTLs as a heap object, so that its field expiry is tracked separately.
             Some((encoding @ InlineEncoding::ListpackEx, bytes)) => {
                 NewValue::Object(Box::new(Value::from_inline(encoding, bytes.to_vec())))
             }

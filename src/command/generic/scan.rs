@@ -108,7 +108,7 @@ fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
                 expired.push(entry.key().to_vec());
                 return;
             }
-            // Checking the type counts as a keyspace hit.
+            // With a TYPE filter, each key whose type SCAN checks counts in `keyspace_hits`.
             call.fx.counts.hits += filter.type_name.is_some() as u64;
             if type_matches(&filter, entry) {
                 kept.push(entry);
@@ -143,8 +143,8 @@ pub(crate) const RANDOMKEY: DataCommand = Command::new(
     },
 );
 
-/// The number of attempts after which RANDOMKEY on a replica returns an expired key, if all keys have a TTL. A replica
-/// cannot delete expired keys, so the loop might otherwise never end.
+/// If all keys have a TTL, RANDOMKEY on a replica returns an expired key after this many attempts. A replica cannot
+/// delete expired keys, so the search for a live key might otherwise never end.
 const REPLICA_MAX_ATTEMPTS: usize = 100;
 
 fn random_key(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {

@@ -185,7 +185,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Returns the range of `len` elements that LIMIT selects.
+    /// Returns the index range that LIMIT selects from a result of `len` elements.
     fn slice(&self, len: usize) -> Range<usize> {
         let most = len as i64;
         let (start, count) = (self.limit.0.clamp(0, most), self.limit.1.clamp(-1, most));
@@ -363,8 +363,8 @@ fn sort(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResult {
     Ok(())
 }
 
-/// Copies the elements and returns the range of them to output after sorting. If a list or sorted set keeps its own
-/// order, only the LIMIT range is copied.
+/// Copies the elements to sort, and returns the index range to output after sorting. If a list or sorted set is not
+/// sorted (BY without `*`), only the LIMIT range is copied.
 fn load(
     ks: &mut Keyspace,
     call: &mut Call<'_>,

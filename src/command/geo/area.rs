@@ -63,7 +63,7 @@ fn great_circle(v: f64, a: Parallel, b: Parallel) -> f64 {
     2.0 * EARTH_RADIUS * h.sqrt().asin()
 }
 
-/// The shape of a search area. Lengths are in the request's unit.
+/// The shape of a search area. Lengths are in the unit that the command gives (m, km, ft or mi).
 #[derive(Clone, Debug)]
 pub(super) enum Shape {
     Circle { radius: f64 },
@@ -75,7 +75,7 @@ pub(super) enum Shape {
 pub(super) struct Area {
     pub center: GeoPoint,
     pub shape: Shape,
-    /// The length of the request's unit in metres.
+    /// The number of metres in the distance unit that the command gives (m, km, ft or mi).
     pub unit: f64,
 }
 
@@ -94,7 +94,7 @@ impl Area {
                 if latitude_distance(point.latitude, self.center.latitude) > height / 2.0 {
                     return None;
                 }
-                // The width is measured at the point's latitude.
+                // Measure the east-west distance to the center at the point's latitude, not at the center's.
                 let (v, parallel) = (sin_half_delta_lon(self.center, point), Parallel::of(point));
                 let beyond = great_circle(v, parallel, parallel) > width / 2.0;
                 (!beyond).then(|| great_circle(v, Parallel::of(self.center), parallel))
@@ -102,10 +102,11 @@ impl Area {
         }
     }
 
-    /// Returns the cells that cover the area: the center cell, followed by the neighbours that are needed.
+    /// Returns the geohash cells that cover the area: the center cell, followed by the neighbours that are needed.
     ///
-    /// Quirk: for an area as large as the world, several neighbours can be the same cell. A duplicate is skipped only
-    /// if it directly follows the same cell and that cell is not the center one. Otherwise its points are found twice.
+    /// Quirk: for an area as large as the world, several neighbours can be the same cell. A repeated cell is skipped
+    /// only if it equals the previous cell in the list and is not the center cell. Any other repeated cell is scanned
+    /// again, so its points are found twice.
     pub(crate) fn cells(&self) -> Vec<Cell> {
         let (half_width, half_height) = match self.shape {
             Shape::Circle { radius } => (radius, radius),
@@ -141,8 +142,8 @@ impl Area {
         let GeoPoint { longitude, latitude } = self.center;
         let (width, height) = (self.unit * half_width, self.unit * half_height);
         let north_south = degrees(height / EARTH_RADIUS);
-        // Use the edge nearer to the pole, where a metre spans the most degrees of longitude. On the equator, use the
-        // northern edge.
+        // Compute the longitude range at the area's edge nearer to the pole, where a metre spans the most degrees. If
+        // the center is on the equator, use the northern edge.
         let outer = if latitude < 0.0 { latitude - north_south } else { latitude + north_south };
         let east_west = degrees(width / EARTH_RADIUS / radians(outer).cos());
         Bounds {
@@ -169,7 +170,7 @@ impl Area {
             step += 1;
         }
         step -= 2;
-        // Cells get narrower towards the poles, so use larger ones there.
+        // Geohash cells get narrower towards the poles, so use a lower precision (larger cells) there.
         let latitude = self.center.latitude.abs();
         step -= (latitude > 66.0) as i32 + (latitude > 80.0) as i32;
         step.clamp(1, FULL_STEP as i32) as u32
@@ -187,7 +188,8 @@ impl Polygon {
         Polygon(corners)
     }
 
-    /// Returns the mean of the vertices as 3D unit vectors. Distances are measured from this point.
+    /// Returns the polygon's center: the mean of its vertices, taken as 3D unit vectors. Search results report their
+    /// distance from this point.
     pub(crate) fn center(&self) -> GeoPoint {
         let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
         for corner in &self.0 {
@@ -222,8 +224,8 @@ impl Polygon {
         }
     }
 
-    /// Returns the cell at the center of the bounding box and the neighbours that overlap the box. Each cell is at
-    /// least half the size of the box, so these cells cover it.
+    /// Returns the geohash cell at the center of the polygon's bounding box, and the neighbouring cells that overlap
+    /// the box. Each cell is at least half the size of the box, so these cells cover the box.
     fn cells(&self) -> Vec<Cell> {
         let Bounds { west, south, east, north } = self.bounds();
         let halvings = |whole: f64, half: f64| (whole / half.max(f64::MIN_POSITIVE)).log2().floor();
@@ -288,7 +290,8 @@ mod tests {
         assert!(area(Shape::Box { width: 304.0, height: 137.0 }).distance_within(CATANIA).is_none());
     }
 
-    /// Compares ray casting with the winding number, for random polygons of several sizes.
+    /// Checks `Polygon::contains` (ray casting) against the winding number algorithm, for random polygons of several
+    /// sizes.
     #[test]
     fn polygon_matches_winding_number_and_is_covered_by_its_cells() {
         let mut rng = crate::base::rng::Rng::new(7);

@@ -9,9 +9,9 @@
 //!
 //! Counterpart in C Redis: `geohash.c`.
 
-/// The precision of a score: 26 steps, or 52 bits, which a double represents exactly.
+/// The geohash precision of a sorted set score: 26 bits per axis. A double represents these 52 bits exactly.
 pub(super) const FULL_STEP: u32 = 26;
-/// Mask of the even-numbered bits, which hold the latitude.
+/// Mask of the even-numbered bits of a geohash, which hold the latitude.
 const LATITUDE_BITS: u64 = 0x5555_5555_5555_5555;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -46,9 +46,9 @@ impl Span {
     }
 }
 
-/// Converts a score to geohash bits. A score that is not a valid geohash gives the same bits as in Redis 7.0. To that
-/// end this function imitates the compiled C cast from `double` to `uint64_t`, which is built from signed conversions
-/// that yield `i64::MIN` when out of range.
+/// Converts a sorted set score to geohash bits. A score that is not a valid geohash gives the same bits as in Redis
+/// 7.0, because this function imitates the machine code of C's cast from `double` to `uint64_t`. That code uses signed
+/// conversions, which yield `i64::MIN` when out of range.
 fn bits_of(score: f64) -> u64 {
     const HALF: f64 = (1u64 << 63) as f64;
     let converted = |score: f64| if score.abs() < HALF { score as i64 as u64 } else { 1 << 63 };
@@ -116,7 +116,7 @@ impl Cell {
         let inside = u64::MAX >> (64 - 2 * self.step);
         let (latitude, longitude) = (LATITUDE_BITS & inside, !LATITUDE_BITS & inside);
         let moved = |own: u64, between: u64, by: i8| match by {
-            // Set the other axis's bits, so that the carry propagates across them.
+            // Fill the other axis's bits with ones, so that the carry of the increment propagates across them.
             1 => (self.bits & own | between).wrapping_add(1) & own,
             -1 => (self.bits & own).wrapping_sub(own & own.wrapping_neg()) & own,
             _ => self.bits & own,
@@ -125,7 +125,7 @@ impl Cell {
         Cell { bits: x | y, step: self.step }
     }
 
-    /// Returns the half-open range of scores that the cell covers.
+    /// Returns the half-open range of sorted set scores of the points in this geohash cell.
     pub fn scores(self) -> (f64, f64) {
         let shift = 52 - 2 * self.step;
         ((self.bits << shift) as f64, ((self.bits + 1) << shift) as f64)

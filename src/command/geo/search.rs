@@ -20,8 +20,8 @@ use crate::value::{Limits, Zset, ZsetRef};
 const COMPLEXITY: &str =
     "O(N+log(M)) for N members in the geohash cells that cover the area and M members inside the area.";
 
-/// Returns the key specifications of a GEORADIUS command that can store: the source key, and the keys after STORE and
-/// STOREDIST, searched from argument `from`.
+/// Returns the key specifications of a GEORADIUS command that accepts STORE: the source key, and the keys after STORE
+/// and STOREDIST. The search for these keywords starts at argument `from`.
 const fn keys_and_store(from: i16) -> [KeySpec; 3] {
     const fn named(word: &'static str, from: i16) -> KeySpec {
         KeySpec {
@@ -138,7 +138,7 @@ pub(crate) const GEOSEARCHSTORE: DataCommand = Command::new(
     },
 );
 
-/// The argument layout of one of the search commands.
+/// The argument layout of one command of the GEOSEARCH and GEORADIUS family.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Variant {
     /// The argument index of the key to search.
@@ -151,9 +151,9 @@ struct Variant {
 /// The positional arguments that follow the key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Positional {
-    /// `longitude latitude radius unit`
+    /// The arguments `longitude latitude radius unit`, as in GEORADIUS.
     LonLat,
-    /// `member radius unit`
+    /// The arguments `member radius unit`, as in GEORADIUSBYMEMBER.
     Member,
     /// No positional arguments: options give the center and the shape.
     Options,
@@ -322,8 +322,8 @@ impl<'a> Query<'a> {
         Ok(end)
     }
 
-    /// Parses an option that all variants accept. Returns the index of the next option, or `None` if the argument is
-    /// not such an option.
+    /// Parses an option that all GEOSEARCH and GEORADIUS commands accept. Returns the index of the next option, or
+    /// `None` if the argument is not such an option.
     fn common_option(&mut self, args: Args<'a>, at: usize) -> Result<Option<usize>, CmdError> {
         match () {
             _ if args.is(at, "WITHDIST") => self.with_distance = true,
@@ -437,7 +437,7 @@ impl<'a> Query<'a> {
             }
             found.len() < enough
         };
-        // A listpack does not support binary search, so decode it once instead of once per cell.
+        // A listpack does not support binary search, so decode it once instead of once per geohash cell.
         let listed: Vec<_> = if let ZsetRef::Packed(_) = zset { zset.iter().collect() } else { Vec::new() };
         for cell in area.cells() {
             let (low, high) = cell.scores();
@@ -452,7 +452,7 @@ impl<'a> Query<'a> {
                 break;
             }
         }
-        // COUNT without ANY returns the nearest members.
+        // COUNT without ANY must return the nearest members, so it implies ASC if no order is given.
         let sort = if self.count > 0 && !self.any && self.sort == Sort::No { Sort::Ascending } else { self.sort };
         match sort {
             Sort::No => {}
@@ -486,8 +486,8 @@ impl<'a> Query<'a> {
     }
 
     fn result(&self, found: &[Found<'_>], limits: &Limits) -> Zset {
-        // The matches are not in score order, and a listpack would need a linear search for each insertion. Build a
-        // tree and convert it afterwards.
+        // The matches are not in score order, so each insertion into a listpack would need a linear search. Build the
+        // result in the tree encoding, and convert it to a listpack afterwards if it is small.
         let mut result = Zset::new_tree(found.len(), limits);
         for found in found {
             let score = if self.store_distance { found.distance / self.unit } else { found.score };
@@ -498,7 +498,7 @@ impl<'a> Query<'a> {
     }
 }
 
-/// The option that specified the center.
+/// The GEOSEARCH option that specified the center of the search area.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CenterOption {
     Member,

@@ -18,7 +18,7 @@ use crate::keyspace::{Keyspace, event};
 use crate::resp::{Argv, ReplyBuf};
 use crate::value::{Hash, Limits};
 
-/// The per-field reply codes.
+/// The codes that HEXPIRE and its variants reply with for each field.
 const NO_FIELD: i64 = -2;
 const CONDITION_FAILED: i64 = 0;
 const SET: i64 = 1;
@@ -123,7 +123,7 @@ fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'stat
     Ok(())
 }
 
-/// Sets the expire time of each field that meets the condition, and replies with a code per field.
+/// Sets the expire time of each field that meets the NX, XX, GT or LT condition, and replies with a code per field.
 fn set_expire_times<'a>(
     hash: &mut Hash,
     mut fields: &[&'a [u8]],
@@ -160,7 +160,7 @@ fn set_expire_times<'a>(
     }
 }
 
-/// An expire time and the fields that it has been applied to.
+/// A new expire time for hash fields, and the fields that have received it so far.
 pub(super) struct ExpireUpdate<'a> {
     at: Millis,
     /// Whether the expire time is in the past, in which case the fields are deleted immediately.
@@ -203,7 +203,7 @@ impl<'a> ExpireUpdate<'a> {
         self.fields.push(field);
     }
 
-    /// Emits the keyspace event and propagates the change as HPEXPIREAT or HDEL.
+    /// Emits the keyspace event, and propagates the updated fields as HPEXPIREAT, or as HDEL if they were deleted.
     pub(super) fn notify_and_propagate(&self, key: &[u8], call: &mut Call<'_>) {
         call.fx.replicate = Replicate::Rewritten;
         if self.fields.is_empty() {

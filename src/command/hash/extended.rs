@@ -248,7 +248,7 @@ fn hsetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let is_empty = hash.is_empty();
     drop(hash);
     call.modified(key, SET_EVENT, options.pairs.len() as u64 / 2);
-    // The arguments `FIELDS numfields field value ...`.
+    // Take the arguments `FIELDS numfields field value ...`, to reuse them in the propagated command.
     let counted = call.args.from(options.pairs.start - 2).take(options.pairs.len() + 2);
     match &update {
         Some(update) if update.is_past() => update.notify_and_propagate(key, call),
@@ -270,8 +270,8 @@ fn hsetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Returns true if the conditions of HSETEX are met. Expired fields count as missing, as does a hash that has only
-/// expired fields.
+/// Returns true if the HSETEX conditions (NX, XX, FNX, FXX) are met. An expired field counts as missing, and so does a
+/// key whose fields have all expired.
 fn allowed(ks: &mut Keyspace, options: &Options, call: &mut Call<'_>) -> Result<bool, CmdError> {
     if options.key_exists.is_none() && options.fields_exist.is_none() {
         return Ok(true);

@@ -37,8 +37,8 @@ pub(super) fn parse_fields<'a>(
 }
 
 /// Parses `FIELDS numfields ...` with options before or after it in any order, as Redis 8.8 and later allow. Returns
-/// the argument range of the fields, each of which takes `width` arguments. `option` receives the index of an argument
-/// and returns the number of arguments it consumed, or 0 for an unknown option.
+/// the argument range of the fields, each of which takes `width` arguments. The callback `option` parses the option at
+/// a given argument index. It returns the number of arguments consumed, or 0 for an unknown option.
 pub(super) fn parse_fields_and_options(
     call: &Call<'_>,
     from: usize,

@@ -11,14 +11,14 @@ use crate::ds::element::Elem;
 use crate::keyspace::Keyspace;
 use crate::value::hash::Lookup;
 
-/// Default specification fields for commands that return hash contents.
+/// Defaults for the command table entries of commands that return hash contents.
 const GET_SPEC: Spec =
     Spec { flags: READONLY.or(FAST), keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))], ..HASH_SPEC };
 
-/// Default specification fields for commands that return only metadata.
+/// Defaults for the command table entries of commands that return only metadata, such as HLEN.
 const METADATA_SPEC: Spec = Spec { keys: &[KeySpec::one(1, KeyFlags::RO)], ..GET_SPEC };
 
-/// Default specification fields for commands that read the whole hash.
+/// Defaults for the command table entries of commands that read the whole hash.
 const ALL_SPEC: Spec = Spec {
     arity: 2,
     flags: READONLY,
@@ -95,7 +95,7 @@ pub(crate) const HVALS: DataCommand = Command::new(
     Spec { name: "hvals", summary: "Lists the field values of a hash, without the field names.", ..ALL_SPEC },
 );
 
-/// Replies with either the field or the value of each pair, as chosen by `reply_half`.
+/// Implements HKEYS and HVALS: `reply_half` writes either the field or the value of each pair to the reply.
 fn list(ks: &mut Keyspace, call: &mut Call<'_>, reply_half: impl Fn(&mut Call<'_>, Elem<'_>, Elem<'_>)) -> CmdResult {
     let Some(hash) = read(ks, call)? else {
         call.reply.array(0);

@@ -32,8 +32,8 @@ pub(crate) const HRANDFIELD: DataCommand = Command::new(
     },
 );
 
-/// If a hash has fewer fields than this factor times the requested count, it is sampled in one full pass instead of by
-/// random lookups.
+/// If a hash has fewer than `FULL_SCAN_FACTOR * count` fields, HRANDFIELD samples it by iterating over all fields
+/// instead of by random lookups.
 const FULL_SCAN_FACTOR: usize = 3;
 
 type Pair<'a> = (Elem<'a>, Elem<'a>);
@@ -130,7 +130,8 @@ fn sample_distinct(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Ou
     if wanted >= len {
         hash.iter().for_each(|pair| out.put(pair));
     } else if !hash.has_fast_random() || wanted.saturating_mul(FULL_SCAN_FACTOR) > len {
-        // Selection sampling: taking each pair with probability `missing / left` makes all subsets equally likely.
+        // Selection sampling: take each field with probability `missing / left` (fields still needed / fields not yet
+        // visited). This makes all subsets equally likely.
         let (mut missing, mut left) = (wanted, len);
         for pair in hash.iter() {
             if rng.index(left) < missing {
@@ -146,7 +147,8 @@ fn sample_distinct(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Ou
         let mut drawn = HashSet::with_capacity(wanted);
         while drawn.len() < wanted {
             let pair = hash.random(rng).expect("a hash is never empty");
-            // Fields do not move while the table is borrowed, so their addresses identify them.
+            // Detect a field that was already drawn by its address. Fields do not move while the hash table is
+            // borrowed.
             if drawn.insert(address(pair.0)) {
                 out.put(pair);
             }

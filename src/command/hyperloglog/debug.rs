@@ -130,7 +130,7 @@ fn test_estimates(rng: &mut Rng, sparse_max: usize) -> CmdResult {
         if hll::count(&growing)? != estimate {
             return Err(failed("dense/sparse disagree".into()));
         }
-        // Among ten elements, two can plausibly collide in one register.
+        // The estimate for ten elements may be off by one, because two of them can plausibly hash to the same register.
         let tolerated = if n == 10 { 1 } else { (relative_error * 6.0 * n as f64).ceil() as u64 };
         let error = n.abs_diff(estimate);
         if error > tolerated {

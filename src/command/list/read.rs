@@ -127,7 +127,7 @@ pub(crate) const LPOS: DataCommand = Command::new(
 
 /// The options of LPOS.
 struct Search {
-    /// The number of matches to skip.
+    /// The number of matches to skip, as selected by the RANK option.
     skip: u64,
     from: End,
     /// The number of matches to return, or 0 for all. With `None`, the reply is a single index instead of an array.
@@ -148,7 +148,8 @@ impl Search {
             };
             if call.args.is(i, "RANK") {
                 let rank = call.args.int(i + 1)?;
-                // As in Redis 7.2 and later, reject `i64::MIN`, whose absolute value does not fit in an `i64`.
+                // As in Redis 7.2 and later, reject a RANK of `i64::MIN`, whose absolute value does not fit in an
+                // `i64`.
                 if rank == i64::MIN {
                     return Err(CmdError::Fixed(
                         "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",

@@ -136,8 +136,8 @@ fn intersect<'a>(sets: Vec<Option<SetRef<'a>>>, limits: &Limits, mut visit: impl
     let Some(mut sets) = sets.into_iter().collect::<Option<Vec<_>>>() else {
         return;
     };
-    // Iterate over the smallest set, and probe the smaller sets first because they are the most likely to lack a
-    // member.
+    // Sort by size: the smallest set is iterated, and its members are looked up in the smaller sets first, which are
+    // the most likely to lack them.
     sets.sort_by_key(|set| set.len());
     let (first, others) = sets.split_first().expect("the request has at least one key");
     let others = others.iter().filter(|set| !set.ptr_eq(*first));
@@ -250,7 +250,7 @@ fn difference<'a>(sources: &[Option<SetRef<'a>>], limits: &Limits) -> Combined<'
     let probes = first.len() * (others.len() + 1) / 2;
     let members = first.len() + others.iter().map(|set| set.len()).sum::<usize>();
     if probes <= members {
-        // Look up each member in the other sets, largest set first.
+        // Look up each member of the first set in the other sets, starting with the largest.
         others.sort_by_key(|set| std::cmp::Reverse(set.len()));
         let mut others: Vec<_> = others.into_iter().map(|set| Lookup::new(set, first.len(), limits.seed)).collect();
         let mut members = Vec::new();

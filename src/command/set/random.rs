@@ -30,7 +30,8 @@ pub(crate) const SPOP: DataCommand = Command::new(
     },
 );
 
-/// If SPOP removes at least this many times as many members as remain, it samples the remaining members instead.
+/// If SPOP removes at least this many members for each member that remains, it randomly picks the members to keep
+/// instead of those to remove.
 const SAMPLE_REMAINING_FACTOR: usize = 5;
 
 fn spop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {

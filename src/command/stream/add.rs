@@ -65,12 +65,12 @@ pub(crate) const XTRIM: DataCommand = Command::new(
     },
 );
 
-/// The trimming options.
+/// The trimming options of XADD and XTRIM.
 struct Trim {
     bound: TrimThreshold,
-    /// The argument index of the threshold.
+    /// The argument index of the MAXLEN or MINID threshold.
     at: usize,
-    /// `~`: only whole nodes are removed.
+    /// Whether `~` was given, in which case trimming removes only whole stream nodes.
     approximate: bool,
     limit: u64,
     refs: RefPolicy,
@@ -85,8 +85,8 @@ struct Options {
     no_mkstream: bool,
     /// The argument index of XADD's ID and the parsed ID, which is `None` for `*`.
     id: Option<(usize, Option<IdArg>)>,
-    /// The argument range of the producer option (`IDMP name number` or `IDMPAUTO name`), which a Redis 8.6 master or
-    /// AOF can contain. Empty if the option is absent.
+    /// The argument range of XADD's idempotent producer option (`IDMP name number` or `IDMPAUTO name`), which commands
+    /// from a Redis 8.6 master or AOF can contain. Empty if the option is absent.
     producer: Range<usize>,
 }
 
@@ -175,7 +175,8 @@ impl Options {
         Ok(())
     }
 
-    /// Returns true if the options can be propagated unchanged: they have the same effect on every Redis release.
+    /// Returns true if the options have the same effect on every Redis release, so that they can be propagated
+    /// unchanged.
     fn are_exact(&self) -> bool {
         self.refs.is_none() && self.producer.is_empty() && self.trim.as_ref().is_none_or(|trim| !trim.approximate)
     }
@@ -199,8 +200,8 @@ fn default_limit(limits: &Limits) -> u64 {
 }
 
 impl Trim {
-    /// Trims the stream. Returns the number of removed entries and the additional changes to propagate. Large numbers
-    /// of nodes are freed on the background thread.
+    /// Trims the stream. Returns the number of removed entries, and any XACK and XDEL steps that must also be
+    /// propagated. If many stream nodes are removed, they are freed on the background thread.
     fn run(&self, stream: &mut Stream, call: &mut Call<'_>) -> (u64, DeletionSteps) {
         let trimmed = stream.trim(self.refs, self.bound, self.approximate, self.limit);
         if !trimmed.garbage.is_empty() {
@@ -210,7 +211,7 @@ impl Trim {
         (trimmed.removed, trimmed.steps)
     }
 
-    /// Returns the exact threshold that reproduces the trim that was performed.
+    /// Returns the MAXLEN or MINID threshold with which an exact trim (without `~`) reproduces the trim just performed.
     fn exact(&self, log: &Log) -> Vec<u8> {
         match self.bound {
             TrimThreshold::MaxLen(_) => log.len().to_string().into_bytes(),
@@ -258,8 +259,8 @@ fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR The ID specified in XADD must be greater than 0-0"));
     }
     if !options.producer.is_empty() && given.is_none() {
-        // With a producer option, an ID that is still `*` means that the master recognized the entry as a duplicate and
-        // did not add it.
+        // With IDMP or IDMPAUTO, a propagated ID that is still `*` means that the master recognized the entry as a
+        // duplicate and did not add it.
         call.reply.null();
         return Ok(());
     }
@@ -310,7 +311,8 @@ fn new_id(log: &Log, given: Option<IdArg>, now: u64) -> Result<StreamId, CmdErro
         None => log.next_id(now).expect("the last ID is below the maximum"),
         Some(IdArg::Full(id)) => id,
         Some(IdArg::Milliseconds(ms)) if ms == last.ms => {
-            // Quirk: Redis 7.0 has no dedicated error for running out of sequence numbers in a millisecond.
+            // Quirk: Redis 7.0 has no dedicated error for running out of sequence numbers in a millisecond, so reuse
+            // `TOO_LARGE`.
             StreamId { ms, seq: last.seq.checked_add(1).ok_or(TOO_LARGE)? }
         }
         Some(IdArg::Milliseconds(ms)) => StreamId { ms, seq: 0 },

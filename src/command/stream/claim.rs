@@ -106,7 +106,8 @@ impl Claim {
             }
             i += 1;
         }
-        // A negative or future time is attributed to clock skew and is not an error. The current time is used instead.
+        // A negative or future delivery time is assumed to come from clock skew and is not an error. The current time
+        // is used instead.
         claim.time = Some(time).filter(|time| (0..=now).contains(time));
         Ok(claim)
     }
@@ -117,7 +118,8 @@ fn is_idle(pending: Pending, min_idle: i64, call: &Call<'_>) -> bool {
     min_idle == 0 || call.now.0.wrapping_sub(pending.delivery_time) >= min_idle
 }
 
-/// Removes an entry that was deleted from the stream from the group's pending entries, and propagates the removal.
+/// Removes a pending entry from the consumer group because its stream entry has been deleted, and propagates the
+/// removal.
 fn remove_deleted_pending(
     group: &mut ConsumerGroup,
     id: StreamId,
@@ -196,7 +198,7 @@ fn group_of<'s>(stream: &'s mut Stream, name: &[u8]) -> Option<(&'s Log, &'s mut
 
 const COUNT: usize = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
-/// The maximum number of pending entries to examine per requested entry.
+/// XAUTOCLAIM examines at most this many times COUNT pending entries.
 const ATTEMPTS: usize = 10;
 
 /// The result of XAUTOCLAIM.
@@ -204,7 +206,7 @@ const ATTEMPTS: usize = 10;
 struct Claimed {
     ids: Vec<StreamId>,
     deleted: Vec<StreamId>,
-    /// The cursor for the next call.
+    /// The cursor for the next XAUTOCLAIM call.
     next: StreamId,
 }
 

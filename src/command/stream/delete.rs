@@ -80,7 +80,7 @@ fn options(call: &Call<'_>, mut i: usize) -> Result<(RefPolicy, Vec<StreamId>), 
 }
 
 /// Handles XDELEX or, if `group` is given, XACKDEL. The reply for each ID is -1 if it was not found, 1 if the entry was
-/// deleted, and 2 if the entry is still referenced.
+/// deleted, and 2 if a consumer group still references the entry.
 fn delete(ks: &mut Keyspace, call: &mut Call<'_>, group: Option<&[u8]>) -> CmdResult {
     let key = call.arg(1);
     let (refs, ids) = options(call, if group.is_some() { 3 } else { 2 })?;
@@ -104,7 +104,7 @@ fn delete(ks: &mut Keyspace, call: &mut Call<'_>, group: Option<&[u8]>) -> CmdRe
         match stream.delete(id, refs, &mut steps) {
             Deletion::Done => call.reply.int(1),
             Deletion::Referenced => call.reply.int(2),
-            // For XACKDEL, a pending entry that was already deleted counts as deleted.
+            // XACKDEL replies 1 (deleted) for a pending entry that was already gone from the stream. XDELEX replies -1.
             Deletion::Missing => call.reply.int(if group.is_some() { 1 } else { -1 }),
         }
     }

@@ -181,7 +181,8 @@ impl Options {
         }
     }
 
-    /// Propagates the command with `read` as the ENTRIESREAD value, if that differs from the given value.
+    /// Propagates the command. If `read` differs from the ENTRIESREAD value that the client gave, `read` replaces that
+    /// value.
     fn replicate(&self, read: i64, call: &mut Call<'_>) {
         if read == self.entries_read {
             return;

@@ -131,8 +131,8 @@ fn reply_entries<'a>(reply: &mut ReplyBuf, entries: impl Iterator<Item = Entry<'
     sent
 }
 
-/// Looks up a stream for writing, but counts the hit or miss like a read lookup. Used by commands that modify only
-/// consumer groups.
+/// Looks up a stream for writing, but updates `keyspace_hits` or `keyspace_misses` as a read lookup does. Used by
+/// commands that modify only consumer groups.
 fn lookup_with_stats<'k>(
     ks: &'k mut Keyspace,
     key: &'k [u8],

@@ -28,7 +28,7 @@ pub(crate) const XPENDING: DataCommand = Command::new(
     },
 );
 
-/// The filter that selects the pending entries to list.
+/// The XPENDING arguments that select which pending entries to list.
 struct Range<'a> {
     start: StreamId,
     end: StreamId,
@@ -38,7 +38,7 @@ struct Range<'a> {
 }
 
 impl<'a> Range<'a> {
-    /// Parses the filter. Returns `None` if only the key and the group are given.
+    /// Parses the XPENDING arguments that follow the key and the group. Returns `None` if there are none.
     fn parse(call: &Call<'a>) -> Result<Option<Range<'a>>, CmdError> {
         let args = call.args;
         match args.len() {
@@ -108,7 +108,7 @@ fn list(group: &ConsumerGroup, range: &Range<'_>, call: &mut Call<'_>) {
     }
 }
 
-/// Replies with the entries among `ids` that have been idle long enough.
+/// Replies with the pending entries among `ids` that have been idle for at least the time of the IDLE option.
 fn send<'g>(group: &ConsumerGroup, ids: impl Iterator<Item = &'g StreamId>, range: &Range<'_>, call: &mut Call<'_>) {
     let mark = call.reply.defer();
     let mut sent = 0;
@@ -126,8 +126,8 @@ fn send<'g>(group: &ConsumerGroup, ids: impl Iterator<Item = &'g StreamId>, rang
         reply_id(reply, *id);
         let name = group.consumer(pending.consumer).name();
         reply.bulk(name);
-        // XNACK assigns a released entry to the consumer with the empty name, with delivery time 0. Its idle time is
-        // reported as -1.
+        // XNACK releases a pending entry by assigning it to the consumer with the empty name, with delivery time 0.
+        // XPENDING reports the idle time of such an entry as -1.
         let is_released = name.is_empty() && pending.delivery_time == 0;
         reply.int(if is_released { -1 } else { idle.max(0) });
         reply.int(pending.delivery_count as i64);

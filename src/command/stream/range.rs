@@ -174,7 +174,8 @@ fn xsetid(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
     let mut stream = ks.write_typed::<Stream>(key, call)?.ok_or(CmdError::NoSuchKey)?;
     let log = stream.log_mut();
-    // A lower ID would allow a deleted ID to be reused. Commands from the master or the AOF are accepted anyway.
+    // A last ID below the highest deleted ID would let XADD reuse a deleted ID. Commands from the master or the AOF are
+    // accepted anyway.
     if id < log.max_deleted_id() && !call.caller.must_obey() {
         return Err(CmdError::Fixed("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));
     }

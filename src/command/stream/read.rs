@@ -73,7 +73,7 @@ enum Kind {
     Group,
 }
 
-/// The default COUNT for a client that was blocked.
+/// The maximum number of entries returned to a client that was blocked and gave no COUNT.
 const COUNT_AFTER_WAIT: usize = 1000;
 
 /// The options that precede the stream keys.
@@ -161,13 +161,13 @@ fn block_arg(call: &Call<'_>, at: usize) -> Result<Option<Millis>, CmdError> {
 /// The position from which a stream is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReadFrom {
-    /// After this ID.
+    /// Read the entries after this ID.
     After(StreamId),
-    /// `>`: after the group's last delivered ID.
+    /// The ID `>`: read the entries after the group's last delivered ID.
     New,
 }
 
-/// Resolves `+` to the position just before the last entry, or to the start if the stream is empty.
+/// Resolves the special ID `+` to the position just before the last entry, or to the start if the stream is empty.
 fn before_last(stream: Option<&Stream>) -> ReadFrom {
     let last = stream.and_then(|stream| stream.log().last_entry_id());
     ReadFrom::After(last.and_then(StreamId::previous).unwrap_or(StreamId::MIN))
@@ -176,7 +176,7 @@ fn before_last(stream: Option<&Stream>) -> ReadFrom {
 fn read(ks: &mut Keyspace, call: &mut Call<'_>, kind: Kind) -> CmdResult {
     let options = Options::parse(call, kind)?;
     if kind == Kind::Group {
-        // Changes are propagated per entry instead of as the original command.
+        // XREADGROUP is not propagated itself. Its changes to the group are propagated entry by entry.
         call.fx.replicate = Replicate::Rewritten;
     }
     if let Some(key) = call.woken_by {
@@ -202,7 +202,7 @@ fn read(ks: &mut Keyspace, call: &mut Call<'_>, kind: Kind) -> CmdResult {
     Ok(())
 }
 
-/// Serves a blocked client after `key` became ready. The other keys are not checked.
+/// Serves a blocked client after `key` became ready. The command's other streams are not read.
 fn read_woken(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, key: &[u8]) -> CmdResult {
     let at = (0..options.keys).find(|i| call.arg(options.keys_at + i) == key);
     let from = match at.map(|i| call.arg(options.keys_at + options.keys + i)) {
@@ -367,7 +367,7 @@ impl GroupRead<'_> {
         if self.count == 0 { usize::MAX } else { self.count }
     }
 
-    /// Returns the pending entries that the CLAIM option can claim, longest idle first.
+    /// Returns the pending entries that have been idle long enough for XREADGROUP's CLAIM option, longest idle first.
     fn claimable_ids(&self, log: &Log, group: &mut ConsumerGroup, now: Millis) -> Vec<StreamId> {
         let Some(min_idle) = self.options.claim else { return Vec::new() };
         let idle = group.by_time().iter().take_while(|(time, _)| now.since(Millis(*time)) >= min_idle);
@@ -490,7 +490,8 @@ pub(super) fn replicate_position(call: &mut Call<'_>, key: &[u8], name: &[u8], g
     call.replicate_as(&[b"XGROUP", b"SETID", key, name, &group.last_id.to_formatted(), b"ENTRIESREAD", &read]);
 }
 
-/// Blocks the client on the keys. In the command that is run again, each `$` is replaced by its current ID.
+/// Blocks the client on the stream keys. The command runs again when a key is ready, so each `$` in it is replaced by
+/// the stream's current last ID.
 fn wait(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, from: &[ReadFrom], deadline: Option<Millis>) {
     let keys = call.args.from(options.keys_at).take(options.keys);
     let wait_for = if options.member.is_some() { WaitFor::Group } else { WaitFor::Stream };

@@ -33,11 +33,12 @@ pub(crate) const XNACK: DataCommand = Command::new(
 /// How XNACK updates an entry's delivery count.
 #[derive(Clone, Copy)]
 enum DeliveryCountUpdate {
-    /// SILENT: the last delivery is not counted.
+    /// `XNACK SILENT`: decrement the delivery count, which undoes the last delivery.
     Decrement,
-    /// FAIL: the count is unchanged.
+    /// `XNACK FAIL`: leave the delivery count unchanged.
     Keep,
-    /// RETRYCOUNT, or FATAL, which sets the maximum count to mark the entry as unprocessable.
+    /// Set the delivery count to the RETRYCOUNT value or, with FATAL, to the maximum, which marks the entry as
+    /// unprocessable.
     Set(u64),
 }
 
@@ -54,7 +55,7 @@ impl DeliveryCountUpdate {
 struct Release {
     ids: Vec<StreamId>,
     deliveries: DeliveryCountUpdate,
-    /// FORCE: also release entries that are not pending.
+    /// The FORCE option of XNACK: also accept stream entries that are not pending in the group.
     force: bool,
 }
 
@@ -96,13 +97,15 @@ impl Release {
         if release.ids.is_empty() { Err(CmdError::Syntax) } else { Ok(release) }
     }
 
-    /// Releases one entry. Returns false if the entry is not pending.
+    /// Releases one pending entry, so that any consumer can claim it immediately. Returns false if the entry is not
+    /// pending.
     fn apply(&self, id: StreamId, log: &Log, group: &mut ConsumerGroup, call: &mut Call<'_>) -> bool {
         let (key, name, id_bytes) = (call.arg(1), call.arg(2), id.to_formatted());
         let exists = log.contains(id);
         let deliveries = match group.pending().get(&id).copied() {
             Some(before) if !exists => {
-                // Replaying an XCLAIM of a deleted entry removes it from the pending entries, so do the same here.
+                // The entry is gone from the stream, so on a replica the XCLAIM drops it from the pending entries. Do
+                // the same here.
                 replicate_pending(call, key, name, group, &id_bytes, before);
                 return group.acknowledge(id).is_some();
             }
@@ -131,7 +134,7 @@ fn xnack(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let released = release.ids.iter().filter(|id| release.apply(**id, log, group, call)).count();
     if released > 0 {
         call.fx.dirty += released as u64;
-        // Wake the clients that are blocked waiting to claim entries.
+        // Wake the clients blocked in XREADGROUP with CLAIM, which can now claim the released entries.
         call.fx.touch(call.caller.db, key);
     }
     call.reply.len_of(released);

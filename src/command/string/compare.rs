@@ -16,7 +16,8 @@ use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{EntryMut, Keyspace, event};
 
-/// An IFEQ, IFNE, IFDEQ or IFDNE condition.
+/// An IFEQ, IFNE, IFDEQ or IFDNE condition of SET or DELEX, which compares the stored string or its digest with an
+/// operand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Comparison<'a> {
     to: Operand<'a>,
@@ -31,12 +32,12 @@ enum Operand<'a> {
 }
 
 impl<'a> Comparison<'a> {
-    /// Returns true if `word` is a comparison keyword, which is followed by an operand.
+    /// Returns true if `word` is IFEQ, IFNE, IFDEQ or IFDNE. Each of these keywords is followed by an operand.
     pub(super) fn is_keyword(word: &[u8]) -> bool {
         ["IFEQ", "IFNE", "IFDEQ", "IFDNE"].iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
     }
 
-    /// Parses a comparison. `word` must be a comparison keyword.
+    /// Parses a condition from its keyword and operand. `word` must be IFEQ, IFNE, IFDEQ or IFDNE.
     pub(super) fn new(word: &[u8], operand: &'a [u8]) -> Result<Comparison<'a>, CmdError> {
         let equal = word.eq_ignore_ascii_case(b"IFEQ") || word.eq_ignore_ascii_case(b"IFDEQ");
         let by_value = word.len() == "IFEQ".len();
@@ -149,8 +150,8 @@ fn delifeq(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Deletes the request's key if `met` is true, in which case the key must exist. Replies with 1 if the key was deleted
-/// and 0 otherwise.
+/// Deletes the command's key if its condition is `met`, in which case the key must exist. Replies with 1 if the key was
+/// deleted and 0 otherwise.
 fn delete_if(met: bool, ks: &mut Keyspace, call: &mut Call<'_>) {
     let key = call.arg(1);
     if met {
@@ -162,7 +163,7 @@ fn delete_if(met: bool, ks: &mut Keyspace, call: &mut Call<'_>) {
     call.reply.int(met as i64);
 }
 
-/// Returns the name of the command that propagates a deletion.
+/// Returns the command that propagates a deletion: UNLINK if `lazy`, otherwise DEL.
 pub(super) fn deletion(lazy: bool) -> &'static [u8] {
     if lazy { b"UNLINK" } else { b"DEL" }
 }

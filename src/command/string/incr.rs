@@ -12,7 +12,7 @@ use crate::call::{Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
 use crate::keyspace::{EntryMut, Expire, Keyspace, NewValue, View, discard};
 
-/// The keyspace event of all integer commands, including DECR and DECRBY.
+/// The keyspace event of all commands that increment an integer, including DECR and DECRBY.
 pub(super) const INCREMENTED: Event = Event::new(Class::STRING, "incrby");
 pub(super) const FLOAT_INCREMENTED: Event = Event::new(Class::STRING, "incrbyfloat");
 

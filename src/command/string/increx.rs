@@ -28,7 +28,7 @@ pub(crate) const INCREX: DataCommand = Command::new(
     },
 );
 
-/// The options, with their operands still unparsed. Each option may be given only once.
+/// The options of INCREX, with their operands still unparsed. Each option may be given only once.
 #[derive(Default)]
 struct Options<'a> {
     by_int: Option<&'a [u8]>,
@@ -112,7 +112,8 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The increment and the bounds. A long double exactly represents every 64-bit integer and the difference of any two.
+/// The increment and the lower and upper bounds of INCREX. Integers are stored as long doubles too, which exactly
+/// represent every 64-bit integer and the difference of any two.
 struct Numbers {
     is_float: bool,
     increment: LongDouble,
@@ -121,7 +122,7 @@ struct Numbers {
 }
 
 impl Numbers {
-    /// Returns the key's current value as an integer or a float, according to the request.
+    /// Parses the key's current value as an integer or as a float, matching the type of the increment.
     fn old(&self, entry: Option<EntryRef<'_>>) -> Result<LongDouble, CmdError> {
         let old = match entry.map(EntryRef::view) {
             None => LongDouble::from_i64(0),
@@ -131,8 +132,8 @@ impl Numbers {
         if old.is_finite() { Ok(old) } else { Err(CmdError::Fixed("ERR value cannot be Infinity")) }
     }
 
-    /// Returns `old` plus the increment. If the sum is out of bounds, returns the exceeded bound with `saturate`, and
-    /// `None` without.
+    /// Returns `old` plus the increment. If the sum is out of bounds, returns the exceeded bound if `saturate` is true,
+    /// and otherwise `None`.
     fn apply(&self, old: LongDouble, saturate: bool) -> Result<Option<LongDouble>, CmdError> {
         let sum = old.add(self.increment);
         let bound = match () {

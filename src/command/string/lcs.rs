@@ -93,7 +93,8 @@ impl Options {
     }
 }
 
-/// Rejects strings whose table would be too large. LEN needs no table, but has the same limit.
+/// Rejects strings whose LCS dynamic programming table would exceed `limit` bytes. The LEN option needs no table, but
+/// has the same limit.
 fn check_size(a: usize, b: usize, limit: u64) -> CmdResult {
     const LONGEST: usize = u32::MAX as usize - 2;
     if a > LONGEST || b > LONGEST {
@@ -106,8 +107,8 @@ fn check_size(a: usize, b: usize, limit: u64) -> CmdResult {
     Ok(())
 }
 
-/// Computes the [`Table`], calls `each` with every word in storage order, and returns the LCS length. `carries` holds
-/// one carry bit per byte of `a`, passed from one strip to the next.
+/// Computes the bit-packed LCS [`Table`] in strips of 64 columns, and calls `each` with every 64-bit word in storage
+/// order. Returns the LCS length. `carries` holds one carry bit per byte of `a`, passed from one strip to the next.
 #[inline(always)]
 fn sweep(a: &[u8], b: &[u8], carries: &mut [bool], mut each: impl FnMut(u64)) -> usize {
     let (mut positions_of, mut length) = ([0u64; 256], 0);
@@ -135,7 +136,7 @@ fn length(a: &[u8], b: &[u8]) -> usize {
 /// The bit-packed LCS table. Cell (i, j) is the LCS length of the first `i` bytes of one string and the first `j` bytes
 /// of the other. In row i, bit j - 1 is 0 if cell (i, j) is greater than its left neighbour.
 struct Table {
-    /// Consecutive strips of 64 columns, each with one word per row, starting at row 1.
+    /// The table's bits, stored in strips of 64 columns. Each strip has one word per row, starting at row 1.
     words: Vec<u64>,
     rows: usize,
     length: usize,
@@ -158,7 +159,8 @@ impl Table {
         self.words[(j - 1) / 64 * self.rows + i - 1] >> ((j - 1) % 64) & 1 == 0
     }
 
-    /// Returns the index pairs of the common bytes, last pair first.
+    /// Backtracks through the LCS table. Yields the indices in `a` and `b` of each byte of the subsequence, last byte
+    /// first.
     fn walk<'a>(&'a self, a: &'a [u8], b: &'a [u8]) -> impl Iterator<Item = (usize, usize)> + 'a {
         let (mut i, mut j) = (a.len(), b.len());
         std::iter::from_fn(move || {
@@ -185,7 +187,7 @@ struct Run {
     len: usize,
 }
 
-/// Returns the runs of the subsequence, last run first.
+/// Returns the parts of the longest common subsequence that are contiguous in both strings, last part first.
 fn runs(table: &Table, a: &[u8], b: &[u8]) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::new();
     for (i, j) in table.walk(a, b) {

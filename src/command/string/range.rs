@@ -14,7 +14,8 @@ use crate::keyspace::{Expire, Keyspace, NewValue, string};
 const APPENDED: Event = Event::new(Class::STRING, "append");
 const RANGE_SET: Event = Event::new(Class::STRING, "setrange");
 
-/// The maximum spare capacity of a growing string, in bytes. Below this limit, the capacity is twice the length.
+/// The maximum spare capacity of a growing string, in bytes. A string shorter than this gets a capacity of twice its
+/// length.
 const MAX_PREALLOC: usize = 1 << 20;
 
 pub(crate) const APPEND: DataCommand = Command::new(

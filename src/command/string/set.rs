@@ -70,14 +70,14 @@ fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExpireOption<'a> {
     None,
-    /// The option without a value: KEEPTTL for SET and MSETEX, PERSIST for GETEX.
+    /// The expiry option that takes no argument: KEEPTTL for SET and MSETEX, PERSIST for GETEX.
     KeepTtlOrPersist,
     At(ExpireUnit, &'a [u8]),
 }
 
 impl<'a> ExpireOption<'a> {
-    /// Parses the option `word`, taking its value from `rest`. `keyword` is the command's option without a value.
-    /// Returns false if `word` is not an expiry option or conflicts with an earlier one.
+    /// Parses the expiry option `word`, taking its argument from `rest`. `keyword` is KEEPTTL or PERSIST, whichever the
+    /// command accepts. Returns false if `word` is not an expiry option or conflicts with an earlier one.
     pub(super) fn parse_option(
         &mut self,
         word: &[u8],
@@ -132,8 +132,8 @@ fn is(word: &[u8], name: &str) -> bool {
 }
 
 impl<'a> Options<'a> {
-    /// Parses the options of SET. A command from the master or the AOF (`is_replayed`) may combine conditions, as Redis
-    /// 8 allows. All of them were met, so only the last one is kept.
+    /// Parses the options of SET. A command from the master or the AOF (`is_replayed`) may combine conditions such as
+    /// XX and IFEQ, as Redis 8 allows. They were all met on the originating server, so only the last one is kept.
     fn parse(args: Args<'a>, is_replayed: bool) -> Result<Options<'a>, CmdError> {
         let mut options = Options { condition: None, get: false, expiry: ExpireOption::None };
         let mut words = args.from(3);
@@ -154,11 +154,11 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Returns true if the condition is met. With GET, replies with the old value; otherwise replies with null if the
-/// condition is not met.
+/// Returns true if the condition of SET (such as NX or IFEQ) is met. With GET, also replies with the old value. Without
+/// GET, replies with null if the condition is not met.
 fn check_condition(options: &Options<'_>, ks: &mut Keyspace, call: &mut Call<'_>) -> Result<bool, CmdError> {
     let key = call.arg(1);
-    // Only the GET option counts as a read for the statistics and the `keymiss` event.
+    // SET counts as a read, for the keyspace hit and miss statistics and the `keymiss` event, only with the GET option.
     let entry = if options.get { ks.read(key, call) } else { ks.write(key, call).map(EntryMut::into_entry) };
     let old = entry.map(EntryRef::view);
     let mut digits = [0; num::MAX_DECIMAL_LEN];
@@ -177,7 +177,8 @@ fn check_condition(options: &Options<'_>, ks: &mut Keyspace, call: &mut Call<'_>
     Ok(met)
 }
 
-/// Returns the request without GET and the comparison options, which are not needed when the command is replayed.
+/// Returns the SET command to propagate. It omits GET and comparisons such as IFEQ, which replicas and the AOF do not
+/// need.
 fn propagated_args(args: Args<'_>) -> Argv {
     let mut argv = Argv::new();
     args.iter().take(3).for_each(|arg| argv.push(arg));

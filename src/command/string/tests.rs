@@ -1,5 +1,5 @@
-//! Tests of behaviour that transcripts cannot show: commands from the master or the AOF, effects without consumers, and
-//! LRU/LFU data.
+//! Tests of string command behaviour that the request-and-reply transcript tests cannot show: commands from the master
+//! or the AOF, commands whose notifications and propagation have no receiver, and LRU/LFU data.
 
 use super::*;
 use crate::base::millis::Millis;
@@ -22,7 +22,8 @@ impl Fixture {
         Fixture { ks: Keyspace::new(1, 7), now: Millis(1000), origin, wants, fx: Effects::default() }
     }
 
-    /// Runs a command and returns its reply. The effects are left in `fx`.
+    /// Runs a command and returns its reply. Its side effects, such as the commands to propagate, are left in
+    /// `self.fx`.
     fn run(&mut self, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let argv = Argv::from_args(&words);

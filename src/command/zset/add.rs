@@ -56,8 +56,8 @@ pub(in crate::command) struct Options {
 }
 
 impl Options {
-    /// Parses the options. Quirk: ZINCRBY also parses options, but its arity is fixed, so an option leaves an
-    /// incomplete score-member pair and causes a syntax error.
+    /// Parses the options of ZADD. Quirk: ZINCRBY uses this parser too. Its arity is fixed, so an option in place of
+    /// the increment leaves an incomplete score-member pair and causes a syntax error.
     fn parse(call: &Call<'_>, incr: bool) -> Result<Options, CmdError> {
         let mut options = Options { incr, first: 2, ..Options::default() };
         while let Some(flag) = options.flag(call) {
@@ -98,7 +98,7 @@ impl Options {
         flags.into_iter().find_map(|(name, flag)| word.eq_ignore_ascii_case(name.as_bytes()).then_some(flag))
     }
 
-    /// Returns the member's new score, or `None` if the options prevent the update.
+    /// Returns the member's new score, or `None` if NX, XX, GT or LT prevents the update.
     #[inline]
     fn decide(&self, old: Option<f64>, given: f64) -> Option<f64> {
         let Some(old) = old else { return (!self.xx).then_some(given) };
@@ -116,7 +116,7 @@ impl Options {
 struct AddOutcome {
     added: u64,
     updated: u64,
-    /// The score of the last member that the options did not skip.
+    /// The resulting score of the last member that NX, XX, GT or LT did not skip.
     score: Option<f64>,
 }
 
@@ -154,7 +154,8 @@ pub(in crate::command) fn add_pairs<'a>(
     Ok(changes > 0)
 }
 
-/// The number of members from which looking up a missing member is slower in a listpack than in the tree encoding.
+/// In a sorted set with at least this many members, looking up a missing member is slower in a listpack than in the
+/// tree encoding.
 const SLOW_TO_SEARCH: usize = 32;
 
 fn apply<'a>(
@@ -181,7 +182,7 @@ fn apply<'a>(
         && zset.as_ref().is_small(&limits);
     let mut small = many;
     if many {
-        // Preallocate only for an empty set. Otherwise any number of the members may already exist.
+        // Preallocate only for an empty set. In a non-empty set many of the members may already exist.
         if zset.is_empty() { *zset = Zset::new_tree(pairs.len(), &limits) } else { zset.convert_to_tree(&limits) }
     }
     for (given, member) in pairs {

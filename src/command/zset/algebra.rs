@@ -25,7 +25,8 @@ pub enum Aggregate {
     Sum,
     Min,
     Max,
-    /// The sum of the weights of the inputs that contain the member, as in Redis 8.8 and later.
+    /// `AGGREGATE COUNT` (Redis 8.8 and later): the score is the sum of the weights of the input sets that contain the
+    /// member.
     Count,
 }
 
@@ -33,7 +34,8 @@ impl Aggregate {
     pub const NAMES: [(&str, Aggregate); 4] =
         [("SUM", Aggregate::Sum), ("MIN", Aggregate::Min), ("MAX", Aggregate::Max), ("COUNT", Aggregate::Count)];
 
-    /// Returns one input's contribution to a member's score.
+    /// Returns what one input set contributes to a member's score, given the member's score in that set and the set's
+    /// weight.
     fn weigh(self, score: f64, weight: f64) -> f64 {
         if self == Aggregate::Count { weight } else { weight * score }
     }
@@ -53,7 +55,7 @@ fn not_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// One input of a set operation.
+/// One input set of ZUNION, ZINTER or ZDIFF.
 #[derive(Clone, Copy)]
 pub enum Source<'a> {
     Nothing,
@@ -96,7 +98,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// An input prepared for looking up the scores of another input's members.
+/// An input set of ZUNION, ZINTER or ZDIFF, prepared for many lookups of a score by member.
 enum Scores<'a> {
     Nothing,
     Zset(ZsetRef<'a>),
@@ -127,7 +129,7 @@ impl<'a> Scores<'a> {
     }
 }
 
-/// Returns the first input, and the other inputs prepared for lookups of its members.
+/// Returns the first input set, and the other input sets prepared for looking up each member of the first.
 fn split<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> (Weighted<'a>, Vec<(Scores<'a>, f64)>) {
     let (first, others) = sources.split_first().expect("there is at least one input");
     let ready = |other: &Weighted<'a>| (Scores::new(other.source, first.source.len(), seed), other.weight);
@@ -148,7 +150,7 @@ pub(crate) fn combine(
 ) -> Vec<(Elem<'_>, f64)> {
     let mut result = match op {
         Op::Union if sources.len() > 1 => union(&by_size(sources), aggregate, seed),
-        // A single input has no duplicates, so its union is computed as an intersection.
+        // A single input set has no duplicates to merge, so its union is computed as an intersection.
         Op::Union | Op::Inter => intersect(&by_size(sources), aggregate, seed),
         Op::Diff => subtract(&sources, seed),
     };
@@ -209,9 +211,9 @@ fn subtract<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> Vec<(Elem<'a>, f64)
     if others.iter().any(|other| other.source.is(first)) {
         return Vec::new();
     }
-    // There are two strategies. The first looks up each member of the first input in the other inputs. The second
-    // indexes the first input, which costs about four lookups per member, and reads all other inputs once. Start with
-    // the first, and switch once it has cost as much as the second would.
+    // There are two strategies. One looks up each member of the first set in every other set. The other builds a hash
+    // index of the first set (costing about four lookups per member) and reads every other set once. Start with
+    // lookups, and switch once they have cost as much as indexing would.
     let mut budget = 1 + 4 * first.len() + others.iter().map(|other| other.source.len()).sum::<usize>();
     let ((_, mut lookups), mut remaining) = (split(sources, seed), Vec::new());
     first.visit(|member, score| {
@@ -254,8 +256,8 @@ mod tests {
 
     type Model = BTreeMap<Vec<u8>, f64>;
 
-    /// Generates integer members, which listpacks and tables store differently, and string members. Many have the same
-    /// score.
+    /// Generates a random model of a set. It has string members and integer members, which listpacks and hash tables
+    /// store differently. Many members have the same score.
     fn random_model(rng: &mut Rng, is_set: bool) -> Model {
         let (len, strings) = ([0, 3, 20, 200][rng.index(4)], rng.below(2));
         let mut pair = || {
@@ -278,7 +280,7 @@ mod tests {
         sorted
     }
 
-    /// This test would not finish if the difference allocated space for, or visited, the members of every input.
+    /// This test would not finish if ZDIFF visited the members of every input set or allocated space for them.
     #[test]
     fn zdiff_is_fast_with_many_large_or_many_small_inputs() {
         let limits = Limits::new(HashSeed::new(3));

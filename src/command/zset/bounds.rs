@@ -11,7 +11,7 @@ use crate::base::float::parse_f64;
 use crate::call::{Args, CmdError};
 use crate::value::ZsetRef;
 
-/// The kind of bounds that a range has.
+/// Whether a sorted set range is given by rank, by score or lexicographically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum By {
     Rank,
@@ -41,8 +41,8 @@ pub(super) enum LexEdge<'a> {
 }
 
 impl<'a> Bounds<'a> {
-    /// Parses the two bounds that start at argument `at`. With `swapped`, the upper bound comes first, except for
-    /// ranks.
+    /// Parses the two bounds that start at argument `at`. If `swapped` is true, a score or lexicographic range has its
+    /// upper bound first. Rank bounds are never swapped.
     pub fn parse(args: Args<'a>, at: usize, by: By, swapped: bool) -> Result<Bounds<'a>, CmdError> {
         let (low, high) = if swapped && by != By::Rank { (at + 1, at) } else { (at, at + 1) };
         let not_float = CmdError::Fixed("ERR min or max is not a float");
@@ -88,8 +88,8 @@ fn index_range(first: i64, last: i64, len: usize) -> Range<usize> {
     if first > last { 0..0 } else { first as usize..last as usize + 1 }
 }
 
-/// Returns the number of members before a bound. Members equal to the bound are counted if it is an inclusive upper
-/// bound or an exclusive lower bound.
+/// Returns the rank at which a lexicographic bound falls, which is the number of members before it. A member equal to
+/// the bound counts as before an inclusive upper bound or an exclusive lower bound.
 fn lex_rank(zset: ZsetRef<'_>, edge: LexEdge<'_>, upper: bool) -> usize {
     match edge {
         LexEdge::First => 0,

@@ -169,7 +169,7 @@ struct Options {
     weights: Vec<f64>,
     aggregate: Aggregate,
     with_scores: bool,
-    /// `AGGREGATE COUNT` appears in the command, even if a later `AGGREGATE` overrides it.
+    /// Whether `AGGREGATE COUNT` appears in the command, even if a later `AGGREGATE` overrides it.
     mentions_count: bool,
 }
 

@@ -118,13 +118,13 @@ impl End {
 /// The layout of the popped members in a reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shape {
-    /// `member, score, member, score`
+    /// The reply is `member, score, member, score, ...`.
     Flat,
-    /// `[member, score], [member, score]`
+    /// The reply is `[member, score], [member, score], ...`.
     Pairs,
-    /// `key, member, score`
+    /// The reply is `key, member, score`.
     KeyAndFlat,
-    /// `key, [[member, score], ...]`
+    /// The reply is `key, [[member, score], ...]`.
     KeyAndPairs,
 }
 

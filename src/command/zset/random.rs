@@ -31,8 +31,8 @@ pub(crate) const ZRANDMEMBER: DataCommand = Command::new(
     },
 );
 
-/// If a set has fewer members than this factor times the requested count, it is sampled in one full pass instead of by
-/// random ranks.
+/// If a sorted set has fewer than `FULL_SCAN_FACTOR * count` members, ZRANDMEMBER samples it by iterating over all
+/// members instead of by drawing random ranks.
 const FULL_SCAN_FACTOR: usize = 3;
 
 fn random_member(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
@@ -103,8 +103,8 @@ fn sample_distinct(zset: ZsetRef<'_>, wanted: usize, rng: &mut Rng, reply: &mut 
         return;
     }
     if wanted.saturating_mul(FULL_SCAN_FACTOR) > len || matches!(zset, ZsetRef::Packed(_)) {
-        // Selection sampling: taking each member with probability `missing / remaining` makes all subsets equally
-        // likely.
+        // Selection sampling: take each member with probability (members still needed) / (members not yet visited).
+        // This makes all subsets equally likely.
         let mut missing = wanted;
         for ((member, score), remaining) in zset.iter().zip((1..=len).rev()) {
             if rng.index(remaining) < missing {

@@ -135,7 +135,8 @@ pub(crate) const ZLEXCOUNT: DataCommand = Command::new(
     },
 );
 
-/// The options that the command name implies. An implied option cannot also be given as an argument.
+/// The ZRANGE options that a command's name implies, such as REV for ZREVRANGE. An implied option cannot also be given
+/// as an argument.
 #[derive(Clone, Copy)]
 struct ImpliedOptions {
     by: Option<By>,
@@ -231,8 +232,8 @@ fn range_store(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let mut result = Zset::new();
     if let Some(zset) = ks.read_typed::<Zset>(call.arg(2), call)? {
         let items = zset.range(query.ranks(zset), query.reverse);
-        // As in Redis 7.0, presize the result only for a rank range. The insertion order and the intermediate encoding
-        // are observable, because a score of -0 becomes 0 when it passes through a listpack.
+        // Presize the result only for a rank range, exactly as Redis 7.0 does. Clients can observe the encoding in
+        // which the result is built, because a listpack turns a score of -0 into 0.
         if let Bounds::Rank(..) = query.bounds {
             result = Zset::sized(items.len(), 0, &limits);
         }

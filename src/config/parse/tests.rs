@@ -20,14 +20,14 @@ fn load(text: &str) -> LoadedConfig {
     load_with(text.as_bytes(), &[], &mut no_files)
 }
 
-/// Parses `text` and asserts that there are no findings.
+/// Parses `text` and asserts that it causes no errors, warnings or notes.
 fn config(text: &str) -> Config {
     let loaded = load(text);
     assert_eq!(loaded.findings, [], "{text}");
     loaded.config
 }
 
-/// Returns the line number, reason and suggestion of the only finding for `text`.
+/// Parses `text`, which must cause exactly one error or warning. Returns its line number, reason and suggestion.
 fn finding(text: &str) -> (u32, String, String) {
     let findings = load(text).findings;
     assert_eq!(findings.len(), 1, "{findings:?}");
@@ -303,7 +303,7 @@ fn arguments_override_the_file() {
     assert!(loaded.origin_of("port").is_none());
 }
 
-/// Returns the line text and the reason of the first finding for `args`.
+/// Parses the command line `args`. Returns the offending line and the reason of the first error.
 fn first_error(args: &[&str]) -> String {
     let findings = load_with(b"", args, &mut no_files).findings;
     format!("'{}' {}", findings[0].text, findings[0].reason)

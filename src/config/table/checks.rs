@@ -48,7 +48,7 @@ pub(super) fn optional_ipv6(text: &[u8]) -> ConfigResult {
     reject_if(!is_valid, "Invalid IPv6 address")
 }
 
-/// Rejects control characters, because INFO prints the name within one line.
+/// Rejects control characters in the `availability-zone` name, because INFO prints the name within one line.
 pub(super) fn availability_zone(name: &[u8]) -> ConfigResult {
     reject_if(name.iter().any(u8::is_ascii_control), "availability-zone can't contain control characters")
 }
@@ -59,8 +59,8 @@ pub(super) fn proc_title_template(template: &[u8]) -> ConfigResult {
     reject_if(is_nonblank != Some(true), message)
 }
 
-/// Returns whether `template` always expands to a non-blank title, or `None` if it is malformed. `{{` is a literal
-/// brace.
+/// Returns whether the `proc-title-template` value always expands to a non-blank process title, or `None` if the
+/// template is malformed. `{{` is a literal brace.
 fn is_title_nonblank(template: &[u8]) -> Option<bool> {
     let mut is_nonblank = false;
     let mut rest = template;

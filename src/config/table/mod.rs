@@ -92,7 +92,7 @@ pub fn table() -> impl Iterator<Item = &'static Directive> {
     TABLE.iter().copied().flatten()
 }
 
-/// Looks up a directive by its name, its alias or its name in a newer release, ignoring case.
+/// Looks up a directive by its name, its alias or its name in a newer Redis or Valkey release, ignoring case.
 pub fn lookup(name: &[u8]) -> Option<&'static Directive> {
     let name = canonical_name(name);
     table().find(|directive| directive.matches_name(name))

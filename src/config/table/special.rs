@@ -65,8 +65,8 @@ fn voters_text(config: &Config) -> String {
     }
 }
 
-/// Parses `auto`, `masters` or an odd number of node IDs. An even number of voters tolerates no more failures than one
-/// voter fewer, and a partition could split it in half.
+/// Parses `cluster-voters`: `auto`, `masters` or an odd number of node IDs. An even number is rejected: four voters
+/// tolerate no more failures than three, and a network partition could split them in half.
 fn parse_voters(words: &[Vec<u8>]) -> Result<ClusterVoters, ConfigError> {
     match words {
         [only] if only.eq_ignore_ascii_case(b"auto") => return Ok(ClusterVoters::Auto),
@@ -82,7 +82,7 @@ fn parse_voters(words: &[Vec<u8>]) -> Result<ClusterVoters, ConfigError> {
     Ok(ClusterVoters::Nodes(nodes))
 }
 
-/// Parses pairs of seconds and changes. A single empty argument means no save points.
+/// Parses the `seconds changes` pairs of the `save` directive. A single empty argument means no save points.
 pub(in crate::config) fn parse_save(words: &[Vec<u8>]) -> Result<Vec<SavePoint>, ConfigError> {
     if matches!(words, [only] if only.is_empty()) {
         return Ok(Vec::new());

@@ -5,8 +5,8 @@ use crate::config::fields::Config;
 use crate::config::table::{lookup, table};
 use std::collections::BTreeSet;
 
-/// Parameters that Redis 7.0.15 does not have. The COMMANDLOG, SLOT-STATS and zone parameters come from Valkey, and
-/// `locale-collate` from Redis 7.2.
+/// Parameters that Redis 7.0.15 does not have. The parameters for COMMANDLOG, CLUSTER SLOT-STATS and the availability
+/// zone come from Valkey, and `locale-collate` comes from Redis 7.2.
 const EXTENSIONS: [&str; 22] = [
     "aof-checksum",
     "availability-zone",
@@ -147,7 +147,7 @@ fn another_value(directive: &Directive, config: &Config) -> String {
     }
 }
 
-/// Returns all directives except `replicaof`, which rejects its own formatted default.
+/// Returns all directives except `replicaof`, whose default as printed by CONFIG GET cannot be set again.
 fn settable() -> impl Iterator<Item = &'static Directive> {
     table().filter(|directive| directive.name != "replicaof")
 }

@@ -10,19 +10,20 @@ use std::ptr::NonNull;
 
 use super::{Blocks, HEAD, PAGE, Page, SMALL_MAX, SPARE_PAGES, class_of};
 
-/// A page counts as full if at most 1/`FREE_FRACTION` of its blocks are free.
+/// Defragmentation treats a page as full if at most 1/`FREE_FRACTION` of its blocks are free.
 const FREE_FRACTION: u16 = 16;
-/// The maximum number of pages to skip, because they are in chunks that are being evacuated, when looking for a
-/// destination page. After that the size class gets a new page.
+/// When defragmentation looks for a page to move a block to, it skips at most this many pages in chunks that are being
+/// emptied. After that it adds a new page to the size class.
 const MAX_SKIPPED_PAGES: usize = 16;
 
-/// A chunk number. This chunk and all later ones are to be evacuated.
+/// The number of the first chunk that defragmentation empties. It moves the blocks out of this chunk and all later
+/// ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EvacuationBoundary(u32);
 
 impl EvacuationBoundary {
-    /// A boundary that evacuates no chunk, so blocks are only consolidated into fewer pages. The first phase of a pass
-    /// uses it, to free pages that the second phase can then move blocks into.
+    /// A boundary that empties no chunk, so blocks are only consolidated into fewer pages. The first phase of a
+    /// defragmentation pass uses it to free pages, into which the second phase can then move blocks.
     pub const NONE: EvacuationBoundary = EvacuationBoundary(u32::MAX);
 }
 
@@ -32,7 +33,8 @@ impl Blocks {
         self.small_bytes
     }
 
-    /// Returns the lowest boundary below which all live blocks would fit, with some slack.
+    /// Returns the first chunk that defragmentation should empty: the lowest-numbered one such that all live blocks
+    /// would fit in the earlier chunks, with some slack.
     pub(crate) fn evacuation_boundary(&self) -> EvacuationBoundary {
         let full_pages = self.small_bytes / (PAGE - HEAD);
         let mut missing = full_pages + full_pages / usize::from(FREE_FRACTION) + self.classes_in_use() + SPARE_PAGES;
@@ -51,8 +53,9 @@ impl Blocks {
         self.pages.iter().flatten().count()
     }
 
-    /// Allocates a destination for a block that is in a sparse page or an evacuated chunk. Returns `None` if the block
-    /// should stay. Raises `boundary` if there is no space below it.
+    /// Allocates a destination for a block that is in a sparse page, or in a chunk at or above `boundary`, which
+    /// defragmentation is emptying. Returns `None` if the block should stay. Raises `boundary` if the chunks below it
+    /// have no space.
     ///
     /// # Safety
     /// `block` must be a live allocation of `size` bytes from this arena.
@@ -77,8 +80,8 @@ impl Blocks {
                 return None;
             }
             if first.head().live < head.live || first.head().chunk >= boundary.0 {
-                // The block's own page is a better destination than the first page of the list. Leave the block where
-                // it is, and allocate from its page next.
+                // The block's page is a better target for moved blocks than the size class's first page. Leave the
+                // block where it is, and move its page to the front, so that the next allocations use that page.
                 self.unlink(class, page);
                 self.link_first(class, page);
                 return None;
@@ -87,8 +90,8 @@ impl Blocks {
         Some(self.alloc(size))
     }
 
-    /// Ensures that the next block of `class` comes from a chunk below both `boundary` and `from`. Returns `None` if
-    /// there is no space.
+    /// Ensures that the next block of size class `class` is allocated from a chunk whose number is below both
+    /// `boundary` and `from`. Returns `None` if there is no space.
     fn select_page_below(&mut self, boundary: &mut EvacuationBoundary, class: usize, from: u32) -> Option<()> {
         for _ in 0..MAX_SKIPPED_PAGES {
             let Some(first) = self.pages[class] else { break };
@@ -99,8 +102,8 @@ impl Blocks {
             self.pages[class] = Some(head.next);
         }
         let number = Some(self.first_with_room()? as u32).filter(|number| *number < from)?;
-        // Raise the boundary to include this chunk. The space below the boundary may have run out, because blocks may
-        // have been allocated or a chunk released since the boundary was computed.
+        // Raise the boundary past this chunk, so that the chunk is no longer being emptied. The lower chunks can run
+        // out of space if blocks were allocated or a chunk was released after the boundary was computed.
         boundary.0 = boundary.0.max(number + 1);
         self.add_page(class);
         Some(())

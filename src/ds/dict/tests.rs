@@ -213,7 +213,7 @@ fn dict_works_while_resize_is_paused_and_rebalances_afterwards() {
     assert!((0..5_000).all(|n| dict.contains(&key(n))));
 }
 
-/// The free effort decides whether a dict is freed in the event loop or on the background thread.
+/// `free_effort` decides whether a dict is freed in the event loop or on the background thread.
 #[test]
 fn free_effort_tracks_inserts_and_removals() {
     let mut dict = Dict::new(seed());

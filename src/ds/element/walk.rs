@@ -11,7 +11,8 @@ use std::iter::zip;
 use super::{Elem, head, skip};
 use crate::base::bytes::is_same;
 
-/// Below these sizes, stepping one element at a time is faster than using a stride.
+/// With fewer bytes or elements than these limits, stepping one element at a time is faster than trying to jump over
+/// equal-length elements with a fixed stride.
 const FEW_BYTES: usize = 256;
 const FEW_ELEMENTS: usize = 16;
 
@@ -40,19 +41,20 @@ pub fn find(run: &[u8], mut at: usize, string: &[u8], step: usize) -> Option<usi
     }
 }
 
-/// A cheap filter for a search: the target's first byte, and two more bytes in which other elements are likely to
-/// differ. Only elements that pass are compared in full.
+/// A cheap prefilter for a listpack search. It holds the first byte of the wanted element, and two more bytes in which
+/// other elements are likely to differ. Only elements that match these bytes are compared in full.
 #[derive(Clone, Copy)]
 struct Probe {
     head: u8,
-    /// The two extra bytes, or `None` for a one-byte element.
+    /// Two bytes of the wanted element that are compared in addition to its first byte. `None` for a one-byte element.
     pair: Option<[u8; 2]>,
     /// The offset of `pair` from the start of the element.
     distance: usize,
 }
 
 impl Probe {
-    /// Picks the last two bytes of a string, where ids usually differ, or the low bytes of an integer.
+    /// Creates the search prefilter for an element. It compares the last two bytes of a string, where ids usually
+    /// differ, or the low bytes of an integer.
     #[inline(always)]
     fn of(head: &[u8], string: &[u8]) -> Probe {
         let end = (head.len() + string.len()).saturating_sub(2);
@@ -64,7 +66,8 @@ impl Probe {
         Probe { head: head[0], pair, distance }
     }
 
-    /// Adapts to a false positive: moves the probe to the first position where `other` differs from the target.
+    /// Adapts the search prefilter after `other` passed it wrongly: it now compares the first position where `other`
+    /// differs from the wanted string.
     fn refine(&mut self, head_len: usize, string: &[u8], other: &[u8]) {
         let Some(last) = string.len().checked_sub(2) else { return };
         let words = zip(string.as_chunks::<8>().0, other.as_chunks::<8>().0).take_while(|(a, b)| a == b).count();
@@ -73,7 +76,8 @@ impl Probe {
         (self.pair, self.distance) = (Some([string[at], string[at + 1]]), head_len + at);
     }
 
-    /// Returns the offset of the first element that passes the filter.
+    /// Returns the offset of the first element whose bytes match this prefilter, checking every `step`-th element from
+    /// `at`.
     #[inline(always)]
     fn first(self, run: &[u8], mut at: usize, step: usize) -> Option<usize> {
         let Some(pair) = self.pair else {
@@ -89,7 +93,8 @@ impl Probe {
         Some(at)
     }
 
-    /// Skips non-matching elements with a fixed stride, if they have equal lengths. Returns the offset reached.
+    /// Skips elements that do not match this prefilter, jumping by a fixed stride for as long as they have equal
+    /// lengths. Returns the offset reached.
     #[inline(never)]
     fn skip_by_stride(self, run: &[u8], at: usize, step: usize) -> usize {
         let (Some(pair), Some(stride)) = (self.pair, Stride::of(&run[at..], step)) else { return at };
@@ -103,8 +108,9 @@ impl Probe {
     }
 }
 
-/// The layout of a group of one or two elements that is expected to repeat, as with ids, digests or timestamps of equal
-/// length. While the header bytes match, the next group's offset is known without a dependent load.
+/// The header bytes and lengths of one or two consecutive elements, a group that is expected to repeat, as with ids or
+/// timestamps of equal length. While the header bytes match, a search can jump to the next group without waiting for
+/// each length to load.
 struct Stride {
     heads: [u8; 2],
     /// The offset of the group's last element. `len` is the length of the whole group.
@@ -113,8 +119,8 @@ struct Stride {
 }
 
 impl Stride {
-    /// Returns the layout of the first `elements` elements of `run`. Returns `None` for more than two elements, or if a
-    /// first byte alone does not determine the length.
+    /// Returns the header bytes and lengths of the first `elements` elements of `run`. Returns `None` for more than two
+    /// elements, or if an element's length does not follow from its first byte alone.
     #[inline(always)]
     fn of(run: &[u8], elements: usize) -> Option<Stride> {
         let head = |at: usize| run.get(at).copied().filter(|head| !matches!(head, 0xe0..=0xf0));
@@ -123,7 +129,8 @@ impl Stride {
         Some(Stride { heads: [first, head(last)?], last, len: last + skip(&run[last..]) })
     }
 
-    /// Iterates over the leading groups of `run` that have this layout.
+    /// Splits `run` into groups of this stride's length, and yields them for as long as their header bytes match this
+    /// stride's.
     #[inline(always)]
     fn groups<'a>(&self, run: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
         run.chunks_exact(self.len).take_while(|group| group[0] == self.heads[0] && group[self.last] == self.heads[1])

@@ -13,7 +13,7 @@ type Checked<T> = Result<T, &'static str>;
 
 pub struct Reader<'a> {
     rest: &'a [u8],
-    /// The element count in the header. `count` is the number of elements read so far.
+    /// The number of elements that the listpack's header declares. In contrast, `count` is the number read so far.
     header_count: usize,
     count: usize,
 }
@@ -30,7 +30,7 @@ impl<'a> Reader<'a> {
         Ok(Reader { rest, header_count: usize::from(u16::from_le_bytes([*e, *f])), count: 0 })
     }
 
-    /// Returns the size of the unread elements in bytes. Each element takes at least two.
+    /// Returns the size of the unread elements in bytes. Each element takes at least two bytes.
     pub(crate) fn bytes_left(&self) -> usize {
         self.rest.len()
     }
@@ -63,8 +63,8 @@ impl<'a> Reader<'a> {
     /// element; equal strings have equal encodings.
     #[inline(always)]
     pub(crate) fn into_pack(mut self, mut each: impl FnMut(usize, &[u8])) -> Checked<ForwardListpack> {
-        // A buffer as large as the input is enough. Making an element canonical never grows it, because an encoded
-        // integer is smaller than its decimal string.
+        // A buffer as large as the input is enough. Re-encoding an element in its shortest form never grows it, because
+        // an encoded integer is smaller than its decimal string.
         let (mut packed, mut at) = (vec![0; pack::HEADER + self.rest.len()], pack::HEADER);
         loop {
             let number = self.count;
@@ -101,7 +101,8 @@ fn starts_with_backlen(bytes: &[u8], len: usize) -> bool {
     bytes.starts_with(&back[..backlen_width(len)])
 }
 
-/// Returns the width of the back-length if `bytes` begin with the shorter encoding of one of the [`AMBIGUOUS_LENGTHS`].
+/// Returns the width of the back-length if `len` is one of the [`AMBIGUOUS_LENGTHS`] and `bytes` starts with the
+/// shorter back-length that Redis 8.8 and Valkey 9.1 write for it.
 #[cold]
 fn short_backlen_width(bytes: &[u8], len: usize) -> Option<usize> {
     let width = backlen_width(len) - 1;

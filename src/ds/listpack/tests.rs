@@ -218,7 +218,8 @@ fn append_run_matches_individual_pushes() {
     }
 }
 
-/// Includes integers stored as strings or in over-long encodings, as other writers may produce, and corrupted bytes.
+/// The inputs include corrupted bytes, and integers stored as strings or in over-long encodings, as other RDB writers
+/// may produce.
 #[test]
 fn into_pack_accepts_exactly_the_valid_listpacks() {
     let mut rng = Rng::new(8);

@@ -47,7 +47,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn push_first<'r>(&mut self, run: &'r [u8]) -> &'r [u8] {
         let (len, dst) = (element::skip(run), &mut self.dst[self.at..]);
         self.count += 1;
-        // A fixed-size copy takes two instructions. The next element overwrites the excess bytes.
+        // Copying a fixed `SHORT_COPY` bytes takes two instructions. The next element overwrites the excess bytes.
         self.at += match (run.first_chunk::<SHORT_COPY>(), dst.first_chunk_mut()) {
             (Some(encoded), Some(dst)) if len < SHORT_COPY => {
                 *dst = *encoded;
@@ -71,7 +71,7 @@ impl<'a> Writer<'a> {
 }
 
 /// Copies an encoded element and adds its back-length. Returns the number of bytes written. Not inlined, because the
-/// compiler would merge this copy and the fixed-size one into a single `memcpy` call.
+/// compiler would merge this copy with the fast fixed-size copy in `push_first` into a single `memcpy` call.
 #[inline(never)]
 fn copy_with_backlen(dst: &mut [u8], encoded: &[u8]) -> usize {
     dst[..encoded.len()].copy_from_slice(encoded);

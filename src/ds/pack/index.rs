@@ -9,15 +9,16 @@ use super::{ForwardListpackRef, HEADER};
 use crate::base::hash::HashSeed;
 use crate::ds::element::{self, Elem, Pos};
 
-/// With fewer lookups or elements than this, a linear search is faster.
+/// With fewer lookups or elements than this, searching the listpack linearly is faster than building a hash index.
 const MIN_LOOKUPS: usize = 6;
 
 /// A lazily built hash index over every `STEP`-th element of a listpack.
 pub struct Index<'a, const STEP: usize> {
     pack: ForwardListpackRef<'a>,
     seed: HashSeed,
-    /// An open-addressing table. Each slot holds an element's offset, with hash bits in the remaining high bits; 0
-    /// means empty. The length is a power of two and more than twice the number of elements.
+    /// An open-addressing hash table. Each slot holds an element's offset in its low bits and part of the element's
+    /// hash in its high bits; 0 means empty. The number of slots is a power of two and more than twice the number of
+    /// elements.
     slots: Vec<u32>,
     offset_mask: u32,
     /// The offset of the first element that has not been indexed yet.
@@ -46,7 +47,7 @@ impl<'a, const STEP: usize> Index<'a, STEP> {
         self.pack
     }
 
-    /// Returns the position of `wanted`, which must be canonical (see [`Elem::parse`]).
+    /// Returns the position of `wanted`. An integer must be passed as `Elem::Int`, as [`Elem::parse`] produces it.
     #[inline(always)]
     pub fn find(&mut self, wanted: Elem<'_>) -> Option<Pos> {
         let hash = wanted.hash(&self.seed);
@@ -72,7 +73,7 @@ impl<'a, const STEP: usize> Index<'a, STEP> {
         (hash >> 32) as u32 & !self.offset_mask
     }
 
-    /// Indexes further elements until one has the hash `wanted`, and returns its position.
+    /// Adds further elements to the index until one has the hash `wanted`, and returns that element's position.
     #[inline(never)]
     fn add_until(&mut self, wanted: u64) -> Option<Pos> {
         let (bytes, mask, mut next) = (self.pack.bytes, self.slots.len() - 1, self.unindexed);

@@ -15,7 +15,7 @@ use crate::base::lzf;
 use crate::ds::element::{self, Elem, make_room};
 use crate::ds::pack::fill;
 
-/// Smaller nodes are not compressed, as in Redis 7.0.
+/// Nodes smaller than this many bytes are not compressed, as in Redis 7.0.
 const MIN_COMPRESSED: usize = 48;
 /// The minimum number of bytes that compression must save.
 const MIN_GAIN: usize = 8;
@@ -31,8 +31,9 @@ pub(super) struct Node {
     hint: Cell<SeekHint>,
 }
 
-/// The cached index and offset of an element slightly before the one last accessed by index. The next access is usually
-/// nearby: the newest element, the trim point or the next page. The hint fits in the node's padding.
+/// A cached starting point for access by index: the index and offset of an element slightly before the last one
+/// accessed. The next access is usually nearby, as with repeated LINDEX, LTRIM or paging with LRANGE. The hint fits in
+/// the padding of `Node`.
 #[derive(Clone, Copy, Debug, Default)]
 struct SeekHint {
     index: u16,
@@ -40,7 +41,8 @@ struct SeekHint {
 }
 
 impl SeekHint {
-    /// Creates a hint. Falls back to the first element if the values do not fit in 16 bits.
+    /// Creates a cached seek position. It points at the node's first element instead if `index` or `offset` does not
+    /// fit in 16 bits.
     #[inline]
     fn new(index: usize, offset: usize) -> SeekHint {
         match (index.try_into(), offset.try_into()) {
@@ -55,8 +57,8 @@ impl SeekHint {
     }
 }
 
-/// The distance, in elements, at which the seek hint is placed before an accessed element. Also the size of the first
-/// batch of a backward walk.
+/// A node's cached seek position (`SeekHint`) is placed this many elements before the accessed element. A backward walk
+/// also starts by computing the offsets of this many elements.
 pub(super) const NEAR: usize = 16;
 
 impl Node {
@@ -148,8 +150,8 @@ impl Node {
         !fits
     }
 
-    /// Moves the elements so that the spare capacity is on the side that needs it. If the other side had spare capacity
-    /// too, both ends are in use and each gets half.
+    /// Moves the elements within the buffer, so that the spare capacity is on the side (front or back) that needs it.
+    /// If the other side had spare capacity too, both ends are assumed to be in use and each gets half.
     #[cold]
     fn rearrange(&mut self, front: usize, back: usize, target: usize) {
         let (start, len, capacity) = (self.start as usize, self.buf.len(), self.buf.capacity());
@@ -232,7 +234,8 @@ impl Node {
         positions.iter_mut().for_each(|pos| *pos += self.start);
     }
 
-    /// Returns the buffer position of the next appended element, provided that the elements do not move.
+    /// Returns the buffer position that the next appended element will have, unless appending it moves the existing
+    /// elements.
     #[inline]
     pub(super) fn next_pos(&self) -> u32 {
         self.buf.len() as u32
@@ -243,12 +246,13 @@ impl Node {
         element::decode(&self.buf[pos..]).expect("an element starts at this position").0
     }
 
-    /// Returns the offset of element `index`, or the end of the run if `index` equals the count.
+    /// Returns the byte offset of element `index`, or the end of the elements if `index` equals their count.
     pub(super) fn offset(&self, index: usize) -> usize {
         self.offset_among(self.run(), index)
     }
 
-    /// Like `offset`, for the run returned by [`Node::elements`].
+    /// Like `offset`, but also works for a compressed node. `run` must be the encoded elements returned by
+    /// [`Node::elements`].
     pub(super) fn offset_among(&self, run: &[u8], index: usize) -> usize {
         let (mut from, mut at) = Some(self.hint.get().parts()).filter(|(from, _)| *from <= index).unwrap_or_default();
         if index - from > 2 * NEAR {
@@ -259,7 +263,8 @@ impl Node {
         element::after(run, at, index - from)
     }
 
-    /// Resets the seek hint if it is after `offset`, where elements are about to move or be removed.
+    /// Resets the cached seek position (`SeekHint`) if it is after `offset`, where elements are about to move or be
+    /// removed.
     #[inline]
     fn invalidate_hint_after(&mut self, offset: usize) {
         if usize::from(self.hint.get().offset) > offset {
@@ -311,11 +316,11 @@ impl Node {
         self.count += other.count;
     }
 
-    /// Locates the last `wanted` elements equal to `string` in the run returned by [`Node::elements`]. Returns the
-    /// offset of a match, and the number of matches from that offset on that precede the wanted ones and must be
-    /// skipped.
+    /// Locates the last `wanted` elements equal to `string` in `run`, the encoded elements returned by
+    /// [`Node::elements`]. Returns `(offset, skip)`: the wanted elements are the matches from `offset` onwards, except
+    /// for the first `skip`.
     pub(super) fn last_matches(&self, run: &[u8], string: &[u8], wanted: usize) -> Option<(usize, usize)> {
-        // Search a growing suffix, to avoid counting every match when there are many.
+        // Search the last few elements first and widen the range as needed, to avoid counting every match in the node.
         let mut last = wanted.max(NEAR);
         loop {
             let from = self.offset_among(run, self.count().saturating_sub(last));
@@ -351,7 +356,7 @@ impl Node {
     }
 }
 
-/// Collects the offset of every element of a run.
+/// Collects into `out` the offset of every encoded element in `run`.
 pub(super) fn offsets(run: &[u8], out: &mut Vec<u32>) {
     out.clear();
     let mut at = 0;
@@ -361,7 +366,7 @@ pub(super) fn offsets(run: &[u8], out: &mut Vec<u32>) {
     }
 }
 
-/// Returns the offset of element `index` in a run.
+/// Returns the byte offset of element `index` among the encoded elements in `run`.
 pub(super) fn offset_in(run: &[u8], index: usize) -> usize {
     element::after(run, 0, index)
 }

@@ -87,7 +87,8 @@ impl Nodes {
         self.chunks[chunk].edit(at, change)
     }
 
-    /// Returns the chunk index and the index within that chunk for node `at`.
+    /// Nodes are stored in chunks. Returns the index of the chunk that holds node `at`, and the node's index within
+    /// that chunk.
     fn locate_node(&self, at: usize) -> (usize, usize) {
         if at <= self.len / 2 {
             let mut left = at;
@@ -213,7 +214,8 @@ impl Nodes {
         node
     }
 
-    /// Removes `count` nodes starting at index `at`. Fully covered chunks are moved out whole.
+    /// Removes `count` nodes starting at index `at`. A chunk of nodes that lies entirely in that range is moved out
+    /// whole, without visiting its nodes.
     pub(super) fn take_many(&mut self, at: usize, count: usize) -> Vec<VecDeque<Node>> {
         let (mut taken, mut left) = (Vec::new(), count);
         if count == 0 {
@@ -239,7 +241,8 @@ impl Nodes {
         taken
     }
 
-    /// Calls `change` on each node from the given end until it returns true. Nodes that become empty are removed.
+    /// Calls `change` on each node, starting at the given end, until `change` returns true. Nodes that become empty are
+    /// removed.
     pub(super) fn edit_each(&mut self, from: End, mut change: impl FnMut(&mut Node) -> bool) {
         let mut seen = 0;
         while seen < self.chunks.len() {

@@ -34,7 +34,7 @@ fn check(list: &Quicklist, model: &[Vec<u8>], rng: &mut Rng) {
         assert!(!node.is_compressed() || (depth > 0 && i >= depth && i + depth < list.nodes.len()), "{i}");
         let run_len = node::offset_in(node.elements(&mut Vec::new()), node.count());
         assert_eq!(run_len, node.size());
-        // Use a clone, so that the check does not move the node's seek hint.
+        // Use a clone, so that this assertion does not move the node's cached seek position.
         assert_eq!(node.clone().offset_among(node.elements(&mut Vec::new()), node.count()), run_len);
     }
     if !list.tail.is_empty() {
@@ -117,7 +117,7 @@ fn quicklist_matches_vector_model_for_all_node_limits() {
     }
 }
 
-/// Uses short elements, because only nodes with many elements use the seek hint.
+/// Uses short elements, because only nodes with many elements use the cached seek position (`SeekHint`).
 #[test]
 fn seek_hints_stay_valid_after_every_modification() {
     let mut rng = Rng::new(3);
@@ -154,7 +154,8 @@ fn bulk_append_builds_the_same_nodes_as_single_pushes() {
     }
 }
 
-/// Long sequences of pushes and pops exercise the spare capacity at both ends and the cached tail offsets.
+/// Long sequences of pushes and pops exercise the spare capacity at both ends of a node, and the cached element offsets
+/// of the last node.
 #[test]
 fn queues_and_stacks_keep_their_order() {
     let mut rng = Rng::new(2);

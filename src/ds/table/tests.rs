@@ -266,7 +266,7 @@ fn paused_resize_splits_only_when_overloaded() {
 #[test]
 fn random_entry_is_uniform() {
     let mut table = Table::new();
-    let len = 700; // The bucket count is then between two powers of two, so unsplit buckets are twice as full as split ones.
+    let len = 700; // Not all buckets have been split at this size, so some are twice as full as others.
     (1..=len).for_each(|n| add(&mut table, n));
     let mut rng = Rng::new(9);
     let mut drawn: HashMap<u64, u32> = HashMap::new();

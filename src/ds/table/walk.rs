@@ -9,9 +9,9 @@
 
 use super::{Handle, Node, Table, lanes};
 
-/// The maximum chain length for which [`Table::random`] is unbiased.
+/// [`Table::random`] is unbiased as long as no bucket, including its overflow nodes, has more entries than this.
 const FAIR_CHAIN: u64 = 32;
-/// The number of failed draws after which [`Table::random`] falls back to the next non-empty bucket.
+/// After this many random draws that hit an empty position, [`Table::random`] falls back to the next non-empty bucket.
 const FAIR_DRAWS: usize = 256;
 
 /// Statistics for `DEBUG HTSTATS` and INFO.
@@ -23,7 +23,7 @@ pub struct TableStats {
     /// The number of entries stored in overflow nodes.
     pub overflow_entries: usize,
     pub memory_bytes: usize,
-    /// Entries in the longest chain.
+    /// The number of entries in the fullest bucket, including its overflow nodes.
     pub longest_chain: usize,
     /// A histogram of chain lengths: `chains[n]` is the number of buckets with `n` entries. The last element includes
     /// all longer chains.
@@ -83,7 +83,7 @@ impl Table {
         next
     }
 
-    /// Returns the end of the interval that contains `cursor`, or 0 after the last interval.
+    /// Returns the SCAN cursor that follows the bucket selected by `cursor`, or 0 after the last bucket.
     fn next_cursor(&self, cursor: u64) -> u64 {
         let index = self.index(cursor);
         let low = (self.mask >> 1) as usize;
@@ -103,7 +103,7 @@ impl Table {
         self.bucket(index).nth(position)
     }
 
-    /// Returns the bucket of a uniformly chosen entry, and its position in the chain.
+    /// Chooses an entry uniformly at random. Returns the index of its bucket and its position in that bucket's chain.
     fn random_position(&self, mut rng: impl FnMut() -> u64) -> Option<(usize, usize)> {
         if self.len == 0 {
             return None;
@@ -122,9 +122,9 @@ impl Table {
         Some((index, (rng() % self.bucket(index).chain_len() as u64) as usize))
     }
 
-    /// Appends up to `n` consecutive entries to `out` and prefetches them, for eviction. The run starts at a uniformly
-    /// chosen entry, because starting at the head of a chain would favour its oldest entries. A sparse table may yield
-    /// fewer than `n`.
+    /// Appends up to `n` consecutive entries to `out` and prefetches them, as a sample for eviction. The first entry is
+    /// chosen uniformly, because always starting at the head of a bucket would favour the bucket's oldest entries. A
+    /// sparse table may yield fewer than `n`.
     pub(crate) fn sample(&self, n: usize, rng: impl FnMut() -> u64, out: &mut Vec<Handle>) {
         let Some((mut index, mut skip)) = self.random_position(rng) else { return };
         let (buckets, wanted) = (self.buckets as usize, out.len() + n.min(self.len));
@@ -188,7 +188,7 @@ impl Node {
         self.chain().map(|node| node.used_lanes().count_ones() as usize).sum()
     }
 
-    /// Returns the n-th entry of the chain.
+    /// Returns the n-th entry of this bucket and its overflow nodes.
     fn nth(self, n: usize) -> Option<Handle> {
         self.chain().flat_map(|node| lanes(node.used_lanes()).map(move |lane| node.handle(lane))).nth(n)
     }
@@ -199,7 +199,7 @@ pub struct Iter<'a> {
     table: &'a Table,
     next_bucket: usize,
     node: Option<Node>,
-    /// A bitmask of the lanes of `node` that have not been yielded yet.
+    /// A bitmask of the entries of `node` that the iterator has not yielded yet.
     lanes: u32,
 }
 

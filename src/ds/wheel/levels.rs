@@ -33,12 +33,12 @@ const TICK_BITS: u32 = 4;
 const LEVEL_BITS: u32 = 8;
 const LEVELS: usize = 4;
 const FAR: usize = LEVELS;
-/// The number of slots per level, which spans two slots of the level above.
+/// The number of slots in each level of the timing wheel. Together they cover the time of two slots of the level above.
 const SLOTS: usize = 2 << LEVEL_BITS;
 const REMAINDER: u64 = (1 << 24) - 1;
 const HASH_BITS: u32 = 40;
 
-/// An unpacked record with its full deadline.
+/// A timing wheel record in unpacked form: a key's hash and its full deadline.
 #[derive(Clone, Copy)]
 pub(super) struct Record {
     pub(super) deadline: u64,
@@ -84,18 +84,19 @@ impl Record {
     }
 }
 
-/// The cursor of an incremental sweep over all records.
+/// The cursor of an incremental sweep that drops stale records from the timing wheel.
 #[derive(Default)]
 pub(super) struct Sweep {
     level: usize,
     index: usize,
-    /// The number of records in the current slot still to examine. `None` until the sweep enters the slot.
+    /// The number of records in the current wheel slot that the sweep has yet to examine. `None` until the sweep enters
+    /// the slot.
     left: Option<usize>,
 }
 
 #[derive(Default)]
 struct Level {
-    /// The slots, allocated on first use.
+    /// The wheel slots of this level, each a queue of records. Allocated on first use.
     slots: Box<[Queue]>,
     occupied: [u64; SLOTS / 64],
 }
@@ -122,7 +123,7 @@ impl Level {
         }
     }
 
-    /// Returns the first occupied slot whose number is at least `base`.
+    /// Returns the number of the first non-empty wheel slot of this level, starting at slot number `base`.
     fn first_from(&self, base: u64) -> Option<u64> {
         let start = base as usize % SLOTS;
         let words = self.occupied.len();
@@ -143,11 +144,13 @@ impl Level {
     }
 }
 
-/// A scan of the current tick's slot, which may span several calls. When it ends, the slot holds no due record.
+/// A scan for due records in the wheel slot of the current 16 ms tick. It may span several calls of `advance`. When the
+/// scan ends, the slot holds no due record.
 struct Pass {
-    /// The number of records at the front of the slot still to examine.
+    /// The number of records at the front of the wheel slot that the scan has yet to examine.
     left: usize,
-    /// A lower bound on the deadlines of the slot's other records, which are queued after the `left` unexamined ones.
+    /// A lower bound on the deadlines of the records that are queued in this wheel slot after the `left` unexamined
+    /// ones.
     floor: u64,
 }
 
@@ -155,16 +158,18 @@ pub(super) struct Levels {
     pool: Pool,
     levels: [Level; LEVELS],
     far: Queue,
-    /// The number of far list records still to examine in the cascade of slot `bound[FAR] - 1`.
+    /// The number of records in `far` (deadlines beyond the top level) that the current cascade has yet to examine. It
+    /// moves the records of slot number `bound[FAR] - 1` down into the levels.
     far_left: usize,
     len: usize,
     tick: u64,
-    /// A lower bound on the deadlines in the current tick's slot.
+    /// A lower bound on the deadlines in the wheel slot of the current 16 ms tick.
     floor: u64,
-    /// The scan in progress. It persists across calls, so that a small budget is not spent on the same records
-    /// repeatedly.
+    /// The unfinished scan for due records in the current tick's slot. It is kept across calls of `advance`, so that a
+    /// small budget is not spent on the same records repeatedly.
     pass: Option<Pass>,
-    /// For each level, one more than the last slot number whose cascade has started. Index 0 is unused.
+    /// For each level, the number of the first slot whose records have not begun to cascade (move) to lower levels.
+    /// Index 0 is unused.
     bound: [u64; LEVELS + 1],
 }
 
@@ -189,12 +194,12 @@ impl Levels {
         self.len
     }
 
-    /// Returns the earliest deadline, in ms, that can be inserted.
+    /// Returns the wheel's current time in ms, which is the earliest deadline that can be inserted.
     pub(super) fn position(&self) -> u64 {
         self.tick << TICK_BITS
     }
 
-    /// Resets the position to `now`. The wheel must be empty.
+    /// Resets the wheel's current time to `now`. The wheel must be empty.
     pub(super) fn restart(&mut self, now: u64) {
         debug_assert_eq!(self.len, 0);
         self.set_tick(now >> TICK_BITS);
@@ -204,8 +209,8 @@ impl Levels {
         self.far_left = 0;
     }
 
-    /// Moves the position back to `now` if both are in the same level 1 slot. Returns true if the position is then not
-    /// ahead of `now`.
+    /// Moves the wheel's current time back to `now`, but only if both times are in the same level 1 slot. Returns true
+    /// if the wheel's time is then not ahead of `now`.
     pub(super) fn step_back(&mut self, now: u64) -> bool {
         let tick = now >> TICK_BITS;
         if tick < self.tick && tick >> LEVEL_BITS == self.current(1) {
@@ -214,13 +219,13 @@ impl Levels {
         tick >= self.tick
     }
 
-    /// Returns true if the record can be inserted without changing its id.
+    /// Returns true if inserting the record would not change its `SlotId`, which is derived from its rounded deadline.
     pub(super) fn can_keep(&self, record: Record) -> bool {
         let is_far = record.deadline >> shift(FAR) >= self.bound[FAR];
         record.deadline >= self.position() && (!is_far || record.rounded(FAR).deadline == record.deadline)
     }
 
-    /// Inserts a record, whose deadline must not be before the current position.
+    /// Inserts a record, whose deadline must not be before the wheel's current time.
     pub(super) fn insert(&mut self, record: Record) -> SlotId {
         debug_assert!(record.deadline >= self.position());
         let is_home = |&level: &usize| record.deadline >> shift(level + 1) < self.bound[level + 1];
@@ -256,7 +261,8 @@ impl Levels {
         (1..LEVELS).filter_map(start_of).chain(far).chain(nearest).min()
     }
 
-    /// Fires due records and cascades upcoming ones to lower levels. Returns true if work remains.
+    /// Appends the due records to `fired`, and moves records whose deadline is approaching to lower levels. Returns
+    /// true if work remains.
     pub(super) fn advance(&mut self, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) -> bool {
         let now_tick = now >> TICK_BITS;
         if self.len == 0 || now_tick < self.tick {
@@ -329,8 +335,8 @@ impl Levels {
             }
             let examined = self.sweep_chunk(level, number, &mut keep);
             if level == 0 && number == self.tick {
-                // The sweep moved records from the front of the slot to the back, where the scan in progress would miss
-                // them.
+                // The sweep reordered this slot's records, so the unfinished scan for due records would miss some.
+                // Restart that scan.
                 self.pass = None;
             }
             budget = budget.saturating_sub(examined);
@@ -364,7 +370,8 @@ impl Levels {
         base + ((index + SLOTS - base as usize % SLOTS) % SLOTS) as u64
     }
 
-    /// Returns true if a cascade of this level has started and not finished.
+    /// Returns true if a slot of this level is still being cascaded, that is, its records are being moved to lower
+    /// levels.
     fn is_cascading(&self, level: usize) -> bool {
         if level == FAR { self.far_left > 0 } else { self.levels[level].len(self.bound[level] - 1) > 0 }
     }
@@ -375,8 +382,8 @@ impl Levels {
         self.pass = None;
     }
 
-    /// Advances the position to `tick` and starts cascading the slots that it enters. No record may be earlier than
-    /// `tick`.
+    /// Advances the wheel's current time to `tick`, and starts moving the records of the newly entered slots to lower
+    /// levels. No record may be due before `tick`.
     fn step_to(&mut self, tick: u64) {
         self.set_tick(tick);
         for level in 1..=FAR {
@@ -387,7 +394,7 @@ impl Levels {
         }
     }
 
-    /// Starts cascading the next slot of every level, unless that has already begun.
+    /// On every level, starts moving the records of the next slot to lower levels, unless that has already begun.
     fn cascade_ahead(&mut self) {
         for level in 1..=FAR {
             let next = self.current(level) + 1;
@@ -404,7 +411,8 @@ impl Levels {
         }
     }
 
-    /// Fires or reinserts records from the slot that is being cascaded, within `budget`.
+    /// Continues to empty the slot of `level` that is being cascaded, within `budget`. Due records are appended to
+    /// `fired`, and the others are reinserted, normally at a lower level.
     fn cascade(&mut self, level: usize, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) {
         if level == FAR {
             return self.cascade_far(now, budget, fired);
@@ -437,7 +445,7 @@ impl Levels {
         }
     }
 
-    /// Fires the due records in the current tick's slot.
+    /// Moves the due records from the wheel slot of the current tick to `fired`.
     fn fire(&mut self, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) {
         let number = self.tick;
         if number < now >> TICK_BITS {
@@ -478,8 +486,8 @@ impl Levels {
         Some(Record::unpack(bits, level, number))
     }
 
-    /// Removes the first chunk of a slot and re-appends the records for which `keep` returns true. Returns the number
-    /// of records examined.
+    /// Removes the first chunk (up to 15 records) from a wheel slot's queue, and re-appends the records for which
+    /// `keep` returns true. Returns the number of records examined.
     fn sweep_chunk(&mut self, level: usize, number: u64, keep: &mut impl FnMut(Record) -> bool) -> usize {
         let queue = if level == FAR { &mut self.far } else { self.levels[level].queue(number) };
         let (records, len) = self.pool.pop_chunk(queue);
@@ -493,7 +501,8 @@ impl Levels {
         if level != FAR {
             self.levels[level].update_occupied(number);
         } else if self.far_left > 0 {
-            // The order of the far list has changed, so its cascade must start over.
+            // The sweep reordered the far-future list, so the scan that moves its records into the levels must start
+            // over.
             self.far_left = self.far.len();
         }
         len

@@ -11,13 +11,14 @@ use std::collections::BTreeSet;
 use crate::base::rng::Rng;
 
 pub(super) const CHUNK_RECORDS: usize = 15;
-/// The number of chunks per segment (32 KiB).
+/// The number of record chunks that the pool allocates together as one segment (32 KiB).
 const SEGMENT_CHUNKS: usize = 256;
 const NONE: u32 = u32::MAX;
-/// Draws after which [`Pool::random`] treats the pool as sparse.
+/// After this many random draws that find no record, [`Pool::random`] treats the pool as sparse and changes its method.
 const DRAWS: usize = 64;
 
-/// A queue that is FIFO at chunk granularity. The order within a chunk is not preserved.
+/// A queue of timing wheel records, stored as a linked list of chunks. The chunks are in FIFO order, but the order of
+/// the records within a chunk is not preserved.
 #[derive(Clone, Copy)]
 pub(super) struct Queue {
     first: u32,
@@ -46,7 +47,7 @@ impl Default for Queue {
 #[derive(Clone, Copy)]
 struct Chunk {
     records: [u64; CHUNK_RECORDS],
-    /// The next chunk of the queue, or of the segment's free list.
+    /// The number of the next chunk in the same queue or, if this chunk is free, in its segment's free list.
     next: u32,
     len: u32,
 }
@@ -121,8 +122,8 @@ impl Pool {
                 return Some(chunk.records[index]);
             }
         }
-        // Every chunk in use holds at least one of 15 possible records, so each iteration succeeds with a probability
-        // of at least 1 in 15.
+        // Draw until a record is hit. Every chunk in use has at least one of its 15 positions filled, so each draw
+        // succeeds with a probability of at least 1 in 15.
         loop {
             let chunk = self.nth_in_use(rng.index(self.chunks_in_use))?;
             if let Some(record) = chunk.records[..chunk.len as usize].get(rng.index(CHUNK_RECORDS)) {

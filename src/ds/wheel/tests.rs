@@ -8,7 +8,8 @@ const SECOND: i64 = 1_000;
 const DAY: i64 = 86_400 * SECOND;
 const YEAR: i64 = 365 * DAY;
 const START: i64 = 1_700_000_000_000;
-/// The deadline precision in ms of level 3 and (`FAR_ROUNDING`) of the far list.
+/// The precision in ms to which level 3 of the wheel rounds deadlines. `FAR_ROUNDING` is the same for the list of
+/// deadlines beyond level 3.
 const ROUNDING: i64 = 16;
 const FAR_ROUNDING: i64 = 1 << 28;
 
@@ -21,7 +22,8 @@ fn below(rng: &mut Rng, n: i64) -> i64 {
 struct Fixture {
     wheel: Wheel,
     now: i64,
-    /// Maps a hash and id to the deadline and the time of scheduling of each such record.
+    /// The records that the wheel should hold: maps a key hash and slot id to the `(deadline, time of scheduling)` of
+    /// each record.
     scheduled: HashMap<(u64, SlotId), Vec<(i64, i64)>>,
     by_deadline: BTreeMap<i64, usize>,
     fired: usize,
@@ -73,7 +75,7 @@ impl Fixture {
         self.by_deadline.values().sum()
     }
 
-    /// Advances until no work remains, and reschedules records that fired early, as a real owner does.
+    /// Advances the wheel until no work remains, and reschedules records that fired early, as the keyspace does.
     fn advance(&mut self, budget: usize) {
         let mut fired = Vec::new();
         while self.wheel.advance(Millis(self.now), budget, &mut fired).more {
@@ -315,7 +317,7 @@ fn clock_set_back_does_not_delay_new_deadlines() {
                 fixture.schedule(rng.next_u64(), fixture.now + ahead);
             }
             fixture.advance(50);
-            // Only the clock moves back; the wheel keeps its position.
+            // Set back only the test's clock. The wheel's own current time stays where it is.
             fixture.now -= if round < 3 { back } else { 0 };
             for _ in 0..300 {
                 let ahead = span(&mut rng).min(2 * YEAR);
@@ -400,7 +402,8 @@ fn sweep_corrects_a_wrong_stale_count() {
     }
     while wheel.compact(30, |_, _| true).more {}
     assert_eq!((wheel.stale(), wheel.len()), (0, 100));
-    // A record marked stale during a sweep may already have been visited, so it stays counted.
+    // A record marked stale during a sweep may already have been visited, so it must remain in the stale count
+    // afterwards.
     assert!(wheel.compact(30, |_, _| true).more);
     wheel.mark_stale();
     while wheel.compact(30, |_, _| true).more {}

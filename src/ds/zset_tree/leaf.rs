@@ -58,7 +58,8 @@ impl Leaf {
         handle
     }
 
-    /// Returns the index of a handle, without reading any record.
+    /// Returns the index of `handle` in this leaf. Compares only the handles, without reading the records that they
+    /// point to.
     pub(crate) fn index_of(&self, handle: Handle) -> Option<usize> {
         let wanted = pack(handle);
         self.handles[..self.len()].iter().position(|h| *h == wanted)
@@ -106,7 +107,8 @@ impl Leaf {
             let width = high - low;
             let probe = |k: usize| low + width * k / 8;
             (1..8).for_each(|k| self.get(probe(k)).prefetch());
-            // `below` is true up to probe `first` and false from probe `last` on.
+            // Binary search among the seven prefetched records: `below` is true up to number `first` and false from
+            // number `last` on.
             let (mut first, mut last) = (0, 8);
             while last - first > 1 {
                 let middle = (first + last) / 2;

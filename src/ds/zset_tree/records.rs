@@ -28,11 +28,12 @@ const ALIGN: usize = 8;
 pub(super) struct Records {
     arena: Option<Box<Arena>>,
     large: LargeBlocks,
-    /// The bytes in small records from the global allocator, which is used while there is no arena.
+    /// The total size of the small records that come from the global allocator, which is used while the set has no
+    /// arena.
     loose_bytes: usize,
 }
 
-/// Returns the offset of the member within its record.
+/// Returns the size of a record's header (score and length), which is the offset of the member's bytes.
 fn head_len(member_len: usize) -> usize {
     SCORE + if member_len < LONG { 1 } else { 5 }
 }
@@ -68,7 +69,7 @@ impl Records {
     pub fn free(&mut self, record: Handle) {
         let (block, size) = self.block(record);
         match &mut self.arena {
-            // SAFETY: a record of this size was allocated from `large`.
+            // SAFETY: a record larger than `SMALL_MAX` was allocated from `self.large`.
             _ if size > SMALL_MAX => unsafe { self.large.free(block) },
             // SAFETY: if there is an arena, every small record was allocated from it with this size.
             Some(arena) => unsafe { arena.free(block, size) },
@@ -115,8 +116,8 @@ impl Records {
         self.arena.as_deref_mut()
     }
 
-    /// Switches future allocations to `arena`, or to the global allocator. Returns the old store, which still owns the
-    /// existing small records; the caller must migrate them.
+    /// Switches future allocations to `arena`, or to the global allocator if it is `None`. Returns a `Records` that
+    /// still owns the existing small records; the caller must move them to `self`.
     pub(crate) fn switch_arena(&mut self, arena: Option<Box<Arena>>) -> Records {
         let large = std::mem::take(&mut self.large);
         std::mem::replace(self, Records { arena, large, loose_bytes: 0 })
@@ -141,8 +142,8 @@ impl Records {
         self.arena.as_ref().map_or(0, |arena| arena.spare_bytes())
     }
 
-    /// Returns true if the owner must free each record before dropping this store. With an arena, dropping frees them
-    /// all.
+    /// Returns true if the caller must free each record before dropping this `Records`. That is not needed with an
+    /// arena, because dropping the arena frees them all.
     pub(crate) fn needs_walk(&self) -> bool {
         self.arena.is_none()
     }

@@ -20,7 +20,7 @@ use crate::ds::table::Handle;
 
 /// The maximum number of children of an inner node.
 const FANOUT: usize = 64;
-/// The number of free slots that a sibling needs to take records from a full leaf.
+/// A full leaf moves records to a sibling leaf only if the sibling has at least this many free slots.
 const MIN_SIBLING_SPACE: usize = LEAF / 8;
 
 pub(super) struct Tree {
@@ -52,13 +52,13 @@ struct Entry {
 #[derive(Clone, Copy)]
 pub(super) enum Target<'a> {
     Rank(usize),
-    /// A record's handle, score and member.
+    /// Identifies the record to remove by its handle, score and member.
     Record(Handle, f64, &'a [u8]),
 }
 
 struct Removed {
     handle: Handle,
-    /// Whether the subtree's first record changed.
+    /// Whether the subtree's first record changed, so that the separator key for this subtree must be updated.
     first_changed: bool,
 }
 
@@ -369,7 +369,7 @@ impl Inner {
     }
 
     /// Inserts a handle at index `at` of the full leaf `i`. If no sibling has space, splits the leaf and returns the
-    /// new right leaf, whose records are still included in `counts[i]`.
+    /// new right leaf. `counts[i]` then still includes the records of that new leaf.
     fn insert_in_full(&mut self, i: usize, at: usize, handle: Handle, records: &Records) -> Option<Entry> {
         if i > 0 && at > 0 && self.share_left(i, at, handle, records) {
             return None;
@@ -407,7 +407,7 @@ impl Inner {
     fn share_left(&mut self, i: usize, at: usize, handle: Handle, records: &Records) -> bool {
         let (left, right) = self.leaves(i - 1);
         let room = LEAF - left.len();
-        // Do not top up a nearly full sibling.
+        // Moving records to a nearly full sibling would free too little space to be worthwhile.
         if room < MIN_SIBLING_SPACE {
             return false;
         }

@@ -22,11 +22,12 @@ pub(super) struct HashWheel {
     wheel: Wheel,
 }
 
-/// The steps of expiring the fields of one hash, in the order in which they are reported.
+/// The events that active expiry reports while it deletes the expired fields of one hash, in the order in which they
+/// occur.
 pub enum FieldExpireStep<'a> {
     /// A field was deleted. Holds the key and the field.
     Field(&'a [u8], &'a [u8]),
-    /// This key has no more field deletions in the current batch.
+    /// Active expiry has finished deleting fields of this hash for now. Holds the key.
     Hash(&'a [u8]),
     /// The key was deleted because its last field expired.
     Key(&'a [u8]),
@@ -34,8 +35,8 @@ pub enum FieldExpireStep<'a> {
 }
 
 impl HashWheel {
-    /// Ensures that the hash has a record that fires no later than its earliest field expire time. `hash` is the hash
-    /// of its key.
+    /// Ensures that the hash value `fields` has a timing wheel record that fires no later than its earliest field
+    /// expire time. `hash` is the hash code of its key.
     pub(super) fn schedule(&mut self, fields: &mut Hash, hash: u64, now: Millis) {
         let Some(first) = fields.as_ref().expire_lower_bound().filter(|_| fields.as_ref().has_expiring_field()) else {
             // The last expiring field is gone, so INFO must not count the hash any more.
@@ -69,7 +70,8 @@ impl HashWheel {
         }
     }
 
-    /// Marks the entry's record as stale. Called before its value is removed or replaced.
+    /// Marks the entry's timing wheel record for field expiry as stale. Called before the entry's value is removed or
+    /// replaced.
     #[inline]
     pub(super) fn on_remove(&mut self, entry: EntryRef<'_>) {
         if !entry.is_string() && record_id(entry).is_some() {
@@ -81,7 +83,7 @@ impl HashWheel {
         self.wheel.is_empty()
     }
 
-    /// Returns the number of live records, which is the number of hashes with field TTLs.
+    /// Returns the number of hashes with field TTLs. Each has one live record in this timing wheel.
     pub(super) fn hashes(&self) -> usize {
         self.wheel.len().saturating_sub(self.wheel.stale())
     }
@@ -100,7 +102,8 @@ impl HashWheel {
     }
 }
 
-/// Returns the id of the entry's live record, if the entry is a hash that has one.
+/// Returns the id of the timing wheel record that schedules the entry's field expiry, if the entry is a hash that has
+/// one.
 fn record_id(entry: EntryRef<'_>) -> Option<u16> {
     match entry.view() {
         View::Object(ValueRef::Hash(hash)) => hash.wheel_record().map(|(_, record)| record),
@@ -109,7 +112,8 @@ fn record_id(entry: EntryRef<'_>) -> Option<u16> {
 }
 
 impl Db {
-    /// Deletes expired hash fields, doing at most `budget` steps of work. Returns true if more may be due.
+    /// Deletes expired hash fields, doing at most `budget` steps of work. Returns true if more expired fields may
+    /// remain.
     pub(crate) fn expire_fields(
         &mut self,
         now: Millis,
@@ -145,7 +149,7 @@ impl Db {
         let key = entry.entry().key().to_vec();
         let (meta, access, before) = (entry.entry().expire_meta(), entry.entry().access(), *budget);
         let spare = entry.entry().object().map_or(0, Value::spare_bytes);
-        // An inline hash is modified in a copy and then written back.
+        // A small hash stored inside its entry is modified in a copy and then written back.
         let mut copy = entry.entry().small().map(|(encoding, bytes)| Value::from_inline(encoding, bytes.to_vec()));
         let value = copy.as_mut().or_else(|| entry.object_mut());
         let hash = value.and_then(Hash::of_mut).expect("only hashes have a record in this wheel");
@@ -236,7 +240,7 @@ mod tests {
         let (mut db, limits) = (Db::new(HashSeed::new(1)), Limits::new(HashSeed::new(1)));
         let mut scratch = Vec::new();
         put(&mut db, "key", 5, |n| (1 << 30) + n);
-        // Covers an inline listpack, a heap-allocated listpack and a hash table.
+        // These field counts cover a listpack inside the entry, a heap-allocated listpack and a hash table.
         for fields in [10, 400, 600] {
             for n in 0..fields {
                 let (key_entry, _) = db.key_entry(db.entries.hash(b"key"), b"key", Millis(0), Millis(0));
@@ -246,7 +250,7 @@ mod tests {
             }
             assert_eq!((db.hashes.wheel.len(), db.hashes.wheel.stale()), (1, 0));
         }
-        // A replacement value gets its own record, and the old record becomes stale.
+        // Replacing the value creates a new timing wheel record and makes the old record stale.
         put(&mut db, "key", 5, |n| (1 << 29) + n);
         assert_eq!((db.hashes.wheel.len(), db.hashes.hashes()), (2, 1));
         db.remove(b"key");

@@ -12,7 +12,7 @@ use crate::sys::x509::X509;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chain {
-    /// The number of issuer certificates that the file provides.
+    /// The number of issuer certificates that the certificate file provides.
     issuers_in_file: usize,
     /// The number of certificates in the file that are not part of the chain.
     unrelated: usize,
@@ -60,9 +60,9 @@ impl Chain {
         Chain { issuers_in_file, unrelated: left.len(), end }
     }
 
-    /// Returns a message naming the missing issuer, if the chain is probably incomplete by mistake. That is the case if
-    /// the file has gained unrelated certificates, or if the previous chain (`before`) reached a configured CA or had
-    /// intermediates while this one has none.
+    /// Returns a message naming the missing issuer, if the chain is probably incomplete by mistake. `before` is the
+    /// previously loaded chain. A mistake is assumed if the file has gained unrelated certificates, if `before` reached
+    /// a configured CA, or if `before` had intermediate certificates and this chain has none.
     pub(crate) fn missing_issuer(&self, before: Option<&Chain>) -> Option<String> {
         let ChainEnd::UnknownIssuer { last, issuer } = &self.end else { return None };
         let was_more_complete = before.is_some_and(|before| {

@@ -52,15 +52,16 @@ pub fn protocols(text: &str, warnings: &mut Vec<String>) -> Result<Vec<&'static 
     Ok(selected)
 }
 
-/// Returns all suites, with the TLS 1.2 record limit removed. By default rustls closes a TLS 1.2 AES-GCM connection
-/// after 2^24 records because it cannot rekey, and a busy client reaches that in minutes. OpenSSL has no such limit.
+/// Returns all cipher suites, without rustls's limit on the number of TLS 1.2 records. By default rustls closes a TLS
+/// 1.2 AES-GCM connection after 2^24 records because it cannot rekey, and a busy client reaches that in minutes.
+/// OpenSSL has no such limit.
 fn all() -> &'static [SupportedCipherSuite] {
     static ALL: OnceLock<Vec<SupportedCipherSuite>> = OnceLock::new();
     ALL.get_or_init(|| {
         let unlimited = |suite: &Tls12CipherSuite| {
             let common = CipherSuiteCommon { confidentiality_limit: u64::MAX, ..suite.common };
             let suite = Tls12CipherSuite { common, ..*suite };
-            // Leaked only once and shared by all connections.
+            // This suite is leaked only once and then shared by all connections.
             SupportedCipherSuite::Tls12(Box::leak(Box::new(suite)))
         };
         let known = aws_lc_rs::ALL_CIPHER_SUITES.iter();
@@ -72,7 +73,7 @@ fn all() -> &'static [SupportedCipherSuite] {
     })
 }
 
-/// Returns the selected suites in order of preference. The list of a disabled protocol version is not read.
+/// Returns the selected cipher suites in order of preference. The cipher list for a disabled TLS version is ignored.
 pub(crate) fn suites(
     ciphers: &str,
     ciphersuites: &str,
@@ -136,7 +137,8 @@ fn select(directive: &str, text: &str, supported: &[Named], warnings: &mut Vec<S
     Ok(selected)
 }
 
-/// Returns true if `selector` is the suite's OpenSSL or IANA name, or aliases joined by `+` that all include the suite.
+/// Returns true if `selector` matches the cipher suite. A selector is an OpenSSL or IANA suite name, or several aliases
+/// joined by `+`, each of which must include the suite.
 fn matches((name, suite): &Named, selector: &str, adds: bool) -> bool {
     let is_in_alias = |alias: &str| match alias.to_ascii_uppercase().as_str() {
         "DEFAULT" | "ALL" | "HIGH" | "TLSV1.2" | "PROFILE=SYSTEM" => true,
@@ -147,8 +149,8 @@ fn matches((name, suite): &Named, selector: &str, adds: bool) -> bool {
         "CHACHA20" => name.contains("CHACHA20"),
         "ECDSA" | "AECDSA" => name.contains("ECDSA"),
         "ARSA" => name.contains("-RSA-"),
-        // In OpenSSL, `AEAD` and `RSA` (meaning RSA key exchange) select none of the supported suites. Earlier Redstart
-        // releases accepted them in list entries that add suites, so they still match there.
+        // In OpenSSL, `AEAD` and `RSA` (RSA key exchange) select none of the supported suites. They still match in
+        // cipher list entries that add suites, because earlier Redstart releases accepted them there.
         "AEAD" => adds,
         "RSA" => adds && selector.contains('+') && name.contains("-RSA-"),
         _ => name.eq_ignore_ascii_case(alias),

@@ -97,7 +97,7 @@ fn unwrap_rsa_pss(key: PrivateKeyDer<'static>) -> PrivateKeyDer<'static> {
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let name = path.display();
     let text = read_pem(path).map_err(|error| format!("Failed to load certificate: {name}: {}", reason(&error)))?;
-    // rustls knows only one of the three labels under which OpenSSL reads certificates.
+    // OpenSSL reads certificates under three PEM labels, but rustls knows only `CERTIFICATE`.
     let text = String::from_utf8_lossy(&text)
         .replace(" TRUSTED CERTIFICATE-----", " CERTIFICATE-----")
         .replace(" X509 CERTIFICATE-----", " CERTIFICATE-----");
@@ -112,8 +112,8 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
-/// Returns the certificates that have a hashed name in `path`, as `openssl rehash` creates them. OpenSSL reads such a
-/// directory on demand and ignores what it cannot read, so every problem is only a warning.
+/// Returns the certificates in the directory `path` whose files have hashed names, as `openssl rehash` creates them.
+/// OpenSSL reads such a directory on demand and ignores what it cannot read, so every problem is only a warning.
 pub(crate) fn certificates_of_dir(path: &Path, warnings: &mut Vec<String>) -> Vec<CertificateDer<'static>> {
     let (name, mut found) = (path.display(), Vec::new());
     let entries = match fs::read_dir(path) {
@@ -158,7 +158,7 @@ fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
 fn read_key(path: &str, password: &str) -> Result<PrivateKeyDer<'static>, String> {
     let failed = |text: &str| format!("Failed to load private key: {path}: {text}");
     let text = read_pem(Path::new(path)).map_err(|error| failed(&reason(&error)))?;
-    // The text around the key may be in any encoding, such as the names that `openssl pkcs12` writes.
+    // The text around the PEM block need not be UTF-8, for example the names that `openssl pkcs12` writes.
     let text = String::from_utf8_lossy(&text);
     if !text.contains("Proc-Type: 4,ENCRYPTED") && !text.contains(BEGIN_ENCRYPTED) {
         return PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| failed(&error.to_string()));

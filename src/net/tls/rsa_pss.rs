@@ -13,7 +13,7 @@ use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 /// `id-RSASSA-PSS`.
 pub(crate) const OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.10");
 
-/// Each `rsa_pss_pss_*` scheme with the `rsa_pss_rsae_*` scheme that uses the same hash.
+/// Pairs each `rsa_pss_pss_*` TLS signature scheme with the `rsa_pss_rsae_*` scheme that uses the same hash.
 const SCHEMES: [(SignatureScheme, SignatureScheme); 3] = [
     (SignatureScheme::Unknown(0x0809), SignatureScheme::RSA_PSS_SHA256),
     (SignatureScheme::Unknown(0x080a), SignatureScheme::RSA_PSS_SHA384),

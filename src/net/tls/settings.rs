@@ -71,7 +71,7 @@ pub struct TlsContext {
     pub trusted: Vec<CertificateDer<'static>>,
     has_configured_cas: bool,
     store: Arc<TrustStore>,
-    /// Parts of the settings that are ignored, each as a sentence without its final period.
+    /// Warnings about parts of the TLS settings that are ignored, each a sentence without its final period.
     pub warnings: Vec<String>,
 }
 
@@ -171,9 +171,9 @@ impl TlsContext {
         Arc::new(Verifier { store, client_auth_mandatory, algorithms: self.provider.signature_verification_algorithms })
     }
 
-    /// Checks how complete the certificate chain of `certified_key` is.
+    /// Builds the certificate chain of `certified_key`, to find out whether an issuer's certificate is missing.
     pub fn chain(&self, certified_key: &CertifiedKey) -> Chain {
-        // Ignore the system's CAs, because the clients' trust stores may be older or newer.
+        // Do not complete the chain with the system's CAs, because the clients may trust an older or newer set.
         let configured = if self.has_configured_cas { self.trusted.as_slice() } else { &[] };
         Chain::of(&certified_key.cert, configured)
     }

@@ -18,16 +18,18 @@ use x509_cert::der::Encode;
 use super::{files, rsa_pss};
 use crate::sys::x509::{Anchor, Purpose, VerifyError, X509};
 
-/// With more trusted certificates than this, the server does not list their names in its certificate request: the list
-/// would exceed the handshake size that some clients accept. An empty list allows any issuer.
+/// The maximum number of trusted CA names that the server lists when it requests a client certificate. With more CAs it
+/// sends an empty list, which allows any issuer: a longer list would exceed the handshake size that some clients
+/// accept.
 const MAX_ISSUER_HINTS: usize = 32;
 
 /// The certificates of `tls-ca-cert-file` and `tls-ca-cert-dir`.
 #[derive(Debug)]
 pub struct TrustStore {
-    /// Self-signed certificates, and CAs whose issuer is not in the store.
+    /// The trust anchors: self-signed certificates, and CAs whose issuer is not in the store.
     anchors: Vec<Anchor>,
-    /// The other CAs. They only complete a chain, so the constraints of their issuers apply too.
+    /// The configured CAs that are not trust anchors. They only link a certificate to an anchor, so the constraints of
+    /// their issuers apply too.
     intermediates: Vec<X509>,
     issuer_hints: Vec<DistinguishedName>,
 }
@@ -93,7 +95,7 @@ fn rejection(reason: VerifyError) -> Error {
     })
 }
 
-/// The description of a rejection. rustls prints it with `Debug`.
+/// The reason why a peer's certificate was rejected. rustls prints it with `Debug`.
 struct Reason(&'static str);
 
 impl fmt::Debug for Reason {
@@ -252,7 +254,7 @@ mod tests {
 
     #[test]
     fn two_cas_with_the_same_name_are_both_tried() {
-        // `plain` is a version 1 certificate, so no key identifier selects its issuer.
+        // `plain` is an X.509 version 1 certificate, so it has no authority key identifier to select its issuer.
         assert!(accepts(&["other", "ca"], &["plain"]) && accepts(&["ca", "other"], &["plain"]));
         assert!(!accepts(&["other"], &["plain"]));
     }

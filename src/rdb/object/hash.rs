@@ -69,14 +69,14 @@ fn from_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Has
     Hash::from_pairs(pack, all_differ, limits).map_or_else(|| encoding.bad_element(source, DUPLICATE_ELEMENTS), Ok)
 }
 
-/// Returns the limits for a hash that was saved as a listpack. Only the entry count is limited, not the length of
-/// values.
+/// Returns the size limits under which a hash that was saved as a listpack stays a listpack when loaded. Only the entry
+/// count is limited, not the length of values.
 fn listpack_limits(limits: &Limits) -> Limits {
     Limits { hash_max_listpack_value: usize::MAX, ..*limits }
 }
 
 pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Hash> {
-    // Stored TTLs are relative to this expire time: a stored value of 1 means exactly `first`.
+    // Field expire times are stored relative to `first`, the earliest one: a stored 1 means exactly `first`.
     let first = match code {
         kind::HASH_EXPIRING | kind::HASH_EXPIRING_LISTPACK => i64::from_le_bytes(source.array()?),
         _ => 1,

@@ -27,7 +27,7 @@ use crate::value::{Limits, Typed, Value};
 
 pub(super) enum Decoded {
     Value(Value),
-    /// A stream whose stored length was not the number of its entries.
+    /// A stream whose stored length differed from its actual number of entries and was corrected.
     Repaired(Value),
     /// An empty collection, which old Redis versions could save.
     Empty,
@@ -117,8 +117,8 @@ fn initial_capacity(count: u64) -> usize {
     count.min(MAX_PREALLOC) as usize
 }
 
-/// Reads a packed string and passes its elements to `each` in groups of `N`. `each` may reject a group. Returns false
-/// if the element count is not a multiple of `N`.
+/// Reads a string that holds a listpack, ziplist or other compact encoding, and passes its elements to `each` in groups
+/// of `N`. `each` may reject a group. Returns false if the element count is not a multiple of `N`.
 fn packed_groups<R: Read, const N: usize>(
     source: &mut Source<R>,
     encoding: PackedEncoding,
@@ -157,7 +157,8 @@ fn listpack<R: Read, T>(
     result.or_else(|reason| PackedEncoding::Listpack(value).corrupt(source, reason))
 }
 
-/// Like `packed_groups`, for single elements.
+/// Reads a listpack or other compact encoding and passes its elements to the callback one at a time. See
+/// `packed_groups`.
 fn packed_elements<R: Read>(
     source: &mut Source<R>,
     encoding: PackedEncoding,
@@ -166,7 +167,7 @@ fn packed_elements<R: Read>(
     packed_groups(source, encoding, |[element]| each(element)).map(drop)
 }
 
-/// Like `packed_groups`, for pairs of elements.
+/// Reads a listpack or other compact encoding and passes its elements to the callback in pairs. See `packed_groups`.
 fn packed_pairs<R: Read>(
     source: &mut Source<R>,
     encoding: PackedEncoding,
@@ -193,7 +194,8 @@ fn each_string<R: Read>(
     Ok(())
 }
 
-/// Converts a rejected element of a non-packed collection into an `RdbError`.
+/// Converts the error for an invalid element, such as a duplicate, into an `RdbError`. For collections that are stored
+/// element by element.
 fn check_element<R: Read>(source: &Source<R>, value: &'static str, fault: packed::ParseResult<()>) -> Result<()> {
     fault.or_else(|reason| source.fail(Kind::BadElements { value, encoding: "value", reason }))
 }

@@ -37,7 +37,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
         zset.pack_if_small(limits);
         return Ok(zset);
     }
-    // For a set that was saved packed, only the member count is limited, not the length of members.
+    // When a ziplist or listpack is loaded, only the member count limit applies, not the member length limit.
     let limits = &Limits { zset_max_listpack_value: usize::MAX, ..*limits };
     if code == kind::ZSET_LISTPACK {
         return from_listpack(source, limits);
@@ -49,8 +49,8 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     Ok(filling.finish())
 }
 
-/// Decodes the current compact encoding. This specialized loop keeps each pair in registers, and is an eighth faster
-/// than `packed_pairs`.
+/// Decodes a sorted set that was saved as a listpack. This specialized loop keeps each member and score in registers,
+/// and is an eighth faster than `packed_pairs`.
 fn from_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Zset> {
     let (encoding, mut fault) = (PackedEncoding::Listpack(VALUE), Ok(()));
     let (filling, are_pairs) = listpack(source, VALUE, |mut reader| {

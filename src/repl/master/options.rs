@@ -14,7 +14,7 @@ const ADDRESS_MAX: usize = 255;
 /// The major version of Valkey that introduced hash field TTLs, with an RDB encoding of its own.
 const FIRST_VALKEY_WITH_FIELD_TTLS: u64 = 9;
 
-/// What a snapshot omits, and which encoding it uses.
+/// What the snapshot for a replica's full sync omits, and which encoding it uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     pub exclude_data: bool,
@@ -34,8 +34,8 @@ pub struct Options {
     /// The replica's port, or 0 if it has not sent one.
     pub listening_port: i64,
     pub ip_address: Option<Vec<u8>>,
-    /// `capa eof`: the replica accepts a transfer without a length. `capa psync2` (next field): it accepts a new id in
-    /// `+CONTINUE`.
+    /// `capa eof`: the replica accepts an RDB transfer that ends with an EOF mark instead of having a known length.
+    /// `capa psync2` (next field): the replica accepts a new replication id in `+CONTINUE`.
     pub eof: bool,
     pub psync2: bool,
     /// The replica requests only the RDB, not the stream.
@@ -58,9 +58,10 @@ pub struct Acked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replconf {
     Ok,
-    /// No reply. Record the offsets if the sender is a replica. `None` if the offset is not a number.
+    /// REPLCONF ACK, which gets no reply. Record the offsets if the sender is a replica. Holds `None` if the offset is
+    /// not a number.
     Ack(Option<Acked>),
-    /// No reply. If the sender is this server's master, send it an ACK.
+    /// REPLCONF GETACK, which gets no reply. If the sender is this server's master, send it an ACK.
     GetAck,
 }
 
@@ -99,7 +100,7 @@ impl Options {
         Ok(Replconf::Ok)
     }
 
-    /// Applies `rdb-filter-only`: excludes everything except the named parts.
+    /// Applies `rdb-filter-only`: the snapshot for this replica omits everything except the parts that `value` names.
     fn filter_only(&mut self, value: &[u8]) -> Result<(), String> {
         let parts = split_args(value).ok_or("Missing rdb-filter-only values")?;
         self.filter = Filter { exclude_data: true, exclude_functions: true, ..self.filter };
@@ -156,8 +157,7 @@ mod tests {
         assert_eq!(options.filter, Filter { exclude_data: true, ..Filter::default() });
         assert_eq!(apply(&mut options, "rdb-filter-only ''"), Ok(Replconf::Ok));
         assert!(options.filter.exclude_functions && options.filter.is_any());
-        // Only Valkey 9 and later needs its own encoding. A Redstart replica announces 9.0.255 and reads both
-        // encodings.
+        // Only Valkey 9 and later needs its own RDB encoding. Redstart announces 9.0.255 and also reads the Redis one.
         for (version, valkey) in [("9.1.0", true), ("8.1.4", false), ("10.0.0", true), ("x", false), ("9.0.255", false)]
         {
             assert_eq!(apply(&mut options, &format!("version {version}")), Ok(Replconf::Ok));

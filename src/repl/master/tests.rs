@@ -108,7 +108,7 @@ fn disk_sync_shares_the_running_child_with_compatible_replicas() {
     assert_eq!(master.sync(4, filtered.clone(), Child::Disk, &DISK), FullSyncPlan::Waits);
     assert_eq!(master.done(true, Target::Disk), [(1, AfterChild::SendFile), (2, AfterChild::SendFile)]);
 
-    // Replicas that could not share the child are served next, with one child per filter.
+    // The replicas that could not share that snapshot are served next, with one child process per RDB filter.
     let next = master.replicas.due_job(master.now, Child::None, &DISK).unwrap();
     assert_eq!(next, job(Target::Disk, &[3]));
     assert_eq!(master.replicas.due_job(master.now, Child::Other, &DISK), None);
@@ -158,7 +158,8 @@ fn diskless_sync_waits_for_more_replicas_and_for_the_first_ack() {
     assert_eq!(master.replicas.ack(9, acked(12), master.now), Ack::Unknown);
 }
 
-/// A small dataset can be loaded before the child has exited, and the next ACK may be a second away.
+/// A replica can load a small dataset and send its ACK before the RDB child has exited. The master must not ignore that
+/// ACK, because the next one may be a second away.
 #[test]
 fn diskless_sync_accepts_an_ack_before_the_child_exits() {
     let mut master = Master::new();

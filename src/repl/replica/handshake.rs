@@ -19,9 +19,9 @@ use crate::repl::replica::transfer::{Kind, Transfer};
 /// The maximum length of a reply line.
 const LINE_MAX: usize = 1024;
 
-/// The Valkey version that this replica announces, as it can read that version's RDB. A Valkey master does not send
-/// hashes with field TTLs to a replica that announces an older version or none. Valkey has no such patch release, so a
-/// Redstart master can recognize a Redstart replica by it.
+/// The Valkey version that this replica announces to its master; it can read that version's RDB format. A Valkey master
+/// does not send hashes with field TTLs to a replica that announces an older version or none. Valkey has no patch
+/// release 255, so this number also lets a Redstart master recognize a Redstart replica.
 pub(in crate::repl) const ANNOUNCED_VALKEY_VERSION: &[u8] = b"9.0.255";
 
 /// The reply that the handshake expects next.
@@ -40,7 +40,7 @@ pub enum Step {
 }
 
 impl MasterLink {
-    /// Processes one line of the handshake, or the transfer header.
+    /// Processes one reply line of the handshake, or the header line of the RDB transfer.
     pub(super) fn on_line_bytes(&mut self, now: Millis, input: &[u8]) -> Consumed {
         let Some(end) = input.iter().take(LINE_MAX).position(|b| *b == b'\n') else {
             if input.len() < LINE_MAX {
@@ -80,7 +80,7 @@ impl MasterLink {
             Step::Port => self.on_optional(step, "listening-port", line),
             Step::Ip => self.on_optional(step, "ip-address", line),
             Step::Capa => self.on_optional(step, "capa", line),
-            // Only Valkey supports this option, so an error reply is expected and not logged.
+            // Only Valkey supports REPLCONF version, so an error reply is expected and not logged.
             Step::Version => self.next_step(step),
             Step::NodeIdHeader => self.on_node_id_header(now, line),
             Step::NodeId => self.on_node_id(now, line),
@@ -122,7 +122,7 @@ impl MasterLink {
             }
             return true;
         }
-        // A server that is known not to be the master does not get this node's password.
+        // Do not send this node's `requirepass` if the cluster bus has found a different node at the master's address.
         let may_try = is_required && !self.is_address_lost();
         let Some(password) = self.settings.fallback_password.clone().filter(|_| may_try) else { return false };
         if !std::mem::replace(&mut self.logged_fallback, true) {
@@ -145,8 +145,8 @@ impl MasterLink {
             return self.reject_node(now, "a server without cluster support");
         }
         match cause_of(line) {
-            // After a temporary error, retry the handshake instead of skipping the node id check: the server might
-            // accept PSYNC a moment later without having been verified.
+            // CLUSTER MYID failed temporarily, so retry the handshake. If the node id check were skipped, an unverified
+            // server might accept PSYNC a moment later.
             cause @ (Cause::Loading | Cause::Busy | Cause::NotRedis(_)) => {
                 self.abort_handshake(now, cause, Retry::Delayed)
             }
@@ -163,8 +163,8 @@ impl MasterLink {
         self.next_step(Step::NodeId);
     }
 
-    /// Ends the attempt because the server is not the expected cluster node. PSYNC has not been sent, so the dataset,
-    /// its age and the resume point are unchanged.
+    /// Ends the connection attempt because the server is not the expected cluster node. PSYNC has not been sent, so the
+    /// dataset, its age, and the id and offset saved for a partial resync are unchanged.
     fn reject_node(&mut self, now: Millis, found: &str) {
         let expected = self.node.map(|node| node.id.to_string()).unwrap_or_default();
         self.abort_handshake(now, Cause::WrongNode { expected, found: found.to_owned() }, Retry::Delayed);

@@ -10,7 +10,7 @@
 use super::{Address, LogLine};
 use crate::base::millis::Millis;
 
-/// Why the last attempt failed.
+/// Why the last attempt to connect to the master and sync with it failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
     Refused,
@@ -47,7 +47,7 @@ pub enum Cause {
     Storage(String),
 }
 
-/// The phase that the attempt had reached.
+/// The phase that an attempt to sync with the master had reached when it failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     Connecting,
@@ -127,8 +127,8 @@ impl Cause {
         }
     }
 
-    /// Returns true if the data was invalid or could not be stored, so an immediate retry would probably fail in the
-    /// same way.
+    /// Returns true if the master's data was invalid or could not be stored, so an immediate retry would probably fail
+    /// in the same way.
     pub fn is_data_error(&self) -> bool {
         matches!(self, Cause::BadSnapshot(_) | Cause::InvalidStream(_) | Cause::Storage(_))
     }
@@ -171,7 +171,8 @@ fn is_typo_of_default_port(port: u16) -> bool {
 }
 
 impl LinkFailure {
-    /// Records a failed attempt. Returns a log line if the cause is new or the number of attempts is a power of ten.
+    /// Records a failed attempt to sync with the master. Returns a log line if the cause is new or the number of
+    /// attempts is a power of ten.
     pub fn record(failure: &mut Option<LinkFailure>, now: Millis, cause: Cause, at: &Address) -> Option<LogLine> {
         let cause = cause.sanitized();
         let (since, attempts, known) = match failure.as_ref().filter(|t| t.at == *at) {
@@ -199,7 +200,8 @@ impl LinkFailure {
 }
 
 impl Cause {
-    /// Sanitizes the embedded text, which comes from the other side or the OS and may contain anything.
+    /// Makes the error text in this cause safe for the log and INFO. The text comes from the remote server or the OS
+    /// and may contain anything.
     fn sanitized(mut self) -> Cause {
         match &mut self {
             Cause::Unreachable(text)

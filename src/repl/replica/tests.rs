@@ -26,7 +26,7 @@ fn resume(offset: u64) -> Resume {
 struct Probe {
     link: MasterLink,
     now: Millis,
-    /// The collected actions, except `Log`.
+    /// The actions that the link has queued so far, except `Log`.
     done: Vec<Action>,
     log: Vec<String>,
 }
@@ -90,7 +90,7 @@ impl Probe {
         self
     }
 
-    /// Feeds all replies that precede PSYNC.
+    /// Feeds the link the master's replies to all handshake commands before PSYNC.
     fn handshake(&mut self) -> &mut Probe {
         self.connect().line("+PONG").line("+OK").line("+OK").line("+OK")
     }
@@ -293,7 +293,8 @@ impl Probe {
         self
     }
 
-    /// Runs a handshake with these reply lines to CLUSTER MYID, and returns whether PSYNC follows.
+    /// Runs a handshake in which the master answers CLUSTER MYID with the lines in `reply`. Returns true if the replica
+    /// then sends PSYNC.
     fn syncs_after(&mut self, reply: &[&str]) -> bool {
         self.actions();
         assert!(self.handshake().sent().ends_with("CLUSTER|$4|MYID|"));

@@ -51,7 +51,7 @@ impl Kind {
     }
 }
 
-/// The classification of the start of the input.
+/// What the first bytes of the input are during an RDB transfer: payload, the EOF mark, or too few bytes to decide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Piece {
     /// More input is needed.
@@ -85,7 +85,7 @@ impl Transfer {
         self.kind
     }
 
-    /// Returns the number of payload bytes so far.
+    /// Returns the number of RDB bytes received so far.
     pub fn read(&self) -> u64 {
         self.read
     }
@@ -119,7 +119,7 @@ impl Transfer {
     }
 }
 
-/// Returns the length of the longest suffix of `input` that is a prefix of the mark.
+/// Returns the length of the longest suffix of `input` that is a prefix of the EOF mark.
 fn partial_mark_len(mark: &[u8; MARK_LEN], input: &[u8]) -> usize {
     let longest = input.len().min(MARK_LEN - 1);
     (1..=longest).rev().find(|len| input.ends_with(&mark[..*len])).unwrap_or(0)
@@ -177,14 +177,14 @@ mod tests {
     fn eof_mark_is_found_across_any_split_and_after_any_payload() {
         let mut rng = Rng::new(1);
         for round in 0..3_000_usize {
-            // Use a small alphabet, so that the payload is full of prefixes of the mark.
+            // Use a small alphabet, so that the payload is full of prefixes of the EOF mark.
             let letters = if round.is_multiple_of(2) { 2 } else { 16 };
             let mut letter = || b"0123456789abcdef"[rng.index(letters)];
             let mark: [u8; MARK_LEN] = std::array::from_fn(|_| letter());
             let payload: Vec<u8> = (0..round % 400).map(|_| letter()).collect();
             let cut = &mark[..round % MARK_LEN];
             let input = [&payload[..], cut, &mark, b"after"].concat();
-            // With a small alphabet, the preceding bytes can form an earlier occurrence of the mark.
+            // With a small alphabet, the payload can accidentally form an earlier occurrence of the EOF mark.
             let first = input.windows(MARK_LEN).position(|w| w == mark).unwrap();
             let found = run(&mut Transfer::new(Kind::Mark(mark)), &input, &mut rng);
             assert_eq!(found, (input[..first].to_vec(), input[first + MARK_LEN..].to_vec()), "round {round}");

@@ -46,7 +46,8 @@ impl Data {
     }
 }
 
-/// Returns the encoded length and the body of the first complete frame.
+/// Returns the encoded length and the body of the first complete frame, the simulator's stand-in for a replicated
+/// command.
 pub fn frame(input: &[u8]) -> Option<(usize, &[u8])> {
     let len = usize::from(*input.first()?);
     Some((len + 1, input.get(1..=len)?))
@@ -136,8 +137,8 @@ impl Node {
         self.backlog.append(&[&[body.len() as u8], body].concat());
     }
 
-    /// Applies the complete frames of the stream and appends them unchanged to the backlog. Returns the offset and
-    /// dataset after each frame.
+    /// Applies the complete commands (frames) received from the master and appends them unchanged to the backlog.
+    /// Returns the offset and dataset after each one.
     pub fn apply_stream(&mut self) -> Vec<(u64, Data)> {
         let mut applied = Vec::new();
         while let Some((len, body)) = frame(&self.input) {
@@ -152,7 +153,8 @@ impl Node {
         applied
     }
 
-    /// Restarts from the saved snapshot and returns the resume point for a replica. The caller creates the master link.
+    /// Restarts from the saved snapshot. For a replica, returns the replication id and offset for a partial resync. The
+    /// caller creates the master link.
     pub fn restart(&mut self, as_replica: bool, now: Millis) -> Option<Resume> {
         let (seed, size) = (self.rng.next_u64(), self.backlog.size());
         let (disk, log) = (self.disk, std::mem::take(&mut self.log));

@@ -20,7 +20,7 @@ use crate::repl::{Action, Consumed, MasterLink, PeerState, RdbReplInfo, StreamSt
 
 const STEP_MS: i64 = 10;
 const MARK: [u8; 40] = *b"e0f0e0f0e0f0e0f0e0f0e0f0e0f0e0f0e0f0e0f0";
-/// The number of bytes in flight above which a writer must wait.
+/// The number of undelivered bytes on a simulated connection above which the sender must wait.
 const WINDOW: usize = 2_000;
 pub const TIMEOUT_SECS: u32 = 5;
 
@@ -47,7 +47,7 @@ struct Link {
     is_blackholed: bool,
     /// When both ends will see that the connection is closed.
     closes_at: Option<Millis>,
-    /// The end that has closed a blackholed connection. The other end is not notified.
+    /// The end that has closed the connection while all its traffic was being dropped. The other end is not notified.
     closed_by: Option<End>,
 }
 
@@ -64,7 +64,8 @@ pub struct World {
     links: BTreeMap<Conn, Link>,
     next: Conn,
     expected_data: HashMap<(RunId, u64), Data>,
-    /// The bytes delivered so far. When this count reaches `cut_after`, the delivering connection is cut.
+    /// The total bytes delivered so far. When the total reaches `cut_after`, the connection that is delivering data is
+    /// cut.
     pub delivered: u64,
     pub cut_after: Option<u64>,
     /// On average, one in this many chunks of a transfer is corrupted; 0 disables corruption.
@@ -279,7 +280,7 @@ impl World {
         }
     }
 
-    /// Returns the next chunk that has arrived in one direction.
+    /// Returns the next chunk of data that has arrived on `conn`, in the direction that `up` selects.
     fn arrive(&mut self, conn: Conn, up: bool) -> Option<Vec<u8>> {
         let link = self.links.get_mut(&conn).filter(|link| !link.is_blackholed)?;
         let pipe = if up { &mut link.up } else { &mut link.down };
@@ -412,7 +413,7 @@ fn settings(at: usize) -> Settings {
     }
 }
 
-/// The replica's half of the driver.
+/// Simulates the server code that performs a replica's I/O for its link to the master.
 impl World {
     fn link_actions(&mut self, at: usize) {
         while let Some(action) = self.nodes[at].link.as_mut().and_then(MasterLink::take_action) {
@@ -601,7 +602,7 @@ impl World {
     }
 }
 
-/// The master's half of the driver.
+/// Simulates the server code that performs a master's I/O for its replicas.
 impl World {
     fn drop_replicas(&mut self, at: usize) {
         let conns: Vec<Conn> = self.nodes[at].replicas.iter().map(|peer| peer.id).collect();

@@ -15,14 +15,14 @@ use crate::base::copy;
 
 /// Default block size. A longer string gets a block sized to fit it.
 pub const BLOCK: usize = 32 * 1024;
-/// Extra capacity after a long string, for its CRLF and a few short replies.
+/// Extra capacity in a block that is allocated for a long string, for the string's CRLF and a few short replies.
 const SLACK: usize = 256;
 
-/// The blocks before the one that is being filled.
+/// The full blocks of a reply buffer, which precede the block that is being filled.
 #[derive(Debug, Default)]
 pub(super) struct FullBlocks {
     blocks: VecDeque<Vec<u8>>,
-    /// The offset of the first block.
+    /// The offset of the first block within the whole output.
     start: usize,
     capacity: usize,
 }
@@ -47,7 +47,7 @@ impl ReplyBuf {
 
     /// Returns the bytes of an unsent range, one slice for each block.
     pub(crate) fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
-        // Ranges near the end are common, so skip the full blocks if the range starts in the last one.
+        // Most ranges are near the end. Skip the full blocks if the range starts in the block being filled.
         let full = self.full.as_deref().filter(|_| range.start < self.base);
         let blocks = full.into_iter().flat_map(|full| &full.blocks).chain([&self.bytes]);
         let located = blocks.scan(full.map_or(self.base, |full| full.start), |next, block| {
@@ -94,8 +94,8 @@ impl ReplyBuf {
         rest
     }
 
-    /// Records that `count` more bytes were sent, and frees fully sent blocks. Offsets restart at 0 once everything has
-    /// been sent, which invalidates `limit`.
+    /// Records that `count` more bytes were sent, and frees fully sent blocks. Once everything has been sent, offsets
+    /// restart at 0, so the offset stored in `limit` is no longer valid.
     #[inline]
     pub fn advance(&mut self, count: usize) {
         self.sent += count;
@@ -120,7 +120,7 @@ impl ReplyBuf {
         std::mem::replace(&mut self.bytes, spare)
     }
 
-    /// Moves the `len` bytes at the end, which are in the last block, to the offset `at`.
+    /// Moves the last `len` bytes of the output to the offset `at`. These bytes must all be in the last block.
     pub(super) fn move_end_to(&mut self, at: usize, len: usize) {
         if let Some(at) = at.checked_sub(self.base) {
             return self.bytes[at..].rotate_right(len);

@@ -10,17 +10,19 @@ use super::{BigArgs, ParseState, Span};
 /// Extra capacity for arguments such as `EX 10` after a big argument that stays in the read buffer. Growing the buffer
 /// for them would copy the big argument.
 pub const TRAILING_CAPACITY: usize = 2048;
-/// If this many bytes or more precede a big argument, they stay in their buffer and the start of the argument is copied
-/// to a new one. Fewer bytes are copied out instead.
+/// Decides what is copied when a big argument gets its own buffer. If at least this many bytes precede the argument,
+/// they stay in place and the received part of the argument is copied to a new buffer. Otherwise the preceding bytes
+/// are copied out.
 const LONG_PREFIX_LEN: usize = 4096;
-/// From this many arguments on, the span vector is swapped instead of copied on each read, which avoids quadratic time.
+/// For an incomplete command with at least this many arguments, the vector of argument spans is swapped instead of
+/// copied on each read. This avoids quadratic time.
 const MANY_SPANS: usize = 1024;
 
 #[derive(Default, Debug)]
 pub struct Partial {
     spans: Vec<Span>,
     /// Total length of the parsed arguments that are in the read buffer. The next field, `counted`, is the number of
-    /// spans that this total already included when parsing was last resumed.
+    /// arguments that were already included in this total when parsing last resumed.
     in_buffer: usize,
     counted: usize,
     args_left: u32,
@@ -51,7 +53,7 @@ impl Partial {
             input.drain(..at).collect()
         } else {
             let arg_start = input.split_off(at);
-            // The prefix does not need the capacity that may have been reserved for the argument.
+            // `input` now holds only the bytes before the big argument, so release the capacity reserved for it.
             input.shrink_to(2 * at);
             std::mem::replace(input, arg_start)
         });
@@ -63,8 +65,8 @@ impl Partial {
         self.prefix.is_some() && input.len() < self.required_len()
     }
 
-    /// Moves a completed, isolated big argument into `big_args` and restores the rest of the command to `input`. An
-    /// argument that does not end in CRLF is left for the parser to reject.
+    /// Moves a big argument that has the read buffer to itself into `big_args` once it is complete, and puts the rest
+    /// of the command back into `input`. An argument that does not end in CRLF is left for the parser to reject.
     pub fn detach_big_arg(&mut self, input: &mut Vec<u8>) {
         let Some(mut rest) = self.prefix.take() else { return };
         let len = self.bulk_len();
@@ -76,12 +78,12 @@ impl Partial {
         self.args_left -= 1;
     }
 
-    /// Returns true if the last thing parsed was a detached big argument.
+    /// Returns true if the last argument parsed was a big one that has been moved to its own buffer.
     pub(crate) fn ends_with_big_arg(&self) -> bool {
         self.bulk_len.is_none() && self.spans.last().is_some_and(|span| span.big_arg_index().is_some())
     }
 
-    /// Returns the total length of the detached big arguments.
+    /// Returns the total length of the big arguments that have been moved to their own buffers.
     pub(crate) fn big_arg_bytes(&self) -> usize {
         self.big_args.bytes()
     }

@@ -89,7 +89,8 @@ fn declared_lengths_do_not_allocate() {
     assert!(partial.expect("the command is incomplete").memory() < 1024);
 }
 
-/// If the first command blocks the client, the rest is parsed again later, so parsing ahead must not modify the buffer.
+/// If the first command blocks the client, the following commands are parsed again later. Parsing them in advance must
+/// therefore not modify the buffer.
 #[test]
 fn parsing_ahead_leaves_the_buffer_unchanged() {
     let input = b"BLPOP q 0\r\nSET  a b\r\nECHO \"x y\"\r\nSET c d\r\n";
@@ -193,8 +194,8 @@ fn fast_path_agrees_with_the_general_parser() {
     assert!(accepted > samples.len(), "the fast path should accept changes to payload bytes and header line feeds");
 }
 
-/// Parses `input` like a connection that detaches arguments of 100 bytes or more, with reads split at `cuts`. Returns
-/// the commands, the number of detached arguments, and why parsing stopped.
+/// Parses `input` like a connection that moves arguments of 100 bytes or more to their own buffers, with reads split at
+/// `cuts`. Returns the commands, the number of moved arguments, and why parsing stopped.
 fn read_with_big_args(input: &[u8], cuts: &[usize]) -> (Vec<Vec<Vec<u8>>>, usize, End) {
     let (mut batch, mut partial, mut buf) = (Batch::default(), None::<Box<Partial>>, Vec::new());
     let (mut commands, mut big_arg_count, mut end) = (Vec::new(), 0, End::NeedMore);

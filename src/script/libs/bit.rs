@@ -46,7 +46,7 @@ pub fn open(lua: &Lua) -> mlua::Result<Table> {
         ("tohex", tohex),
     ];
     let table = lua.create_table()?;
-    // SAFETY: these functions do not use the third upvalue.
+    // SAFETY: these functions never read their third upvalue, so nil is a valid value for it.
     unsafe { register_functions(lua, &table, &entries, &Value::Nil)? };
     Ok(table)
 }

@@ -69,7 +69,7 @@ pub fn open(lua: &Lua) -> mlua::Result<Table> {
     ];
     let settings = Value::UserData(new_userdata(lua, Settings::default())?);
     let table = table(lua, settings.clone(), &entries)?;
-    // SAFETY: both functions expect a `Settings` userdata as their third upvalue.
+    // SAFETY: `encode` and `decode` expect a `Settings` userdata as their third upvalue, and get one here.
     let (encode, decode) =
         unsafe { (closure(lua, encode::encode, settings.clone())?, closure(lua, decode::decode, settings)?) };
     table.raw_set("encode", encode)?;

@@ -23,7 +23,7 @@ pub fn open(lua: &Lua) -> mlua::Result<Table> {
     let entries: [CFunctionEntry; 4] =
         [("pack", pack), ("unpack", unpack), ("unpack_one", unpack_one), ("unpack_limit", unpack_limit)];
     let table = lua.create_table()?;
-    // SAFETY: these functions do not use the third upvalue.
+    // SAFETY: these functions never read their third upvalue, so nil is a valid value for it.
     unsafe { register_functions(lua, &table, &entries, &Value::Nil)? };
     table.raw_set("_NAME", "cmsgpack")?;
     table.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
@@ -65,7 +65,7 @@ impl Packer {
     /// Packs the value on top of the stack without popping it.
     unsafe fn value(&mut self, level: usize) {
         let state = self.state;
-        // SAFETY: the stack holds a value, and `table` reserves the space it needs.
+        // SAFETY: the Lua stack holds a value, and the method `table` reserves the stack space that it needs.
         unsafe {
             self.out.steps.spend_or_raise(8);
             if self.out.len > MAX_OUTPUT_LEN {
@@ -85,8 +85,9 @@ impl Packer {
         }
     }
 
-    /// Writes a type marker and length. A length below `short.1` is combined with the marker `short.0` in one byte.
-    /// Larger lengths use the marker `one` (8 bits), `two` (16 bits) or `two + 1` (32 bits).
+    /// Writes a MessagePack type marker and length. `short` is a marker and a limit: a length below the limit shares
+    /// one byte with that marker. Larger lengths follow the marker `one` (8-bit length), `two` (16-bit) or `two + 1`
+    /// (32-bit).
     unsafe fn header(&mut self, len: usize, short: (u8, usize), one: Option<u8>, two: u8) {
         let [.., a, b, c, d] = (len as u64).to_be_bytes();
         // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.

@@ -24,7 +24,8 @@ use super::raise::{ArgCount, CallError, CallResult, LuaArgs, function};
 /// Maximum size in bytes of a string that a library produces. Equal to the maximum size of a Redis value.
 const MAX_OUTPUT_LEN: usize = 512 * 1024 * 1024;
 
-/// Name and implementation of a rarely called library function, which is wrapped through mlua.
+/// Name and implementation of a rarely called Lua library function. It is registered through mlua's slower, safe API,
+/// not as a raw C function.
 type FunctionEntry = (&'static str, fn(&LuaArgs<'_>) -> CallResult);
 
 fn table(lua: &Lua, upvalue: Value, entries: &[FunctionEntry]) -> mlua::Result<Table> {

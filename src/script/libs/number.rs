@@ -48,7 +48,7 @@ fn write_g(out: &mut FixedWriter<'_>, value: f64, precision: usize) -> fmt::Resu
     if value.is_infinite() {
         return out.write_str(if value < 0.0 { "-inf" } else { "inf" });
     }
-    // If the shortest round-trip representation fits the precision, it has the same digits as `%g`.
+    // If the shortest decimal that parses back to the same double fits the precision, `%g` prints the same digits.
     let (mut shortest, mut exact) =
         (FixedWriter { buf: &mut [0; 32], len: 0 }, FixedWriter { buf: &mut [0; 32], len: 0 });
     write!(shortest, "{value:e}")?;

@@ -40,11 +40,11 @@ impl Generator {
     }
 }
 
-/// Installs both functions in the `math` library of this state.
+/// Installs `random` and `randomseed` in the `math` library of this Lua state.
 pub fn open(lua: &Lua, seed: u32) -> mlua::Result<()> {
     let math: Table = lua.globals().raw_get("math")?;
     let generator = Value::UserData(new_userdata(lua, Generator::new(seed))?);
-    // SAFETY: both functions expect a `Generator` userdata as their third upvalue.
+    // SAFETY: `random` and `randomseed` expect a `Generator` userdata as their third upvalue, and get one here.
     unsafe { register_functions(lua, &math, &[("random", random), ("randomseed", randomseed)], &generator) }
 }
 

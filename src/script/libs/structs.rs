@@ -21,13 +21,13 @@ use crate::script::raw::{
 
 const MAX_ALIGN: u64 = 8;
 const MAX_INT_SIZE: u64 = 32;
-/// Number of arguments of `unpack`. Its results are pushed above them.
+/// Number of arguments of `struct.unpack`. Its results are pushed above them on the Lua stack.
 const ARGUMENTS: c_int = 3;
 
 pub fn open(lua: &Lua) -> mlua::Result<Table> {
     let entries: [CFunctionEntry; 3] = [("pack", pack), ("unpack", unpack), ("size", size)];
     let table = lua.create_table()?;
-    // SAFETY: these functions do not use the third upvalue.
+    // SAFETY: these functions never read their third upvalue, so nil is a valid value for it.
     unsafe { register_functions(lua, &table, &entries, &Value::Nil)? };
     Ok(table)
 }
@@ -171,7 +171,8 @@ fn to_unsigned(n: f64) -> u64 {
 /// # Safety
 /// Must only be called by Lua.
 unsafe extern "C-unwind" fn pack(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the arguments stay on the stack, and no index beyond the nil pushed after them is read.
+    // SAFETY: the arguments stay on the Lua stack. A nil is pushed after them, and no stack index beyond that nil is
+    // read.
     unsafe {
         let mut format = Format::new(state);
         // Makes errors report a missing argument as "nil", as `lua_struct.c` does.
@@ -293,7 +294,7 @@ fn read_u64(bytes: &[u8], little: bool) -> u64 {
 /// Must only be called by `unpack`. A Lua error may longjmp over the caller, so the caller must not hold values that
 /// need dropping.
 unsafe fn pop_length(state: *mut ffi::lua_State) -> f64 {
-    // SAFETY: only a result is popped, never an argument.
+    // SAFETY: only a value that `unpack` has already decoded is popped from the Lua stack, never an argument.
     unsafe {
         if ffi::lua_gettop(state) == ARGUMENTS || ffi::lua_isnumber(state, -1) == 0 {
             raise_error(state, b"format 'c0' needs a previous size");

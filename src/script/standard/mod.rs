@@ -19,11 +19,11 @@ use mlua::{Lua, Table, Value};
 
 use super::raw::{self, CFunctionEntry};
 
-/// Installs the functions in the `string` and `table` libraries of this state.
+/// Installs the interruptible replacement functions in the `string` and `table` libraries of this Lua state.
 pub fn open(lua: &Lua) -> mlua::Result<()> {
     for (library, entries) in [("string", strings::FUNCTIONS), ("table", tables::FUNCTIONS)] {
         let library: Table = lua.globals().raw_get(library)?;
-        // SAFETY: these functions do not use the third upvalue.
+        // SAFETY: these functions never read their third upvalue, so nil is a valid value for it.
         unsafe { raw::register_functions(lua, &library, entries, &Value::Nil)? };
     }
     Ok(())

@@ -18,13 +18,13 @@ pub const MAX_CAPTURES: usize = 32;
 pub enum MatchError {
     /// The pattern is malformed. Holds the error message.
     Pattern(&'static str),
-    /// The caller's `Budget` aborted the search.
+    /// The caller's `Budget` aborted the search, because the script must stop.
     Stopped,
 }
 
-/// Accounting of the work done by a search.
+/// Counts the work done by a pattern search, so that a long search can be aborted.
 pub trait Budget {
-    /// Charges `steps`. Returns false if the search must be aborted.
+    /// Records `steps` units of matching work. Returns false if the search must be aborted.
     fn spend(&mut self, steps: usize) -> bool;
 }
 
@@ -41,8 +41,8 @@ pub enum Capture {
 /// An entry of the backtracking stack: an alternative to try or a change to undo.
 #[derive(Clone, Copy)]
 enum Backtrack {
-    /// Retry a greedy repetition with one match fewer. Holds the start offset, the number of matches that can be given
-    /// back, and the pattern position after the item.
+    /// Retry a greedy repetition with one match fewer. Holds the start offset in the subject, the number of repetitions
+    /// that can still be dropped, and the pattern position after the item.
     Fewer(usize, usize, usize),
     /// Retry a lazy repetition with one more match. Holds the subject offset and the item's pattern position.
     More(usize, usize),
@@ -89,7 +89,7 @@ pub struct Search<'a> {
     pattern: &'a [u8],
     /// The match must begin at the search's start offset.
     pub anchored: bool,
-    /// The first byte or class of every match, if the pattern determines it.
+    /// The byte or character class that every match must start with, if the pattern determines one.
     first: FirstByte,
 }
 
@@ -97,11 +97,12 @@ pub struct Search<'a> {
 enum FirstByte {
     Unknown,
     Byte(u8),
-    /// A character class, as returned by `class_bit`.
+    /// A character class: its bit in `CLASSES`, and false if the class is complemented (as in `%D`).
     Class(u16, bool),
 }
 
-/// Maximum number of bytes scanned for a member of a character class before the work is charged to the `Budget`.
+/// Maximum number of subject bytes scanned for a member of a character class before the search reports its work to
+/// `Budget` and can be aborted.
 const LOOK_AHEAD: usize = 4096;
 
 /// A pattern item that matches a single byte.
@@ -257,7 +258,8 @@ const fn classes() -> [u16; 256] {
     table
 }
 
-/// Returns the bit of a class letter and whether members match. An uppercase letter selects the complement.
+/// Returns the bit in `CLASSES` for a class letter such as the `d` of `%d`. The boolean is false for an uppercase
+/// letter, which selects the complement.
 fn class_bit(class: u8) -> Option<(u16, bool)> {
     const BITS: [u16; 256] = {
         let (mut bits, mut letter) = ([0; 256], 0);

@@ -145,7 +145,7 @@ fn find_plain(subject: &[u8], needle: &[u8], steps: StepBudget) -> Result<Option
 /// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
 /// values that need dropping.
 unsafe fn raise(state: *mut ffi::lua_State, error: MatchError) -> c_int {
-    // SAFETY: Lua copies the message. For `Stopped`, the error is already on the stack.
+    // SAFETY: Lua copies the message. For `MatchError::Stopped`, the error is already on the Lua stack.
     unsafe {
         match error {
             MatchError::Pattern(message) => raise_error(state, message.as_bytes()),
@@ -200,8 +200,8 @@ unsafe fn push_capture(state: *mut ffi::lua_State, subject: &[u8], found: &Match
 /// # Safety
 /// Must only be called by Lua.
 unsafe extern "C-unwind" fn gmatch(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the iterator gets this function's two budget upvalues, followed by the subject, the pattern and the next
-    // offset.
+    // SAFETY: the iterator closure gets the upvalues that it expects: the two that `StepBudget` uses, then the subject,
+    // the pattern and the next offset.
     unsafe {
         string(state, 1);
         string(state, 2);
@@ -242,8 +242,8 @@ unsafe extern "C-unwind" fn next_match(state: *mut ffi::lua_State) -> c_int {
 /// # Safety
 /// Must only be called by Lua.
 unsafe extern "C-unwind" fn gsub(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the arguments stay in place while their bytes are in use. A search frees its allocations before it
-    // returns, so a replacement function may raise errors.
+    // SAFETY: the arguments stay on the Lua stack while their bytes are in use. A pattern search frees its allocations
+    // before it returns, so nothing leaks if a replacement function raises an error.
     unsafe {
         let (subject, pattern) = (string(state, 1), string(state, 2));
         let kind = ffi::lua_type(state, 3);

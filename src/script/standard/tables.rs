@@ -215,7 +215,7 @@ impl Sort {
 
     /// Sorts the elements from `low` to `high` with quicksort, using the median of three as the pivot.
     unsafe fn quicksort(self, mut low: c_int, mut high: c_int) {
-        // SAFETY: each step leaves the stack height unchanged.
+        // SAFETY: each iteration leaves the height of the Lua stack unchanged.
         unsafe {
             while low < high {
                 self.sort_pair(low, high);
@@ -282,7 +282,8 @@ impl Sort {
         }
     }
 
-    /// Raises an error if a scan has left the range, which only happens with an inconsistent comparison function.
+    /// Raises an error if a partitioning scan has left the range being sorted, which only happens with an inconsistent
+    /// comparison function.
     unsafe fn check_in_range(self, in_range: bool) {
         if !in_range {
             // SAFETY: the format is a C string without format specifiers.

@@ -4,8 +4,8 @@ use mlua::{Lua, MultiValue, Value, VmState};
 
 use super::*;
 
-/// Returns two Lua states: one with the replacements and the Lua code `timeout_check` as its timeout check, and one
-/// with the built-in functions.
+/// Returns two Lua states. The first has the interruptible string and table functions, with the Lua code
+/// `timeout_check` as its timeout check. The second has Lua's built-in functions.
 fn states(timeout_check: &str) -> (Lua, Lua) {
     let (ours, plain) = (Lua::new(), Lua::new());
     raw::init(&ours, ours.load(timeout_check).into_function().unwrap()).unwrap();
@@ -170,7 +170,7 @@ fn string_functions_work_across_chunk_boundaries() {
     assert_eq!(eval_to_string(&ours, code), wanted);
 }
 
-/// Uninterrupted, each case would run for between a second and centuries.
+/// Without a timeout check to interrupt it, each case would run for at least a second, and some for centuries.
 #[test]
 fn slow_string_and_table_functions_run_timeout_checks() {
     for body in [

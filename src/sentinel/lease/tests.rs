@@ -1,4 +1,4 @@
-//! Unit tests for the individual rules of [`Lease`]. `tests/sim/` tests them with whole groups.
+//! Unit tests for the individual rules of [`Lease`]. `tests/sim/` tests them with simulated sentinels and servers.
 
 use super::*;
 
@@ -13,7 +13,8 @@ fn renew(lease: &mut Lease, now: i64, renewal: Renewal) {
     lease.on_command(Millis(now), &LeaseCommand::Renew(renewal), true);
 }
 
-/// Sends a grant from each sentinel with the given group size. Returns true if the lease is held afterwards.
+/// Grants the write lease from each sentinel, given as its id and the number of sentinels that it reports. Returns true
+/// if the master holds the lease afterwards.
 fn grant(lease: &mut Lease, now: i64, sentinels: &[(&str, usize)]) -> bool {
     sentinels.iter().for_each(|(id, size)| renew(lease, now, renewal(id, now, *size)));
     lease.is_held(Millis(now))

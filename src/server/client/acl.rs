@@ -142,8 +142,8 @@ impl Registry {
 }
 
 impl Server {
-    /// Rechecks permissions just before a command runs. Fails if the ACLs changed after the command was queued by
-    /// MULTI, or if the command is a SORT that would read keys the user cannot access.
+    /// Rechecks permissions just before a command runs. Fails if the user lost permission after MULTI queued the
+    /// command, or if the command is a SORT that would read keys the user cannot access.
     pub fn recheck_permissions(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let client = &self.clients[slot];
         if !client.flags.contains(Flags::RESTRICTED) {
@@ -280,7 +280,8 @@ impl Server {
         }
     }
 
-    /// Closes a client. The client that is running the current command receives its reply first.
+    /// Closes a client because of an ACL change. The client that is running the current command receives its reply
+    /// first.
     fn close_for_acl_change(&mut self, slot: usize, current_slot: usize) {
         if slot == current_slot {
             self.clients[slot].flags.insert(Flags::CLOSE_AFTER_REPLY);

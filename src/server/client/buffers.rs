@@ -17,7 +17,8 @@ const POOLED_REPLIES: usize = 128;
 /// Buffers that are reused across connections.
 pub struct Buffers {
     pub(super) read: Vec<u8>,
-    /// Boxed so that taking and returning it moves only a pointer. `None` while in use.
+    /// Scratch space for a batch of requests; `None` while in use. Boxed so that taking and returning it moves only a
+    /// pointer.
     pub(in crate::server) scratch: Option<Box<BatchScratch>>,
     pub(super) replies: Vec<Vec<u8>>,
     /// Set by `DEBUG REPLYBUFFER RESIZING 0`: clients keep their reply buffers instead of returning them to the pool.

@@ -20,7 +20,7 @@ use crate::net::Stream;
 #[derive(Default)]
 pub struct Clients {
     slots: Slab<Box<Client>>,
-    /// Maps ids to slots. Fake clients are not included.
+    /// Maps client ids to indexes in the client table. Fake clients are not included.
     slot_of: BTreeMap<ClientId, u32>,
     last_id: u64,
     to_write: Vec<u32>,
@@ -59,7 +59,7 @@ impl Clients {
         self[slot].reference(slot)
     }
 
-    /// Returns the slot that the next insert will use.
+    /// Returns the index in the client table that the next inserted client will get.
     pub fn vacant_slot(&self) -> usize {
         self.slots.vacant_key()
     }
@@ -70,7 +70,7 @@ impl Clients {
         self.slots.remove(slot)
     }
 
-    /// Returns the number of slots, including vacant ones.
+    /// Returns the number of entries in the client table, including vacant ones.
     pub fn slot_count(&self) -> usize {
         self.slots.capacity()
     }
@@ -184,12 +184,13 @@ impl Clients {
         }
     }
 
-    /// Like `Clients::schedule_write`, for a client that has `WRITE_PENDING` set but is not in the queue.
+    /// Adds a client to the queue of pending writes again. Unlike `Clients::schedule_write`, this works when
+    /// `WRITE_PENDING` is already set.
     pub fn requeue_write(&mut self, slot: usize) {
         self.to_write.push(slot as u32);
     }
 
-    /// Returns the length of the write queue.
+    /// Returns the length of the queue of clients with pending writes.
     pub fn writers(&self) -> usize {
         self.to_write.len()
     }
@@ -198,11 +199,11 @@ impl Clients {
         std::mem::take(&mut self.to_write)
     }
 
-    /// Takes the write queue without duplicates and with replicas first.
+    /// Takes the queue of clients with pending writes, without duplicates and with replicas first.
     ///
-    /// A client is queued twice if its output was written before the queue was drained and it then got more output.
-    /// With both entries it would get an extra write in every event loop iteration. Replicas come first so that a
-    /// master that dies while draining the queue has already tried to send them every write it acknowledged.
+    /// A client is queued twice if its output was written early and it then got more output. The duplicate would give
+    /// it an extra write in every event loop iteration. Replicas come first in case the master dies while draining the
+    /// queue: it has then already tried to send them every write that it acknowledged.
     pub fn take_writers_in_order(&mut self) -> Vec<u32> {
         let (mut writers, mut has_replica) = (self.take_writers(), false);
         writers.retain(|slot| {
@@ -235,12 +236,12 @@ impl Clients {
         &self.to_close
     }
 
-    /// Requeues a client that cannot be freed yet.
+    /// Puts a client that cannot be freed yet back into the queue of clients to close.
     pub fn close_later(&mut self, slot: u32) {
         self.to_close.push(slot);
     }
 
-    /// Pops the next client from the read queue.
+    /// Pops the next client from the queue of clients whose sockets may have more data.
     pub fn next_reader(&mut self) -> Option<usize> {
         let slot = self.to_read.pop_front()? as usize;
         if let Some(client) = self.get_mut(slot) {

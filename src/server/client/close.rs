@@ -23,8 +23,8 @@ impl Clients {
         }
     }
 
-    /// Closes the sockets of closing clients without freeing the clients, which is not allowed during an execution
-    /// unit. This releases file descriptors that a new connection may need in order to kill a slow script.
+    /// Closes the sockets of closing clients but does not free the clients, because that is not allowed while a command
+    /// or script runs. This releases file descriptors that a new connection may need in order to kill a slow script.
     pub(in crate::server) fn disconnect_closing(&mut self, net: &mut Reactor) {
         for at in 0..self.closing().len() {
             let slot = self.closing()[at] as usize;
@@ -66,7 +66,7 @@ impl Server {
         }
     }
 
-    /// Unlinks a client from all subsystems, closes its socket and frees its slot.
+    /// Unlinks a client from all subsystems, closes its socket and removes it from the client table.
     fn free_client(&mut self, slot: usize) {
         self.unlink_client(slot);
         self.clients.disconnect(&mut self.net, slot);

@@ -15,16 +15,16 @@ use crate::server::client::clients::Clients;
 
 /// Length of the window for INFO's `client_recent_max_*` fields, in seconds.
 const RECENT_SECONDS: usize = 8;
-/// Minimum number of clients visited per call.
+/// Minimum number of clients that one call of `clients_cron` visits.
 const MIN_CLIENTS_PER_CALL: usize = 5;
 /// Idle time in milliseconds after which a client's spare input capacity is freed.
 const IDLE_MS: u64 = 2000;
 /// How long a `CLOSE_AFTER_REPLY` client may go without reading its replies before it is closed anyway, in
 /// milliseconds.
 const LINGER_MS: u64 = 30_000;
-/// Spare capacity up to this size is not worth freeing.
+/// Spare input buffer capacity up to this size is not worth freeing.
 const SPARE_CAPACITY_MIN: usize = 4096;
-/// Input capacity that an active client keeps.
+/// Input buffer capacity that a client keeps as long as it is not idle.
 const ACTIVE_CAPACITY: usize = 16 * 1024;
 
 #[derive(Default)]
@@ -86,7 +86,7 @@ impl Server {
 }
 
 impl Client {
-    /// Frees input capacity that was not needed recently.
+    /// Frees input buffer capacity that was not needed recently.
     fn shrink_input(&mut self, now_ms: u64) {
         let (len, capacity) = (self.input.len(), self.input.capacity());
         let peak = (self.input_peak as usize).max(len);

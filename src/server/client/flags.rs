@@ -14,13 +14,13 @@ bitflags::bitflags! {
         /// Receives every command that other clients run (MONITOR).
         const MONITOR = 1 << 4;
 
-        /// The client is blocked for any reason, and its input is not processed.
+        /// The client is blocked, whether on keys, replicas, the disk or a pause. Its input is not processed.
         const BLOCKED = 1 << 5;
         /// The client's command is postponed until a pause ends. `BLOCKED` is also set.
         const POSTPONED = 1 << 6;
         /// To be freed by `before_sleep` in this event loop iteration.
         const CLOSE_ASAP = 1 << 7;
-        /// To be freed when its replies have been written.
+        /// The client is freed once its replies have been written.
         const CLOSE_AFTER_REPLY = 1 << 8;
 
         /// The client is in the queue of pending writes.
@@ -36,7 +36,7 @@ bitflags::bitflags! {
         const WATCHING = 1 << 13;
         /// A watched key was modified.
         const DIRTY_CAS = 1 << 14;
-        /// A command could not be queued.
+        /// A command could not be queued inside MULTI, so EXEC will fail.
         const DIRTY_EXEC = 1 << 15;
 
         /// CLIENT REPLY OFF.

@@ -21,26 +21,28 @@ use crate::server::exec::dispatch;
 use crate::server::exec::prefetch::{Prefetched, Prefetcher};
 use crate::server::runtime::event_loop::Ready;
 
-/// Size of the first read for a client that has kept its own input buffer from an earlier big command. The read is
-/// small because its bytes must be copied from the shared buffer into the client's.
+/// Size of the first read for a client that still has its own input buffer from an earlier command with a big argument.
+/// The read is small because its bytes must be copied from the shared read buffer into the client's buffer.
 const BIG_HEAD_READ: usize = 2 * 1024;
 /// Minimum length of a bulk string that is read directly into the client's own buffer. The read stops at its last byte,
 /// so that the buffer does not have to grow for the following commands.
 const BIG_BULK: usize = 32 * 1024;
-/// Maximum bytes of a big argument read per event; this delays other clients by about 0.5 ms. With `maxmemory-clients`,
-/// the larger `BIG_READ_WITH_LIMIT` applies, so that all data that has arrived counts toward the client's memory before
-/// the next command runs.
+/// Maximum bytes of a big argument read per socket event; this delays other clients by about 0.5 ms. With
+/// `maxmemory-clients`, the larger `BIG_READ_WITH_LIMIT` applies instead. All data that has arrived then counts toward
+/// the client's memory before the next command runs.
 const BIG_READ: usize = 1 << 20;
 const BIG_READ_WITH_LIMIT: usize = 4 << 20;
-/// Consecutive commands with big arguments are read up to this many bytes and answered together. One event loop
-/// iteration and one write per command would be a large part of their cost.
+/// Consecutive commands with big arguments are read, up to this many bytes in total, and answered with one write.
+/// Otherwise each would need its own event loop iteration and write, a large part of its cost.
 const BIG_BATCH_INPUT_MAX: u64 = 384 * 1024;
-/// Maximum bytes of replies held back during such a batch, so that batching does not push a client over its output
-/// limit.
+/// Maximum bytes of replies held back while consecutive commands with big arguments are batched, so that batching does
+/// not push a client over its output limit.
 const BIG_BATCH_OUTPUT_MAX: usize = 1024;
-/// Once the input buffer reaches this size, the argument's declared length is trusted and allocated in full.
+/// Once the input buffer reaches this size, the declared length of the bulk string being read is trusted, and space for
+/// all of it is allocated.
 const PREALLOC_THRESHOLD: usize = 1 << 20;
-/// A client's input buffer up to this size is kept for the next big command, until `clients_cron` shrinks it.
+/// A client's input buffer up to this size is kept for its next command with a big argument, until `clients_cron`
+/// shrinks it.
 const KEPT_INPUT_MAX: usize = 1 << 20;
 pub(super) const KEPT_INPUT_MIN: usize = 32 * 1024;
 
@@ -52,10 +54,10 @@ impl Client {
         let needed = len + more;
         if needed > capacity {
             let doubled = needed.max(2 * capacity);
-            // Each reallocation may copy the buffer and stall other clients, so the buffer grows to a big argument's
-            // full size in one step. That happens right from the start if the client recently sent an argument of
-            // similar size. If the argument is only a small part of its command, the buffer doubles instead, because
-            // resizing it for each argument would copy all the earlier ones.
+            // Each reallocation may copy the buffer and stall other clients, so grow to a big argument's full size in
+            // one step. Do so at once if the client recently sent an argument of similar size. If the argument is only
+            // a small part of its command, double the buffer instead: resizing for each argument would copy all the
+            // earlier ones.
             let partial = self.partial.as_ref().filter(|partial| partial.bulk_len() >= partial.required_len() / 2);
             let wanted = partial.map_or(0, |partial| partial.capacity_hint());
             let is_near = capacity >= PREALLOC_THRESHOLD || wanted / 2 <= doubled.max(self.input_peak as usize);
@@ -74,14 +76,14 @@ impl Client {
     fn next_read_limit(&self) -> usize {
         let (len, capacity) = (self.input.len(), self.input.capacity());
         match len {
-            // A large but empty buffer suggests that another big command follows: a big argument is read exactly to its
-            // end and leaves no leftover input, unlike a long pipeline of small commands.
+            // A large but empty buffer suggests that another big argument follows. Such an argument is read exactly to
+            // its end and leaves the buffer empty, whereas a long pipeline of small commands leaves a partial command.
             0 if capacity >= KEPT_INPUT_MIN => BIG_HEAD_READ,
-            // Read only a little after a big argument, because it is followed by options, or by a key and the next big
-            // argument.
+            // Read only a little after a big argument: what follows is usually just options, or a key and the next big
+            // argument, which should go directly into the client's buffer.
             1.. if self.partial.as_ref().is_some_and(|partial| partial.ends_with_big_arg()) => BIG_HEAD_READ,
-            // The master link keeps big arguments in its input buffer, which has spare room for options after one but
-            // not for more commands. Read only what fits, so that the buffer need not grow.
+            // On the link to the master, big arguments stay in the input buffer. Its spare room fits a command's
+            // trailing options but no further commands. Read only what fits, so that the buffer need not grow.
             BIG_BULK.. if (1..=TRAILING_CAPACITY).contains(&(capacity - len)) => capacity - len,
             _ => usize::MAX,
         }
@@ -98,11 +100,12 @@ impl Client {
         if is_short { self.input.len() } else { 0 }
     }
 
-    /// Keeps the buffer of a finished command's big argument, because the next one is likely to be as long.
+    /// Reuses the buffer of a finished command's big argument as the input buffer, because the client's next big
+    /// argument is likely to be as long.
     #[cold]
     fn reuse_buffer(&mut self, big_args: BigArgs) {
-        // `self.input` is empty because the caller has taken the input buffer out. It copies any unprocessed input into
-        // the new buffer afterwards.
+        // `self.input` is empty because the caller has taken the input buffer out. The caller copies any unprocessed
+        // input into the new buffer afterwards.
         debug_assert!(self.input.is_empty());
         self.input = big_args.into_first().filter(|spare| spare.capacity() <= KEPT_INPUT_MAX).unwrap_or_default();
         self.input.clear();
@@ -124,8 +127,8 @@ impl Clients {
         is_large && client.bytes_needed() > 0 && !client.flags.intersects(Flags::STOPPED)
     }
 
-    /// Moves a big argument to the start of the input buffer so that it has the buffer to itself. The master link is
-    /// exempt because its stream is forwarded verbatim.
+    /// Moves a big argument to the start of the input buffer, so that the buffer holds only that argument. The link to
+    /// the master is exempt, because the replication stream is forwarded verbatim.
     fn isolate_big_arg(&mut self, slot: usize) {
         let client = &mut self[slot];
         if let Some(partial) = &mut client.partial
@@ -149,7 +152,7 @@ impl Server {
         if ready.drain {
             self.clients[slot].stream.drain();
         }
-        // Pending TLS handshake output is flushed by the read path.
+        // Treat a writable socket as readable during a TLS handshake, because the read path flushes handshake output.
         let resume_handshake = ready.writable && self.clients[slot].stream.is_handshaking();
         if ready.readable || ready.drain || resume_handshake {
             self.read_client(slot);
@@ -176,8 +179,8 @@ impl Server {
         if client.flags.intersects(Flags::CLOSE_ASAP | Flags::CLOSE_AFTER_REPLY) {
             return false;
         }
-        // Defer the read while an earlier request of this client is running, or if this is the master link and too much
-        // of its input is waiting for an execution unit to end.
+        // Defer the read while an earlier request of this client is running. Also defer it if this is the master link,
+        // its query buffer is over the limit, and a running command or script keeps that input from being applied.
         let is_full =
             client.flags.contains(Flags::MASTER) && client.input.len() as u64 > self.config.client_query_buffer_limit;
         if client.executing || is_full && self.between_units().is_none() {
@@ -210,8 +213,8 @@ impl Server {
                 }
                 self.consume(slot, &mut buffer[..leftover + n]);
                 if n == BIG_HEAD_READ && self.clients[slot].input.is_empty() {
-                    // The read ended exactly at a boundary between small commands, so free the buffer kept for big
-                    // ones.
+                    // The read ended exactly between two small commands, so free the input buffer kept for big
+                    // arguments.
                     self.clients[slot].input = Vec::new();
                 }
                 // Even after a short read, the rest of a big argument may be available immediately, because the read
@@ -223,7 +226,7 @@ impl Server {
                     self.clients.schedule_read(slot);
                 }
             }
-            // The TLS handshake was deferred to a later iteration.
+            // The TLS handshake was deferred to a later event loop iteration, so queue the client for another read.
             Ok(IoStatus::WouldBlock) if client.stream.may_have_more() => self.clients.schedule_read(slot),
             Ok(IoStatus::WouldBlock) => {}
             Ok(IoStatus::Closed) => self.handle_eof(slot),
@@ -234,7 +237,8 @@ impl Server {
     }
 
     /// Runs the master's buffered commands before its disconnect is handled, because no other node may have them.
-    /// Returns true if an execution unit is running; the commands and the disconnect are then deferred to a later read.
+    /// Returns true if another command or script is still running; the buffered commands and the disconnect are then
+    /// deferred to a later read.
     fn drain_master_input(&mut self, slot: usize) -> bool {
         let client = &self.clients[slot];
         if !client.flags.contains(Flags::MASTER) || client.input.is_empty() || client.flags.intersects(Flags::STOPPED) {
@@ -335,8 +339,8 @@ impl Server {
             client.last_seen_ms = self.clock.mono_us() / 1000;
         }
         let is_open = matches!(ended, Ok(IoStatus::Bytes(_) | IoStatus::WouldBlock));
-        // Decide whether to raise the socket's low-water mark until more of the argument has arrived. The master link
-        // is exempt, because other code paths also read it while its commands cannot run.
+        // Decide whether to raise `SO_RCVLOWAT`, so that the socket becomes readable only when more of the argument has
+        // arrived. The master link is exempt, because other code also reads it while its commands cannot run.
         let may_gather = has_sent && is_open && !has_memory_limit && !client.flags.contains(Flags::MASTER);
         client.stream.expect_bytes(if may_gather { missing } else { 0 });
         if missing == 0 {
@@ -367,7 +371,7 @@ impl Server {
         }
         let consumed = self.process(slot, &mut input);
         let client = &mut self.clients[slot];
-        // `reuse_buffer` gave the client a buffer for its next big argument.
+        // If `reuse_buffer` gave the client a new input buffer meanwhile, copy the unprocessed input into it.
         if client.input.capacity() > 0 {
             return client.keep_input(&input[consumed..]);
         }
@@ -378,7 +382,7 @@ impl Server {
         }
     }
 
-    /// Dispatches a postponed command, then any input that the client sent after it.
+    /// Dispatches a command that was postponed by a client pause, then any input that the client sent after it.
     pub(in crate::server) fn run_parked(&mut self, slot: usize, argv: &Argv) {
         let mut scratch = self.exec.buffers.scratch.take().unwrap_or_default();
         let mut reply = self.take_reply(slot);
@@ -393,12 +397,12 @@ impl Server {
         }
     }
 
-    /// Parses and dispatches commands until the input runs out or the client stops. Returns the number of bytes
-    /// consumed.
+    /// Parses and dispatches commands until the input runs out, or the client blocks or closes. Returns the number of
+    /// bytes consumed.
     fn process(&mut self, slot: usize, buf: &mut [u8]) -> usize {
         if self.clients[slot].flags.contains(Flags::MASTER) {
-            // The master link is always read, because a master drops a replica that stops reading. Its commands run
-            // only between execution units.
+            // The master link is read even while a command or script runs, because a master drops a replica that stops
+            // reading. The master's commands wait until that command or script has ended.
             if self.between_units().is_none() {
                 let client_ref = self.clients[slot].reference(slot);
                 self.blocking.resume(client_ref);
@@ -418,8 +422,8 @@ impl Server {
             prefetcher.prepare(&self.registry, &self.ks.db(self.clients[slot].db).entries, buf, batch);
             at = progress.consumed;
             if let Some(end) = self.run_batch(slot, buf, batch, prefetcher, &mut reply, fx) {
-                // The client stopped in the middle of the batch. The commands that were parsed but not run are parsed
-                // again when it resumes.
+                // The client blocked or closed in the middle of the batch. The commands that were parsed but not run
+                // are parsed again when it resumes.
                 partial = None;
                 at = end;
                 break;
@@ -437,8 +441,8 @@ impl Server {
         if fx.bulk_refs.bytes() > 0 {
             self.resolve_refs(slot, &mut reply, &mut fx.bulk_refs);
         }
-        // Disable zero-copy replies: a command run outside this loop, such as a postponed one, has no caller that would
-        // resolve them.
+        // Disable zero-copy replies. For a command run outside this loop, such as a postponed one, nothing would write
+        // or copy the strings that its reply refers to.
         fx.bulk_refs.enabled = false;
         self.stats.flush_counts(fx);
         self.exec.buffers.scratch = Some(scratch);
@@ -447,8 +451,8 @@ impl Server {
         at
     }
 
-    /// Runs a batch of commands. Returns `Some(end)` if the client stopped early, where `end` is the offset of the
-    /// first unprocessed byte.
+    /// Runs a batch of commands. Returns `Some(end)` if the client blocked or closed before the batch ended, where
+    /// `end` is the offset of the first unprocessed byte.
     fn run_batch(
         &mut self,
         slot: usize,
@@ -460,7 +464,7 @@ impl Server {
     ) -> Option<usize> {
         let (mut requests, mut stopped_at) = (0, None);
         fx.bulk_refs.enabled = self.clients[slot].supports_zero_copy();
-        // Do not charge the prefetch time to the first command.
+        // Restart the command timer, so that the first command's duration excludes the key prefetch.
         self.exec.start_timing();
         for i in 0..batch.len() {
             let args = Args::in_batch(buf, batch, i);
@@ -472,7 +476,7 @@ impl Server {
             if !batch.big_args.is_empty() {
                 self.clients[slot].reuse_buffer(std::mem::take(&mut batch.big_args));
             }
-            // Messages that the command pushed to its own client follow its reply.
+            // Push messages that the command sent to its own client go after its reply.
             self.clients.append_pending_pushes(slot, reply);
             let client = &self.clients[slot];
             if client.flags.intersects(Flags::STOPPED) || reply.is_full() {

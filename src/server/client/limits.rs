@@ -16,9 +16,10 @@ use crate::server::Server;
 use crate::server::client::acl::AclState;
 use crate::server::client::clients::Clients;
 
-/// Bytes of pending output that are exempt from the limits.
+/// Bytes of pending output that do not count toward `client-output-buffer-limit`.
 pub const FIXED_OUTPUT: usize = 16 * 1024;
-/// Further output is counted in blocks, as Redis allocates it. These are a block's payload size and its allocated size.
+/// Output beyond `FIXED_OUTPUT` counts toward the output buffer limits in whole blocks, as Redis allocates it. These
+/// two constants are a block's payload size and its allocated size.
 const BLOCK: usize = 20_464;
 const BLOCK_MEMORY: usize = 20_504;
 
@@ -34,20 +35,21 @@ impl Client {
         }
     }
 
-    /// Returns the number of blocks of pending output that count toward the limits.
+    /// Returns the number of Redis-sized reply blocks that the pending output counts as for the output buffer limits.
     pub fn output_blocks(&self) -> usize {
         self.output_len().saturating_sub(FIXED_OUTPUT).div_ceil(BLOCK)
     }
 
-    /// Returns the size of the pending output in bytes, as counted for the limits.
+    /// Returns the size of the pending output in bytes, as counted for `client-output-buffer-limit`.
     pub fn output_memory(&self) -> usize {
         self.output_blocks() * BLOCK_MEMORY
     }
 }
 
 impl Clients {
-    /// Returns the amount of unsent output at which a pipeline stops and a command abandons its reply. The truncated
-    /// output is never sent, because `Server::close_for_output_limit` closes the client.
+    /// Returns the amount of unsent output at which the client exceeds its hard output limit or `maxmemory-clients`. At
+    /// that point its pipeline stops and the running command abandons its reply. The truncated output is never sent,
+    /// because `Server::close_for_output_limit` closes the client.
     pub(in crate::server) fn reply_limit(&self, config: &Config, slot: usize) -> usize {
         let client = &self[slot];
         let hard = config.client_output_buffer_limit[client.class().index()].hard;

@@ -28,7 +28,7 @@ pub struct Memory {
     pub argv: usize,
     /// Arguments of the commands that MULTI queued.
     pub queued: usize,
-    /// Capacity of the reply buffer, and the part used since it was last empty.
+    /// Capacity of the reply buffer. `reply_used` is the part that has been used since the buffer was last empty.
     pub reply: usize,
     pub reply_used: usize,
     pub unsent: usize,
@@ -71,8 +71,8 @@ impl Memory {
 const LIMIT_MIN: usize = 128 * 1024;
 
 impl Clients {
-    /// Logs that no evictable client is left. Limited to once per second, because the condition can persist across
-    /// iterations.
+    /// Logs that `maxmemory-clients` is exceeded but no client can be evicted. Logs at most once per second, because
+    /// the condition can persist.
     fn warn_none_evictable(&mut self, clock: &Clock) {
         let now_ms = clock.mono_us() / 1000;
         if now_ms >= self.cron.next_warning_ms {
@@ -110,7 +110,7 @@ impl Server {
         }
     }
 
-    /// Applies `maxmemory-clients` and recomputes the usage of every client.
+    /// Applies `maxmemory-clients` and recomputes the memory usage of every client.
     pub fn set_client_memory_limit(&mut self) {
         let limit = match self.config.maxmemory_clients {
             0 => 0,
@@ -141,8 +141,8 @@ impl Server {
             log::info!("Evicting client: {}", self.describe(slot));
             self.stats.evicted_clients += 1;
             self.kill_client(slot);
-            // The client is freed at the end of the iteration. Release its buffers now, or the next command would evict
-            // keys to make room for them.
+            // The client is freed only at the end of the event loop iteration. Release its buffers now, or the next
+            // command would evict keys because of the memory that they still use.
             let client = &mut self.clients[slot];
             (client.input, client.partial) = (Vec::new(), None);
             client.reply.swap_buffer(Vec::new());

@@ -90,8 +90,8 @@ pub struct Client {
     pub input: Vec<u8>,
     pub partial: Option<Box<Partial>>,
     pub reply: ReplyBuf,
-    /// True while one of this client's requests is running and its reply buffer is checked out. The client must not be
-    /// read from, written to or freed during that time.
+    /// True while one of this client's requests is running and its reply buffer has been moved out by `take_reply`. The
+    /// client must not be read from, written to or freed during that time.
     pub executing: bool,
     pub transaction: Option<Box<Transaction>>,
     pub subscriptions: Option<Box<Subscriptions>>,
@@ -102,7 +102,7 @@ pub struct Client {
     pub link: Option<Box<Link>>,
     /// The command that is postponed until a client pause ends.
     pub postponed: Option<Box<Argv>>,
-    /// This client's memory usage in bytes at the last accounting.
+    /// This client's memory usage in bytes, as last added to the total for `maxmemory-clients`.
     pub accounted_memory: usize,
     /// Peak length of `input` since the last `clients_cron` visit.
     pub input_peak: u32,
@@ -234,7 +234,8 @@ const WRITE_MAX: usize = 1 << 20;
 const WRITE_BLOCKS_MAX: usize = 64;
 
 impl Clients {
-    /// Appends to the checked-out `reply` any messages that were pushed to the client since `take_reply`.
+    /// Appends to `reply`, the buffer obtained from `take_reply`, any messages that were pushed to the client since
+    /// that call.
     #[inline]
     pub fn append_pending_pushes(&mut self, slot: usize, reply: &mut ReplyBuf) {
         let pushed = &mut self[slot].reply;
@@ -246,7 +247,7 @@ impl Clients {
 }
 
 impl Server {
-    /// Checks out a client's reply buffer so that commands can write to it, leaving an empty placeholder.
+    /// Moves a client's reply buffer out so that commands can write to it, leaving an empty placeholder.
     /// `Server::restore_reply` puts it back.
     pub fn take_reply(&mut self, slot: usize) -> ReplyBuf {
         let limit = self.clients.reply_limit(&self.config, slot);
@@ -271,7 +272,7 @@ impl Server {
         client.reply = reply;
         client.executing = false;
         if full {
-            // A command may have stopped partway through its reply.
+            // A command may have stopped partway through its reply at the output limit, so close the client.
             self.close_for_output_limit(slot);
         }
         self.after_output(slot);
@@ -282,8 +283,7 @@ impl Server {
     pub fn after_output(&mut self, slot: usize) {
         let client = &self.clients[slot];
         if client.output_len() == 0 {
-            // Close the client now if it was to be closed after its reply. With CLIENT REPLY OFF, that reply never
-            // comes.
+            // There is no reply to wait for, as with CLIENT REPLY OFF, so a `CLOSE_AFTER_REPLY` client is closed now.
             if client.flags.contains(Flags::CLOSE_AFTER_REPLY) {
                 self.clients.close_asap(slot);
             }
@@ -304,7 +304,8 @@ impl Server {
         }
     }
 
-    /// Writes a client's pending output only up to offset `end`. Later replies are held back and keep their offsets.
+    /// Writes a client's pending output only up to offset `end` of its reply buffer. Later replies are held back and
+    /// stay at the same offsets in the buffer.
     pub fn write_client_upto(&mut self, slot: usize, end: usize) {
         self.write_some(slot, end, usize::MAX);
     }
@@ -313,8 +314,8 @@ impl Server {
         let client = &mut self.clients[slot];
         client.flags.remove(Flags::WRITE_PENDING);
         if client.executing {
-            // The client's reply buffer is checked out, and output added since must be sent after the replies in that
-            // buffer. `restore_reply` schedules the write again.
+            // A running command has taken the client's reply buffer, and output added since must be sent after the
+            // replies in that buffer. `restore_reply` schedules the write again.
             return;
         }
         self.stats.writes_processed += 1;

@@ -24,7 +24,7 @@ use crate::server::exec::registry::CommandId;
 use crate::sys::bio::Job;
 use crate::tracking::{Broadcast, TrackerId};
 
-/// The tracking state of a client that has or had tracking enabled, in addition to its flags.
+/// The CLIENT TRACKING state that does not fit in the client's flags. It remains after tracking is turned off.
 #[derive(Debug, Default)]
 pub struct ClientTracking {
     /// The client that receives the invalidation messages instead of this one.
@@ -35,9 +35,9 @@ pub struct ClientTracking {
 }
 
 impl ClientTracking {
-    /// Returns one of the client's prefixes that starts with `prefix` or that `prefix` starts with. Only the sorted
-    /// neighbors need checking, because a client's prefixes do not overlap, except for the empty one that plain BCAST
-    /// uses.
+    /// Returns one of the client's BCAST prefixes that overlaps `prefix`, meaning that one starts with the other. Only
+    /// the neighbors of `prefix` in sort order need checking, because a client's prefixes do not overlap each other,
+    /// except for the empty one that plain BCAST uses.
     pub fn overlapping(&self, prefix: &[u8]) -> Option<&[u8]> {
         if self.prefixes.contains(b"".as_slice()) {
             return Some(b"");
@@ -59,20 +59,21 @@ impl ClientTracking {
     }
 }
 
-/// The tracking option flags.
+/// The client flags that hold the options of CLIENT TRACKING.
 const OPTIONS: Flags = Flags::TRACKING_BROKEN
     .union(Flags::TRACKING_BCAST)
     .union(Flags::TRACKING_OPTIN)
     .union(Flags::TRACKING_OPTOUT)
     .union(Flags::TRACKING_NOLOOP);
-/// Estimated bytes per prefix. A constant keeps the accounting O(1).
+/// Estimated memory per BCAST prefix in bytes. A constant keeps client memory accounting O(1).
 const PREFIX_BYTES: usize = 64;
 /// Estimated bytes per tracked key.
 const KEY_BYTES: usize = 96;
-/// Keys evicted per pass while the tracking table is too large. The budget grows by this many after each pass that
-/// leaves the table too large.
+/// Keys that one call of `trim_tracking` evicts while the tracking table exceeds `tracking-table-max-keys`. The budget
+/// grows by this many after each call that leaves the table too large.
 const TRIM_STEPS: u32 = 100;
-/// Tracked keys from which disconnected clients are removed per event loop iteration.
+/// Number of tracked keys that are scanned per event loop iteration to remove disconnected clients from the tracking
+/// table.
 const CLEANUP_STEPS: usize = 500;
 
 impl Server {
@@ -136,8 +137,8 @@ impl Server {
         more
     }
 
-    /// Records the keys of a read-only command for a tracking client. For scripts, the commands that they call are
-    /// recorded instead.
+    /// Records the keys of a read-only command for a tracking client. A script is skipped here, because the keys are
+    /// recorded for each command that it calls.
     pub fn remember_keys(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) {
         let spec = self.registry.entry(command_id).spec;
         let script = matches!(spec.name, "eval_ro" | "evalsha_ro" | "fcall_ro");
@@ -217,7 +218,8 @@ impl Server {
         }
     }
 
-    /// Invalidates the keys modified so far in an execution unit, before its next command reads any.
+    /// Sends invalidations for the keys that a transaction or script has modified so far, before its next command reads
+    /// any keys.
     pub fn flush_invalidations(&mut self, fx: &mut Effects, by: ClientRef) {
         if self.tracking.is_active() {
             self.invalidate(&fx.touched[fx.invalidated..], Some(by));
@@ -231,7 +233,7 @@ impl Server {
             let all = self.clients.iter().filter(|(_, c)| c.flags.contains(Flags::TRACKING));
             let all: Vec<(ClientRef, Proto)> = all.map(|(slot, c)| (c.reference(slot), c.proto())).collect();
             for (client_ref, proto) in all {
-                // The null is encoded in the tracking client's protocol, even if the message is redirected.
+                // Encode the null that means "all keys" in the tracking client's protocol, even if it is redirected.
                 let mut payload = ReplyBuf::new(proto);
                 payload.null();
                 self.send_invalidation(client_ref, payload.bytes());
@@ -289,7 +291,7 @@ impl Server {
                 out.bulk(b"message");
                 out.bulk(b"__redis__:invalidate");
             }
-            // RESP2 cannot carry the message without a subscription.
+            // A RESP2 connection can receive invalidation messages only while it is subscribed.
             Proto::Resp2 => return,
         }
         out.raw(payload);
@@ -317,8 +319,8 @@ impl Server {
         }
     }
 
-    /// Evicts keys from the tracking table, invalidating them as if they had changed, until it fits or the step budget
-    /// is spent.
+    /// Evicts keys from the tracking table, invalidating them as if they had changed. Stops when the table is within
+    /// `tracking-table-max-keys` or this call has evicted its maximum number of keys.
     pub fn trim_tracking(&mut self) {
         for _ in 0..TRIM_STEPS * (self.tracking.too_large + 1) {
             let Some(key) = self.tracking.keys.eviction_candidate() else { break };

@@ -20,8 +20,8 @@ use crate::server::exec::Exec;
 use crate::server::exec::prefetch::Prefetched;
 use crate::sys::clock::Clock;
 
-/// Minimum total size of the referenced strings for a write in the middle of a batch. Below this size the strings are
-/// copied into the reply buffer, which is cheaper than an extra write.
+/// Minimum total size of pending zero-copy strings for which the socket is written in the middle of a pipeline. Below
+/// this size the strings are copied into the reply buffer, which is cheaper than an extra write.
 const EARLY_WRITE_MIN: usize = 256 * 1024;
 
 impl Client {
@@ -33,8 +33,8 @@ impl Client {
 }
 
 impl Exec {
-    /// Restarts command timing and refreshes the cached clock, so that the next command is not charged for the write
-    /// and sees the current time.
+    /// Restarts the command timer and refreshes the cached clock after zero-copy replies were written. The next
+    /// command's duration then excludes that write, and the command sees the current time.
     fn refresh_time_after_refs(&mut self, clock: &mut Clock) {
         self.start_timing();
         self.refresh_clock_if_stale(clock);
@@ -42,8 +42,9 @@ impl Exec {
 }
 
 impl Server {
-    /// Writes or copies the referenced strings before the next request runs, unless that request is read-only and
-    /// cannot expire their keys.
+    /// Writes or copies the values that pending zero-copy replies refer to, before the next request can change them.
+    /// This can wait if that request is read-only, none of their keys has expired, and they total less than
+    /// `WRITE_MAX`.
     #[cold]
     pub(super) fn resolve_refs_if_needed(
         &mut self,
@@ -63,7 +64,8 @@ impl Server {
         }
     }
 
-    /// Resolves the references in the middle of a batch, by writing or copying them.
+    /// Finishes the pending zero-copy replies in the middle of a pipeline, by writing the referenced values to the
+    /// socket or copying them into the reply buffer.
     #[cold]
     pub(in crate::server) fn resolve_refs_early(&mut self, slot: usize, reply: &mut ReplyBuf, refs: &mut BulkRefs) {
         if refs.bytes() < EARLY_WRITE_MIN {
@@ -71,20 +73,20 @@ impl Server {
         }
         self.write_refs(slot, reply, refs);
         if !reply.is_empty() {
-            // The socket did not accept everything, so further strings would have to be copied anyway. Stop creating
-            // references.
+            // The socket did not accept everything, so further strings would have to be copied anyway. Stop using
+            // zero-copy replies.
             refs.enabled = false;
         }
     }
 
-    /// Resolves the references by copying the strings into the reply buffer.
+    /// Turns the pending zero-copy replies into ordinary ones, by copying the referenced values into the reply buffer.
     #[cold]
     pub(in crate::server) fn copy_refs(&mut self, db: DbId, reply: &mut ReplyBuf, refs: &mut BulkRefs) {
         copy_unsent(reply, &lookup_refs(&self.ks.db(db).entries, &refs.take()), 0);
         self.exec.refresh_time_after_refs(&mut self.clock);
     }
 
-    /// Resolves the references after the last request that was read.
+    /// Writes or copies the values of the pending zero-copy replies, after the last request that was read has run.
     #[cold]
     pub(super) fn resolve_refs(&mut self, slot: usize, reply: &mut ReplyBuf, refs: &mut BulkRefs) {
         self.write_refs(slot, reply, refs);
@@ -93,8 +95,8 @@ impl Server {
         }
     }
 
-    /// Writes the replies so far if they may be sent now. Anything not written is left in, or copied into, the reply
-    /// buffer.
+    /// Writes the pending replies, including their zero-copy strings, if they may be sent now. Anything not written is
+    /// left in, or copied into, the reply buffer.
     fn write_refs(&mut self, slot: usize, reply: &mut ReplyBuf, refs: &mut BulkRefs) {
         let can_send = self.can_reply_immediately();
         let client = &mut self.clients[slot];
@@ -102,7 +104,7 @@ impl Server {
         let mut written = 0;
         if can_send {
             self.stats.writes_processed += 1;
-            // Errors are ignored here because the regular write path hits them again.
+            // Ignore write errors here, because the regular write path will get the same error and handle it.
             if let Ok(IoStatus::Bytes(count)) = client.stream.write_vectored(&io_slices(reply, &strings)) {
                 written = count;
             }
@@ -117,7 +119,7 @@ impl Server {
     }
 
     /// Returns true if replies may be sent before the end of the event loop iteration, that is, if they need not wait
-    /// for the AOF, replicas or a lease.
+    /// for the AOF, for replicas or for the master's write lease.
     fn can_reply_immediately(&self) -> bool {
         self.persistence.aof.is_idle()
             && !self.replication.has_pending_replica_writes(&self.clients)
@@ -126,7 +128,7 @@ impl Server {
     }
 }
 
-/// A referenced string and its offset in the reply buffer.
+/// The string of a zero-copy reply, with the offset in the reply buffer at which it belongs.
 type ResolvedRef<'a> = (usize, &'a [u8]);
 
 fn lookup_refs<'a>(entries: &'a Entries, refs: &[BulkRef]) -> Vec<ResolvedRef<'a>> {
@@ -141,8 +143,8 @@ fn find<'a>(entries: &'a Entries, bulk_ref: &BulkRef) -> Option<EntryRef<'a>> {
     entries.get(entries.hash(&bulk_ref.key), &bulk_ref.key)
 }
 
-/// Returns the unsent part of `reply` with the strings spliced in. At most `WRITE_MAX` bytes after the last string are
-/// included.
+/// Returns the unsent part of `reply` with the zero-copy strings spliced in. At most `WRITE_MAX` bytes after the last
+/// string are included.
 fn io_slices<'a>(reply: &'a ReplyBuf, strings: &[ResolvedRef<'a>]) -> Vec<IoSlice<'a>> {
     let (mut pieces, mut from) = (Vec::with_capacity(2 * strings.len() + 1), reply.sent);
     for &(at, string) in strings {
@@ -153,7 +155,8 @@ fn io_slices<'a>(reply: &'a ReplyBuf, strings: &[ResolvedRef<'a>]) -> Vec<IoSlic
     pieces
 }
 
-/// Copies the unsent parts of the strings into `reply`, after `written` bytes of its `io_slices` have been sent.
+/// Copies the unsent parts of the zero-copy strings into `reply`. `written` is the number of bytes of `io_slices` that
+/// the socket accepted.
 fn copy_unsent(reply: &mut ReplyBuf, strings: &[ResolvedRef<'_>], mut written: usize) {
     let (mut left, mut sent) = (Vec::new(), reply.sent);
     for &(at, string) in strings {

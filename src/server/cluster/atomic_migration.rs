@@ -28,19 +28,20 @@ use crate::keyspace::{discard, event};
 use crate::rdb::SLOT_IMPORT_FIELD;
 use crate::server::Server;
 
-/// The atomic migrations, by id, whose cleanup has not been applied to this dataset yet.
+/// The atomic slot migrations, by id, whose leftover keys have not been deleted from this dataset yet.
 #[derive(Debug, Default)]
 pub struct AtomicMigrations(BTreeMap<Vec<u8>, Migration>);
 
 #[derive(Debug)]
 struct Migration {
     slots: SlotSet,
-    /// The migration is over, and only its TRIMSLOTS is missing.
+    /// True if the migration has ended, but the master's TRIMSLOTS, which deletes the leftover keys, has not arrived
+    /// yet.
     awaits_trim: bool,
 }
 
 impl AtomicMigrations {
-    /// Records the migration that an aux field of a snapshot describes, if any.
+    /// Records the atomic slot migration that an RDB aux field describes, if any.
     pub fn read_aux_field(&mut self, name: &[u8], value: &[u8]) {
         if name == b"cluster-asm-task" {
             self.update_redis_task(value, None);
@@ -102,8 +103,8 @@ fn parse_ranges(args: Args<'_>, first: usize, end: usize) -> Result<SlotSet, Cmd
     Ok(slots)
 }
 
-/// Handles CLUSTER SYNCSLOTS. Most of its subcommands are exchanged between the two masters, and Valkey propagates them
-/// to replicas unfiltered.
+/// Handles CLUSTER SYNCSLOTS. Most of its subcommands are exchanged between the source and target masters of a slot
+/// migration, and Valkey propagates them to replicas unfiltered.
 pub fn sync_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if !call.caller.must_obey() {
         core(srv)?;
@@ -198,7 +199,8 @@ fn delete_slots(srv: &mut Server, call: &mut Call<'_>, slots: &SlotSet, lazy: bo
 }
 
 impl Server {
-    /// Once this node is a master, deletes what unfinished migrations left in the slots of other nodes.
+    /// Once this node is a master, deletes the keys that unfinished atomic migrations left in slots that other nodes
+    /// own.
     pub(super) fn abort_atomic_migrations(&mut self) {
         if self.replication.atomic_migrations.0.is_empty() || self.replication.is_replica() {
             return;

@@ -24,7 +24,7 @@ use crate::server::exec::pause::{PausePurpose, PauseScope};
 use crate::server::runtime::event_loop::{Reactor, Route};
 use crate::server::runtime::links::{Event, LinkId, Owner, Target};
 
-/// Identifies a bus link.
+/// Identifies a cluster bus connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BusLink {
     /// The link that this node opened to a peer.
@@ -33,18 +33,19 @@ pub enum BusLink {
     Incoming(u64),
 }
 
-/// How strictly a write of nodes.conf must succeed.
+/// How to write nodes.conf, and what happens if the write fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SaveMode {
-    /// If the write fails, the next tick retries it.
+    /// If writing nodes.conf fails, the next cluster timer tick retries it.
     BestEffort,
-    /// The reply to an admin command depends on the write. If it fails, the node sends nothing until a retry succeeds.
+    /// The reply to an admin command depends on writing nodes.conf. If the write fails, the node sends no bus messages
+    /// until a retry succeeds.
     Required,
     /// Like `Required`, but the file is also fsynced.
     Durable,
 }
 
-/// The maximum accepted message size. A Pub/Sub message can be as large as a value.
+/// The maximum accepted size of a cluster bus message. A Pub/Sub message can be as large as a value.
 const MESSAGE_MAX: usize = 1 << 30;
 
 pub(super) fn register_listener(net: &mut Reactor, listener: &mut Listener, index: usize) -> io::Result<mio::Token> {
@@ -121,8 +122,8 @@ impl Server {
         let (Some(node), BusLink::Outgoing(peer)) = (&self.cluster, end) else { return };
         let Some(other) = node.core.nodes().get(peer) else { return };
         let address = &other.address;
-        // An administrator who has just sent MEET needs to see this failure. Other failures show up in the cluster
-        // state.
+        // Log the failed connection for an administrator who has just sent CLUSTER MEET. Failures to reach known nodes
+        // show up in the cluster state instead.
         if other.is_in_handshake() {
             log::warn!("Connection with Node {} at {}:{} failed: {why}", other.id, address.host, address.bus_port);
         } else {
@@ -187,7 +188,7 @@ impl Server {
         }
     }
 
-    /// Passes a message to the core. Returns false if the link has been closed.
+    /// Passes a bus message to the cluster state machine. Returns false if the link has been closed.
     fn handle_bus_message(&mut self, link: LinkId, end: BusLink, message: &Message) -> bool {
         let (facts, is_outside_unit) = (self.cluster_facts(), self.between_units().is_some());
         let Some(node) = &mut self.cluster else { return false };
@@ -195,8 +196,8 @@ impl Server {
             return true;
         }
         if !is_outside_unit && matches!(message.body, Body::ManualFailover) {
-            // The replica would wait for this master's current replication offset, which does not include the writes of
-            // the open execution unit yet.
+            // The replica would catch up only to this master's current replication offset, which does not include the
+            // writes of the running script yet.
             log::warn!(
                 "Ignoring a manual failover request because a script is running. Retry it when the script has \
                  finished."
@@ -224,7 +225,7 @@ impl Server {
         }
     }
 
-    /// Executes the core's pending actions.
+    /// Executes the I/O actions that the cluster state machine has queued.
     pub fn run_cluster_actions(&mut self) {
         if self.cluster.as_ref().is_some_and(|node| node.waits_for_disk) {
             return;
@@ -232,7 +233,7 @@ impl Server {
         loop {
             let Some(node) = &mut self.cluster else { return };
             let Some(action) = node.core.take_action() else { return };
-            // Flush queued messages before the links change, so that they go out on the intended link.
+            // Flush queued messages before a link is opened or closed, so that they go out on the intended link.
             if matches!(action, Action::Connect(..) | Action::ConnectByName(_) | Action::Disconnect(_)) {
                 self.flush_cluster_config();
             }
@@ -255,8 +256,8 @@ impl Server {
                 }
                 Action::ReplicateFrom(address) => self.replicate_cluster_node(&address),
                 Action::Promote => {
-                    // If the old master was still deleting the keys of lost slots, this node has the remaining keys.
-                    // Mark those slots as importing, and claim the unassigned slots that have keys.
+                    // This node may still have keys of slots that its old master had lost but not finished deleting.
+                    // Mark such a slot as importing if another node owns it, and take ownership of it if no node does.
                     node.core.claim_slots_with_keys(&filled_slots(&self.ks));
                     self.run_or_defer_cluster_action(Deferred::Promote);
                 }
@@ -310,8 +311,8 @@ impl Server {
         }
     }
 
-    /// Writes pending changes to nodes.conf before replies and messages announce them. All changes of one event loop
-    /// iteration share one write, because resharding tools pipeline many commands.
+    /// Writes pending changes to nodes.conf before replies and bus messages announce them. All changes of one event
+    /// loop iteration share one write, because resharding tools pipeline many commands.
     #[inline]
     pub(in crate::server) fn flush_cluster_config(&mut self) {
         if self.cluster.as_ref().is_some_and(|node| node.is_config_dirty || !node.admin_clients.is_empty()) {
@@ -327,8 +328,8 @@ impl Server {
         }
         let mode = if admin_clients.is_empty() { SaveMode::BestEffort } else { SaveMode::Required };
         if self.save_cluster_config(mode).is_err() {
-            // Close the clients of the admin commands that were not persisted, so that they do not receive OK. This is
-            // rare: nodes.conf was written successfully earlier in this iteration, for the first admin command.
+            // Close the clients whose admin commands were not saved to nodes.conf, so that they do not receive OK. This
+            // is rare: the first admin command of this event loop iteration has just written the file successfully.
             for client in
                 admin_clients.iter().filter(|client| self.clients.find(**client).is_some()).collect::<Vec<_>>()
             {
@@ -353,8 +354,9 @@ impl Server {
 
     /// Writes nodes.conf and the voter state file.
     ///
-    /// If a write other than `SaveMode::BestEffort` fails, the core is suspended until a retry succeeds. Otherwise the
-    /// node could send messages that it forgets after a restart, and for example vote twice in one epoch.
+    /// If a write other than `SaveMode::BestEffort` fails, the cluster state machine is suspended until a retry
+    /// succeeds. Otherwise the node could send messages that it forgets after a restart, and for example vote twice in
+    /// one epoch.
     pub(super) fn save_cluster_config(&mut self, mode: SaveMode) -> Result<(), String> {
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
@@ -369,7 +371,7 @@ impl Server {
         let before = std::mem::replace(&mut node.save_error, saved.clone().err());
         let name = &self.config.cluster_config_file;
         match &saved {
-            // The write is retried at every tick, and this error has already been logged.
+            // Writing nodes.conf is retried at every cluster tick, and this error has already been logged.
             Err(why) if before.as_ref() == Some(why) && waited == waits => {}
             Err(why) if waits => {
                 log::warn!(
@@ -398,7 +400,7 @@ impl Server {
         }
     }
 
-    /// Runs an action now, or at the end of the execution unit if one is open.
+    /// Runs a cluster action now or, if a command, transaction or script is running, after it ends.
     fn run_or_defer_cluster_action(&mut self, action: Deferred) {
         self.exec.defer(action);
         self.run_deferred();

@@ -17,18 +17,20 @@ use crate::server::Server;
 use crate::server::exec::registry::Handler;
 use crate::sys::lookup::BackgroundTask;
 
-/// How long each poll of the bus may wait.
+/// How long each poll of the cluster bus may wait during a long-running command.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The payload size from which parsing moves to a thread. A smaller payload is parsed in a few dozen milliseconds.
+/// The RESTORE payload size from which parsing moves to another thread, so that the main thread can serve the cluster
+/// bus. A smaller payload is parsed in a few dozen milliseconds.
 const LARGE_PAYLOAD: usize = 1 << 20;
 
 impl Server {
-    /// Returns true if the current command may serve the bus. A command inside a transaction or script may not.
+    /// Returns true if cluster bus messages may be handled while the current command runs. That is not allowed inside a
+    /// transaction or script.
     fn may_serve_bus(&self) -> bool {
         self.cluster.is_some() && self.between_units().is_some()
     }
 
-    /// Handles bus events and ticks the core, waiting at most `at_most` for events.
+    /// Handles cluster bus events and runs the cluster timer, waiting up to `at_most` for events.
     pub fn serve_bus(&mut self, at_most: Duration) {
         if !self.may_serve_bus() {
             return;
@@ -41,7 +43,8 @@ impl Server {
         self.exec.close_unit(&mut self.clock);
     }
 
-    /// Replaces the handler of RESTORE with `restore`, which serves the bus while it parses.
+    /// Replaces the handler of RESTORE with `restore`, which keeps handling cluster bus messages while it parses a
+    /// large payload.
     pub(super) fn install_cluster_restore(&mut self) {
         for name in [b"restore".as_slice(), b"restore-asking"] {
             if let Some(command_id) = self.registry.by_full_name(name) {
@@ -50,7 +53,8 @@ impl Server {
         }
     }
 
-    /// Parses the payload of RESTORE. A large payload is parsed in another thread while this thread serves the bus.
+    /// Parses the payload of RESTORE. A large payload is parsed in another thread while this thread handles cluster bus
+    /// messages.
     fn read_payload(&mut self, call: &Call<'_>) -> Result<ValueOwned, PayloadError> {
         let (payload, limits, checksums) =
             (call.arg(3), self.ks.settings.limits, dump::verifies_checksum(&self.ks, call));
@@ -72,7 +76,7 @@ impl Server {
 fn restore(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let options = dump::check_restore_args(&mut srv.ks, call)?;
     let value = srv.read_payload(call);
-    // The slot may have changed owners while the bus was served.
+    // Check for a redirect again: bus messages handled during parsing may have moved the key's slot.
     let client = call.caller.client.slot as usize;
     if call.caller.origin == Origin::Client
         && let Some(command_id) = srv.clients[client].last_command

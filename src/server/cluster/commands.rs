@@ -121,7 +121,7 @@ pub(super) fn node_of(text: &[u8], error_prefix: &str) -> Result<NodeId, CmdErro
     RunId::parse(text).ok_or_else(unknown)
 }
 
-/// Runs an admin command in the core, executes the resulting actions, persists the change and replies OK.
+/// Runs an admin command on the cluster state machine, executes the resulting actions, saves nodes.conf and replies OK.
 pub(super) fn run_admin_command(
     srv: &mut Server,
     call: &mut Call<'_>,
@@ -136,8 +136,8 @@ pub(super) fn run_admin_command(
     Ok(())
 }
 
-/// Persists an admin command. Returns an error if nodes.conf cannot be written, because a restart would undo the
-/// command.
+/// Saves the effect of an admin command to nodes.conf. Returns an error if the file cannot be written, because a
+/// restart would undo the command.
 fn ensure_persisted(srv: &mut Server, call: &Call<'_>) -> CmdResult {
     srv.persist_cluster_command(call.caller.client);
     match &srv.cluster {
@@ -259,7 +259,7 @@ fn meet(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let target = call.arg(2);
     let host = match std::str::from_utf8(target).ok().and_then(|text| text.parse::<IpAddr>().ok()) {
         Some(ip) => Some(Host::parse(ip.to_string().as_bytes()).ok_or_else(invalid)?),
-        // A mistyped IP address is not a host name.
+        // Require a letter, so that a mistyped IP address is not taken for a host name.
         None if is_hostname(target) && target.iter().any(u8::is_ascii_alphabetic) => None,
         None => return Err(invalid()),
     };
@@ -329,11 +329,11 @@ fn set_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR Please use SETSLOT only with masters."));
     }
     let slot = slot_of(call.arg(2))?;
-    // Valkey also accepts a TIMEOUT option, and propagates it.
+    // Valkey's SETSLOT also accepts a TIMEOUT option, which a Valkey master propagates to its replicas.
     let has_node = call.args.len() == 5 || is_from_master && call.args.len() == 7;
     let is_action = |word: &str| has_node && call.args.is(3, word);
-    // A malformed id is replaced by one that matches no node. The core then rejects the command, either for the unknown
-    // node or for an error that it checks first.
+    // Replace a malformed node id with one that matches no node. The cluster state machine then reports the unknown
+    // node, unless one of its earlier checks fails first.
     let named = call.args.opt(4).map(|text| (RunId::parse(text).unwrap_or(RunId::ZERO), String::from_utf8_lossy(text)));
     let id = named.as_ref().map_or(RunId::ZERO, |(id, _)| *id);
     let action = match () {

@@ -25,11 +25,12 @@ pub struct ConfigFile {
     path: PathBuf,
     /// The file lock. `None` if the file system does not support locks.
     lock: Option<FlockGuard>,
-    /// The current file is valid. If not, it must not replace the backup.
+    /// True if the nodes.conf on disk is valid. An invalid one must not replace the backup on the next save.
     is_good: bool,
-    /// The current contents of the voter state file.
+    /// The current contents of the voter state file, which records the voting nodes and is stored next to nodes.conf.
     votes: Option<String>,
-    /// The contents that this process last read from the file or wrote to it. `None` after the file was found missing.
+    /// The contents that this process last read from nodes.conf or wrote to it. `None` after the file was found
+    /// missing.
     contents: Option<Vec<u8>>,
 }
 
@@ -57,19 +58,19 @@ fn load_or_recover(
         let before = std::fs::read(&copy).map_err(|_| damage.clone())?;
         let mut core = Cluster::load(&before, settings, seed, now).map_err(|_| damage)?;
         log::warn!("{shown} is damaged ({error}). Starting from the backup {}.", copy.display());
-        // The backup may lack this node's last vote.
+        // The backup may lack this node's last failover vote. Suspend voting, so as not to vote twice in an epoch.
         core.suspend_voting(now);
         Ok((core, false))
     })
 }
 
-/// Returns the path of the backup, which holds the previous version of the file.
+/// Returns the path of the backup, which holds the previous version of nodes.conf.
 fn backup_path(path: &Path) -> PathBuf {
     with_suffix(path, ".before")
 }
 
-/// Returns the path of the voter state file. Storing that state in nodes.conf would make the file unreadable for Redis
-/// and Valkey.
+/// Returns the path of the file that records the voting nodes. Storing that state in nodes.conf would make nodes.conf
+/// unreadable for Redis and Valkey.
 fn voters_path(path: &Path) -> PathBuf {
     with_suffix(path, ".voters")
 }
@@ -80,7 +81,8 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Saves a version of the file that is about to be overwritten. Returns a sentence for the log that says where.
+/// Saves a copy of a nodes.conf that is about to be overwritten. Returns a sentence for the log that says where the
+/// copy is.
 fn keep_copy(path: &Path, suffix: &str, text: &[u8]) -> String {
     let copy = with_suffix(path, suffix);
     match files::replace_file(&copy, text, MODE) {
@@ -89,8 +91,9 @@ fn keep_copy(path: &Path, suffix: &str, text: &[u8]) -> String {
     }
 }
 
-/// Loads the voter state file into the core and returns its contents. If the file is missing or invalid, returns
-/// `None`: the node then has a new incarnation number, so it is not a member of any earlier voter configuration.
+/// Loads the voter state file into the cluster state machine and returns its contents. Returns `None` if the file is
+/// missing or invalid. The node has then forgotten its votes, so it gets a new random incarnation number and no longer
+/// counts as the voter that it was.
 fn load_voter_file(path: &Path, core: &mut Cluster) -> Option<String> {
     let path = voters_path(path);
     let text = match std::fs::read(&path) {
@@ -130,7 +133,7 @@ impl ConfigFile {
                      Please make sure that different nodes use different cluster configuration files."
                 ));
             }
-            // The file exists, but some file systems do not support locks.
+            // Locking failed although the file exists. Some file systems do not support locks.
             Err(error) if path.exists() => {
                 log::warn!(
                     "Can't lock {shown}: {}. Continuing without a lock; make sure that no other node uses this file.",
@@ -141,7 +144,7 @@ impl ConfigFile {
             Err(error) => return Err(format!("Can't create {shown}: {}", reason(&error))),
         };
         let text = std::fs::read(&path).map_err(|error| format!("Can't read {shown}: {}", reason(&error)))?;
-        // A removed file means that the administrator wants a new node. An empty file that has a backup was truncated.
+        // Start as a new node if nodes.conf was removed. If it is empty but has a backup, it was truncated instead.
         let is_new = text.is_empty() && !(was_there && backup_path(&path).exists());
         let (mut core, is_good) = if is_new {
             let _ = std::fs::remove_file(backup_path(&path));
@@ -161,8 +164,8 @@ impl ConfigFile {
         let votes = load_voter_file(&path, &mut core);
         let is_new_voter = votes.is_none();
         let mut file = ConfigFile { path, lock, is_good, votes, contents: Some(text) };
-        // Persist the incarnation now. With a different one after the next start, this node would no longer count as
-        // the same voter.
+        // Persist this node's new incarnation number (part of its voter identity) now. With a different number after
+        // the next start, the node would no longer count as the same voter.
         if is_new_voter && let Err(error) = file.save_votes(core.voters_text()) {
             log::warn!("Can't write {}: {}", voters_path(&file.path).display(), reason(&error));
         }
@@ -198,8 +201,8 @@ impl ConfigFile {
         written
     }
 
-    /// Warns, and keeps a copy, if another program has changed the file. Comparing the bytes costs little next to the
-    /// write, and unlike a timestamp it ignores `touch`.
+    /// Warns, and keeps a copy, if another program has changed nodes.conf. Comparing the bytes is cheap compared with
+    /// writing the file, and unlike a timestamp check it ignores `touch`.
     fn keep_manual_edit(&mut self) {
         let found = match std::fs::read(&self.path) {
             Ok(text) => Some(text),

@@ -24,8 +24,8 @@ pub(super) fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 impl Server {
     pub(super) fn transport_of(&self, client: &Client) -> ClientTransport {
-        // The client's address family matters only if some node announces client addresses. Check that first, because
-        // most clusters announce none and getting the local address takes a system call.
+        // Whether the client uses IPv6 matters only if some node announces separate IPv4 or IPv6 addresses for clients.
+        // Check that first: most clusters announce none, and getting the local address takes a system call.
         let announces_host = |node: &Node| !node.client_address.ipv4.is_empty() || !node.client_address.ipv6.is_empty();
         let matters =
             self.cluster.as_ref().is_some_and(|own| own.core.nodes().iter().any(|(_, node)| announces_host(node)));
@@ -183,7 +183,7 @@ pub(super) fn shards(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let (nodes, slots) = (core.nodes(), core.slots_by_owner());
     let transport = srv.transport_of(client);
     let masters = nodes.iter().filter(|(_, node)| !node.flags.has(Flags::REPLICA));
-    // A failed master that has been replaced stays in its shard.
+    // List a failed master that has been replaced in the shard of its successor, not as a shard of its own.
     let successor = |node: &Node| {
         let is_replaced = node.slots == 0 && node.is_failing() && node.shard.is_some();
         Some(is_replaced.then(|| nodes.slot_owners().find(|(_, other)| other.shard == node.shard))??.0)

@@ -17,8 +17,8 @@ use crate::sys::clock::{ns_since, ticks};
 
 /// The only database in cluster mode.
 const DB: DbId = DbId(0);
-/// The time budget for deleting keys in one event loop iteration. `KEYS_PER_BATCH` keys are deleted between two clock
-/// reads.
+/// The time per event loop iteration for deleting the keys of slots that this node has lost. `KEYS_PER_BATCH` keys are
+/// deleted between two clock reads.
 const SLICE_NS: u64 = 200_000;
 const KEYS_PER_BATCH: usize = 16;
 
@@ -28,10 +28,10 @@ pub(super) fn filled_slots(ks: &Keyspace) -> SlotSet {
     Slot::all().filter(|slot| entries.count_in_slot(slot.index()) > 0).collect()
 }
 
-/// The lost slots whose keys are being deleted incrementally.
+/// The hash slots that this node no longer owns and whose keys are being deleted incrementally.
 pub(super) struct Dropping {
     slots: SlotSet,
-    /// Deletion is not paused, so the event loop must not sleep before it deletes more keys.
+    /// True if more keys can be deleted right away, so the event loop must not sleep. False while deletion is paused.
     pub(super) can_continue: bool,
 }
 
@@ -52,7 +52,7 @@ impl Server {
         if self.is_dropped(slot) { Vec::new() } else { self.ks.stored_keys_in_slot(slot, count) }
     }
 
-    /// Returns true if this node has keys other than those that are being deleted.
+    /// Returns true if this node has keys, not counting those of lost slots that are still being deleted.
     pub fn has_keys(&self) -> bool {
         let entries = &self.ks.db(DB).entries;
         let dropping = self.cluster.as_ref().and_then(|node| node.dropping.as_ref());
@@ -80,10 +80,10 @@ impl Server {
         }
     }
 
-    /// Deletes keys of lost slots for a bounded time.
+    /// Deletes keys of slots that this node no longer owns, for a bounded time.
     pub(super) fn continue_dropping_keys(&mut self) {
-        // Delete nothing on a replica, which receives the deletions from its master, or while writes are paused, when
-        // the replication offset must not advance.
+        // Delete nothing while writes are paused, because the replication offset must not advance then. A replica
+        // deletes nothing either: it receives the deletions from its master.
         let may_change = self.between_units().is_some() && !self.pause.is_on();
         let Some(node) = &mut self.cluster else { return };
         if !node.core.nodes().me().is_master() {
@@ -101,7 +101,7 @@ impl Server {
         }
     }
 
-    /// Removes a slot from the pending set once all its keys are deleted.
+    /// Removes a lost slot from the set of slots to empty, once all its keys are deleted.
     fn finish_dropping_slot(&mut self, slot: Slot) {
         let Some(node) = &mut self.cluster else { return };
         if let Some(dropping) = &mut node.dropping {
@@ -166,12 +166,11 @@ impl Server {
             Some(owner) if owner == MYSELF || reads && me.master == Some(owner) => None,
             Some(owner) => Some(Redirect::Moved(slot, owner)),
         });
-        // A manual failover is not an outage. The client is redirected, if needed, when the failover ends.
+        // During a manual failover, do not report CLUSTERDOWN. The client is redirected, if needed, when it ends.
         let is_down = !core.state().is_ok && !self.pause.is_on_for(PausePurpose::Failover);
         let why = match redirect {
             Some(moved @ Redirect::Moved(..)) => moved,
-            // This applies even if reads are allowed while the cluster is down, because only a write can unblock the
-            // client.
+            // Report CLUSTERDOWN even with `cluster-allow-reads-when-down`: only a write could unblock the client.
             _ if is_down => Redirect::IsDown,
             other => other?,
         };

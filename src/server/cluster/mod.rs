@@ -45,23 +45,24 @@ use crate::sys::clock::monotonic_ns;
 
 pub struct ClusterNode {
     pub core: Cluster,
-    /// The outgoing bus links by peer, and (`incoming`) the incoming links by id.
+    /// The outgoing bus links by peer. The next field holds the incoming links by id.
     outgoing: BTreeMap<Peer, LinkId>,
     incoming: BTreeMap<u64, Incoming>,
     accepted: u64,
     listeners: Vec<(Listener, mio::Token)>,
-    /// The port that the listeners are bound to. It is unaffected by later changes of `port`.
+    /// The port that the cluster bus listeners are bound to. It is unaffected by later changes of `port`.
     bus_port: u16,
     file: file::ConfigFile,
-    /// Message counts by type.
+    /// Numbers of cluster bus messages sent and received, by message type.
     pub sent: [u64; Kind::COUNT],
     pub received: [u64; Kind::COUNT],
     /// The number of links closed for exceeding `cluster-link-sendbuf-limit`.
     over_limit: u64,
     next_tick_us: u64,
-    /// A required write of nodes.conf has failed. The core receives no messages or ticks until a write succeeds.
+    /// True if a required write of nodes.conf has failed. The cluster state machine receives no messages or timer ticks
+    /// until a write succeeds.
     waits_for_disk: bool,
-    /// nodes.conf has pending changes. Outgoing messages wait in `held_back` until it is written.
+    /// True if nodes.conf has unsaved changes. Outgoing bus messages wait in `held_back` until it is written.
     is_config_dirty: bool,
     held_back: Vec<(To, Box<Message>)>,
     /// The error of the last write of nodes.conf, if it failed.
@@ -72,17 +73,18 @@ pub struct ClusterNode {
     dropping: Option<keys::Dropping>,
     /// Per-slot statistics, if `cluster-slot-stats-enabled` is set.
     costs: Option<slot_stats::Costs>,
-    /// For tests: incoming messages of this type are dropped.
+    /// For tests: incoming bus messages of this type are dropped (DEBUG DROP-CLUSTER-PACKET-FILTER).
     dropped_kind: Option<usize>,
-    /// The dataset is loaded from an existing AOF, so it is complete even if it is empty.
+    /// True if the dataset is loaded from an existing AOF. An empty dataset then does not mean that the restart lost
+    /// data.
     loads_aof: bool,
-    /// Clients with unsent replies to writes. `writes_leased_until` is the end of the lease under which those writes
-    /// ran.
+    /// Clients with unsent replies to write commands. `writes_leased_until` is the expiry of this master's write lease
+    /// at the time those commands ran.
     writers: Vec<ClientRef>,
     writes_leased_until: Option<Millis>,
 }
 
-/// A connection that another node has opened.
+/// A cluster bus connection that another node has opened.
 struct Incoming {
     link: LinkId,
     since: Millis,
@@ -100,12 +102,12 @@ struct DescribedLink {
     unsent: usize,
 }
 
-/// The interval between ticks of the core.
+/// The interval between timer ticks of the cluster state machine.
 const TICK_US: u64 = 100_000;
-/// The tick interval while replies wait for the lease to be renewed.
+/// The shorter cluster tick interval that applies while replies wait for this master's write lease to be renewed.
 const REVALIDATION_TICK_US: u64 = 10_000;
 
-/// Builds the core's settings from the server configuration.
+/// Builds the settings of the cluster state machine from the server configuration.
 pub fn settings(config: &Config) -> Settings {
     let announced = |own: u16, usual: u16| if own == 0 { usual } else { own };
     let base = base_port(config);
@@ -238,7 +240,8 @@ impl Server {
         Ok(())
     }
 
-    /// Notifies the core that the initial load has finished. Also called if there was nothing to load.
+    /// Notifies the cluster state machine that the dataset has been loaded at startup. Also called if there was nothing
+    /// to load.
     pub(crate) fn cluster_loaded(&mut self) -> Result<(), String> {
         let mut facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
@@ -262,8 +265,8 @@ impl Server {
         }
     }
 
-    /// Reports the state of the dataset to the core at once. A recent write or sync may decide which replica can take
-    /// over, and the master may fail before the next tick.
+    /// Reports the state of the dataset to the cluster state machine without waiting for the next tick. A recent write
+    /// or sync may decide which replica can take over, and the master may fail before that tick.
     pub(super) fn update_cluster_data_state(&mut self) {
         let facts = self.cluster_facts();
         if let Some(node) = &mut self.cluster {
@@ -277,7 +280,7 @@ impl Server {
         self.cluster.as_ref().is_some_and(|node| node.core.has_restarted_empty())
     }
 
-    /// Notifies the core of a clean shutdown, and writes nodes.conf if needed.
+    /// Notifies the cluster state machine of a clean shutdown, and writes nodes.conf if needed.
     pub(super) fn shut_down_cluster(&mut self) {
         let facts = self.cluster_facts();
         if let Some(node) = &mut self.cluster {
@@ -300,7 +303,8 @@ impl Server {
         }
     }
 
-    /// Ticks the core at once, so that changed announce directives reach the peers without waiting for the next tick.
+    /// Runs a cluster timer tick at once, so that changed `cluster-announce-*` settings reach the other nodes without
+    /// delay.
     pub(super) fn announce_to_cluster(&mut self) {
         if let Some(node) = &mut self.cluster {
             node.next_tick_us = 0;
@@ -308,7 +312,8 @@ impl Server {
         }
     }
 
-    /// Deletes keys of lost slots, and ticks the core when a tick is due. Called in every event loop iteration.
+    /// Deletes keys of slots that this node has lost, and runs the cluster timer tick if it is due. Called in every
+    /// event loop iteration.
     pub(super) fn tick_cluster(&mut self) {
         let Some(node) = &self.cluster else { return };
         let (now_us, due_us) = (self.clock.mono_us(), node.next_tick_us);
@@ -338,8 +343,8 @@ impl Server {
         self.finish_revalidation();
     }
 
-    /// Pauses writes until a majority renews the lease, if the lease has expired. After a stall, the other nodes may
-    /// have replaced this master.
+    /// If this master's write lease has expired, pauses writes until a majority of the voting nodes renews it. After a
+    /// stall, the other nodes may have replaced this master.
     pub(super) fn revalidate_leadership(&mut self) {
         let now = self.clock.mono_ms();
         let Some(node) = &mut self.cluster else { return };
@@ -350,7 +355,8 @@ impl Server {
         }
     }
 
-    /// Records the end of the lease under which this event loop iteration runs its writes.
+    /// Records when this master's current write lease expires, so that it can be checked before the writes of this
+    /// event loop iteration are acknowledged.
     #[inline]
     pub(super) fn capture_lease_deadline(&mut self) {
         if self.replication.lease.is_on() {
@@ -367,8 +373,9 @@ impl Server {
 
     /// Returns true if pending replies may be sent.
     ///
-    /// If the lease expired while writes were running, the replies wait until a majority renews it. If it is not
-    /// renewed, or this master was replaced, the writers' connections are closed without a reply.
+    /// If this master's write lease expired while write commands were running, the replies wait until a majority of the
+    /// voting nodes renews it. If the lease is not renewed, or this master was replaced, the clients that wrote are
+    /// disconnected without a reply.
     #[inline]
     pub(super) fn check_lease_before_replies(&mut self) -> bool {
         let Some(node) = &mut self.cluster else {
@@ -377,9 +384,9 @@ impl Server {
         };
         let Some(until) = node.writes_leased_until else { return true };
         if !node.writers.is_empty() {
-            // Write to the replicas before reading the clock, because the process may stall at any point. If it stalls
-            // before the clock is read, the lease is seen as expired. If it stalls afterwards, the writes to be
-            // acknowledged have already been sent to the replicas.
+            // Write to the replicas before checking the write lease against the clock, because the process may stall at
+            // any point. After a stall before the check, the lease is seen as expired. After a stall following the
+            // check, the writes to be acknowledged have already been sent to the replicas.
             self.write_to_replicas();
         }
         let Some(node) = &mut self.cluster else { return true };
@@ -415,7 +422,8 @@ impl Server {
         true
     }
 
-    /// Records that this client has a pending reply to a write.
+    /// Records that this client has a pending reply to a write, which may be sent only while this master's write lease
+    /// is valid.
     pub(super) fn record_writer(&mut self, client: ClientRef) {
         if self.replication.lease.is_on() {
             self.replication.lease.record_writer(client);
@@ -437,13 +445,13 @@ impl Server {
 }
 
 impl ClusterNode {
-    /// Returns the time of the next tick, or 0 if key deletion can continue at once.
+    /// Returns the time of the next cluster timer tick, or 0 if keys of lost slots can be deleted right away.
     pub(crate) fn due_us(&self) -> u64 {
         if self.dropping.as_ref().is_some_and(|dropping| dropping.can_continue) { 0 } else { self.next_tick_us }
     }
 
-    /// Returns true if replies may be sent in the middle of an event loop iteration, because none depends on the lease
-    /// or on a write of nodes.conf.
+    /// Returns true if replies may be sent in the middle of an event loop iteration, because no reply has to wait for a
+    /// check of the master's write lease or for a write of nodes.conf.
     pub(super) fn holds_no_reply(&self) -> bool {
         self.writers.is_empty() && self.admin_clients.is_empty() && !self.is_config_dirty
     }

@@ -23,11 +23,11 @@ use crate::server::exec::registry::{CommandId, Registry};
 use crate::spec::extract_keys;
 use crate::sys::clock::monotonic_ns;
 
-/// Why a request is not served here.
+/// Why this cluster node redirects or rejects a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Redirect {
     CrossSlot,
-    /// Only some of the request's keys have been migrated to the slot's next owner.
+    /// TRYAGAIN: only some of the request's keys have been migrated to the slot's next owner.
     Unstable,
     NotServed,
     IsDown,
@@ -66,7 +66,7 @@ fn is_about_channels(name: &str) -> bool {
 }
 
 impl ClusterNode {
-    /// Returns true if this node may accept writes and has no open slot migration.
+    /// Returns true if this node may accept writes and has no slot in the migrating or importing state.
     fn is_stable(&self, now: Millis) -> bool {
         let owners = self.core.owners();
         let is_up = self.core.state().is_ok && self.core.may_write(now) && !self.waits_for_disk;
@@ -98,14 +98,15 @@ impl Registry {
 }
 
 impl Server {
-    /// Returns true if cluster mode is the only slow path flag, and all keys of the request are in one slot of this
-    /// node.
+    /// Returns true if the request may skip the pre-execution checks: cluster mode is the only reason to run them, and
+    /// all its keys are in one slot that this node owns.
     #[inline]
     pub fn is_cluster_fast_path(&self, command_id: CommandId, args: Args<'_>) -> bool {
         self.exec.slow_path_flags == SlowPathFlags::CLUSTER && self.is_served_locally_fast(command_id, args)
     }
 
-    /// The fast path, for commands with fixed key positions. If it returns false, `check_cluster_redirect` decides.
+    /// Returns true if a quick check, limited to commands with fixed key positions, shows that this node serves the
+    /// request. Otherwise `check_cluster_redirect` decides.
     #[inline]
     fn is_served_locally_fast(&self, command_id: CommandId, args: Args<'_>) -> bool {
         let (Some(node), command) = (&self.cluster, self.registry.entry(command_id)) else { return false };
@@ -126,7 +127,7 @@ impl Server {
         last == first || others.into_iter().all(|at| args.opt(at as usize).is_some_and(|key| Slot::of(key) == slot))
     }
 
-    /// The pre-execution check of cluster mode. Returns a redirection error if this node does not serve the request.
+    /// Returns a redirection error if this cluster node does not serve the request. Called before a command runs.
     pub fn check_cluster_redirect(&self, client: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let client = &self.clients[client];
         if self.cluster.is_none() || client.flags.contains(Flags::MASTER) {
@@ -141,8 +142,8 @@ impl Server {
             .map_err(|why| self.redirection(why, self.transport_of(client)))
     }
 
-    /// Like `check_cluster_redirect`, but for a command of a script that runs for a client with these flags. Returns
-    /// the slot of the command's keys, if it has any.
+    /// Like `check_cluster_redirect`, but for a command called by a script, given the flags of the client that runs the
+    /// script. Returns the hash slot of the command's keys, if it has any.
     pub fn slot_for_script(
         &self,
         flags: Flags,
@@ -157,15 +158,15 @@ impl Server {
         self.route_requests(std::iter::once((command_id, args)), flags, has_written)
     }
 
-    /// Returns false if this is a cluster master whose lease has expired. Reads the real clock, because the cached
-    /// clock is frozen during a script.
+    /// Returns false if this is a cluster master whose write lease has expired. Reads the real clock, because the
+    /// cached clock is frozen during a script.
     pub fn holds_cluster_lease_now(&self) -> bool {
         let now = Millis((monotonic_ns() / 1_000_000) as i64);
         self.cluster.as_ref().is_none_or(|node| !node.core.nodes().me().owns_slots() || node.core.may_write(now))
     }
 
-    /// Returns the slot of a transaction's keys, if it has any. All keys are in the same slot, because EXEC has passed
-    /// the pre-execution check.
+    /// Returns the hash slot of a transaction's keys, if it has any. All keys are in the same slot, because EXEC would
+    /// otherwise have been rejected with CROSSSLOT.
     pub fn slot_of_queue(&self, queue: &[(CommandId, Argv)]) -> Option<Slot> {
         self.cluster.as_ref()?;
         queue.iter().find_map(|(command_id, argv)| {
@@ -206,13 +207,13 @@ impl Server {
         self.check_slot_owner(node, (slot, owner), &keys, route).map(|()| Some(slot))
     }
 
-    /// Checks that the cluster state allows this request.
+    /// Returns an error if the cluster is down and the configuration does not allow this request while it is down.
     fn check_cluster_state(&self, node: &ClusterNode, owner: Peer, route: RouteFlags) -> Result<(), Redirect> {
         // A script that has written must run to completion, to stay atomic.
         if route.has_written && owner == MYSELF {
             return Ok(());
         }
-        // During these pauses a write is held, and routed again when the pause ends.
+        // Do not reject a write during these two pauses: it is postponed, and routed again when the pause ends.
         let is_held = self.pause.is_on_for(PausePurpose::Majority) || self.pause.is_on_for(PausePurpose::Failover);
         let may_write = is_held || node.core.may_write(self.clock.mono_ms());
         let is_up = node.core.state().is_ok && !node.waits_for_disk && (owner != MYSELF || !route.writes || may_write);
@@ -250,8 +251,8 @@ impl Server {
             };
         }
         if acts_for_shard && core.owners().importing.contains_key(&slot) && (route.is_asking || route.migrates) {
-            // A single missing key may be created here. If the request has several keys, some may still be on the
-            // source node.
+            // The slot is being imported. A request for a single key is served even if the key is missing. With several
+            // keys, all must be here, because a missing one may still be on the source node.
             let is_one = route.migrates || route.is_channel || keys.iter().all(|key| *key == keys[0]);
             return if is_one || count_here() == keys.len() { Ok(()) } else { Err(Redirect::Unstable) };
         }

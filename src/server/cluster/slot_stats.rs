@@ -29,7 +29,8 @@ enum Metric {
     NetworkBytesOut,
 }
 
-/// The metrics in reply order. The first one needs no accounting and is always available.
+/// The CLUSTER SLOT-STATS metrics in reply order. The first, the key count, is available even without
+/// `cluster-slot-stats-enabled`.
 const METRICS: [(Metric, &str); 4] = [
     (Metric::KeyCount, "key-count"),
     (Metric::CpuUsec, "cpu-usec"),
@@ -47,7 +48,8 @@ struct Cost {
 /// The resource usage of each slot since the last reset.
 pub(super) struct Costs {
     slots: Box<[Cost]>,
-    /// The slot of the last charged call. Its replication stream is charged later, when the execution unit ends.
+    /// The hash slot of the last command that was counted in the slot stats. The bytes that the command adds to the
+    /// replication stream are counted later, when it is propagated.
     last: Option<Slot>,
 }
 
@@ -80,11 +82,12 @@ impl Server {
         self.cluster.as_mut()?.costs.as_mut()
     }
 
-    /// Charges a finished call to its slot.
+    /// Adds a finished command's CPU time and network bytes to the stats of its hash slot.
     pub fn charge_slot(&mut self, done: &CompletedCall<'_>) {
         let origin = done.caller.origin;
         let is_counted = matches!(origin, Origin::Client | Origin::Exec | Origin::Master);
-        // Skip EXEC. It finishes after its queued commands and has no keys, so it would overwrite their slot in `last`.
+        // Skip EXEC. It finishes after its queued commands and has no keys, so it would clear `Costs::last`, the slot
+        // that their replication traffic is counted for.
         if !is_counted || self.slot_costs().is_none() || self.registry.entry(done.command_id).spec.name == "exec" {
             return;
         }
@@ -102,7 +105,7 @@ impl Server {
         }
     }
 
-    /// Charges `bytes` of replication stream per replica to the slot of the last call.
+    /// Adds `bytes` of replication stream, once per replica, to the stats of the last command's hash slot.
     #[inline]
     pub fn charge_stream(&mut self, bytes: usize) {
         if self.cluster.as_ref().is_some_and(|node| node.costs.is_some()) && self.exec.current.is_some() {
@@ -115,7 +118,8 @@ impl Server {
         }
     }
 
-    /// Charges a shard channel message that was delivered to `receivers` subscribers.
+    /// Adds a shard channel message that was delivered to `receivers` subscribers to the stats of the channel's hash
+    /// slot.
     pub fn charge_message(&mut self, channel: &[u8], message: &[u8], receivers: usize) {
         if let Some(costs) = self.slot_costs() {
             let each = encode::request_len([b"smessage", channel, message].into_iter());

@@ -43,7 +43,7 @@ fn show(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Returns the number of voters, the quorum, and the number of voters that respond.
+/// Returns the number of voting nodes, the number needed for a majority, and the number that respond.
 pub(super) fn count_voters(core: &Cluster, facts: &Facts) -> (usize, usize, usize) {
     let config = core.voter_config();
     let live =

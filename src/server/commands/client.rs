@@ -63,7 +63,7 @@ fn caller<'s>(srv: &'s mut Server, call: &Call<'_>) -> &'s mut Client {
 }
 
 pub const CLIENT: ServerCommand = Command::new(
-    // Reached only without a subcommand, which the arity forbids.
+    // This handler would run only for CLIENT without a subcommand, which the arity check rejects.
     |_, _| Err(CmdError::Syntax),
     container(Spec {
         name: "client",

@@ -438,7 +438,7 @@ pub const TRIMSLOTS: ServerCommand = Command::new(
     },
 );
 
-/// A Redstart extension.
+/// CLUSTER VOTERS, a subcommand that only Redstart has.
 pub const VOTERS: ServerCommand = subcommand(Spec {
     name: "cluster|voters",
     arity: -2,

@@ -187,7 +187,7 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Mode of a configuration file that CONFIG REWRITE creates. An existing file keeps its mode.
+/// Permission bits of a configuration file that CONFIG REWRITE creates. An existing file keeps its permissions.
 const NEW_FILE_MODE: u32 = 0o644;
 
 impl Clients {

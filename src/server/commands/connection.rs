@@ -154,7 +154,8 @@ fn hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         } else if call.args.is(at, "SETNAME") && rest >= 1 {
             let given = call.arg(at + 1);
             if !Names::is_valid(given) {
-                // For an invalid name, `set_name` changes nothing and returns the same error as CLIENT SETNAME.
+                // The name is invalid, so `set_name` changes nothing. It is called only to get the error of CLIENT
+                // SETNAME.
                 return srv.clients[slot].set_name(given);
             }
             name = Some(given);
@@ -275,7 +276,8 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     set_protocol(srv, call, Proto::Resp2);
     let client = &mut srv.clients[slot];
     client.db = DbId(0);
-    // Clear only the name. The client library has not changed, so its name and version stay.
+    // RESET clears only the client name. The `lib-name` and `lib-ver` attributes stay, because the client library is
+    // the same.
     client.set_name(b"")?;
     if let Some(names) = &mut client.names {
         names.readonly = false;

@@ -248,7 +248,7 @@ pub fn allowed(srv: &Server, slot: usize) -> CmdResult {
     }
 }
 
-/// Runs DEBUG. The function has the same name as in Redis because stack traces are searched for that name.
+/// Implements DEBUG. The function has the same name as in Redis, because searches in stack traces expect that name.
 #[allow(non_snake_case)]
 fn debugCommand(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     allowed(srv, call.caller.client.slot as usize)?;
@@ -338,8 +338,8 @@ fn sleep(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if let Ok(time) = Duration::try_from_secs_f64(seconds) {
         std::thread::sleep(time);
     }
-    // Refresh the clock so that the next command in this event loop iteration sees the current time. Inside an
-    // execution unit the clock stays frozen.
+    // Refresh the clock after the sleep, so that the next command in this event loop iteration sees the current time.
+    // Inside a transaction or script the clock stays frozen.
     if !srv.exec.units.is_open() {
         srv.clock.refresh();
         srv.ks.access.tick(srv.clock.steady());
@@ -354,7 +354,8 @@ fn match_pattern(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Maximum number of entries that POPULATE reserves up front. Beyond that, the table grows as usual.
+/// Maximum number of keys for which DEBUG POPULATE reserves hash table space up front. Beyond that, the table grows as
+/// usual.
 const POPULATE_RESERVE_MAX: usize = 1 << 26;
 
 fn populate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
@@ -426,7 +427,7 @@ fn protocol(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
                 reply.bulk(b"key:123");
                 reply.int(90);
             }
-            // An attribute must be followed by the reply that it describes.
+            // A RESP3 attribute is not a reply itself, so the reply that it describes must follow.
             reply.bulk(b"Some real reply following the attribute");
         }
         b"push" if reply.proto == Proto::Resp2 => {

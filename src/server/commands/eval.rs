@@ -90,8 +90,8 @@ fn eval(srv: &mut Server, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
     }
     let keys = key_count(call)?;
     let digest = srv.scripts.digest_of(call.arg(1));
-    // Never evict a script that came from the master or the AOF: Redis before 7.0 propagates EVAL once and EVALSHA
-    // afterwards.
+    // Never evict a script that came from the master or the AOF, because Redis before 7.0 propagates a script's body
+    // only once (EVAL) and uses EVALSHA afterwards.
     let retention = if call.caller.must_obey() { Retention::Permanent } else { Retention::Evictable };
     srv.load_script(digest, call.arg(1), retention)?;
     srv.eval(call, &digest, keys, mode)

@@ -76,7 +76,7 @@ pub const FUNCTION: ServerCommand = Command::new(
     },
 );
 
-/// Counts a change to the libraries and propagates the command verbatim.
+/// Increments the dirty counter for a change to the function libraries, and propagates the command verbatim.
 fn propagate_change(call: &mut Call<'_>) {
     call.fx.dirty += 1;
     call.replicate_argv(call.args.to_argv());
@@ -96,7 +96,7 @@ pub const LOAD: ServerCommand = command(
     },
 );
 
-/// Returns whether the library comes from a client or from the master or the AOF.
+/// Returns the origin of a function library: either a client, or the replication stream or AOF.
 fn source_of(call: &Call<'_>) -> Source {
     if call.caller.must_obey() { Source::Trusted } else { Source::Client }
 }

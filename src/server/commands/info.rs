@@ -30,7 +30,7 @@ pub const INFO: ServerCommand = Command::new(
 );
 
 fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    // The peak is only sampled periodically. Update it so that the reported usage never exceeds it.
+    // Peak memory is only sampled periodically. Update it now, so that INFO never reports a usage above the peak.
     srv.stats.peak_memory = srv.stats.peak_memory.max(srv.used_memory());
     let text = info::generate(srv, call.args.from(1));
     call.reply.verbatim("txt", &text);

@@ -118,8 +118,9 @@ fn draw(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Returns the bytes in huge pages if the kernel allocates them unasked, and otherwise 0. In the other modes, and with
-/// `disable-thp yes`, the only huge pages are those that the server collapses on purpose (`runtime::huge_pages`).
+/// Returns the bytes in transparent huge pages if the kernel allocates such pages automatically, and otherwise 0. In
+/// the other THP modes, and with `disable-thp yes`, the only huge pages are those that the server requests on purpose
+/// (`runtime::huge_pages`).
 fn automatic_huge_page_bytes() -> u64 {
     let is_automatic = kernel::kernel_checks().transparent_hugepages.as_deref() == Some("always");
     if is_automatic { process::huge_page_bytes() } else { 0 }

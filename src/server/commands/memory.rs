@@ -56,7 +56,7 @@ fn usage(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         }
         at += 2;
     }
-    // This lookup does not count as an access and also finds logically expired keys.
+    // This lookup does not update the key's LRU/LFU data, and it also finds expired keys that are not deleted yet.
     let (db, key) = (srv.ks.db(call.db()), call.arg(2));
     match db.entries.get(db.entries.hash(key), key) {
         Some(entry) => call.reply.len_of(entry_bytes(db, entry)),

@@ -63,14 +63,15 @@ pub const MIGRATE: ServerCommand = Command::new(
 /// Maximum number of cached connections, and their idle timeout in microseconds.
 const CACHED_CONNECTIONS_MAX: usize = 64;
 const IDLE_TIMEOUT_US: u64 = 10_000_000;
-/// Timeout used when the given one is zero or negative.
+/// Timeout used when the timeout argument of MIGRATE is zero or negative.
 const DEFAULT_TIMEOUT_MS: u64 = 1000;
-/// The cluster bus is served after serializing a payload of at least this many bytes.
+/// Serializing a payload of at least this many bytes is slow, so MIGRATE handles pending cluster bus messages
+/// afterwards.
 const LARGE_PAYLOAD: usize = 1 << 20;
 /// Maximum size of a reply from the target. RESTORE replies with a single line.
 const REPLY_MAX: usize = 16 * 1024;
 
-/// A connection to another server.
+/// A connection to the target server of MIGRATE.
 struct Peer {
     stream: BlockingConnection,
     /// The database selected on the target, if known.
@@ -172,7 +173,7 @@ impl<'a> MigrateArgs<'a> {
     }
 }
 
-/// The outcome of one transfer attempt.
+/// The outcome of one attempt to send the keys to the MIGRATE target.
 #[derive(Default)]
 struct Attempt {
     /// The error reply to AUTH or SELECT, if any. In that case no key was stored in the intended database.
@@ -234,7 +235,8 @@ fn migrate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             srv.migrations.keep(options.target.clone(), peer, srv.clock.mono_us());
             break attempt;
         };
-        // The target may have closed the cached connection. In that case it has not received any key, so retry once.
+        // The target may have closed the cached connection earlier. It has then received no key, so retry once on a new
+        // connection.
         if attempt.replies.is_empty() && may_retry && !failure.is_timeout() {
             may_retry = false;
             continue;
@@ -294,7 +296,7 @@ fn encode_restores(
 /// The error returned by a target that does not support the payload's RDB version.
 const BAD_PAYLOAD_ERROR: &[u8] = b"ERR DUMP payload version or checksum are wrong";
 
-/// Resends in Valkey's format the keys whose payload the target could not read.
+/// Resends the keys whose DUMP payload the target rejected, this time serialized in Valkey's format.
 fn retry_in_valkey_format(
     srv: &mut Server,
     peer: &mut Peer,

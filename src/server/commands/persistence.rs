@@ -65,7 +65,7 @@ fn bgsave(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.persistence.rdb_bgsave_in_progress() {
         return Err(IN_PROGRESS);
     }
-    // A fork in the middle of a transaction would save half of it.
+    // Inside EXEC, only schedule the save: a fork now would save half of the transaction.
     if call.caller.origin == Origin::Exec || srv.persistence.child.is_some() && call.args.len() == 2 {
         srv.persistence.bgsave_scheduled = true;
         call.reply.status("Background saving scheduled");

@@ -91,7 +91,8 @@ pub const PUNSUBSCRIBE: ServerCommand = command(
     },
 );
 
-/// Base spec for shard channels. They are declared in a key spec so that client libraries can compute their slot.
+/// Base spec of the commands that subscribe to shard channels. The channels are declared in a key spec, so that client
+/// libraries can compute their hash slot.
 const SHARD_SUBSCRIBE_SPEC: Spec =
     Spec { keys: &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)], since: "7.0.0", ..SUBSCRIBE_SPEC };
 
@@ -129,8 +130,8 @@ fn confirm(reply: &mut ReplyBuf, word: &[u8], name: Option<&[u8]>, left: usize) 
     reply.int(left as i64);
 }
 
-/// Returns the buffer for confirmations. They are push messages, which CLIENT REPLY must not suppress, so with OFF or
-/// SKIP they bypass the command's reply and go directly to the client's output.
+/// Returns the buffer for subscribe and unsubscribe confirmations. They are push messages, which CLIENT REPLY must not
+/// suppress. With OFF or SKIP they therefore bypass the command's reply and go directly to the client's output.
 fn confirmations<'a>(srv: &'a mut Server, call: &'a mut Call<'_>, slot: usize) -> &'a mut ReplyBuf {
     let silenced = ClientFlags::REPLY_OFF | ClientFlags::REPLY_SKIP;
     if srv.clients[slot].flags.intersects(silenced) { &mut srv.clients[slot].reply } else { call.reply }
@@ -146,8 +147,8 @@ fn confirmation_names(kind: Kind) -> (&'static [u8], &'static [u8]) {
 
 fn subscribe(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
     let slot = call.caller.client.slot as usize;
-    // A script expects exactly one reply per command. So does EXEC, but clients have long relied on subscribing inside
-    // a transaction, so only the newer shard variant is rejected there.
+    // Subscribing sends one reply per channel, but scripts and EXEC expect one per command. Clients have long relied on
+    // SUBSCRIBE inside a transaction, so EXEC rejects only the newer shard variant.
     let is_top_level = call.caller.origin == Origin::Client;
     if !is_top_level && (kind == Kind::Shard || call.caller.origin == Origin::Script) {
         return Err(CmdError::text(format!(

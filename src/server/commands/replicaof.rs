@@ -83,8 +83,8 @@ fn replicaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 /// Starts replicating from `master`. Returns false if this server already replicates from it.
 ///
-/// Inside a transaction the role change is deferred to the end, because the earlier commands belong to the old
-/// replication stream. The configuration is updated immediately, in case CONFIG REWRITE follows.
+/// Inside a transaction, the role change is deferred until the transaction ends, because its earlier commands belong to
+/// the old replication stream. The configuration is updated immediately, in case CONFIG REWRITE follows.
 fn set_master(srv: &mut Server, master: MasterAddr) -> bool {
     if srv.between_units().is_some() {
         return srv.follow_master(master);

@@ -139,7 +139,7 @@ pub const DEBUG: ServerCommand = command(
 );
 
 fn debug(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    // Inside a transaction, the replies of the other commands would be mixed into the debugging session.
+    // Reject SCRIPT DEBUG in a transaction, whose other replies would be mixed into the Lua debugging session.
     if call.caller.origin != Origin::Client {
         return Err(CmdError::Fixed("ERR SCRIPT DEBUG must be called outside a pipeline"));
     }

@@ -282,7 +282,7 @@ pub const SLAVES: ServerCommand = sentinel_command(
     },
 );
 
-/// Returns `command` under the name that Valkey has for it.
+/// Returns a copy of `command` named `name`, which is Valkey's name for that subcommand.
 const fn valkey_alias(command: ServerCommand, name: &'static str) -> ServerCommand {
     sentinel_command(command.run, Spec { name, ..command.spec })
 }

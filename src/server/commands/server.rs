@@ -48,7 +48,7 @@ fn flushdb(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let lazy = is_lazy(srv, call)?;
     let db = call.db().0 as usize;
     call.fx.dirty += srv.empty_databases(db..db + 1, lazy, call.fx);
-    // Propagate even if the database was already empty on this server.
+    // Propagate the flush even if the database was already empty on this server.
     call.replicate_argv(call.args.to_argv());
     call.reply.ok();
     Ok(())
@@ -75,8 +75,8 @@ fn flushall(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Returns true if the data is to be freed in the background, according to ASYNC or SYNC or else
-/// `lazyfree-lazy-user-flush`.
+/// Returns true if the flushed data is to be freed in the background. The ASYNC or SYNC argument decides; without one,
+/// `lazyfree-lazy-user-flush` does.
 fn is_lazy(srv: &Server, call: &Call<'_>) -> Result<bool, CmdError> {
     match call.args.len() {
         1 => Ok(srv.config.lazyfree_lazy_user_flush),
@@ -102,8 +102,8 @@ impl Server {
             fx.touch(db, &key);
         }
         let removed = self.ks.flush(which, lazy, fx);
-        // Signal the watchers only after the flush. `touch_watchers` must see that a key is gone, because removing a
-        // key that was already expired at WATCH time does not count as a change.
+        // Signal the watching clients only after the flush. Removing a key that was already expired at WATCH time does
+        // not count as a change, and `touch_watchers` recognizes that case only if the key is gone.
         for (db, key) in gone {
             self.touch_watchers(db, &key);
         }
@@ -127,8 +127,8 @@ pub const TIME: ServerCommand = command(
 );
 
 fn time(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    // Read the real clock unless it is frozen, because a client may measure elapsed time with two calls in one
-    // pipeline.
+    // Read the system clock, not the cached time, so that two pipelined TIME calls can differ. In a transaction or
+    // script, time stays frozen.
     let now = if srv.is_time_frozen() { srv.clock.now_us() } else { wall_us() };
     call.reply.array(2);
     call.reply.bulk_int(now.div_euclid(1_000_000));

@@ -52,7 +52,7 @@ fn shutdown(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call.reply.ok();
         return Ok(());
     }
-    // A running script may have made only part of its writes, so only NOSAVE is allowed.
+    // A running script may have made only part of its writes, which must not be saved. Allow only SHUTDOWN NOSAVE.
     if let Some(error) = srv.busy_with_script().filter(|_| how.saving != ShutdownSave::No) {
         return Err(error);
     }

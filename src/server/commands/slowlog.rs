@@ -15,7 +15,7 @@ use crate::server::diagnostics::slowlog::{Entry, SlowLog};
 
 pub const COMMANDS: &[ServerCommand] = &[SLOWLOG, SLOWLOG_GET, SLOWLOG_HELP, SLOWLOG_LEN, SLOWLOG_RESET];
 
-/// Number of entries returned when no count is given.
+/// Number of entries that SLOWLOG GET returns when no count is given.
 const DEFAULT_COUNT: usize = 10;
 
 const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
@@ -71,7 +71,8 @@ pub(super) fn parse_count(count: &[u8], log: &SlowLog) -> Result<usize, CmdError
     }
 }
 
-/// Writes the newest `count` entries, each with its id, Unix time, cost, arguments, client address and client name.
+/// Writes the newest `count` log entries, each with its id, Unix time, duration or size, arguments, client address and
+/// client name.
 pub(super) fn write_entries(log: &SlowLog, count: usize, reply: &mut ReplyBuf) {
     reply.array(count.min(log.len()));
     for Entry { id, call } in log.iter().take(count) {

@@ -10,7 +10,7 @@ use crate::command::FAMILIES;
 use crate::command::spec::{DataCommand, Spec, Table};
 use crate::server::commands::{SERVER_FAMILIES, ServerCommand};
 
-/// The numbers of data commands and of server commands.
+/// The number of data commands, which need only the keyspace, and the number of server commands.
 pub const DATA_COUNT: usize = DataCommand::count(FAMILIES);
 pub const SERVER_COUNT: usize = ServerCommand::count(SERVER_FAMILIES);
 
@@ -67,7 +67,7 @@ mod tests {
         assert_eq!(lookup_error("config", None), None);
     }
 
-    /// Returns the minimum number of words that these arguments require.
+    /// Returns the minimum number of words that a request needs to supply these documented arguments.
     fn min_words(arguments: &[Argument]) -> usize {
         let one = |a: &Argument| {
             let token = (a.token.is_some() && a.kind != ArgumentType::PureToken) as usize;
@@ -92,7 +92,7 @@ mod tests {
         arguments.iter().any(|a| a.key_spec == Some(key_spec) || uses_key_spec(&a.arguments, key_spec))
     }
 
-    /// Commands whose documented syntax does not match their arity, in Redis and therefore here too.
+    /// Commands whose documented syntax does not match their arity. The mismatch is copied from Redis.
     const AS_DOCUMENTED: [&str; 10] = [
         "pfmerge",
         "client|kill",

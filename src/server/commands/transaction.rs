@@ -158,7 +158,7 @@ fn exec_queue(srv: &mut Server, call: &mut Call<'_>, flags: ClientFlags) -> CmdR
     srv.script_run.outer_slot = srv.slot_of_queue(&queue);
     call.fx.bulk_refs.enabled &= queue.iter().all(|(command_id, _)| srv.registry.entry(*command_id).is_read_only());
     for (command_id, argv) in queue {
-        // A command may have changed the database, or the protocol.
+        // Rebuild `caller` each time: an earlier queued command may have changed the selected database or the protocol.
         let caller = srv.clients[slot].caller(slot);
         let origin = if caller.origin == Origin::Master { Origin::Master } else { Origin::Exec };
         let caller = Caller { origin, ..caller };

@@ -28,8 +28,8 @@ type ApplyFn = fn(&mut Server);
 struct Rule<Run> {
     directives: &'static [&'static str],
     run: Run,
-    /// True if the rule applies only to changes at runtime. The startup code performs the same step itself, at the
-    /// point where it needs it.
+    /// True if the rule runs only for configuration changes at runtime. At startup, other code performs the same step
+    /// at the point where it is needed.
     change_only: bool,
 }
 
@@ -191,7 +191,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     on_change(&["proc-title-template", "port", "tls-port", "bind"], set_title),
 ];
 
-/// Returns true if applying a valid value of `directive` can still fail.
+/// Returns true if a CONFIG SET of `directive` can fail even though the value is valid.
 pub(crate) fn can_fail_to_apply(directive: &'static Directive) -> bool {
     FILE_LOCKS.trigger(&[directive]).is_some() || PREPARE_RULES.iter().any(|rule| rule.trigger(&[directive]).is_some())
 }
@@ -247,16 +247,16 @@ impl Server {
         APPLY_RULES.iter().filter(|rule| rule.trigger(changed).is_some()).for_each(|rule| (rule.run)(self));
     }
 
-    /// Locks the files that the new configuration writes, and starts the AOF if it is being enabled. On error, the
-    /// locks of the previous configuration `before` are restored.
+    /// Locks the data files that the server writes under the new configuration, and starts the AOF if it is being
+    /// enabled. On error, the locks of the previous configuration `before` are restored.
     fn claim_files(&mut self, before: &Config, changed: &[&'static Directive]) -> Result<(), ApplyError> {
         let Some(directive) = FILE_LOCKS.trigger(changed) else { return Ok(()) };
         let dir = aof_dir_path(&self.config);
         let is_new = !dir.exists();
         let claimed = self.lock_files_and_start_aof(before, directive, changed);
         if claimed.is_err() && is_new {
-            // The AOF directory was created only to hold the lock file of this failed change. Removal fails harmlessly
-            // if the directory is not empty or was never created.
+            // Remove the AOF directory that this failed change created only to hold a lock file. Removal fails
+            // harmlessly if the directory is not empty or was never created.
             let _ = std::fs::remove_dir(dir);
         } else if claimed.is_ok() && before.appendonly && aof_dir_path(before) != dir {
             // Remove the previous AOF directory if it is empty. That is the case only if it was created for a lock file
@@ -313,7 +313,8 @@ pub(super) fn set_oom_score(srv: &mut Server) -> Result<(), String> {
     Ok(())
 }
 
-/// Stops the AOF if it was disabled. Starting the AOF can fail, so `claim_files` handles that.
+/// Stops the AOF if `appendonly` was turned off. Starting the AOF is done by `claim_files` instead, because it can
+/// fail.
 fn stop_aof_if_disabled(srv: &mut Server) {
     if !srv.config.appendonly
         && let Err(reason) = srv.switch_aof()
@@ -350,7 +351,7 @@ fn set_keyspace_settings(srv: &mut Server) {
     settings.compress_dumps = config.rdbcompression;
     settings.lazy_server_del = config.lazyfree_lazy_server_del;
     settings.lazy_expire = config.lazyfree_lazy_expire;
-    // A shared integer cannot have its own LRU/LFU bits, so Redis does not share integers under these policies.
+    // Under an LRU or LFU policy each key needs its own access data, so Redis does not share integers. Imitate that.
     let own_bits = config.maxmemory > 0 && keeps_access_bits(config.maxmemory_policy);
     settings.shared_integers = if own_bits { 0 } else { SHARED_INTEGERS };
 }

@@ -23,11 +23,11 @@ use crate::server::runtime::tls::Tls;
 use crate::server::{Server, startup};
 use crate::sys::{alloc, collate, fork, process};
 
-/// A change that has been prepared and is ready to commit.
+/// A configuration change whose fallible steps have succeeded, and which is ready to commit.
 pub struct PreparedChange {
     /// Commits the change. Cannot fail.
     pub commit: Box<dyn FnOnce(&mut Server)>,
-    /// Sockets held until the commit. A forked child must close them.
+    /// Sockets opened for this change and held until it is committed. A child forked meanwhile must close them.
     pub sockets: Vec<RawFd>,
 }
 
@@ -37,16 +37,16 @@ impl PreparedChange {
     }
 }
 
-/// A function that prepares one change. The new configuration that it receives takes effect if every step succeeds. The
-/// function may normalize the value of its own directive in that configuration.
+/// A function that runs the fallible step of one configuration change. It receives the new configuration, which takes
+/// effect if all such steps succeed. The function may normalize the value of its own directive in that configuration.
 pub type PrepareFn = fn(&Server, wished: &mut Config) -> Result<PreparedChange, String>;
 
-/// Returns an empty change, for checks that acquire nothing.
+/// Returns a `PreparedChange` with nothing to commit, for prepare functions that only validate a setting.
 fn nothing_to_do() -> PreparedChange {
     PreparedChange::new(|_| ())
 }
 
-/// A guard that undoes a change to the process on drop, unless `keep` is called.
+/// A guard that undoes a change to a process setting when it is dropped, unless `keep` was called.
 struct UndoGuard<F: FnMut()>(Option<F>);
 
 impl<F: FnMut()> UndoGuard<F> {
@@ -63,8 +63,8 @@ impl<F: FnMut()> Drop for UndoGuard<F> {
     }
 }
 
-/// Raises the open file limit to fit `maxclients`. The limit is never lowered, not even if a later step fails, because
-/// a higher limit is harmless.
+/// Raises the open file limit to fit `maxclients`. The limit is never lowered, not even if the rest of the
+/// configuration change fails, because a higher limit is harmless.
 pub fn file_limit(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
     let files = new_config.maxclients as u64 + startup::RESERVED_FDS;
     let limit = process::adjust_nofile_limit(files).map_err(|e| e.to_string())?;
@@ -77,14 +77,14 @@ pub fn file_limit(_: &Server, new_config: &mut Config) -> Result<PreparedChange,
     ))
 }
 
-/// Opens the new working directory, so that the commit only has to call `fchdir`.
+/// Opens the new working directory (`dir`), so that committing the change only has to call `fchdir`.
 pub fn working_dir(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
     if new_config.dir.is_empty() {
         // Reject an empty path, as `chdir` does. Joined with "." below, it would resolve to the current directory.
         return Err(reason(&io::Error::from_raw_os_error(libc::ENOENT)));
     }
-    // Append "." so that the open fails if `fchdir` would: resolving "." in a directory requires the same permission as
-    // entering it.
+    // Append "." so that a missing permission fails this open and not the later `fchdir`. Resolving "." in a directory
+    // requires the same permission as entering it.
     let path = Path::new(&new_config.dir).join(".");
     let open = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(&path);
     let dir: File = open.map_err(|error| reason(&error))?;
@@ -152,7 +152,8 @@ pub fn sockets(srv: &Server, new_config: &mut Config) -> Result<PreparedChange, 
         "Unable to listen on this port. Check server logs.".to_owned()
     })?;
     let sockets = suspended.descriptors().chain(fresh.iter().map(Listener::fd)).collect();
-    // Drop order matters: if another step fails, the new sockets must close before the old ones resume listening.
+    // Drop order matters: if the CONFIG SET fails later, the new sockets must close before the old ones resume
+    // listening.
     let held = (fresh, suspended);
     let commit = move |srv: &mut Server| {
         let (fresh, suspended) = held;
@@ -219,7 +220,8 @@ fn score_of(config: &Config, before: i32, class: usize) -> i32 {
 }
 
 impl Identity {
-    /// Returns the `oom_score_adj` value for a process of the given class, for use while `oom-score-adj` is enabled.
+    /// Returns the `oom_score_adj` value to use while `oom-score-adj` is enabled. `class` is the index into
+    /// `oom-score-adj-values`: master, replica or background child.
     pub fn oom_score(&self, config: &Config, class: usize) -> i32 {
         score_of(config, self.oom_score_before.unwrap_or(0), class)
     }

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 pub const COMMAND: &str = "command";
 pub const FAST_COMMAND: &str = "fast-command";
-/// The rerun of a blocked command.
+/// Latency event: running a blocked command again after its key became ready.
 pub const COMMAND_UNBLOCKING: &str = "command-unblocking";
 pub const FORK: &str = "fork";
 pub const AOF_WRITE: &str = "aof-write";
@@ -19,18 +19,18 @@ pub const AOF_WRITE_ALONE: &str = "aof-write-alone";
 pub const AOF_WRITE_ACTIVE_CHILD: &str = "aof-write-active-child";
 pub const AOF_WRITE_PENDING_FSYNC: &str = "aof-write-pending-fsync";
 pub const AOF_FSYNC_ALWAYS: &str = "aof-fsync-always";
-/// Querying the size of an AOF file.
+/// Latency event: querying the size of an AOF file.
 pub const AOF_FSTAT: &str = "aof-fstat";
 pub const AOF_RENAME: &str = "aof-rename";
-/// One slice of active expiry.
+/// Latency event: one time slice of active expiry.
 pub const EXPIRE_CYCLE: &str = "expire-cycle";
-/// Freeing one expired value.
+/// Latency event: freeing the value of one expired key.
 pub const EXPIRE_DEL: &str = "expire-del";
-/// Cron running while a dataset is loading.
+/// Latency event: running cron while a dataset is loading.
 pub const WHILE_BLOCKED_CRON: &str = "while-blocked-cron";
-/// One slice of active defragmentation.
+/// Latency event: one time slice of active defragmentation.
 pub const ACTIVE_DEFRAG_CYCLE: &str = "active-defrag-cycle";
-/// A whole eviction cycle, the deletion of one key in it, and its wait for lazy freeing.
+/// Latency events of eviction: a whole cycle, the deletion of one key, and the wait for lazy freeing.
 pub const EVICTION_CYCLE: &str = "eviction-cycle";
 pub const EVICTION_DEL: &str = "eviction-del";
 pub const EVICTION_LAZYFREE: &str = "eviction-lazyfree";
@@ -45,17 +45,17 @@ pub struct Sample {
     pub ms: u64,
 }
 
-/// The samples of one event, oldest first.
+/// The latency samples of one event, oldest first.
 #[derive(Debug, Default)]
 pub struct Series {
     samples: VecDeque<Sample>,
-    /// The all-time maximum.
+    /// The highest latency ever recorded for this event.
     pub max_ms: u64,
 }
 
 #[derive(Debug, Default)]
 pub struct Latency {
-    /// Events in order of first occurrence. There are only about twenty.
+    /// The samples of each latency event, in order of first occurrence. A `Vec` suffices for about twenty events.
     events: Vec<(&'static str, Series)>,
 }
 

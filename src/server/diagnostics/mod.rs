@@ -41,11 +41,12 @@ pub struct Diagnostics {
     pub latency: Latency,
     /// Clients in MONITOR mode, in the order in which they attached.
     pub monitors: Vec<ClientRef>,
-    /// Like `Exec::slow_ticks`, but not lowered to zero for the slot statistics, which need every call.
+    /// Minimum duration of a call that the slow log, the latency monitor or MONITOR needs to see. Unlike
+    /// `Exec::slow_ticks`, it is not lowered to zero for the cluster slot statistics, which need every call.
     slow_ticks: u64,
 }
 
-/// The kinds of command log.
+/// The kinds of command log: slow commands, large requests and large replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogKind {
     Slow,
@@ -82,23 +83,24 @@ impl Diagnostics {
     }
 }
 
-/// A completed call, as reported to the diagnostics.
+/// A command call that has finished, as reported to the slow log, the latency monitor and MONITOR.
 pub struct CompletedCall<'a> {
     pub command_id: CommandId,
     pub args: Args<'a>,
     pub caller: Caller,
-    /// Duration of the call, in ticks.
+    /// Duration of the call, in ticks of the CPU's timestamp counter.
     pub ticks: u64,
     /// Size of the reply in bytes.
     pub reply_bytes: usize,
-    /// False if this is the rerun of a blocked command.
+    /// False if the command had blocked and this call runs it again.
     pub first_run: bool,
     /// True if the command blocked. Its duration is not known until it is unblocked.
     pub parked: bool,
 }
 
 impl Server {
-    /// Recomputes the thresholds above which a call is reported to the diagnostics.
+    /// Recomputes the duration and size thresholds at which a command is reported to the command logs, the latency
+    /// monitor and MONITOR.
     pub fn refresh_diagnostics(&mut self) {
         let (slower_than_us, threshold_ms) =
             (self.config.slowlog_log_slower_than, self.config.latency_monitor_threshold);
@@ -111,8 +113,8 @@ impl Server {
         }
         self.diagnostics.slow_ticks = match least_us {
             u64::MAX => u64::MAX,
-            // Multiply by 999 instead of 1000 for a slightly lower threshold, so that no slow call is missed after the
-            // tick rate is recalibrated.
+            // Convert to nanoseconds with 999 instead of 1000. The slightly lower threshold ensures that no slow call
+            // is missed after the tick rate is recalibrated.
             us => ns_to_ticks(us.saturating_mul(999)),
         };
         let counts_slots = self.config.cluster_enabled && self.config.cluster_slot_stats_enabled;
@@ -120,7 +122,7 @@ impl Server {
         self.exec.tracks_latency = self.config.latency_tracking;
         let least_bytes = |log: LogKind| usize::try_from(log.limits(&self.config).0).unwrap_or(usize::MAX);
         self.exec.large_bytes = least_bytes(LogKind::LargeRequest).min(least_bytes(LogKind::LargeReply));
-        // A disabled log keeps its entries, as in Redis 7.0.
+        // A disabled command log keeps its existing entries, as the slow log does in Redis 7.0.
         for log in [LogKind::Slow, LogKind::LargeRequest, LogKind::LargeReply] {
             let (least, max_len) = log.limits(&self.config);
             if least >= 0 {
@@ -129,7 +131,8 @@ impl Server {
         }
     }
 
-    /// Records a call that reached a threshold in the slot statistics, latency monitor, command logs and monitors.
+    /// Reports a call to the slot statistics, the latency monitor, the command logs and MONITOR clients. Only calls
+    /// that reached the duration or size threshold get here.
     #[cold]
     pub(super) fn observe(&mut self, call: &CompletedCall<'_>) {
         self.charge_slot(call);
@@ -159,7 +162,7 @@ impl Server {
         }
     }
 
-    /// Adds a call to `log` if its cost reaches the log's threshold.
+    /// Adds a call to `log` if `cost`, its duration or size, reaches the log's threshold.
     fn log_if_over_threshold(&mut self, log: LogKind, call: &CompletedCall<'_>, cost: u64) {
         let (least, max_len) = log.limits(&self.config);
         if !u64::try_from(least).is_ok_and(|least| cost >= least) {

@@ -43,7 +43,8 @@ impl Server {
         }
     }
 
-    /// Shows a script command to the monitors before it runs, so that it precedes the script's own commands.
+    /// Shows a command such as EVAL to MONITOR clients before it runs, so that it precedes the commands that its script
+    /// calls.
     pub fn show_script_to_monitors(&mut self, call: &Call<'_>) {
         if !self.diagnostics.monitors.is_empty() {
             self.show_to_monitors("", call.args, *call.caller);

@@ -36,7 +36,8 @@ fn secrets(command: &str, args: Args<'_>) -> Vec<usize> {
     }
 }
 
-/// Returns the positions of the credentials of every AUTH option, although only the last one takes effect.
+/// Returns the argument positions of the credentials in HELLO. Covers every AUTH option, although only the last one
+/// takes effect.
 fn hello(args: Args<'_>) -> Vec<usize> {
     let (mut at, mut found) = (2, Vec::new());
     while at < args.len() {

@@ -70,7 +70,7 @@ fn age(seconds: i64) -> String {
     }
 }
 
-/// A piece of advice, with the events and configurations to which it applies.
+/// A piece of LATENCY DOCTOR advice, with the latency events and configurations to which it applies.
 struct Advice {
     events: &'static [&'static str],
     applies: fn(&Config) -> bool,

@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-/// Maximum arguments kept per call, including the marker that counts the omitted ones.
+/// Maximum number of arguments kept per log entry. This includes the final marker that says how many were omitted.
 const ARGS_MAX: usize = 32;
 /// Maximum bytes kept per argument.
 const ARG_LEN_MAX: usize = 128;

@@ -19,7 +19,7 @@ pub struct Footprint {
     pub rss: u64,
 }
 
-/// How long a `Footprint` is cached, in microseconds. Both sources are expensive to query.
+/// How long a `Footprint` is cached, in microseconds. Querying the allocator and the kernel for it is expensive.
 const FOOTPRINT_US: u64 = 100_000;
 
 impl Stats {
@@ -48,7 +48,7 @@ pub struct Stats {
     pub commands_processed: u64,
     pub connections_received: u64,
     pub rejected_connections: u64,
-    /// The earliest monotonic time for the next warning about HTTP requests.
+    /// The earliest monotonic time at which to log the next warning about a client that sent an HTTP request.
     pub next_http_warning_us: u64,
     pub net_input_bytes: u64,
     pub net_output_bytes: u64,
@@ -60,7 +60,7 @@ pub struct Stats {
     pub keyspace_hits: u64,
     pub keyspace_misses: u64,
     pub evicted_keys: u64,
-    /// The background thread's count of freed objects at the last CONFIG RESETSTAT.
+    /// The background thread's count of lazily freed objects at the last CONFIG RESETSTAT.
     pub lazyfreed_before: u64,
     pub total_forks: u64,
     pub error_replies: u64,
@@ -75,10 +75,10 @@ pub struct Stats {
     /// Used memory before any key was loaded, and the part of it used by the databases' tables.
     pub startup_memory: usize,
     pub startup_tables: usize,
-    /// Number of active expiry slices that ran out of time.
+    /// Number of times that active expiry used up its time slice before finishing.
     pub expire_slices_cut: u64,
     pub expire_ticks: u64,
-    /// Time that is counted twice in the command stats: for EXEC or a script, and for the commands that it ran.
+    /// Time that the command stats count twice: once for EXEC or a script, and once for the commands that it ran.
     pub nested_ticks: u64,
     pub sync_full: u64,
     pub sync_partial_ok: u64,
@@ -93,7 +93,7 @@ pub struct Stats {
     pub denied_channels: u64,
     /// Error reply counts by error code, the first word of the message.
     pub errors: BTreeMap<Vec<u8>, u64>,
-    /// Number of codes in `errors` that are not built in.
+    /// Number of error codes in `errors` that are not in `BUILTIN_ERROR_CODES`.
     custom_error_codes: usize,
     pub rates: Rates,
 }
@@ -102,7 +102,7 @@ pub struct Stats {
 /// memory.
 const CUSTOM_ERROR_CODES_MAX: usize = 128;
 
-/// The server's own error codes, which are always tracked regardless of that limit.
+/// The server's own error codes. INFO errorstats always tracks them, regardless of `CUSTOM_ERROR_CODES_MAX`.
 const BUILTIN_ERROR_CODES: &[&str] = &[
     "ASK",
     "BUSY",
@@ -166,7 +166,7 @@ fn is_builtin(prefix: &[u8]) -> bool {
     BUILTIN_ERROR_CODES.binary_search_by(|own| own.as_bytes().cmp(prefix)).is_ok()
 }
 
-/// Per-second rates over the last 16 samples of 100 ms.
+/// The `instantaneous_*` rates of INFO: per-second averages over the last 16 samples, taken 100 ms apart.
 #[derive(Default, Debug)]
 pub struct Rates {
     pub commands: Rate,
@@ -174,7 +174,7 @@ pub struct Rates {
     pub output_bytes: Rate,
     pub repl_input_bytes: Rate,
     pub repl_output_bytes: Rate,
-    /// Event loop iterations, and their duration in ticks excluding sleep.
+    /// The rate of event loop iterations, and that of the ticks spent in them, excluding sleep.
     pub iterations: Rate,
     pub busy_ticks: Rate,
     /// When the next sample is due, in monotonic microseconds.

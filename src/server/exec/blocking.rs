@@ -34,12 +34,12 @@ use crate::sys::clock::Clock;
 pub struct Blocked {
     ticket: Ticket,
     command_id: CommandId,
-    /// The command to run when a key becomes ready.
+    /// The blocked command, which runs again when one of its keys becomes ready.
     argv: Argv,
     db: DbId,
     wait_for: WaitFor,
     keys: Vec<Box<[u8]>>,
-    /// The timeout. Like all times in this file, it uses the monotonic clock.
+    /// When the blocked command times out. Like all times in this file, it uses the monotonic clock.
     deadline: Option<Millis>,
     /// When to retry the command even if no key was modified.
     retry_at: Option<Millis>,
@@ -136,7 +136,7 @@ impl Blocking {
         !self.resumed.is_empty()
     }
 
-    /// Queues an unblocked client, whatever it was blocked on, so that its pending input is processed.
+    /// Queues a client that was just unblocked, so that its pending input is processed. Used for all kinds of blocking.
     pub fn resume(&mut self, client_ref: ClientRef) {
         self.resumed.push_back(client_ref);
     }
@@ -241,8 +241,8 @@ impl Server {
         self.release_blocked(client_ref);
     }
 
-    /// Runs the commands of clients blocked on ready keys. Keys that those commands make ready are served in the same
-    /// pass.
+    /// Runs the commands of clients blocked on ready keys. If those commands make further keys ready, this call serves
+    /// them too.
     pub fn serve_blocked(&mut self) {
         if self.blocking.serving || self.blocking.ready.is_empty() {
             return;
@@ -251,7 +251,8 @@ impl Server {
         while let Some(key) = self.blocking.next_ready() {
             self.expire_ready_key_if_needed(&key);
             let mut from = 0;
-            // Stop once the key is gone: thousands of clients may still be queued after the last element is popped.
+            // Stop once the key is gone, to avoid visiting thousands of blocked clients after the last element is
+            // popped.
             while let Some(queue) = self.blocking.waiting.get(&key)
                 && (queue.unblocks_on_nokey() || self.ks.type_at(&self.clock, &key).is_some())
                 && let Some((ticket, client_ref)) = queue.first_from(from)
@@ -263,7 +264,8 @@ impl Server {
         self.blocking.serving = false;
     }
 
-    /// Lazily expires a ready key whose TTL has elapsed in the meantime, with the usual notification and propagation.
+    /// Deletes a key that became ready for blocked clients but has expired since, with the usual notification and
+    /// propagation.
     fn expire_ready_key_if_needed(&mut self, (db, key): &Key) {
         let now = self.clock.now();
         let entries = &self.ks.db(*db).entries;
@@ -284,13 +286,14 @@ impl Server {
         else {
             return;
         };
-        // XREADGROUP must fail if its stream is gone. Rerunning the command detects that.
+        // Rerun XREADGROUP whatever the key's type, so that it fails with an error if its stream is gone.
         if key_type == Some(wait_for.type_name()) || wait_for == WaitFor::Group {
             self.rerun_blocked(client_ref, &key.1);
         }
     }
 
-    /// Reruns a blocked command. If it still finds no data, the client keeps its position in the queues.
+    /// Reruns a blocked command. If it still finds no data, the client stays blocked and keeps its position in each
+    /// key's queue.
     fn rerun_blocked(&mut self, client_ref: ClientRef, key: &[u8]) {
         let slot = client_ref.slot as usize;
         if self.unblock_if_denied(client_ref) {
@@ -370,7 +373,7 @@ impl Server {
 
     /// Retries a blocked client's command for each of its keys.
     fn retry_blocked(&mut self, client_ref: ClientRef, now: Millis) {
-        /// Retry interval while writes are paused.
+        /// How long to delay the retry of a blocked command while writes are paused.
         const PAUSED_RETRY_MS: i64 = 100;
         let later = self.pause.is_on().then(|| now.plus(PAUSED_RETRY_MS));
         let Some(blocked) = self.clients.find_any(client_ref).and_then(|client| client.blocked.as_mut()) else {
@@ -399,7 +402,8 @@ impl Server {
         true
     }
 
-    /// Unblocks a `CLIENT CAPA redirect` client with a REDIRECT error, unless it may read from a replica.
+    /// Unblocks a client that has set `CLIENT CAPA redirect`, with a REDIRECT error that names the master. A client
+    /// that may read from a replica stays blocked.
     pub fn redirect_blocked_to_master(&mut self, client_ref: ClientRef) {
         let slot = client_ref.slot as usize;
         let Some(command_id) = self.clients[slot].blocked.as_ref().map(|blocked| blocked.command_id) else { return };

@@ -22,7 +22,7 @@ use crate::server::commands::{debug, module};
 use crate::server::exec::registry::CommandId;
 use crate::server::sentinel::lease::NO_LEASE;
 
-/// The input of a pre-execution check.
+/// The input of the checks that decide whether a command may run.
 struct CheckContext<'a> {
     srv: &'a Server,
     slot: usize,
@@ -69,7 +69,7 @@ const CHECKS: &[Check] = &[
 ];
 
 bitflags::bitflags! {
-    /// The server states that disable the fast path.
+    /// Server states in which a command cannot take the fast path, which skips the pre-execution checks.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct SlowPathFlags: u32 {
         const LOADING = 1 << 0;
@@ -85,21 +85,21 @@ bitflags::bitflags! {
         const STALE = 1 << 5;
         /// A new dataset is loading into temporary databases while the old one is served.
         const ASYNC_LOADING = 1 << 6;
-        /// Deferred actions are waiting to run.
+        /// Actions that were deferred to the end of a transaction or script are waiting to run.
         const DEFERRED = 1 << 7;
         /// Clients are paused.
         const PAUSED = 1 << 8;
         /// Total client memory exceeds `maxmemory-clients`.
         const CLIENT_MEMORY = 1 << 10;
-        /// The tracking table exceeds `tracking-table-max-keys`.
+        /// The CLIENT TRACKING table exceeds `tracking-table-max-keys`.
         const TRACKING = 1 << 9;
         /// A script has exceeded the busy threshold, and other clients are served while it runs.
         const BUSY = 1 << 11;
-        /// The final snapshot has been written, so the effects of any further command would be lost.
+        /// The snapshot for shutdown has been written, so the effects of any further command would be lost.
         const EXITING = 1 << 12;
         /// Cluster mode is enabled.
         const CLUSTER = 1 << 13;
-        /// This master's lease has expired, so Sentinel may have failed it over.
+        /// The write lease that sentinels grant to this master has expired, so they may have failed it over.
         const LEASE = 1 << 14;
     }
 }
@@ -125,7 +125,7 @@ pub fn run_checks(srv: &Server, slot: usize, command_id: CommandId, args: Args<'
 pub fn assert_fast_path_passes(srv: &Server, slot: usize, command_id: CommandId, args: Args<'_>) {
     let spec = srv.registry.entry(command_id).spec;
     let context = CheckContext { srv, slot, command_id, spec, flags: srv.effective_flags(command_id, args), args };
-    // The fast path leaves this check to the command's handler.
+    // A disabled DEBUG or MODULE command may take the fast path, because its handler rejects it.
     if protected_command(&context).is_err() {
         return;
     }
@@ -147,8 +147,7 @@ fn arity(v: &CheckContext<'_>) -> Result<(), CmdError> {
 }
 
 /// Enforces `enable-debug-command` and `enable-module-command`. The handlers repeat this check, because the fast path
-/// skips it. It is still needed here for transactions: a command that is rejected when it is queued makes EXEC run
-/// nothing.
+/// skips it. Checking here as well rejects the command when MULTI queues it, so that EXEC runs nothing.
 fn protected_command(v: &CheckContext<'_>) -> Result<(), CmdError> {
     match v.spec.name {
         "debug" => debug::allowed(v.srv, v.slot),
@@ -305,8 +304,8 @@ fn stale(v: &CheckContext<'_>) -> Result<(), CmdError> {
     Err(CmdError::Fixed("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."))
 }
 
-/// Rejects keyspace commands from replicas and monitors, which only receive a stream. Redis 7.0 uses the same error for
-/// both.
+/// Rejects keyspace commands sent by replicas and MONITOR clients, whose connections are only meant to receive a
+/// stream. Redis 7.0 uses the same error for both.
 fn replica_or_monitor(v: &CheckContext<'_>) -> Result<(), CmdError> {
     let about_keys = WRITE.or(READONLY).or(MAY_REPLICATE);
     if v.srv.clients[v.slot].flags.intersects(Flags::MONITOR | Flags::REPLICA) && v.has_any(about_keys) {

@@ -88,11 +88,11 @@ fn dispatch_slow_path(
     fx: &mut Effects,
 ) {
     if fx.bulk_refs.bytes() > 0 && !srv.exec.slow_path_flags.difference(SlowPathFlags::READ_ONLY).is_empty() {
-        // The slow path may evict keys that pending zero-copy replies refer to.
+        // The slow path may evict keys, so first resolve the pending zero-copy replies that point into the keyspace.
         srv.resolve_refs_early(slot, reply, &mut fx.bulk_refs);
     }
     if srv.exec.has_flag(SlowPathFlags::EXITING) {
-        // No reply: the connection closes when the process exits.
+        // The server is exiting. Drop the command without a reply; the connection closes with the process.
         return;
     }
     begin_reply_mode(srv, slot);
@@ -128,10 +128,10 @@ fn dispatch_slow_path(
         reject(srv, slot, Some(command_id), &error, reply);
     } else {
         let caller = srv.clients[slot].caller(slot);
-        // These replies are discarded, so they must not hold zero-copy references.
+        // These clients' replies are discarded, so they must not hold zero-copy references to stored values.
         let reply_discarded = Flags::REPLY_OFF | Flags::REPLY_SKIP | Flags::REPLICA;
         fx.bulk_refs.enabled &= !srv.clients[slot].flags.intersects(reply_discarded);
-        // Do not charge the pre-execution checks to the command.
+        // Restart the timer, so that the command's duration excludes the pre-execution checks.
         srv.exec.start_timing();
         srv.run_unit(command_id, args, &caller, reply, fx);
         srv.remember_keys(slot, command_id, args);
@@ -144,8 +144,8 @@ fn dispatch_slow_path(
     apply_reply_mode(srv, slot, before, reply);
 }
 
-/// Ends the transaction of a rejected EXEC and returns the error to reply with. Unless the error is a redirection, that
-/// is EXECABORT even without a preceding MULTI, because clients look for that error.
+/// Ends the transaction of a rejected EXEC and returns the error to reply with. A redirection is returned unchanged.
+/// Any other error becomes EXECABORT, even without a preceding MULTI, because clients look for that code.
 fn abort_rejected_exec(srv: &mut Server, slot: usize, error: CmdError) -> CmdError {
     if is_redirect_error(&error) || error.message().starts_with(b"REDIRECT ") {
         srv.discard_transaction(slot);
@@ -154,8 +154,8 @@ fn abort_rejected_exec(srv: &mut Server, slot: usize, error: CmdError) -> CmdErr
     srv.abort_transaction(slot, &error)
 }
 
-/// Postpones the command until the pause ends. A pending CLIENT REPLY SKIP is kept so that it applies when the command
-/// runs.
+/// Postpones the command until the client pause ends. A pending CLIENT REPLY SKIP is kept so that it applies when the
+/// command runs.
 fn postpone(srv: &mut Server, slot: usize, args: Args<'_>) {
     let flags = &mut srv.clients[slot].flags;
     if flags.contains(Flags::REPLY_SKIP) {
@@ -274,8 +274,8 @@ fn clip(bytes: &[u8], max: usize) -> &[u8] {
 }
 
 impl Server {
-    /// Returns true if the only slow-path flag is `READ_ONLY` and the command cannot write. Scripts and functions
-    /// (`NO_MANDATORY_KEYS`) still need the pre-execution checks.
+    /// Returns true if a command may skip the pre-execution checks on a read-only replica: the only slow-path flag is
+    /// `READ_ONLY`, and the command cannot write. Scripts and functions (`NO_MANDATORY_KEYS`) still need the checks.
     #[inline]
     fn replica_fast_path_ok(&self, command_id: CommandId) -> bool {
         const MAY_CHANGE: CommandFlags = WRITE.or(MAY_REPLICATE).or(NO_MANDATORY_KEYS);
@@ -313,7 +313,8 @@ impl Aof {
 }
 
 impl Server {
-    /// Does the work required before a command may run: deferred actions, eviction and trimming of the tracking table.
+    /// Does the work required before a command may run: deferred actions, eviction, and trimming of the CLIENT TRACKING
+    /// table.
     fn prepare_for_command(&mut self) {
         if self.exec.has_flag(SlowPathFlags::DEFERRED) {
             self.run_deferred();
@@ -321,7 +322,7 @@ impl Server {
         if self.exec.has_flag(SlowPathFlags::CLIENT_MEMORY) {
             self.evict_clients();
         }
-        // Evict keys after clients, so that no key is evicted for memory that client eviction frees.
+        // Evict keys only after evicting clients, because disconnecting clients may already free enough memory.
         self.perform_evictions();
         if self.exec.has_flag(SlowPathFlags::TRACKING) {
             self.trim_tracking();
@@ -353,8 +354,8 @@ impl Server {
             self.register_write_ack(PendingAck { client: caller.client, start, end: reply.len() });
         }
         if !fx.touched.is_empty() && fx.bulk_refs.bytes() > 0 {
-            // Clients blocked on these keys run next and may delete expired keys, so copy the zero-copy references
-            // first.
+            // Copy the values that zero-copy replies point to now, because unblocked clients run next and may delete
+            // expired keys.
             self.copy_refs(caller.db, reply, &mut fx.bulk_refs);
         }
         self.finish_unit(command_id, args, caller, fx);

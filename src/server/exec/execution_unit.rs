@@ -19,12 +19,12 @@ use crate::server::runtime::event_loop::{Ready, Route};
 use crate::server::runtime::links::Owner;
 use crate::sys::clock::Clock;
 
-/// Proof that no execution unit is open and nothing is loading, so the dataset matches the AOF and the replication
-/// stream.
+/// Proof that no execution unit (command, transaction or script) is running and nothing is loading, so the dataset
+/// matches the AOF and the replication stream.
 #[derive(Debug)]
 pub struct NoOpenUnit(());
 
-/// An action deferred until the current execution unit ends.
+/// An action deferred until the current execution unit (command, transaction or script) ends.
 #[derive(Debug, PartialEq)]
 pub enum Deferred {
     /// Replicate from this master, after REPLICAOF or a cluster reconfiguration.
@@ -39,10 +39,11 @@ pub enum Deferred {
 
 #[derive(Default)]
 pub struct ExecutionUnits {
-    /// Nesting depth. A transaction may run a script.
+    /// Number of open execution units. They nest when a transaction runs a script.
     depth: u32,
     deferred: Vec<Deferred>,
-    /// Events deferred during an execution unit. They must be kept because the kernel reports each only once.
+    /// I/O events that arrived during an execution unit and were deferred. They must be kept because the kernel reports
+    /// each only once.
     events: Vec<Ready>,
 }
 
@@ -52,18 +53,18 @@ impl ExecutionUnits {
         self.depth > 0
     }
 
-    /// Returns true if deferred events are waiting to be handled.
+    /// Returns true if I/O events that were deferred during a transaction or script are waiting to be handled.
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 }
 
-/// Returns true if events from `route` are safe to handle during an execution unit.
+/// Returns true if I/O events from `route` are safe to handle during an execution unit, such as a slow script.
 ///
 /// Clients are accepted and read: commands that do not touch data (SCRIPT KILL, SHUTDOWN NOSAVE) pass the pre-execution
-/// checks, and the rest get BUSY. A child's reports only update INFO. Signals are only recorded, and an exited child is
-/// left to cron. Links are only marked ready, and `may_deliver` decides on delivery. Everything else transfers data and
-/// must wait.
+/// checks, and the rest get BUSY. A child process's progress reports only update INFO. Signals are only recorded, and
+/// an exited child is left to cron. Links to other servers are only marked ready; `may_deliver` decides when their
+/// events are handled. Everything else transfers data and must wait.
 fn may_run_inside(route: Route) -> bool {
     match route {
         Route::Client(_) | Route::Listener(_) | Route::BusListener(_) | Route::Link(_) => true,
@@ -72,22 +73,22 @@ fn may_run_inside(route: Route) -> bool {
     }
 }
 
-/// Returns true if link events may be delivered to `owner` now. `between` is true if no execution unit is open. Events
-/// that change data are delivered only then.
+/// Returns true if events of a link to another server may be delivered to the subsystem `owner` now. `between` is true
+/// if no transaction or script is running. Events that change data are delivered only then.
 pub fn may_deliver(owner: Owner, between: bool) -> bool {
     match owner {
         Owner::Master => between,
         // The cluster bus must be served, or other nodes would mark this one as failing. Messages that would change
         // data are deferred; see `cluster::bus`.
         Owner::Bus(_) => true,
-        // A sentinel has no data.
+        // Sentinel links can always be served, because a sentinel has no dataset that their events could change.
         Owner::Watched(_) => true,
     }
 }
 
 impl Exec {
-    /// Opens an execution unit, which must always be closed with `Exec::close_unit`. The outermost one refreshes the
-    /// clock, and nested ones share that time.
+    /// Opens an execution unit (a command, transaction or script), which must be closed with `Exec::close_unit`. The
+    /// outermost unit refreshes the cached clock, and nested units see that same time.
     pub fn open_unit(&mut self, clock: &mut Clock) {
         if !self.units.is_open() {
             clock.refresh();
@@ -95,8 +96,8 @@ impl Exec {
         self.units.depth += 1;
     }
 
-    /// Closes an execution unit. The outermost one refreshes the clock for the next command, because it may have run
-    /// for a long time.
+    /// Closes an execution unit. Closing the outermost unit refreshes the cached clock for the next command, because
+    /// the unit may have run for a long time.
     pub fn close_unit(&mut self, clock: &mut Clock) {
         self.units.depth -= 1;
         if !self.units.is_open() {
@@ -104,7 +105,7 @@ impl Exec {
         }
     }
 
-    /// Cancels any deferred role change.
+    /// Cancels a switch to master or replica that was deferred to the end of the execution unit.
     pub fn cancel_deferred_role_change(&mut self) {
         self.units.deferred.retain(|action| !matches!(action, Deferred::ReplicateFrom(_) | Deferred::Promote));
     }
@@ -143,7 +144,7 @@ impl Server {
         }
     }
 
-    /// Handles an event now, or defers it until the execution unit ends.
+    /// Handles an I/O event now if that is safe, and otherwise defers it until the running transaction or script ends.
     pub fn handle_or_defer_event(&mut self, event: Ready) {
         if self.exec.units.is_open() && !may_run_inside(event.route) {
             self.exec.units.events.push(event);

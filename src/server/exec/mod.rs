@@ -33,36 +33,40 @@ use crate::server::exec::registry::{CommandId, Handler};
 use crate::sys::bio::Job;
 use crate::sys::clock::{Clock, ns_since, ticks};
 
-/// Execution state that persists across calls.
+/// The state of command execution that persists from one command to the next.
 #[derive(Default)]
 pub struct Exec {
     pub buffers: Buffers,
-    /// The execution unit nesting, and the work deferred until the current unit ends.
+    /// The nesting of open execution units (commands, transactions, scripts), and the work deferred until they end.
     pub units: ExecutionUnits,
-    /// Which effects have a consumer. See `Server::refresh_effect_mask`.
+    /// Which side effects of commands need recording because something consumes them, such as watching clients or
+    /// subscribers. See `Server::refresh_effect_mask`.
     pub effect_mask: EffectMask,
-    /// Bit set of `SlowPathFlags`. When it is 0, `dispatch` can take the fast path.
+    /// Server states that require the pre-execution checks. If none is set, `dispatch` can skip those checks.
     pub slow_path_flags: SlowPathFlags,
-    /// Changes since the last successful save.
+    /// Number of changes to the dataset since the last successful save.
     pub dirty: u64,
-    /// Size of the input being processed in bytes, including the current request.
+    /// Size in bytes of the client input being processed. It is an upper bound on the size of the current request.
     pub input_len: usize,
-    /// Calls that take at least this many ticks are reported to the diagnostics. See `Server::refresh_diagnostics`.
+    /// Commands that take at least this many ticks are reported to the slow log and the other diagnostics. See
+    /// `Server::refresh_diagnostics`.
     pub slow_ticks: u64,
-    /// Calls whose input or reply has at least this many bytes are also reported to the diagnostics.
+    /// Commands whose input or reply has at least this many bytes are reported to the command logs, even if they are
+    /// fast.
     pub large_bytes: usize,
     /// True if a reply to a write carries a guarantee: that the write is on disk (`appendfsync always`) or that this
     /// server is still the master.
     tracks_write_acks: bool,
     /// Cached value of `latency-tracking`.
     pub tracks_latency: bool,
-    /// The client whose effects are being applied, or `None` for changes made by the server itself.
+    /// The client that caused the changes whose side effects are being applied, or `None` if the server itself made
+    /// them.
     pub(super) current: Option<ClientRef>,
     /// When the previous call ended, in ticks. Also used as the start time of the next call.
     last_ticks: u64,
 }
 
-/// The state of a suspended execution unit, saved while other clients are served.
+/// The execution state of a slow script or other long-running command, saved while other clients are served.
 #[must_use]
 pub struct SavedExecState {
     buffers: Buffers,
@@ -107,7 +111,7 @@ impl Exec {
     }
 
     /// Refreshes the cached clock if it is stale, so that the next command in this event loop iteration sees the
-    /// current time. A cluster master needs this to notice that its lease has expired.
+    /// current time. A cluster master needs this to notice that its write lease has expired.
     #[inline(always)]
     pub(super) fn refresh_clock_if_stale(&mut self, clock: &mut Clock) {
         if clock.is_stale(self.last_ticks) && !self.units.is_open() {
@@ -117,8 +121,8 @@ impl Exec {
 }
 
 impl Clients {
-    /// Recomputes the reply limit, which a server command may have changed through the client's state or the
-    /// configuration.
+    /// Recomputes the size limit of the reply buffer. The last command may have changed the client state or the
+    /// configuration that the limit depends on.
     #[inline]
     fn limit_reply(&self, config: &Config, caller: &Caller, reply: &mut ReplyBuf) {
         // Do not raise the limit of a full buffer, because a command has already truncated its reply.
@@ -129,7 +133,7 @@ impl Clients {
 }
 
 impl Stats {
-    /// Replaces the handler's output with its error.
+    /// Replaces the partial reply that a failed command handler wrote with `error`.
     #[cold]
     fn reply_error(&mut self, error: &CmdError, start: usize, reply: &mut ReplyBuf) {
         let message = error.message();
@@ -221,7 +225,8 @@ impl Server {
             if wait.null_if_cannot_block { reply.null() } else { reply.null_array() }
         }
         self.exec.refresh_clock_if_stale(&mut self.clock);
-        // `input_len` may include other requests of the batch, so `observe` checks the actual request size.
+        // `input_len` covers the whole pipelined batch. It is only a first filter: `observe` checks this request's
+        // size.
         let reply_bytes = (reply.len() + fx.bulk_refs.bytes()).saturating_sub(start + ref_bytes);
         if spent >= self.exec.slow_ticks || self.exec.input_len.max(reply_bytes) >= self.exec.large_bytes {
             self.observe(&CompletedCall {
@@ -263,7 +268,8 @@ impl Server {
         fx.counts = Counts::default();
     }
 
-    /// Applies the effects of an execution unit to the rest of the server and leaves `fx` drained.
+    /// Applies the side effects collected in `fx` by a command, transaction or script, such as propagation and keyspace
+    /// notifications. Leaves `fx` empty.
     #[inline]
     pub fn finish_unit(&mut self, command_id: CommandId, args: Args<'_>, caller: &Caller, fx: &mut Effects) {
         if fx.dirty != 0 {
@@ -289,8 +295,8 @@ impl Server {
         self.exec.current = None;
     }
 
-    /// Applies the effects of changes made by the server itself, such as expiry and eviction. They are not wrapped in
-    /// MULTI/EXEC.
+    /// Applies the side effects of changes made by the server itself, such as expiry and eviction. The propagated
+    /// commands are not wrapped in MULTI/EXEC.
     pub fn drain_server_side(&mut self, fx: &mut Effects) {
         self.drain_as(Wrap::Never, fx);
     }
@@ -342,8 +348,8 @@ impl Server {
         self.diagnostics.record_latency(&self.config, latency::EXPIRE_DEL, ns_since(began) / 1000);
     }
 
-    /// Recomputes which effects have a consumer. Must be called whenever watchers, blocked clients, subscribers or the
-    /// configured event classes change.
+    /// Recomputes which side effects of commands must be recorded because something consumes them. Must be called
+    /// whenever watching clients, blocked clients, subscribers or the configured keyspace event classes change.
     pub fn refresh_effect_mask(&mut self) {
         self.exec.tracks_write_acks = self.persistence.aof.replies_need_fsync(&self.config)
             || self.config.cluster_enabled

@@ -19,7 +19,7 @@ use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::client::clients::Clients;
 
-/// Which commands a pause postpones. Each variant includes the previous one.
+/// Which commands a client pause postpones. Each variant covers all commands of the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PauseScope {
     /// Commands that change data or are propagated to replicas.
@@ -27,17 +27,17 @@ pub enum PauseScope {
     Everything,
 }
 
-/// The reason for a pause. Each purpose is started and ended independently.
+/// The reason for a client pause. Pauses for different reasons start and end independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PausePurpose {
-    /// CLIENT PAUSE.
+    /// The pause was requested with CLIENT PAUSE.
     Command,
     Shutdown,
     Failover,
-    /// This node is confirming with a majority of its cluster that it is still a master.
+    /// This cluster node is waiting for a majority of the voting nodes to confirm that it is still a master.
     Majority,
-    /// This master is waiting for its sentinels to renew its lease or, failing that, for its replicas to confirm that
-    /// they still follow it.
+    /// This master is waiting for its sentinels to renew its write lease or, failing that, for its replicas to confirm
+    /// that they still replicate from it.
     Lease,
 }
 
@@ -143,7 +143,8 @@ impl Server {
     pub fn unpause_clients(&mut self, purpose: PausePurpose) {
         let before = self.pause.scope();
         self.pause.current[purpose as usize] = None;
-        // Release all clients. Commands that a remaining pause covers are postponed again.
+        // If the pause scope changed, release all postponed clients. A remaining pause postpones their commands again
+        // if needed.
         if self.pause.scope() != before {
             let parked = std::mem::take(&mut self.pause.parked);
             self.pause.released.extend(parked);
@@ -157,8 +158,8 @@ impl Server {
         self.refresh_hide_expired();
     }
 
-    /// Updates whether expired keys are hidden instead of deleted. That is the case while writes are paused or
-    /// rejected, and on a replica, which waits for its master's DEL.
+    /// Updates whether expired keys are hidden instead of deleted. They are hidden while writes are paused or rejected,
+    /// and on a replica, which waits for its master's DEL.
     pub fn refresh_hide_expired(&mut self) {
         self.ks.settings.hide_expired =
             self.pause.is_on() || self.replication.is_replica() || self.replication.lease.rejects_writes();
@@ -176,14 +177,15 @@ impl Server {
     /// Returns true if the command must be postponed until the pause ends.
     pub fn must_postpone(&self, slot: usize, command_id: CommandId, args: Args<'_>) -> bool {
         let Some(scope) = self.pause.scope() else { return false };
-        // Replicas and monitors are exempt. A monitor cannot change data and may end the pause, as in Redis 7.0.
+        // Replicas and MONITOR clients are never paused, as in Redis 7.0. A monitor cannot change data, but may end the
+        // pause.
         if self.clients[slot].flags.intersects(Flags::REPLICA | Flags::MONITOR) {
             return false;
         }
         let spec = self.registry.entry(command_id).spec;
         let changes = WRITE.or(MAY_REPLICATE);
-        // A pause for the Sentinel lease must not postpone PUBLISH. Sentinels send their hello messages with it, and
-        // the command queued behind a hello may be the renewal that ends the pause.
+        // While waiting for the sentinels to renew the write lease, do not postpone PUBLISH. Sentinels send their hello
+        // messages with it, and the lease renewal that ends the pause may be pipelined after a hello.
         let is_for_lease =
             self.pause.current.iter().flatten().count() == 1 && self.pause.is_on_for(PausePurpose::Lease);
         if is_for_lease && spec.name == "publish" {

@@ -15,17 +15,17 @@ use crate::keyspace::Entries;
 use crate::resp::Batch;
 use crate::server::exec::registry::{CommandId, Handler, Registry, Unknown};
 
-/// The prefetch results for the requests of one batch.
+/// The command lookups and key hashes that are computed in advance for one batch of pipelined requests.
 #[derive(Default)]
 pub struct Prefetcher {
     found: Vec<Prefetched>,
     /// Hashes of the keys to prefetch.
     hashes: Vec<u64>,
-    /// The most recently resolved command. The next request usually repeats it.
+    /// The most recently looked up command. The next request usually names the same command.
     last: Option<CachedLookup>,
 }
 
-/// A cached command lookup. Only commands without subcommands whose name fits in one `u64` are cached.
+/// A cached command lookup. A command is cached only if it has no subcommands and its name fits in one `u64`.
 #[derive(Clone, Copy)]
 struct CachedLookup {
     word: u64,
@@ -33,7 +33,7 @@ struct CachedLookup {
     command_id: CommandId,
 }
 
-/// The prefetch result for one request. The default value holds no information.
+/// The command id and key hash that were computed in advance for one request. The default value holds neither.
 #[derive(Clone, Copy, Default)]
 pub struct Prefetched {
     command_id: Option<CommandId>,
@@ -43,7 +43,7 @@ pub struct Prefetched {
 
 /// Maximum number of keys to prefetch. The CPU cannot track many more outstanding cache misses.
 const PREFETCH_MAX: usize = 64;
-/// Minimum table size for prefetching. Smaller tables fit in the CPU cache.
+/// Minimum number of keys in a database for prefetching. Smaller hash tables fit in the CPU cache.
 const PREFETCH_MIN_KEYS: usize = 10_000;
 
 impl Prefetcher {
@@ -72,10 +72,10 @@ impl Prefetcher {
         self.prefetch(entries);
     }
 
-    /// Prefetches every key's bucket first, and then every entry.
+    /// Prefetches the hash table buckets of all keys first, and then the entries that those buckets point to.
     // Issue the prefetches back to back. Nearly all of them miss the TLB and stall the CPU, and page walks overlap only
-    // for prefetches that are in flight together. When they were interleaved with hashing, they took 185 ns of a 1,490
-    // ns GET in a database of a million keys. Prefetching two requests ahead, or for a single request, was measured and
+    // for prefetches that are in flight together. Interleaved with hashing, the prefetches took 185 ns of a 1,490 ns
+    // GET in a database of a million keys. Prefetching two requests ahead, or for a single request, was measured and
     // gains nothing.
     fn prefetch(&mut self, entries: &Entries) {
         self.hashes.iter().for_each(|hash| entries.prefetch_bucket(*hash));
@@ -83,7 +83,7 @@ impl Prefetcher {
         self.hashes.clear();
     }
 
-    /// Returns the prefetch result for request `i` of the batch.
+    /// Returns the precomputed command id and key hash for request `i` of the batch.
     #[inline]
     pub fn get(&self, i: usize) -> Prefetched {
         self.found.get(i).copied().unwrap_or_default()

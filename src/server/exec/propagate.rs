@@ -17,7 +17,7 @@ use crate::server::Server;
 /// Whether to wrap multiple propagated commands in MULTI/EXEC so that they are replayed atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wrap {
-    /// The commands are independent of each other.
+    /// Never wrap the commands in MULTI/EXEC, because they are independent of each other.
     Never,
     IfMultiple,
 }
@@ -25,15 +25,16 @@ pub enum Wrap {
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
-/// The state of one propagation stream.
+/// The state of one stream of propagated commands: the AOF or the replication stream.
 #[derive(Debug, Default)]
 pub struct Feed {
-    /// The database that the stream's reader has selected, or `None` if it is unknown.
+    /// The database chosen by the last SELECT in this stream, or `None` if the next command needs a SELECT in any case.
     selected: Option<DbId>,
 }
 
 impl Feed {
-    /// Forces a SELECT before the next command, for a new reader.
+    /// Forces a SELECT before the next command, because a new replica or AOF file starts here without a selected
+    /// database.
     pub fn restart(&mut self) {
         self.selected = None;
     }
@@ -71,14 +72,14 @@ impl Feed {
 }
 
 impl Server {
-    /// Returns true if commands must be recorded for propagation. With a Sentinel lease they are recorded even without
-    /// replicas, to identify the replies that acknowledge writes.
+    /// Returns true if commands must be recorded for propagation. A master that uses a write lease from its sentinels
+    /// records them even without replicas, because that is how it recognizes the replies that acknowledge writes.
     pub fn propagates(&self) -> bool {
         self.persistence.aof.is_open() || self.replication.is_propagating() || self.replication.lease.is_on()
     }
 
-    /// Propagates an execution unit's commands and clears them. They are dropped if the server is exiting, because a
-    /// script ended by SHUTDOWN NOSAVE has made only part of its writes.
+    /// Sends the commands in `ops` to the AOF and to replicas, and clears `ops`. The commands are dropped if the server
+    /// is exiting, because a script ended by SHUTDOWN NOSAVE has made only part of its writes.
     pub fn propagate(&mut self, ops: &mut PropagationBuffer, wrap: Wrap) {
         if ops.is_empty() {
             return;

@@ -33,16 +33,17 @@ pub enum Handler {
 pub struct CommandEntry {
     pub spec: &'static Spec,
     pub run: Handler,
-    /// True if the command was registered with a `DataHandler`.
+    /// True for a data command, which needs only the keyspace and was registered with a `DataHandler`.
     is_data: bool,
-    /// The name that clients use, in lower case and without the container. Only `set_name` may change it.
+    /// The name that clients use, in lower case. For a subcommand it excludes the parent's name. Only `set_name` may
+    /// change it.
     pub name: Vec<u8>,
-    /// The first eight bytes of `name`. See `word_of`.
+    /// The first eight bytes of `name` as an integer, for fast comparison. See `word_of`.
     word: u64,
     pub container: Option<CommandId>,
     pub subcommands: Vec<CommandId>,
     pub stats: CommandStats,
-    /// Histogram of call durations in ticks. `None` until a call is tracked.
+    /// Histogram of call durations in ticks. `None` until `latency-tracking` has recorded a call.
     pub durations: Option<Box<Histogram>>,
     /// The indexes of the first and last key arguments and the step between keys. All zero if no key has a fixed
     /// position.
@@ -90,9 +91,9 @@ pub struct CommandStats {
 
 pub struct Registry {
     entries: Vec<CommandEntry>,
-    /// Name index of the callable top-level commands.
+    /// Index by name of the top-level commands that clients can call.
     names: NameIndex,
-    /// Number of callable top-level commands.
+    /// Number of top-level commands that clients can call, which excludes those disabled by `rename-command`.
     callable: usize,
     /// Cached COMMAND INFO and COMMAND DOCS replies of each entry. See `Registry::cached_description`.
     descriptions: Vec<[InBothProtocols; 2]>,
@@ -235,7 +236,8 @@ impl Registry {
         }
     }
 
-    /// Returns true if the name alone identifies the command, which is neither a container nor a subcommand.
+    /// Returns true if the first word of a request identifies this command: it has no subcommands and is not a
+    /// subcommand.
     pub fn is_plain(&self, id: CommandId) -> bool {
         self.entry(id).container.is_none() && self.entry(id).subcommands.is_empty()
     }
@@ -285,8 +287,8 @@ impl Registry {
         self.callable
     }
 
-    /// Returns a command's encoded description, calling `write` on first use for each protocol. It is cached because it
-    /// never changes and some clients request all commands on every connection.
+    /// Returns a command's encoded COMMAND INFO or COMMAND DOCS reply, calling `write` on first use for each protocol.
+    /// The reply is cached because it never changes and some clients request all commands on every connection.
     pub fn cached_description(
         &self,
         id: CommandId,

@@ -6,8 +6,8 @@ use crate::call::DbId;
 use crate::server::Server;
 
 impl Server {
-    /// Handles the replacement of the whole dataset. Watched keys that exist count as modified, and every key with
-    /// blocked clients may be ready.
+    /// Signals watching and blocked clients that the whole dataset was replaced. Watched keys that exist count as
+    /// modified, and every key with blocked clients may be ready.
     pub fn signal_dataset_replaced(&mut self) {
         let dbs: Vec<DbId> = (0..self.ks.dbs.len()).map(|i| DbId(i as u32)).collect();
         for db in &dbs {

@@ -13,22 +13,24 @@ use crate::server::Server;
 use crate::server::diagnostics::latency;
 use crate::sys::clock::{ns_since, ticks};
 
-/// Duration of one time slice, in microseconds.
+/// Duration of one time slice of active defragmentation, in microseconds.
 const SLICE_US: u64 = 500;
-/// Buckets processed between two clock checks.
+/// Number of hash table buckets defragmented between two checks of the elapsed time.
 const BUCKETS: usize = 16;
 
 /// The thresholds for starting defragmentation, and its CPU budget.
 struct DefragSettings {
-    /// Amount of fragmentation in bytes below which no pass starts.
+    /// Amount of fragmentation in bytes below which no defragmentation pass starts.
     ignored_bytes: usize,
-    /// Fragmentation, as a percentage of used memory, at which the minimum and the maximum effort apply.
+    /// The two fragmentation levels, as percentages of used memory, at which the minimum and the maximum CPU share
+    /// apply.
     idle_percent: (u32, u32),
-    /// The minimum and the maximum effort, as a percentage of one CPU.
+    /// The minimum and the maximum share of one CPU that defragmentation uses, in percent.
     cpu_percent: (u32, u32),
 }
 
-/// Settings used without `activedefrag`. They suffice for a cache that is always full of keys of varying sizes.
+/// Defragmentation settings used when `activedefrag` is off. They suffice for a cache that is always full of keys of
+/// varying sizes.
 const DEFAULT_SETTINGS: DefragSettings =
     DefragSettings { ignored_bytes: 4 << 20, idle_percent: (25, 100), cpu_percent: (3, 15) };
 
@@ -44,7 +46,8 @@ impl DefragSettings {
         }
     }
 
-    /// Returns the CPU percentage to use, interpolated linearly from the fragmentation.
+    /// Returns the CPU percentage to spend on defragmentation, interpolated linearly from the fragmentation
+    /// `idle_percent`.
     fn effort(&self, idle_percent: u32) -> u32 {
         let ((from, to), (least, greatest)) = (self.idle_percent, self.cpu_percent);
         let (above, span) = (idle_percent.saturating_sub(from), to.saturating_sub(from).max(1));
@@ -54,12 +57,12 @@ impl DefragSettings {
 
 #[derive(Debug)]
 pub struct Defrag {
-    /// When the next slice is due in monotonic microseconds, or `u64::MAX` if no pass is running.
+    /// When the next defragmentation time slice is due, in monotonic microseconds, or `u64::MAX` if no pass is running.
     pub due_us: u64,
-    /// CPU percentage granted to the current pass.
+    /// CPU percentage that the current defragmentation pass may use.
     cpu_percent: u32,
     began_us: u64,
-    /// Total duration of the completed passes.
+    /// Total duration of the completed defragmentation passes.
     spent_us: u64,
 }
 
@@ -70,12 +73,12 @@ impl Default for Defrag {
 }
 
 impl Defrag {
-    /// Returns the CPU percentage of the current pass, or 0 if none is running.
+    /// Returns the CPU percentage of the current defragmentation pass, or 0 if none is running.
     pub fn running_percent(&self) -> u64 {
         if self.due_us == u64::MAX { 0 } else { u64::from(self.cpu_percent) }
     }
 
-    /// Returns the duration of the current pass and the total duration of all passes, in microseconds.
+    /// Returns the duration of the current defragmentation pass and the total duration of all passes, in microseconds.
     pub fn times(&self, now_us: u64) -> (u64, u64) {
         let current = if self.due_us == u64::MAX { 0 } else { now_us.saturating_sub(self.began_us) };
         (current, self.spent_us + current)
@@ -83,7 +86,7 @@ impl Defrag {
 }
 
 impl Server {
-    /// Starts a pass if there is enough fragmentation. Called ten times per second.
+    /// Starts a defragmentation pass over the keyspace if there is enough fragmentation. Called ten times per second.
     pub fn start_defrag_if_needed(&mut self) {
         let can_start = self.persistence.child.is_none() && self.persistence.loading.is_none();
         if self.defrag.due_us != u64::MAX || !can_start {
@@ -111,7 +114,7 @@ impl Server {
         (self.defrag.spent_us, self.defrag.began_us) = (0, self.clock.mono_us());
     }
 
-    /// Runs one time slice of the current pass.
+    /// Runs one time slice of the current defragmentation pass.
     pub fn defrag_slice(&mut self) {
         let now_us = self.clock.mono_us();
         if self.persistence.child.is_some() {

@@ -57,18 +57,19 @@ const LAZYFREE_POLL_INTERVAL: Duration = Duration::from_micros(50);
 #[derive(Default)]
 pub struct Evict {
     eviction: Eviction,
-    /// True if eviction ran out of time while above the limit. It continues in the following iterations.
+    /// True if eviction ran out of time while memory was above `maxmemory`. It continues in the next event loop
+    /// iterations.
     pub running: bool,
-    /// True if memory was above the limit with nothing left to evict when the current command began.
+    /// True if memory was above `maxmemory` with nothing left to evict when the current command began.
     pub out_of_memory: bool,
-    /// When memory went above the limit, in monotonic microseconds.
+    /// When used memory went above `maxmemory`, in monotonic microseconds.
     exceeded_since_us: Option<u64>,
-    /// Total duration of the earlier periods above the limit.
+    /// Total duration of the earlier periods in which used memory was above `maxmemory`.
     exceeded_us: u64,
 }
 
 impl Evict {
-    /// Returns the milliseconds spent above the limit: in total, and in the current period.
+    /// Returns the milliseconds spent above `maxmemory`: in total, and since the limit was last exceeded.
     pub fn exceeded_ms(&self, now_us: u64) -> (u64, u64) {
         let current = self.exceeded_since_us.map_or(0, |since| now_us.saturating_sub(since));
         ((self.exceeded_us + current) / 1000, current / 1000)
@@ -84,9 +85,9 @@ impl Evict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EvictResult {
     Fits,
-    /// Above the limit, but more can be freed.
+    /// Memory is still above `maxmemory`, but more can be freed.
     Shrinking,
-    /// Above the limit, and nothing can be evicted.
+    /// Memory is above `maxmemory`, and nothing can be evicted.
     OutOfMemory,
 }
 
@@ -130,11 +131,11 @@ impl Budget {
 }
 
 impl Server {
-    /// Returns the number of bytes above the limit, or `None` if memory fits.
+    /// Returns the number of bytes by which used memory exceeds `maxmemory`, or `None` if it is within the limit.
     fn excess_memory(&self) -> Option<usize> {
         let limit = usize::try_from(self.config.maxmemory).unwrap_or(usize::MAX);
-        // Fast path for the common case that even the allocator's total is within the limit. Reading that total takes
-        // only two loads.
+        // Common case: the allocator's total, an upper bound on used memory, is within the limit. Reading that total
+        // takes only two loads.
         if limit == 0 || alloc::used_memory() <= limit {
             return None;
         }
@@ -142,20 +143,20 @@ impl Server {
         used.checked_sub(limit).filter(|excess| *excess > 0)
     }
 
-    /// Returns true if the only slow-path flag is `MEMORY` and usage is clearly below the limit, so a command may take
-    /// the fast path.
+    /// Returns true if a command may skip the pre-execution checks although `maxmemory` is set: usage is clearly below
+    /// the limit, and no slow-path flag other than `MEMORY` is set.
     #[inline]
     pub fn memory_fast_path_ok(&self) -> bool {
         self.exec.slow_path_flags == SlowPathFlags::MEMORY
             && self.evict.exceeded_since_us.is_none()
-            // Scripts read this flag, and only the slow path clears it.
+            // Take the slow path to clear `out_of_memory`, or scripts would read a stale value.
             && !self.evict.out_of_memory
             && alloc::used_memory() as u64 <= self.config.maxmemory
     }
 
     /// Evicts keys before a command if needed, and records whether the server is still out of memory.
     pub fn perform_evictions(&mut self) {
-        // Never evict inside an execution unit: the DELs would be propagated ahead of the unit's own writes.
+        // Never evict during a transaction or script: the DELs would be propagated ahead of its earlier writes.
         if self.config.maxmemory > 0 && !self.exec.units.is_open() {
             self.evict.out_of_memory = self.evict_within_time() == EvictResult::OutOfMemory;
         }
@@ -169,8 +170,8 @@ impl Server {
     }
 
     fn evict_within_time(&mut self) -> EvictResult {
-        // Do not evict while loading, when the best victims may not be loaded yet, or during a pause, when the dataset
-        // must not change.
+        // Do not evict while loading, because the best keys to evict may not be loaded yet. Do not evict during a
+        // client pause either, because the dataset must not change.
         let left_to_master = self.replication.is_replica() && self.config.replica_ignore_maxmemory;
         let writes_paused = self.pause.is_on() || self.exec.has_flag(SlowPathFlags::LEASE);
         if self.exec.has_flag(SlowPathFlags::LOADING) || writes_paused || left_to_master {
@@ -200,7 +201,8 @@ impl Server {
     fn evict_keys(&mut self, mut excess: usize) -> EvictResult {
         let limit_ns = time_limit_ns(self.config.maxmemory_eviction_tenacity);
         let budget = Budget { start: ticks(), limit_ns };
-        // Free idle buffers before keys. Otherwise the buffers of invalidation messages cause further evictions.
+        // Free the pooled buffers before evicting keys, or buffers left over from invalidation messages cause more
+        // evictions.
         self.exec.buffers.free_pool();
         if self.bio.pending_bytes() >= excess {
             self.await_background(&budget);
@@ -252,7 +254,8 @@ impl Server {
             self.diagnostics.record_latency(&self.config, latency::EVICTION_DEL, us_since(began));
         }
         let lazy_bytes: usize = fx.garbage[garbage..].iter().map(|g| g.bytes).sum();
-        // Measure before recording the effects, whose allocations would distort the result.
+        // Measure the freed memory before recording the DEL and the notifications, whose allocations would distort the
+        // result.
         let gain = before as isize - self.used_memory() as isize + lazy_bytes as isize;
         self.stats.evicted_keys += 1;
         fx.also_propagate(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, &key]);
@@ -262,7 +265,8 @@ impl Server {
         Some(gain)
     }
 
-    /// Waits within the budget for the background thread to free memory. Returns true if memory fits afterwards.
+    /// Waits, within the time budget, for the background thread to free memory. Returns true if usage is then within
+    /// `maxmemory`.
     fn await_background(&self, budget: &Budget) -> bool {
         loop {
             if self.excess_memory().is_none() {

@@ -19,53 +19,56 @@ use crate::sys::clock::{Clock, ns_since, ticks, ticks_to_ns};
 /// The scheduling state of active expiry.
 #[derive(Default)]
 pub struct Expiry {
-    /// True if the last slice ran out of time before finishing.
+    /// True if the last time slice of active expiry ended before all expired keys were deleted.
     pub cut_short: bool,
-    /// When the current run of unfinished slices began, in monotonic milliseconds.
+    /// Since when active expiry has run out of time in every time slice, in monotonic milliseconds.
     behind_since_ms: u64,
-    /// True while stale records are being swept from the timing wheels.
+    /// True while stale records, left by deleted or modified keys, are being removed from the expiry timing wheels.
     pub sweeping: bool,
-    /// The earliest expire time of all databases at the last poll.
+    /// The earliest expire time in any database, as of the last time that the databases were polled for it.
     next: Option<Millis>,
-    /// Time of the last poll, in monotonic milliseconds.
+    /// When the databases were last polled for their earliest expire time, in monotonic milliseconds.
     polled_ms: u64,
-    /// The activity counters at the last poll.
+    /// The command and change counters when the databases were last polled for their earliest expire time.
     activity: Activity,
 }
 
-/// The counts of commands and of changes. If neither has changed, no command has set an expire time.
+/// The number of commands run and of changes to the dataset. While both stay the same, no new expire time has been set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Activity {
     commands: u64,
     changes: u64,
 }
 
-/// Expiry steps between two clock checks.
+/// Number of steps that active expiry runs between two checks of the elapsed time.
 const STEPS: usize = 64;
-// Slices are limited by time: a fixed number of keys per iteration can stall the event loop for 4 ms.
-/// Duration of a slice without a backlog, and its increase for each level of `active-expire-effort` above 1.
+// Active expiry is limited by time, not by count: a fixed number of keys per iteration can stall the event loop for 4
+// ms.
+/// Duration of a time slice of active expiry when it is keeping up, and the increase for each level of
+/// `active-expire-effort` above 1.
 const SLICE_NS: u64 = 200_000;
 const EFFORT_NS: u64 = 50_000;
-/// The backlog age, in milliseconds, at which a slice reaches its full length. While expiry is behind, a slice grows
-/// with that age, until it may take as long as the rest of its event loop iteration.
+/// How long active expiry must have been behind, in milliseconds, for its time slice to reach full length. The slice
+/// grows gradually until it may take as long as the rest of its event loop iteration.
 const BACKLOG_MS: u64 = 50;
-/// The maximum time that a backlog adds to a slice. It matters after a slow command, which makes the iteration very
-/// long.
+/// The maximum time added to a time slice of active expiry to catch up. The cap matters after a slow command, because
+/// the slice grows with the length of the event loop iteration.
 const CATCH_UP_NS_MAX: u64 = 100_000_000;
-/// Stale records checked between two clock checks. A sweep may extend an iteration by `1 / SWEEP_SHARE` of its
-/// duration, up to `SWEEP_NS_MAX`.
+/// Number of timing wheel records that the sweep for stale records examines between two checks of the elapsed time. A
+/// sweep may extend an event loop iteration by `1 / SWEEP_SHARE` of its duration, up to `SWEEP_NS_MAX`.
 const SWEEP_STEPS: usize = 512;
 const SWEEP_SHARE: u64 = 4;
 const SWEEP_NS_MAX: u64 = 10_000_000;
-/// Minimum time between two polls of the databases while commands run, in milliseconds. It equals one timing wheel
-/// slot. Each poll may cost an extra event loop iteration.
+/// Minimum time between two polls of the databases for their next expire time while commands run, in milliseconds. It
+/// equals one timing wheel slot. Each poll may cost an extra event loop iteration.
 const POLL_INTERVAL_MS: u64 = 16;
-/// Poll interval when no command has run, in case the clock was set back or keys were loaded.
+/// Interval for polling the databases for their next expire time when no command has run. Polling is still needed,
+/// because the clock may have been set back or keys may have been loaded.
 const IDLE_POLL_INTERVAL_MS: u64 = 50;
 
 impl Keyspace {
-    /// Removes all stale timing wheel records without a time limit. Used during loading, when the periodic sweep does
-    /// not run.
+    /// Removes the timing wheel records of deleted or modified keys, without a time limit. Used during loading, when
+    /// the periodic sweep does not run.
     pub fn sweep_all_stale_expires(&mut self) {
         while self.sweep_stale_records(SWEEP_STEPS) {}
     }
@@ -78,7 +81,7 @@ impl Expiry {
 }
 
 impl Server {
-    /// Runs an expiry slice if any key may have expired.
+    /// Runs one time slice of active expiry if any key may have expired.
     #[inline]
     pub fn expire_when_due(&mut self) {
         let expiry = &self.expiry;
@@ -118,11 +121,12 @@ impl Server {
         self.expiry.activity = self.activity_counters();
     }
 
-    /// Continues removing the stale timing wheel records of deleted, evicted or modified keys. Replicas need this too,
-    /// because expiry reaches them as a DEL.
+    /// Continues removing the stale timing wheel records of deleted, evicted or modified keys. Replicas need this too:
+    /// the master's DEL of an expired key leaves such a record behind.
     fn sweep_stale_expires(&mut self) {
         let start = ticks();
-        // A longer iteration may have left more stale records, so it gets a longer sweep.
+        // A longer event loop iteration may have left more stale timing wheel records, so allow more time to remove
+        // them.
         let limit_ns = SLICE_NS.max(self.event_loop.awake_ns() / SWEEP_SHARE).min(SWEEP_NS_MAX);
         loop {
             self.expiry.sweeping = self.ks.sweep_stale_records(SWEEP_STEPS);
@@ -132,8 +136,8 @@ impl Server {
         }
     }
 
-    /// Returns the time that the next slice may take. It grows while there is a backlog, because slices of a fixed
-    /// length cannot keep up when event loop iterations are long.
+    /// Returns the duration of the next time slice of active expiry. It grows while expired keys pile up, because
+    /// slices of a fixed length cannot keep up when event loop iterations are long.
     fn slice_ns(&mut self) -> u64 {
         let now_ms = self.clock.mono_us() / 1000;
         if !self.expiry.cut_short {
@@ -144,7 +148,8 @@ impl Server {
         SLICE_NS + EFFORT_NS * u64::from(self.config.active_expire_effort.saturating_sub(1)) + catch_up_ns
     }
 
-    /// Deletes expired keys for a bounded time. A replica deletes only those that its own clients wrote.
+    /// Deletes expired keys for a bounded time. A replica deletes only keys that its own clients wrote; the master
+    /// deletes the others.
     fn expire_slice(&mut self) {
         let has_own_keys = !self.replication.local_expires.is_empty() && !self.pause.is_on();
         if !has_own_keys && !self.ks.may_expire() {

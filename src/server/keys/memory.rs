@@ -26,7 +26,7 @@ pub struct MemoryReport {
     /// Memory of the replication stream: the backlog and the extra data retained for slow replicas.
     pub stream: crate::repl::backlog::Memory,
     pub aof_buffer: u64,
-    /// Source code of cached scripts and of function libraries.
+    /// Bytes used by the source code of cached scripts and of function libraries.
     pub scripts: u64,
     pub functions: u64,
     pub overhead: u64,
@@ -38,7 +38,7 @@ pub struct MemoryReport {
     pub rss: u64,
 }
 
-/// The amount by which one value exceeds another, as a ratio and in bytes.
+/// The amount by which one memory size exceeds another, as a ratio and in bytes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Excess {
     pub ratio: f64,
@@ -116,7 +116,7 @@ impl Server {
             let bytes = [db.entries.table().memory_usage(), db.wheel_bytes(), db.entries.by_slot_bytes()];
             (DbId(i as u32), bytes.map(|bytes| bytes as u64))
         });
-        // The tables of an empty server are already part of the startup memory.
+        // Count only the growth of the hash tables, because their initial size is already part of the startup memory.
         let grown_tables = self.ks.table_memory().saturating_sub(self.stats.startup_tables) as u64;
         let stream = self.replication.backlog.memory();
         let aof_buffer = self.persistence.aof.buffer_memory() as u64;
@@ -126,7 +126,8 @@ impl Server {
             startup + clients + cluster_links + grown_tables + stream.total + aof_buffer + scripts + functions;
         let overhead = not_data.min(used);
         let Footprint { mut allocator, rss } = self.stats.footprint(self.clock.mono_us());
-        // The allocator sees an arena as one allocation. Report its free space as fragmentation instead.
+        // The allocator counts all of a keyspace arena as allocated. Subtract the arenas' free space, so it shows as
+        // fragmentation.
         allocator.allocated = allocator.allocated.saturating_sub(self.ks.spare_bytes());
         MemoryReport {
             used,
@@ -173,7 +174,7 @@ const EXPIRY_OVERHEAD_MAX: usize = 16;
 
 /// Used memory below which MEMORY DOCTOR does no analysis.
 const DOCTOR_MIN_USED: u64 = 5 << 20;
-/// An excess up to this many bytes is not reported, whatever the ratio.
+/// MEMORY DOCTOR ignores fragmentation or other overhead up to this many bytes, however high its ratio is.
 const TOLERATED: i64 = 10 << 20;
 /// Average memory per client above which MEMORY DOCTOR reports a problem.
 const LARGE_CLIENT: u64 = 200 << 10;

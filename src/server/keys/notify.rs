@@ -80,8 +80,8 @@ impl Server {
         Class(wanted.fold(0, |bits, (_, class)| bits | class.0))
     }
 
-    /// Publishes the pending keyspace events of the current execution unit. Commands that publish or change
-    /// subscriptions call this first, so that earlier events arrive in order and reach the subscribers of that time.
+    /// Publishes the keyspace events that are pending in `fx`. Commands that publish or change subscriptions call this
+    /// first, so that earlier events keep their order and reach the clients that were subscribed when they occurred.
     pub fn publish_events(&mut self, fx: &mut Effects) {
         for event in std::mem::take(&mut fx.events) {
             self.publish_keyspace_event(&event);

@@ -138,8 +138,9 @@ impl Server {
         }
     }
 
-    /// Handles a swap that replaced the contents of `db`, whose old contents are now in `before`. A watched key counts
-    /// as changed unless it was absent (or expired at WATCH time) and is still absent or expired.
+    /// Marks the clients that watch keys in `db` after a swap moved its old contents to database `before`. A watched
+    /// key counts as changed, with one exception: it was absent (or expired at WATCH time) and is still absent or
+    /// expired.
     pub fn watched_keys_replaced(&mut self, db: DbId, before: DbId) {
         let keys: Vec<Box<[u8]>> = self.watch.keys_in(db).map(Box::from).collect();
         for key in keys {

@@ -119,7 +119,7 @@ impl Server {
     }
 
     /// Starts a child for a diskless sync, which writes the dataset to `out`, framed by the EOF marker `mark`. The
-    /// child then waits until the pipe `until` is closed. It first closes `parent_fds`.
+    /// child closes `parent_fds` before it writes, and afterwards waits until the pipe `until` is closed.
     pub(in crate::server) fn bgsave_to_pipe(
         &mut self,
         no_open_unit: &NoOpenUnit,
@@ -131,7 +131,7 @@ impl Server {
         self.persistence.rdb_saves += 1;
         let work = move |srv: &Server, mut reporter: Reporter| {
             for fd in parent_fds {
-                // The descriptor is open, and the child never uses it again.
+                // Ignore errors: this inherited descriptor is valid, and the child never uses it again.
                 let _ = unistd::close(fd);
             }
             let snapshot = Snapshot::of(srv);
@@ -139,8 +139,7 @@ impl Server {
                 Ok(()) => {
                     reporter.finish();
                     drop(out);
-                    // The server never writes to this pipe. It closes the pipe when all replicas have received the
-                    // data.
+                    // Block until the server closes this pipe, which it does when all replicas have received the data.
                     let _ = until.read(&mut [0]);
                     0
                 }

@@ -36,21 +36,21 @@ use crate::sys::log::{Level, log_raw};
 
 /// Minimum interval between the child's progress reports.
 const REPORT_NS: u64 = 1_000_000_000;
-/// The child spends at most one part in this many of its time on measuring copy-on-write size.
+/// The child spends at most `1 / COW_DUTY_CYCLE` of its time on measuring its copy-on-write size.
 const COW_DUTY_CYCLE: u64 = 100;
 
 /// The task of a child, with the data needed to handle its exit.
 #[derive(Debug)]
 pub enum ChildPurpose {
-    /// BGSAVE. `dirty_at_start` is the number of unsaved changes at the fork, which a success subtracts from the dirty
-    /// counter.
+    /// BGSAVE. `dirty_at_start` is the number of unsaved changes at the fork. A successful save subtracts it from the
+    /// dirty counter.
     Snapshot {
         temp: PathBuf,
         dirty_at_start: u64,
         /// The RDB file being replaced, if the new snapshot supersedes a disabled AOF.
         replaces: Option<PreviousRdb>,
     },
-    /// A diskless full sync, written to a pipe.
+    /// A diskless full sync: the child writes the RDB for replicas to a pipe.
     Replicas,
     /// BGREWRITEAOF.
     Rewrite(RewriteChild),
@@ -94,9 +94,11 @@ pub struct SavingChild {
     /// The child was asked to stop. Its result is ignored even if it succeeds, because the dataset has changed since.
     is_stopped: bool,
     pub purpose: ChildPurpose,
-    /// Stays open while the child runs, because the child exits if its pipe has no reader.
+    /// The read end of the child's progress pipe. It stays open while the child runs, because the child exits if the
+    /// pipe has no reader.
     reports: ReportReader,
-    /// `None` if the pipe could not be registered with the event loop. `reap_child` then reads it.
+    /// The event loop token of the progress pipe, or `None` if registering the pipe failed. `reap_child` then reads the
+    /// pipe.
     reports_token: Option<mio::Token>,
 }
 
@@ -110,7 +112,7 @@ impl Bio {
     /// Unlinks a possibly large file without blocking. The last close frees the blocks, and runs on a background
     /// thread.
     pub(in crate::server) fn remove_in_background(&self, path: &Path) {
-        // Use O_NONBLOCK, because the path could be a FIFO.
+        // Use O_NONBLOCK, because the open would block if the path were a FIFO.
         let open = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
         // The file may already be gone.
         let _ = std::fs::remove_file(path);
@@ -155,8 +157,8 @@ impl Persistence {
 }
 
 impl Server {
-    /// Forks a child that runs `work` and exits with the returned code. No execution unit is open, so the child sees a
-    /// consistent dataset.
+    /// Forks a child that runs `work` and exits with the returned code. No transaction or script is running at that
+    /// point, so the child sees a consistent dataset.
     pub(super) fn fork_child(
         &mut self,
         _: &NoOpenUnit,
@@ -203,7 +205,7 @@ impl Server {
         let bus = self.cluster.iter().flat_map(|node| node.descriptors());
         let connections = clients.chain(self.links.descriptors()).chain(bus);
         for fd in listeners.chain(connections).chain(self.event_loop.uncommitted_sockets.iter().copied()) {
-            // The descriptor is open, and the child never uses it again.
+            // Ignore errors: this inherited descriptor is valid, and the child never uses it again.
             let _ = unistd::close(fd);
         }
     }
@@ -221,8 +223,8 @@ impl Server {
         if let Err(error) = affinity::bind_thread(list) {
             log_raw(Level::Warning, &affinity::failure_message(directive, list, &error));
         }
-        // The OOM killer prefers the largest process, which is the server. Losing the child is cheaper, so raise its
-        // score even if `oom-score-adj` is off.
+        // The OOM killer prefers the largest process, which is the server. Losing the child is cheaper, so raise the
+        // child's OOM score even if `oom-score-adj` is off.
         let is_on = self.config.oom_score_adj != OomScoreAdj::No;
         let score = match is_on {
             true => self.identity.oom_score(&self.config, OOM_CHILD),
@@ -233,7 +235,8 @@ impl Server {
         }
     }
 
-    /// Handles the child's exit if it has terminated. Inside an execution unit, this is left to cron.
+    /// Handles the child's exit if it has terminated. During a transaction or script, does nothing and leaves this to
+    /// cron.
     pub fn reap_child(&mut self) {
         if self.persistence.child.as_ref().is_some_and(|child| child.reports_token.is_none()) {
             self.persistence.on_child_report(&self.clock);
@@ -309,7 +312,7 @@ struct CowStats {
     sum: u64,
     count: u64,
     measured_ns: u64,
-    /// Duration of the last measurement.
+    /// How long the last measurement of the copy-on-write size took.
     cost_ns: u64,
 }
 

@@ -34,7 +34,7 @@ use crate::sys::{clock, notify, temp_files};
 /// Progress of a load. The fields hold the values of the INFO fields of the same name.
 #[derive(Clone, Copy, Debug)]
 pub struct Loading {
-    /// Unix seconds.
+    /// When loading started, in Unix seconds.
     pub loading_start_time: i64,
     pub loading_total_bytes: u64,
     pub loading_loaded_bytes: u64,
@@ -88,7 +88,7 @@ pub(super) struct LoadMode {
     pub serve: bool,
     /// Load keys even if they have already expired.
     pub keep_expired: bool,
-    /// Propagate a deletion to replicas for each skipped expired key, because they may still have it.
+    /// Propagate a deletion for each expired key that the load skips, because replicas may still have that key.
     pub propagate_expired: bool,
 }
 
@@ -103,19 +103,19 @@ struct ReplAuxFields {
 /// State of an RDB load in progress.
 pub(super) struct Loader {
     mode: LoadMode,
-    /// Temporary databases to fill instead of the server's, for async loading.
+    /// Temporary databases that an async load fills while clients keep reading the server's own databases.
     pub temp_dbs: Option<Vec<Db>>,
     /// Temporary function libraries, used together with `temp_dbs`.
     pub temp_functions: Option<Functions>,
     repl_aux: ReplAuxFields,
-    /// Keys with an expire time before this are expired.
+    /// The time against which expire times are checked: a loaded key with an earlier expire time counts as expired.
     now: Millis,
     db: usize,
     loaded: u64,
     expired: u64,
     empty: u64,
     delay: KeyDelay,
-    /// Input offset at which clients are served next. `serve_every` is the interval in bytes.
+    /// The input offset at which the load next pauses to serve clients. `serve_every` is the interval in bytes.
     serve_at: u64,
     serve_every: u64,
 }
@@ -161,7 +161,7 @@ impl Keyspace {
 }
 
 impl Server {
-    /// Returns true if the start will load an existing AOF.
+    /// Returns true if an AOF exists that will be loaded at startup.
     pub fn has_aof_to_load(&self) -> bool {
         let directory = self.config.data_dir().join(&self.config.appenddirname);
         self.config.appendonly && std::fs::read_dir(directory).is_ok_and(|mut files| files.next().is_some())
@@ -247,8 +247,8 @@ impl Server {
         }
     }
 
-    /// Loads an RDB file. Returns `None` if the file does not exist, and otherwise its replication state, if it has
-    /// any.
+    /// Loads an RDB file. Returns `None` if the file does not exist. Otherwise returns `Some` with the replication id
+    /// and offset stored in the file, if there are any.
     fn load_file(&mut self, path: &Path, mode: LoadMode) -> Result<Option<Option<RdbReplInfo>>, String> {
         let fatal = |error: io::Error| format!("Fatal error loading the DB: {}. Exiting.", reason(&error));
         let file = match File::open(path) {
@@ -327,8 +327,8 @@ impl Server {
         if let Some(loading) = &mut self.persistence.loading {
             loading.loading_loaded_bytes = loaded;
         }
-        // A file may create and delete far more keys than remain at the end, so drop their stale expiry entries
-        // regularly.
+        // A file may create and delete far more keys than remain at the end, so regularly purge deleted keys from the
+        // expiry index.
         self.ks.sweep_all_stale_expires();
         if serve {
             self.serve_while_loading();
@@ -442,7 +442,7 @@ impl Loader {
         }
     }
 
-    /// Returns the file's replication state, if it allows a partial resync.
+    /// Returns the replication id and offset stored in the RDB file, if they allow a partial resync.
     pub fn saved(&self) -> Option<RdbReplInfo> {
         let ReplAuxFields { id, offset, db } = &self.repl_aux;
         RdbReplInfo::parse(id.as_deref(), offset.as_deref(), db.as_deref())
@@ -519,7 +519,7 @@ impl Loader {
 }
 
 impl Loader {
-    /// Handles an aux field.
+    /// Handles an aux field of the RDB file, which is a name-value pair of metadata.
     fn aux(&mut self, srv: &mut Server, name: &[u8], value: &[u8]) {
         let number = || num::parse_i64(value).unwrap_or(0);
         match name {
@@ -544,7 +544,8 @@ impl Loader {
     }
 }
 
-/// Logs the location and cause of an RDB error, together with the Redis log lines that scripts match.
+/// Logs the location and cause of an RDB error. Also logs the lines that Redis logs, because external scripts match
+/// them.
 fn report_damage<R: Read>(file: Option<&Path>, reader: &Reader<R>, error: &RdbError) {
     match &error.kind {
         RdbErrorKind::WrongChecksum { stored, computed } => {

@@ -30,8 +30,8 @@ use crate::sys::fork::Pid;
 
 /// Seconds to wait after a failed snapshot before a due save point triggers another attempt.
 const RETRY_DELAY: u64 = 5;
-/// Maximum number of times that the retry delay doubles. This backoff applies when no save point is due but writes are
-/// being rejected.
+/// Maximum number of times that the delay before retrying a failed snapshot doubles. This backoff applies when no save
+/// point is due but writes are being rejected.
 const MAX_BACKOFF_DOUBLINGS: u32 = 6;
 
 fn monotonic_secs() -> u64 {
@@ -51,8 +51,8 @@ pub struct Persistence {
     pub last_bgsave_ok: bool,
     /// Number of consecutive failed background saves.
     failures: u32,
-    /// Times of the last successful save and the last BGSAVE attempt, in monotonic seconds, so that setting the wall
-    /// clock back does not suspend save points.
+    /// Times of the last successful save and the last BGSAVE attempt, in monotonic seconds. With wall clock times,
+    /// setting the clock back would suspend save points.
     last_save: u64,
     last_bgsave_try: u64,
     /// Duration of the last background save, or -1 if there has been none.
@@ -68,14 +68,14 @@ pub struct Persistence {
     cow_reported_us: u64,
     pub current_save_keys_processed: u64,
     pub current_save_keys_total: u64,
-    /// Number of keys that the last RDB load skipped as expired, and number that it loaded.
+    /// Number of keys that the last RDB load skipped as expired, and number of keys that it loaded.
     pub rdb_last_load_keys_expired: u64,
     pub rdb_last_load_keys_loaded: u64,
     /// Duration of the last fork. `Stats::total_forks` counts the forks.
     pub latest_fork_usec: u64,
     /// Progress of the current load, if any.
     pub loading: Option<Loading>,
-    /// The load fills temporary databases while clients are served from the existing ones.
+    /// True while a full sync is loading into temporary databases and clients are served from the existing ones.
     pub async_loading: bool,
     pub aof: aof::Aof,
 }
@@ -217,9 +217,9 @@ impl Server {
         saves || self.ldb.has_child(pid) || self.sentinel.as_ref().is_some_and(|node| node.has_script(pid))
     }
 
-    /// Keeps snapshots from restoring flushed data after FLUSHALL. Stops a running save and, if save points are
-    /// configured, overwrites the last snapshot. The caller must already have added the changes to `exec.dirty`,
-    /// because the save resets that counter.
+    /// Ensures that no snapshot restores the data that FLUSHALL removed. Stops a running save and, if save points are
+    /// configured, overwrites the last snapshot. The caller must already have added the flush's changes to
+    /// `exec.dirty`, because the save resets that counter.
     pub fn on_flushall(&mut self) {
         self.persistence.stop_save_child(&self.bio);
         if !self.config.save.is_empty() {

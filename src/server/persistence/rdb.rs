@@ -58,9 +58,9 @@ pub(super) struct Snapshot<'a> {
     pub sync_every: u64,
     pub created: Millis,
     used_memory: u64,
-    /// `aof-rewrite-incremental-fsync`.
+    /// The value of `aof-rewrite-incremental-fsync`: whether an AOF base file is fsynced in steps while it is written.
     sync_base: bool,
-    /// `aof-timestamp-enabled`.
+    /// The value of `aof-timestamp-enabled`: whether to write timestamp annotations to the AOF.
     pub annotate: bool,
     base_format: BaseFormat,
     /// The replication id and offset that the snapshot corresponds to.
@@ -93,8 +93,8 @@ impl<'a> Snapshot<'a> {
             options: WriteOptions {
                 compress: config.rdbcompression,
                 checksum: config.rdbchecksum,
-                // Use the higher RDB version only if hash fields have TTLs. A reader that does not support them then
-                // fails at the header.
+                // Use the higher RDB version only if hash fields have TTLs. A server without support for field TTLs
+                // then rejects the file at its header.
                 version: if srv.ks.has_expiring_hashes() { EXPIRING_VERSION } else { VERSION },
             },
             saved_access,
@@ -127,7 +127,7 @@ impl<'a> Snapshot<'a> {
         };
         let synced = written.and_then(|file| file.sync_all().map_err(step("fsync")));
         if synced.is_err() {
-            // The file may or may not exist, depending on which step failed.
+            // Remove the partial file. Ignore errors, because the save may have failed before creating it.
             let _ = std::fs::remove_file(path);
         }
         synced
@@ -139,7 +139,7 @@ impl<'a> Snapshot<'a> {
             .map_err(|error| SaveError::Open { temp: temp.to_owned(), error })?;
         let written = self.write_and_rename(file, temp, &mut progress);
         if written.is_err() {
-            // The file may or may not exist, depending on which step failed.
+            // Remove the partial file. Ignore errors, because the save may have failed before creating it.
             let _ = std::fs::remove_file(temp);
         }
         written
@@ -236,7 +236,8 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-/// As in Redis 7.0, the umask decides who can read data files, because backup jobs often run as another user.
+/// Permission bits of new data files. As in Redis 7.0, only the umask restricts them, because backup jobs often run as
+/// another user.
 const SNAPSHOT_MODE: u32 = 0o666;
 const LOG_MODE: u32 = 0o644;
 
@@ -388,8 +389,8 @@ impl Identity {
 
 impl Server {
     /// Marks a running BGSAVE as outdated, so that its success does not reduce the dirty counter. Call this when a
-    /// later save has covered its changes, or when its file is no longer the one that the next start loads. If replicas
-    /// wait for that file, the child is stopped, because they would be sent a different file.
+    /// later save has covered its changes, or when a restart would no longer load its file. If replicas are waiting for
+    /// that file, the child is stopped, because they would otherwise be sent the wrong file.
     pub(in crate::server) fn invalidate_running_bgsave(&mut self) {
         if let Some(ChildPurpose::Snapshot { dirty_at_start, .. }) =
             self.persistence.child.as_mut().map(|child| &mut child.purpose)

@@ -22,7 +22,7 @@ use crate::server::Server;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::scripting::functions::Functions;
 
-/// The destination of a full sync.
+/// The databases into which the dataset of a full sync is loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadTarget {
     /// The server's databases, which the caller has emptied.
@@ -42,7 +42,7 @@ pub struct LoadedDataset {
     pub temp_functions: Option<Functions>,
 }
 
-/// The category and message of a failed load.
+/// The category and message of a failure to load the dataset of a full sync.
 pub type SyncLoadError = (LoadFailure, String);
 
 /// The result of validating RDB data without loading it.
@@ -71,14 +71,15 @@ pub fn validate_rdb<R: Read>(input: R, options: ReadOptions, databases: usize) -
     Ok(ValidatedRdb { len: reader.offset(), libraries })
 }
 
-/// Interval between calls of `is_ready` after a dataset has been loaded. Clients are served between two calls, so this
-/// bounds their delay.
+/// After a full sync is loaded, the interval at which the `is_ready` callback is polled until it lets loading end.
+/// Clients are served between polls, so this bounds their delay.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 const LOAD_MODE: LoadMode = LoadMode { merge: false, serve: true, keep_expired: true, propagate_expired: false };
 
 impl Server {
-    /// Loads a data set that was received as a file. Loading ends only when `is_ready` returns true.
+    /// Loads the dataset of a full sync from a received file. Afterwards the server stays in the loading state until
+    /// `is_ready` returns true.
     pub(in crate::server) fn load_sync_file(
         &mut self,
         path: &Path,

@@ -36,7 +36,8 @@ use acks::Waiter;
 pub(in crate::server) use sync::log_line;
 use transfer::SyncPipe;
 
-/// The maximum number of slices per vectored write, and of writes to one replica before other clients are served.
+/// The maximum number of buffers in one vectored write to a replica, and the maximum number of such writes before other
+/// clients are served.
 const MAX_SLICES: usize = 16;
 const WRITES_PER_ITERATION: usize = 4;
 
@@ -44,19 +45,20 @@ const WRITES_PER_ITERATION: usize = 4;
 #[derive(Debug, Default)]
 pub struct Master {
     peers: Vec<ClientRef>,
-    /// The offset up to which writes to the replicas have been scheduled.
+    /// The replication offset up to which writes to the replicas have been scheduled.
     scheduled_offset: u64,
-    /// True if an ACK or another event requires the waiting clients to be checked again.
+    /// True if a replica's ACK or another event requires a recheck of the clients in WAIT, and of a pending failover or
+    /// shutdown.
     acked: bool,
-    /// True if a client is waiting for ACKs, so REPLCONF GETACK must be sent.
+    /// True if a client in WAIT or WAITAOF needs ACKs from the replicas, so REPLCONF GETACK must be sent.
     wants_acks: bool,
     waiters: Vec<Waiter>,
     pipe: Option<SyncPipe>,
-    /// The monotonic time of the next cron run, in microseconds.
+    /// When `master_cron` next does its periodic work, in monotonic microseconds.
     next_cron_us: u64,
     /// The buffer for reading chunks of the RDB file.
     chunk: Vec<u8>,
-    /// True if the warning that older replicas cannot load the dataset has been logged.
+    /// True once the server has logged that older replicas cannot load a dataset with hash field TTLs.
     warned_about_old_replicas: bool,
     /// True if the RDB file on disk was created only for replicas (`rdb-del-sync-files`).
     file_for_replicas: bool,
@@ -73,7 +75,7 @@ impl Master {
 pub struct Link {
     pub options: Options,
     file: Option<FileTransfer>,
-    /// The connection's totals of received bytes and of requests at the last keepalive check.
+    /// The numbers of bytes and of requests received from this replica, as of the last check for keepalive newlines.
     input_totals: (u64, u64),
 }
 
@@ -109,8 +111,8 @@ impl Client {
 }
 
 impl Replication {
-    /// Returns the backlog memory retained for a client if it is a replica. This counts as its output buffer for the
-    /// limits.
+    /// If the client is a replica, returns the backlog memory that is retained for it. That memory counts toward its
+    /// `client-output-buffer-limit`.
     pub fn replica_output_memory(&self, clients: &Clients, slot: usize) -> Option<u64> {
         let client = &clients[slot];
         if !client.flags.contains(Flags::REPLICA) {
@@ -120,8 +122,8 @@ impl Replication {
         Some(cursor.map_or(0, |cursor| self.backlog.output_memory(cursor)))
     }
 
-    /// Returns all replicas with their announced host and port. Replicas that are about to be closed are skipped; their
-    /// clients may still exist, because no client is freed during a slow script.
+    /// Returns all replicas with their announced host and port. Skips replicas that are about to be closed. Those can
+    /// linger, because no client is freed during a slow script.
     pub fn connected_replicas(&self, clients: &Clients) -> impl Iterator<Item = (&Peer, String, i64)> {
         self.replicas.iter().filter_map(|peer| {
             let client = clients.get(self.master.peer(peer.id)?.slot as usize)?;
@@ -133,8 +135,8 @@ impl Replication {
         })
     }
 
-    /// Schedules writes of new stream data to the replicas. The stream contains only complete execution units, so this
-    /// may be called while one is running.
+    /// Schedules writes of new stream data to the replicas. This is safe during a transaction or script, because their
+    /// commands enter the stream only when they have finished.
     pub(in crate::server) fn schedule_replica_writes(&mut self, clients: &mut Clients) {
         let end = self.backlog.offset();
         if self.master.scheduled_offset == end {
@@ -166,7 +168,7 @@ impl Server {
         self.replication.schedule_replica_writes(&mut self.clients);
     }
 
-    /// Writes pending data to the replicas now, ahead of the other clients.
+    /// Writes pending data to the replicas now, before the replies to ordinary clients are written.
     pub(in crate::server) fn write_to_replicas(&mut self) {
         for at in 0..self.replication.master.peers.len() {
             let slot = self.replication.master.peers[at].slot as usize;
@@ -246,8 +248,8 @@ impl Server {
         }
     }
 
-    /// Discards the reply and disconnects the replica if its command produced one, because the replica would mistake it
-    /// for stream data.
+    /// Discards the reply and disconnects the replica if a command from that replica produced a reply. The replica
+    /// would mistake the reply for part of the replication stream.
     pub fn refuse_reply_to_replica(
         &mut self,
         slot: usize,

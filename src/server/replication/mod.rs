@@ -22,7 +22,7 @@ pub mod replica;
 
 pub use replica::{LocalExpires, ReplicaState};
 
-/// The scratch buffer is freed after use if its capacity exceeds this.
+/// The buffer that encodes commands for the replication stream is freed after use if its capacity exceeds this.
 const SCRATCH_MAX: usize = 256 * 1024;
 
 #[derive(Debug)]
@@ -31,24 +31,28 @@ pub struct Replication {
     pub backlog: Backlog,
     pub replicas: Replicas,
     pub failover: Failover,
-    /// The Sentinel lease, which determines whether this master may accept writes.
+    /// The state of the write lease that sentinels grant to this master. It determines whether the master may accept
+    /// writes.
     pub lease: LeaseState,
     /// The state of the connections to this server's replicas.
     pub master: master::Master,
     /// On a replica, the state of the link to the master.
     pub replica_state: Option<Box<ReplicaState>>,
-    /// The resume point from the RDB file loaded at startup, until it is used to connect to a master.
+    /// The replication id and offset from the RDB file loaded at startup. Kept until they are used to request a partial
+    /// resync.
     resume_at_start: Option<Resume>,
     /// The keys with a TTL that clients of a writable replica have written. The master will not expire them.
     pub local_expires: LocalExpires,
-    /// Slot migrations of a Redis or Valkey master that are in progress at this point of the stream.
+    /// The atomic slot migrations that this replica's Redis or Valkey master has in progress, as of the applied
+    /// replication offset.
     pub atomic_migrations: AtomicMigrations,
     /// True if this server is a replica, or will be one once loading has finished.
     replica: bool,
     feed: Feed,
-    /// The buffer in which the commands of an execution unit are encoded for the stream.
+    /// The buffer in which the writes of a command, transaction or script are encoded for the replication stream.
     scratch: Vec<u8>,
-    /// The latest offset range that contains only this server's control commands (PING, REPLCONF GETACK) and no writes.
+    /// The latest range of replication offsets that contains no writes, only this server's PING and REPLCONF GETACK
+    /// commands.
     control_range: (u64, u64),
 }
 
@@ -72,7 +76,8 @@ impl Replication {
         }
     }
 
-    /// Returns the offset after the last write by any client, ignoring control commands that follow it.
+    /// Returns the replication offset after the last write by any client, ignoring any PING or REPLCONF GETACK that
+    /// follows it.
     pub fn last_write_offset(&self) -> u64 {
         match (self.backlog.offset(), self.control_range) {
             (offset, (from, to)) if offset == to => from,
@@ -105,7 +110,8 @@ impl Server {
         replication.feed.write(ops, wrap, Targets::REPLICAS, &mut replication.scratch);
         if !replication.scratch.is_empty() {
             let (opened, streamed) = (replication.backlog.append(&replication.scratch), replication.scratch.len());
-            // The buffer of a large execution unit would count toward `maxmemory` and cause evictions.
+            // Free a buffer that a large command or transaction has grown. It would count toward `maxmemory` and cause
+            // evictions.
             if replication.scratch.capacity() > SCRATCH_MAX {
                 replication.scratch = Vec::new();
             }

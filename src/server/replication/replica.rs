@@ -43,24 +43,25 @@ use receive::IncomingRdb;
 pub struct ReplicaState {
     pub link: MasterLink,
     link_state: LinkState,
-    /// The start of the stream, received together with the PSYNC reply or the end of the RDB.
+    /// The first bytes of the replication stream, received together with the PSYNC reply or the end of the RDB.
     head: Vec<u8>,
     receiving: Option<IncomingRdb>,
     /// True if the stream has selected a database that does not exist on this server.
     lacks_database: bool,
-    /// Why the stream's connection is being closed, if known.
+    /// Why the connection to the master is being closed, if known.
     close_reason: Option<CloseReason>,
-    /// The raw commands of an open transaction, which do not count as applied yet.
+    /// The raw commands of a transaction from the master whose EXEC has not run yet. The replication offset does not
+    /// include them.
     unapplied: Vec<u8>,
     on_disk: FsyncTracker,
-    /// When it was last logged that the master's commands are applied although writes to disk fail.
+    /// When the last warning was logged that the master's commands are being applied although writes to disk fail.
     disk_warning_at: Option<Millis>,
 }
 
 enum LinkState {
     None,
     Link(LinkId),
-    /// The connection after a diskless load, before the stream begins.
+    /// The connection to the master after a diskless load, before the replication stream begins.
     Loaded(Released),
     Stream(ClientRef),
 }
@@ -72,13 +73,13 @@ impl std::fmt::Debug for ReplicaState {
 }
 
 impl ReplicaState {
-    /// Returns true if the stream is being received. A connection that is known to be closed counts as down, although
-    /// it is freed only at the end of the event loop iteration.
+    /// Returns true if the replication stream is being received from the master. A connection that is known to be
+    /// closed counts as down at once, although it is freed only at the end of the event loop iteration.
     pub fn is_up(&self) -> bool {
         self.link.is_online() && self.close_reason.is_none()
     }
 
-    /// See [`MasterLink::data_age`].
+    /// Returns how out of date this replica's data is. See [`MasterLink::data_age`].
     pub fn data_age(&self, now: Millis) -> Option<i64> {
         self.link.data_age(now)
     }
@@ -103,9 +104,9 @@ impl Config {
 }
 
 impl Replication {
-    /// Returns the resume point of a master that is being demoted: its own id and offset, which the new master may
-    /// know. If nothing has been written since startup, uses the id of the loaded RDB instead, because a server that
-    /// replaced this one while it was down knows only that id.
+    /// Returns the replication id and offset with which a demoted master requests a partial resync. These are normally
+    /// its own, which the new master may know. If nothing has been written since startup, the id of the loaded RDB is
+    /// used instead, because a server that replaced this one while it was down knows only that id.
     fn resume_point_as_master(&mut self) -> Resume {
         let (ids, offset) = (&mut self.ids, self.backlog.offset());
         let is_unchanged = |saved: &Resume| {
@@ -126,7 +127,7 @@ impl Replication {
         address.is_some_and(|address| address.host == master.host && address.port == master.port)
     }
 
-    /// Returns the offset up to which this server has applied the whole stream.
+    /// Returns the replication offset up to which this server has applied the stream without skipping a command.
     pub(in crate::server) fn complete_offset(&self) -> u64 {
         let offset = self.backlog.offset();
         self.replica_state.as_ref().map_or(offset, |replica| replica.link.complete_up_to(offset))
@@ -134,10 +135,11 @@ impl Replication {
 }
 
 impl Server {
-    /// Makes this server a replica of `master` (REPLICAOF host port). Returns false if it already is.
+    /// Makes this server a replica of `master` (REPLICAOF host port). Returns false if it already replicates from
+    /// `master`.
     pub fn follow_master(&mut self, master: MasterAddr) -> bool {
         if self.replication.follows(&master) {
-            // In a cluster the same address may now stand for a different node.
+            // The address is unchanged, but in a cluster it may now belong to a different node, so update the node id.
             self.update_master_node();
             self.run_master_link_actions();
             return false;
@@ -217,7 +219,7 @@ impl Server {
     pub fn role_changed(&mut self) {
         self.replication.replica = self.replication.replica_state.is_some();
         set_role(if self.replication.replica { Role::Replica } else { Role::Master });
-        // A failure has already been logged and must not prevent the role change.
+        // Ignore a failure to set the OOM score: it has been logged and must not prevent the role change.
         let _ = set_oom_score(self);
         if !self.replication.replica {
             self.replication.local_expires.clear();
@@ -228,7 +230,8 @@ impl Server {
         self.refresh_effect_mask();
     }
 
-    /// Updates the slow path flags of a replica. Must be called whenever the link state or a related directive changes.
+    /// Updates the flags that make a replica check commands before running them, such as read-only and stale. Must be
+    /// called whenever the state of the master link or a related directive changes.
     pub fn refresh_replica_slow_path_flags(&mut self) {
         let replica = self.replication.replica_state.as_ref();
         let read_only = replica.is_some() && self.config.replica_read_only;
@@ -237,8 +240,8 @@ impl Server {
         self.exec.set_flag(SlowPathFlags::STALE, stale);
     }
 
-    /// Unblocks clients when the master changes: blocking commands cannot modify keys on a replica, and ACKs for the
-    /// old stream will not arrive.
+    /// Unblocks clients when this server gets a new master. Blocking commands such as BLPOP cannot modify keys on a
+    /// replica, and the ACKs that WAIT expects for the old stream will not arrive.
     fn unblock_for_new_master(&mut self) {
         self.end_ack_waits_for_new_role();
         if self.cluster.is_some() {
@@ -258,7 +261,7 @@ impl Server {
         }
     }
 
-    /// Handles the link's timeouts, retries and ACKs. Called from cron.
+    /// Handles the timeouts, reconnection attempts and periodic ACKs of the link to the master. Called from cron.
     pub(in crate::server) fn replica_cron(&mut self) {
         self.update_master_node();
         let now = self.clock.steady();
@@ -279,9 +282,9 @@ impl Server {
             None => ReplRole::Master { selected: replication.feed.selected().map(|db| db.0) },
         };
         let saved = RdbReplInfo::current(&replication.ids, &replication.backlog, role)?;
-        // If this replica has skipped a command, save the run id in place of the replication id. No master knows that
-        // id, so a restart gets a full sync. The fields are still written because sub-replicas need to know the
-        // selected database.
+        // If this replica has skipped a command from its master, its data is incomplete. Save the run id in place of
+        // the replication id: no master knows it, so a restart gets a full sync. The replication fields are still
+        // written, because sub-replicas need to know the selected database.
         let has_skipped = replication.replica_state.as_ref().is_some_and(|replica| replica.link.skipped_at.is_some());
         Some(if has_skipped { RdbReplInfo { id: self.identity.run_id, ..saved } } else { saved })
     }
@@ -307,7 +310,8 @@ impl Server {
         self.refresh_effect_mask();
     }
 
-    /// In cluster mode, passes the master's node id to the link. The caller must execute the link's actions.
+    /// In cluster mode, passes the master's node id to `MasterLink`. The caller must then call
+    /// `run_master_link_actions`.
     fn update_master_node(&mut self) {
         let (Some(cluster), Some(replica)) = (&self.cluster, &mut self.replication.replica_state) else { return };
         let nodes = cluster.core.nodes();
@@ -317,7 +321,7 @@ impl Server {
         }
     }
 
-    /// Executes the link's actions until none is left.
+    /// Executes the actions that the `MasterLink` state machine has queued, until none is left.
     fn run_master_link_actions(&mut self) {
         while let Some(action) = self.replication.replica_state.as_mut().and_then(|replica| replica.link.take_action())
         {

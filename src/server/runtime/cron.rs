@@ -17,11 +17,11 @@ use crate::server::exec::checks::SlowPathFlags;
 use crate::sys::clock::{ns_since, ticks};
 use crate::sys::{crash, notify};
 
-/// With `dynamic-hz`, the frequency is raised when one call would have to visit more clients than this.
+/// With `dynamic-hz`, the cron frequency is raised when one cron run would have to visit more clients than this.
 const CLIENTS_PER_CALL: usize = 200;
 const HZ_MAX: u32 = 500;
-/// Buckets split or merged per database in one call, to catch up on resizing that was deferred while a child process
-/// ran.
+/// Number of hash table buckets split or merged per database in one cron run, to catch up on resizing that was deferred
+/// while a child process ran.
 const REBALANCE_STEPS: usize = 256;
 
 /// Rearms the watchdog, with a timeout of at least two cron periods.

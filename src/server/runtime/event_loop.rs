@@ -22,14 +22,14 @@ use crate::server::client::{Client, Flags};
 use crate::server::exec::execution_unit::may_deliver;
 use crate::sys::clock::{monotonic_ns, ns_since, ticks};
 
-/// The source of an event. Each number is an index into its owner's table.
+/// The source of an I/O event. A number in a variant is the index of the client, listener or link in its own table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     Listener(u32),
     Client(u32),
     /// A listener for cluster bus connections.
     BusListener(u32),
-    /// A connection managed by `links`.
+    /// A connection to another server, managed by `links`.
     Link(u32),
     /// A signal arrived or a child process exited.
     Wake,
@@ -72,18 +72,18 @@ pub struct EventLoop {
     /// Duration of the longest iteration, excluding sleep, in ticks.
     pub longest_ticks: u64,
     awake_since: u64,
-    /// Events not handled yet. Code that serves other clients in the middle of an event must drain these too, because
-    /// the kernel reports each event only once.
+    /// I/O events that were polled but not handled yet. Code that serves other clients during a slow script or a load
+    /// must handle these too, because the kernel reports each event only once.
     ready: VecDeque<Ready>,
-    /// File locks, held for the lifetime of the process.
+    /// Locks that keep other servers from using this server's files. They are held for the lifetime of the process.
     pub locks: Vec<crate::sys::file_lock::FileLock>,
-    /// True if a listener's backlog could not be drained, for example for lack of file descriptors. Cron retries.
+    /// True if some pending connections could not be accepted, for example for lack of file descriptors. Cron retries.
     pub accept_again: bool,
 }
 
-/// Maximum sleep time, regardless of timers.
+/// Maximum time that the event loop waits for events, even if no timer is due sooner.
 const SLEEP_MAX_US: u64 = 1_000_000;
-/// Maximum link events handled before clients are served again.
+/// Maximum number of events on links to other servers that are handled before clients are served again.
 const LINK_EVENTS_PER_ITERATION: usize = 16;
 /// Maximum connections accepted from one listener per iteration.
 const ACCEPTS_PER_ITERATION: usize = 1000;
@@ -94,7 +94,7 @@ impl EventLoop {
         ns_since(self.awake_since)
     }
 
-    /// Requeues events so that they are handled before all others.
+    /// Puts I/O events back at the front of the queue, so that they are handled before all others.
     pub fn put_back(&mut self, events: Vec<Ready>) {
         events.into_iter().rev().for_each(|event| self.ready.push_front(event));
     }
@@ -169,7 +169,7 @@ impl Server {
         }
     }
 
-    /// Waits up to `at_most` for events and handles only those of links. Other events stay queued.
+    /// Waits up to `at_most` for events, and handles only those of links to other servers. Other events stay queued.
     pub fn serve_link_events(&mut self, at_most: Duration) {
         if let Err(error) = self.net.wait(at_most, &mut self.event_loop.ready) {
             log::error!("Waiting for events failed: {}", reason(&error));
@@ -193,7 +193,7 @@ impl Server {
             Route::ChildPipe => self.persistence.on_child_report(&self.clock),
             Route::SyncPipe => self.pump_sync_pipe(),
             Route::Link(_) => self.links.on_ready(&mut self.net, &event, self.clock.mono_us()),
-            // Completed AOF writes are collected at the end of the iteration.
+            // This event only wakes the loop. The result of the AOF write is collected at the end of the iteration.
             Route::Appended => {}
         }
     }
@@ -220,7 +220,8 @@ impl Server {
         self.handle_stop_signal();
     }
 
-    /// Delivers pending link events to their owners.
+    /// Delivers the pending events of links to other servers to the owning subsystem: replication, cluster bus or
+    /// Sentinel.
     pub fn serve_links(&mut self) {
         self.links.tick(&mut self.net, self.clock.mono_us());
         for _ in 0..LINK_EVENTS_PER_ITERATION {
@@ -296,7 +297,7 @@ impl Server {
         if !replies_wait && self.check_lease_before_replies() {
             self.write_replies();
         }
-        // Free clients last, because the steps above assume that every referenced slot is valid.
+        // Free clients last, because the steps above assume that every client they refer to still exists.
         if self.clients.over_memory_limit() {
             self.evict_clients();
         }
@@ -387,7 +388,8 @@ impl Server {
         }
     }
 
-    /// Registers a connection with the reactor and creates its client. Returns the slot.
+    /// Registers a connection with the event loop and creates its client. Returns the client's index in the client
+    /// table.
     pub fn register_client(&mut self, mut stream: Stream) -> Option<usize> {
         let slot = self.clients.vacant_slot();
         match self.net.add(&mut stream, Route::Client(slot as u32)) {

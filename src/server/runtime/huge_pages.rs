@@ -15,16 +15,20 @@ use crate::base::errors::reason;
 use crate::server::Server;
 use crate::sys::huge_pages;
 
-/// Minimum used memory for a pass. Below this, forks are fast anyway.
+/// Minimum used memory for a huge-page collapse pass. Huge pages speed up forks, and below this size forks are fast
+/// anyway.
 const USED_MIN: usize = 16 << 20;
-/// Memory usage counts as stable if it changed by less than this in 100 ms.
+/// A huge-page collapse pass waits until memory usage is stable, which means that it changed by less than this in 100
+/// ms.
 const STABLE_DELTA: usize = 1 << 20;
-/// A new pass requires used memory to have changed by at least `1 / CHANGED_SHARE` since the last one.
+/// A new huge-page collapse pass requires used memory to have changed by at least `1 / CHANGED_SHARE` since the last
+/// pass.
 const CHANGED_SHARE: usize = 64;
-/// A new pass also requires a change of at least this many bytes.
+/// A new huge-page collapse pass requires used memory to have changed by at least this many bytes since the last pass.
 const CHANGED_MIN: usize = 4 << 20;
 
-/// Memory usage at the last check and at the last pass.
+/// The state that decides when to collapse memory into huge pages: memory usage at the last check and at the last
+/// collapse pass.
 #[derive(Debug, Default)]
 pub struct HugePageState {
     used_before: usize,
@@ -34,18 +38,18 @@ pub struct HugePageState {
 }
 
 impl HugePageState {
-    /// Returns true if a pass should start, given the used memory and the total number of forks. Called ten times per
-    /// second.
+    /// Returns true if a huge-page collapse pass should start, given the used memory and the total number of forks.
+    /// Called ten times per second.
     fn is_due(&mut self, used: usize, forks: u64) -> bool {
         let is_stable = used.abs_diff(std::mem::replace(&mut self.used_before, used)) < STABLE_DELTA;
-        // A fork also makes a pass due, because copy-on-write splits every huge page that is written to.
+        // A fork also calls for a new collapse pass, because copy-on-write splits every huge page that is written to.
         let changed = used.abs_diff(self.used_at_pass) >= CHANGED_MIN.max(self.used_at_pass / CHANGED_SHARE);
         used >= USED_MIN && is_stable && (changed || forks != self.forks_at_pass)
     }
 }
 
 impl Server {
-    /// Starts a pass if one is due. Called ten times per second.
+    /// Starts collapsing memory into huge pages if that is due. Called ten times per second.
     pub fn huge_pages_cron(&mut self) {
         let (used, forks) = (self.used_memory(), self.stats.total_forks);
         let can_start = self.persistence.child.is_none() && self.persistence.loading.is_none();

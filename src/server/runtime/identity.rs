@@ -18,7 +18,7 @@ pub struct Identity {
     pub started_mono_us: u64,
     /// The command line.
     pub argv: Vec<OsString>,
-    /// The program name from `argv[0]`. In a child process, the child's role.
+    /// The program name from `argv[0]`. In a forked child, the child's process title instead.
     pub program: String,
     /// The absolute path of the program.
     pub executable: String,

@@ -26,7 +26,7 @@ use crate::net::{Stream, connect};
 use crate::sys::lookup::Lookup;
 use input::{Input, READ_SIZE};
 
-/// The subsystem that owns a link.
+/// The subsystem that owns a link to another server and receives its events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
     /// `replication::replica`: the link to the master, until the replication stream starts.
@@ -71,7 +71,7 @@ pub enum Event {
     Closed(Option<io::Error>),
 }
 
-/// A connection that `Links::release` has handed over to the caller.
+/// A connection that `Links::release` has handed over to the caller, with its buffered input and output.
 pub struct Released {
     pub stream: Stream,
     /// Input that was received but not consumed.
@@ -83,7 +83,7 @@ pub struct Released {
 /// The connect timeout for one address while other addresses remain, in microseconds.
 const ADDRESS_TIMEOUT_US: u64 = 3_000_000;
 
-/// A buffer that has grown beyond this size is freed instead of reused.
+/// A link's buffer that has grown beyond this size is freed instead of reused.
 const BUFFER_MAX: usize = 4 * READ_SIZE;
 
 /// The maximum number of bytes that a link writes before other links are served.
@@ -96,11 +96,11 @@ pub struct Links {
     ready_queue: VecDeque<LinkId>,
     /// The links whose host name is being resolved.
     lookups: Vec<LinkId>,
-    /// No timeout expires before this time.
+    /// A lower bound on the next connect timeout of any link. Timeouts need not be checked before this time.
     due_us: u64,
-    /// The shared read buffer, while no link is using it.
+    /// The read buffer that all links share. It is stored here while no link is using it.
     buffer: Vec<u8>,
-    /// The link that last read input, and may still hold the shared buffer.
+    /// The link that last read input, and may still hold the read buffer that all links share.
     last_reader: Option<LinkId>,
 }
 
@@ -133,7 +133,7 @@ enum State {
     Failed(bool, io::Error),
 }
 
-/// The remaining addresses and the options of a connection attempt.
+/// The addresses not tried yet, and the options, of a link that is still connecting.
 struct ConnectPlan {
     source: Option<IpAddr>,
     others: Vec<SocketAddr>,
@@ -157,7 +157,7 @@ impl Default for Links {
     }
 }
 
-/// The interface for link owners.
+/// Methods for the subsystems that own links: replication, the cluster bus and Sentinel.
 impl Links {
     /// Starts connecting. The result is reported as an event.
     pub fn open(&mut self, net: &mut Reactor, owner: Owner, to: &Target<'_>, now_us: u64) -> LinkId {
@@ -268,7 +268,7 @@ impl Links {
     }
 }
 
-/// The interface for the event loop.
+/// Methods that the event loop calls to drive the links.
 impl Links {
     /// Returns true if a link may have an event, in which case the event loop must not sleep.
     #[inline]
@@ -323,8 +323,8 @@ impl Links {
         }
     }
 
-    /// Returns the next event whose owner satisfies `can_receive`. Each event does at most one read, and links are
-    /// served round-robin, so a busy link cannot starve the others.
+    /// Returns the next event of a link whose owner satisfies `can_receive`. Producing an event takes at most one read,
+    /// and links are served round-robin, so a busy link cannot starve the others.
     pub fn next(&mut self, net: &mut Reactor, can_receive: impl Fn(Owner) -> bool) -> Option<(LinkId, Owner, Event)> {
         self.reclaim_buffer();
         for _ in 0..self.ready_queue.len() {
@@ -534,7 +534,8 @@ impl Links {
         Some(Event::Closed(ended))
     }
 
-    /// Takes the shared buffer back from the last reader, which keeps a copy of its unconsumed input.
+    /// Takes the shared read buffer back from the link that last used it. That link keeps a copy of its unconsumed
+    /// input.
     fn reclaim_buffer(&mut self) {
         if let Some(id) = self.last_reader.take()
             && let Some(link) = self.find(id)

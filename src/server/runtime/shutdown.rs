@@ -54,7 +54,7 @@ pub struct PendingShutdown {
     deadline: Millis,
     /// Clients that sent SHUTDOWN.
     requesters: Vec<ClientRef>,
-    /// True if a signal also requested the shutdown. Its sender cannot receive an error.
+    /// True if a signal also requested the shutdown. Unlike a client, the sender of a signal cannot be sent an error.
     by_signal: bool,
 }
 
@@ -136,8 +136,8 @@ impl Server {
         Ok(())
     }
 
-    /// Finishes a pending shutdown once the replicas have caught up or the timeout has elapsed. Called from cron and on
-    /// each replica ACK.
+    /// Finishes a pending shutdown once the replicas have caught up or `shutdown-timeout` has elapsed. Called from cron
+    /// and on each replica ACK.
     pub fn continue_shutdown(&mut self) {
         let Some(pending) = &self.event_loop.pending_shutdown else { return };
         if self.event_loop.exit.is_some()
@@ -154,7 +154,7 @@ impl Server {
         }
     }
 
-    /// Cancels the pending shutdown, fails the waiting SHUTDOWN commands and ends the pause.
+    /// Cancels the pending shutdown, fails the waiting SHUTDOWN commands and unpauses writes.
     fn cancel_pending_shutdown(&mut self) {
         let Some(pending) = self.event_loop.pending_shutdown.take() else { return };
         for client_ref in pending.requesters {
@@ -187,7 +187,7 @@ impl Server {
             return Ok(());
         }
         if self.exec.has_flag(SlowPathFlags::BUSY) {
-            // The running script may have left the dataset in an intermediate state.
+            // Do not persist the dataset, because it may hold only some of the running script's writes.
             log::warn!("Not writing the initial AOF because a script is still running.");
             return Ok(());
         }
@@ -207,7 +207,8 @@ impl Server {
         if by_client {
             self.persistence.reject_during_initial_aof(options)?;
         }
-        // Notify the cluster core before the final save, which may outlast this master's lease.
+        // Notify the cluster state machine of the shutdown first. The final save may take so long that this master's
+        // write lease expires.
         self.shut_down_cluster();
         if self.persistence.aof_rewrite_in_progress() {
             log::warn!("There is a child rewriting the AOF. Killing it!");
@@ -224,7 +225,7 @@ impl Server {
             ShutdownSave::Yes => true,
             ShutdownSave::No => false,
         };
-        // Do not save while loading, because memory holds only part of the file's data.
+        // Do not save while an RDB or AOF is being loaded, because only part of the dataset is in memory.
         let save = save && self.persistence.loading.is_none();
         let mut saved = save;
         if save {
@@ -237,8 +238,8 @@ impl Server {
             }
         }
         if let Err(error) = self.finish_aof() {
-            // The clients that made the unwritten changes have already received their replies, and staying up would not
-            // get the changes to disk.
+            // Exit although the final AOF write failed. The clients already have their replies, and staying up would
+            // not get their writes to disk.
             log::warn!("{error}. Exiting anyway.");
             saved = false;
         }
@@ -277,14 +278,14 @@ impl Server {
                 return format!("error preparing for shutdown: {reason}");
             }
         } else {
-            // The restarted process would never reap the child.
+            // Kill any forked child now, because the restarted server would never reap it.
             self.kill_child();
         }
-        // Disarm the watchdog, because its timer would outlive its signal handler.
+        // Disarm the watchdog, because its timer would survive the exec but its signal handler would not.
         crash::watchdog::rearm(0);
         std::thread::sleep(delay);
         let error = process::exec_program(&program, &self.identity.argv);
-        // The server has already shut down and cannot resume.
+        // The exec failed. The server has already shut down, so it cannot resume.
         log::warn!("Failed to restart {}: {}", program.display(), reason(&error));
         crate::sys::fork::exit_now(1)
     }

@@ -26,21 +26,21 @@ pub struct Tls {
     pub connector: Option<Connector>,
     /// The certificates that INFO reports, each with its label (`server`, `client` or `ca`).
     pub certificates: Vec<(&'static str, Certificate)>,
-    /// The results of checking the certificate chains of the server and client certificates.
+    /// The results of verifying the chains of this server's own certificates (as TLS server and as TLS client).
     chains: Vec<(&'static str, Chain)>,
     /// Warnings about parts of the TLS settings that are ignored.
     warnings: Vec<String>,
-    /// The metadata of the files when they were loaded.
+    /// The metadata of the certificate, key and CA files when they were loaded, used to detect changes.
     files: Vec<FileStat>,
     rejected: Option<RejectedFiles>,
     next_check_us: u64,
 }
 
-/// Changed files that failed to load or validate.
+/// Certificate, key or CA files that changed on disk but failed to load or validate.
 struct RejectedFiles {
     files: Vec<FileStat>,
-    /// When to retry the same files. By then the new certificate may have become valid, or the old one may be about to
-    /// expire.
+    /// When to try loading the rejected files again. By then the new certificate may have become valid, or the old one
+    /// may be about to expire.
     retry_at_us: u64,
 }
 
@@ -121,7 +121,7 @@ impl TlsOptions {
         Ok(TlsOptions { server_identity, client_identity, settings, client_auth })
     }
 
-    /// Returns the current metadata of the configured files.
+    /// Returns the current metadata of the configured certificate, key and CA files.
     fn files(&self) -> Vec<FileStat> {
         let named = [
             &self.server_identity.certificate,
@@ -173,10 +173,11 @@ impl Tls {
         })
     }
 
-    /// Returns the reason not to replace `old` with these certificates, if peers would reject them. `every_s` is the
-    /// reload check interval in seconds.
+    /// Returns the reason to keep the `old` certificates, if peers would reject these newly loaded ones. `every_s` is
+    /// the interval between checks for changed files, in seconds.
     fn reload_rejection_reason(&self, old: &Tls, every_s: i64) -> Option<String> {
-        // The directives are unchanged, so a new warning means that CA certificates have become unreadable.
+        // A reload uses the same TLS directives as before, so a new warning can only mean that CA certificates have
+        // become unreadable.
         if let Some(warning) = self.warnings.iter().find(|warning| !old.warnings.contains(warning)) {
             return Some(warning.clone());
         }
@@ -184,8 +185,8 @@ impl Tls {
         let chains = self.chains.iter().zip(&old.chains);
         let mut incomplete =
             chains.filter_map(|((label, new), (_, old))| Some(format!("{label}: {}", new.missing_issuer(Some(old))?)));
-        // Reject an incomplete chain only while the old certificates have time left. If one is about to expire, a valid
-        // certificate with an incomplete chain is the better choice.
+        // Reject new certificates with an incomplete chain only if the old ones are not about to expire. An incomplete
+        // chain is better than an expired certificate.
         let has_time_left =
             |(_, certificate): &(_, Certificate)| certificate.expires_in() > EXPIRY_MARGIN_S.max(2 * every_s);
         outdated.next().or_else(|| incomplete.next().filter(|_| old.own_certificates().all(has_time_left)))
@@ -250,7 +251,8 @@ impl Server {
     pub(crate) fn on_tls_handshake_complete(&mut self, slot: usize) -> bool {
         let stream = &mut self.clients[slot].stream;
         let certificate = stream.peer_certificate();
-        // A resumed session carries its original certificate, which may have expired since.
+        // Check the dates here, because a resumed TLS session reuses the client's original certificate, which may have
+        // expired since.
         let outdated = certificate.as_ref().and_then(|certificate| certificate.check_dates().err());
         if let Some(reason) = outdated {
             log::warn!("Error accepting a client connection: {reason} {}", self.describe(slot));

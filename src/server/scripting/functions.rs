@@ -21,17 +21,18 @@ use crate::sys::clock::{ns_since, ticks};
 
 /// Time limit for running the top-level code of a library that a client loads.
 const LOAD_TIMEOUT_MS: u64 = 500;
-/// Time limit for a library's top-level code when a tool checks a file. It is longer than `LOAD_TIMEOUT_MS` so that a
-/// valid file does not fail on a busy machine.
+/// Time limit for a library's top-level code in redis-check-rdb and redis-check-aof. It is longer than
+/// `LOAD_TIMEOUT_MS` so that a valid file does not fail on a busy machine.
 const CHECK_TIMEOUT_MS: u64 = 10_000;
 
-/// Where a library comes from.
+/// Where a function library comes from. This determines the time limit for loading it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     Client,
     /// The master, the AOF or an RDB file. The library was accepted before, so no load timeout applies.
     Trusted,
-    /// A file checker, which must finish even if the library's code does not.
+    /// redis-check-rdb or redis-check-aof. A time limit applies, so that a library with an endless loop cannot hang the
+    /// tool.
     Checker,
 }
 
@@ -147,7 +148,8 @@ impl Functions {
     }
 }
 
-/// Loads the libraries of a snapshot into a temporary engine. Returns the error with which a server would refuse them.
+/// Loads the function libraries of an RDB file into a temporary engine. Returns the error that a server would report
+/// when loading them.
 pub fn check_libraries(sources: &[Vec<u8>]) -> Result<(), Vec<u8>> {
     let engine = ScriptEngine::new((REDIS_VERSION, version_number()), 0, false).and_then(FunctionEngine::new);
     let engine = engine.map_err(|error| format!("The Lua interpreter does not start: {error}").into_bytes())?;
@@ -155,7 +157,7 @@ pub fn check_libraries(sources: &[Vec<u8>]) -> Result<(), Vec<u8>> {
     sources.iter().try_for_each(|code| functions.load(code, false, Source::Checker).map(drop))
 }
 
-/// The script host used while a library loads. It rejects all commands.
+/// The `script::Host` used while a function library's top-level code runs. It rejects all Redis commands.
 struct LoadHost {
     began: u64,
     from: Source,
@@ -225,7 +227,8 @@ impl Server {
         self.with_functions(|functions| functions.restore(sources, policy, from))
     }
 
-    /// Loads a library from an RDB file. If `into` is given, the library goes there and is not visible to clients yet.
+    /// Loads a function library from an RDB file. If `into` is given, the library is added to `into` instead of the
+    /// server's libraries, so clients do not see it yet.
     pub(crate) fn load_saved_library(
         &mut self,
         code: &[u8],

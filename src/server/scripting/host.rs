@@ -36,8 +36,8 @@ pub struct ScriptRunState {
     pub debugged: bool,
     /// The script's declared keys, kept only if its client has tracking enabled.
     pub declared_keys: Vec<Vec<u8>>,
-    /// In cluster mode, the hash slot of the script's declared or accessed keys, and the slot of the enclosing
-    /// transaction.
+    /// In cluster mode, the hash slot of the keys that the script has declared or accessed. `outer_slot` is the hash
+    /// slot of the enclosing MULTI/EXEC.
     pub slot: Option<Slot>,
     pub outer_slot: Option<Slot>,
 }
@@ -48,11 +48,11 @@ const FROZEN_TIME_MS: u64 = 100;
 /// The state of the running script that is visible to other commands.
 pub struct RunningScript {
     pub kind: ScriptKind,
-    /// The script's SHA-1 or the function's name. Set only once the script is slow.
+    /// The script's SHA-1 or the function's name. Set only once the script has exceeded `busy-reply-threshold`.
     pub name: String,
-    /// The command that started the script. Set only once the script is slow.
+    /// The command that started the script. Set only once the script has exceeded `busy-reply-threshold`.
     pub command: Argv,
-    /// Start time, in ticks.
+    /// When the script started, in clock ticks.
     began: u64,
     /// True once the script has exceeded `busy-reply-threshold`, so that other clients are served while it runs.
     slow: bool,
@@ -96,7 +96,7 @@ impl ScriptKind {
     }
 }
 
-/// The host for one script run.
+/// The server's implementation of `script::Host`, which executes the commands of one script run.
 struct ScriptHost<'a> {
     srv: &'a mut Server,
     /// The command that started the script.
@@ -109,11 +109,13 @@ struct ScriptHost<'a> {
     written: bool,
     /// Where the script's writes are propagated (`redis.set_repl`). `None` means nowhere.
     repl_targets: Option<Targets>,
-    /// The time in ticks after which the next command checks whether the script is slow.
+    /// The time, in clock ticks, after which the script's next command checks whether `busy-reply-threshold` is
+    /// exceeded.
     next_check: u64,
 }
 
-/// Ticks between two slow-script checks triggered by commands: roughly one millisecond.
+/// The minimum interval, in clock ticks, at which a script's commands check `busy-reply-threshold`: roughly one
+/// millisecond.
 const CHECK_INTERVAL_TICKS: u64 = 1 << 21;
 
 type Check = fn(&ScriptHost<'_>, Flags) -> Result<(), CmdError>;
@@ -122,7 +124,7 @@ type Check = fn(&ScriptHost<'_>, Flags) -> Result<(), CmdError>;
 const CHECKS: &[Check] = &[stale, may_write, replica, leased, disk_error, min_replicas, memory];
 
 impl ScriptRunState {
-    /// Implements SCRIPT KILL and FUNCTION KILL. The script stops at its next periodic check.
+    /// Implements SCRIPT KILL and FUNCTION KILL. Sets a flag that the running script polls periodically.
     pub fn kill(&mut self, kind: ScriptKind) -> Result<(), CmdError> {
         let Some(running) = &mut self.running else {
             return Err(CmdError::Fixed("NOTBUSY No scripts in execution right now."));
@@ -148,8 +150,8 @@ impl ScriptRunState {
 }
 
 impl Server {
-    /// Calls `run` with a host through which the script started by `command` runs commands on behalf of `caller`. The
-    /// script's effects are collected in `fx` as one execution unit.
+    /// Calls `run` with a `script::Host` for the script that `command` starts. The host executes the script's commands
+    /// on behalf of `caller`, and collects their effects in `fx` as one execution unit.
     pub fn host_script<R>(
         &mut self,
         (kind, command): (ScriptKind, Args<'_>),
@@ -192,8 +194,8 @@ impl Server {
         result
     }
 
-    /// Returns true if TIME must report the frozen clock. It is frozen in an execution unit, except in a long-running
-    /// script, which may be waiting for time to pass.
+    /// Returns true if TIME must report the frozen clock. The clock is frozen during a command, transaction or script.
+    /// The exception is a long-running script, which may be waiting for TIME to advance.
     pub fn is_time_frozen(&self) -> bool {
         let is_slow = self.script_run.running.as_ref().is_some_and(|running| running.elapsed_ms() >= FROZEN_TIME_MS);
         self.exec.units.is_open() && !is_slow
@@ -230,7 +232,7 @@ impl Host for ScriptHost<'_> {
                 }
             }
         }
-        // The command's end time is already measured, so this check costs a fast script nothing.
+        // Check whether the script has run too long. Reusing the last command's end time avoids a clock read.
         if self.srv.exec.last_ticks() < self.next_check { Verdict::Continue } else { self.on_tick() }
     }
 
@@ -302,7 +304,8 @@ impl ScriptHost<'_> {
         }
     }
 
-    /// Looks up and checks a command called by the script. On failure, returns the error and the command if it exists.
+    /// Looks up and checks a command called by the script. On failure, returns the error, together with the command's
+    /// id if the lookup succeeded.
     fn check_command(&mut self, args: Args<'_>) -> Result<CommandId, (Option<CommandId>, CmdError)> {
         let unknown = CmdError::Fixed(refusal::UNKNOWN);
         let command_id = match self.srv.registry.lookup(args) {
@@ -354,8 +357,8 @@ impl ScriptHost<'_> {
         }))
     }
 
-    /// In cluster mode, applies the caller's slot checks to a command, and keeps the script within one slot unless it
-    /// has `allow-cross-slot-keys`.
+    /// In cluster mode, checks that this node can serve the keys of a script's command. Also keeps the script within
+    /// one hash slot unless it has `allow-cross-slot-keys`.
     fn check_cluster(&mut self, command_id: CommandId, args: Args<'_>) -> Result<(), &'static str> {
         if self.srv.cluster.is_none() || self.must_obey {
             return Ok(());
@@ -370,8 +373,8 @@ impl ScriptHost<'_> {
             }
             _ => "ERR Script attempted to access a non local key in a cluster node",
         })?;
-        // Check the lease again before the script's first write. It may have expired since the calling command passed
-        // the pre-execution checks.
+        // Check this master's cluster write lease again before the script's first write. The lease may have expired
+        // since EVAL or FCALL passed the pre-execution checks.
         if !self.written
             && self.srv.registry.entry(command_id).spec.flags.has(WRITE)
             && !self.srv.holds_cluster_lease_now()
@@ -387,7 +390,7 @@ impl ScriptHost<'_> {
     }
 
     fn run(&mut self, command_id: CommandId, args: Args<'_>, reply: &mut ReplyBuf) {
-        // The script's own run time is charged to the command that started it.
+        // Restart the command timer, so that time spent in Lua counts for EVAL or FCALL and not for this command.
         self.srv.exec.start_timing();
         let began = self.srv.exec.last_ticks();
         let client_ref = self.caller.client;
@@ -431,8 +434,8 @@ fn may_write(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
 }
 
 impl ScriptHost<'_> {
-    /// Returns true if the command is a write that may still be rejected. After a script's first write, later ones are
-    /// not rejected.
+    /// Returns true if the command is a write that may be rejected. Once a script has written, its later writes are not
+    /// rejected, so that it stays atomic.
     fn may_refuse_write(&self, flags: Flags) -> bool {
         flags.has(WRITE) && !self.written && !self.must_obey
     }

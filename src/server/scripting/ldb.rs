@@ -43,7 +43,8 @@ pub struct LdbState {
     /// Clients whose next EVAL starts a debugging session.
     requested: Vec<(ClientRef, DebugMode)>,
     children: Vec<Pid>,
-    /// True in the forked child of a session. Its commands must not affect other servers or any files.
+    /// True in the forked child of a Lua debugging session. Commands run there must not affect other servers or any
+    /// files.
     pub is_child: bool,
 }
 
@@ -67,7 +68,7 @@ impl LdbState {
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a script may run without input from the debugging client, if `busy-reply-threshold` is 0.
 const DEFAULT_TIMEOUT_MS: u64 = 5000;
-/// How often a waiting console checks whether a shutdown was requested.
+/// How often the debugger checks for a shutdown request while it waits for its client.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The debugging client's connection, taken from its `Client` for the session. Reads and writes block.
@@ -111,7 +112,7 @@ impl Console for Terminal {
                 Ok(_) if Duration::from_nanos(ns_since(began)) < WRITE_TIMEOUT => {
                     self.stream.wait(true, POLL_INTERVAL);
                 }
-                // A disconnect is detected by the next read.
+                // Ignore a failed write. If the client has disconnected, the next read detects it.
                 _ => return,
             }
         }
@@ -178,7 +179,8 @@ impl Server {
             let orphan = !fork::exit_with_parent(server);
             let Some(terminal) = terminal.take().filter(|_| !orphan) else { return 1 };
             self.close_sockets_in_child();
-            // The server's persistence child does not belong to this process. FLUSHALL would otherwise kill it.
+            // Forget the server's BGSAVE or AOF rewrite child. Otherwise a FLUSHALL in this forked debugging session
+            // would kill it.
             self.persistence.child = None;
             self.ldb.is_child = true;
             // Reject `NOSCRIPT` commands in the child even after DEBUG SET-DISABLE-DENY-SCRIPTS, because such commands
@@ -208,13 +210,14 @@ impl Server {
         self.diagnostics.record_latency(&self.config, latency::FORK, took_us);
         self.stats.total_forks += 1;
         self.ldb.children.push(pid);
-        // The child owns the connection from here on.
+        // From here on, only the forked debugging child uses the client's connection.
         self.clients[slot].stream.hand_off();
         self.clients.close_asap(slot);
         Ok(())
     }
 
-    /// Runs the script under the debugger. Also returns the terminal, unless the debugger failed to start.
+    /// Runs the script under the debugger. Returns the result and, unless the debugger failed to start, the client's
+    /// connection (`Terminal`).
     fn run_session(
         &mut self,
         call: &mut Call<'_>,

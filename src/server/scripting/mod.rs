@@ -72,7 +72,8 @@ impl Functions {
     pub(crate) fn name_of_script(&self, kind: ScriptKind, command: Args<'_>) -> String {
         let given = command.opt(1).unwrap_or_default();
         match (kind, parse_digest(given)) {
-            // A script body cannot be mistaken for a digest, because a digest is not valid Lua.
+            // The argument is a SHA-1 digest or a script body. A digest is not valid Lua, so the two cannot be
+            // confused.
             (ScriptKind::Script, known) => format_digest(&known.unwrap_or_else(|| digest(given))),
             (ScriptKind::Function, _) => match self.libraries().function(given) {
                 Some(function) => function.name.clone(),
@@ -98,7 +99,7 @@ impl Server {
             }
             return Ok(());
         }
-        // The engine is taken out while it runs, and a second engine would not have its scripts.
+        // A running script holds the Lua engine. Do not create a second one, which would lack the cached scripts.
         if self.script_run.running.is_some() {
             return Err(CmdError::Fixed("ERR A script is already running"));
         }
@@ -169,7 +170,7 @@ impl Server {
         let stale = self.exec.has_flag(SlowPathFlags::STALE);
         let read_only = mode == ScriptMode::ReadOnly;
         let Some(flags) = flags else {
-            // A script without shebang flags has each of its commands checked individually.
+            // Without shebang flags, only a stale replica rejects the script up front. Other checks run per command.
             if stale {
                 let text = "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
                 return Err(CmdError::Fixed(text));
@@ -230,8 +231,8 @@ impl Server {
         }
     }
 
-    /// Returns a command's effective flags for the pre-execution checks. For a script or function with declared flags,
-    /// they are derived from those.
+    /// Returns a command's effective flags for the pre-execution checks. For EVAL or FCALL, they are derived from the
+    /// flags that the script or function declares, if any.
     pub(crate) fn effective_flags(&self, command_id: CommandId, args: Args<'_>) -> Flags {
         let spec = self.registry.entry(command_id).spec;
         let script = match spec.name {

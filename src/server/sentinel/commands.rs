@@ -39,13 +39,13 @@ fn core(srv: &Server) -> Result<&Sentinel, CmdError> {
         .ok_or(CmdError::Fixed("ERR This instance is not running in Sentinel mode"))
 }
 
-/// Applies a configuration change to the core and replies OK.
+/// Applies a configuration change to the Sentinel state machine and replies OK.
 fn apply_change(
     srv: &mut Server,
     call: &mut Call<'_>,
     change: impl FnOnce(&mut Sentinel, &Facts) -> Result<(), Refusal>,
 ) -> CmdResult {
-    // The change may publish events to the calling client, so earlier events are published first.
+    // Publish pending events first to preserve their order, because `change` may publish events to this client.
     srv.publish_events(call.fx);
     srv.configure_sentinel(change).map_err(refused)?;
     call.reply.ok();
@@ -126,8 +126,8 @@ pub fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 pub fn failover(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    // Valkey's COORDINATED option asks for a coordinated handover. It is accepted and ignored, because this sentinel
-    // always tries that.
+    // Valkey's COORDINATED option is accepted and ignored, because this sentinel always tries to coordinate a manual
+    // failover with the current master.
     if call.args.len() > 4 || call.args.len() == 4 && !call.args.is(3, "coordinated") {
         return Err(CmdError::Fixed("ERR Unknown failover option specified"));
     }
@@ -296,7 +296,7 @@ pub fn reply_role(srv: &Server, call: &mut Call<'_>) -> bool {
     true
 }
 
-/// Handles PUBLISH on a sentinel, by which another sentinel sends it a hello directly.
+/// Handles PUBLISH on a sentinel. Other sentinels use it to send their hello messages directly to this one.
 pub fn publish_hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.arg(1) != HELLO_CHANNEL {
         return Err(CmdError::Fixed("ERR Only HELLO messages are accepted by Sentinel instances."));

@@ -13,25 +13,25 @@ use crate::server::Server;
 use crate::server::runtime::links::{self, Owner, Target};
 use crate::sys::fork::exit_now;
 
-/// A connection opened for the core.
+/// An outgoing connection to a monitored server or another sentinel.
 pub struct Connection {
     link: links::LinkId,
-    /// The progress of the scan for the end of the next reply.
+    /// Tracks how much input has been scanned for the end of the next RESP reply.
     end: ReplyScanner,
     to: Address,
 }
 
-/// The connect timeout. The core retries a connection attempt that times out.
+/// The connect timeout. The Sentinel state machine retries a connection attempt that times out.
 const CONNECT_US: u64 = 10_000_000;
 /// The maximum size of a reply, far above any valid one. INFO of a server with many clients is about 10 KiB.
 const REPLY_MAX: usize = 64 << 20;
-/// The exit code of a simulated failure.
+/// The exit code of a crash caused by SENTINEL SIMULATE-FAILURE.
 const CRASHED: i32 = 99;
 
 pub(super) const UNSAVED: &str = "ERR Failed to save config file. Check server logs.";
 
 impl Server {
-    /// Executes the core's queued actions.
+    /// Executes the actions that the Sentinel state machine has queued.
     pub(super) fn run_sentinel_actions(&mut self) {
         let mut is_changed = false;
         while let Some(node) = self.sentinel.as_mut().filter(|node| !node.waits_for_disk)
@@ -77,8 +77,8 @@ impl Server {
         if is_unsaved { Err(Refusal(UNSAVED.to_owned())) } else { Ok(()) }
     }
 
-    /// Runs a command on the core, and executes the actions that it causes. Fails while the sentinel is suspended
-    /// because sentinel.conf cannot be written.
+    /// Runs a command on the Sentinel state machine, and executes the resulting actions. Fails while the sentinel is
+    /// suspended because sentinel.conf cannot be written.
     pub(super) fn run_sentinel_command<T>(
         &mut self,
         command: impl FnOnce(&mut Sentinel, &Facts) -> Result<T, Refusal>,
@@ -151,14 +151,14 @@ impl Server {
         self.run_sentinel_actions();
     }
 
-    /// Closes a connection after an error and reports it to the core.
+    /// Closes a connection after an error and reports that to the Sentinel state machine.
     fn close_sentinel_link(&mut self, id: LinkId, why: &str) {
         let Some(conn) = self.sentinel.as_ref().and_then(|node| node.connections.get(&id)) else { return };
         self.links.close(&mut self.net, conn.link);
         self.report_sentinel_link_event(id, LinkEvent::Down(why.to_owned()));
     }
 
-    /// Passes all complete replies received on a connection to the core.
+    /// Passes all complete replies received on a connection to the Sentinel state machine.
     fn read_sentinel_link(&mut self, id: LinkId) {
         let facts = self.sentinel_facts();
         while let Some(node) = self.sentinel.as_mut().filter(|node| !node.waits_for_disk)

@@ -42,13 +42,13 @@ pub(super) fn read(
     (core, findings)
 }
 
-/// Returns true if `line` comes from an included file or the command line, and a rewrite has copied it into the
-/// sentinel's own file (the one with `myid`). Applying both lines would fail as a duplicate.
+/// Returns true if `line` comes from an included file or the command line, and a config rewrite has copied it into the
+/// sentinel's own file (the one with `myid`). Applying both the line and its copy would cause a duplicate error.
 fn is_superseded(line: &RawDirective, all: &[RawDirective]) -> bool {
     let is =
         |line: &RawDirective, name: &str| line.words.first().is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()));
     let Some(own) = all.iter().find(|it| is(it, "myid")).map(|it| &it.origin.source) else { return false };
-    // The words that identify the subject of a line.
+    // For each directive, the range of words that must be equal for two lines to be duplicates.
     let subjects = [("monitor", 1..2), ("rename-command", 1..3), ("known-sentinel", 4..5)];
     subjects.into_iter().filter(|(name, _)| line.origin.source != *own && is(line, name)).any(|(name, subject)| {
         let is_copy =
@@ -57,8 +57,8 @@ fn is_superseded(line: &RawDirective, all: &[RawDirective]) -> bool {
     })
 }
 
-/// Validates the `sentinel` lines and adds their errors to the other findings of the configuration. The existence of
-/// scripts is checked later, relative to the directory set by `dir`.
+/// Validates the `sentinel` lines and adds their errors to `loaded.findings`. Whether the configured scripts exist is
+/// checked later, because their paths are relative to `dir`.
 pub fn validate(loaded: &mut LoadedConfig) {
     let facts = Facts { now: Millis(0), wall: Millis(0), is_executable: |_| true };
     let unresolved = |_: &str| Ipv4Addr::UNSPECIFIED.into();
@@ -67,9 +67,11 @@ pub fn validate(loaded: &mut LoadedConfig) {
 }
 
 impl Server {
-    /// Writes sentinel.conf and returns true on success. If a `required` write fails, a sentinel that grants leases
-    /// stops until a write succeeds, because it could vote twice in an epoch after a restart. Any other sentinel
-    /// continues, as in Redis.
+    /// Writes sentinel.conf and returns true on success.
+    ///
+    /// If a `required` write fails, a sentinel that grants write leases to masters is suspended until a write succeeds.
+    /// Otherwise it could forget its vote in a restart and vote twice in one epoch. Any other sentinel continues, as in
+    /// Redis.
     pub(super) fn save_sentinel(&mut self, required: bool) -> bool {
         let path = self.identity.config_file.as_path();
         let written = self.replace_config(path, false);
@@ -86,7 +88,7 @@ impl Server {
                     false => "It continues and retries.",
                 }
             ),
-            // The failure has already been logged.
+            // An earlier write failed too and was logged, so do not log again.
             Err(_) => {}
         }
         written.is_ok()

@@ -30,10 +30,11 @@ use crate::server::replication::Replication;
 use crate::server::sentinel::lease_file::LeaseFile;
 use crate::sys::clock::monotonic_ns;
 
-/// How long writes wait for a lease or for replicas before they are rejected.
+/// How long writes wait before they are rejected, if this master has neither a write lease from the sentinels nor ACKs
+/// from its replicas.
 const WRITE_WAIT_MS: i64 = 1_000;
-/// The delay before replicas are asked for an ACK. The GETACK is not sent at once because it extends the replication
-/// stream: if the replicas have switched to a new master, it makes this server's history diverge from theirs.
+/// The delay before replicas are sent REPLCONF GETACK. GETACK advances the replication offset. If the replicas have
+/// already switched to a new master, that makes this server's history diverge from theirs, so it is not sent at once.
 const GETACK_DELAY_MS: i64 = 300;
 
 pub const NO_LEASE: CmdError = CmdError::Fixed(
@@ -46,30 +47,31 @@ pub struct LeaseState {
     core: Lease,
     /// The clients that will be sent a reply to a write at the end of this event loop iteration.
     writers: Vec<ClientRef>,
-    /// The clients whose replies are held. They have `WRITE_PENDING` set but are in none of the write lists of
-    /// `Clients`.
+    /// The clients whose replies to writes are held back because the write lease is late or expired. They have
+    /// `WRITE_PENDING` set but are in none of the write lists of `Clients`.
     held: Vec<ClientRef>,
-    /// The connections of sentinels. Their replies are never held, because they renew the lease.
+    /// The connections of sentinels. Replies to them are never held back, because sentinels renew this master's write
+    /// lease over these connections.
     sentinels: Vec<ClientRef>,
-    /// The replication offset after the last write whose reply is held.
+    /// The replication offset that replicas must acknowledge before the held-back replies to writes are sent.
     held_offset: u64,
     held_since: Millis,
     expired: Option<ExpiredLease>,
-    /// Whether the lease was enabled when its state was last logged.
+    /// Whether this master needed a write lease from sentinels when the lease state was last logged.
     was_on: bool,
     pub(super) file: LeaseFile,
 }
 
-/// The state of a master whose lease has expired.
+/// The state of a master whose write lease, granted by the sentinels, has expired.
 #[derive(Debug)]
 struct ExpiredLease {
-    /// When writes began to wait.
+    /// When writes were paused because the lease had expired.
     since: Millis,
-    /// A replication offset that the stream reached after the lease expired. A replica that acknowledges it was still
-    /// connected after the expiry. `None` until ACKs have been requested.
+    /// A replication offset reached after the write lease expired. A replica that acknowledges this offset was still
+    /// connected after the expiry. `None` until REPLCONF GETACK has been sent.
     probe_offset: Option<u64>,
-    /// True if every failover candidate is connected. Writes are then executed, and acknowledged once all candidates
-    /// have them.
+    /// True if every replica that sentinels could promote is connected. Writes are then executed without a lease, and
+    /// clients get their replies once all those replicas have the writes.
     is_covered: bool,
     rejects_writes: bool,
 }
@@ -96,25 +98,27 @@ impl LeaseState {
         self.core.is_on()
     }
 
-    /// Returns true if replies may be sent in the middle of an event loop iteration, because none acknowledges a write
-    /// that depends on the lease.
+    /// Returns true if replies may be sent in the middle of an event loop iteration. This is the case if no pending
+    /// reply is for a write that needs the sentinels' write lease.
     pub fn holds_no_reply(&self) -> bool {
         self.writers.is_empty() && self.held.is_empty()
     }
 
-    /// Returns true if writes are rejected and the dataset must not change.
+    /// Returns true if this master rejects writes because its write lease has expired. The dataset must not change
+    /// then.
     pub fn rejects_writes(&self) -> bool {
         self.expired.as_ref().is_some_and(|expired| expired.rejects_writes)
     }
 
-    /// Returns true if Pub/Sub messages must not be propagated to replicas. They do not modify data, but would make the
-    /// history of a replaced master diverge from that of its successor.
+    /// Returns true if Pub/Sub messages must not be propagated to replicas. If this master has been failed over, they
+    /// would make its replication history diverge from that of the new master.
     #[inline]
     pub fn suppresses_propagation(&self) -> bool {
         self.expired.as_ref().is_some_and(|expired| !expired.is_covered)
     }
 
-    /// Restores the lease from the text of the lease file, so that this master needs a lease from startup on.
+    /// Restores the lease state from the lease file at startup, so that a restarted master still needs a write lease
+    /// from the sentinels.
     pub(super) fn resume(&mut self, text: &str, is_confirmed: bool) {
         (self.core, self.was_on) = (Lease::resume(now(), text, is_confirmed), true);
     }
@@ -136,13 +140,14 @@ impl LeaseState {
         self.core.is_monitored(now()).then_some((state, why))
     }
 
-    /// Returns true if a reply has been held for `WRITE_WAIT_MS` because a connected replica has not acknowledged the
-    /// write.
+    /// Returns true if a reply to a write has been held back for `WRITE_WAIT_MS` because a connected replica has not
+    /// acknowledged the write.
     fn is_ack_late(&self, now: Millis) -> bool {
         !self.held.is_empty() && now.since(self.held_since) >= WRITE_WAIT_MS
     }
 
-    /// Records that this client's pending reply acknowledges a write.
+    /// Records that this client has a pending reply to a write, which may have to be held back if the write lease is
+    /// late.
     pub(in crate::server) fn record_writer(&mut self, client: ClientRef) {
         if self.writers.last() != Some(&client) && !self.suppresses_propagation() && !self.sentinels.contains(&client) {
             self.writers.push(client);
@@ -157,7 +162,8 @@ impl LeaseState {
         }
     }
 
-    /// Closes the connections whose held replies would acknowledge writes that may be lost.
+    /// Disconnects the clients whose replies are held back, because their writes may be lost and must not be
+    /// acknowledged.
     fn close_held_writers(&mut self, clients: &mut Clients) {
         let held = std::mem::take(&mut self.held);
         let connected: Vec<_> = held.into_iter().filter(|client_ref| clients.find(*client_ref).is_some()).collect();
@@ -187,7 +193,8 @@ impl Replication {
         self.lease.held_offset = self.last_write_offset();
     }
 
-    /// Returns true if every failover candidate has acknowledged the stream up to `offset`.
+    /// Returns true if every replica that sentinels could promote has acknowledged the replication stream up to
+    /// `offset`.
     fn candidates_have_acked(&self, clients: &Clients, offset: u64) -> bool {
         let Some(candidates) = self.lease.core.candidates() else { return false };
         if candidates.is_empty() {
@@ -196,8 +203,8 @@ impl Replication {
         let acked = self
             .connected_replicas(clients)
             .filter(|(peer, ..)| peer.state == PeerState::Online && peer.ack_offset >= offset);
-        // A sentinel identifies a replica by its announced address. If that is a hostname, a sentinel of release 0.1.0
-        // uses the replica's IP address instead, so match both.
+        // Match a replica by both its announced address and its IP address. Sentinels use the announced address, but
+        // Redstart 0.1.0 sentinels use the IP address if a hostname is announced.
         let names = |(peer, host, port): (&Peer, String, i64)| {
             let client = self.master.peer(peer.id).and_then(|peer| clients.get(peer.slot as usize));
             let ip = client.and_then(|client| client.stream.peer()).filter(|_| host.parse::<IpAddr>().is_err());
@@ -210,7 +217,7 @@ impl Replication {
 }
 
 impl Server {
-    /// Handles FAILOVER LEASE, which sentinels send to masters.
+    /// Handles FAILOVER LEASE, which sentinels send to a master to manage its write lease.
     pub(in crate::server) fn failover_lease(&mut self, call: &mut Call<'_>) -> CmdResult {
         let args: Vec<&[u8]> = call.args.from(2).collect();
         let command = LeaseCommand::parse(&args).ok_or(CmdError::Syntax)?;
@@ -232,7 +239,7 @@ impl Server {
         Ok(())
     }
 
-    /// Passes a hello that a sentinel published on this master to the lease.
+    /// Updates the write lease state from a hello message that a sentinel published on this master.
     pub(in crate::server) fn observe_hello(&mut self, channel: &[u8], message: &[u8]) {
         let Some(sentinel) = hello_sender(channel, message).filter(|_| !self.replication.is_replica()) else { return };
         let (now, was_on) = (self.clock.mono_ms(), self.replication.lease.is_on());
@@ -243,7 +250,7 @@ impl Server {
         }
     }
 
-    /// Updates the lease after REPLICAOF NO ONE or an equivalent promotion.
+    /// Updates the state of the Sentinel write lease after REPLICAOF NO ONE or an equivalent promotion.
     pub(in crate::server) fn update_lease_on_promotion(&mut self, was_master: bool) {
         let now = self.clock.mono_ms();
         self.replication.lease.core.on_promotion(now, was_master);
@@ -251,9 +258,9 @@ impl Server {
         self.replication.update_lease_file(&self.bio, &self.config);
     }
 
-    /// Updates the lease when this server becomes a replica. If the lease was late or expired, a new master may already
-    /// have taken over when the latest writes ran. Those writes must not be acknowledged, so their clients are
-    /// disconnected.
+    /// Updates the state of the Sentinel write lease when this server becomes a replica. If the lease had expired or
+    /// its renewal was late, a new master may have taken over before the latest writes ran. Those writes must not be
+    /// acknowledged, so their clients are disconnected.
     pub(in crate::server) fn update_lease_on_demotion(&mut self) {
         let lease = &mut self.replication.lease;
         if lease.core.is_on() && !lease.core.is_on_time(now()) {
@@ -283,13 +290,13 @@ impl Server {
         self.check_sentinel_lease();
     }
 
-    /// Pauses, resumes or rejects writes according to the state of the lease. Called at the start of each event loop
-    /// iteration and after any change to the lease.
+    /// Pauses, resumes or rejects writes according to the state of the write lease that sentinels grant to this master.
+    /// Called at the start of each event loop iteration and after any change to the lease.
     pub(in crate::server) fn check_sentinel_lease(&mut self) {
         let now = self.clock.mono_ms();
         let core = &mut self.replication.lease.core;
-        // A lease can be held while its renewals are late. Writes then continue, but their replies wait until the
-        // replicas have the writes.
+        // The write lease can still be valid although the sentinels are late in renewing it. Writes then continue, but
+        // their replies wait until the replicas have the writes.
         if !core.is_on() || core.is_on_time(now) || core.is_held(now) && self.replication.lease.expired.is_some() {
             return self.clear_expired_lease();
         }
@@ -336,7 +343,8 @@ impl Server {
         }
     }
 
-    /// Updates the state of the expired lease, and unpauses waiting writes if they can now be executed or rejected.
+    /// Updates the `ExpiredLease` state of this master, and unpauses waiting writes if they can now be executed or
+    /// rejected.
     fn update_expired_lease(&mut self, since: Millis, is_covered: bool, rejects_writes: bool) {
         if let Some(expired) = &mut self.replication.lease.expired {
             (expired.since, expired.is_covered, expired.rejects_writes) = (since, is_covered, rejects_writes);
@@ -361,8 +369,8 @@ impl Server {
         self.refresh_hide_expired();
     }
 
-    /// Requests ACKs from the replicas and returns an offset. A replica that acknowledges this offset has read the
-    /// stream after this call.
+    /// Sends REPLCONF GETACK to the replicas and returns a replication offset. An ACK of that offset proves that the
+    /// replica was still connected after this call.
     fn probe_replicas(&mut self) -> u64 {
         self.request_replica_acks();
         let probe_offset = self.replication.backlog.offset();
@@ -373,13 +381,14 @@ impl Server {
         probe_offset
     }
 
-    /// Holds the replies to writes if the lease has become late or has expired. Called before replies are sent.
+    /// Holds back the replies to writes if the write lease has expired or the sentinels are late in renewing it. Called
+    /// before replies are sent.
     pub(in crate::server) fn hold_writers(&mut self) {
         if self.replication.lease.writers.is_empty() && self.replication.lease.held.is_empty() {
             return;
         }
-        // The process may be stopped at any point. If it stops before the clock is read below, the lease is seen as
-        // expired. If it stops afterwards, the writes have already been sent to the replicas.
+        // Send to the replicas before reading the clock. If the process stalls before the clock read, the write lease
+        // is seen as expired. If it stalls afterwards, the writes have already been sent to the replicas.
         self.write_to_replicas();
         let lease = &mut self.replication.lease;
         if !lease.core.is_on() || lease.core.is_on_time(now()) {
@@ -392,7 +401,7 @@ impl Server {
             if self.replication.candidates_have_acked(&self.clients, self.replication.lease.held_offset) {
                 return self.replication.lease.release_held_writers(&mut self.clients);
             }
-            // Pause writes until the held ones are acknowledged, or the replicas might never catch up.
+            // Pause new writes until the replicas have acknowledged the earlier ones, or they might never catch up.
             self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
             self.probe_replicas();
         } else if self.replication.candidates_have_acked(&self.clients, self.replication.lease.held_offset) {
@@ -405,8 +414,8 @@ impl Server {
         self.exclude_held_writers();
     }
 
-    /// Like `hold_writers`, but during a long-running script. Sentinels cannot renew the lease then, so it soon becomes
-    /// late, and replies are released by the ACKs that replicas send every second.
+    /// Like `hold_writers`, but during a long-running script. Sentinels cannot renew the write lease then, so replies
+    /// to writes are soon held back. The ACKs that replicas send every second release them.
     pub(in crate::server) fn hold_writers_during_script(&mut self) {
         let lease = &mut self.replication.lease;
         if !lease.core.is_on() {
@@ -423,7 +432,7 @@ impl Server {
         self.exclude_held_writers();
     }
 
-    /// Removes the held clients from the list of clients whose replies are about to be sent.
+    /// Removes the clients whose replies are held back from the list of clients that are about to be written to.
     fn exclude_held_writers(&mut self) {
         self.persistence.aof.release_replies(&mut self.clients);
         let all = self.clients.take_writers();

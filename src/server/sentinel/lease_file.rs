@@ -27,9 +27,10 @@ use crate::sys::files;
 
 #[derive(Debug, Default)]
 pub struct LeaseFile {
-    /// The path of the existing file, and its text after the first line. The text of an unconfirmed file is empty.
+    /// The path of the lease file on disk, and its text after the first line (the inode number). The text is empty if
+    /// that inode number is missing or wrong.
     written: Option<(PathBuf, String)>,
-    /// The last write failed, and that has been logged.
+    /// True if the last write of the lease file failed. The failure has been logged.
     has_failed: bool,
 }
 
@@ -37,7 +38,8 @@ fn first_line(file: &File) -> io::Result<String> {
     Ok(format!("inode {}\n", file.metadata()?.ino()))
 }
 
-/// Returns the text of the file, and whether the file is confirmed.
+/// Returns the text of the lease file, and whether the file is confirmed. It is confirmed if its first line holds its
+/// own inode number, which shows that it is not a copy.
 fn read(path: &Path) -> io::Result<(String, bool)> {
     let (mut file, mut bytes) = (File::open(path)?, Vec::new());
     file.read_to_end(&mut bytes)?;
@@ -53,8 +55,8 @@ impl Config {
     }
 }
 
-/// Replaces the lease file atomically. The fsync runs on a background thread; a file left empty by a power failure
-/// counts as unconfirmed.
+/// Replaces the lease file atomically. The fsync runs on a background thread. If a power failure leaves the file empty,
+/// it applies after the restart only if a sentinel offers a lease.
 fn write_lease_file(bio: &Bio, path: &Path, text: &str) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     // An earlier process may have left a temporary file.
@@ -69,8 +71,8 @@ fn write_lease_file(bio: &Bio, path: &Path, text: &str) -> io::Result<()> {
 }
 
 impl Replication {
-    /// Writes or removes the file to match the lease. A replica keeps its file: if its configuration cannot be rewritten,
-    /// it restarts as a master.
+    /// Writes or removes the lease file to match the current lease state. A replica keeps its file, because it restarts
+    /// as a master if its configuration could not be rewritten.
     pub(super) fn update_lease_file(&mut self, bio: &Bio, config: &Config) {
         if self.is_replica() {
             return;
@@ -91,7 +93,7 @@ impl Replication {
                         reason(&error)
                     );
                 }
-                // The next FAILOVER LEASE command retries the write.
+                // Give up for now. The next FAILOVER LEASE command from a sentinel retries writing the file.
                 return;
             }
         }
@@ -111,7 +113,7 @@ impl Replication {
 }
 
 impl Server {
-    /// Applies the lease file after the dataset has been loaded.
+    /// Restores the state of the Sentinel write lease from the lease file. Called after the dataset has been loaded.
     pub(in crate::server) fn resume_lease(&mut self) {
         let path = self.config.lease_file_path();
         let (text, is_confirmed) = match read(&path) {

@@ -42,12 +42,12 @@ pub struct SentinelNode {
     next_tick_us: u64,
     /// True if sentinel.conf is out of date because the last write failed.
     is_unsaved: bool,
-    /// True while the core gets no input until sentinel.conf has been written. Only a sentinel that grants leases
-    /// waits.
+    /// True while the Sentinel state machine is suspended until sentinel.conf can be written. Only a sentinel that
+    /// grants write leases to masters is suspended in this way.
     waits_for_disk: bool,
 }
 
-/// The interval between two ticks of the core.
+/// The interval between two runs of the Sentinel state machine's periodic timer.
 const TICK_US: u64 = 100_000;
 
 fn is_executable(path: &str) -> bool {
@@ -89,12 +89,12 @@ impl SentinelNode {
         })
     }
 
-    /// Returns the number of running scripts, and the total number including queued ones.
+    /// Returns the number of running notification and reconfiguration scripts, and the total including queued ones.
     pub(crate) fn script_counts(&self) -> (usize, usize) {
         (self.scripts.running(), self.scripts.len())
     }
 
-    /// Returns the monotonic time of the next tick, in microseconds.
+    /// Returns the monotonic time at which the sentinel's periodic timer is next due, in microseconds.
     pub(crate) fn due_us(&self) -> u64 {
         self.next_tick_us
     }
@@ -116,7 +116,7 @@ impl Server {
         Ok(())
     }
 
-    /// Runs the sentinel's tick if it is due. Called in every event loop iteration.
+    /// Runs the sentinel's periodic timer if it is due. Called in every event loop iteration.
     #[inline]
     pub(super) fn tick_sentinel(&mut self) {
         if self.sentinel.as_ref().is_some_and(|node| self.clock.mono_us() >= node.next_tick_us) {
@@ -141,7 +141,7 @@ impl Server {
         }
         self.run_sentinel_actions();
         if waited {
-            // Process the replies that were left unread while waiting for the disk.
+            // Process the replies that were left unread while sentinel.conf could not be written.
             self.read_all_sentinel_links();
         }
     }
@@ -155,7 +155,7 @@ impl Server {
         }
     }
 
-    /// Notifies the monitored masters before the process exits.
+    /// Notifies the monitored masters that this sentinel is shutting down.
     pub(super) fn stop_sentinel(&mut self) {
         if let Some(node) = &mut self.sentinel {
             node.core.stop();

@@ -18,14 +18,14 @@ pub struct Resolver(Vec<Query>);
 
 struct Query {
     host: String,
-    /// The running lookup, or `None` while waiting to retry at `retry_at_us`.
+    /// The running DNS lookup, or `None` while waiting to retry at `retry_at_us`.
     lookup: Option<Lookup>,
     retry_at_us: u64,
     purpose: Purpose,
 }
 
 enum Purpose {
-    /// Requested by the core, which repeats the request when it next sees the hostname.
+    /// A DNS lookup for the Sentinel state machine, which asks again the next time that it sees the hostname.
     Core,
     /// A hostname from sentinel.conf, which is retried until it resolves.
     File,
@@ -62,7 +62,7 @@ impl Resolver {
         Ok(())
     }
 
-    /// Removes and returns the lookups that have succeeded or failed, and starts the retries that are due.
+    /// Removes and returns the DNS lookups that have succeeded or failed, and starts the retries that are due.
     fn take_finished(&mut self, now_us: u64) -> Vec<(Query, io::Result<IpAddr>)> {
         let mut finished = Vec::new();
         for mut query in std::mem::take(&mut self.0) {
@@ -89,7 +89,7 @@ impl Resolver {
 }
 
 impl Server {
-    /// Starts a lookup for the core, unless one is already pending for this host.
+    /// Starts a DNS lookup for the Sentinel state machine, unless one is already pending for this host.
     pub(super) fn resolve_for_sentinel(&mut self, host: &str) {
         let Some(node) = &mut self.sentinel else { return };
         if !node.resolver.is_pending(host)

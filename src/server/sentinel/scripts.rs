@@ -145,7 +145,7 @@ impl Job {
             Ok(None) => {
                 if now.since(self.at) > max_runtime {
                     events.push(event(Level::Warning, "-script-timeout", format!("{path} {pid}")));
-                    // The child has not been reaped yet, so its pid cannot have been reused.
+                    // Killing by pid is safe: the child has not been reaped yet, so its pid cannot have been reused.
                     if let Err(error) = child.kill() {
                         log::warn!("Can't kill script {path}: {}", reason(&error));
                     }

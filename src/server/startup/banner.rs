@@ -33,7 +33,7 @@ pub fn log_starting(config: &Config, source: &StartupConfig, clock: &Clock) {
          {REDSTART_VERSION})",
         usize::BITS
     );
-    // Arguments and standard input also count as a configuration.
+    // Directives from the command line or standard input count as a configuration, even without a file.
     match source.file.is_some() || !source.loaded.origins.is_empty() {
         true => log::info!("Configuration loaded"),
         false => log::warn!(
@@ -105,7 +105,7 @@ pub fn warn_about_kernel_settings(srv: &Server) {
         );
     }
     if srv.sentinel.is_some() {
-        // The remaining checks only matter for large datasets.
+        // Skip the remaining checks on a sentinel, because they only matter for large datasets.
         return;
     }
     if checks.overcommit_memory.is_some_and(|mode| mode != 1) {

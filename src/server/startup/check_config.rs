@@ -19,10 +19,11 @@ use crate::sys::files::replace_file;
 use crate::sys::kernel;
 use crate::sys::log::{self as server_log, LogOptions};
 
-/// The permissions of the corrected file if the original has disappeared since it was read.
+/// The permissions for the corrected configuration file, used only if the original has disappeared since it was read.
 const FIXED_MODE: u32 = 0o640;
 
-/// Prints all findings, writes the corrected file if `repair` is set, and returns the exit code.
+/// Runs `--check-config`: prints all problems found, writes a corrected configuration file if `repair` is set, and
+/// returns the exit code.
 pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) -> i32 {
     let file = &path.display().to_string();
     let text = match std::fs::read(path) {
@@ -53,7 +54,7 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
     let source = files::finish_and_validate(loader, None, mode);
     let mut findings = source.loaded.findings.clone();
     if mode == Mode::Server {
-        // These checks only apply to a server with a dataset.
+        // Skip these checks for a sentinel, which has no dataset.
         findings.extend(check::check(&source.loaded, &machine_facts()));
     }
     if !finding::is_fatal(&findings) {

@@ -27,35 +27,36 @@ use crate::sys::{process, procfs};
 const INFO_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_INFO_BYTES: u64 = 16 << 10;
 
-/// How the process that holds a port relates to the checked file.
+/// How the process that listens on a port relates to the configuration file being checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Relation {
-    /// The process was started with the checked file.
+    /// The process was started with the configuration file being checked.
     SameFile,
-    /// The process uses the file's `dir` or `pidfile`, so the file is probably a new version of its configuration.
+    /// The process uses the same `dir` or `pidfile` as the checked configuration file, so that file is probably a new
+    /// version of the process's configuration.
     SameInstance,
     Other,
     Unknown,
 }
 
-/// A port or Unix socket of the configuration that is in use.
+/// A configured port or Unix socket that another process is already using.
 struct BusyEndpoint {
     directive: &'static str,
     description: String,
     pid: Option<u32>,
-    /// The holder's address, if a plain TCP connection can send INFO there.
+    /// The address of the process that uses the port, if INFO can be sent there over plain TCP.
     address: Option<SocketAddr>,
 }
 
 struct ConflictCheck<'a> {
     loaded: &'a LoadedConfig,
     config: &'a Config,
-    /// The checked file as the user named it, and its absolute path.
+    /// The configuration file being checked, as the user named it. `path` is its absolute path.
     name: &'a str,
     path: Option<&'a Path>,
-    /// The processes that are, or may be, the server that the file configures.
+    /// The pids of running servers that use, or may use, the configuration file being checked.
     own_pids: Vec<u32>,
-    /// True if such a process listens on one of the file's ports.
+    /// True if a process in `own_pids` listens on one of the configured ports.
     own_server_listens: bool,
     findings: Vec<Finding>,
 }
@@ -142,7 +143,8 @@ impl ConflictCheck<'_> {
         })
     }
 
-    /// Returns the `config_file` field of the holder's INFO, if the holder replies without TLS and authentication.
+    /// Sends INFO to the server that occupies `endpoint` and returns its `config_file` field. Works only if that server
+    /// needs neither TLS nor authentication.
     fn query_config_file(&self, endpoint: &BusyEndpoint) -> Option<String> {
         if endpoint.directive == "unixsocket" {
             let stream = UnixStream::connect(&self.config.unixsocket).ok()?;
@@ -153,7 +155,7 @@ impl ConflictCheck<'_> {
     }
 
     fn is_own_lock(&self, holder: &LockInfo) -> bool {
-        // If the holder's process cannot be inspected, the port recorded in the lock identifies the server.
+        // If the lock holder's process cannot be inspected, recognize it by the port recorded in the lock file.
         self.is_checked_file(&holder.config)
             || self.own_pids.contains(&(holder.pid as u32))
             || self.own_server_listens && holder.port == self.config.main_port()
@@ -176,7 +178,8 @@ impl ConflictCheck<'_> {
         }
     }
 
-    /// Returns the severity for a file that the process holds, or `None` if it is the server that the file configures.
+    /// Returns how severe it is that process `pid` holds a configured file, or `None` if that process is the server
+    /// whose configuration is being checked.
     fn severity_for_holder(&self, pid: u32) -> Option<Severity> {
         match FileLock::info_of_process(pid) {
             _ if self.own_pids.contains(&pid) => None,
@@ -185,8 +188,8 @@ impl ConflictCheck<'_> {
         }
     }
 
-    /// Reports a nodes.conf that another server holds. Looks for an open descriptor instead of probing the lock,
-    /// because a node that starts during the probe would not wait for the lock and would fail.
+    /// Reports a nodes.conf that another server holds. Looks for an open descriptor instead of trying the lock, because
+    /// briefly taking the lock would make a node that starts at that moment fail.
     fn cluster_config_file(&mut self) {
         if !self.config.cluster_enabled {
             return;

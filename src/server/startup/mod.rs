@@ -99,13 +99,13 @@ fn fail(text: &str) -> i32 {
 /// A loaded configuration and the file that it came from.
 pub struct StartupConfig {
     pub loaded: LoadedConfig,
-    /// The absolute path of the main file.
+    /// The absolute path of the main configuration file, if there is one.
     pub file: Option<PathBuf>,
     pub mode: Mode,
 }
 
-/// Runs the startup steps that have no externally visible effects, shared by `--check-config` and a real start.
-/// `setup_process` runs first and performs the visible steps of a real start.
+/// Runs the startup steps that have no externally visible effects. Both `--check-config` and a real start call this.
+/// `setup_process` is called first; a real start uses it for the steps that do have such effects.
 fn prepare(
     argv: &[OsString],
     source: &StartupConfig,
@@ -167,7 +167,7 @@ fn init_process(config: &mut Config, source: &StartupConfig) -> Result<Clock, St
     crash::install(crate::server::runtime::version::REDIS_VERSION, config.crash_log_enabled);
     crash::set_exit_on_panic(config.use_exit_on_panic);
     let clock = Clock::new();
-    // Like Redis 7.0, log with the child role until the role is known. A sentinel knows its role from the start.
+    // Like Redis 7.0, mark log lines with `C` (child) until the server is known to be a master or replica.
     let is_sentinel = source.mode == Mode::Sentinel;
     server_log::set_role(if is_sentinel { server_log::Role::Sentinel } else { server_log::Role::Child });
     banner::log_starting(config, source, &clock);
@@ -179,7 +179,7 @@ fn init_process(config: &mut Config, source: &StartupConfig) -> Result<Clock, St
     }
     limit_clients(config)?;
     if config.disable_thp {
-        // This fails only on kernels without the option, where there is nothing to disable.
+        // This fails only on kernels that lack this `prctl` option, where there is nothing to disable.
         let _ = kernel::disable_transparent_hugepages();
     }
     Ok(clock)
@@ -227,8 +227,8 @@ fn start_sentinel(srv: &mut Server) -> Result<(), StartupError> {
     Ok(())
 }
 
-/// Applies `server_cpulist` to the main thread. This runs last, so that the background thread, which has its own CPU
-/// list, does not inherit it.
+/// Applies `server_cpulist` to the main thread. This is the last startup step, so that the background thread, which has
+/// its own CPU list, does not inherit the affinity.
 fn set_cpu_affinity(config: &Config) {
     if let Err(error) = affinity::bind_thread(&config.server_cpulist) {
         log::warn!("{}", affinity::failure_message("server_cpulist", &config.server_cpulist, &error));

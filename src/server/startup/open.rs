@@ -40,7 +40,7 @@ pub(crate) fn build(
     mode: Mode,
 ) -> Result<Box<Server>, StartupError> {
     alloc::claim_main_thread();
-    // Clients must not be able to guess the seed. `RandomState` gets kernel randomness without opening a file.
+    // Clients must not be able to guess the RNG seed. `RandomState` gets kernel randomness without opening a file.
     let mut rng = Rng::new(RandomState::new().hash_one(std::process::id()));
     let mut net = reactor()?;
     if let Some(fd) = signals::wake_fd() {

@@ -9,15 +9,15 @@ use crate::base::errors::reason;
 use crate::config::{Config, Supervised};
 use crate::sys::notify;
 
-/// Sets up supervision and returns true if a service manager supervises this process, which must then not daemonize.
-/// Returns false if the configured manager did not start this process.
+/// Sets up supervision. Returns true if systemd or upstart supervises this process; the process must then not
+/// daemonize. Returns false if the configured service manager did not start this process.
 pub fn init_supervision(config: &Config) -> bool {
     let (by_systemd, by_upstart) = (notify::is_supervised_systemd(), notify::is_supervised_upstart());
     match config.supervised {
         Supervised::No => false,
         Supervised::Upstart | Supervised::Auto if by_upstart => {
-            // With Upstart, the process signals readiness by stopping itself. An error is ignored, because Upstart
-            // handles a missing signal.
+            // With Upstart, the process reports readiness by sending itself SIGSTOP. An error is ignored, because
+            // Upstart itself handles a process that never reports.
             let _ = notify::upstart_ready();
             true
         }

@@ -22,8 +22,8 @@ pub fn validate(loaded: &mut LoadedConfig, mode: Mode) {
     let grammar = RuleContext { commands: &commands, all_channels };
     for (index, line) in config.user.iter().enumerate() {
         let (name, rules) = (&line.words[0], &line.words[1..]);
-        // A later file may redeclare a user, as with any directive. CONFIG REWRITE relies on this, because it does not
-        // modify included files.
+        // Only a duplicate in the same file is an error; a later file may redeclare a user. CONFIG REWRITE relies on
+        // this, because it does not modify included files.
         let is_same_user =
             |earlier: &RawDirective| earlier.words[0] == *name && earlier.origin.source == line.origin.source;
         let is_duplicate = config.user[..index].iter().any(is_same_user);

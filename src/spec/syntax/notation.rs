@@ -34,7 +34,7 @@ const DOTS: &str = "...";
 const BRACKETS: &[u8] = b"[]<>()|";
 
 impl Item {
-    /// Returns true if a token directly before this item becomes the item's token.
+    /// Returns true if a literal token directly before this item attaches to the item, as `EX` does in `EX seconds`.
     pub(super) fn can_carry_a_token(&self) -> bool {
         match self {
             Item::Name(..) | Item::OneOf(..) | Item::Block(..) => true,
@@ -165,7 +165,7 @@ fn word_item(word: &'static str) -> Result<Item, String> {
     if !head.bytes().any(|byte| byte.is_ascii_lowercase()) {
         return Ok(Item::Token(head, Annotation { text, ..annotation }));
     }
-    // A colon may be part of a name (`ip:port`).
+    // A colon does not always start a type annotation: it may be part of a name, as in `ip:port`.
     Ok(match split_at_last(word, b':') {
         (name, Some(kind)) if ArgumentType::from_name(kind).is_some() => {
             Item::Name(name, Annotation { text: Some(kind), ..annotation })

@@ -64,8 +64,8 @@ pub(super) fn each_address(instruction: Option<usize>, mut keep: impl FnMut(usiz
     frames.len
 }
 
-/// Writes the backtrace with function names, files and lines. Skips a stack of `MAX_FRAMES` frames, as after infinite
-/// recursion; use addr2line for that.
+/// Writes the backtrace with function names, files and lines. Skips this if the stack has `MAX_FRAMES` frames, as after
+/// infinite recursion; the addresses can then be resolved with addr2line.
 pub(super) fn symbols(depth: usize) {
     if depth == MAX_FRAMES {
         return raw("\nThe stack is too deep to symbolize.\n");

@@ -27,12 +27,13 @@ const PAGEMAP_ENTRY_BYTES: usize = 8;
 const PRESENT: u8 = 0x80;
 const TEST_TIMEOUT: Duration = Duration::from_secs(3);
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// The test skips pages within this distance of memory that it uses itself: the stack from `use_alternate_stack`, and
+/// The memory test skips pages within this distance of the memory that it runs on: the alternate signal stack and
 /// thread-local data.
 const SKIP_MARGIN: usize = super::STACK_SIZE;
 /// Maximum number of memory regions to test.
 const MAX_REGIONS: usize = 1024;
-/// The signal that stops other threads. It must be a crash signal, because those threads block all other signals.
+/// The signal that stops the other threads for the memory test. It must be a crash signal, because those threads block
+/// all other signals.
 const STOP_SIGNAL: libc::c_int = libc::SIGFPE;
 
 /// Applies `crash-memcheck-enabled`.
@@ -143,7 +144,7 @@ fn test_chunk(from: usize, page_size: usize, entries: &[u8]) -> (usize, bool) {
     // SAFETY: pthread_self has no preconditions.
     let in_use = [entries.as_ptr() as usize, unsafe { libc::pthread_self() } as usize];
     let (mut all, mut before) = (std::mem::MaybeUninit::uninit(), std::mem::MaybeUninit::uninit());
-    // SAFETY: both sets are on this stack; the first is filled before it is used, the second by the call.
+    // SAFETY: both signal sets are locals. `sigfillset` initializes `all`, and `pthread_sigmask` initializes `before`.
     unsafe {
         libc::sigfillset(all.as_mut_ptr());
         libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), before.as_mut_ptr());
@@ -163,11 +164,11 @@ fn test_chunk(from: usize, page_size: usize, entries: &[u8]) -> (usize, bool) {
             }
             pages += 1;
             // SAFETY: the page is mapped writable, all other threads are stopped, and signals are blocked. No other
-            // code accesses the page until the second pass has restored it.
+            // code accesses the page until the test has inverted it twice and so restored it.
             (page..page + page_size).step_by(PAGE).for_each(|part| unsafe { sum.test_page(part as *mut u64, pass) });
         }
     }
-    // SAFETY: the set was filled by the call above.
+    // SAFETY: `before` was initialized by the `pthread_sigmask` call above.
     unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, before.as_ptr(), std::ptr::null_mut()) };
     (pages, sums[0] == sums[1] && sums[1] == sums[2])
 }

@@ -160,7 +160,8 @@ fn crash_runs_memory_test_unless_disabled() {
         report_of(name, true, || {
             memory::set_enabled(enabled);
             let _bio = crate::sys::bio::Bio::start("", |_| {});
-            // Provide memory for the test to invert, and a thread that keeps reading it and must be stopped.
+            // Give the crash report's memory test a block to invert, and a thread that it must stop because it reads
+            // the block.
             let block = vec![7u8; 8 << 20];
             std::thread::spawn(move || while block.iter().all(|byte| *byte == 7) {});
             write_to_a_bad_address();

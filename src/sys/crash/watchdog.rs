@@ -16,7 +16,8 @@ static ON: AtomicBool = AtomicBool::new(false);
 
 /// Maximum number of frames whose names are logged.
 const FRAMES: usize = 64;
-/// Addresses of the last logged stack whose names have not been logged yet, followed by zeros.
+/// The stack addresses captured when the watchdog last fired, followed by zeros. They are kept until their function
+/// names have been logged.
 static STACK: [AtomicUsize; FRAMES] = [const { AtomicUsize::new(0) }; FRAMES];
 
 /// Restarts the watchdog timer, which expires unless this is called again within `period_ms`. A period of 0 disables
@@ -85,6 +86,6 @@ extern "C" fn on_alarm(_: libc::c_int, info: *mut libc::siginfo_t, context: *mut
         pid => line(Level::Warning, format_args!("Received SIGALRM from process {pid}, not from the watchdog timer")),
     }
     line(Level::Warning, format_args!("--------"));
-    // SAFETY: as above.
+    // SAFETY: the address of this thread's errno is always valid.
     unsafe { *libc::__errno_location() = errno };
 }

@@ -181,10 +181,10 @@ fn dates_match_strftime() {
 #[test]
 fn local_offset_follows_time_zone() {
     let code = in_child(|| {
-        // SAFETY: one thread in this child.
+        // SAFETY: this forked child has only one thread, so nothing else reads the environment.
         unsafe { std::env::set_var("TZ", "XST-5:30") };
         OFFSET_MINUTE.store(i64::MIN, Relaxed);
-        // SAFETY: as above.
+        // SAFETY: this forked child has only one thread.
         unsafe {
             unsafe extern "C" {
                 fn tzset();

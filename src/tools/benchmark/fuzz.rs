@@ -152,7 +152,7 @@ struct FuzzClient<'a> {
     session: Session,
     generator: Generator,
     history: VecDeque<String>,
-    /// Receives each command with its reply at log level `debug`.
+    /// The channel to which each command and its reply are sent for logging, at log level `debug`.
     log_tx: SyncSender<String>,
     tally: Tally,
 }
@@ -179,7 +179,8 @@ impl<'a> FuzzClient<'a> {
                     return Ok(self.tally);
                 }
                 if !self.send(&command)? {
-                    // The new connection is not inside MULTI, so skip the rest of the transaction.
+                    // The fuzzer had to reconnect. The new connection is not inside MULTI, so skip the rest of the
+                    // transaction.
                     break;
                 }
             }

@@ -31,11 +31,11 @@ pub struct Load {
     /// Whether the report shows the thread count, which it does with `--threads` or `--cluster`.
     pub reports_threads: bool,
     pub pipeline: usize,
-    /// Whether connections stay open between batches.
+    /// Whether connections stay open between pipelined batches of requests (`-k`).
     pub keepalive: bool,
     /// The exclusive upper bound of the numbers in keys (`-r`).
     pub range: Option<u64>,
-    /// Whether the numbers are sequential instead of random.
+    /// Whether the numbers in keys are sequential instead of random.
     pub sequential: bool,
     /// The target requests per second, over all threads.
     pub rate: Option<f64>,
@@ -50,12 +50,13 @@ impl Load {
         self.pipeline as u64 * self.test.commands
     }
 
-    /// Builds the batch for a node with this hash tag.
+    /// Builds the pipelined batch of requests for the node whose keys use the hash tag `tag`.
     pub fn request(&self, tag: Option<&[u8; 5]>) -> Request {
         Request::new(&self.test.bytes, self.pipeline, self.range, self.sequential, tag)
     }
 
-    /// Returns the number of connections of a thread. The remainder goes to the first threads, one each.
+    /// Returns the number of connections that a thread opens. If they do not divide evenly, the first threads get one
+    /// more each.
     pub fn clients_of(&self, thread: usize) -> usize {
         self.clients / self.threads + usize::from(thread < self.clients % self.threads)
     }

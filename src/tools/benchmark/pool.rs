@@ -21,7 +21,7 @@ use crate::sys::clock::monotonic_ns;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A job that all threads run together.
+/// A unit of benchmark work that all worker threads run together.
 #[derive(Clone, Copy, Debug)]
 pub enum Job {
     /// Sends `requests` requests, or stops starting new ones after `within_ns` nanoseconds, whichever comes first.
@@ -67,7 +67,7 @@ pub struct ThreadCounters {
 
 /// State shared by all threads.
 pub struct Shared {
-    /// The number of requests of the current job that threads have claimed.
+    /// The number of requests of the current job that worker threads have sent or reserved for sending.
     pub issued: AtomicU64,
     pub stop: AtomicBool,
     counters: Vec<ThreadCounters>,

@@ -11,7 +11,7 @@
 use crate::base::num;
 use crate::resp::reader::Malformed;
 
-/// A longer line is a protocol error.
+/// The maximum length of a line in a reply. A longer line is a protocol error.
 const MAX_LINE_LEN: usize = 1 << 20;
 
 /// The parser state between two chunks of input.
@@ -93,7 +93,7 @@ impl Replies {
         Ok(())
     }
 
-    /// Finishes an element. Returns 1 if the element completes a reply, otherwise 0.
+    /// Records the end of one RESP element. Returns 1 if it completes a top-level reply, otherwise 0.
     #[inline]
     fn end_of_element(&mut self) -> u64 {
         self.missing -= 1;

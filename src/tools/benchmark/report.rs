@@ -40,8 +40,7 @@ impl ProgressLine {
     pub fn print(&mut self, title: &str, now: Progress, out: &mut dyn Write) -> io::Result<()> {
         let rate = |requests: u64, ns: u64| requests as f64 * 1e9 / ns.max(1) as f64;
         let mean = |latency_ns: u64, requests: u64| ms(latency_ns) / requests.max(1) as f64;
-        // A thread updates its two counters separately, so the latency sum may be slightly older than the request
-        // count.
+        // A worker updates its request count and latency sum separately, so the sum may lag slightly behind the count.
         let (requests, latency) =
             (now.requests.saturating_sub(self.last.requests), now.latency_ns.saturating_sub(self.last.latency_ns));
         let line = format!(

@@ -14,7 +14,8 @@ use crate::resp::encode;
 
 /// The placeholder for a 12-digit number.
 const NUMBER: &[u8] = b"__rand_int__";
-/// Named placeholders. All occurrences of one name in a command get the same number.
+/// Numbered variants of the `__rand_int__` placeholder. All occurrences of one variant in a command get the same
+/// number.
 const NAMED_NUMBERS: [&[u8]; 9] = [
     b"__rand_1st__",
     b"__rand_2nd__",
@@ -30,7 +31,7 @@ const NAMED_NUMBERS: [&[u8]; 9] = [
 const DATA: &[u8] = b"__data__";
 /// The placeholder for the hash tag that selects a slot of a cluster node.
 const TAG: &[u8] = b"{tag}";
-/// The hash tag placeholder as it follows the first part of a key.
+/// The hash tag placeholder with the colon that separates it from a key's prefix, as in `key:{tag}`.
 pub const NODE_TAG: &str = ":{tag}";
 /// The separator between the commands of a sequence.
 const SEPARATOR: &[u8] = b";";
@@ -148,8 +149,8 @@ pub fn tests(chosen: Option<&[String]>, data: &[u8], random: bool, tagged: bool)
         "DATA" => data.to_vec(),
         "SCORE" if random => NUMBER.to_vec(),
         "SCORE" => b"0".to_vec(),
-        // With `--sequential`, each placeholder name has its own counter. The member uses a different name than the
-        // score, because with a shared counter it would get only every second number.
+        // Use a different placeholder for the member than for the score. With `--sequential`, equal placeholders share
+        // one counter, so the member would get only every second number.
         "MEMBER" => [b"element:".as_slice(), if random { NAMED_NUMBERS[0] } else { NUMBER }].concat(),
         _ => word.replace("{}", tag).into_bytes(),
     };
@@ -172,25 +173,25 @@ pub fn data(len: usize) -> Vec<u8> {
     (0..len).map(|_| b'0' + rng.below(64) as u8).collect()
 }
 
-/// One encoded batch of requests.
+/// One pipelined batch of requests, encoded as RESP.
 #[derive(Clone, Debug)]
 pub struct Request {
     bytes: Vec<u8>,
     numbers: Vec<Placeholder>,
-    /// The exclusive upper bound of the numbers.
+    /// The exclusive upper bound of the numbers that replace placeholders such as `__rand_int__` (`-r`).
     range: u64,
-    /// Whether the numbers are sequential instead of random.
+    /// Whether the numbers that replace placeholders are sequential instead of random.
     sequential: bool,
 }
 
-/// A number placeholder in a batch.
+/// One occurrence of a number placeholder, such as `__rand_int__`, in an encoded batch of requests.
 #[derive(Clone, Debug)]
 struct Placeholder {
     at: usize,
     /// Whether this placeholder gets the same number as the previous one.
     repeats_previous: bool,
-    /// For sequential numbers: how far this placeholder's counter advances per command. `offset` is the placeholder's
-    /// position in that counter's sequence within the batch.
+    /// With `--sequential`: how many numbers each command takes from this placeholder's counter. `offset` says which of
+    /// the batch's numbers from that counter this placeholder gets.
     step: u64,
     offset: u64,
 }
@@ -239,8 +240,8 @@ impl Request {
         Request { bytes: command.repeat(pipeline), numbers, range: range.unwrap_or(0), sequential }
     }
 
-    /// Fills in new numbers and returns the batch. `before` is how often all threads together have sent the command so
-    /// far.
+    /// Replaces the placeholders with new numbers and returns the encoded batch. `before` is how many times all threads
+    /// together have sent the command so far.
     #[inline]
     pub fn next(&mut self, rng: &mut Rng, before: u64) -> &[u8] {
         let mut value = 0;
@@ -312,7 +313,7 @@ mod checks {
         assert!(numbers.len() == 2 && numbers[0] != numbers[1] && numbers.iter().all(|n| *n < 1000), "{lines}");
         assert!(lines.lines().all(|line| line.ends_with("{x}}}")));
         assert_ne!(request.next(&mut rng, 0), lines.as_bytes());
-        // Without a range the placeholders stay, so all requests use the same key.
+        // Without a key range (`-r`), placeholders are not replaced, so all requests use the same key.
         assert_eq!(Request::new(command, 1, None, false, None).next(&mut rng, 0), command);
     }
 
@@ -352,7 +353,7 @@ mod checks {
         };
         let text = "*1 $5 MULTI *2 $4 INCR $1 a *2 $4 INCR $1 a *1 $4 EXEC ";
         assert_eq!(of("MULTI ; 2 INCR a ; EXEC ;", false), Ok((4, "MULTI ; 2 INCR a ; EXEC ;".into(), text.into())));
-        // A word from standard input is always a value, even if it is `;`.
+        // An argument read from standard input is always a value, even if it is the command separator `;`.
         assert_eq!(of("ECHO ;", true), Ok((1, "ECHO".into(), "*2 $4 ECHO $1 ; ".into())));
         assert_eq!(of("5", false), Ok((1, "5".into(), "*1 $1 5 ".into())));
         assert_eq!(of("; ;", false), Err("There is no command between the semicolons".to_owned()));

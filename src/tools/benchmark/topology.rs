@@ -17,7 +17,7 @@ use crate::tools::connection::{Endpoint, ResolvedAddr, Session, elements, reason
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeSelection {
     Masters,
-    /// Replicas serve reads on connections that have sent READONLY.
+    /// Only replicas. They serve reads on connections that have sent READONLY.
     Replicas,
     All,
 }
@@ -87,8 +87,7 @@ fn parse_members(text: &str, own: &Endpoint) -> Result<Vec<Member>, String> {
         };
         let has = |flag: &str| flags.split(',').any(|known| known == flag);
         let is_replica = has("slave");
-        // Failed replicas are skipped. A failed master is kept so that it causes an error, because its slots are
-        // unavailable.
+        // Skip failed replicas. Keep a failed master, so that the benchmark reports an error for its unavailable slots.
         if is_replica && ["fail", "noaddr", "handshake"].into_iter().any(has) {
             continue;
         }
@@ -146,8 +145,8 @@ pub fn refresh_tags(resolved_addr: &ResolvedAddr, load: &Load) -> Result<Vec<[u8
     if let Some(auth) = load.login.auth() {
         session.call(&auth).map_err(failed)?;
     }
-    // After READONLY a node serves reads as a master or as a replica. Unless only masters were selected, search all
-    // nodes, so that a node whose role has changed is still found.
+    // Unless only masters were selected, search all nodes, so that a node whose role has changed is still found. The
+    // connections have sent READONLY, so the node serves reads in either role.
     let selection = if load.selection == NodeSelection::Masters { NodeSelection::Masters } else { NodeSelection::All };
     let members = fetch_members(&mut session, &address, selection)?;
     let tag_of = |node: &Node| {

@@ -17,7 +17,7 @@ use super::report::json;
 use crate::resp::reader::Element;
 use crate::tools::connection::{Session, elements};
 
-/// The number of measured pairs of runs.
+/// The number of measured pairs of runs per test. A pair is one run against each of the two servers.
 pub const PAIRS: u64 = 9;
 
 /// A local process whose CPU time can be read.
@@ -47,7 +47,7 @@ impl Process {
             return Some(sum);
         }
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.0)).ok()?;
-        // The process name may contain anything. User and system time are the 12th and 13th fields after it.
+        // Skip the process name, which may contain spaces. User and system time are the 12th and 13th fields after it.
         let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
         let mut ticks = || fields.next()?.parse::<u64>().ok();
         Some((ticks()? + ticks()?) * 10_000_000)
@@ -125,7 +125,8 @@ pub struct Comparison {
     cpu: Option<MetricComparison>,
 }
 
-/// Runs one test against both servers. The first pair runs the `warmup` job and is discarded.
+/// Runs one test against both servers alternately. The first run on each server is the `warmup` job, whose result is
+/// discarded.
 pub fn test(loads: &[Load; 2], processes: [Option<Process>; 2], warmup: Job, job: Job) -> Result<Comparison, String> {
     let pairs = with_pool(&loads[0], |first| {
         with_pool(&loads[1], |second| {

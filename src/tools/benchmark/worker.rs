@@ -77,7 +77,7 @@ pub struct Worker<'a> {
     /// The event buffer, reused across event loop iterations.
     ready: VecDeque<Ready<usize>>,
     connections: Vec<Connection>,
-    /// One batch per node.
+    /// The encoded batch of requests for each server or cluster node.
     requests: Vec<Request>,
     handshake: (Vec<u8>, u32),
     buffer: Vec<u8>,
@@ -85,7 +85,7 @@ pub struct Worker<'a> {
     latencies: Latencies,
     latency_ns: u64,
     rate_limiter: Option<RateLimiter>,
-    /// Connections that are waiting until the next batch is due.
+    /// Connections that are waiting until the `--rps` limit allows the next batch.
     waiting: VecDeque<usize>,
     /// The number of connections that are not idle.
     busy: usize,
@@ -169,7 +169,7 @@ impl<'a> Worker<'a> {
     fn open(&mut self, number: usize) -> Result<(), String> {
         let (threads, nodes) = (self.load.threads, self.load.nodes.len());
         for at in 0..self.load.clients_of(number) {
-            // Spread the connections over all nodes, whether there are more nodes or more threads.
+            // Spread the connections over all nodes. This works whether nodes outnumber threads or the reverse.
             let node = (at * threads + number) % nodes;
             let stream = Stream::null();
             let (phase, replies, unsent) = (Phase::Idle, Replies::default(), Vec::new());
@@ -281,8 +281,8 @@ impl<'a> Worker<'a> {
             limiter.due += limiter.gap;
             self.waiting.pop_front();
             self.busy += 1;
-            // The connection was idle when the batch became due, so any delay was caused by the benchmark, not by the
-            // server, and does not count as latency.
+            // The connection was idle when `--rps` scheduled this batch, so any delay is the benchmark's fault. Measure
+            // latency from now, not from the scheduled time.
             self.send(at, now, None)?;
         }
         Ok(())
@@ -360,7 +360,7 @@ impl<'a> Worker<'a> {
             if count > 0 {
                 self.on_replies(at, count, now)?;
             }
-            // With `-k 0` the connection may have been replaced by now. The new one gets its own events.
+            // Stop reading if `-k 0` has replaced the connection by now. The new one gets its own poll events.
             if !more || self.connections[at].phase == Phase::Connecting {
                 return Ok(());
             }
@@ -398,8 +398,8 @@ impl<'a> Worker<'a> {
         self.send_next(at, now)
     }
 
-    /// Sends the next batch on a connection that has no outstanding replies, or queues the connection until the batch
-    /// is due.
+    /// Sends the next batch on a connection that has no outstanding replies, or queues the connection until the `--rps`
+    /// limit allows the batch.
     fn send_next(&mut self, at: usize, now: u64) -> Result<(), String> {
         let mut due = None;
         if let Some(limiter) = self.rate_limiter.as_mut().filter(|_| self.limit > 0) {
@@ -408,7 +408,7 @@ impl<'a> Worker<'a> {
                 self.waiting.push_back(at);
                 return Ok(());
             }
-            // The batch is late because the server was slow, so the delay counts as latency.
+            // The batch missed its `--rps` schedule because the server was slow, so the delay counts as latency.
             due = Some(limiter.due);
             limiter.due += limiter.gap;
         }
@@ -420,7 +420,8 @@ impl<'a> Worker<'a> {
         self.busy -= 1;
     }
 
-    /// Claims a batch and sends it, if any requests are left. Latency is measured from `due` if it is given.
+    /// Reserves a batch from the job's remaining requests, if any, and sends it. Latency is measured from `due` if it
+    /// is given.
     fn send(&mut self, at: usize, now: u64, due: Option<u64>) -> Result<(), String> {
         let batch_size = self.load.batch_size();
         let is_over = self.limit == 0 || now >= self.end;
@@ -469,7 +470,8 @@ impl<'a> Worker<'a> {
     }
 }
 
-/// Returns the message for a failed load connection. The initial connection to the same server had succeeded.
+/// Returns the error message for a worker's failed connection attempt. The benchmark's initial connection to the same
+/// server has already succeeded.
 fn connect_error(name: &str, error: &io::Error) -> String {
     // A server at `maxclients` normally sends an error, but before the TLS handshake it can only close the connection.
     let hint = if error.kind() == ErrorKind::ConnectionReset { ". The server may have reached maxclients" } else { "" };

@@ -16,7 +16,7 @@ use crate::aof;
 use crate::aof::checksum::{self, ChecksumFileError, Checksums, Coverage, Damage, RunningChecksum, Verifier};
 use crate::sys::files;
 
-/// Data files are readable only by their owner.
+/// The permissions of a new checksum file. Like other data files, it is readable only by its owner.
 const MODE: u32 = 0o600;
 
 const CHUNK_SIZE: usize = 256 * 1024;
@@ -31,7 +31,7 @@ pub enum ChecksumStatus {
     Damaged(Damage),
     /// The data from this offset on was written by another program that does not maintain checksums.
     ForeignTail(u64),
-    /// The checksums do not match, and `--accept` says that the file is right.
+    /// The checksums do not match, but the user passed `--accept` to trust the AOF instead.
     Overruled,
     Intact(Coverage),
 }
@@ -45,7 +45,7 @@ impl ChecksumStatus {
         }
     }
 
-    /// Returns the offset up to which the checksum records describe this file.
+    /// Returns the AOF offset up to which the records in the checksum file describe this AOF.
     pub fn applies_up_to(&self) -> u64 {
         match self {
             ChecksumStatus::ForeignTail(from) => *from,
@@ -94,15 +94,15 @@ pub fn inspect(path: &Path, file: &mut File) -> io::Result<ChecksumStatus> {
         }
     })?;
     let Some(damage) = damage else { return Ok(ChecksumStatus::Intact(verifier.coverage())) };
-    // Distinguish damage from foreign data in the same way as the server.
+    // Decide, as the server does, whether the mismatch is corruption or data that another program wrote.
     file.seek(SeekFrom::Start(damage.from))?;
     let is_foreign = !sums.matches_after(damage, file)?;
     Ok(if is_foreign { ChecksumStatus::ForeignTail(damage.from) } else { ChecksumStatus::Damaged(damage) })
 }
 
-/// Rewrites the checksum file to match the first `len` bytes of `file`, the AOF at `path`. The existing records must
-/// show no damage in those bytes; records after `applies_up_to` describe another file and are dropped. Does nothing if
-/// there is no checksum file.
+/// Rewrites the checksum file to match the first `len` bytes of `file`, the AOF at `path`. The existing checksum
+/// records must show no damage in those bytes. Records after offset `applies_up_to` do not describe this AOF and are
+/// dropped. Does nothing if there is no checksum file.
 pub fn rewrite(path: &Path, file: &mut File, len: u64, applies_up_to: u64) -> io::Result<()> {
     let Some(mut records) = records(path)? else { return Ok(()) };
     match Checksums::parse(&records) {

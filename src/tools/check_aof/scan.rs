@@ -14,7 +14,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use crate::resp::request::STRICT_MAX;
 use crate::tools::printable;
 
-/// The number of bytes stored of a command's name and first argument.
+/// The maximum number of bytes kept of a command's name and of its first argument.
 pub const MAX_STORED_ARG: usize = 128;
 
 /// The maximum lengths of a length-prefix line and of an annotation line.
@@ -62,7 +62,7 @@ pub struct Scan<R> {
     /// The line number at `valid_up_to`.
     pub valid_up_to_line: u64,
     pub error: Option<String>,
-    /// The offset of the part that is being read.
+    /// The file offset of the annotation, length prefix or argument that is being read.
     part_offset: u64,
     multi: i64,
     noncanonical: bool,
@@ -73,7 +73,7 @@ struct SyntaxError;
 
 type Part<T> = io::Result<Result<T, SyntaxError>>;
 
-/// Unwraps a [`Part`].
+/// Like `?` for a [`Part`]: returns early on an I/O error or a syntax error.
 macro_rules! part {
     ($part:expr) => {
         match $part? {
@@ -121,7 +121,7 @@ impl<R: Read> Scan<R> {
                 if line.last() == Some(&b'\n') {
                     return Ok(Event::Annotation { at: self.part_offset, line });
                 }
-                // Redis's tool treats EOF as the end of the line, but no server writes such an annotation.
+                // Reject an annotation without a line ending. Redis's tool accepts it at EOF, but no server writes one.
                 self.set_error(format!("Expected the annotation to end, got {} bytes", line.len()));
                 Ok(Event::Broken)
             }

@@ -23,7 +23,8 @@ use crate::sys::file_lock::FileLock;
 use crate::tools::check_dump::{self, Extra, Intact};
 use crate::tools::{printable, reason};
 
-/// The maximum number of commands listed, both for refused commands and for those in a damaged range.
+/// The maximum number of commands printed in a list of commands that the server would refuse, or that lie in a damaged
+/// part of the file.
 const MAX_LISTED: usize = 10;
 
 /// The file that is being checked.
@@ -105,8 +106,8 @@ impl Check<'_> {
         // As in the server, a file with an RDB preamble relies on the RDB's own checksum.
         let inspected = if preamble { Ok(ChecksumStatus::Absent) } else { checksums::inspect(path, &mut file) };
         let inspected = if self.mode == Mode::Accept { inspected.map(ChecksumStatus::overruled) } else { inspected };
-        // Read the file size after the checksums. A running server writes data before its checksums, so the size then
-        // includes all data that the checksums describe.
+        // Read the file size after verifying the checksums. A running server writes data before its checksums, so the
+        // size then includes all data that the checksums cover.
         match inspected.and_then(|seal| Ok((seal, file.metadata()?.len()))) {
             Ok((checksums, size)) => Ok(CheckedFile { name: printable(name), path, file, size, last, checksums }),
             Err(error) => self.unreadable(&printable(name), &error),
@@ -287,7 +288,7 @@ impl Check<'_> {
         Ok(if scanned.refused > 0 { Verdict::Refused(scanned.refused) } else { Verdict::Valid })
     }
 
-    /// Replaces the checksums with those of the file as it is.
+    /// Implements `--accept`: replaces the stored checksums with those of the AOF's current contents.
     fn accept(&mut self, aof: &mut CheckedFile<'_>) -> Result<Verdict, CheckError> {
         let _lock = self.lock(aof)?;
         let has_checksums = self.rewrite_checksums(aof, aof.size)?;
@@ -349,8 +350,8 @@ impl Check<'_> {
         Ok(Verdict::TimestampTruncated)
     }
 
-    /// Locks the AOF against servers and checks that the file's size has not changed. The caller must not hold the lock
-    /// during a prompt, because a server that finds the AOF locked does not start.
+    /// Locks the AOF so that no server can use it, and checks that the file's size has not changed. The caller must not
+    /// hold the lock while prompting the user, because a server that finds the AOF locked does not start.
     fn lock(&mut self, aof: &CheckedFile<'_>) -> Result<Option<FileLock>, CheckError> {
         let lock = match truncate::lock_aof(aof.path) {
             Ok(lock) => lock,
@@ -365,7 +366,8 @@ impl Check<'_> {
         }
     }
 
-    /// Returns true if the tail from offset `len` on can be saved. Otherwise prints a warning.
+    /// Returns true if the bytes that truncating to `len` would remove can be saved to a backup file. Otherwise prints
+    /// a warning.
     fn can_save_tail(&mut self, aof: &CheckedFile<'_>, len: u64) -> Result<bool, CheckError> {
         let space = truncate::check_disk_space(aof.path, len, aof.size - len);
         if let Err(error) = &space {
@@ -378,7 +380,8 @@ impl Check<'_> {
         Ok(space.is_ok())
     }
 
-    /// Saves the tail if `save_tail` is set, truncates the file to `len` bytes and rewrites its checksums.
+    /// Truncates the file to `len` bytes and rewrites its checksums. If `save_tail` is set, first copies the removed
+    /// bytes to a backup file.
     fn shrink(
         &mut self,
         aof: &mut CheckedFile<'_>,

@@ -25,7 +25,7 @@ pub fn lock_aof(part: &Path) -> Result<Option<FileLock>, LockError> {
     let info = LockInfo { pid: std::process::id() as i32, port: 0, config: "redis-check-aof".to_owned() };
     match FileLock::acquire(&lock_path(part), LockMode::Exclusive, &info) {
         Ok(lock) => Ok(Some(lock)),
-        // If locking is not possible here, no server holds a lock either.
+        // Continue without a lock: if this directory does not allow locking, no server holds a lock either.
         Err(LockError::Io { .. }) => Ok(None),
         Err(held) => Err(held),
     }
@@ -70,7 +70,8 @@ pub fn save_tail(path: &Path, file: &mut File, from: u64) -> io::Result<PathBuf>
     Ok(tail_path)
 }
 
-/// Creates the file for a tail that starts at `from`, with the same naming scheme as the server.
+/// Creates the backup file for the bytes that are cut off from offset `from` on. It is named as the server would name
+/// it.
 fn create_tail_file(path: &Path, from: u64) -> io::Result<(PathBuf, File)> {
     let (mut number, seconds) = (0, clock::wall_us() / 1_000_000);
     loop {

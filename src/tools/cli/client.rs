@@ -41,7 +41,7 @@ pub struct Client {
     session: Option<Session>,
     /// The database selected on this connection.
     pub database: i64,
-    /// The optional user name and the password of the last successful AUTH command after the handshake.
+    /// The optional user name and the password of the last successful AUTH command that the user entered.
     pub last_auth: Option<(Option<Vec<u8>>, Vec<u8>)>,
     /// The timeout for connecting and for each reply. `None` waits forever.
     pub timeout: Option<Duration>,
@@ -157,8 +157,8 @@ impl Client {
 
     /// Waits for the next reply of a pipeline, sending empty lines meanwhile.
     ///
-    /// Valkey blocks some commands (CLUSTER SETSLOT) on its replicas, and 9.1 resumes the commands pipelined after them
-    /// only when more input arrives. Empty lines provide that input without being requests.
+    /// Valkey blocks some commands (CLUSTER SETSLOT) until its replicas have them. Valkey 9.1 then runs the rest of the
+    /// pipeline only when more input arrives. Empty lines provide that input without being requests.
     pub fn wait_for_pipelined_reply(&mut self) -> Result<(), ConnectionError> {
         let begun = Instant::now();
         while !self.is_readable(Duration::from_millis(100))? {
@@ -170,7 +170,7 @@ impl Client {
         Ok(())
     }
 
-    /// Calls `act` with the session, and closes the connection if it fails.
+    /// Calls `act` with the open connection to the server. Closes the connection if `act` fails.
     pub fn with_session<T>(&mut self, act: impl FnOnce(&mut Session) -> io::Result<T>) -> Result<T, ConnectionError> {
         let session =
             self.session.as_mut().ok_or_else(|| ConnectionError("Server closed the connection".to_owned()))?;
@@ -180,7 +180,8 @@ impl Client {
         })
     }
 
-    /// Returns the address and login with which a second connection sees the same keys, or `None` if not connected.
+    /// Returns the address and login that Tab completion of key names uses for its own connection, or `None` if not
+    /// connected.
     pub fn key_source(&self) -> Option<KeySource> {
         let endpoint = self.session.as_ref()?.resolved_addr().endpoint();
         let mut login = Login { database: self.database, resp3: false, ..self.server.login.clone() };
@@ -232,7 +233,7 @@ impl Client {
         }
         let (slot, (host, port)) = (words.next()?, words.next()?.rsplit_once(':')?);
         self.server.port = port.parse().ok()?;
-        // An empty host means the current host.
+        // A redirection with an empty host refers to the current host.
         if !host.is_empty() {
             self.server.host = host.to_owned();
         }

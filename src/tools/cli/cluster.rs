@@ -171,7 +171,7 @@ fn call(mut cluster: Cluster<'_>, command: &[Vec<u8>]) -> Result<i32, CliError> 
         if is_skipped {
             continue;
         }
-        // Disable the timeout, because the user's command may run for a long time.
+        // Disable the reply timeout, because the command given to `--cluster call` may run for a long time.
         node.client.timeout = None;
         match node.client.call(&words) {
             Ok(reply) => {

@@ -118,8 +118,8 @@ fn send_and_print(repl: &mut Repl<'_>, command: &[Vec<u8>]) -> Result<Option<Rep
     if has_ended { client.read().map(Some) } else { Ok(None) }
 }
 
-/// Returns the ANSI colour of a debugger output line. Source lines are highlighted if they are current or have a
-/// breakpoint. Other lines are coloured by their tag.
+/// Returns the ANSI colour of a debugger output line. A source line is highlighted if it is the current line or has a
+/// breakpoint. Other lines are coloured by their leading tag, such as `<error>`.
 fn colour(line: &[u8]) -> &'static [u8] {
     const PLAIN: &[u8] = b"0;37;49";
     const BRIGHT: &[u8] = b"1;37;49";

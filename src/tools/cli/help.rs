@@ -98,7 +98,7 @@ fn format_argument(argument: &Argument) -> String {
 pub struct ArgumentSyntax {
     pub optional: bool,
     pub multiple: bool,
-    /// Whether the token is repeated before each value.
+    /// Whether the keyword (token) is repeated before each value, as in `GET pattern [GET pattern ...]`.
     pub multiple_token: bool,
     pub token: Option<String>,
 }

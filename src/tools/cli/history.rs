@@ -58,7 +58,7 @@ impl History {
     }
 }
 
-/// Directives whose values are user names or passwords.
+/// The configuration directives whose values are user names or passwords. Lines that set them are not saved.
 const SECRETS: &[&str] = &[
     "masterauth",
     "masteruser",

@@ -18,7 +18,8 @@ use crate::server::commands::specs;
 use crate::spec::extract_keys;
 use crate::tools::connection::{Endpoint, Login, Session};
 
-/// The limits of one search: its duration, the number of matches, the number of SCAN requests and their COUNT.
+/// The time limit of one search for key name completions. The next constants limit the number of matches and SCAN
+/// requests, and set SCAN's COUNT.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(250);
 const MAX_MATCHES: usize = 100;
 const MAX_REQUESTS: usize = 10;
@@ -120,8 +121,8 @@ fn typed_key(line: &str) -> Option<(usize, Vec<u8>)> {
     let table = specs::table();
     let spec = table.lookup(&words[0], words.get(1).map(Vec::as_slice)).ok()?.spec;
     let mut args = Argv::from_args(&words.iter().map(Vec::as_slice).collect::<Vec<_>>());
-    // Key positions are only defined for complete commands, so append empty arguments until the word is recognized as a
-    // key.
+    // Key positions are only defined for complete commands, so append empty arguments until the last typed word is
+    // recognized as a key.
     let is_key = (0..16).any(|_| {
         let is_found = extract_keys(spec, Args::of(&args)).iter().any(|(index, _)| *index == at);
         args.push(b"");

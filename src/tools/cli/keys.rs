@@ -130,7 +130,7 @@ pub type CommandWords = &'static [&'static [u8]];
 pub struct KeyType {
     pub name: String,
     pub unit: &'static str,
-    /// The command that returns a key's size in `unit`.
+    /// The command that returns the size of a key of this type, such as LLEN. The size is measured in `unit`.
     pub size_command: CommandWords,
     count: u64,
     total: u64,

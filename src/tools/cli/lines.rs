@@ -55,7 +55,7 @@ pub trait LineSource {
 /// Standard input that is not a terminal.
 struct Pipe {
     is_first_line: bool,
-    /// The remaining lines of an input with CR line ends.
+    /// Lines that have been read but not returned yet. Used only for input whose lines end with CR alone.
     pending: VecDeque<Vec<u8>>,
 }
 
@@ -69,7 +69,7 @@ impl LineSource for Pipe {
         let len = read.map_err(|error| CliError::new(format!("Reading failed: {}", reason(&error))))?;
         if std::mem::take(&mut self.is_first_line) {
             utf8_text(&line, "standard input")?;
-            // The input has no LF and ends with CR, so CR is its line end.
+            // The whole input has no LF and ends with CR, so split it into lines at each CR.
             if let Some(lines) = line.strip_suffix(b"\r") {
                 self.pending = lines.split(|byte| *byte == b'\r').map(<[u8]>::to_vec).collect();
                 return Ok(self.pending.pop_front());

@@ -19,7 +19,7 @@ use crate::tools::connection::Server;
 pub enum Mode {
     Command,
     Eval(Vec<u8>),
-    /// The subcommand and its arguments.
+    /// `--cluster`, with its subcommand and the subcommand's arguments.
     Cluster(Vec<Vec<u8>>),
     Scan,
     Pipe,
@@ -83,7 +83,7 @@ pub struct Options {
     pub ask_password: bool,
     pub warn_about_password: bool,
     pub pattern: Option<Vec<u8>>,
-    /// The COUNT argument of SCAN. `cursor` is the cursor to start from.
+    /// The COUNT argument of SCAN. The next field, `cursor`, is the SCAN cursor to start from.
     pub scan_count: Option<i64>,
     pub cursor: Option<Vec<u8>>,
     /// The number of largest keys that `--keystats` lists.
@@ -99,7 +99,7 @@ pub struct Options {
     pub args: Vec<Vec<u8>>,
 }
 
-/// A reason for option parsing to end the program.
+/// A reason to exit while parsing the options, such as `--help` or a usage error.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EarlyExit {
     Usage,
@@ -162,7 +162,7 @@ impl Options {
                         rest = &following[1..];
                         continue;
                     }
-                    // Other words are arguments of the `--cluster` subcommand.
+                    // After `--cluster`, words that are not options are arguments of its subcommand.
                     _ if !name.starts_with('-') && matches!(self.mode, Mode::Cluster(_)) => {
                         if let Mode::Cluster(words) = &mut self.mode {
                             words.push(first.clone());

@@ -26,7 +26,7 @@ pub fn is_needed(text: &[u8]) -> bool {
 /// Shows `text` in the pager. Returns false if the pager program was not found.
 pub fn show(text: &[u8]) -> io::Result<bool> {
     let program = env::var_os("PAGER").filter(|program| !program.is_empty()).unwrap_or_else(|| "less".into());
-    // By default, less would clear the text from the screen when it exits.
+    // Default `LESS` to `FX`. Without these options, less would clear the text from the screen when it exits.
     let options = env::var_os("LESS").unwrap_or_else(|| "FX".into());
     let signals: SigSet = [Signal::SIGINT, Signal::SIGQUIT].into_iter().collect();
     signals.thread_block()?;

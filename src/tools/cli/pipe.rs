@@ -88,7 +88,7 @@ fn fill(to_send: &mut Vec<u8>) -> Result<usize, CliError> {
 
 /// Like [`fill`], for the start of the input: removes a byte order mark, which the returned length still includes.
 fn fill_first(to_send: &mut Vec<u8>) -> Result<usize, CliError> {
-    // The encoding is recognized by the first four bytes, which may arrive in several reads.
+    // Read at least four bytes, which are needed to recognize a byte order mark and may arrive in several reads.
     let (mut start, mut chunk) = (Vec::new(), Vec::new());
     while start.len() < 4 && fill(&mut chunk)? > 0 {
         start.append(&mut chunk);

@@ -8,7 +8,8 @@ use super::reply::Reply;
 
 #[derive(Default)]
 pub struct Subscriptions {
-    /// The number of channel and pattern subscriptions. Like the server, `sharded` counts shard channels separately.
+    /// The number of channel and pattern subscriptions. Shard channels are counted separately in `sharded`, as on the
+    /// server.
     plain: i64,
     sharded: i64,
     /// Whether messages arrive as RESP3 pushes. If so, arrays are always command replies.

@@ -34,7 +34,8 @@ pub struct Repl<'a> {
     pub subscriptions: Subscriptions,
     /// The time spent in the pager, which is excluded from the reported command duration.
     pub pager_time: Duration,
-    /// Whether the current command only streams output (SUBSCRIBE, MONITOR), so that a broken pipe ends it.
+    /// Whether the current command only streams output (SUBSCRIBE, MONITOR). If so, a broken output pipe ends the
+    /// command.
     is_streaming: bool,
 }
 
@@ -43,11 +44,11 @@ pub struct Repl<'a> {
 enum ReplyMode {
     Single,
     Subscribe,
-    /// The reply is one confirmation per channel.
+    /// The reply is one subscribe or unsubscribe confirmation per channel.
     Confirmations,
     Monitor,
     Replica,
-    /// The server exits, so a closed connection counts as the reply.
+    /// SHUTDOWN: the server exits, so a closed connection counts as a successful reply.
     Shutdown,
 }
 
@@ -122,8 +123,8 @@ impl<'a> Repl<'a> {
                 && let Err(text) = self.open()
             {
                 eprint_line(text);
-                // If the connection is open, only SELECT has failed. Continue in interactive mode, where the user sees
-                // the error and the prompt shows the actual database.
+                // If the connection is open, only the SELECT after connecting has failed. In interactive mode, run the
+                // command anyway: the user sees the error, and the prompt shows the actual database.
                 if !(self.is_interactive && self.client.is_open()) {
                     return Ok(false);
                 }

@@ -46,7 +46,8 @@ pub fn print_stream(client: &mut Client, options: &Options) -> Result<(), CliErr
     }
     let mut out = io::stdout().lock();
     loop {
-        // The master starts streaming after it receives an ACK. Repeat the ACK, because the first may arrive too early.
+        // The master starts streaming commands after a REPLCONF ACK. Repeat the ACK, because the first may arrive too
+        // early.
         while !client.is_readable(Duration::from_secs(1))? {
             client.send(&[b"REPLCONF", b"ACK", b"0"])?;
         }

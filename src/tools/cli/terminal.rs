@@ -52,7 +52,7 @@ impl EchoGuard<'_> {
             eprint_line("");
             raise(signal)?;
             signals.thread_unblock()?;
-            // Reached only if the program was stopped and then continued.
+            // Reached only if the signal stopped the program (Ctrl-Z) and the program was then resumed.
             signals.thread_block()?;
             tcsetattr(self.input, SetArg::TCSAFLUSH, &self.no_echo)?;
             write!(io::stderr(), "{question}")?;

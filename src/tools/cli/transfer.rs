@@ -76,7 +76,8 @@ pub fn copy(
             PayloadEnd::None => return Ok(0),
             PayloadEnd::Length(total) if *total == len => return Ok(len),
             PayloadEnd::Length(total) => total - len,
-            // No read limit is needed, because the master sends nothing after the marker until it receives an ACK.
+            // No read limit is needed, because the master sends nothing after the EOF marker until it receives REPLCONF
+            // ACK.
             PayloadEnd::EofMarker(_) => u64::MAX,
         };
         let before = held.len();

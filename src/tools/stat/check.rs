@@ -7,7 +7,7 @@
 use super::metrics::{METRICS, Metric, Unit, Value};
 use crate::base::units::parse_memory;
 
-/// The result of a check or of the doctor, in ascending order of severity.
+/// The result of `--check` or `redis-stat doctor`, in ascending order of severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Status {
     Ok,
@@ -28,7 +28,7 @@ impl Status {
         }
     }
 
-    /// Returns the first word of the report.
+    /// Returns the status as the word that starts the report, such as `OK` or `CRITICAL`.
     pub fn word(self) -> &'static str {
         match self {
             Status::Ok => "OK",

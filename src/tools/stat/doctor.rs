@@ -26,7 +26,7 @@ use crate::sys::kernel::{self, KernelChecks};
 use crate::tools::connection::elements;
 use crate::tools::printable;
 
-/// The areas checked on each server, as named in the last line of the report.
+/// The areas that `redis-stat doctor` checks on each server. The report's last line lists those without problems.
 const SUBJECTS: &[&str] =
     &["answers", "disk", "replication", "memory", "clients", "speed", "cluster", "masters", "access", "kernel"];
 
@@ -70,7 +70,7 @@ pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
 fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
     let (mut fleet, screen) = (fleet(options), screen(options));
     fleet.poll(POLL_TIMEOUT);
-    // Some problems show only in the difference between two samples.
+    // Wait before taking a second sample, because some problems show only in the difference between two samples.
     thread::sleep(options.interval.unwrap_or(Duration::from_millis(500)));
     fleet.poll(POLL_TIMEOUT);
     fleet.probe_write_pauses();
@@ -119,7 +119,7 @@ impl Findings {
         }
     }
 
-    /// Prints the findings, worst first, then one line with the areas that are good on all servers.
+    /// Prints the findings, worst first, then one line with the checked areas that have no problem on any server.
     fn print(mut self, servers: usize, good: &[&str], screen: Screen, out: &mut dyn Write) -> io::Result<()> {
         self.0.sort_by_key(|(verdict, _)| verdict.rank());
         for (verdict, names) in &self.0 {
@@ -153,7 +153,7 @@ fn paragraph(word: &str, colour: &str, text: &str, screen: Screen, out: &mut dyn
     Ok(())
 }
 
-/// Checks one server. Returns the findings and the areas that had none.
+/// Checks one server. Returns the problems found, and the names of the checked areas that have no problem.
 fn diagnose_server(member: &Member, pair: &SamplePair<'_>) -> (Vec<Verdict>, Vec<&'static str>) {
     let mut conn = member.new_connection();
     let (settings, is_sentinel) = (Settings::read(&mut conn), pair.now.info.text("sentinel_masters").is_some());
@@ -357,8 +357,8 @@ fn failovers(cluster: &Cluster) -> Vec<Verdict> {
     let mut found = Vec::new();
     let masters: Vec<_> = cluster.masters().collect();
     let (reachable, quorum) = (masters.iter().filter(|master| !master.has_failed()).count(), masters.len() / 2 + 1);
-    // In Redstart, nodes other than the masters can be voters, so use the server's own report of whether a failover is
-    // possible. Without that report, count the masters.
+    // In Redstart, nodes other than masters can vote in a failover, so use `cluster_failover_possible` from CLUSTER
+    // INFO. If the server lacks that field, count the masters.
     let is_possible = match cluster.info.text("cluster_failover_possible") {
         Some(reported) => reported == "1",
         None => reachable > quorum,
@@ -425,7 +425,7 @@ mod tests {
             ("requirepass: protected-mode:yes bind:*", &[]),
             ("requirepass:johnny protected-mode:yes bind:*", &[Warning]),
             ("requirepass:abcdefghijklmnopqrstuvwxyz bind:*", &[]),
-            // CONFIG GET was not available.
+            // Empty settings, as when CONFIG GET is not available, produce no findings.
             ("", &[]),
         ] {
             assert_eq!(levels(&access(&settings(text))), expected, "{text}");

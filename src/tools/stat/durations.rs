@@ -14,8 +14,8 @@ use crate::resp::reader::Element;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Durations(BTreeMap<String, BTreeMap<u64, u64>>);
 
-/// Returns true for commands that redis-stat and other monitoring tools send. They are slower than most client
-/// commands.
+/// Returns true for commands that redis-stat and other monitoring tools send. They are left out of the latency
+/// statistics, because they are slower than most client commands.
 pub fn is_monitoring_command(command: &str) -> bool {
     let command = command.split('|').next().unwrap_or(command);
     ["info", "latency", "cluster", "slowlog", "config"].contains(&command)
@@ -56,7 +56,7 @@ impl Durations {
         Some(Durations(all))
     }
 
-    /// Returns the calls counted since `before`. After CONFIG RESETSTAT, that is all current counts.
+    /// Returns the calls counted since `before`. If CONFIG RESETSTAT ran in between, returns all current counts.
     pub fn since(&self, before: &Durations) -> Durations {
         let subtract = |now: &BTreeMap<u64, u64>, then: &BTreeMap<u64, u64>| {
             let rest = now.iter().map(|(upto, calls)| Some((*upto, calls.checked_sub(*then.get(upto).unwrap_or(&0))?)));

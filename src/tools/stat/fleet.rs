@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use super::sample::{Cluster, Connection, Node, Sample, SampleOptions, writes_are_paused};
 use crate::tools::connection::{Endpoint, Server};
 
-/// How long to wait for a server that did not answer in the previous round.
+/// How long to wait for a server that did not answer in the previous sampling round.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub struct Member {
@@ -22,7 +22,7 @@ pub struct Member {
     id: Option<String>,
     pub server: Server,
     requests: Sender<SampleOptions>,
-    /// When the outstanding sample was requested, if there is one.
+    /// The time at which the pending sample was requested, or `None` if no request is pending.
     requested_at: Option<Instant>,
     pub now: Option<Sample>,
     /// The previous sample, if it came from the same server process.
@@ -71,13 +71,13 @@ pub struct Fleet {
     pub members: Vec<Member>,
     results: (Sender<SampleResult>, Receiver<SampleResult>),
     wants: SampleOptions,
-    /// Whether to add the cluster nodes that the members know.
+    /// Whether to also monitor the cluster nodes that the monitored servers list in CLUSTER NODES.
     discovers_nodes: bool,
     /// Receives additional servers that are discovered through sentinels.
     pub discovered: Option<Receiver<Vec<Server>>>,
 }
 
-/// A member's name and the result of sampling it.
+/// A monitored server's name and the result of sampling it.
 type SampleResult = (String, Result<Sample, String>);
 
 impl Fleet {
@@ -95,7 +95,7 @@ impl Fleet {
         }
         let (requests, inbox) = channel();
         let (results, own, mut conn) = (self.results.0.clone(), name.clone(), Connection::new(server.clone()));
-        // The thread exits when its member or the fleet is dropped.
+        // The sampling thread exits when this server's `Member` or the whole `Fleet` is dropped.
         thread::spawn(move || {
             while let Ok(wants) = inbox.recv() {
                 if results.send((own.clone(), conn.sample(wants))).is_err() {
@@ -133,7 +133,8 @@ impl Fleet {
         }
     }
 
-    /// Probes, in parallel, every master whose INFO does not report pauses, and adds the result to its latest sample.
+    /// Tests in parallel whether writes are paused (CLIENT PAUSE) on each master whose INFO lacks `paused_actions`.
+    /// Stores the result in that master's latest sample.
     pub fn probe_write_pauses(&mut self) {
         thread::scope(|scope| {
             for Member { server, now, error, .. } in &mut self.members {
@@ -145,7 +146,8 @@ impl Fleet {
         });
     }
 
-    /// Samples the members from index `from` on. Members with an outstanding earlier request are not waited for.
+    /// Samples the monitored servers from index `from` on. Does not wait for a server that has not answered an earlier
+    /// request.
     fn poll_round(&mut self, from: usize, end: Instant) {
         while let Ok((name, result)) = self.results.1.try_recv() {
             self.record(&name, result);
@@ -181,19 +183,19 @@ impl Fleet {
     }
 
     fn record(&mut self, name: &str, result: Result<Sample, String>) {
-        // A member that was removed may still deliver a result.
+        // A server that is no longer monitored may still deliver a sample, which is ignored.
         if let Some(member) = self.members.iter_mut().find(|member| member.name == name) {
             member.record(result);
         }
     }
 
-    /// Adds every cluster node that a member knows and that is not monitored yet. Nodes are matched by id, because the
-    /// address used to reach a node may differ from its cluster address.
+    /// Starts monitoring every cluster node that a monitored server knows. Nodes are matched by id, because the address
+    /// used to reach a node may differ from its cluster address.
     fn add_discovered_nodes(&mut self) {
         let named = self.members.iter().filter_map(|member| Some((member, member.current()?.cluster.as_ref()?)));
         let nodes = named.flat_map(|(member, cluster)| cluster.nodes.iter().map(move |node| (member, node)));
-        // A member counts as monitoring a node if it has the node's id and either answers or has the node's current
-        // address. An unreachable node may have moved to another address.
+        // A node is already monitored if a member has its id and either answers or has its current address. An
+        // unreachable member with another address does not count, because the node may have moved.
         let watches = |member: &Member, node: &Node| {
             member.id.as_ref() == Some(&node.id)
                 && (member.current().is_some() || member.name == node.address.to_string())
@@ -211,8 +213,8 @@ impl Fleet {
         }
     }
 
-    /// Removes unreachable nodes that no member knows any more. A node that answers at two addresses is kept only under
-    /// the first.
+    /// Removes unreachable cluster nodes that no monitored server lists any more. A node that answers at two addresses
+    /// is kept only under the first.
     fn remove_departed_nodes(&mut self) {
         let clusters = self.members.iter().filter_map(|member| member.current()?.cluster.as_ref());
         let named: Vec<String> =
@@ -273,7 +275,8 @@ mod tests {
         assert!(other.error.as_ref().unwrap().0.contains("has no redis_version"), "{:?}", other.error);
     }
 
-    /// Sets a member's id and the nodes that it knows. `None` makes the member unreachable.
+    /// Sets a monitored server's node id and the cluster nodes that it knows. If `nodes` is `None`, marks it
+    /// unreachable.
     fn set(member: &mut Member, id: &str, nodes: Option<&[(&str, u16)]>) {
         member.id = Some(id.to_owned());
         let node = |(id, port): &(&str, u16)| Node {

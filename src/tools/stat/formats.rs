@@ -68,7 +68,7 @@ pub fn json(member: &Member, seconds: f64) -> String {
             }
         }
     }
-    // The slow log is sampled only for the web page.
+    // The slow log is fetched only when the web page is served. Otherwise this list is empty.
     let slow = member.current().map_or(&[][..], |now| &now.slow).iter().map(|slow| {
         let (command, client) = (json_string(&slow.command), json_string(&slow.client));
         format!(

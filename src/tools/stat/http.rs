@@ -200,7 +200,8 @@ mod tests {
         }
         assert_eq!(get("/metrics?x=1", "\r\nAuthorization: Bearer s3cret"), "Metrics");
         assert_eq!(get("/metrics?token=s3cret", ""), "401");
-        // Prometheus may use any host name for this machine, so an unknown `Host` is accepted with the correct token.
+        // Prometheus may use any host name for this machine, so an unknown `Host` is accepted with the correct access
+        // token.
         let by_name = |token: &str| format!("GET /metrics HTTP/1.1\r\nHost: db1:9121\r\nAuthorization: Bearer {token}");
         assert_eq!([by_name("s3cret"), by_name("s3cre")].map(|head| status(&head, &policy)), ["Metrics", "421"]);
     }

@@ -16,9 +16,9 @@ use super::sample::Sample;
 pub const DEFAULT_PING_PERIOD_S: f64 = 10.0;
 /// Replicas acknowledge their offset at this interval.
 const ACK_PERIOD_S: f64 = 1.0;
-/// INFO counts whole seconds, so a time in it can be too large by this much.
+/// INFO reports times in whole seconds, so a reported time can be too large by this many seconds.
 const ROUNDING_S: f64 = 1.0;
-/// Bounds the memory used for a replica that is stuck.
+/// The maximum number of unapplied replication offsets to remember. It bounds the memory used for a stuck replica.
 const MAX_PENDING: usize = 4096;
 
 /// Offsets of the replication stream that a replica has not applied yet, each with the time it was first seen.
@@ -26,7 +26,7 @@ const MAX_PENDING: usize = 4096;
 pub struct PendingOffsets(VecDeque<(Instant, f64)>);
 
 impl PendingOffsets {
-    /// Adds the current end of the stream and removes the offsets that have been applied.
+    /// Records the latest replication offset from `info`, and removes the offsets that the replica has applied.
     pub fn record(&mut self, at: Instant, info: &Info) {
         let Some((end, applied)) = offsets(info) else { return self.0.clear() };
         if self.0.len() < MAX_PENDING && self.0.back().is_none_or(|(_, last)| *last < end) {
@@ -35,13 +35,13 @@ impl PendingOffsets {
         self.0.retain(|(_, offset)| applied < *offset && *offset <= end);
     }
 
-    /// Returns when the oldest pending offset was first seen.
+    /// Returns when the oldest replication offset that the replica has not applied was first seen.
     pub fn oldest(&self) -> Option<Instant> {
         self.0.front().map(|(at, _)| *at)
     }
 }
 
-/// Returns the end of the stream as this server knows it, and the offset that the slowest replica has applied.
+/// Returns the latest replication offset that this server knows, and the offset that the slowest replica has applied.
 fn offsets(info: &Info) -> Option<(f64, f64)> {
     if info.is("role", "slave") {
         return info.number("slave_read_repl_offset").zip(info.number("slave_repl_offset"));
@@ -56,8 +56,8 @@ pub fn seconds(sample: &Sample) -> Value {
     let age = sample.pending.oldest().map_or(0.0, |at| sample.at.duration_since(at).as_secs_f64());
     // Subtract one ACK period, because a replica may have applied an offset that long before it acknowledges it.
     let age = (age - ACK_PERIOD_S).max(0.0).floor();
-    // If a peer has been silent for longer than its heartbeat period, it may have been out of sync for all that time,
-    // so the lag is at least `silence`.
+    // If the master or replica has sent nothing for longer than its heartbeat period, the two may have been out of sync
+    // for all that time. The lag is then at least `silence` seconds.
     let with_silence = |silence: f64, period: f64| if silence > period + ROUNDING_S { age.max(silence) } else { age };
     match info.text("role") {
         Some("slave") if info.is("master_link_status", "up") => {

@@ -40,19 +40,19 @@ struct Row {
 #[derive(Clone, Debug, PartialEq)]
 enum Cause {
     Fast,
-    /// A slow command and the upper bound of its duration in microseconds.
+    /// The latency is caused by a slow command. Holds its name and the upper bound of its duration in microseconds.
     Command(String, u64),
-    /// The local machine stalled for this many seconds.
+    /// The latency is caused by the machine that runs redis-stat, which stalled for this many seconds.
     Machine(f64),
     Queue,
     Network,
-    /// The server version does not report the durations of individual commands.
+    /// The cause of the latency is unknown, because this server version does not report per-command durations.
     Unclear,
 }
 
 impl Cause {
-    /// Determines the cause from the `median` and `max` round trip, in seconds. `local_stall` is the longest stall of
-    /// the local machine, if it was measured.
+    /// Determines the cause of high latency from the `median` and `max` round-trip times, in seconds. `local_stall` is
+    /// the longest stall of the local machine, if it was measured.
     fn of(median: f64, max: f64, local_stall: Option<f64>, pair: &SamplePair<'_>) -> Cause {
         let trip = match (median >= SLOW_MEDIAN_S, max >= SLOW_MAX_S) {
             (true, _) => median,
@@ -60,7 +60,7 @@ impl Cause {
             _ => return Cause::Fast,
         };
         let durations = pair.durations();
-        // The server reports a duration only to within a factor of two.
+        // LATENCY HISTOGRAM has power-of-two buckets, so a command's duration is known only to within a factor of two.
         let slowest = durations
             .as_ref()
             .and_then(|durations| durations.slowest())
@@ -158,8 +158,8 @@ impl Report {
         self.is_single() && self.machine.is_none()
     }
 
-    /// Returns the width of the first column, which holds the time for a single server, or otherwise the end of the
-    /// server's name.
+    /// Returns the width of the first column. It shows the time if there is one server, and otherwise the last
+    /// characters of the server's name.
     fn first_column_width(&self) -> usize {
         if self.is_single() { 8 } else { 14 }
     }
@@ -179,7 +179,7 @@ impl Report {
         )
     }
 
-    /// Prints one row. `cause` holds the cause from the previous interval and is updated.
+    /// Prints one row. `cause` holds the cause of high latency found in the previous interval, and is updated.
     fn row(&mut self, row: &Row, cause: &mut Cause, out: &mut dyn Write) -> io::Result<()> {
         let (name, first) = (&self.names[row.server], self.first_column_width());
         let end = name.chars().skip(name.chars().count().saturating_sub(first)).collect::<String>();
@@ -195,7 +195,7 @@ impl Report {
         let stall =
             local_stall.map_or(String::new(), |seconds| format!(" {:>5}", format_short(Unit::Seconds, seconds)));
         writeln!(out, "{head} {}{stall} {}", format_stats(&row.trips, &pair, self.shows_p999()), found.word())?;
-        // Print the explanation only when the cause changes.
+        // Explain the cause of the latency only when it differs from that of the previous interval.
         if found.word() != cause.word() {
             let text = found.explanation().map(|text| printable(text.as_bytes()));
             for line in text.iter().flat_map(|text| wrapped(text, self.screen.columns - 2)) {

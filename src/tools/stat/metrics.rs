@@ -146,7 +146,7 @@ fn keys(info: &Info) -> f64 {
 enum Source {
     Field(&'static str),
     Rate(&'static str),
-    /// The rate of a CPU time counter, in percent of one core.
+    /// The metric is the growth rate of this CPU time field of INFO, in percent of one core.
     Cpu(&'static str),
     Computed(fn(&SamplePair<'_>) -> Value),
 }
@@ -237,7 +237,7 @@ pub fn format_short(unit: Unit, value: f64) -> String {
     let scaled = |step: f64, units: &[&str]| {
         let mut rest = value;
         let mut unit = 0;
-        // A value that would round up to `step` moves to the next unit.
+        // Switch to the next larger unit if the value would round up to `step` (1000 or 1024).
         while rest.abs() >= step - 0.5 && unit + 1 < units.len() {
             (rest, unit) = (rest / step, unit + 1);
         }
@@ -313,7 +313,7 @@ pub mod tests {
         assert_eq!((known("cmd/s"), known("cmd"), known("us")), (Some(20.0), Some(50.0), Some(50.0)));
         assert_eq!((known("hit%/s"), known("hit_percent")), (Some(75.0), Some(75.0)));
         assert_eq!(known("avg"), Some(0.000_01));
-        // Reset by CONFIG RESETSTAT, or not reported by this server version.
+        // `exp/s` is unknown because its counter was reset, and `p99` because this server does not report it.
         assert_eq!((value("exp/s", &samples), value("p99", &samples)), (Value::Unknown, Value::Unknown));
         assert_eq!((value("slots", &samples), value("evt", &samples)), (Value::Unknown, Value::Unknown));
     }

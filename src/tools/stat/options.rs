@@ -61,7 +61,7 @@ pub struct Listen {
 }
 
 pub struct Options {
-    /// Never empty.
+    /// The servers to monitor. Never empty.
     pub servers: Vec<Server>,
     pub cluster: bool,
     /// The sentinels that provide the server list (`--sentinel`).
@@ -85,7 +85,7 @@ pub struct Options {
     pub intrinsic: bool,
 }
 
-/// A reason to exit after parsing instead of running.
+/// A reason to exit right after parsing the options, such as `--help` or a usage error.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EarlyExit {
     Usage,

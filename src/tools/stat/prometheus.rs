@@ -200,7 +200,7 @@ fn percentiles(text: &mut String, all: &[(&str, &Sample)]) {
     }
 }
 
-/// Renders one metric family for all servers. `of` emits the labels and values of one server.
+/// Renders one metric family for all servers. The callback `of` is called per server and emits its labels and values.
 fn family(
     text: &mut String,
     name: &str,

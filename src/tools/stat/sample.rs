@@ -16,7 +16,7 @@ use crate::tools::connection::{Endpoint, Server, Session, elements, reason};
 
 /// The timeout for connecting and for each reply.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the reply to the pause probe may take before writes count as paused.
+/// How long to wait for the reply to a test write before concluding that writes are paused (CLIENT PAUSE).
 const PAUSE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Optional data to include in a sample.
@@ -43,13 +43,14 @@ pub struct Sample {
 /// Server state that INFO does not report. Each field is queried only when INFO shows that it is relevant.
 #[derive(Clone, Debug, Default)]
 pub struct Probes {
-    /// The status or error that PING returned. PING fails with MISCONF and MASTERDOWN when other commands do.
+    /// The status or error that PING returned. PING reveals MISCONF and MASTERDOWN, because it is rejected with these
+    /// errors like other commands.
     pub ping: Option<String>,
     /// The value of `min-replicas-to-write`.
     pub min_replicas: Option<f64>,
     /// The value of `repl-ping-replica-period`.
     pub ping_period: Option<f64>,
-    /// The result of [`writes_are_paused`].
+    /// Whether a test write showed that the server has paused writes. See [`writes_are_paused`].
     pub writes_paused: bool,
 }
 
@@ -105,7 +106,7 @@ impl Cluster {
 pub struct Connection {
     server: Server,
     session: Option<Session>,
-    /// The cached reason why this server does not report durations.
+    /// The error that this server returned for LATENCY HISTOGRAM, cached so that the command is not sent again.
     durations_error: Option<String>,
 }
 
@@ -135,8 +136,8 @@ impl Connection {
             Some(why) => Err(why.clone()),
             None => durations(&self.call(&[b"LATENCY", b"HISTOGRAM"])?),
         };
-        // Remember an unknown command or a missing permission, so that LATENCY HISTOGRAM is not sent again on this
-        // connection.
+        // If LATENCY HISTOGRAM is unknown or not permitted, cache the error, so that the command is not sent again on
+        // this connection.
         self.durations_error =
             durations.as_ref().err().filter(|why| why.starts_with("ERR") || why.starts_with("NOPERM")).cloned();
         let cluster = if info.is("cluster_enabled", "1") { self.cluster()? } else { None };
@@ -152,7 +153,7 @@ impl Connection {
             probes.ping =
                 Some(reply.map_or_else(|error| error, |status| String::from_utf8_lossy(&status).into_owned()));
         }
-        // Query these directives by their old names, with `slave`, which every release knows.
+        // Query the directives by their old `slave` names, which every Redis release knows.
         if info.is("role", "master") && info.text("min_slaves_good_slaves").is_some() {
             probes.min_replicas = self.config_number("min-slaves-to-write")?;
         }
@@ -176,7 +177,7 @@ impl Connection {
         let session = match &mut self.session {
             Some(session) => session,
             none => {
-                // Clear the cached error, because the new connection may reach a different server.
+                // Clear the cached LATENCY HISTOGRAM error, because the new connection may reach a different server.
                 self.durations_error = None;
                 none.insert(connect(&self.server, IO_TIMEOUT)?)
             }
@@ -215,7 +216,8 @@ fn durations(reply: &[u8]) -> Result<Durations, String> {
 
 /// Returns true if the server holds back writes, as after CLIENT PAUSE WRITE.
 ///
-/// Queues a PUBLISH in a transaction that is never executed. A pause delays even the reply QUEUED.
+/// The test queues a PUBLISH in a transaction that is never executed. If writes are paused, even the QUEUED reply is
+/// delayed.
 pub fn writes_are_paused(server: &Server) -> bool {
     let Ok(mut session) = connect(server, PAUSE_PROBE_TIMEOUT) else { return false };
     if !session.call(&[b"MULTI"]).is_ok_and(|reply| reply == b"+OK\r\n") {

@@ -28,7 +28,7 @@ pub struct Sentinels {
 }
 
 impl Sentinels {
-    /// Returns the master and its replicas, from the first sentinel that knows the name.
+    /// Returns the master and its replicas, as reported by the first sentinel that knows the master's name.
     pub(crate) fn discover(&self) -> Result<Vec<Server>, String> {
         let mut reasons = Vec::new();
         for sentinel in &self.servers {
@@ -85,7 +85,7 @@ fn query_addresses(sentinel: &Server, name: &[u8]) -> Result<Vec<(String, u16)>,
         _ => None,
     };
     let mut found = vec![address.ok_or("unexpected reply")?];
-    // SLAVES is the old name, which all versions support.
+    // Use SENTINEL SLAVES, the old name of SENTINEL REPLICAS, because all versions support it.
     let replicas = call(b"SLAVES")?;
     for fields in elements(&replicas).split(|element| matches!(element, Element::Array(_))) {
         let field = |name: &[u8]| {

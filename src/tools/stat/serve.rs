@@ -48,7 +48,8 @@ pub fn publish(web: &mut Option<Web>, fleet: &Fleet) -> Result<(), ExitError> {
     }
 }
 
-/// Returns the token from `file`, or a generated one unless `address` is a loopback address.
+/// Returns the HTTP access token from `file`. Without a file, generates a token, or returns `None` if `address` is a
+/// loopback address.
 fn token(address: IpAddr, file: Option<&Path>) -> Result<Option<String>, String> {
     match file {
         Some(path) => from_file(path).map(Some),

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 const SLEEP_TIME: Duration = Duration::from_millis(9);
 const SPIN_TIME: Duration = Duration::from_millis(1);
-/// Older measurements are discarded.
+/// How long stall measurements are kept before they are discarded.
 const RETENTION: Duration = Duration::from_secs(600);
 
 /// The end time of a measurement round and the longest stall in it.

@@ -81,8 +81,8 @@ impl Table {
     /// Prints the rows of one interval.
     pub fn rows(&mut self, fleet: &Fleet, time: &str, out: &mut dyn Write) -> io::Result<()> {
         let (problems, is_single) = (all_problems(fleet), fleet.members.len() == 1);
-        // To detect a change, compare the problems by their remedies, because the numbers in their descriptions change
-        // all the time.
+        // Compare the problems with those of the previous interval by their remedy text. Their descriptions contain
+        // numbers that change all the time.
         let kinds =
             |all: &[(String, Verdict)]| -> Vec<_> { all.iter().map(|(n, v)| (n.clone(), v.remedy.clone())).collect() };
         let has_changed = kinds(&problems) != kinds(&self.previous_problems);
@@ -96,8 +96,8 @@ impl Table {
             if has_changed && problems.is_empty() {
                 writeln!(out, "{time} all problems are resolved")?;
             }
-            // An unreachable server's row already shows the reason, so list the server only when the problems have
-            // changed.
+            // An unreachable server's row already shows the error, so repeat it in the problem list only when the
+            // problems have changed.
             let is_listed = |(name, _): &&(String, Verdict)| {
                 has_changed || fleet.members.iter().any(|member| member.name == *name && member.current().is_some())
             };
@@ -192,13 +192,13 @@ impl Table {
             let mut pairs = fleet.members.iter().filter_map(pair);
             pairs.any(|pair| match metric.of(&pair) {
                 Value::Known(_) => true,
-                // Hide an idle `lag` column, which means that there are no replicas. Show other idle metrics, because
-                // they get values once commands arrive.
+                // Hide the `lag` column if it has nothing to measure, which means that there are no replicas. Show
+                // other columns with nothing to measure, because they get values once commands arrive.
                 Value::Idle => metric.column != "lag",
                 Value::Unknown => false,
             })
         };
-        // Show the mean if any server does not report percentiles.
+        // Show the mean command duration if any server does not report percentiles.
         let lacks_percentiles = Metric::from_name("p99")
             .is_some_and(|p99| fleet.members.iter().filter_map(pair).any(|pair| p99.of(&pair) == Value::Unknown));
         let is_shown = |metric: &&Metric| {
@@ -262,15 +262,15 @@ pub fn pair(member: &Member) -> Option<SamplePair<'_>> {
     Some(SamplePair { now: member.current()?, before: member.before.as_ref() })
 }
 
-/// Returns the masters, and one replica for each replication id whose master is not among the servers.
+/// Returns one server per distinct dataset: all masters, plus one replica for each master that is not monitored.
 fn one_per_dataset<'a>(all: &[SamplePair<'a>]) -> Vec<SamplePair<'a>> {
     let (replicas, mut chosen): (Vec<SamplePair<'a>>, Vec<SamplePair<'a>>) =
         all.iter().partition(|pair| pair.now.info.is("role", "slave"));
     for replica in replicas {
-        // Releases before 4.0 have no replication id, so their replicas are assumed to be copies of a server that is
-        // already chosen.
+        // Redis before 4.0 has no replication id. Such a replica is assumed to hold the same data as a server that is
+        // already in `chosen`.
         let id = replica.now.info.text("master_replid");
-        // After a failover, a replica that has not reconnected yet has the new master's previous id.
+        // Check `master_replid2` too: after a failover, a replica that has not reconnected yet still has the old id.
         let is_copy_of = |other: &SamplePair<'_>| {
             id.is_none_or(|id| other.now.info.is("master_replid", id) || other.now.info.is("master_replid2", id))
         };

@@ -70,7 +70,7 @@ impl Verdict {
 /// The seconds without an acknowledgement after which a replica is reported. Replicas acknowledge every second.
 const LAG_WARNING_S: f64 = 10.0;
 
-/// Error codes that the state of the server causes, not a mistake of the client. READONLY is left out because a
+/// Error codes that are caused by the server's state rather than by a client's mistake. READONLY is left out because a
 /// healthy replica returns it.
 const REFUSALS: [&str; 7] = ["OOM", "MISCONF", "NOREPLICAS", "MASTERDOWN", "CLUSTERDOWN", "LOADING", "BUSY"];
 
@@ -80,7 +80,7 @@ pub fn current_problems(member: &Member) -> Vec<Verdict> {
         let seconds = since.elapsed().as_secs_f64();
         let since = if seconds < 1.0 { String::new() } else { format!(", for {}", format_span(seconds)) };
         let verdict = Verdict::new(Level::Error, format!("no answer: {why}{since}"), connection_remedy(why));
-        // A rejected login is not critical, because it does not show that other clients are refused.
+        // If redis-stat's own login is rejected, that is not critical, because other clients may still be served.
         return vec![Verdict { is_critical: !is_login_error(why), ..verdict }];
     }
     let Some(now) = &member.now else { return Vec::new() };
@@ -132,8 +132,9 @@ pub fn by_subject(pair: &SamplePair<'_>) -> [(&'static str, Vec<Verdict>); 7] {
     all
 }
 
-/// Returns a verdict for each kind of refusal that the server counted in the interval and that no `known` verdict
-/// names. This catches states that begin and end between two samples.
+/// Returns a verdict for each error code in `REFUSALS`, such as OOM, that the server returned during the interval.
+/// Skips codes that a verdict in `known` already mentions. This catches problems that begin and end between two
+/// samples.
 fn refused_commands<'a>(pair: &SamplePair<'_>, known: impl Iterator<Item = &'a Verdict> + Clone) -> Vec<Verdict> {
     let Some(before) = pair.before else { return Vec::new() };
     let verdict = |code: &&str| {
@@ -222,7 +223,7 @@ fn persistence(pair: &SamplePair<'_>) -> Vec<Verdict> {
     found
 }
 
-/// Returns the states of replication in which clients are refused.
+/// Returns a verdict for each replication problem that makes the server reject client commands.
 fn replication_refusals(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let (info, probes, mut found) = (&pair.now.info, &pair.now.probes, Vec::new());
     if probes.ping.as_deref().is_some_and(|reply| reply.starts_with("MASTERDOWN")) {
@@ -292,7 +293,7 @@ fn memory(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let info = &pair.now.info;
     let (used, maxmemory) = (info.number("used_memory"), info.number("maxmemory").filter(|maxmemory| *maxmemory > 0.0));
     let (Some(used), Some(maxmemory)) = (used, maxmemory) else { return Vec::new() };
-    // The server leaves the buffers of replicas and of the AOF out when it compares with maxmemory.
+    // The server excludes the replica and AOF buffers when it compares its memory usage with `maxmemory`.
     let used = used - info.number("mem_not_counted_for_evict").unwrap_or(0.0);
     let has_any = |field| info.databases().any(|(_, parts)| part_number(parts, field).is_some_and(|count| count > 0.0));
     let can_evict = match info.text("maxmemory_policy") {
@@ -301,7 +302,7 @@ fn memory(pair: &SamplePair<'_>) -> Vec<Verdict> {
         Some(_) => has_any("keys"),
         None => true,
     };
-    // Being full is normal for a cache that can evict.
+    // Report nothing if the server can evict keys, because a full cache is normal, or if usage is below 90%.
     if can_evict || used < maxmemory * 0.9 {
         return Vec::new();
     }
@@ -329,7 +330,7 @@ fn clients(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let (Some(clients), Some(maxclients)) = (info.number("connected_clients"), info.number("maxclients")) else {
         return Vec::new();
     };
-    // Replicas count against maxclients. So do cluster bus links, except in Redstart.
+    // Replicas count against `maxclients`. Cluster bus links count too in Redis and Valkey, but not in Redstart.
     let links = info.number("cluster_connections").filter(|_| info.text("redstart_version").is_none());
     let clients = clients + info.number("connected_slaves").unwrap_or(0.0) + links.unwrap_or(0.0);
     if clients >= maxclients {
@@ -398,7 +399,7 @@ mod tests {
                     connected_clients:5 maxclients:10000 rejected_connections:7 slave0:ip=a,port=1,state=online,lag=1";
         assert_eq!(problems(text, text), []);
         assert_eq!(problems("", ""), []);
-        // Being full is normal for a cache that can evict.
+        // Reaching `maxmemory` is not a problem for a server that can evict keys.
         let full = "used_memory:99 maxmemory:100 maxmemory_policy:allkeys-lru db0:keys=1,expires=0";
         assert_eq!(problems(full, full), []);
     }

@@ -27,13 +27,14 @@ use crate::sys::pipe;
 const MAX_CONNECTIONS: usize = 64;
 /// The time limit for receiving a request and sending its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The limits of the event history that a new browser receives: a few minutes for one server.
+/// The maximum number of past events that a newly connected browser receives: a few minutes' worth for one server.
+/// `BYTES_MAX` limits their total size.
 const EVENTS_MAX: usize = 300;
 const BYTES_MAX: usize = 1 << 20;
 
 /// The data of one round of sampling.
 pub struct Update {
-    /// A JSON array without newlines.
+    /// The data of the server-sent event for browsers: a JSON array without newlines.
     pub event: String,
     pub metrics: String,
 }
@@ -80,7 +81,7 @@ enum Route {
     Client(usize),
 }
 
-/// The most recent events, numbered consecutively.
+/// The most recent server-sent events for browsers, numbered consecutively.
 #[derive(Default)]
 struct Events {
     history: VecDeque<Vec<u8>>,
@@ -177,7 +178,7 @@ impl HttpServer {
     }
 
     fn accept_clients(&mut self) {
-        // After an accept error, the connection is either gone or accepted with the next event.
+        // Stop at an accept error. The connection is either gone or will be accepted at the next readiness event.
         while let Ok(Some(stream)) = self.listener.accept() {
             if self.clients.len() < MAX_CONNECTIONS {
                 let entry = self.clients.vacant_entry();
@@ -252,8 +253,8 @@ impl HttpClient {
                 State::SendingResponse { response, sent, .. } => (&response[*sent..], sent),
                 State::Streaming { event, sent } => {
                     if *event < events.first {
-                        // The browser's next event is no longer stored. Skip to the oldest stored event, or close the
-                        // connection if the dropped one was partly sent.
+                        // The next event for this browser has been dropped from the history. Skip to the oldest stored
+                        // event, or close the connection if the dropped event was partly sent.
                         if *sent > 0 {
                             return false;
                         }

@@ -10,7 +10,7 @@ use crate::value::{DupFilter, Limits};
 pub struct HashBuilder {
     hash: Hash,
     seen: DupFilter,
-    /// The expire times, with their field indexes, that are pending while the hash is still a plain listpack.
+    /// The field indexes and expire times that have not been applied yet, because a plain listpack cannot store TTLs.
     expires: Vec<(usize, Millis)>,
 }
 

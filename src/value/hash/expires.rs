@@ -21,7 +21,8 @@ pub struct FieldExpires {
     /// Maps each field to its expire time, stored in eight bytes.
     pub(super) at: Dict,
     order: BTreeSet<(i64, u64)>,
-    /// The firing time and id of the hash's live timing wheel record. It fires at or before the earliest expire time.
+    /// The firing time and id of the timing wheel record that triggers active expiry of this hash's fields. It fires at
+    /// or before the earliest expire time.
     pub wheel_record: Option<(Millis, u16)>,
 }
 

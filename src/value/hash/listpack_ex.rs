@@ -23,7 +23,7 @@ use crate::ds::element::{Elem, Pos};
 use crate::ds::pack::{self, ForwardListpack, ForwardListpackRef, Index};
 
 const NO_TTL: Elem<'static> = Elem::Str(b"");
-/// The lower bound of a hash without field TTLs.
+/// The value of `Head::bound`, the lower bound on the fields' expire times, if no field has a TTL.
 const NEVER: Millis = Millis(i64::MAX);
 /// The value of `now` that makes all fields visible, including expired ones.
 const IGNORE_TTL: Millis = Millis(i64::MIN);
@@ -41,9 +41,9 @@ pub struct ListpackExRef<'a> {
 /// The header, stored as the first element.
 #[derive(Clone, Copy, Debug)]
 struct Head {
-    /// A lower bound on all expire times. It may be earlier than the earliest one until `expire` recomputes it.
+    /// A lower bound on the fields' expire times. It may be lower than the actual minimum until `expire` recomputes it.
     bound: Millis,
-    /// The id of the hash's timing wheel record.
+    /// The id of the timing wheel record that triggers active expiry of this hash's fields.
     record: Option<u16>,
     /// Whether the timing wheel record fires later than `bound`, because an earlier expire time was set after the
     /// record was scheduled.
@@ -79,7 +79,8 @@ impl Head {
         }
     }
 
-    /// Encodes an expire time as its distance from the bound. The subtraction wraps, so every time is representable.
+    /// Encodes an expire time as milliseconds after the lower bound in this header. The subtraction wraps, so every
+    /// time is representable.
     fn pack(self, expire_at: Option<Millis>) -> Elem<'static> {
         expire_at.map_or(NO_TTL, |at| Elem::Int(at.0.wrapping_sub(self.bound.0)))
     }
@@ -144,7 +145,7 @@ impl ListpackEx {
     }
 
     /// Replaces the value and expire time of an existing field. Returns false, without changing anything, if the field
-    /// is missing or `at` is before the bound.
+    /// is missing or `at` is earlier than the header's lower bound on expire times.
     pub(super) fn replace(&mut self, field: &[u8], value: &[u8], at: Millis) -> bool {
         let (own, head) = (self.as_ref(), self.as_ref().head());
         let Some(found) = (at >= head.bound).then(|| own.find(field)).flatten() else { return false };
@@ -178,8 +179,8 @@ impl ListpackEx {
         had || expire_at.is_some()
     }
 
-    /// Sets the same expire time on many fields. See `Hash::try_set_expires_batched`. `at` must not be before the
-    /// bound.
+    /// Sets the same expire time on many fields. See `Hash::try_set_expires_batched`. `at` must not be earlier than the
+    /// header's lower bound on expire times.
     pub(super) fn set_expires<'f>(
         &mut self,
         fields: &[&'f [u8]],
@@ -208,8 +209,8 @@ impl ListpackEx {
         true
     }
 
-    /// Removes expired fields like [`Hash::expire`](super::Hash::expire), and raises the bound to the earliest
-    /// remaining expire time.
+    /// Removes expired fields like [`Hash::expire`](super::Hash::expire), and raises the header's lower bound to the
+    /// earliest remaining expire time.
     pub(super) fn expire(&mut self, now: Millis, budget: &mut usize, mut each: impl FnMut(&[u8])) {
         let mut first = NEVER;
         self.rewrite(self.as_ref().head().bound, |field, expire_at| {
@@ -267,7 +268,7 @@ impl<'a> ListpackExRef<'a> {
         Head::read(self.pack.get(self.pack.first().expect("a ListpackEx starts with its header")))
     }
 
-    /// Returns the number of visible fields.
+    /// Returns the number of fields, excluding those that have expired at this view's `now`.
     pub(super) fn len(self) -> usize {
         if self.now == IGNORE_TTL { self.pack.len() / 3 } else { self.iter().count() }
     }
@@ -277,7 +278,8 @@ impl<'a> ListpackExRef<'a> {
         self.pack.find_from(self.first_field(), field, 3)
     }
 
-    /// Returns a field index for `lookups` expected lookups, or `None` if a linear search would be faster.
+    /// Builds a temporary index of the fields for `lookups` expected lookups. Returns `None` if a linear search would
+    /// be faster.
     pub(super) fn index(self, lookups: usize, seed: HashSeed) -> Option<Index<'a, 3>> {
         Index::new(self.pack, lookups, seed).map(|index| index.starting_at(self.first_field()))
     }
@@ -336,7 +338,7 @@ impl<'a> ListpackExRef<'a> {
     }
 }
 
-/// Returns true if a field with this expire time is invisible at `now`.
+/// Returns true if a field with this expire time has expired at `now` and must be hidden from commands.
 #[inline]
 fn is_hidden(expire_at: Option<Millis>, now: Millis) -> bool {
     now != IGNORE_TTL && expire_at.is_some_and(|at| at <= now)

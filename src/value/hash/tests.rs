@@ -197,8 +197,8 @@ fn wheel_record_stays_valid_until_an_earlier_ttl_is_set() {
     hash.set_expire(b"c", Some(Millis(50)), limits().seed);
     let (fires_at, record) = hash.as_ref().wheel_record().unwrap();
     assert_eq!((fires_at > Millis(50), record, hash.as_ref().expire_lower_bound()), (true, 7, Some(Millis(50))));
-    // Removing the field that expires first does not rescan the others. The timing wheel record then fires too early,
-    // and `expire` finds the next expire time.
+    // Removing the field that expires first does not reschedule the hash's timing wheel record. The record then fires
+    // too early, and `expire` finds the next expire time.
     hash.set_wheel_record(Some((Millis(50), 8)));
     hash.remove(b"c");
     assert_eq!((hash.as_ref().is_due(Millis(50)), hash.as_ref().wheel_record()), (false, Some((Millis(50), 8))));

@@ -67,9 +67,9 @@ mod avx2 {
 
     #[target_feature(enable = "avx2")]
     pub(crate) fn raise(registers: &mut Registers, packed: &[u8; PACKED]) {
-        // Select the first two and the last two bytes of each triple. Each such pair contains two complete registers.
+        // Of every three packed bytes, select the first two and the last two. Each byte pair holds two whole registers.
         let pairs = _mm256_broadcastsi128_si256(_mm_setr_epi8(0, 1, 1, 2, 3, 4, 4, 5, 6, 7, 7, 8, 9, 10, 10, 11));
-        // The multiplication shifts the first pair's registers into its upper 12 bits, where the second pair has them.
+        // Multiplying by 16 shifts the first byte pair's registers into its upper 12 bits, to match the second pair.
         let align = _mm256_set1_epi32(1 << 16 | 16);
         for step in 0..STEPS {
             let (from, to) = (&packed[24 * step..][..28], &mut registers[32 * step..][..32]);

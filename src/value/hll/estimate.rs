@@ -22,8 +22,8 @@ pub fn estimate(histogram: &Histogram) -> u64 {
     }
     z += m * sigma(histogram[0] as f64 / m);
     let estimate = (ALPHA * m * m / z).round();
-    // Register values that no hash can produce may yield an infinite estimate. Return what the C cast yields in that
-    // case.
+    // Crafted registers with impossibly large values may yield an infinite estimate. In that case, return the same
+    // value as Redis's cast from double to integer.
     if estimate < i64::MAX as f64 { estimate as u64 } else { i64::MIN as u64 }
 }
 

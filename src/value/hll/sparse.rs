@@ -98,7 +98,7 @@ pub(super) fn for_each_run(hll: &[u8], mut visit: impl FnMut(usize, Run)) -> Res
 pub(super) enum Raised {
     No,
     Yes,
-    /// The update requires the dense encoding.
+    /// The update does not fit the sparse encoding, so the caller must convert to the dense one.
     TooLarge,
 }
 
@@ -125,9 +125,9 @@ fn seek_near(hll: &[u8], from: RunPos, index: usize) -> RunPos {
     before
 }
 
-/// Returns the total bytes and registers of the runs that start in the first eight bytes. Branch-free, because the
-/// opcode types are unpredictable. Returns `None` if three consecutive bytes look like the start of an XZERO, which no
-/// writer produces.
+/// Returns the total encoded size and register count of the runs that start in the first eight bytes. Branch-free,
+/// because the opcode types are unpredictable. Returns `None` if three consecutive bytes look like the start of an
+/// XZERO, which Redis and Redstart never produce.
 #[inline(always)]
 fn skip_eight_bytes(bytes: &[u8; 9]) -> Option<(usize, usize)> {
     const ONES: u64 = u64::MAX / 0xff;
@@ -150,8 +150,8 @@ fn skip_eight_bytes(bytes: &[u8; 9]) -> Option<(usize, usize)> {
     Some((8 + (long >> 56) as usize, registers as usize))
 }
 
-/// Raises one register. The search starts at `from`, which is updated so that a search for a higher register can resume
-/// there.
+/// Sets one register to `value` if its current value is lower. The search starts at `from`, which is updated so that a
+/// search for a later register can resume there.
 pub(super) fn raise(
     hll: &mut Vec<u8>,
     from: &mut RunPos,
@@ -171,8 +171,8 @@ pub(super) fn raise(
         (earlier, before) = (before, pos);
         pos = RunPos { at: pos.at + run.size, index: pos.index + run.len };
     };
-    // Merging may extend the previous run over this register and later ones. The next search needs that run's
-    // predecessor, so it resumes two runs back.
+    // Let the next search resume two runs before this one. Merging may extend the previous run over later registers,
+    // and updating a run requires its predecessor.
     *from = if before == *from { RunPos::FIRST } else { earlier };
     let (at, first) = (pos.at, pos.index);
     if run.value >= value {

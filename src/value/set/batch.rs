@@ -12,8 +12,9 @@ use crate::ds::pack::Index;
 pub struct DistinctMembers<'a> {
     seed: HashSeed,
     members: Vec<Elem<'a>>,
-    /// An open-addressing table. Each slot holds a member's index plus one in its low bits and the upper bits of its
-    /// hash; 0 means empty. The length is a power of two and more than twice the number of members.
+    /// An open-addressing table. A slot's low bits hold a member's index plus one, and its other bits hold the upper
+    /// bits of the member's hash. 0 means empty. The length is a power of two and more than twice the number of
+    /// members.
     slots: Vec<u64>,
 }
 

@@ -118,7 +118,8 @@ fn from_distinct_matches_individual_inserts() {
                 _ => format!("{number:070}"),
             };
             let string = &*string.into_bytes().leak();
-            // A hash table yields even its integer members as strings.
+            // Pass integers both parsed and as strings, because a `hashtable` set yields its integer members as
+            // strings.
             distinct.insert(if rng.below(2) == 0 { Elem::Str(string) } else { Elem::parse(string) });
             set.insert(string, &limits);
         }

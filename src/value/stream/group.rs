@@ -158,7 +158,8 @@ impl Group {
         Some(consumer.pending.len())
     }
 
-    /// Records a first delivery, or a new one after the group's last id was set back. The delivery count starts at 1.
+    /// Adds `id` to the PEL with a delivery count of 1. Used for a first delivery, and for a repeated one after XGROUP
+    /// SETID has lowered the group's last id.
     pub fn deliver(&mut self, id: StreamId, consumer: ConsumerId, now: i64) -> Pending {
         let pending = Pending { delivery_time: now, delivery_count: 1, consumer };
         self.set_pending(id, pending);
@@ -198,7 +199,8 @@ impl Group {
 
     /// Estimates the heap usage in bytes.
     pub fn memory(&self) -> usize {
-        /// The bytes per pending entry in both PELs. Ascending inserts leave the B-tree nodes half full.
+        /// The bytes per pending entry in the group's and the consumer's PEL together. Doubled, because ascending
+        /// inserts leave the B-tree nodes half full.
         const PENDING: usize = (size_of::<StreamId>() * 2 + size_of::<Pending>()) * 2;
         const SAMPLES: usize = 16;
         let (sampled, count) = (self.consumers().take(SAMPLES), self.consumer_count());

@@ -131,8 +131,9 @@ impl GroupLoader<'_> {
         Ok(())
     }
 
-    /// Assigns a pending entry that XNACK in Redis 8.8 released from its consumer. It goes to the consumer with the
-    /// empty name, which is how XPENDING shows it in Redis, so that XCLAIM and XAUTOCLAIM can find it.
+    /// Assigns a pending entry that has no consumer, because XNACK in Redis 8.8 released it. The entry goes to the
+    /// consumer with the empty name, so that XCLAIM and XAUTOCLAIM can find it. XPENDING in Redis also shows such an
+    /// entry with an empty name.
     pub(crate) fn assign_released(&mut self, id: StreamId) -> Result<(), Reason> {
         let unnamed = match self.group.find(b"") {
             Some(unnamed) => unnamed,

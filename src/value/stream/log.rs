@@ -19,10 +19,11 @@ use crate::value::Limits;
 
 /// The maximum size of an entry's fields and values in bytes.
 const MAX_ITEM_BYTES: usize = 1 << 30;
-/// For an entry of at least this many bytes, a new node's space is allocated up front. This also caps the capacity that
-/// a new node takes over from the size of the previous one.
+/// If an entry of at least this many bytes starts a new node, space for the entry is allocated up front. This is also
+/// the maximum initial capacity of other new nodes, which are sized like the previous node.
 const LARGE_ENTRY: usize = 16 * 1024;
-/// The maximum number of trimmed nodes that are freed immediately. If there are more, they are returned to the caller.
+/// The maximum number of trimmed nodes that are freed immediately. If there are more, the caller receives them and
+/// frees them in the background.
 const MAX_SYNC_FREE_NODES: usize = 16;
 
 #[derive(Clone, Debug, Default)]
@@ -163,14 +164,15 @@ impl Log {
         // The capacity for a new node, estimated from the previous one.
         let mut capacity = 0;
         let full = self.tail.take_if(|tail| tail.is_full(item_bytes, limits) || id <= tail.first);
-        // A tail node that starts at or after the new id must be empty (XSETID lowered the last id), so it is dropped.
+        // Keep the old tail node unless it starts at or after the new id. Such a node is empty: XSETID lowered the last
+        // id.
         if let Some(mut full) = full.filter(|full| id > full.first) {
             capacity = full.byte_len().min(LARGE_ENTRY);
             full.shrink();
             self.sealed.insert(full.first, full);
         }
         if item_bytes >= LARGE_ENTRY {
-            // Leave some slack, or appending the entry's last bytes would reallocate and copy the whole entry.
+            // Reserve a little extra, or appending the entry's last bytes would reallocate and copy the whole entry.
             capacity = item_bytes + item_bytes / 64;
         }
         let names = item.clone().step_by(2).map(crate::ds::element::Elem::parse);
@@ -311,8 +313,8 @@ impl Log {
         self.max_deleted_id = max_deleted_id.unwrap_or(self.max_deleted_id);
     }
 
-    /// Returns true if no entry after `id` has been deleted or trimmed, so that a group's read counter stays exact when
-    /// incremented from `id`.
+    /// Returns true if no entry after `id` has been deleted or trimmed. A consumer group that reads on from `id` can
+    /// then keep `entries_read` exact by incrementing it.
     pub(crate) fn has_no_gaps_after(&self, id: StreamId) -> bool {
         id >= self.first_id && (self.max_deleted_id.is_zero() || id > self.max_deleted_id)
     }
@@ -359,7 +361,8 @@ impl Log {
 
     /// Estimates the heap usage in bytes from a sample of nodes.
     pub fn memory(&self) -> usize {
-        /// The bytes per key and node in the map. Ascending inserts leave the B-tree nodes half full.
+        /// The bytes per element of the `sealed` map. Doubled, because ascending inserts leave the B-tree nodes half
+        /// full.
         const SLOT: usize = (16 + size_of::<Node>()) * 2;
         const SAMPLES: usize = 8;
         let sampled: usize = self.sealed.values().take(SAMPLES).map(Node::memory).sum();

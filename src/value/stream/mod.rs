@@ -96,8 +96,8 @@ impl Stream {
 
     /// Returns the approximate number of `free` calls needed to drop the stream.
     pub fn free_effort(&self) -> usize {
-        /// Only this many groups are examined. Each further group counts as 1, because the total is high by then
-        /// anyway.
+        /// The maximum number of consumer groups to examine. Each further group adds only 1 to the estimate, which is
+        /// already high by then.
         const MAX_COUNTED_GROUPS: usize = 1024;
         let effort = |group: &Group| 1 + group.pending().len() + group.consumer_count();
         let counted: usize = self.groups().values().take(MAX_COUNTED_GROUPS).map(effort).sum();

@@ -60,7 +60,8 @@ pub trait Item<'a>: ExactSizeIterator<Item = &'a [u8]> + Clone {}
 impl<'a, I: ExactSizeIterator<Item = &'a [u8]> + Clone> Item<'a> for I {}
 
 impl Node {
-    /// Creates an empty node with the given master fields. The caller then appends the first entry.
+    /// Creates an empty node. `names` are its master fields: the field names that its entries can share. The caller
+    /// then appends the first entry.
     pub(super) fn new<'a>(first: StreamId, names: impl ExactSizeIterator<Item = Elem<'a>>, capacity: usize) -> Node {
         let mut bytes = Vec::with_capacity(capacity);
         let count = names.len();
@@ -116,7 +117,8 @@ impl Node {
         self.bytes.shrink_to_fit();
     }
 
-    /// Returns the number of master fields and their encoded names.
+    /// Returns the number and the encoded names of the master fields, which are the field names that the node's entries
+    /// can share.
     pub(super) fn names(&self) -> (usize, &[u8]) {
         let (count, width) = read_varint(&self.bytes);
         (count as usize, &self.bytes[width..self.entries_at as usize])
@@ -141,9 +143,9 @@ impl Node {
         }
     }
 
-    /// Appends an entry. If `own` is `None`, `elements` are the values for the master fields; otherwise they are `own`
-    /// field-value pairs. `size_hint` sizes the length prefix, so that an accurate hint avoids moving the entry
-    /// afterwards.
+    /// Appends an entry. If `own` is `None`, `elements` are the values for the node's master fields. If it is
+    /// `Some(n)`, they are `n` field-value pairs. `size_hint` determines the space reserved for the length prefix; an
+    /// accurate hint avoids moving the entry afterwards.
     pub(super) fn push<'a>(
         &mut self,
         id: StreamId,
@@ -193,7 +195,8 @@ impl Node {
         self.bytes.extend(encoded[..width].iter().rev());
     }
 
-    /// Accounts for a deleted entry in a loaded listpack. `listpack` is its size there in bytes.
+    /// Counts a deleted entry that was found while loading a node from a listpack. `listpack` is the entry's size in
+    /// that listpack, in bytes.
     pub(super) fn record_deleted(&mut self, id: StreamId, listpack: usize) {
         self.listpack += listpack as u32;
         self.deleted += 1;
@@ -318,7 +321,7 @@ impl Node {
 
 struct Head {
     id: StreamId,
-    /// The number of fields stored in the entry, or `None` if it uses the master fields.
+    /// The number of fields stored in the entry, or `None` if it shares the node's field names (the master fields).
     own: Option<usize>,
     elements: usize,
     elements_end: usize,
@@ -337,7 +340,7 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// Returns true if the entry uses its node's master fields.
+    /// Returns true if the entry shares its node's field names (the master fields) instead of storing its own.
     pub(super) fn has_node_fields(&self) -> bool {
         self.names.is_some()
     }

@@ -34,7 +34,8 @@ pub(super) fn nodes(keys: impl Iterator<Item = StreamId>) -> usize {
     }
 }
 
-/// Pops the branches deeper than `down_to`, where the next key leaves the current path. Returns their number of nodes.
+/// Pops the branch nodes deeper than `down_to`, the depth at which the next key diverges from the previous one. Returns
+/// the number of radix tree nodes that they account for.
 fn close(open: &mut Vec<usize>, down_to: Option<usize>) -> usize {
     let mut nodes = 0;
     while let Some(depth) = open.pop_if(|depth| Some(*depth) > down_to) {
@@ -43,8 +44,8 @@ fn close(open: &mut Vec<usize>, down_to: Option<usize>) -> usize {
     nodes
 }
 
-/// Counts a branch or leaf at `depth`, plus one node if a run of bytes separates it from the branch `above` or the
-/// root.
+/// Returns the number of radix tree nodes for a branch or leaf at `depth`: 1, or 2 if a compressed node lies between it
+/// and its parent. `above` is the depth of the parent branch, or `None` for the root.
 fn nodes_for_edge(above: Option<usize>, depth: usize) -> usize {
     1 + usize::from(depth > above.map_or(0, |above| above + 1))
 }

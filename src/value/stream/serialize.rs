@@ -101,7 +101,8 @@ impl<'a> Reader<'a> {
         self.listpack.read()?.ok_or(TRUNCATED)?.as_int().ok_or("an entry header element is not an integer")
     }
 
-    /// Reads a count of items that each take at least one element, and checks it against the remaining bytes.
+    /// Reads an item count. Each item needs at least one listpack element, so a count too large for the remaining bytes
+    /// is rejected.
     #[inline(always)]
     fn count(&mut self) -> Result<usize, Reason> {
         let count = usize::try_from(self.int()?).map_err(|_| "a count is negative")?;

@@ -40,8 +40,9 @@ fn random_fields(rng: &mut Rng) -> Fields {
     fields
 }
 
-/// An entry's length prefix takes one or more bytes. Its width is first estimated from a size that includes field names
-/// even if they are not stored, so the estimate can be wrong near the lengths at which the width changes.
+/// An entry's length prefix takes one or more bytes. The prefix width is first estimated from a size that includes the
+/// field names, even if the entry does not store them. The estimate can therefore be wrong for lengths near a change of
+/// width.
 #[test]
 fn entries_of_any_length_are_found_from_both_ends() {
     let (mut log, mut all) = (Log::default(), Vec::new());
@@ -101,7 +102,8 @@ impl Model {
         self.max_deleted = there.last().copied().unwrap_or_default().max(self.max_deleted);
     }
 
-    /// An exact trim must match the model. An approximate trim must remove no more than that, and only from the front.
+    /// Trims the stream and the model. An exact trim must remove the same entries from both. An approximate trim may
+    /// remove fewer, and only from the front.
     fn trim(&mut self, rng: &mut Rng) {
         let len = self.oracle.len();
         let threshold = match rng.index(2) {

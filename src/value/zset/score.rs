@@ -19,8 +19,8 @@ use crate::ds::element::{DigitBuf, Elem};
 const INT_MAX: f64 = (1u64 << 62) as f64;
 const DIGIT_BITS: i32 = 51;
 const DECIMALS_MAX: usize = 15;
-/// Powers of ten, indexed by the number of decimals. These divisors and a score's digits are both exact as doubles, so
-/// only the division rounds. Index 0 holds zero, so that dividing by it yields infinity.
+/// Powers of ten, indexed by the number of decimals. A score is decoded as `digits / DIVISORS[decimals]`. Both operands
+/// are exact as doubles, so only the division rounds. Index 0 holds zero, so that dividing by it yields infinity.
 const DIVISORS: [f64; DECIMALS_MAX + 1] =
     [0.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
 
@@ -32,7 +32,8 @@ struct Decimal {
 }
 
 impl Decimal {
-    /// Converts a non-integer score. Returns `None` if it has too many digits.
+    /// Converts a non-integer score to decimal digits and a number of decimal places. Returns `None` if it has too many
+    /// digits.
     #[inline]
     fn of(score: f64) -> Option<Decimal> {
         let (size, negative) = (score.abs(), score < 0.0);
@@ -40,7 +41,7 @@ impl Decimal {
             return Some(Decimal { digits: 1, decimals: 0, negative });
         }
         let whole_bits = (size.to_bits() >> (f64::MANTISSA_DIGITS - 1)) as i32 - (f64::MAX_EXP - 2);
-        // Use as many decimals as the remaining bits can hold. 1233/4096 is slightly below log10(2).
+        // Use as many decimal places as fit in the bits that the integer part leaves. 1233/4096 is just below log10(2).
         let mut decimals = (((DIGIT_BITS - whole_bits) * 1233) >> 12).clamp(0, DECIMALS_MAX as i32) as usize;
         let mut digits = (size * DIVISORS[decimals] + 0.5) as i64 as u64;
         if digits as i64 as f64 / DIVISORS[decimals] != size {

@@ -47,7 +47,8 @@ fn load(file: &[u8], read_size: usize, checksums: Checksums) -> (u64, bool) {
 
 libfuzzer_sys::fuzz_target!(init: seeds::write(seeds::aof), |data: &[u8]| {
     let [read_size, high, low, file @ ..] = data else { return };
-    // Quoting can quadruple a name, and a line has at most 1,024 bytes. The server cannot create names that long.
+    // Skip manifests with long lines: quoting can quadruple a file name and exceed the line limit of 1,024 bytes. The
+    // server never creates names that long.
     let has_short_lines = file.split(|byte| *byte == b'\n').all(|line| line.len() <= 256);
     if let Some(manifest) = Manifest::parse(file).ok().filter(|_| has_short_lines) {
         let again = Manifest::parse(&manifest.to_text()).expect("a written manifest must parse");

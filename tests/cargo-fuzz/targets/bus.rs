@@ -7,7 +7,8 @@ use redstart_fuzz as seeds;
 
 libfuzzer_sys::fuzz_target!(init: seeds::write(seeds::bus), |data: &[u8]| {
     let _ = Message::parse(data);
-    // Correct the length field, or nearly every insertion and deletion would be rejected by the first check.
+    // Correct the length field, or the decoder's length check would reject nearly every input that the fuzzer has
+    // lengthened or shortened.
     let mut bytes = data.to_vec();
     let Some(length) = bytes.get_mut(4..8) else { return };
     length.copy_from_slice(&(data.len() as u32).to_be_bytes());

@@ -11,7 +11,7 @@ use redstart::config::rewrite::rewrite;
 use redstart::config::{Config, Loader, Mode, lookup, newer, obsolete, parse_lines, table};
 use redstart_fuzz as seeds;
 
-/// Returns the configuration, or the findings if one of them is an error.
+/// Parses a configuration file. Returns the configuration, or the reported problems if one of them is an error.
 fn load(file: &[u8], mut included: Option<&[u8]>, mode: Mode) -> Result<Config, String> {
     let mut loader = Loader::new(mode);
     parse_lines(file, "redis.conf", &mut loader, &mut |_| {
@@ -21,8 +21,9 @@ fn load(file: &[u8], mut included: Option<&[u8]>, mode: Mode) -> Result<Config, 
     if is_fatal(&loaded.findings) { Err(format!("{:?}", loaded.findings)) } else { Ok(loaded.config) }
 }
 
-/// Returns true if the line begins with a long word that is not a directive. The parser searches for a similar name,
-/// which would take most of the fuzzing time. Short unknown names still cover that search.
+/// Returns true if the line begins with a long word that is not a directive. Such input is skipped, because the
+/// parser's search for a similar directive name would take most of the fuzzing time. Short unknown names still cover
+/// that search.
 fn has_long_unknown_name(line: &[u8]) -> bool {
     let name = line.trim_ascii().split(u8::is_ascii_whitespace).next().unwrap_or_default();
     let is_known = lookup(name).is_some() || newer::find(name).is_some() || obsolete::find(name).is_some();
@@ -44,7 +45,7 @@ libfuzzer_sys::fuzz_target!(init: seeds::write(seeds::config), |data: &[u8]| {
     let rewritten = rewrite(file, &config, &[], false);
     let shown = rewritten.escape_ascii();
     let again = load(&rewritten, included, Mode::Server).unwrap_or_else(|error| panic!("{error} in \"{shown}\""));
-    // Relative `dir` lines accumulate. The server makes the path absolute before it rewrites the file.
+    // Skip `dir`: relative paths accumulate on reload. The real server makes the path absolute before a rewrite.
     for directive in table().filter(|directive| directive.name != "dir") {
         assert_eq!(directive.get(&again), directive.get(&config), "{} changed in \"{shown}\"", directive.name);
     }

@@ -7,7 +7,7 @@ use crate::tls;
 use std::net::TcpListener;
 use std::time::Duration;
 
-/// Returns the redirection to `address` for the key `{b}`.
+/// Returns the MOVED error that redirects the key `{b}` to `address`.
 fn moved_to(address: &str) -> Reply {
     error(&format!("MOVED {} {address}", slot_of("b")))
 }
@@ -115,7 +115,7 @@ fn clone_of_a_running_node_gets_no_clients() {
     clone.dir().write("nodes.conf", &cluster[0].dir().read("nodes.conf"));
     clone.start();
     let moved = moved_to(&cluster[0].address());
-    // Long enough for several pings from the clone.
+    // Two seconds are long enough for the cloned node to send several pings.
     cluster.assert_holds_for(Duration::from_secs(2), "clients are redirected to the original", || {
         cluster.0[1..].iter().all(|node| node.run("GET {b}") == moved)
     });

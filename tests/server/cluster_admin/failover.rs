@@ -112,7 +112,7 @@ fn planned_failover_never_answers_clusterdown() {
     cluster.wait("the client is blocked", || clients[0].info("blocked_clients") == "1");
 
     cluster[2].ok("CLUSTER FAILOVER");
-    // Follows each redirection at once, until the new master has accepted a write.
+    // Follow each redirection at once, until the new master has accepted a write.
     let (end, mut target, mut acknowledged) = (Instant::now() + PROMPTLY, 0, 0);
     loop {
         assert!(Instant::now() < end, "the replica was not promoted");

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 pub const SHORT_TIMEOUT: Duration = NODE_TIMEOUT;
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time limit for operations that must complete without waiting for `LONG_TIMEOUT`.
+/// The time limit for operations that must complete without waiting for the long node timeout (`LONG_TIMEOUT`).
 pub const PROMPTLY: Duration = Duration::from_secs(14);
 
-/// Returns a node without persistence that is not started yet.
+/// Returns a node that has persistence disabled. The node is not started yet.
 pub fn node(timeout: Duration) -> Node {
     Node::new(binary()).with(&format!("--appendonly no --cluster-node-timeout {}", timeout.as_millis()))
 }
@@ -85,7 +85,8 @@ pub fn migrate(key: &str, source: &Node, target: &Node) {
     source.ok(&format!("MIGRATE {} {} {key} 0 30000", target.host, target.port));
 }
 
-/// Assigns a slot to `target`, first there and then at `source`.
+/// Ends a slot migration: sends CLUSTER SETSLOT NODE, which assigns the slot to `target`, first to `target` and then to
+/// `source`.
 #[track_caller]
 pub fn close_slot(slot: u16, source: &Node, target: &Node) {
     let command = format!("CLUSTER SETSLOT {slot} NODE {}", target.id());
@@ -142,7 +143,8 @@ impl Node {
         text.lines().find(|line| line.split(' ').skip(8).any(contains_slot)).map(|line| line[..40].to_owned())
     }
 
-    /// Returns the rule that CLUSTER VOTERS reports: "list" or "masters".
+    /// Returns the voting rule that CLUSTER VOTERS reports: "list" if a chosen set of nodes votes, or "masters" if the
+    /// masters vote.
     pub fn voting_rule(&self) -> String {
         field(&self.run("CLUSTER VOTERS"), "rule").text()
     }
@@ -208,7 +210,8 @@ impl Cluster {
         ["a", "b", "c"].iter().all(|tag| self.routed(&format!("SET {{{tag}}}probe v")) == status("OK"))
     }
 
-    /// Waits for writes that succeed after every lease granted so far has expired. Needs `SHORT_TIMEOUT`.
+    /// Waits until writes succeed after every write lease that the voters have granted so far has expired. The cluster
+    /// must use `SHORT_TIMEOUT` as its node timeout.
     #[track_caller]
     pub fn wait_writable_after_lease_expiry(&self) {
         let expiry = Instant::now() + SHORT_TIMEOUT * 3 / 2;

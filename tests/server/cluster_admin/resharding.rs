@@ -11,7 +11,8 @@ use std::time::Duration;
 /// machine.
 const MEDIUM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Lets one node timeout pass, so that the new node at index `added` holds no lease from the time it joined.
+/// Lets one node timeout pass, so that any write lease that the new node at index `added` got when it joined has
+/// expired.
 #[track_caller]
 fn let_new_master_idle(cluster: &Cluster, added: usize) {
     cluster.assert_holds_for(MEDIUM_TIMEOUT, "the new node is a master", || cluster[added].is_master());
@@ -47,7 +48,7 @@ fn rebalance_to_a_third_master_keeps_all_keys() {
     cluster.0.push(added);
     cluster.wait("all nodes know the new one", || cluster.running().all(|node| node.knows_all_of(&cluster)));
     let_new_master_idle(&cluster, 4);
-    // The small weight moves about 40 slots instead of 5,461.
+    // With this small weight, the rebalance moves about 40 slots instead of 5,461.
     cli(&format!("--cluster rebalance {entry} --cluster-use-empty-masters --cluster-weight {id}=0.005"));
 
     for slot in [0, 8192] {
@@ -68,13 +69,13 @@ fn move_slot_to_new_master(masters: usize) {
     open_slot(slot, source, target);
     migrate("{a}1", source, target);
     migrate("{a}2", source, target);
-    // The target's claim must win even before the source receives CLUSTER SETSLOT NODE.
+    // The target must become the slot's owner even before the source receives CLUSTER SETSLOT NODE.
     let assign = format!("CLUSTER SETSLOT {slot} NODE {}", target.id());
     target.ok(&assign);
     wait_for_owner(&cluster, slot, added);
     source.ok(&assign);
 
-    // The additional master changes the voter configuration. The slot assignment must survive that change.
+    // Adding a master changes which nodes vote. The slot must keep its new owner through that change.
     match masters {
         1 => cluster.wait_for_voters(&[0, added]),
         _ => cluster.wait("the masters vote", || cluster.running().all(|node| node.voting_rule() == "masters")),
@@ -95,7 +96,8 @@ fn slot_moved_by_hand_to_a_third_master_keeps_its_keys() {
     move_slot_to_new_master(2);
 }
 
-/// A replica learns of a migration later than its master, so `--cluster check` would find stale open slots there.
+/// A replica learns of a slot migration later than its master. If replicas listed migrating or importing slots,
+/// `--cluster check` would find stale ones there.
 #[test]
 fn replicas_show_no_open_slots_and_check_passes_right_after_reshard() {
     let cluster = form(3, 2, LONG_TIMEOUT);

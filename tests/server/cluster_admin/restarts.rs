@@ -6,7 +6,8 @@ use crate::harness::{Reply, bulk, status};
 use crate::nodes::{Cluster, Node};
 use std::time::Duration;
 
-/// Options that make a node take three seconds to load `slow_keys`, and reply to clients meanwhile.
+/// Options that make a node take three seconds to load the keys of `slow_keys`. The node replies to clients while it
+/// loads.
 const SLOW_LOAD: &str = "--key-load-delay 3000 --loading-process-events-interval-bytes 1024";
 
 fn slow_keys() -> Vec<String> {
@@ -117,7 +118,7 @@ fn master_restarted_after_its_queue_was_drained_serves_empty() {
     let mut cluster = form(3, 1, LONG_TIMEOUT);
     assert_eq!(cluster[0].run("RPUSH {b}queue job"), Reply::Int(1));
     cluster.wait_replicated(0, 3);
-    // Restart the replica, so that it reports its state over a new bus link while it still has the key.
+    // Restart the replica while it still has the key, so that it reports over a new cluster bus link that it has data.
     cluster[3].restart();
     cluster.wait_until_healthy();
     assert_eq!(cluster[0].run("LPOP {b}queue"), bulk("job"));
@@ -175,7 +176,7 @@ fn restarted_master_accepts_no_write_before_a_majority_has_answered() {
     let mut cluster = form(3, 0, LONG_TIMEOUT);
     cluster.0.iter_mut().for_each(Node::kill);
     cluster[0].start();
-    // Redis starts to accept writes after two seconds.
+    // A restarted Redis master would accept writes after two seconds, so check for longer than that.
     cluster.assert_holds_for(Duration::from_millis(2500), "the cluster is down", || {
         is_error(&cluster[0].run("SET {b} v"), "CLUSTERDOWN") && cluster[0].cluster_info("cluster_state") == "fail"
     });

@@ -18,7 +18,7 @@ fn voters_are_both_masters_and_a_tie_breaker_after_each_failover() {
 fn two_masters_serve_without_their_replicas_after_a_failover() {
     let mut cluster = form(2, 2, SHORT_TIMEOUT);
     cluster.wait_for_voters(&[0, 1]);
-    // Promote the replica that is not a voter. If the voter configuration stayed unchanged, two of the voters would be
+    // Promote the replica that is not a voter. Unless the set of voters then changes, two of the voters would be
     // replicas.
     let (master, replica) = if cluster[0].voter_list().contains(&cluster[2].id()) { (1, 3) } else { (0, 2) };
     cluster.fail_over(master, replica);
@@ -58,12 +58,12 @@ fn wait_until_only_masters_vote(cluster: &Cluster) {
         .wait_at_most(PROMPTLY, "only masters vote", || cluster.running().all(|node| node.voting_rule() == "masters"));
 }
 
-/// Kills both replicas before either can notice, and waits until the master rejects writes.
+/// Kills both replicas before either can notice the other's death, and waits until the master rejects writes.
 #[track_caller]
 fn kill_both_replicas_at_once(cluster: &mut Cluster) {
     cluster.0[1..].iter().for_each(|replica| replica.signal(Signal::SIGKILL));
     cluster.0[1..].iter_mut().for_each(Node::kill);
-    // Poll with reads, because a write at the very end of the lease would get its connection closed instead of an
+    // Poll with reads. A write just as the master's write lease expires would get its connection closed instead of an
     // error.
     cluster.wait("the master stops", || is_error(&cluster[0].run("GET key"), "CLUSTERDOWN"));
     assert!(is_error(&cluster[0].run("SET key v"), "CLUSTERDOWN"));

@@ -73,7 +73,7 @@ fn manual_failover_without_a_majority_gives_a_writable_master() {
     }
 }
 
-/// This is the sequence that a Kubernetes pod's preStop hook produces.
+/// A Kubernetes pod with a preStop hook does this: it requests a failover and then gets SIGTERM.
 #[test]
 fn manual_failover_followed_by_sigterm_does_not_wait_for_the_old_master() {
     for has_lease in [false, true] {
@@ -116,8 +116,8 @@ fn new_master_gets_its_lease_although_a_sentinel_remembers_dead_peers() {
     wait_until("a write", || accepts_write(new));
 }
 
-/// The master has wrong replication credentials, but its replicas do not. Only the old master's handshake with the new
-/// master fails, after it has stepped down.
+/// The master has wrong replication credentials, and its replicas have correct ones. So the only step that fails is the
+/// old master's handshake with the new master, after the old master has stepped down.
 #[test]
 fn manual_failover_completes_when_the_master_cannot_log_in_to_the_replica() {
     let group = Group::start(false, NEVER);

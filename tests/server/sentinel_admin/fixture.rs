@@ -83,7 +83,8 @@ impl Group {
         Group::servers(2, "").monitored(has_lease, [down_after; 3])
     }
 
-    /// Adds a sentinel for each timeout, and waits for discovery and for the lease.
+    /// Adds one sentinel for each value in `down_after`. Waits for discovery and, if `has_lease` is set, until the
+    /// master holds its write lease.
     #[track_caller]
     pub fn monitored(mut self, has_lease: bool, down_after: [u32; 3]) -> Group {
         self.has_lease = has_lease;

@@ -1,4 +1,5 @@
-//! The lease is off by default, and does not block writes once its grantors are gone.
+//! The write lease that sentinels grant to a master is off by default, and does not block writes once those sentinels
+//! are gone.
 
 use std::fs;
 
@@ -113,8 +114,8 @@ fn sentinels_that_are_replaced_in_turn_grant_at_once() {
     assert!(accepts_write(group.first) && info_has_line(group.first, "sentinel_lease:off") == Some(false));
 }
 
-/// Sentinels also list a backup client that sent SYNC as a replica, with port 0. The real replica announces a name that
-/// resolves to 127.0.0.3, which is not the source address of its replication link.
+/// A backup client that sent SYNC appears to the sentinels as a replica with port 0. The real replica announces a name
+/// that resolves to 127.0.0.3, which is not the source address of its replication link.
 #[test]
 fn replicas_cover_an_expired_lease_despite_a_backup_client_and_announced_names() {
     let group = Group::servers(1, "--replica-announce-ip 127.3");

@@ -18,9 +18,9 @@ use crate::harness::{Reply, Server};
 enum Expected {
     /// Any reply except an error that indicates a malformed request.
     Any,
-    /// This number, or an error.
+    /// The reply must be the given number, or an error.
     Number(String),
-    /// An array that ends with this number, or a null reply.
+    /// The reply must be an array that ends with the given number, or null.
     Last(String),
 }
 
@@ -127,7 +127,7 @@ pub fn read_slowly(ctx: &StressContext, mut rng: Rng) {
     let mut conn = Connection::new(ctx, &[]);
     while !ctx.is_stopped() {
         let number = ctx.unique_number().to_string();
-        // Only occasionally exceed what the socket buffer accepts in one write.
+        // Only occasionally use a reply that is larger than the socket buffer accepts in one write.
         let max_len = [4 << 20, 100_000, 100_000, 100_000][rng.below(4) as usize];
         let count = (rng.below(max_len) / number.len() as u64).to_string();
         let big = ["EVAL", "return string.rep(ARGV[1], ARGV[2])", "0", &number, &count].map(str::to_owned).to_vec();
@@ -202,7 +202,7 @@ pub fn cache(ctx: &StressContext, mut rng: Rng) {
             continue;
         }
         let Some((pushes, _)) = call_with_pushes(&mut cacher, &words("PING")) else { continue };
-        // A flush invalidates all keys with a null.
+        // FLUSHALL and FLUSHDB invalidate all keys, with a null in place of the key list.
         let invalidates = |push: &Reply| match &push.list()[1] {
             Reply::Array(keys) => keys.contains(&Reply::Bulk(name.clone().into())),
             other => *other == Reply::Nil,

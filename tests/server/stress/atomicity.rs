@@ -163,8 +163,8 @@ fn debug_reload_in_transaction_works_with_tracking_client() {
     assert_eq!(client.call(&["GET", "k"]), bulk("3"));
 }
 
-/// The child has written the RDB for a full sync but has not been reaped yet when the server saves a newer RDB under
-/// the same name.
+/// The child has written the RDB for a full sync. Before the server reaps that child, it saves a newer RDB under the
+/// same name.
 #[test]
 fn replica_applies_no_write_twice_when_sync_rdb_is_overwritten() {
     let config = "save \"\"\nenable-debug-command yes\nrepl-diskless-sync no\nrdb-key-save-delay 20000\n";

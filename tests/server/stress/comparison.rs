@@ -1,7 +1,8 @@
 //! Compares the data of two servers and describes the differences.
 //!
 //! Datasets are compared by digest, then key by key. Consumer groups and function libraries are compared separately,
-//! because the digest does not cover them. Each difference lists the key's most recent commands from the journal.
+//! because the digest does not cover them. Each difference lists the key's most recent commands, as recorded from
+//! MONITOR.
 //!
 //! Invariants: no client writes during the comparison, and all short TTLs have expired.
 
@@ -86,7 +87,7 @@ fn plain(value: &Reply) -> String {
     }
 }
 
-/// Returns the differences in state that the digest does not cover: function libraries and consumer groups.
+/// Returns the differences in state that DEBUG DIGEST does not cover: function libraries and consumer groups.
 pub fn metadata_differences(
     ctx: &StressContext,
     names: [&str; 2],

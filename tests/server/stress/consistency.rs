@@ -107,7 +107,7 @@ fn replica_output_buffer_does_not_cause_eviction() {
     let replica = start_replica(&server, "");
     let (mut client, mut replica_client) = (server.client(), replica.client());
     limit_memory(&mut client, 2 << 20);
-    // Write eight times the memory headroom, all of which is also buffered for the replica.
+    // Write eight times as much as `maxmemory` leaves free. All of it is also buffered for the replica.
     client.call(&["EVAL", "for i = 1, 16000 do redis.call('SET', 'k' .. i, string.rep('x', 1000)) end", "0"]);
     wait_for_offset_sync(&mut client, &mut replica_client);
     client.call(&["SET", "k", "1"]);
@@ -121,7 +121,7 @@ fn xreadgroup_history_read_propagates_new_consumer() {
     let replica = start_replica(&server, "");
     let (mut client, mut replica_client) = (server.client(), replica.client());
     if is_redis(&mut client) {
-        return; // Redis 7.0 propagates a consumer only with its first delivered entry.
+        return; // Redis 7.0 replicates a new consumer only once an entry is delivered to it.
     }
     client.call(&["XADD", "s", "1-1", "a", "b"]);
     client.call(&["XGROUP", "CREATE", "s", "g", "0"]);

@@ -15,9 +15,9 @@ use super::commands::{Request, words};
 use super::is_timeout;
 use crate::harness::{Client, Reply, TEST_TIMEOUT, encode_request};
 
-/// Number of journal lines kept per key.
+/// Number of recent MONITOR lines kept per key, for failure reports.
 const KEPT_LINES: usize = 12;
-/// Maximum length of a journal line or failure example, in characters.
+/// Maximum length, in characters, of a recorded MONITOR line or failure example.
 const KEPT_LENGTH: usize = 300;
 
 pub struct StressContext {
@@ -80,7 +80,7 @@ impl StressContext {
         findings.iter().map(|(kind, (count, example))| format!("{kind} ({count} times), first {example}")).collect()
     }
 
-    /// Records MONITOR output in the journal until the run stops.
+    /// Records the most recent MONITOR lines for each key, until the test run stops.
     pub fn record_journal(&self) {
         while !self.is_stopped() {
             let Some(mut client) = Client::try_connect(self.port, Duration::from_millis(200)) else { continue };

@@ -69,7 +69,7 @@ fn half_closed_client_still_gets_its_reply() {
 fn idle_timeout_spares_blocked_monitoring_and_slow_reading_clients() {
     let server = Server::with_config("save \"\"\ntimeout 2\n");
     if is_redis(&mut server.client()) {
-        return; // The Redis 7.0 cron may time out a worker before its reply has been sent.
+        return; // The Redis 7.0 cron may close a just unblocked client as idle before sending its reply.
     }
     let value = "0123456789abcdef".repeat(2 << 20);
     server.client().call(&["SET", "big", &value]);
@@ -77,7 +77,8 @@ fn idle_timeout_spares_blocked_monitoring_and_slow_reading_clients() {
     workers.iter_mut().for_each(|worker| worker.send(&["BLPOP", "jobs", "0"]));
     let mut monitor = server.client();
     assert_eq!(monitor.call(&["MONITOR"]), status("OK"));
-    // The read outlasts `timeout`, so the workers and the monitor also wait longer than `timeout`.
+    // This read takes longer than the idle `timeout`, so the blocked clients and the MONITOR client also wait longer
+    // than that.
     read_slowly(server.port, value.len(), Duration::from_millis(3_200));
     let mut client = server.client();
     for (n, worker) in workers.iter_mut().enumerate() {
@@ -118,7 +119,7 @@ fn read_slowly(port: u16, length: usize, time: Duration) {
 fn idle_timeout_spares_clients_that_sent_requests_during_slow_command() {
     let server = Server::with_config("save \"\"\ntimeout 1\nenable-debug-command yes\n");
     if is_redis(&mut server.client()) {
-        return; // The Redis 7.0 cron checks some clients before their requests are read.
+        return; // The Redis 7.0 cron may close a client as idle before reading its pending request.
     }
     let mut clients: Vec<Client> = (0..30).map(|_| server.client()).collect();
     clients.iter_mut().for_each(|client| drop(client.call(&["PING"])));
@@ -277,8 +278,8 @@ fn tracking_noloop_reports_writes_of_unblocked_client() {
     tracker.call(&["GET", "done"]);
     blocked.send(&["BLMOVE", "jobs", "done", "LEFT", "LEFT", "0"]);
     wait_for_blocked(&mut client, 1);
-    // RPUSH unblocks the other client. The write to `done` counts as that client's, so the tracking client gets an
-    // invalidation for it.
+    // RPUSH unblocks the BLMOVE client. The write to `done` counts as made by that client, not by the tracking client,
+    // so the tracking client gets an invalidation for it.
     tracker.call(&["RPUSH", "jobs", "job"]);
     assert_eq!(blocked.reply(), bulk("job"));
     assert_eq!(drain_pushes(&mut tracker), ["invalidate"]);

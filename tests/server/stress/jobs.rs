@@ -143,8 +143,8 @@ pub fn produce(ctx: &StressContext, ledger: &Ledger, mut rng: Rng) {
     }
 }
 
-/// Returns requests that push `jobs`, either one per job or as a single transaction or script. The flag is true in the
-/// latter case, where the last reply applies to all jobs.
+/// Returns requests that push `jobs`: either one request per job, or a single transaction or script. The returned flag
+/// is true for a transaction or script, whose last reply applies to all jobs.
 fn pushes(queue: &'static str, jobs: &[u64], rng: &mut Rng) -> (Vec<Request>, bool) {
     let push = |job: &u64| match queue {
         "jobs:sorted" => words(&format!("ZADD {queue} {} {job}", job % 7)),
@@ -175,12 +175,12 @@ enum EndMode {
     Answered,
     /// The consumer shuts down its write side and reads until EOF.
     HalfClosed,
-    /// Another client runs CLIENT UNBLOCK.
+    /// Another client unblocks the consumer with CLIENT UNBLOCK.
     Unblocked,
     /// The consumer suppresses the reply with CLIENT REPLY SKIP and sends another command.
     Skipped,
     Closed,
-    /// Another client runs CLIENT KILL.
+    /// Another client disconnects the consumer with CLIENT KILL.
     Killed,
 }
 
@@ -274,7 +274,7 @@ impl ConsumeAttempt<'_> {
                 }
             }
             Reply::Array(items) => self.ledger.record_received(self.name, &items[1]),
-            // Jobs taken with BLMOVE are accounted for in `jobs:done`.
+            // Nothing to record: jobs taken with BLMOVE are counted later, in the list `jobs:done`.
             _ => {}
         }
     }

@@ -25,7 +25,7 @@ const COMMON: &str = "save \"\"\nenable-debug-command yes\nbusy-reply-threshold 
 /// Maximum number of failures printed in full for each check.
 const MAX_SHOWN: usize = 6;
 
-/// An actor's name and the function that its thread runs.
+/// A simulated client of the workload: its name and the function that its thread runs.
 type Actor<'a> = (String, Box<dyn FnOnce(Rng) + Send + 'a>);
 
 struct Round {
@@ -122,7 +122,8 @@ impl Round {
                 // start.
                 replica_client.call(&["CLIENT", "KILL", "TYPE", "master"]);
             }
-            // Wait only for the link, because a replica that used SYNC has no replication offset.
+            // Wait only for the link, not for equal offsets, because a replica that used SYNC has no replication
+            // offset.
             wait_for_link(replica_client);
             self.report(compare(&self.ctx, ["master", name], &mut client, replica_client));
         }

@@ -5,7 +5,8 @@ use redstart::base::millis::Millis;
 use super::world::{DOWN_AFTER, NAME, World};
 use super::{FAILOVER, leased, lost_writes, recent_writes, seeds};
 
-/// The default of `down-after-milliseconds`. With it, any wait for a grant to expire shows up as a long outage.
+/// The default of `down-after-milliseconds`. With this value, any wait for a master's write lease to expire shows up as
+/// a long outage.
 const LONG: &str = "30000";
 
 fn set(world: &mut World, sentinel: usize, option: &str, value: &str) {
@@ -17,7 +18,8 @@ fn failover(world: &mut World, sentinel: usize) {
     world.apply(sentinel, |core, facts| core.failover(facts, NAME)).unwrap();
 }
 
-/// Returns a group of three servers and three sentinels that uses the lease for odd seeds.
+/// Returns a group of three servers and three sentinels. With odd seeds, the sentinels grant write leases to the
+/// master.
 fn group(seed: u64, down_after: &str) -> World {
     println!("REDSTART_SIM_SEED={seed}");
     let mut world = World::formed_with(3, 3, seed, seed % 2 == 1);
@@ -135,7 +137,7 @@ fn manual_failover_does_not_wait_for_a_master_that_stops() {
     for seed in seeds(60) {
         let mut world = group(seed, LONG);
         let since = world.now;
-        // The master stops before the command or at any point of the handover.
+        // The master stops either before SENTINEL FAILOVER or at any point during the failover.
         if seed % 6 < 2 {
             world.kill(0);
         }

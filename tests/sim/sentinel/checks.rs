@@ -21,18 +21,18 @@ pub struct Ledger {
     /// The elected leader of each epoch. `advertised` holds the master that clients were given for each config epoch.
     winners: BTreeMap<u64, usize>,
     advertised: BTreeMap<u64, String>,
-    /// Epochs that may be used twice: those of SENTINEL FAILOVER, and those in which a sentinel voted before it lost
-    /// its configuration file.
+    /// Epochs that may be used by two failovers: the epochs of SENTINEL FAILOVER commands, and those in which a
+    /// sentinel voted before it lost its configuration file.
     shared: BTreeSet<u64>,
     pub failovers: usize,
-    /// The server index and term of the master that accepted the last write under a lease. A term is one period as
-    /// master. `past` holds the earlier terms.
+    /// The server index and term of the master that last accepted a write while holding a write lease. A term is one
+    /// period as master. `past` holds the earlier terms.
     pub writer: Option<MasterTerm>,
     past: BTreeSet<MasterTerm>,
-    /// Also check writes that masters accept without a lease.
+    /// If true, the safety checks also cover writes that a master accepts without a write lease from the sentinels.
     pub counts_all: bool,
-    /// A sentinel lost its configuration while another did not have the latest one. Together they can revert a
-    /// failover.
+    /// True if one sentinel lost its configuration while another sentinel's was out of date. Together those two can
+    /// revert a failover.
     pub is_forgotten: bool,
 }
 
@@ -58,7 +58,8 @@ impl Ledger {
             }
             "+try-failover" => _ = self.forced.remove(&number),
             "+elected-leader" if !self.forced.contains(&number) => {
-                // Derive the epoch from the votes, because the leader may have learned of newer epochs since.
+                // Derive the election's epoch from the votes, because the leader may have learned of newer epochs since
+                // it was elected.
                 let votes = self.votes.iter().filter(|(_, leader)| *leader == id);
                 let epoch = *votes.map(|((_, epoch), _)| epoch).max().unwrap_or(&self.epochs[&number]);
                 let before = self.winners.insert(epoch, number);
@@ -70,14 +71,15 @@ impl Ledger {
         }
     }
 
-    /// Records that a sentinel has lost its file, and with it its votes.
+    /// Records that a sentinel has lost its configuration file, and with it the record of its votes.
     pub fn forget_votes(&mut self, number: usize) {
         self.shared.extend(self.votes.keys().filter(|(voter, _)| *voter == number).map(|(_, epoch)| *epoch));
         self.votes.retain(|(voter, _), _| *voter != number);
         self.epochs.remove(&number);
     }
 
-    /// Records a write acknowledged under a lease, and checks that its master has not been superseded.
+    /// Records a write that a master acknowledged while holding a write lease, and checks that this master has not been
+    /// replaced.
     pub fn record_write(&mut self, term: MasterTerm) {
         if self.writer == Some(term) || self.is_forgotten {
             return;
@@ -86,8 +88,8 @@ impl Ledger {
         self.past.extend(self.writer.replace(term));
     }
 
-    /// Checks a write that a master without a valid lease acknowledged after all failover candidates had it. Any
-    /// successor must have the write.
+    /// Checks that any successor of a master has a given write. The master had no valid write lease, so it acknowledged
+    /// the write only after all failover candidates had received it.
     pub fn check_replicated_write(&mut self, term: MasterTerm, has_it: impl Fn(usize) -> bool) {
         if let Some((writer, _)) = self.writer.filter(|writer| *writer != term && !self.is_forgotten) {
             assert!(has_it(writer), "{writer} has taken over and lacks a write of {term:?}");

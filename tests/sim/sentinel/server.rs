@@ -17,16 +17,17 @@ pub struct Server {
     pub is_up: bool,
     /// The index of this server's master, if it is a replica.
     pub master: Option<usize>,
-    /// The master that CONFIG REWRITE last persisted.
+    /// The index of this server's master as last saved by CONFIG REWRITE.
     pub disk: Option<usize>,
     pub priority: i64,
     /// Supports the FAILOVER command, which Redis added in 6.2.
     pub supports_failover: bool,
-    /// A restart restores the data and the replication id.
+    /// If true, a restart restores the data and the replication id.
     pub is_persistent: bool,
-    /// The restored snapshot predates the last failover.
+    /// If true, a restart restores a snapshot from before the last failover.
     pub has_old_snapshot: bool,
-    /// False for a restart from an AOF, which has no replication id or offset.
+    /// Whether a restart restores the replication offset. False models an AOF, which stores no replication id or
+    /// offset.
     pub restores_offset: bool,
     pub writes: Vec<u64>,
     run_id: RunId,
@@ -40,18 +41,19 @@ pub struct Server {
     pub loads_until: i64,
     /// The end of a CLIENT PAUSE WRITE.
     pub paused_until: i64,
-    /// Supports Sentinel leases. False models a Redis or Valkey server.
+    /// Whether the server supports the write leases that sentinels grant. False models a Redis or Valkey server.
     pub supports_leases: bool,
     pub lease: Lease,
-    /// The contents of the lease file.
+    /// The contents of the lease file, from which a restarted master learns that it needs a write lease from the
+    /// sentinels.
     lease_file: Option<String>,
     /// The number of times this server has become a master.
     pub term: u32,
-    /// A write whose reply is held until all failover candidates have it.
+    /// A write whose reply is delayed until all replicas that could be promoted have received it.
     pub pending_write: Option<u64>,
 }
 
-/// The context that INFO needs. Replicas are given by index.
+/// The simulation state that a server needs for its INFO reply. Replicas are given by index.
 pub struct View<'a> {
     pub now: i64,
     pub clock: i64,
@@ -109,7 +111,8 @@ impl Server {
     /// Promotes the server to master. `clock` is the reading of its own clock.
     pub fn promote(&mut self, clock: i64, rng: &mut Rng) {
         let was_master = self.master.is_none();
-        // A master without a lease may have been replaced and then chosen again, which starts a new term.
+        // Start a new term (period as master) also for a master without a write lease: it may have been replaced and
+        // chosen again.
         self.term += u32::from(!was_master || !self.lease.is_held(Millis(clock)));
         self.lease.on_promotion(Millis(clock), was_master);
         if self.master.take().is_some() {
@@ -130,7 +133,7 @@ impl Server {
         }
     }
 
-    /// Writes the lease file if this server is a master.
+    /// If this server is a master, saves the file that records its need for a write lease across restarts.
     pub fn save_lease_file(&mut self) {
         if self.master.is_none() {
             self.lease_file = self.lease.to_file();

@@ -53,7 +53,7 @@ struct Conn {
     link: LinkId,
     start_counts: (u32, u32),
     is_open: bool,
-    /// A message was lost in a partition, so no later message arrives.
+    /// True if a message on this connection was lost in a partition, so that no later message arrives.
     is_stalled: bool,
     is_subscribed: bool,
     /// The commands queued since MULTI.
@@ -94,7 +94,7 @@ pub struct World {
     pub delay: i64,
     pub ledger: Ledger,
     pub quorum: i64,
-    /// Whether new sentinels get `lease yes`.
+    /// Whether new sentinels are configured with `lease yes`, so that they grant write leases to the master.
     pub has_lease: bool,
     /// The acknowledged writes, each with the time of its acknowledgement.
     pub acknowledged: Vec<(u64, i64)>,
@@ -250,7 +250,8 @@ impl World {
         1 + self.rng.below(self.delay as u64) as i64
     }
 
-    /// Runs a closure on a sentinel's core, executes the resulting actions, and checks the advertised master.
+    /// Runs a closure on a sentinel's state machine and executes the resulting actions. Then checks that the sentinels
+    /// agree on the master that they advertise for each config epoch.
     pub fn apply<T>(&mut self, number: usize, apply: impl FnOnce(&mut Sentinel, &Facts) -> T) -> T {
         let facts = self.facts_of(self.machine(number));
         let result = apply(&mut self.sentinels[number].core, &facts);
@@ -606,8 +607,8 @@ impl World {
         }
     }
 
-    /// Simulates a client write. As in the real server, without a valid lease the reply is held until all failover
-    /// candidates have the write.
+    /// Simulates a client write. As in the real server, a master without a valid write lease delays the reply until all
+    /// replicas that could be promoted have the write.
     pub fn write_to(&mut self, number: usize) {
         let clock = Millis(self.clock(number));
         let server = &mut self.servers[number];
@@ -632,7 +633,7 @@ impl World {
         }
     }
 
-    /// Returns true if all failover candidates are replicating this server.
+    /// Returns true if all replicas that the sentinels could promote are replicating this server.
     fn all_candidates_follow(&self, number: usize) -> bool {
         let follows = |candidate: &String| {
             let candidate = machine(candidate.split(':').next().unwrap()).unwrap();
@@ -645,7 +646,7 @@ impl World {
         self.servers[number].lease.candidates().is_some_and(|candidates| candidates.iter().all(follows))
     }
 
-    /// Acknowledges the held writes that have become safe.
+    /// Acknowledges the writes whose replies were delayed, if a failover can no longer lose them.
     fn acknowledge_pending_writes(&mut self) {
         for number in 0..self.servers.len() {
             let Some(pending_write) = self.servers[number].pending_write else { continue };

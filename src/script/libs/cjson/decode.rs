@@ -84,7 +84,7 @@ struct Reader<'a> {
     settings: Settings,
     input: &'a [u8],
     at: usize,
-    /// Offset at which the last token starts, or the offset of its error.
+    /// Input offset at which the last token starts or, if that token is invalid, the offset of the error.
     token_start: usize,
     /// Unescaped bytes of the last string that contained escapes.
     scratch: LuaBuffer,
@@ -101,7 +101,8 @@ impl<'a> Reader<'a> {
     /// Parses the value that starts with `token` and pushes it.
     unsafe fn value(&mut self, token: Token<'a>, depth: i64) {
         let state = self.state;
-        // SAFETY: one stack slot is free: a C function starts with spare slots, and each table reserves more.
+        // SAFETY: one Lua stack slot is free: a C function starts with spare slots, and more are reserved for each
+        // nested table.
         unsafe {
             match token {
                 Token::Plain(_) | Token::Unescaped => self.push_string(token),

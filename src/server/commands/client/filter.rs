@@ -41,7 +41,7 @@ pub(super) struct Filter<'a> {
     skip_caller: bool,
 }
 
-/// Filter keywords. The first `NEGATABLE` of them accept a `NOT-` prefix.
+/// The filter keywords of CLIENT LIST and CLIENT KILL. The first `NEGATABLE` of them accept a `NOT-` prefix.
 const KEYWORDS: [&str; 15] = [
     "ID", "TYPE", "ADDR", "LADDR", "IP", "USER", "NAME", "LIB-NAME", "LIB-VER", "FLAGS", "DB", "CAPA", "IDLE",
     "MAXAGE", "SKIPME",
@@ -98,7 +98,8 @@ impl<'a> Filter<'a> {
         }
     }
 
-    /// Returns the slots of the matching clients in ascending order. `caller_slot` is the calling client.
+    /// Returns the client table indexes of the matching clients in ascending order. `caller_slot` is the index of the
+    /// calling client.
     pub fn matching_slots(&self, srv: &mut Server, caller_slot: usize) -> Vec<usize> {
         if self.conditions.iter().any(|(test, _)| matches!(test, Condition::Addr(..) | Condition::Laddr(_))) {
             srv.clients.iter_mut().for_each(Client::cache_addrs);

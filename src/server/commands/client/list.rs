@@ -53,7 +53,7 @@ fn list(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         let filter = Filter::parse(srv, call.args, 2, false)?;
         let matched = filter.matching_slots(srv, call.caller.client.slot as usize);
         shown.extend(matched.into_iter().map(|slot| (srv.clients[slot].id, slot)));
-        // Slots are reused, so sort by id to list clients in connection order.
+        // Client table indexes are reused, so sort by id to list clients in connection order.
         shown.sort();
     }
     shown.iter().for_each(|(_, slot)| srv.clients[*slot].cache_addrs());
@@ -63,7 +63,7 @@ fn list(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Capacity reserved per line, enough for most lines.
+/// Bytes reserved per line of CLIENT LIST output, enough for most lines.
 const LINE_CAPACITY: usize = 512;
 
 pub const INFO: ServerCommand = command(
@@ -133,8 +133,8 @@ pub(super) fn flag_letters(client: &Client) -> String {
     if text.is_empty() { "N".to_owned() } else { text }
 }
 
-/// Returns a client's memory usage. For the calling client, whose input and reply buffers are checked out, those values
-/// come from `call`.
+/// Returns a client's memory usage. The calling client's input and reply buffers are moved out while its command runs,
+/// so their sizes come from `call`.
 fn memory(srv: &Server, slot: usize, call: &Call<'_>) -> Memory {
     let memory = srv.client_memory(slot);
     if slot != call.caller.client.slot as usize {

@@ -25,18 +25,18 @@ use super::inspect::find;
 struct Digest([u8; 20]);
 
 impl Digest {
-    /// Mixes in `bytes` so that the order of calls does not matter.
+    /// Mixes `bytes` into the digest. The result does not depend on the order of the calls.
     fn add(&mut self, bytes: &[u8]) {
         self.0.iter_mut().zip(Sha1::digest(bytes)).for_each(|(own, other)| *own ^= other);
     }
 
-    /// Mixes in `bytes` so that the order of calls matters.
+    /// Mixes `bytes` into the digest. The result depends on the order of the calls.
     fn append(&mut self, bytes: &[u8]) {
         self.add(bytes);
         self.0 = Sha1::digest(self.0).into();
     }
 
-    /// Appends one element of an ordered sequence.
+    /// Mixes one element of an ordered sequence into the digest.
     fn element(&mut self, element: Elem<'_>) {
         self.append(element.to_bytes(&mut DigitBuf::default()));
     }
@@ -46,7 +46,8 @@ impl Digest {
     }
 }
 
-/// Mixes in a value's type and content, and whether its key has a TTL. The expire time itself is excluded.
+/// Mixes a value's type and content into `digest`, and also whether its key has a TTL. The expire time itself is
+/// excluded.
 fn add_value(digest: &mut Digest, entry: EntryRef<'_>) {
     let kind: u32 = match entry.view() {
         View::Int(_) | View::Str(_) => 0,
@@ -92,7 +93,7 @@ fn add_stream(digest: &mut Digest, stream: &Stream) {
     }
 }
 
-/// Mixes in a whole database. An empty database leaves the digest unchanged.
+/// Mixes a whole database into the digest `all`. An empty database leaves the digest unchanged.
 fn add_db<'a>(all: &mut Digest, db: DbId, entries: impl Iterator<Item = EntryRef<'a>>) {
     let mut entries = entries.peekable();
     if entries.peek().is_some() {

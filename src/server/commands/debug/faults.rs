@@ -23,7 +23,7 @@ pub(super) fn crash_and_recover(srv: &mut Server, call: &mut Call<'_>) -> CmdRes
 fn restart_after_delay(srv: &mut Server, call: &Call<'_>, gracefully: bool) -> CmdResult {
     let delay = if call.args.len() > 2 { call.args.int(2)?.max(0) } else { 0 };
     let argv = srv.identity.argv.clone();
-    // After `CONFIG SET dir`, the original arguments would point to the wrong data directory.
+    // If `CONFIG SET dir` changed the data directory, add `--dir` so that the restarted server uses the new one.
     if let Some(dir) = std::env::current_dir().ok().filter(|dir| *dir != srv.identity.initial_dir) {
         let end = argv.len() - usize::from(argv.len() > 2 && argv[argv.len() - 1] == "-");
         srv.identity.argv.splice(end..end, ["--dir".into(), dir.into()]);
@@ -68,13 +68,13 @@ pub(super) fn stringmatch_test(srv: &mut Server, call: &mut Call<'_>) -> CmdResu
     Ok(())
 }
 
-/// Log2 of the upper bound of the first client memory bucket. As in Redis 7.0, that bucket ends at 32 KiB, and the
-/// bound doubles with each further bucket.
+/// Log2 of the upper bound of the first bucket in the DEBUG CLIENT-EVICTION report, which groups clients by memory
+/// usage. As in Redis 7.0, that bucket ends at 32 KiB, and the bound doubles with each further bucket.
 const SMALLEST_LOG: u32 = 15;
 const BUCKETS: usize = 19;
 
-/// Implements DEBUG CLIENT-EVICTION. The buckets are computed only for this report, because eviction simply picks the
-/// largest client.
+/// Implements DEBUG CLIENT-EVICTION, which groups clients into buckets by memory usage. The buckets exist only for this
+/// report: client eviction simply picks the largest client.
 pub(super) fn client_eviction(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.clients.memory_limit == 0 {
         return Err(CmdError::Fixed("ERR maxmemory-clients is disabled."));

@@ -33,8 +33,8 @@ const PAYLOAD_FRAME: usize = 1 + 2 + 8;
 pub(super) fn object(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
     let value = entry.view();
-    // Matches OBJECT REFCOUNT. Values are never shared here, but Redis reports the maximum refcount for its shared
-    // small integers.
+    // Report the same refcount as OBJECT REFCOUNT. Redstart never shares values, but imitates Redis, which reports the
+    // maximum refcount for its shared small integers.
     let shared = matches!(value, View::Int(i) if (0..srv.ks.settings.shared_integers).contains(&i));
     let line = format!(
         "Value at:{:#x} refcount:{} encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{}{}",
@@ -127,7 +127,8 @@ pub(super) fn string_lengths(srv: &mut Server, call: &mut Call<'_>) -> CmdResult
     let View::Str(value) = entry.view() else {
         return Err(CmdError::Fixed("ERR Not an sds encoded string."));
     };
-    // A value in its own buffer may have spare capacity. An inline value shares its allocation with the key.
+    // Only a value with its own buffer has spare capacity. An inline value shares the key's allocation and reports
+    // none.
     let spare = entry.external_len().saturating_sub(value.len());
     call.reply.status(&format!(
         "key_sds_len:{}, key_sds_avail:0, key_zmalloc: {}, val_sds_len:{}, val_sds_avail:{spare}, val_zmalloc: {}",

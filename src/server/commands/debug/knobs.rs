@@ -95,7 +95,7 @@ pub(super) fn mallctl(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
 pub(super) fn mallctl_str(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let name = control_name(call.arg(2))?;
     match call.args.opt(3) {
-        // VOID invokes a control that performs an action and has no value.
+        // The argument VOID invokes an allocator control that performs an action and has no value.
         Some(word) if word.eq_ignore_ascii_case(b"VOID") => {
             alloc::control_action(&name).map_err(mallctl_error)?;
             call.reply.ok();
@@ -111,8 +111,8 @@ pub(super) fn mallctl_str(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Implements DEBUG REPLYBUFFER. PEAK-RESET-TIME is validated but ignored, because buffers return to a pool once
-/// written and no peak is tracked. With `RESIZING 0`, each connection keeps its buffer.
+/// Implements DEBUG REPLYBUFFER. PEAK-RESET-TIME is validated but ignored: reply buffers return to a pool once they are
+/// sent, so no peak size is tracked. With `RESIZING 0`, each connection keeps its buffer.
 pub(super) fn reply_buffer(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.args.is(2, "RESIZING") {
         srv.exec.buffers.pooling_disabled = num::parse_i64(call.arg(3)) == Some(0);

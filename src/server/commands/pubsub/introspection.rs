@@ -22,7 +22,7 @@ pub const PUBSUB: ServerCommand = command(
     },
 );
 
-/// Reached only without a subcommand, which the arity forbids.
+/// Placeholder handler for PUBSUB without a subcommand. The arity check rejects such a call before it gets here.
 fn container(_: &mut Server, _: &mut Call<'_>) -> CmdResult {
     Err(CmdError::Syntax)
 }

@@ -23,9 +23,9 @@ pub use writer::InfoWriter;
 use crate::server::Server;
 
 struct Section {
-    /// The name that clients pass to INFO.
+    /// The section name that clients pass to INFO.
     name: &'static str,
-    /// An alternative name.
+    /// An alternative name that also selects this section.
     alias: &'static str,
     title: &'static str,
     /// True if INFO without arguments includes this section.
@@ -53,7 +53,7 @@ const SECTIONS: [Section; 13] = [
     section("keyspace", "Keyspace", stats::keyspace),
 ];
 
-/// The sections of a sentinel. All are included by default.
+/// The INFO sections in sentinel mode. INFO without arguments includes all of them.
 const SENTINEL_SECTIONS: [Section; 5] = [
     section("server", "Server", process::server),
     section("clients", "Clients", process::clients),
@@ -76,7 +76,7 @@ pub fn generate<'a>(srv: &Server, requested: impl Iterator<Item = &'a [u8]> + Cl
             (section.write)(srv, &mut out);
         }
     }
-    // Omit the section if no certificate is configured.
+    // Omit the `tls` section if no certificate is configured.
     if !srv.tls.certificates.is_empty() && (all || default || names("tls")) {
         out.section("TLS");
         tls::write(srv, &mut out);

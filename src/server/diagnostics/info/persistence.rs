@@ -20,10 +20,10 @@ pub struct PersistenceStatus {
     pub keys_processed: u64,
     pub keys_total: u64,
     pub bgsave_running: bool,
-    /// Unix seconds.
+    /// Time of the last successful save, in Unix seconds.
     pub last_save_s: i64,
     pub last_bgsave_ok: bool,
-    /// Durations in seconds. `None` if there was no previous save, or no save is running.
+    /// Durations of the last and of the running background save, in seconds. Each is `None` if there is no such save.
     pub last_bgsave_time_s: Option<i64>,
     pub current_bgsave_time_s: Option<i64>,
     pub saves: u64,
@@ -33,14 +33,14 @@ pub struct PersistenceStatus {
     pub latest_fork_us: u64,
 }
 
-/// The progress of a load.
+/// The progress of loading an RDB or AOF file.
 #[derive(Clone, Debug, Default)]
 pub struct Loading {
-    /// Unix seconds.
+    /// When loading started, in Unix seconds.
     pub started_s: i64,
     pub total_bytes: u64,
     pub loaded_bytes: u64,
-    /// Used memory of the server that wrote the file.
+    /// Used memory of the server that wrote the RDB file, as recorded in that file.
     pub writer_memory: u64,
 }
 
@@ -146,7 +146,7 @@ fn append_only_growth(srv: &Server, out: &mut InfoWriter) {
 fn progress(loading: &Loading, now_s: i64, out: &mut InfoWriter) {
     let (done, total) = (loading.loaded_bytes, loading.total_bytes);
     let elapsed = (now_s - loading.started_s).max(0) as u64;
-    // No estimate is possible before the first byte is loaded. Redis reports 1 second in that case.
+    // The remaining time cannot be estimated before the first byte is loaded. Report 1 second then, as Redis does.
     let eta = (elapsed * total.saturating_sub(done)).checked_div(done).unwrap_or(1);
     out.line("loading_start_time", loading.started_s);
     out.line("loading_total_bytes", total);

@@ -68,7 +68,7 @@ fn keys(srv: &Server, out: &mut InfoWriter) {
     out.line("expired_keys", stats.expired_keys);
     // Valkey's name for `expired_subkeys`.
     out.line("expired_fields", stats.expired_fields);
-    // The expiry index is exact, so there is no sampled estimate of stale keys.
+    // Always 0: Redis estimates this by sampling keys, but Redstart finds expired keys through an exact index.
     out.hundredths("expired_stale_perc", 0.0);
     out.line("expired_time_cap_reached_count", stats.expire_slices_cut);
     out.line("expire_cycle_cpu_milliseconds", clock::ticks_to_ns(stats.expire_ticks) / 1_000_000);

@@ -57,7 +57,8 @@ pub struct InfoWriter {
 }
 
 impl Default for InfoWriter {
-    /// Preallocates a small buffer. A larger one would inflate the memory usage that INFO reports.
+    /// Creates a writer with a small preallocated buffer. A larger buffer would inflate the memory usage that INFO
+    /// reports.
     fn default() -> InfoWriter {
         InfoWriter { out: Vec::with_capacity(2048) }
     }
@@ -118,7 +119,7 @@ impl InfoWriter {
     }
 
     pub fn hundredths(&mut self, name: &str, value: f64) {
-        // Fast path: most rates are usually zero.
+        // Skip the float formatting for zero, which is the usual value of most rates.
         if value == 0.0 { self.line(name, "0.00") } else { self.line(name, format_args!("{value:.2}")) }
     }
 

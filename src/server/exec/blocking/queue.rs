@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use crate::call::{ClientRef, WaitFor};
 
-/// The sequence number of a blocking operation. Later operations have higher numbers.
+/// A sequence number that a client gets when it blocks. Clients that block later get higher numbers.
 pub type Ticket = u64;
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ impl Queue {
         self.waiters.is_empty()
     }
 
-    /// Returns true if any waiter must be unblocked when the key does not exist.
+    /// Returns true if any client in this queue must be unblocked when the key is deleted, as for XREADGROUP.
     pub fn unblocks_on_nokey(&self) -> bool {
         self.for_groups > 0
     }
@@ -34,7 +34,8 @@ impl Queue {
         self.waiters.iter().map(|(_, client_ref)| *client_ref)
     }
 
-    /// Appends a waiter. Returns false if it is already queued because its command names the key twice.
+    /// Appends a blocked client to the queue. Returns false if the client is already queued because its command names
+    /// the key twice.
     pub fn join(&mut self, ticket: Ticket, client_ref: ClientRef, wait_for: WaitFor) -> bool {
         let is_new = self.waiters.back().is_none_or(|(last, _)| *last != ticket);
         if is_new {
@@ -51,7 +52,7 @@ impl Queue {
         }
     }
 
-    /// Returns the first waiter whose ticket is at least `ticket`.
+    /// Returns the first blocked client whose sequence number is at least `ticket`.
     pub fn first_from(&self, ticket: Ticket) -> Option<(Ticket, ClientRef)> {
         self.waiters.get(self.waiters.partition_point(|(own, _)| *own < ticket)).copied()
     }

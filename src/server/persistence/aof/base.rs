@@ -13,7 +13,7 @@ use super::incr_file::checksum_path;
 use crate::aof::ChecksumWriter;
 use crate::aof::rewrite::Writer;
 
-/// Number of bytes per checksum record.
+/// Number of bytes of the base file that are written between two checksum records.
 const CHECKSUM_INTERVAL: u64 = 1 << 20;
 
 impl Snapshot<'_> {

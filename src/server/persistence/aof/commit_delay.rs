@@ -14,19 +14,20 @@
 
 use std::time::Duration;
 
-/// Inverse weight of a new sample in the moving averages.
+/// Each new sample contributes `1 / EWMA_DIVISOR` to the moving averages.
 const EWMA_DIVISOR: u64 = 4;
-/// Number of batches per measurement window.
+/// Number of AOF write batches in one window, over which the throughput of a `CommitDelay` mode is measured.
 const WINDOW: u32 = 32;
-/// One in this many windows retries the slower mode.
+/// One in this many measurement windows uses the slower `CommitDelay` mode, to check whether it is still slower.
 const TRIAL_EVERY: u32 = 12;
-/// Throughput, as a percentage of that of `Immediate`, that `WaitForClients` must exceed to be chosen.
+/// `WaitForClients` is chosen only if its throughput exceeds this percentage of the throughput of `Immediate`.
 const MIN_THROUGHPUT_PERCENT: u64 = 104;
-/// Maximum delay of a batch, as a multiple of the fsync time. `WAIT_NS` is the absolute limit.
+/// Maximum time that an AOF write batch waits for more clients, as a multiple of the fsync time. `WAIT_NS` is the
+/// absolute limit.
 const WAIT_SYNCS: u64 = 4;
 const WAIT_NS: u64 = 10_000_000;
-/// Number of polls for commands per fsync. The interval is capped at `POLL_MAX_NS`, and the event loop does not sleep
-/// if it would be below `POLL_MIN_NS`.
+/// How many times the event loop polls for new commands during one fsync. The interval between polls is capped at
+/// `POLL_MAX_NS`. If the interval would be below `POLL_MIN_NS`, the event loop does not sleep between polls.
 // Measured alternatives: polling for each command costs 20% more CPU time, polling once per fsync lowers throughput by
 // 25%, and an extra poll just before the fsync gains nothing.
 const POLLS_PER_SYNC: u64 = 8;
@@ -43,9 +44,9 @@ enum CommitDelay {
 #[derive(Debug, Default)]
 pub(super) struct CommitPacer {
     mode: CommitDelay,
-    /// Replies per second of each mode in its most recent window, or 0 if the mode has not been tried.
+    /// Replies per second of each `CommitDelay` mode when it was last measured, or 0 if the mode has not been tried.
     rates: [u64; 2],
-    /// Start time of the current window, followed by its batch and client counts.
+    /// Start time of the current throughput measurement window. The next fields count its batches and clients.
     window_start: u64,
     batches: u32,
     clients: u64,
@@ -53,10 +54,10 @@ pub(super) struct CommitPacer {
     /// Moving averages of the fsync time and of the time that clients take to send their next command, in nanoseconds.
     sync_ns: u64,
     return_ns: u64,
-    /// Time at which replies were last released.
+    /// When the replies that waited for an fsync were last released to their clients.
     released_at: u64,
-    /// Number of waiting clients at which nearly all clients of the last batch count as having sent their next command.
-    /// Zero once that number has been reached, or if no client is expected.
+    /// Number of clients that the next batch waits for. Once that many wait for an fsync, nearly all clients of the
+    /// last batch have sent their next command. Zero after that, or if no client is expected.
     expected: usize,
     /// Estimated number of writing clients: those in the last batch plus those that were waiting for the next.
     active_writers: usize,
@@ -67,18 +68,18 @@ fn average(old: u64, new: u64) -> u64 {
 }
 
 impl CommitPacer {
-    /// Records that the replies of `clients` clients were released after an fsync of `sync_ns`, while `waiting` others
-    /// were already waiting.
+    /// Records that an fsync took `sync_ns` and released the replies of `clients` clients. `waiting` other clients were
+    /// already waiting for the next fsync.
     pub fn on_batch_released(&mut self, now: u64, sync_ns: u64, clients: usize, waiting: usize) {
         if self.expected != 0 {
-            // Some clients of the previous batch have not sent their next command although a whole batch has completed
-            // since.
+            // Some clients of the previous batch are still missing after a whole further batch. Record the time so far
+            // as the time that they take to send their next command.
             self.record_return_time(now);
         }
         self.sync_ns = average(self.sync_ns, sync_ns);
         self.released_at = now;
         self.active_writers = clients + waiting;
-        // Do not wait for the last tenth of the released clients, which may send no further command.
+        // Expect only 90% of the clients just answered to write again, because some may send no further command.
         self.expected = self.active_writers - clients / 10;
         self.clients += clients as u64;
         self.batches += 1;
@@ -112,7 +113,8 @@ impl CommitPacer {
         (interval >= POLL_MIN_NS).then_some(Duration::from_nanos(interval))
     }
 
-    /// Returns true if the next batch should wait for more clients than the `waiting` ones.
+    /// Returns true if the next AOF write batch should be delayed for more clients. `waiting` clients are already in
+    /// it.
     pub fn should_wait(&mut self, now: u64, waiting: usize) -> bool {
         self.observe_waiting(now, waiting);
         if self.expected == 0 || self.mode == CommitDelay::Immediate {
@@ -128,14 +130,14 @@ impl CommitPacer {
         false
     }
 
-    /// Records the number of waiting clients, including those of the batch in progress.
+    /// Records how many clients are waiting for an fsync, including those whose batch is being written.
     pub fn observe_waiting(&mut self, now: u64, waiting: usize) {
         if self.expected != 0 && waiting >= self.expected {
             self.record_return_time(now);
         }
     }
 
-    /// Returns the time until which the next batch may wait for clients.
+    /// Returns the time until which the next AOF write batch may be delayed for more clients.
     pub fn deadline(&self) -> u64 {
         self.released_at + (self.return_ns + self.return_ns / 2).min(self.sync_ns * WAIT_SYNCS).min(WAIT_NS)
     }
@@ -152,12 +154,13 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// Simulates clients that return one after another, delayed by `sync_work_ns` of CPU time per fsync. Returns the
-    /// replies per second.
+    /// Simulates clients that each send their next write after receiving a reply, one client after another. Each fsync
+    /// also delays them by `sync_work_ns` of CPU time. Returns the replies per second.
     fn run(clients: usize, back_ns: u64, sync_ns: u64, sync_work_ns: u64) -> u64 {
         let mut pacer = CommitPacer::default();
         let mut commands = 0;
-        // Each client is either away, waiting, or in the current batch. `away` holds the return times.
+        // A client is preparing its next write, waiting for a batch, or in one. `away` holds when the next writes
+        // arrive.
         let each = back_ns / clients as u64;
         let mut busy_until = 0u64;
         let mut away: Vec<u64> = (1..=clients as u64).map(|n| n * each).collect();
@@ -169,7 +172,7 @@ mod tests {
                 batch = None;
                 pacer.on_batch_released(now, sync_ns, size, waiting);
                 commands += if now > SECOND { size as u64 } else { 0 };
-                // A single CPU handles the returning clients one after another.
+                // A single CPU handles the clients' next commands one after another.
                 busy_until = busy_until.max(now) + sync_work_ns;
                 away.extend((1..=size as u64).map(|n| busy_until + n * each));
                 busy_until += size as u64 * each;
@@ -186,15 +189,15 @@ mod tests {
 
     #[test]
     fn pacer_waits_on_slow_disk_and_submits_immediately_on_fast_disk() {
-        // An fsync takes 4 ms, and 50 clients return within 0.8 ms. Full batches allow 10,400 replies per second, half
-        // batches 6,250.
+        // An fsync takes 4 ms, and 50 clients send their next write within 0.8 ms. Batches with all clients allow
+        // 10,400 replies per second, batches with half of them 6,250.
         let slow = run(50, 800_000, 4_000_000, 0);
         assert!(slow > 9_300, "{slow}");
         // An fsync takes 0.3 ms. Immediate submission allows 62,500 replies per second, waiting for clients 45,000.
         let fast = run(50, 800_000, 300_000, 0);
         assert!(fast > 55_000, "{fast}");
-        // An fsync takes 0.2 ms and also costs CPU time. Large batches win again, although the clients are slower than
-        // the disk.
+        // An fsync takes 0.2 ms and also costs CPU time. Waiting for all clients is faster, although the clients are
+        // slower than the disk.
         let (shared, all) = (run(50, 800_000, 200_000, 300_000), 50 * SECOND / 1_300_000);
         assert!(shared * 100 > all * 92, "{shared} of {all}");
     }
@@ -225,7 +228,7 @@ mod tests {
         for group in 0..1000 {
             now += 1_000_000;
             pacer.on_batch_released(now, 100_000, 10, 0);
-            // Two of ten clients return quickly, and waiting does not change when the next batch arrives.
+            // Only two of ten clients send their next write quickly, so delaying the batch gains nothing.
             if pacer.should_wait(now + 50_000, 2) {
                 waited += 1;
                 assert!(pacer.deadline() <= now + 400_000);

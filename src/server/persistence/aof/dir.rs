@@ -44,7 +44,7 @@ impl Aof {
         self.dir.join(file_name(name))
     }
 
-    /// Creates the directory if it is missing, and keeps the AOF in it from now on.
+    /// Creates `directory` if it is missing, and makes it the directory of the AOF files.
     pub(super) fn use_directory(&mut self, config: &Config, directory: PathBuf) -> Result<(), String> {
         let made = match std::fs::create_dir(&directory) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && directory.is_dir() => Ok(()),
@@ -83,8 +83,8 @@ impl Aof {
         }
     }
 
-    /// Returns true if the only file is an empty base. Earlier releases wrote the first base under its final name, and
-    /// left such a file if they were killed meanwhile.
+    /// Returns true if `manifest` lists only an empty base file. Earlier Redstart releases wrote the first base file
+    /// under its final name, and left it empty if they were killed while writing it.
     fn has_only_empty_base(&self, manifest: &Manifest) -> bool {
         let is_empty = |name: &[u8]| std::fs::metadata(self.file_path(name)).is_ok_and(|file| file.len() == 0);
         manifest.incr.is_empty() && manifest.base.as_ref().is_some_and(|base| is_empty(&base.name))
@@ -107,12 +107,12 @@ impl Aof {
             }
         }
         for path in orphaned_checksum_files(&self.dir, name) {
-            // A failure only wastes disk space.
+            // Ignore errors: a leftover file only wastes disk space.
             let _ = std::fs::remove_file(path);
         }
     }
 
-    /// Returns the journal and the `AofDir` implementation that its methods need.
+    /// Returns the AOF state machine (`Journal`), and the file system access that its methods take as an argument.
     pub(super) fn journal_and_dir<'a>(
         &'a mut self,
         bio: &'a Bio,
@@ -123,8 +123,8 @@ impl Aof {
         (journal, DiskDir { dir, filename, with_checksums, bio, base: None, renamed_base: None, move_here: false })
     }
 
-    /// Handles a missing manifest. AOF files may still exist and must not be overwritten. At startup they are loaded if
-    /// their names determine the order.
+    /// Handles a missing manifest. AOF files may still exist and must not be overwritten. At startup the manifest is
+    /// rebuilt from their names, if the names determine the load order.
     fn handle_missing_manifest(&mut self, bio: &Bio, config: &Config, path: &Path) -> Result<(), String> {
         let inferred = match infer_manifest(&self.dir, &config.appendfilename) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -187,8 +187,8 @@ impl Aof {
     pub(in crate::server::persistence) fn read_unused_manifest(&mut self, bio: &Bio, config: &Config) {
         if let Err(error) = self.read_manifest(bio, config) {
             log::warn!("{error}. Starting anyway, because appendonly is no.");
-            // Forget the directory, so that enabling the AOF reads the manifest again and does not overwrite the files
-            // that could not be read.
+            // Forget the AOF directory. Enabling the AOF later then reads the manifest again, instead of overwriting
+            // the files that could not be read.
             self.dir = PathBuf::new();
         }
     }
@@ -228,7 +228,7 @@ impl Aof {
         }
         let (journal, mut files) = self.journal_and_dir(bio, config);
         let history = journal.take_history(&mut files).unwrap_or_else(|failure| {
-            // The deletion is retried after the next rewrite.
+            // Only log the error: deleting the obsolete files is retried after the next rewrite.
             log::warn!("{}", files.error_message(&failure));
             Vec::new()
         });
@@ -242,8 +242,8 @@ impl Aof {
 }
 
 impl Persistence {
-    /// Returns the directories that must stay locked: that of the AOF, the destination of a rewrite in progress, and the
-    /// previous one, which shares the INCR file until the next rewrite.
+    /// Returns the directories that must stay locked against other servers: the AOF directory, the destination of a
+    /// rewrite in progress, and the previous AOF directory, which shares the INCR file until the next rewrite.
     pub(in crate::server) fn aof_directories_in_use(&self) -> Vec<PathBuf> {
         let aof = &self.aof;
         let destination = self.aof_rewrite_in_progress().then_some(&aof.destination);
@@ -264,7 +264,7 @@ impl Diagnostics {
 
 impl Server {
     /// Unlocks the previous AOF directory after a rewrite. That directory no longer shares a file with the live AOF, so
-    /// another server may start there. `old` is the directory that this rewrite left, if any.
+    /// another server may start there. `old` is the directory that this rewrite moved the AOF out of, if any.
     pub(super) fn unlock_previous_aof_dir(&mut self, old: Option<PathBuf>) {
         let Some(previous) = std::mem::replace(&mut self.persistence.aof.previous_dir, old) else { return };
         let current = self.persistence.aof.dir.canonicalize().ok();
@@ -275,7 +275,7 @@ impl Server {
         }
     }
 
-    /// Removes the placeholder manifest from `dir` after a failed move.
+    /// Removes the placeholder manifest from `dir` after an attempt to move the AOF to that directory has failed.
     pub(super) fn remove_placeholder_manifest(&self, dir: &Path) {
         let path = dir.join(manifest::manifest_name(&self.config.appendfilename));
         if std::fs::read(&path).is_ok_and(|text| text == manifest::MOVE_IN_PROGRESS)
@@ -285,8 +285,8 @@ impl Server {
         }
     }
 
-    /// Writes the current dataset as the base file of a new AOF. The snapshot remains authoritative until the manifest
-    /// lists that base.
+    /// Writes the current dataset as the base file of a new AOF. Until the manifest lists that file, a restart still
+    /// loads the RDB snapshot.
     pub(super) fn write_base_at_start(&mut self, manifest: &mut Manifest) -> Result<(), String> {
         let filename = self.config.appendfilename.clone();
         let name = manifest.new_base(&filename, self.config.aof_use_rdb_preamble).name.clone();
@@ -316,7 +316,7 @@ fn orphaned_checksum_files(dir: &Path, filename: &str) -> Vec<PathBuf> {
     };
     let names = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
     let paths = names.filter(|name| is_orphaned(name.as_bytes())).map(|name| dir.join(name));
-    // The operator may keep the output of a tool such as sha256sum under a similar name.
+    // Check the header, so that an operator's file with a similar name, such as sha256sum output, is not deleted.
     paths.filter(|path| has_checksum_header(path)).collect()
 }
 
@@ -328,14 +328,14 @@ fn has_checksum_header(path: &Path) -> bool {
 /// The `AofDir` implementation for the real file system.
 pub(super) struct DiskDir<'a> {
     pub dir: &'a Path,
-    /// `appendfilename`.
+    /// The value of `appendfilename`, with which the names of all AOF files begin.
     pub filename: &'a str,
     with_checksums: bool,
     bio: &'a Bio,
     /// Temporary path of the base file that a rewrite has produced. `renamed_base` is its path after the rename.
     pub base: Option<&'a Path>,
     pub renamed_base: Option<PathBuf>,
-    /// True if the AOF is moving here from another directory.
+    /// True if the AOF is being moved into this directory from another one.
     pub move_here: bool,
 }
 
@@ -353,8 +353,8 @@ impl DiskDir<'_> {
         if is_there || infer_manifest(self.dir, self.filename)? != Ok(Manifest::default()) {
             return Ok(());
         }
-        // During a move, this directory has no data to fall back on, so a restart here must fail rather than start
-        // empty.
+        // While the AOF is being moved here, the data is still in the old directory. Write a manifest that makes a
+        // restart here fail rather than start empty.
         let text = if self.move_here { manifest::MOVE_IN_PROGRESS.to_vec() } else { Manifest::default().to_text() };
         self.write_manifest_bytes(&text)?;
         // If this fsync fails, the directory is fsynced again after the real manifest is written.
@@ -417,7 +417,7 @@ impl AofDir for DiskDir<'_> {
         self.write_placeholder_manifest()?;
         let (from, to) = (self.base.unwrap_or(Path::new("")), self.dir.join(file_name(name)));
         match std::fs::rename(checksum_path(from), checksum_path(&to)) {
-            // A checksum file that an interrupted rewrite left under the new name would not match the new base.
+            // The new base has no checksum file. Remove any that an interrupted rewrite left, as it would not match.
             Err(error) if error.kind() == io::ErrorKind::NotFound => remove_if_exists(&checksum_path(&to))?,
             renamed => renamed?,
         }
@@ -441,10 +441,10 @@ impl AofDir for DiskDir<'_> {
     fn discard(&mut self, file: IncrFile) {
         log::info!("Removing the temp incr aof file {} in the background", file.path.display());
         for path in [checksum_path(&file.path), file.path.clone()] {
-            // A failure only wastes disk space.
+            // Ignore errors: a leftover file only wastes disk space.
             let _ = std::fs::remove_file(path);
         }
-        // The last close frees the blocks, which can be slow, so it runs in the background.
+        // Close the unlinked file in the background, because the last close frees its disk blocks, which can be slow.
         self.bio.submit(Job::Close { fd: file.into_descriptor(), fsync: false });
     }
 }

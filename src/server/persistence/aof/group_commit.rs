@@ -34,28 +34,29 @@ use crate::sys::clock;
 
 /// With `everysec`, the maximum time that replies wait for a write to complete. A write usually takes microseconds.
 const HOLD_NS: u64 = 10_000_000;
-/// With `everysec`, the age of a pending write at which the event loop blocks on it, so that the buffer cannot grow
-/// without bound.
+/// With `appendfsync everysec`, the event loop blocks on a background write that has been pending this long, so that
+/// the AOF buffer cannot grow without bound.
 const STUCK_NS: u64 = 2_000_000_000;
 
 /// Delay before retrying after the writer thread could not be started. Meanwhile the main thread writes, as in Redis
 /// 7.0.
 const RETRY_NS: u64 = 1_000_000_000;
 
-/// A client and the offset in its reply buffer up to which replies may be sent when a batch completes.
+/// A client, and the offset in its reply buffer up to which replies may be sent once an AOF write batch completes.
 type ReplyMark = (ClientRef, usize);
 
-/// Group commit state.
+/// The state of AOF group commit: the batch that the writer thread is writing, and the replies that are held back.
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
     appender: Option<Appender>,
-    /// Time until which the main thread writes synchronously, in monotonic nanoseconds.
+    /// After the writer thread failed to start, the main thread writes the AOF itself until this time, in monotonic
+    /// nanoseconds.
     disabled_until: u64,
     current: Option<WriteBatch>,
-    /// Clients whose replies wait for the next batch. They have `WRITE_PENDING` set, but are not in any list of
-    /// `Clients`.
+    /// Clients whose replies wait for the next AOF write batch. They have `WRITE_PENDING` set, but are not in any list
+    /// of `Clients`.
     held: Vec<ClientRef>,
-    /// Clients whose batch has completed.
+    /// Clients whose AOF write batch has completed, so that their held replies can be sent.
     completed: Vec<ReplyMark>,
     pacer: CommitPacer,
     /// An empty buffer kept for reuse.
@@ -66,7 +67,7 @@ pub(super) struct GroupCommit {
 
 #[derive(Debug)]
 struct WriteBatch {
-    /// Log offset at which the batch ends.
+    /// The AOF offset at which this batch of writes ends.
     upto: AofOffset,
     bytes: usize,
     marks: Vec<ReplyMark>,
@@ -74,7 +75,7 @@ struct WriteBatch {
     began: u64,
     /// Whether the batch includes an fsync.
     sync: bool,
-    /// Replies no longer wait for this batch (`everysec` only).
+    /// True if the write took so long that replies no longer wait for this batch (`appendfsync everysec` only).
     timed_out: bool,
 }
 
@@ -112,12 +113,13 @@ impl Aof {
         None
     }
 
-    /// Returns the number of clients with pending replies, excluding those of the batch in progress.
+    /// Returns the number of clients whose replies wait for the next AOF write batch, not for the one being written.
     pub(super) fn waiting_clients(&self, clients: &Clients) -> usize {
         self.group_commit.held.len() + clients.writers()
     }
 
-    /// Releases all held replies. The caller guarantees that none of them has to wait for the disk any longer.
+    /// Releases all replies that are held for an AOF write. The caller guarantees that none of them has to wait for the
+    /// disk any longer.
     pub(in crate::server) fn release_replies(&mut self, clients: &mut Clients) {
         if !self.pending_acks.is_empty() {
             // Replies are still pending here only if this is called in the middle of an event loop iteration: at
@@ -145,12 +147,14 @@ impl Aof {
         }
         self.group_commit.completed.extend(batch.marks);
         if self.disk.errno != 0 {
-            // The batch failed, so its replies stay pending together with all later ones.
+            // The write or fsync failed, so track this batch's replies again, together with all later ones, as not yet
+            // durable.
             self.pending_acks.put_back(batch.pending_acks);
         }
     }
 
-    /// Records a main-thread fsync, for which all clients waited, in the measurements that determine the commit delay.
+    /// Adds an fsync done by the main thread to the measurements that determine the group commit delay. All clients
+    /// waited for that fsync.
     pub(super) fn record_inline_fsync(&mut self, clients: &Clients, sync_ns: u64) {
         let clients = self.waiting_clients(clients);
         self.group_commit.pacer.on_batch_released(clock::monotonic_ns(), sync_ns, clients, 0);
@@ -158,8 +162,8 @@ impl Aof {
 }
 
 impl Server {
-    /// Writes or submits the buffered changes at the end of an event loop iteration. Returns true if replies must be
-    /// held.
+    /// Writes the AOF buffer, or submits it to the writer thread, at the end of an event loop iteration. Returns true
+    /// if replies must be held until the write completes.
     #[inline]
     pub(in crate::server) fn flush_aof_before_sleep(&mut self) -> bool {
         if self.persistence.aof.is_idle() { false } else { self.submit_or_flush_aof() }
@@ -217,7 +221,8 @@ impl Server {
         }
     }
 
-    /// Returns `Some` if the buffer should go to the writer thread. The value says whether the batch includes an fsync.
+    /// Returns `Some` if the AOF buffer should go to the writer thread. The value is true if the thread must also
+    /// fsync.
     fn should_submit_batch(&self) -> Option<bool> {
         let aof = &self.persistence.aof;
         let disabled = aof.group_commit.disabled_until > 0 && clock::monotonic_ns() < aof.group_commit.disabled_until;
@@ -276,8 +281,8 @@ impl Server {
         Some(WriteBatch { upto, bytes: len, marks: Vec::new(), pending_acks, began, sync, timed_out: false })
     }
 
-    /// Holds the replies of this event loop iteration, and sends those whose batch has completed. If a `batch` has just
-    /// been submitted, the held replies are attached to it.
+    /// Holds back the replies of this event loop iteration, and sends the replies whose AOF write batch has completed.
+    /// If `batch` has just been submitted, the held replies will be released when it completes.
     fn hold_replies(&mut self, batch: Option<WriteBatch>) {
         let writers = self.clients.take_writers();
         let group_commit = &mut self.persistence.aof.group_commit;
@@ -314,8 +319,8 @@ impl Server {
         group_commit.pacer.observe_waiting(clock::monotonic_ns(), waiting);
     }
 
-    /// Returns true if replies no longer have to wait for the current batch, because it has completed or has taken too
-    /// long.
+    /// Returns true if replies no longer have to wait for the current AOF write batch, because it has completed or has
+    /// taken too long.
     fn batch_wait_is_over(&mut self) -> bool {
         let always = self.config.appendfsync == AppendFsync::Always;
         let Some(batch) = &mut self.persistence.aof.group_commit.current else { return true };
@@ -324,8 +329,8 @@ impl Server {
             return false;
         }
         if always || age >= STUCK_NS {
-            // Block if `appendfsync` changed to `always` after the submission, or if changes have accumulated in memory
-            // for too long.
+            // Wait for the writer thread if `appendfsync` changed to `always` after the batch was submitted, or if
+            // changes have accumulated in memory for too long.
             if age >= STUCK_NS {
                 self.persistence.aof.report_slow_fsync();
             }
@@ -338,7 +343,8 @@ impl Server {
         true
     }
 
-    /// Blocks until the current batch, if any, completes. Its replies are sent the next time that replies are written.
+    /// Blocks until the writer thread has completed its current batch, if any. The replies held for that batch are sent
+    /// the next time that replies are written.
     pub(super) fn wait_for_batch(&mut self) {
         if !self.persistence.aof.group_commit.in_progress() {
             return;

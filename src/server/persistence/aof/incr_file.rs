@@ -21,7 +21,7 @@ use crate::aof::checksum::{HEADER, RECORD_BYTES, RunningChecksum};
 use crate::base::errors::reason;
 use crate::sys::appender::write_all_counted;
 
-/// Number of appended bytes after which a checksum record is made. Flushing the checksums also makes a record.
+/// A checksum record is added each time this many bytes have been appended to the INCR file, and by `flush_checksums`.
 const CHECKSUM_INTERVAL: u64 = 64 << 10;
 /// Maximum number of bytes of checksum records that are buffered in memory.
 const CHECKSUM_BUFFER_BYTES: usize = 4 << 10;
@@ -35,7 +35,8 @@ pub(super) struct IncrFile {
     /// File size up to which an fsync has been requested.
     pub sync_requested: u64,
     checksums: Option<ChecksumFile>,
-    /// Cached duplicate descriptor for the writer thread. It is `None` while a batch uses it.
+    /// Cached duplicate of the file descriptor, for the writer thread. It is `None` while that thread is writing a
+    /// batch.
     writer_handle: Option<File>,
 }
 
@@ -43,7 +44,7 @@ pub(super) struct IncrFile {
 struct ChecksumFile {
     file: File,
     checksum: RunningChecksum,
-    /// Records that are not written yet.
+    /// Checksum records that are not written to the checksum file yet.
     pending: Vec<u8>,
     /// Size of the checksum file in bytes.
     size: u64,
@@ -88,33 +89,34 @@ impl IncrFile {
         let file = open(&path)?;
         let size = file.metadata()?.len();
         let mut incr = IncrFile { file, path, size, sync_requested: size, checksums: None, writer_handle: None };
-        // A file without checksums was written by another server, which may append to it again. Checksums start with
-        // the next rewrite.
+        // An INCR file without checksums was written by another server, which may append to it again. Add checksums
+        // only from the next rewrite on.
         let Some(LoadedChecksums { checksum, valid_len }) =
             loaded.filter(|loaded| with_checksums && loaded.checksum.offset() == size)
         else {
-            // A checksum file that is no longer maintained would report new data as corrupt.
+            // Remove the checksum file: it will not be updated, so it would make new data look corrupt.
             remove_if_exists(&checksum_path(&incr.path))?;
             return Ok(incr);
         };
         let file = open(&checksum_path(&incr.path))?;
-        // A partial record would misalign all later records.
+        // Cut off a partial checksum record, which would misalign all later records.
         file.set_len(valid_len)?;
-        // An early kill or a power failure may have left the file without a header.
+        // A kill or power failure right after its creation may have left the checksum file without a header.
         let pending = if valid_len == 0 { HEADER.to_vec() } else { Vec::new() };
         incr.checksums = Some(ChecksumFile { file, checksum, pending, size: valid_len });
         incr.flush_checksums();
         Ok(incr)
     }
 
-    /// Appends a group of complete commands. On error the write is rolled back; `AppendError::kept` counts the bytes
-    /// that could not be.
+    /// Appends a group of complete commands. On error the write is rolled back. If the rollback fails too,
+    /// `AppendError::kept` is the number of bytes left in the file.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), AppendError> {
         let (written, failure) = write_all_counted(&mut self.file, bytes);
         self.on_appended(bytes, written, failure)
     }
 
-    /// Records that `written` bytes of a group were appended by any thread. Rolls back a partial write.
+    /// Records that the main thread or the writer thread appended the first `written` of `bytes`. Rolls back a partial
+    /// write.
     pub fn on_appended(&mut self, bytes: &[u8], written: usize, failure: Option<io::Error>) -> Result<(), AppendError> {
         if let Some(error) = failure {
             return Err(self.undo(&bytes[..written], error));
@@ -270,7 +272,7 @@ fn link_or_copy_file(file: &File, from: &Path, to: &Path) -> io::Result<File> {
 #[derive(Debug)]
 pub(super) struct AppendError {
     pub error: io::Error,
-    /// Number of written bytes that could not be rolled back. The next append must continue after them.
+    /// Number of written bytes that could not be rolled back. The next append must write only the remaining bytes.
     pub kept: usize,
 }
 

@@ -27,7 +27,7 @@ use crate::sys::{clock, files};
 /// The outcome of loading the AOF.
 #[derive(Debug)]
 pub(in crate::server::persistence) enum AofLoadOutcome {
-    /// The manifest lists no files, or a newer snapshot supersedes them.
+    /// The manifest lists no files, or an RDB snapshot with newer data supersedes the listed files.
     NoFiles,
     /// All listed files are empty.
     Empty,
@@ -69,7 +69,8 @@ fn read_aof_checksums(config: &Config, path: &Path) -> Option<Checksums> {
     }
 }
 
-/// Truncates an incomplete tail at `valid` if that is allowed, and saves the removed bytes to a separate file.
+/// Truncates an AOF file with an incomplete tail at offset `valid`, if `aof-load-truncated` allows it. Saves the
+/// removed bytes to a separate file.
 fn truncate_aof_tail(config: &Config, part: &Part<'_>, path: &Path, valid: u64) -> Result<(), LoadAbort> {
     let name = part.name.escape_ascii();
     if !part.is_last {
@@ -87,7 +88,7 @@ fn truncate_aof_tail(config: &Config, part: &Part<'_>, path: &Path, valid: u64) 
     match save_tail(path, valid) {
         Ok(Some(kept)) => log::warn!("The truncated tail was saved to {}.", kept.display()),
         Ok(None) => {}
-        // A full disk is the usual cause of a torn tail, and must not prevent the start.
+        // Continue anyway: a full disk is the usual cause of an incomplete tail, and must not prevent startup.
         Err(error) => log::warn!("Discarding the incomplete tail, because it can't be saved: {}.", reason(&error)),
     }
     let file = File::options().write(true).open(path);
@@ -140,8 +141,8 @@ impl Server {
         let mut before = 0;
         for (i, name) in names.iter().enumerate() {
             let is_base = has_base && i == 0;
-            // After a failed write, a truncated INCR file may be followed by empty ones. It then still counts as the
-            // last file.
+            // A failed write can leave a truncated INCR file followed only by empty ones. Treat it as the last file,
+            // which may be truncated.
             let is_last = i + 1 == names.len() || !is_base && sizes[i + 1..].iter().all(|size| *size == 0);
             let part = Part { name, is_base, is_last, before, serve };
             match self.load_aof_file(part) {
@@ -208,7 +209,7 @@ impl Server {
         begin: u64,
     ) -> Result<Option<LoadedChecksums>, LoadAbort> {
         let stored = if begin == 0 { read_aof_checksums(&self.config, path) } else { None };
-        // If another program has modified the file, the offset up to which the checksums still apply.
+        // Set if another program has modified the file: the offset up to which the checksums still apply.
         let mut modified_at = None;
         let mut reader = Reader::new(file, begin);
         if let Some(checksums) = &stored {
@@ -279,7 +280,7 @@ struct Part<'a> {
     name: &'a [u8],
     is_base: bool,
     is_last: bool,
-    /// Total size of the preceding files.
+    /// Total size of the AOF files loaded before this one.
     before: u64,
     /// Whether to serve clients during the load.
     serve: bool,
@@ -305,15 +306,15 @@ fn unreadable(path: &Path, error: &io::Error) -> LoadAbort {
     LoadAbort::Unloadable(format!("{}: {}", path.display(), reason(error)))
 }
 
-/// Returns true if no checksum after `damage` matches the file, which means that the file was restored or edited rather
-/// than corrupted. Only the content decides, because copies do not preserve modification times reliably.
+/// Returns true if the file looks restored or edited rather than corrupted: none of the checksums after the damaged
+/// range `damage` matches. Modification times are not used, because copies do not preserve them reliably.
 fn is_externally_modified(path: &Path, checksums: Option<&Checksums>, damage: Damage) -> bool {
     let original_continues = || {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::Start(damage.from))?;
         checksums.map_or(Ok(true), |checksums| checksums.matches_after(damage, file))
     };
-    // A read error counts as damage.
+    // If the file cannot be read, treat it as corrupted and not as edited.
     !original_continues().unwrap_or(true)
 }
 

@@ -47,19 +47,21 @@ use pending_acks::PendingAcks;
 /// AOF state. Fields named after INFO fields hold the values that INFO reports.
 #[derive(Debug, Default)]
 pub struct Aof {
-    /// Tracks buffered changes, open files and the durable offset.
+    /// The AOF state machine, which tracks the buffered changes, the open files and the offset up to which the AOF is
+    /// fsynced.
     journal: Journal<IncrFile>,
-    /// The in-memory dataset is a later state of the data in the AOF files, which are no longer appended to.
+    /// True if the AOF files are stale: the dataset came from them, but later changes were not appended to them.
     superseded: bool,
-    /// Directory of the AOF files, set when they are opened. After a change of `dir`, the next rewrite moves them.
+    /// Directory of the AOF files, set when they are opened. After `CONFIG SET dir`, the next rewrite moves the files.
     dir: PathBuf,
-    /// The directory that receives the base of the current rewrite. It is chosen when the rewrite begins.
+    /// The directory that receives the base file of the current rewrite. It is chosen when the rewrite begins.
     destination: PathBuf,
-    /// The next start is expected to use the current `dir`, so the AOF must move there without waiting for a rewrite.
+    /// True if the AOF must move to the configured `dir` without waiting for a regular rewrite, because a restart is
+    /// expected to look for it there.
     move_requested: bool,
     /// The directory that the last rewrite moved the AOF out of.
     previous_dir: Option<PathBuf>,
-    /// The directory in which the next start looks for the AOF.
+    /// The directory in which the server will look for the AOF after a restart.
     home: Option<relocate::StartupDir>,
     feed: Feed,
     pending_acks: PendingAcks,
@@ -72,7 +74,7 @@ pub struct Aof {
     pub flush_sleep_us: u64,
 
     pub aof_current_size: u64,
-    /// The size after the last rewrite or load.
+    /// The size of the AOF after the last rewrite or load.
     pub aof_base_size: u64,
     pub aof_delayed_fsync: u64,
     /// The dataset was loaded from an RDB file because there was no AOF.
@@ -102,9 +104,9 @@ enum PendingRestart {
 #[derive(Debug, Default)]
 struct Timestamps {
     last_fsync: u64,
-    /// Time since which a write has been postponed because of a running fsync.
+    /// Since when the AOF write has been postponed because a background fsync is still running.
     postponed_since: Option<u64>,
-    /// Unix seconds of the last annotation (`aof-timestamp-enabled`).
+    /// The Unix time in seconds of the last timestamp annotation written to the AOF (`aof-timestamp-enabled`).
     annotated: i64,
 }
 
@@ -137,7 +139,8 @@ impl Aof {
         self.journal.state() != State::Off
     }
 
-    /// Returns the end of the log. When this offset is durable, so are all changes made so far.
+    /// Returns the offset of the end of the AOF, including buffered changes. Once this offset is fsynced, all changes
+    /// made so far are durable.
     pub fn end_offset(&self) -> AofOffset {
         self.journal.end_offset()
     }
@@ -215,8 +218,8 @@ impl Aof {
         (self.is_on() && self.disk.errno != 0).then(|| Errno::from_raw(self.disk.errno))
     }
 
-    /// Returns true if write commands must be rejected. A replica that has yet to create its AOF accepts them, because
-    /// its master has the data.
+    /// Returns true if write commands must be rejected because of an AOF error. A replica that has yet to create its
+    /// AOF accepts writes, because its master has the data.
     pub fn rejects_writes(&self, is_replica: bool) -> bool {
         if is_replica { self.disk_error().is_some() } else { self.error().is_some() }
     }

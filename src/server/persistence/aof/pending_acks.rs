@@ -24,7 +24,7 @@ pub struct PendingAck {
     pub end: usize,
 }
 
-/// Pending replies in order, each with the log offset at which its changes start.
+/// The replies that wait for an fsync, in order, each with the AOF offset at which its command's changes start.
 #[derive(Debug, Default)]
 pub(super) struct PendingAcks(Vec<(PendingAck, AofOffset)>);
 
@@ -37,20 +37,22 @@ impl PendingAcks {
         self.0.clear();
     }
 
-    /// Takes all pending replies, for example to attach them to a batch. `end_offset` is the end of the log.
+    /// Removes and returns all replies that wait for an fsync, for example to attach them to a write batch.
+    /// `end_offset` is the end of the AOF.
     pub fn take(&mut self, end_offset: AofOffset) -> PendingAcks {
         self.drop_empty(end_offset);
         std::mem::take(self)
     }
 
-    /// Puts the replies of a failed batch back in front of the later ones, which are not durable either.
+    /// Puts the replies of a failed AOF write batch back in front of the later replies, whose writes are not durable
+    /// either.
     pub fn put_back(&mut self, mut earlier: PendingAcks) {
         earlier.0.append(&mut self.0);
         *self = earlier;
     }
 
-    /// Drops the last entry if its execution unit appended nothing to the AOF, as with PUBLISH, which only goes to
-    /// replicas.
+    /// Stops tracking the last reply if its command appended nothing to the AOF. An example is PUBLISH, which is
+    /// propagated only to replicas.
     fn drop_empty(&mut self, end_offset: AofOffset) {
         if self.0.last().is_some_and(|(_, offset)| *offset == end_offset) {
             self.0.pop();
@@ -59,8 +61,8 @@ impl PendingAcks {
 }
 
 impl super::Aof {
-    /// Tracks a reply that must wait for an fsync. Call this before the commands of its execution unit are fed to the
-    /// AOF.
+    /// Tracks a reply that must wait for an fsync. Call this before the changes that the reply acknowledges are fed to
+    /// the AOF.
     pub fn track_ack(&mut self, ack: PendingAck) {
         // A blocked client, or one with replies turned off, has no reply to track.
         if ack.start == ack.end {
@@ -75,7 +77,7 @@ impl super::Aof {
     /// will take their place.
     pub fn discard_pending_acks(&mut self, client: ClientRef, from: usize) {
         let acks = &mut self.pending_acks.0;
-        // Search backwards, because entries of clients that the command unblocked may follow.
+        // This client's entries may not be last: entries of other clients that its command unblocked may follow them.
         while let Some(at) = acks.iter().rposition(|(ack, _)| ack.client == client)
             && acks[at].0.start >= from
         {
@@ -83,8 +85,8 @@ impl super::Aof {
         }
     }
 
-    /// Replaces the replies whose write or fsync failed with errors, just before replies are sent.
-    /// `all_buffers_present` is false if a client's reply buffer may be temporarily moved out; the entries of such a
+    /// Replaces each reply whose AOF write or fsync failed with an error, just before replies are sent. Pass false for
+    /// `all_buffers_present` if a running command may have taken its client's reply buffer. The replies of such a
     /// client stay pending.
     pub(super) fn resolve_pending_acks(&mut self, clients: &mut Clients, all_buffers_present: bool) {
         let Some(errno) = self.disk_error() else {
@@ -116,5 +118,6 @@ impl super::Aof {
     }
 }
 
-/// Suffix for the MISCONF error. Unlike a rejected command, this command was executed and must not be retried.
+/// Suffix for the MISCONF error that replaces the reply to a write that could not be persisted. Unlike a rejected
+/// command, that write was executed and must not be retried.
 const NOT_ON_DISK: &[u8] = b". The write was applied in memory but is not on disk yet. Do not retry it";

@@ -15,11 +15,11 @@ use crate::config::Config;
 use crate::server::persistence::Persistence;
 use crate::server::persistence::aof::Aof;
 
-/// The AOF directory according to the configuration file or the command line, which the next start will use.
+/// The AOF directory according to the configuration file or the command line. The server will use it after a restart.
 #[derive(Debug)]
 pub(super) struct StartupDir {
     directory: PathBuf,
-    /// The inode and modification time of the manifest that the AOF left behind there.
+    /// The inode and modification time of the manifest that stayed in this directory when the AOF moved elsewhere.
     left_manifest: Option<(u64, SystemTime)>,
 }
 
@@ -29,14 +29,14 @@ fn manifest_identity(config: &Config, directory: &Path) -> io::Result<(u64, Syst
 }
 
 impl Aof {
-    /// Returns true if the AOF is open in a directory other than this one.
+    /// Returns true if the AOF is open in a directory other than `directory`.
     pub(super) fn is_outside(&self, directory: &Path) -> bool {
         let id = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
-        // One directory may have two names.
+        // Also compare device and inode, because two different paths may name the same directory.
         self.is_open() && self.dir != directory && id(&self.dir) != id(directory)
     }
 
-    /// Returns true if a requested move of the AOF to `dir` is not complete yet.
+    /// Returns true if a requested move of the AOF to the configured `dir` is not complete yet.
     pub(in crate::server) fn must_move(&self, config: &Config) -> bool {
         self.move_requested && self.is_outside(&config.aof_dir())
     }
@@ -51,7 +51,8 @@ impl Aof {
         }
     }
 
-    /// Returns true if the next start uses `directory`, and no other AOF has been put there since this one left.
+    /// Returns true if the AOF may move back to `directory`: a restart would look for it there, and no other AOF has
+    /// been put there since this one moved away.
     fn may_return_to(&self, config: &Config, directory: &Path) -> bool {
         let Some(home) = self.home.as_ref().filter(|home| home.directory == directory) else {
             return false;
@@ -69,7 +70,8 @@ impl Aof {
         self.move_requested = true;
     }
 
-    /// Returns true, and logs a warning, if an unrequested move would overwrite a backup or the AOF of another server.
+    /// Returns true, and logs a warning, if moving the AOF to the configured `dir` was not requested and would
+    /// overwrite a backup or the AOF of another server.
     fn move_is_blocked(&self, config: &Config) -> bool {
         let new = config.aof_dir();
         if self.move_requested {
@@ -90,7 +92,7 @@ impl Aof {
         is_blocked
     }
 
-    /// Chooses the directory for the base of the rewrite that begins now.
+    /// Chooses the directory that receives the base file of the AOF rewrite that begins now.
     pub(super) fn choose_rewrite_destination(&mut self, config: &Config) {
         let stays = self.is_outside(&config.aof_dir()) && self.move_is_blocked(config);
         self.destination = if stays { self.dir.clone() } else { config.aof_dir() };
@@ -101,14 +103,14 @@ impl Persistence {
     fn schedule_aof_move(&mut self, config: &Config) {
         let (old, new) = (self.aof.dir.clone(), config.aof_dir());
         log::info!("The AOF stays in {} until a rewrite has completed in {}.", old.display(), new.display());
-        // A rewrite that is in progress schedules the next one when it ends, if one is still needed.
+        // If a rewrite is in progress, do nothing: when it ends, it schedules another one if the AOF still has to move.
         if !self.aof_rewrite_in_progress() {
             self.aof.schedule_rewrite();
         }
     }
 
-    /// Handles a change of `dir`. The AOF follows at once if it has no base yet, or if `dir` returns to the directory of
-    /// the next start.
+    /// Handles `CONFIG SET dir`. The AOF moves to the new directory at once if it has no base file yet, or if that is
+    /// the directory in which a restart would look for it.
     pub(in crate::server) fn aof_dir_changed(&mut self, config: &Config) {
         let new = config.aof_dir();
         self.aof.move_requested = self.aof.may_return_to(config, &new) || self.aof.state() == State::WaitRewrite;
@@ -120,7 +122,7 @@ impl Persistence {
         }
     }
 
-    /// Moves the AOF to `dir` after CONFIG REWRITE, because the next start looks for it there.
+    /// Moves the AOF to the configured `dir` after CONFIG REWRITE, because a restart will now look for it there.
     pub(in crate::server) fn aof_dir_saved(&mut self, config: &Config) {
         if self.aof.is_outside(&config.aof_dir()) && !self.aof.move_is_blocked(config) {
             self.aof.request_move();

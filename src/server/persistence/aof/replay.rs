@@ -26,7 +26,7 @@ pub(super) struct Replay {
     fx: Effects,
     reply: ReplyBuf,
     delay: KeyDelay,
-    /// Total size of the preceding files.
+    /// Total size of the AOF files loaded before this one.
     before: u64,
     serve: bool,
     serve_every: u64,

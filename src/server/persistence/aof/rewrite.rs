@@ -100,7 +100,7 @@ impl Aof {
     fn rewrite_failed(&mut self, config: &Config) {
         self.rewrites.last_failed = true;
         self.rewrites.consecutive_failures += 1;
-        // Retry a pending move to another directory.
+        // Schedule another rewrite if the AOF still has to move to a new `dir`.
         self.rewrites.scheduled |= self.must_move(config);
     }
 }
@@ -141,7 +141,7 @@ impl Server {
     }
 
     fn temp_base(&self, pid: u32) -> PathBuf {
-        // The base is renamed into its destination, so it must be on the same file system.
+        // The new base file is later renamed into the AOF directory, so create it on the same file system.
         let directory = files::parent_dir(&self.persistence.aof.destination);
         self.identity.temp_names.path(directory, ("temp-rewriteaof-bg-", ".aof"), pid)
     }
@@ -149,7 +149,7 @@ impl Server {
     /// Flushes the AOF and directs further changes to a new INCR file.
     fn begin_incr_file(&mut self) -> Result<(), RewriteError> {
         if !self.persistence.aof.is_open() && self.persistence.aof.dir != self.config.aof_dir() {
-            // The directory may already hold AOF files, whose names must not be reused.
+            // Read the manifest first: the directory may already hold AOF files, whose names must not be reused.
             self.persistence.aof.read_manifest(&self.bio, &self.config)?;
         }
         self.persistence.aof.choose_rewrite_destination(&self.config);
@@ -166,15 +166,15 @@ impl Server {
         Ok(())
     }
 
-    /// Clears the state of a rewrite. If it was meant to enable the AOF and did not succeed, discards its INCR file and
-    /// schedules a new attempt.
+    /// Clears the state of a finished rewrite. If the rewrite was meant to enable the AOF and failed, discards its INCR
+    /// file and schedules a new attempt.
     fn clean_up_rewrite(&mut self) {
         self.wait_for_batch();
         let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         journal.abort_rewrite(&mut files);
         if self.persistence.aof.state() == State::WaitRewrite {
             self.persistence.aof.rewrites.scheduled = true;
-            // The error concerned the INCR file that was just discarded.
+            // Any AOF write error concerned the INCR file that was just discarded, so it no longer applies.
             self.clear_aof_error();
         }
         self.persistence.aof.rewrites.scheduled |= self.persistence.aof.must_move(&self.config);
@@ -198,8 +198,8 @@ impl Server {
         self.update_disk_error_flag();
     }
 
-    /// Writes the first base file in the foreground at shutdown, because the data would otherwise be lost. A failure is
-    /// tolerated if a connected master has the data.
+    /// Writes the AOF's first base file in the foreground if the server shuts down before one exists, because the data
+    /// would otherwise be lost. On a replica, a failure is tolerated if its connected master has the data.
     pub(in crate::server) fn write_first_base(&mut self) -> Result<(), String> {
         let master_has_data = self.persistence.aof.pending_restart != PendingRestart::NotNeeded
             && self.replication.replica_state.as_ref().is_some_and(|follow| follow.is_up());
@@ -272,7 +272,7 @@ impl Server {
             self.bio.remove_in_background(&path);
         }
         self.persistence.aof.rewrites.last_duration_secs = Some(clock::wall_us() / 1_000_000 - started);
-        // Clean up regardless of the outcome.
+        // Clean up whether the rewrite succeeded or failed.
         self.clean_up_rewrite();
     }
 
@@ -288,8 +288,8 @@ impl Server {
         }
     }
 
-    /// Installs the child's file as the base, and marks the replaced files as history. Returns false if the rewrite was
-    /// abandoned.
+    /// Installs the file written by the rewrite child as the AOF base, and marks the files that it replaces as history
+    /// (obsolete). Returns false if the rewrite was abandoned.
     fn install_base(&mut self, rewrite: &RewriteChild) -> Result<bool, RewriteError> {
         self.wait_for_batch();
         let destination = self.persistence.aof.destination.clone();
@@ -371,7 +371,8 @@ impl Server {
         let Rewrites { consecutive_failures, backoff, .. } = &mut self.persistence.aof.rewrites;
         match self.persistence.aof.pending_restart {
             PendingRestart::Failed(_) if !backoff.retry_due(now) => true,
-            // A master rejects writes until the rewrite succeeds, so skip the exponential backoff.
+            // The AOF failed to restart, and a master rejects writes until it does. Retry without the exponential
+            // backoff.
             PendingRestart::Failed(_) if !is_replica => false,
             _ => backoff.should_delay(*consecutive_failures, now),
         }

@@ -19,15 +19,15 @@ use crate::base::crc64;
 use crate::config::Config;
 use crate::sys::bio::Bio;
 
-/// Number of bytes from each end of a snapshot that go into its fingerprint. The start holds the creation time, and the
-/// end the checksum of the contents.
+/// Number of bytes from each end of an RDB file that go into its fingerprint. The start of the file holds the creation
+/// time, and the end holds the checksum of the contents.
 const FINGERPRINT_BYTES: u64 = 256;
 
-/// The RDB file that a background save is about to replace while the AOF is stale.
+/// The RDB file that a background save is about to replace, recorded while the AOF is disabled and out of date.
 #[derive(Debug)]
 pub struct PreviousRdb {
     path: PathBuf,
-    /// `None` if the file does not exist yet.
+    /// The device, inode and modification time of the RDB file, or `None` if the file does not exist yet.
     identity: Option<Identity>,
 }
 
@@ -40,26 +40,26 @@ fn identity(path: &Path) -> Option<Identity> {
 }
 
 impl super::Aof {
-    /// Returns true if the dataset descends from the AOF files, but the AOF is disabled or still waits for its first
-    /// base.
+    /// Returns true if the AOF files are stale: the dataset came from them, but the AOF is now disabled or is still
+    /// waiting for a new base file.
     pub fn is_superseded(&self) -> bool {
         self.superseded && self.state() != State::On
     }
 
-    /// Records that the dataset was replaced and no longer descends from the AOF files.
+    /// Records that the dataset was replaced, so it is no longer a later state of the data in the AOF files.
     pub fn on_dataset_replaced(&mut self) {
         self.superseded = false;
     }
 
-    /// Returns the RDB file that a background save would replace, or `None` if the new snapshot need not be recorded in
-    /// the manifest.
+    /// Returns the RDB file that a background save would replace. Returns `None` if the AOF manifest need not record
+    /// that the new snapshot supersedes the AOF.
     pub(in crate::server::persistence) fn previous_rdb(&self, config: &Config) -> Option<PreviousRdb> {
         let path = config.snapshot_path();
         self.is_superseded().then(|| PreviousRdb { identity: identity(&path), path })
     }
 
-    /// Returns a fingerprint of the snapshot and of the AOF files that it supersedes. The AOF size is included because
-    /// another server may have appended to the files since.
+    /// Returns a fingerprint of the RDB file and of the stale AOF files that it supersedes. The AOF size is included to
+    /// detect that another server has appended to those files since.
     fn snapshot_fingerprint(&self, config: &Config) -> io::Result<u64> {
         let mut file = File::open(config.snapshot_path())?;
         let size = file.metadata()?.len();
@@ -75,19 +75,20 @@ impl super::Aof {
         Ok(crc64::update(crc64::update(0, &sizes), &ends))
     }
 
-    /// Returns true if the manifest records the current snapshot as superseding the AOF.
+    /// Returns true if the AOF manifest records that the current RDB file holds newer data than the AOF.
     pub(super) fn has_newer_snapshot(&self, config: &Config) -> bool {
         let recorded = self.journal.manifest().newer_snapshot;
         recorded.is_some() && self.snapshot_fingerprint(config).ok() == recorded
     }
 
-    /// Determines, after the manifest has been read, whether the current snapshot descends from the AOF files.
+    /// Determines whether the current RDB file holds a later state of the data in the AOF files. Call this after
+    /// reading the manifest.
     pub(super) fn detect_superseded(&mut self, config: &Config) {
         self.superseded = self.has_newer_snapshot(config);
     }
 
-    /// Records the snapshot's fingerprint in the manifest if the AOF is stale. Call this after saving a snapshot to the
-    /// path that the next start loads.
+    /// If the AOF is stale, records the RDB file's fingerprint in the AOF manifest, so that a restart loads the RDB
+    /// file instead. Call this after saving a snapshot to the path that a restart loads.
     pub(in crate::server::persistence) fn record_snapshot_in_manifest(&mut self, bio: &Bio, config: &Config) {
         if !self.is_superseded() || self.dir != config.aof_dir() {
             return;
@@ -104,8 +105,9 @@ impl super::Aof {
         }
     }
 
-    /// Records the child's snapshot in the manifest if the RDB file was actually replaced. The exit status is not
-    /// enough: the child may have been stopped after its rename, or the snapshot path may have changed.
+    /// Records the result of a background save in the AOF manifest if the RDB file was actually replaced. The child's
+    /// exit status is not enough: the child may have been stopped after its rename, or the snapshot path may have
+    /// changed.
     pub(in crate::server::persistence) fn record_snapshot_if_replaced(
         &mut self,
         bio: &Bio,

@@ -23,7 +23,8 @@ use crate::server::persistence::aof::Aof;
 use crate::sys::bio::Bio;
 
 impl Aof {
-    /// Returns true if the base and the snapshot are one file, as release 0.1.0 left them after a full sync.
+    /// Returns true if the AOF base file and the RDB snapshot are hard links to one file. Redstart 0.1.0 linked them
+    /// after a full sync.
     fn base_is_linked_to_snapshot(&self, config: &Config) -> bool {
         let id = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
         let base = self.journal.manifest().base.as_ref();
@@ -70,8 +71,8 @@ impl Server {
         }
         manifest.forget_snapshot();
         let last = manifest.last_incr().map(|file| file.name.clone());
-        // Do not append to a file that has another hard link. It also belongs to a backup, or to the directory that the
-        // AOF has left.
+        // Do not append to a file that has a second hard link. That would also change a backup, or the copy in a
+        // previous AOF directory.
         let is_own = |name: &Vec<u8>| {
             std::fs::metadata(self.persistence.aof.file_path(name)).map_or(true, |file| file.nlink() == 1)
         };
@@ -125,7 +126,8 @@ impl Server {
     }
 
     /// Starts the AOF with the RDB file of a full sync as its base, so that the AOF is valid from the first write on.
-    /// `received` must be a temporary name that the caller removes. On failure `resume_aof` has a child write a base.
+    /// `received` must be a temporary name that the caller removes. If this fails, `resume_aof` starts a rewrite to
+    /// create the base file.
     pub(in crate::server) fn begin_aof_with(&mut self, received: &Path) {
         if !self.config.appendonly || self.persistence.aof.is_on() {
             return;
@@ -179,7 +181,8 @@ impl Server {
                 "AOF was enabled but there is already an AOF rewriting in background. Stopping background AOF and \
                  starting a rewrite now."
             );
-            // The changes since the fork were not logged, so the child's base file is unusable.
+            // The AOF was off when the rewrite child forked, so the changes since then are in no file. Its result is
+            // unusable.
             self.kill_child();
         }
     }
@@ -214,7 +217,7 @@ impl Server {
             self.persistence.aof.pending_restart = PendingRestart::Needed;
         }
         if self.persistence.aof_rewrite_in_progress() {
-            // The child's base file is no longer needed, even if it is already complete.
+            // Stop the rewrite child: its base file is no longer needed, even if it is already complete.
             self.kill_child();
         }
     }
@@ -231,10 +234,10 @@ impl Server {
         self.refresh_effect_mask();
     }
 
-    /// Records in the manifest that the final snapshot at shutdown holds the same data as the AOF. A later run with the
-    /// AOF disabled then counts as descending from the AOF, and its snapshots as newer.
+    /// Records in the AOF manifest that the snapshot saved at shutdown holds the same data as the AOF. If a later run
+    /// loads that snapshot with the AOF disabled, the snapshots that it saves then count as newer than the AOF.
     pub(in crate::server) fn record_equal_snapshot(&mut self) {
-        // The snapshot may contain the partial effects of an interrupted script.
+        // During a busy script, the snapshot may contain partial writes that the AOF lacks, so the two are not equal.
         if self.persistence.aof.state() != State::On || self.exec.has_flag(SlowPathFlags::BUSY) {
             return;
         }
@@ -256,7 +259,7 @@ impl Server {
         let synced = incr.sync();
         incr.flush_checksums();
         if !aof.journal.earlier_files_synced() {
-            // The background fsync of the previous INCR file is still pending.
+            // Wait for the background fsync of the previous INCR file, which is still pending.
             self.bio.drain();
         }
         self.poll_background_fsyncs();

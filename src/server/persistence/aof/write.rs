@@ -26,12 +26,12 @@ use crate::sys::clock::{ns_since, ticks};
 const ERROR_LOG_EVERY: u64 = 30;
 /// Maximum number of seconds that a write is postponed while an fsync runs.
 const POSTPONE_SECONDS: u64 = 2;
-/// Maximum capacity of a buffer that is kept for reuse.
+/// Maximum capacity of an AOF buffer that is kept for reuse after it has been written.
 pub(super) const MAX_REUSED_BUFFER: usize = 1 << 20;
 
 impl Server {
-    /// Writes the buffered changes, and fsyncs them as `appendfsync` requires. With `force`, writes immediately even if
-    /// that means blocking on a running fsync or batch.
+    /// Writes the buffered changes to the AOF, and fsyncs them as `appendfsync` requires. With `force`, writes
+    /// immediately even if that means waiting for a background fsync or for the writer thread.
     pub(in crate::server) fn flush_aof(&mut self, force: bool) {
         if self.persistence.aof.group_commit.in_progress() {
             if !force {
@@ -63,7 +63,7 @@ impl Server {
                 return;
             }
         }
-        // A child is writing to the disk, so an fsync could block for a long time.
+        // `no-appendfsync-on-rewrite`: skip the fsync, which could block for long while a child is writing to the disk.
         if self.config.no_appendfsync_on_rewrite && self.persistence.child.is_some() {
             return;
         }
@@ -156,7 +156,7 @@ impl Server {
 
     fn fsync_aof_now(&mut self) {
         if !self.persistence.aof.journal.earlier_files_synced() {
-            // The background fsync of the previous INCR file is still pending.
+            // Wait for the background fsync of the previous INCR file, which is still pending.
             self.bio.drain();
             self.poll_background_fsyncs();
         }
@@ -170,7 +170,8 @@ impl Server {
         self.persistence.aof.record_inline_fsync(&self.clients, spent_ns);
     }
 
-    /// Records the result of an fsync that covers file size `size` and log offset `upto`.
+    /// Records the result of an fsync that covers the first `size` bytes of the INCR file, which end at AOF offset
+    /// `upto`.
     pub(super) fn on_aof_synced(&mut self, synced: io::Result<()>, (size, upto): (u64, AofOffset), spent_ns: u64) {
         let now = self.clock.mono_secs();
         let aof = &mut self.persistence.aof;
@@ -187,7 +188,7 @@ impl Server {
         }
     }
 
-    /// Applies the results of completed background fsyncs to the journal.
+    /// Collects the results of completed background fsyncs, and updates how much of the AOF is durable.
     pub(in crate::server) fn poll_background_fsyncs(&mut self) {
         let fsync = self.bio.fsync_state();
         if fsync.errno != 0 {
@@ -253,7 +254,7 @@ impl Server {
         if let Some(incr) = self.persistence.aof.journal.current_incr_mut() {
             incr.flush_checksums();
         }
-        // Retry a write that was postponed by a running fsync or that failed.
+        // Retry an AOF write that failed, or that was postponed because an fsync was running.
         let force = self.persistence.aof.disk.errno != 0;
         self.flush_aof(force);
         if self.persistence.aof.journal.needs_dir_sync() {
@@ -278,7 +279,7 @@ impl Server {
 }
 
 impl Aof {
-    /// Returns true if the write should still be postponed for the running fsync.
+    /// Returns true if the AOF write should still be postponed because a background fsync is running.
     fn postpone(&mut self, now: u64) -> bool {
         now.saturating_sub(*self.timestamps.postponed_since.get_or_insert(now)) < POSTPONE_SECONDS
     }

@@ -35,7 +35,7 @@ pub struct Waiter {
     deadline: Option<Millis>,
 }
 
-/// The condition that a client is waiting for.
+/// The condition that a client in WAIT or WAITAOF is waiting for.
 #[derive(Clone, Copy, Debug)]
 struct WaitCondition {
     /// The replication offset that the replicas must acknowledge.
@@ -53,7 +53,7 @@ struct LocalFsync {
 }
 
 impl super::Master {
-    /// Returns the earliest timeout of all waiting clients.
+    /// Returns the earliest timeout of all clients blocked in WAIT or WAITAOF.
     pub fn next_deadline(&self) -> Option<Millis> {
         self.waiters.iter().filter_map(|waiter| waiter.deadline).min()
     }
@@ -68,7 +68,7 @@ impl super::Master {
         Some(waiter)
     }
 
-    /// Removes the wait of a client that is disconnecting.
+    /// Cancels the WAIT or WAITAOF of a client that is disconnecting.
     pub fn drop_ack_wait(&mut self, clients: &mut Clients, slot: usize) {
         let client_ref = clients[slot].reference(slot);
         self.take_waiter(clients, client_ref);
@@ -112,7 +112,7 @@ impl Server {
         self.block_for_acks(call, WaitCondition { offset, replicas, disk: None }, deadline)
     }
 
-    /// Handles WAITAOF. Its local part refers to this server's own AOF.
+    /// Handles WAITAOF, which waits for fsyncs of this server's own AOF and of the replicas' AOFs.
     pub fn wait_for_disk(&mut self, call: &mut Call<'_>) -> CmdResult {
         if self.replication.is_replica() {
             return Err(CmdError::Fixed(
@@ -151,8 +151,8 @@ impl Server {
         Ok(())
     }
 
-    /// Returns the number of replicas that have acknowledged the offset, and whether the local AOF has been fsynced far
-    /// enough.
+    /// Returns the number of replicas that have acknowledged the offset in `condition`, and whether the local AOF has
+    /// been fsynced as far as `condition` requires.
     fn wait_progress(&self, condition: &WaitCondition) -> (i64, bool) {
         let all = &self.replication.replicas;
         let replicas = if condition.disk.is_some() {
@@ -193,8 +193,8 @@ impl Server {
         self.replication.master.acked = true;
     }
 
-    /// Sends REPLCONF GETACK if a client is waiting, and unblocks the clients whose condition is met. Called from
-    /// `before_sleep`.
+    /// Sends REPLCONF GETACK if a client in WAIT or WAITAOF needs it, and unblocks the clients whose condition is met.
+    /// Called from `before_sleep`.
     pub(super) fn process_replica_acks(&mut self) {
         if self.replication.master.wants_acks && !self.pause.is_on() {
             self.replication.master.wants_acks = false;
@@ -236,7 +236,7 @@ impl Server {
         }
     }
 
-    /// Unblocks the waiting clients whose timeout has expired. Called with the other timers.
+    /// Unblocks the clients whose WAIT or WAITAOF has timed out. Called when the event loop runs its timers.
     pub fn time_out_ack_waits(&mut self) {
         if self.replication.master.waiters.is_empty() {
             return;
@@ -250,14 +250,14 @@ impl Server {
         });
     }
 
-    /// Unblocks a waiting client with the current counts or with an error. Returns false if it was not in WAIT or
-    /// WAITAOF.
+    /// Unblocks a client in WAIT or WAITAOF, replying with the number of acknowledgements so far or with an error.
+    /// Returns false if the client was not in one of those commands.
     pub fn end_ack_wait(&mut self, client_ref: ClientRef, why: UnblockReason) -> bool {
         self.finish_ack_wait(client_ref, (why == UnblockReason::Error).then_some(UNBLOCKED))
     }
 
-    /// Fails all waits and closes their clients when this server becomes a replica. Its writes are no longer
-    /// propagated, and later ACKs refer to a different stream.
+    /// Fails all pending WAIT and WAITAOF commands and closes their clients when this server becomes a replica. The
+    /// writes that they wait for are no longer propagated, and later ACKs refer to a different stream.
     pub fn end_ack_waits_for_new_role(&mut self) {
         for waiter in self.replication.master.waiters.clone() {
             self.finish_ack_wait(waiter.client_ref, Some(ROLE_CHANGED));

@@ -37,7 +37,7 @@ impl Replication {
 }
 
 impl Server {
-    /// Runs the periodic work if it is due. Called from cron.
+    /// Runs the master's periodic replication work, such as PINGs and replica timeouts, if it is due. Called from cron.
     pub fn master_cron(&mut self) {
         let now_us = self.clock.mono_us();
         self.continue_shutdown();

@@ -58,15 +58,15 @@ impl Server {
             }
         };
         done.map_err(refused)?;
-        // Request an ACK, because replicas send one only once a second and clients are paused until it arrives. Skip
-        // this if a target is already up to date: it could be promoted before it reads the GETACK, and would then lack
-        // part of the stream.
+        // Request an ACK now: replicas send one only once a second, and clients stay paused until it arrives. Skip this
+        // if a failover target is already up to date. That replica could be promoted before it reads the GETACK, and
+        // would then lack part of the stream.
         if needs_ack {
             self.request_replica_acks();
         }
         self.run_failover_actions();
         call.reply.ok();
-        // The target may already be up to date.
+        // Make `before_sleep` check the failover without waiting for an ACK, as the target may already be up to date.
         self.replication.master.acked = true;
         Ok(())
     }
@@ -81,13 +81,14 @@ impl Server {
         }
     }
 
-    /// Handles the target's acceptance or rejection of PSYNC FAILOVER.
+    /// Handles the reply to PSYNC FAILOVER, with which the target replica accepts or refuses to become the master.
     pub fn on_failover_psync_reply(&mut self, accepted: bool) {
         self.replication.failover.on_psync_reply(accepted);
         self.run_failover_actions();
     }
 
-    /// Executes the failover's queued actions. Must be called after each input to the failover.
+    /// Executes the actions that the FAILOVER state machine has queued. Must be called after each input to that state
+    /// machine.
     pub fn run_failover_actions(&mut self) {
         while let Some(action) = self.replication.failover.take_action() {
             match action {
@@ -104,7 +105,7 @@ impl Server {
         }
     }
 
-    /// Makes this server a replica of `target` and asks `target` to take over.
+    /// Makes this server a replica of `target` and asks `target` to take over as master.
     fn hand_over_to(&mut self, target: &Address) {
         self.follow_master(MasterAddr { host: target.host.clone(), port: target.port });
         if let Some(replica) = &mut self.replication.replica_state {

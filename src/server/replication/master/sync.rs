@@ -17,7 +17,7 @@ use crate::server::replication::master::Master;
 
 const BAD_OFFSET: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
-/// Writes a log line produced by a replication core.
+/// Writes a log line produced by one of the I/O-free replication state machines in `repl`.
 pub(in crate::server) fn log_line(line: LogLine) {
     match line.level {
         Level::Debug => log::debug!("{}", line.text),
@@ -161,8 +161,8 @@ impl Server {
         }
     }
 
-    /// Attaches a new replica to a full sync, starts one, or leaves the replica waiting. `reply` is the replica's reply
-    /// buffer.
+    /// Arranges a full sync for a new replica: it joins one in progress, starts a new one, or waits for a later one.
+    /// `reply` is the replica's reply buffer.
     fn schedule_full_sync(&mut self, id: PeerId, reply: &mut ReplyBuf) {
         let (child, config) = (self.persistence.running_child(), self.sync_config());
         let replication = &mut self.replication;
@@ -176,7 +176,7 @@ impl Server {
         }
     }
 
-    /// Starts the child for the waiting replicas if it is due.
+    /// Starts the child process that writes the RDB for the replicas waiting for a full sync, if that sync is due.
     pub fn start_due_sync(&mut self) {
         if self.replication.replicas.is_empty() || self.between_units().is_none() {
             return;
@@ -189,10 +189,10 @@ impl Server {
     }
 
     fn start_sync(&mut self, job: &Job) {
-        // A child cannot be forked inside an execution unit. The replicas keep waiting, and cron retries.
+        // Do not fork during a transaction or script. The replicas keep waiting, and cron retries.
         let Some(between) = self.between_units() else { return };
-        // The snapshot includes everything already in the stream. The feed is restarted below, so that the next write
-        // emits a SELECT.
+        // The snapshot covers everything already in the replication stream. A replica that loads it has no database
+        // selected, so the code below forces a SELECT before the next write.
         let started = match job.target {
             Target::Disk => self.bgsave(),
             Target::Sockets => self.start_transfer(&between, job),
@@ -213,7 +213,8 @@ impl Server {
             );
         }
         replication.master.warned_about_old_replicas = has_field_ttls;
-        // `remove_sync_file` deletes the file only if no save points are configured and it was written for this sync.
+        // Mark the RDB file as written for replicas. `remove_sync_file` deletes only such a file, and only without save
+        // points.
         replication.master.file_for_replicas = job.target == Target::Disk;
         let lines = replication.replicas.started(job, &replication.ids, &mut replication.backlog);
         replication.feed.restart();

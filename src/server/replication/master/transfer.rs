@@ -30,7 +30,8 @@ use crate::server::runtime::event_loop::Route;
 use crate::sys::pipe;
 
 const CHUNK_SIZE: usize = 64 << 10;
-/// The maximum number of chunks sent from a file or the pipe before other clients are served.
+/// The maximum number of RDB chunks sent to replicas, from a file or from the child's pipe, before other clients are
+/// served.
 const CHUNKS_PER_ITERATION: usize = 16;
 
 /// The pipe from the child of a diskless sync.
@@ -38,7 +39,7 @@ const CHUNKS_PER_ITERATION: usize = 16;
 pub struct SyncPipe {
     reader: File,
     token: mio::Token,
-    /// A pipe that is closed to let the child exit.
+    /// The child waits on this pipe after writing the RDB. Closing the pipe lets the child exit.
     exit_pipe: Option<File>,
     /// The receiving replicas, each with the number of bytes of the current chunk sent to it.
     peers: Vec<(PeerId, usize)>,
@@ -46,7 +47,8 @@ pub struct SyncPipe {
 }
 
 impl Master {
-    /// Lets the child exit after its whole output has been forwarded. Its exit puts the replicas online.
+    /// Lets the child of a diskless sync exit after its whole output has been forwarded. The replicas are put online
+    /// when its exit is handled.
     fn on_sync_pipe_eof(&mut self) {
         let Some(pipe) = &mut self.pipe else { return };
         log::warn!("Diskless rdb transfer, done reading from pipe, {} replicas still up.", pipe.peers.len());
@@ -73,8 +75,8 @@ impl Master {
 }
 
 impl Server {
-    /// Sends as much of the RDB file as the socket accepts. Returns true if the file is complete and the stream may
-    /// follow.
+    /// Sends a replica as much of the RDB file as its socket accepts. Returns true if the whole file has been sent, so
+    /// that the replication stream may follow.
     pub(super) fn send_file(&mut self, slot: usize) -> bool {
         let mut chunk = std::mem::take(&mut self.replication.master.chunk);
         chunk.resize(CHUNK_SIZE, 0);
@@ -135,7 +137,7 @@ impl Server {
         false
     }
 
-    /// Starts a child that writes to a pipe for the replicas of `job`.
+    /// Starts a diskless sync: forks a child that writes the RDB to a pipe for the replicas of `job`.
     pub(super) fn start_transfer(&mut self, between: &NoOpenUnit, job: &Job) -> Result<(), String> {
         let text = |error: std::io::Error| error.to_string();
         let (reader, writer) = pipe::from_child().map_err(text)?;
@@ -153,8 +155,8 @@ impl Server {
         Ok(())
     }
 
-    /// Forwards chunks from the pipe. Called when the pipe is readable or a replica has been sent all of the previous
-    /// chunk.
+    /// Forwards the RDB of a diskless sync from the child's pipe to the replicas, chunk by chunk. Called when the pipe
+    /// is readable or a replica has been sent all of the previous chunk.
     pub fn pump_sync_pipe(&mut self) {
         for _ in 0..CHUNKS_PER_ITERATION {
             let Some(pipe) = &mut self.replication.master.pipe else { return };
@@ -165,7 +167,7 @@ impl Server {
             pipe.chunk.resize(CHUNK_SIZE, 0);
             let got = pipe.reader.read(&mut pipe.chunk);
             pipe.chunk.truncate(*got.as_ref().unwrap_or(&0));
-            // If nothing was read, the chunk is empty and counts as sent.
+            // No replica has been sent any of the new chunk yet. An empty chunk thus counts as fully sent.
             pipe.peers.iter_mut().for_each(|(_, sent)| *sent = 0);
             match got {
                 Ok(0) => return self.replication.master.on_sync_pipe_eof(),
@@ -177,7 +179,7 @@ impl Server {
                 }
             }
         }
-        // Yield to other clients. The next write to this replica resumes reading from the pipe.
+        // Yield to other clients. Schedule a write to the first replica, which resumes reading from the pipe.
         let first = self.replication.master.pipe.as_ref().and_then(|pipe| pipe.peers.first().copied());
         if let Some(peer) = first.and_then(|(id, _)| self.replication.master.peer(id)) {
             self.clients.schedule_write(peer.slot as usize);
@@ -202,13 +204,14 @@ impl Server {
         self.pump_sync_pipe();
     }
 
-    /// Sends a replica the rest of the current chunk.
+    /// Sends a replica the rest of the RDB chunk that was last read from the child's pipe.
     fn send_pipe_chunk(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         let id = client.id.0;
         let Some(pipe) = &mut self.replication.master.pipe else { return };
         let Some((_, sent)) = pipe.peers.iter_mut().find(|(peer, _)| *peer == id) else { return };
-        // The reply buffer precedes the RDB. This function is called again once that buffer is flushed.
+        // The replica's reply buffer must be sent before the RDB. This function is called again once that buffer is
+        // flushed.
         let busy = client.output_len() > 0 || client.flags.intersects(Flags::WRITE_BLOCKED | Flags::CLOSE_ASAP);
         if busy || *sent == pipe.chunk.len() {
             return;
@@ -237,7 +240,7 @@ impl Server {
         }
     }
 
-    /// Removes a disconnected replica from the diskless transfer, and kills the child if it was the last one.
+    /// Removes a disconnected replica from the diskless transfer, and kills the child if no replica remains.
     pub(super) fn remove_pipe_replica(&mut self, id: PeerId) {
         let Some(pipe) = &mut self.replication.master.pipe else { return };
         pipe.peers.retain(|(peer, _)| *peer != id);

@@ -14,13 +14,14 @@ use crate::sys::temp_files;
 
 const FILE_MODE: u32 = 0o644;
 
-/// A temporary file that a thread writes and syncs. Dropping it removes the temporary name.
+/// A temporary copy of a full sync's RDB file, which becomes the AOF base. A background thread writes and fsyncs it.
+/// Dropping this value unlinks the temporary path.
 pub(super) struct BaseCopy {
     path: PathBuf,
     /// Holds the lock that keeps other servers from removing the file.
     _file: File,
     thread: BackgroundTask<io::Result<()>>,
-    /// `None` while the thread runs.
+    /// Whether the copy succeeded, or `None` while the copying thread runs.
     succeeded: Option<bool>,
 }
 
@@ -38,7 +39,7 @@ impl BaseCopy {
         Ok(BaseCopy { path, _file: file, thread, succeeded: None })
     }
 
-    /// Returns true if the thread has ended, with or without success.
+    /// Returns true if the copying thread has ended, with or without success.
     pub fn poll(&mut self) -> bool {
         if self.succeeded.is_none()
             && let Some(result) = self.thread.try_result()
@@ -51,7 +52,7 @@ impl BaseCopy {
         self.succeeded.is_some()
     }
 
-    /// Blocks until the thread has ended.
+    /// Blocks until the copying thread has ended.
     pub fn wait(&mut self) {
         while !self.poll() {
             std::thread::sleep(Duration::from_millis(1));
@@ -66,7 +67,7 @@ impl BaseCopy {
 
 impl Drop for BaseCopy {
     fn drop(&mut self) {
-        // If this fails, the next start removes the file.
+        // If this fails, the file is removed at the next startup.
         let _ = std::fs::remove_file(&self.path);
     }
 }

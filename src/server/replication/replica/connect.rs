@@ -21,8 +21,8 @@ use crate::server::runtime::links::{Event, LinkId, Owner, Target};
 use crate::sys::clock::Clock;
 
 impl Replication {
-    /// Fails the transfer and keeps the old dataset. If the whole payload has arrived, `MasterLink` is already waiting
-    /// for the load result, so the error is reported as a failed load.
+    /// Aborts the full sync because its RDB was rejected, and keeps the old dataset. If the whole RDB has arrived,
+    /// `MasterLink` is already waiting for the load result, so the error is reported as a failed load.
     pub(super) fn reject_received_rdb(&mut self, clock: &Clock, (why, text): SyncLoadError) {
         let now = clock.steady();
         let Some(replica) = &mut self.replica_state else { return };
@@ -34,7 +34,7 @@ impl Replication {
         }
     }
 
-    /// Fails the transfer because the payload cannot be stored locally.
+    /// Aborts the full sync because the RDB from the master cannot be stored locally.
     pub(super) fn transfer_failed(&mut self, clock: &Clock, text: String) {
         self.reject_received_rdb(clock, (LoadFailure::Storage, text));
     }
@@ -114,7 +114,8 @@ impl Server {
         self.run_master_link_actions();
     }
 
-    /// Passes the received input to `MasterLink` and handles each piece according to its classification.
+    /// Passes the bytes received from the master to `MasterLink`, which identifies each piece as protocol data, RDB
+    /// payload or replication stream. RDB payload is written to the transfer file.
     pub(super) fn process_master_link_input(&mut self) {
         loop {
             let now = self.clock.steady();

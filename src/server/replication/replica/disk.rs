@@ -20,7 +20,8 @@ const MAX_MARKS: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct FsyncTracker {
     marks: VecDeque<Mark>,
-    /// The replication offset at a GETACK, if the stream was not yet fsynced that far. Another ACK is sent once it is.
+    /// The replication offset at which the master sent GETACK, if the AOF was not yet fsynced that far. Another ACK is
+    /// sent once the fsync reaches it.
     pending_ack: Option<u64>,
 }
 
@@ -28,7 +29,7 @@ pub(super) struct FsyncTracker {
 struct Mark {
     /// The offset in the AOF.
     aof_offset: AofOffset,
-    /// The corresponding replication offset.
+    /// The replication offset that corresponds to `aof_offset`.
     offset: u64,
 }
 
@@ -41,7 +42,8 @@ impl FsyncTracker {
         }
     }
 
-    /// Removes the marks that have been fsynced. Returns the new fsynced replication offset, if it has advanced.
+    /// Removes the recorded pairs of AOF offset and replication offset that an fsync now covers. Returns the new
+    /// fsynced replication offset, if it has advanced.
     fn advance(&mut self, is_fsynced: impl Fn(AofOffset) -> bool) -> Option<u64> {
         let mut reached = None;
         while let Some(mark) = self.marks.front().filter(|mark| is_fsynced(mark.aof_offset)) {
@@ -74,7 +76,8 @@ impl Server {
         self.run_master_link_actions();
     }
 
-    /// Updates the fsynced offset and sends an ACK if the master is waiting for it. Called from `before_sleep`.
+    /// Updates the replication offset up to which this replica's AOF is fsynced, and sends an ACK if the master is
+    /// waiting for that offset. Called from `before_sleep`.
     pub(in crate::server::replication) fn update_fsynced_repl_offset(&mut self) {
         let now = self.clock.steady();
         let Some(replica) = &mut self.replication.replica_state else { return };
@@ -97,7 +100,7 @@ impl Server {
         }
     }
 
-    /// Resets the fsynced offset, because a new dataset replaces the one on disk.
+    /// Resets the fsynced replication offset, because a full sync replaces the dataset that is on disk.
     pub(super) fn reset_fsynced_repl_offset(&mut self) {
         self.persistence.aof.on_dataset_replaced();
         if let Some(replica) = &mut self.replication.replica_state {

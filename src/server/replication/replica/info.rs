@@ -47,7 +47,7 @@ impl Replication {
         out.line("master_port", master.port);
         match &self.replica_state {
             Some(replica) => write_link_info(clock, replica, out),
-            // Replication starts once the dataset has been loaded, or at the end of the transaction that contains
+            // There is no link to the master yet. It starts after loading, or after the transaction that contains
             // REPLICAOF.
             None => {
                 out.line("master_link_status", "down");

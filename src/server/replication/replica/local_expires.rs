@@ -38,12 +38,12 @@ impl LocalExpires {
         *self = LocalExpires::default();
     }
 
-    /// Returns the time at which the first key counts as expired.
+    /// Returns the earliest time at which a key written on this replica counts as expired.
     pub fn next_expiry(&self) -> Option<Millis> {
         self.by_expiry.first().map(|(at, _)| Millis(at.0.saturating_add(1)))
     }
 
-    /// Records the expire time of a key, or forgets the key if it has none.
+    /// Records the expire time of a key written on this replica, or stops tracking the key if it has no expire time.
     fn update(&mut self, name: Name, expiry: Option<Millis>) {
         let old = match expiry {
             Some(at) => self.expiry_of.insert(name.clone(), at),

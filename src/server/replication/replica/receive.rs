@@ -34,7 +34,7 @@ use crate::server::scripting::functions::Functions;
 use crate::sys::bio::Bio;
 use crate::sys::{files, temp_files};
 
-/// The file mode that Redis 7.0.15 uses. The umask restricts it further.
+/// Permission bits of the received RDB file, as in Redis 7.0.15. The umask restricts them further.
 const FILE_MODE: u32 = 0o644;
 
 /// An RDB that is being received into a temporary file.
@@ -56,10 +56,10 @@ impl IncomingRdb {
         Ok(())
     }
 
-    /// Marks the file as complete and polls the validator. Returns `None` while the file is still being read or
-    /// fsynced.
+    /// Notifies the validator thread that the RDB file is fully received, and returns its result. Returns `None` while
+    /// the thread is still reading or fsyncing the file.
     pub fn poll_complete(&mut self) -> Option<Result<ValidatedRdb, SyncLoadError>> {
-        // Repeating this notification is harmless.
+        // This runs on every poll. Notifying the validator more than once is harmless.
         self.validator.on_complete(self.len);
         self.validator.poll_result()
     }
@@ -71,14 +71,15 @@ impl IncomingRdb {
 }
 
 impl Persistence {
-    /// Renames the received file to the snapshot path, or removes it with `rdb-del-sync-files` and no persistence.
+    /// Renames the received RDB file to the snapshot path. With `rdb-del-sync-files` and no persistence, removes the
+    /// file instead.
     fn install_received_rdb(&mut self, bio: &Bio, config: &Config, path: &Path) {
         let no_persistence = config.save.is_empty() && !config.appendonly;
         if config.rdb_del_sync_files && no_persistence {
             log::info!("Removing the RDB file obtained from the master. This replica has persistence disabled");
             let snapshot = config.snapshot_path();
             for file in [path, &snapshot] {
-                // The file may not exist.
+                // Ignore errors, because the file may not exist.
                 let _ = std::fs::remove_file(file);
             }
             return;
@@ -121,8 +122,8 @@ impl Server {
             ReplDisklessLoad::Disabled => None,
             ReplDisklessLoad::OnEmptyDb => (self.ks.total_keys() == 0).then_some(LoadTarget::InPlace),
             ReplDisklessLoad::Swapdb => {
-                // With the same replication id, the old dataset is an earlier state of the same history, so it may be
-                // served like that of a stale replica.
+                // If the master's replication id is unchanged, the old dataset is an earlier state of the master's
+                // data. Clients may then read it during the load, as on a stale replica.
                 let link = self.replication.replica_state.as_ref().map(|replica| &replica.link);
                 let same = link.and_then(|link| link.transfer_id()) == Some(self.replication.ids.id);
                 Some(LoadTarget::TempDbs { serve: same })
@@ -162,14 +163,14 @@ impl Server {
         match start_validator(&path) {
             Ok(validator) => Ok(IncomingRdb { path, file, len: 0, validator }),
             Err(error) => {
-                // The file is still empty.
+                // Remove the temporary file. Errors are ignored, because a leftover would be empty.
                 let _ = std::fs::remove_file(&path);
                 Err(error)
             }
         }
     }
 
-    /// Handles the end of the transfer. The file is loaded once its validation has finished too.
+    /// Handles the end of the RDB transfer from the master. The file is loaded once its validation has finished too.
     pub(super) fn end_transfer_file(&mut self) {
         let Some(replica) = &mut self.replication.replica_state else { return };
         if let Some(receiving) = &mut replica.receiving {
@@ -180,7 +181,8 @@ impl Server {
         }
     }
 
-    /// Loads the received RDB or fails the sync once the validator has a result. Called in every event loop iteration.
+    /// Once the thread that validates the received RDB has a result, loads the RDB or fails the full sync. Called in
+    /// every event loop iteration.
     pub(in crate::server) fn poll_rdb_validator(&mut self) {
         let Some(replica) = &mut self.replication.replica_state else { return };
         let Some(result) = replica.receiving.as_ref().and_then(|receiving| receiving.validator.poll_result()) else {
@@ -202,7 +204,7 @@ impl Server {
         };
         let result = self.load_master_rdb(&receiving, validated);
         if result.is_err() {
-            // The error has been recorded, so the file is no longer needed.
+            // Loading failed and the error has been recorded, so remove the received file.
             let _ = std::fs::remove_file(&receiving.path);
         }
         let now = self.clock.steady();
@@ -229,7 +231,7 @@ impl Server {
         let copy = suits_aof.then(|| BaseCopy::start(&file.path, path).inspect_err(base_copy::log_failure));
         let mut copy = copy.and_then(Result::ok);
         // Redis loads a small dataset without serving clients, so they never get a LOADING error for it. To match that,
-        // block on the copy now instead of serving clients while it finishes.
+        // wait here until the RDB is copied to the AOF base, instead of serving clients meanwhile.
         if let Some(copy) = copy.as_mut().filter(|_| file.len < self.config.loading_process_events_interval_bytes) {
             copy.wait();
         }
@@ -301,7 +303,7 @@ impl Server {
         self.stats.net_repl_input_bytes += source.read;
         let copy = source.copy.take();
         let result = self.finish_diskless_load(loaded, target, copy.as_ref());
-        // The AOF has its own hard link to the copy, so the temporary name can be removed.
+        // Remove the RDB copy's temporary name. If the copy became the AOF base, the AOF has its own hard link to it.
         copy.into_iter().for_each(IncomingRdb::discard);
         if let (Some(replica), Some(result)) = (&mut self.replication.replica_state, result) {
             let (stream, unread) = source.into_connection();

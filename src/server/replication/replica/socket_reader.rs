@@ -18,17 +18,17 @@ use crate::sys::clock;
 
 pub(super) struct SocketPayloadReader {
     stream: Stream,
-    /// The input buffer. `buffer[at..]` has not been consumed yet.
+    /// Bytes read from the master. `buffer[at..]` has not been consumed yet.
     buffer: Vec<u8>,
     at: usize,
-    /// How many of the unconsumed bytes are known to be payload.
+    /// How many of the unconsumed bytes are known to be RDB data, and not the EOF mark or the stream that follows it.
     ready: usize,
     transfer: Transfer,
     timeout_ms: u64,
     newline_ns: u64,
     /// Bytes read from the connection.
     pub read: u64,
-    /// The file that receives a copy of the payload, if any.
+    /// The file that receives a copy of the RDB data to become the AOF base, if any.
     pub copy: Option<IncomingRdb>,
 }
 
@@ -48,8 +48,8 @@ impl SocketPayloadReader {
         SocketPayloadReader { stream, buffer, at: 0, ready: 0, transfer, timeout_ms, newline_ns, read: 0, copy }
     }
 
-    /// Returns the number of payload bytes at the start of the buffer, reading more if needed. Returns 0 at the end of
-    /// the payload.
+    /// Returns the number of RDB bytes at the start of the unconsumed input, reading more if needed. Returns 0 at the
+    /// end of the RDB.
     fn payload(&mut self) -> io::Result<usize> {
         loop {
             match self.transfer.feed(&self.buffer[self.at..]) {
@@ -104,8 +104,8 @@ impl SocketPayloadReader {
         }
     }
 
-    /// Returns true once the copy, if any, has been fsynced or has failed. Called after the parser has reached the end
-    /// of the RDB.
+    /// Returns true once the on-disk copy of the RDB, if any, has been fsynced or has failed. Called after the parser
+    /// has reached the end of the RDB.
     pub fn poll_copy_done(&mut self) -> bool {
         let Some(copy) = &mut self.copy else { return true };
         let Some(result) = copy.poll_complete() else {
@@ -118,7 +118,7 @@ impl SocketPayloadReader {
         true
     }
 
-    /// Discards the copy after an error, so that the load can continue.
+    /// Discards the on-disk copy of the RDB after an error, so that the load can continue without it.
     fn discard_copy(&mut self, why: &str) {
         log::warn!("{why}. Loading continues without a copy on disk.");
         self.copy.take().into_iter().for_each(IncomingRdb::discard);

@@ -30,14 +30,14 @@ use crate::server::replication::Replication;
 use crate::server::runtime::links::Released;
 use crate::spec::table::is_ignorable;
 
-/// The parser limits for the master, which may send anything that its own limits allowed.
+/// The protocol limits for commands from the master. They are permissive, because the master may forward anything that
+/// its own limits allowed.
 const LIMITS: Limits = Limits { max_bulk: u32::MAX as u64 / 2, authenticated: true };
 /// The minimum interval between two warnings about applying commands while writes to disk fail.
 const DISK_WARNING_MS: i64 = 10_000;
-/// Errors from the master's commands are counted in groups of this size, and only the first ten of each group are
-/// logged.
+/// Rate limit for logging errors of the master's commands: of every this many errors, only the first ten are logged.
 const ERROR_LOG_PERIOD: u64 = 1000;
-/// The number of preceding stream bytes that are logged with such an error.
+/// When a command from the master fails, this many preceding bytes of the replication stream are logged with the error.
 const LOGGED_STREAM_BYTES: u64 = 256;
 
 impl Replication {
@@ -47,7 +47,8 @@ impl Replication {
         }
     }
 
-    /// Stops acknowledging the stream from the current command on, because the dataset now differs from the master's.
+    /// Records that a command from the master was skipped. ACKs no longer advance past this offset, because the dataset
+    /// now differs from the master's.
     fn record_skipped_command(&mut self, name: &str) {
         let Some(link) = self.replica_state.as_mut().map(|replica| &mut replica.link) else { return };
         if link.skipped_at.is_none() {
@@ -80,7 +81,8 @@ impl Replication {
         clients.close_asap(slot);
     }
 
-    /// Drops the link because the master has more databases than this server. Continuing would mix up their contents.
+    /// Disconnects from the master because its command uses a database that this server does not have. Continuing would
+    /// apply writes to the wrong database.
     fn on_missing_database(&mut self, clients: &mut Clients, slot: usize, args: Args<'_>) {
         let words: Vec<String> = args.iter().take(4).map(quote).collect();
         self.on_invalid_stream(clients, slot, format!("'{}' requires a higher 'databases' setting", words.join(" ")));
@@ -88,7 +90,7 @@ impl Replication {
 }
 
 impl Server {
-    /// Turns the connection to the master into a client.
+    /// Turns the connection to the master into a client whose commands are the replication stream.
     pub(super) fn begin_stream(&mut self, db: Option<u32>) {
         let Some(replica) = &mut self.replication.replica_state else { return };
         replica.unapplied.clear();
@@ -147,7 +149,7 @@ impl Server {
         }
     }
 
-    /// Reports the closed connection to the link after the master's client was freed.
+    /// Notifies `MasterLink` that the connection is closed, after the client that represents the master was freed.
     pub(in crate::server) fn master_client_freed(&mut self, client_ref: ClientRef) {
         let now = self.clock.steady();
         let Some(replica) = &mut self.replication.replica_state else { return };
@@ -160,7 +162,7 @@ impl Server {
         self.run_master_link_actions();
     }
 
-    /// Executes the complete commands in `buf`. Returns the number of bytes consumed.
+    /// Executes the complete commands of the replication stream in `buf`. Returns the number of bytes consumed.
     pub(in crate::server) fn process_stream(&mut self, slot: usize, buf: &mut [u8]) -> usize {
         let mut scratch = self.exec.buffers.scratch.take().unwrap_or_default();
         let BatchScratch { batch, prefetcher, fx } = &mut *scratch;
@@ -272,7 +274,7 @@ impl Server {
             return self.reject_master_command(slot, name, &CmdError::Arity(name.into()));
         }
         if self.targets_missing_database(command_id, args) {
-            // Check this before a transaction queues the command, or later commands would go to the wrong database.
+            // Disconnect now, before MULTI can queue the command, or later commands would go to the wrong database.
             return self.replication.on_missing_database(&mut self.clients, slot, args);
         }
         let client = &mut self.clients[slot];
@@ -308,7 +310,7 @@ impl Server {
         replica.lacks_database
     }
 
-    /// Handles a command from the master that cannot be executed at all.
+    /// Handles a command from the master that is unknown or has the wrong arity, and so cannot be executed.
     fn reject_master_command(&mut self, slot: usize, name: &str, error: &CmdError) {
         let flags = &mut self.clients[slot].flags;
         if flags.contains(Flags::MULTI) {
@@ -319,8 +321,9 @@ impl Server {
         self.log_master_command_error(name, &quote(message.strip_prefix(b"ERR ").unwrap_or(&message)));
     }
 
-    /// Records a failed command from the master as skipped if the error indicates an option or payload of a newer
-    /// version. Other errors may be harmless, such as those of a script that an old master replicates verbatim.
+    /// Handles an error returned by a command from the master. If the error indicates an option or payload of a newer
+    /// Redis version, the command is recorded as skipped, which marks this replica's data as incomplete. Other errors
+    /// may be harmless, such as those of a script that an old master replicates verbatim.
     #[cold]
     pub(in crate::server) fn on_master_command_error(&mut self, command_id: CommandId, error: &CmdError) {
         let name = self.registry.entry(command_id).spec.name;
@@ -353,8 +356,8 @@ impl Server {
         }
     }
 
-    /// Logs a rate-limited warning if writes to disk are failing. The command is applied anyway, so that the dataset
-    /// matches the master's; Redis 7.0.15 exits here unless configured to ignore the error.
+    /// Logs a rate-limited warning if writes to disk are failing. The master's command is applied anyway, so that the
+    /// dataset matches the master's. Redis 7.0.15 exits here unless it is configured to ignore the error.
     fn warn_replica_disk_error(&mut self) {
         let now = self.clock.steady();
         let Some(replica) = &self.replication.replica_state else { return };
@@ -367,8 +370,8 @@ impl Server {
         }
     }
 
-    /// Appends an executed command to the backlog and advances the offset. Inside a transaction, buffers the bytes
-    /// until EXEC.
+    /// Appends an executed command from the master to the backlog and advances the replication offset. Inside a
+    /// transaction, buffers the bytes until EXEC.
     fn on_master_command_applied(&mut self, slot: usize, bytes: &[u8]) {
         let client = &self.clients[slot];
         let (open, db) = (client.flags.contains(Flags::MULTI), client.db.0);

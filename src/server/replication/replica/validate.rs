@@ -21,7 +21,7 @@ use crate::repl::replica::LoadFailure;
 use crate::server::persistence::sync::{SyncLoadError, ValidatedRdb, validate_rdb};
 use crate::sys::lookup::BackgroundTask;
 
-/// The thread is notified of the new length after this many bytes.
+/// The validator thread is notified each time the received RDB file has grown by this many bytes.
 const NOTIFY_EVERY: u64 = 1 << 20;
 /// The file is fsynced after this many bytes, so that the final fsync is short.
 const SYNC_EVERY: u64 = 8 << 20;
@@ -56,7 +56,8 @@ impl RdbValidator {
         })
     }
 
-    /// Starts a thread that only fsyncs the file, for the copy of an RDB that is loaded directly from the socket.
+    /// Starts a thread that fsyncs the file without validating it. Used for the on-disk copy of an RDB that is loaded
+    /// directly from the socket.
     pub fn start_fsync_only(path: &Path) -> io::Result<RdbValidator> {
         RdbValidator::spawn(path, |reader| {
             reader.wait_and_fsync(0)?;
@@ -76,16 +77,16 @@ impl RdbValidator {
         Ok(RdbValidator { sender, notified_len: 0, thread })
     }
 
-    /// Reports that the file has grown to `len` bytes.
+    /// Notifies the validator thread that the RDB file has grown to `len` bytes.
     pub fn on_grown(&mut self, len: u64) {
         if len - self.notified_len >= NOTIFY_EVERY {
             self.notified_len = len;
-            // Sending fails if the thread has already finished.
+            // Ignore errors: sending fails only if the validator thread has already finished.
             let _ = self.sender.send(FileProgress::Grown(len));
         }
     }
 
-    /// Reports that the file is complete at `len` bytes.
+    /// Notifies the validator thread that the RDB file is complete at `len` bytes.
     pub fn on_complete(&mut self, len: u64) {
         let _ = self.sender.send(FileProgress::Grown(len));
         let _ = self.sender.send(FileProgress::Complete);
@@ -103,14 +104,15 @@ struct GrowingFileReader {
     file: File,
     at: u64,
     synced: u64,
-    /// The length of the file as last reported.
+    /// The length of the file as last reported by the event loop, which is writing it.
     len: u64,
     is_complete: bool,
     receiver: Receiver<FileProgress>,
 }
 
 impl GrowingFileReader {
-    /// Receives pending progress messages. Blocks for one if all known data has been read.
+    /// Receives the event loop's pending messages about the file's length. Blocks for a message if the file has been
+    /// read up to its last known length.
     fn receive_progress(&mut self) -> io::Result<()> {
         while !self.is_complete {
             let progress = match self.receiver.try_recv() {

@@ -20,7 +20,7 @@ pub struct BlockingConnection {
     stream: Stream,
 }
 
-/// A short task that is run repeatedly while an operation waits.
+/// A short task that is run repeatedly while a blocking connect, read or write waits.
 pub type IdleCallback<'a> = &'a mut dyn FnMut();
 
 /// The maximum interval between calls of the idle callback.
@@ -104,7 +104,7 @@ impl Write for BlockingIo<'_> {
     }
 }
 
-/// The timeout of one operation.
+/// The timeout of one blocking connect, read or write.
 struct Timeout {
     began_ns: u64,
     limit: Duration,

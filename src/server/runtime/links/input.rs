@@ -8,7 +8,7 @@
 
 /// The minimum buffer space offered to each read.
 pub const READ_SIZE: usize = 128 * 1024;
-/// A remainder up to this size is copied out of the shared buffer.
+/// Unconsumed input of up to this many bytes is copied out of the read buffer that all links share.
 const SHORT: usize = 16 * 1024;
 
 #[derive(Default)]
@@ -36,8 +36,8 @@ impl Input {
         self.end += count;
     }
 
-    /// Returns space for the next read, following the unconsumed input. Takes over `spare` unless this link already has
-    /// a large buffer.
+    /// Returns buffer space for the next read, located after the unconsumed input. Takes over the shared read buffer
+    /// `spare`, unless this link already has a large buffer.
     pub fn read_space(&mut self, spare: &mut Vec<u8>) -> &mut [u8] {
         let rest = self.end - self.start;
         if self.bytes.len() <= SHORT {
@@ -52,7 +52,8 @@ impl Input {
         &mut self.bytes[rest..]
     }
 
-    /// Returns the large buffer for reuse, unless the unconsumed input is long.
+    /// Gives up the large read buffer so that other links can reuse it. Returns `None` if the link keeps it, as when
+    /// much input is unconsumed.
     pub fn release_buffer(&mut self) -> Option<Vec<u8>> {
         let rest = self.end - self.start;
         if rest > SHORT || self.bytes.len() <= SHORT {

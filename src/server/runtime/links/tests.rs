@@ -159,7 +159,7 @@ fn connect_resolves_host_name() {
     harness.links.send(id, b"before anybody is there");
     assert!(matches!(harness.event(), (up, Event::Up) if up == id));
     assert_eq!(harness.links.unsent(id), 0);
-    // A link that is closed before its lookup finishes produces no event.
+    // A link that is closed before its DNS lookup finishes produces no event.
     let id = harness.open("localhost", address.port());
     harness.links.close(&mut harness.net, id);
     assert!(harness.poll_once().is_none() && harness.links.lookups.is_empty());
@@ -179,7 +179,7 @@ fn input_is_kept_until_consumed_and_closed_event_comes_last() {
     assert_eq!(harness.input(id, 9), b"two three");
     assert!(matches!(harness.event(), (ours, Event::Closed(None)) if ours == id));
     assert!(harness.links.links.is_empty());
-    // A new link reuses the slab slot, and the stale id must not affect it.
+    // A new link reuses the slab slot of the closed link. Using the old id must not affect the new link.
     let (next, _peer) = harness.pair();
     assert_eq!(next.slot, id.slot);
     harness.links.send(id, b"lost");
@@ -226,8 +226,8 @@ fn large_output_is_sent_in_slices_and_rarely_compacted() {
     const SIZE: usize = 96 << 20;
     let mut harness = Harness::new();
     let ((big, mut slow), (small, mut peer)) = (harness.pair(), harness.pair());
-    // Readiness is edge-triggered, so the read would hang if the link waited for an event on a socket that was never
-    // full.
+    // Set a timeout, because this read would hang if the link waited for a writable event. Polling is edge-triggered,
+    // so a socket that was never full gets no such event.
     slow.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     harness.links.send(big, &vec![7; SIZE]);
     assert!(harness.links.unsent(big) >= SIZE - WRITE_SIZE, "one flush writes at most WRITE_SIZE bytes");
@@ -307,7 +307,7 @@ fn release_returns_stream_with_unread_and_unsent_bytes() {
     assert_eq!((unread.as_slice(), rest.len()), (b"ead".as_slice(), unsent));
     let mut buf = [0; 8];
     assert_eq!((stream.read(&mut buf).unwrap(), &buf[..4]), (IoStatus::Bytes(4), b"tail".as_slice()));
-    // A released stream can be adopted again.
+    // A stream that `Links` has released can be adopted as a link again.
     let id = harness.links.adopt(&mut harness.net, Owner::Master, stream).unwrap();
     peer.write_all(b"again").unwrap();
     assert_eq!(harness.input(id, 5), b"again");

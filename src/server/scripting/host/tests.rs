@@ -164,7 +164,7 @@ fn slow_script_serves_other_clients() {
     let received = String::from_utf8_lossy(&received[..n]);
     assert!(received.starts_with("-BUSY Redis is busy running a script."), "{received}");
     assert!(received.ends_with("\r\n-ERR DISCARD without MULTI\r\n"), "{received}");
-    // The caller's pipelined command has not run yet.
+    // The client that runs the script has no reply yet, because its pipelined command has not run.
     assert!(far[0].read(&mut [0; 16]).is_err());
     srv.restore_reply(0, reply);
     srv.serve_events(0);

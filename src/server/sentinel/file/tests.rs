@@ -1,4 +1,4 @@
-//! Reading sentinel.conf: the shipped file, the order of lines, and every file that a sentinel writes.
+//! Tests of reading sentinel.conf: the shipped example file, the order of lines, and the files that a sentinel writes.
 
 use std::collections::BTreeSet;
 
@@ -71,12 +71,13 @@ fn pick<T: Copy>(rng: &mut Rng, all: &[T]) -> T {
     all[rng.index(all.len())]
 }
 
-/// Picks from a few addresses, so that hostnames collide. 0.0.0.0 stands for a name that does not resolve.
+/// Fake DNS lookup that picks from a few addresses, so that different hostnames often share one. 0.0.0.0 stands for a
+/// name that does not resolve.
 fn resolve(rng: &mut Rng) -> IpAddr {
     pick(rng, &["10.0.0.1", "10.0.0.2", "10.0.0.3", "0.0.0.0"]).parse().unwrap()
 }
 
-/// Applies one random input. Refused commands are part of the sequence.
+/// Applies one random command or event to the sentinel. A command may be rejected, which is not a test failure.
 fn step(core: &mut Sentinel, facts: &Facts, rng: &mut Rng) {
     let (name, host, port) = (pick(rng, &NAMES), pick(rng, &HOSTS), 1 + rng.below(2) as u16);
     match rng.below(12) {
@@ -117,7 +118,7 @@ fn answer(core: &mut Sentinel, facts: &Facts, rng: &mut Rng) {
     }
 }
 
-/// Returns the lines that do not depend on how names resolve.
+/// Returns the sentinel.conf lines that do not depend on DNS results.
 fn settings(core: &Sentinel) -> BTreeSet<Vec<u8>> {
     let has_address = |line: &Vec<u8>| line.starts_with(b"sentinel known-") || line.starts_with(b"sentinel monitor");
     core.config_lines().into_iter().filter(|line| !has_address(line)).collect()

@@ -11,14 +11,14 @@ use crate::server::commands::specs;
 use crate::spec::syntax::{self, Argument, ArgumentType};
 use crate::spec::{ADMIN, BLOCKING, Group, Spec};
 
-/// Allowed commands in addition to those that use only the keyspace.
+/// The commands that the fuzzer may send in addition to those that access only the keyspace.
 const OTHER_ALLOWED: &str = "acl|cat acl|genpass acl|whoami client|getname client|id client|info client|list client|setname \
     client|setinfo command|count command|docs command|getkeys command|getkeysandflags command|info command|list echo eval \
     eval_ro evalsha evalsha_ro fcall fcall_ro function|delete function|dump function|list function|load function|stats info \
     lastsave lolwut memory|stats memory|usage ping publish pubsub|channels pubsub|numpat pubsub|numsub role script|exists \
     script|load spublish time";
 
-/// Directives and the values that are always safe to set.
+/// The directives, with safe values, that the fuzzer may change with CONFIG SET.
 const DIRECTIVES: &[(&str, &str)] = &[
     ("active-expire-effort", "1 5 10"),
     ("hash-max-listpack-entries", "0 4 128"),
@@ -63,9 +63,9 @@ const EDGE_CASES: &[&[u8]] = &[
 /// Kinds of commands to send in addition to valid data commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extras {
-    /// Some commands have extra, missing or invalid arguments.
+    /// Whether to send some commands with extra, missing or invalid arguments.
     pub malformed: bool,
-    /// Some commands are CONFIG SET.
+    /// Whether to send CONFIG SET commands too.
     pub config: bool,
 }
 
@@ -156,7 +156,7 @@ impl Generator {
         let arguments = std::mem::take(&mut self.commands[at].arguments);
         arguments.iter().for_each(|argument| self.argument(spec, argument, &mut words));
         self.commands[at].arguments = arguments;
-        // Blocking commands are not corrupted, because the result could be a valid command that blocks forever.
+        // Never malform a blocking command, because the result could be a valid command that blocks forever.
         if self.extras.malformed && !spec.flags.has(BLOCKING) && self.one_in(20) {
             self.corrupt(&mut words);
         }
@@ -225,7 +225,7 @@ impl Generator {
                 self.repeat_count = Some(count);
                 integer(count)
             }
-            // Integer timeouts are in milliseconds, others in seconds.
+            // Block for only 10 ms. Integer timeouts are in milliseconds, and others are in seconds.
             ("timeout", ArgumentType::Integer) => b"10".to_vec(),
             ("timeout", _) => b"0.01".to_vec(),
             ("cursor", _) => b"0".to_vec(),
@@ -234,7 +234,7 @@ impl Generator {
             (_, ArgumentType::Integer) => integer(1 + self.rng.below(50)),
             (_, ArgumentType::Double) => format!("{}.{}", self.rng.below(80), self.rng.below(10)).into_bytes(),
             (name, ArgumentType::UnixTime) => {
-                // In the year 2100.
+                // Use a Unix time in the year 2100, which is far in the future.
                 let seconds = 4_102_444_800 + self.rng.below(1000);
                 integer(if name.contains("milli") { seconds * 1000 } else { seconds })
             }

@@ -96,7 +96,7 @@ impl Node {
         let mut command: Vec<String> = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"].map(str::to_owned).into();
         command.extend(slots.ranges().into_iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]));
         command.extend(["NODE", to].map(str::to_owned));
-        // Do not retry after a lost connection, because the command may already have run.
+        // Do not retry after a lost connection, because CLUSTER MIGRATESLOTS may already have run.
         self.call_once(&command)?;
         loop {
             let jobs = self.jobs()?.unwrap_or_default();

@@ -34,7 +34,7 @@ impl Cluster<'_> {
         let (myself, letter) = (&node.myself, if node.is_master() { 'M' } else { 'S' });
         let flags: Vec<&str> = myself.flags.iter().map(String::as_str).filter(|flag| *flag != "myself").collect();
         output::line(format!("{indent}{letter}: {} {}", myself.id, node.addr));
-        // A replica that `create` has only planned has no flags yet.
+        // Omit the slots line for a replica that `create` has only planned. Such a node has no flags yet.
         if !flags.is_empty() {
             let slots = format!("slots:{} ({} slots) {}", ranges(&myself.slots), myself.slots.len(), flags.join(","));
             output::line(format!("{indent}   {slots}"));

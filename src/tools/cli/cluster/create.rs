@@ -87,7 +87,7 @@ fn assign_replicas(hosts: &[String], masters: usize) -> Vec<(usize, usize)> {
 }
 
 impl Cluster<'_> {
-    /// Plans the roles and slots locally, without sending anything to the nodes.
+    /// Plans each node's role and slots in memory, without sending anything to the nodes.
     fn plan_layout(&mut self, masters: usize) {
         for (number, node) in self.nodes.iter_mut().take(masters).enumerate() {
             let (first, end) = (first_slot(number, masters), first_slot(number + 1, masters));
@@ -142,7 +142,8 @@ impl Cluster<'_> {
         output::step(">>> Nodes configuration updated");
         output::step(">>> Assign a different config epoch to each node");
         for (number, node) in self.nodes.iter_mut().enumerate() {
-            // A node that already has an epoch keeps it. The nodes resolve epoch collisions themselves.
+            // Ignore the error from a node that already has a config epoch. The nodes resolve epoch collisions
+            // themselves.
             let _ = node.call(&["CLUSTER", "SET-CONFIG-EPOCH", &(number + 1).to_string()]);
         }
         output::step(">>> Sending CLUSTER MEET messages to join the cluster");

@@ -21,7 +21,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 struct Facts {
     info: String,
     state: String,
-    /// The `requirepass` value. Like the next two fields, it is `None` if CONFIG GET is denied.
+    /// The `requirepass` value. It is `None` if CONFIG GET is denied, as are `master_password` and `master_user`.
     password: Option<String>,
     master_password: Option<String>,
     master_user: Option<String>,
@@ -52,7 +52,7 @@ impl Facts {
     }
 }
 
-/// Prints all verdicts. Returns exit code 1 if there are problems.
+/// Runs `--cluster doctor`: prints the problems of each node and of the cluster. Returns exit code 1 if there are any.
 pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     let mut first = Node::open_with_timeout(options, addr, NODE_TIMEOUT)?;
     // A node learns its own address only from its peers, so use the address from the command line.
@@ -85,7 +85,7 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     Ok(i32::from(problems > 0))
 }
 
-/// Prints one verdict and returns the number of problems.
+/// Prints the verdict for one node or for the whole cluster, and returns the number of problems.
 fn print_verdict(about: &str, problems: &[String]) -> usize {
     if problems.is_empty() {
         output::success(format!("[OK] {about}"));
@@ -166,7 +166,7 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
 /// Checks the node's `masterauth` against the passwords of all nodes, since it may become the replica of any of them.
 fn masterauth_problem(node: &Facts, all: &[Facts]) -> Option<&'static str> {
     let mut passwords = all.iter().filter_map(|facts| facts.password.as_ref()).filter(|password| !password.is_empty());
-    // Without masterauth a Redstart node tries its own password.
+    // If `masterauth` is unset, a Redstart node authenticates to its master with its own `requirepass`.
     let fallback = node.password.as_ref().filter(|_| node.info_field("cluster_failover").is_some());
     let given = node.master_password.as_ref()?;
     if given.is_empty() {
@@ -174,7 +174,7 @@ fn masterauth_problem(node: &Facts, all: &[Facts]) -> Option<&'static str> {
         return is_needed
             .then_some("masterauth is missing: it cannot replicate from a master that requires a password");
     }
-    // Compare only if `masteruser` is unset, because another user has a different password.
+    // Compare `masterauth` with `requirepass` only if `masteruser` is unset. Other users have their own passwords.
     let differs = node.master_user.as_deref() == Some("") && passwords.any(|password| password != given);
     differs.then_some("masterauth does not match the requirepass of every node")
 }

@@ -19,7 +19,7 @@ use super::topology::Cluster;
 use crate::cluster::slots::{Slot, SlotSet};
 use crate::tools::cli::CliError;
 
-/// The masters' views of one slot. Nodes are identified by their index in `Cluster::nodes`.
+/// The masters that claim one slot or have keys in it. Nodes are identified by their index in `Cluster::nodes`.
 struct SlotClaims {
     slot: Slot,
     /// The masters that claim to own the slot.
@@ -38,7 +38,8 @@ impl SlotClaims {
         self.keys.iter().filter(|(at, keys)| *keys > 0 && Some(*at) != owner).map(|(at, _)| *at).collect()
     }
 
-    /// Returns the master with the most keys in the slot, choosing among the claimants if there are any.
+    /// Returns the master with the most keys in the slot. If any masters claim to own the slot, only those are
+    /// considered.
     fn best_owner(&self) -> Option<usize> {
         let claims = |at: usize| self.owners.is_empty() || self.owners.contains(&at);
         let fit = self.keys.iter().filter(|(at, _)| claims(*at));
@@ -50,7 +51,7 @@ fn slots_of(all: &[SlotClaims]) -> Vec<Slot> {
     all.iter().map(|claims| claims.slot).collect()
 }
 
-/// The way to close an open slot.
+/// The action that repairs an open slot, that is, a slot left in the migrating or importing state.
 #[derive(PartialEq, Eq)]
 enum SlotFix {
     /// Resume an interrupted migration. The nodes in `rest` are also importing the slot and are set to STABLE.
@@ -65,7 +66,7 @@ fn join_addrs(cluster: &Cluster<'_>, nodes: &[usize]) -> String {
 }
 
 impl Cluster<'_> {
-    /// Returns an error if a master is unreachable, unless the user has allowed that.
+    /// Returns an error if a master is unreachable, unless the user has forced the repair despite unreachable masters.
     fn require_all_masters(&self, what: &str) -> Result<(), CliError> {
         if self.unreachable_masters == 0 || self.options.cluster.fix_with_unreachable_masters {
             return Ok(());
@@ -80,7 +81,8 @@ impl Cluster<'_> {
         Err(CliError::new(""))
     }
 
-    /// Queries the masters for their claims and key counts of `slots`, and returns them in the same order.
+    /// Asks every master which of `slots` it owns and how many keys it has in each. Returns the results in the order of
+    /// `slots`.
     fn query_claims(&mut self, slots: &[Slot]) -> Result<Vec<SlotClaims>, CliError> {
         let masters = self.masters();
         let owners = |slot: Slot| masters.iter().copied().filter(|at| self.nodes[*at].myself.slots.has(slot)).collect();
@@ -93,7 +95,7 @@ impl Cluster<'_> {
         Ok(claims)
     }
 
-    /// Closes the open slots. Returns true if all of them were closed.
+    /// Repairs the slots that are left migrating or importing. Returns true if all of them were repaired.
     pub(crate) fn close_slots(&mut self, open: &BTreeSet<Slot>) -> Result<bool, CliError> {
         self.require_all_masters("open slots")?;
         let are_closed = self.close_groups(open);
@@ -109,8 +111,8 @@ impl Cluster<'_> {
         let mut owners: Vec<usize> = self.masters();
         owners.retain(|at| !self.nodes[*at].myself.slots.is_empty());
         while !left.is_empty() {
-            // Query the claims once for all groups, because each query goes to every master and there may be many
-            // groups. Query again only when a master becomes a replica, which invalidates the claims.
+            // Query slot ownership once for all groups of slots, because each query goes to every master and there may
+            // be many groups. Query again only when a master becomes a replica, which makes the result stale.
             for (fix, claims) in self.group_by_fix(&left)? {
                 if !self.close_group(&fix, &claims)? {
                     return Ok(false);
@@ -124,7 +126,7 @@ impl Cluster<'_> {
         Ok(true)
     }
 
-    /// Closes slots that need the same fix, in batches.
+    /// Applies `fix` to a group of open (migrating or importing) slots, in batches.
     fn close_group(&mut self, fix: &SlotFix, mut claims: &[SlotClaims]) -> Result<bool, CliError> {
         while !claims.is_empty() {
             let most = match fix {
@@ -155,7 +157,7 @@ impl Cluster<'_> {
         Ok(found)
     }
 
-    /// Groups the open slots by the fix that they need.
+    /// Groups the open (migrating or importing) slots by the repair that they need.
     fn group_by_fix(&mut self, open: &[Slot]) -> Result<Vec<(SlotFix, Vec<SlotClaims>)>, CliError> {
         let mut groups: Vec<(SlotFix, Vec<SlotClaims>)> = Vec::new();
         for claims in self.query_claims(open)? {
@@ -165,7 +167,7 @@ impl Cluster<'_> {
                 None => groups.push((fix, vec![claims])),
             }
         }
-        // Moves that take a master's last slot go last, because that master then becomes a replica and drops the keys
+        // Run a migration last if it takes a master's last slot. That master then becomes a replica and drops the keys
         // that it still has in other slots.
         let empties = |from: usize, claims: &[SlotClaims]| self.nodes[from].myself.slots.len() <= claims.len();
         groups.sort_by_key(|(fix, claims)| matches!(fix, SlotFix::Move { from, .. } if empties(*from, claims)));
@@ -180,7 +182,7 @@ impl Cluster<'_> {
         (migrating, others.into_iter().filter(|at| has(&self.nodes[*at].myself.importing)).collect())
     }
 
-    /// Chooses how to close a slot. Returns `None` if there is no master.
+    /// Chooses how to repair an open (migrating or importing) slot. Returns `None` if there is no master.
     fn choose_fix(&self, claims: &SlotClaims) -> Option<SlotFix> {
         let (migrating, importing) = self.migrating_and_importing(claims.slot);
         let open = [migrating, importing.clone()].concat();
@@ -237,9 +239,9 @@ impl Cluster<'_> {
         }
     }
 
-    /// Returns the target of the owner's interrupted migration, or `None` if further nodes have keys in the slot. If
-    /// `others` has only one node, that node is the target even if the owner recorded a different ID, because the
-    /// target may have been failed over.
+    /// Returns the target of the slot migration that `owner` left unfinished, or `None` if nodes besides these two have
+    /// keys in the slot. If `others` has only one node, that node is the target even if `owner` recorded a different
+    /// ID, because the original target may have been failed over.
     fn migration_target(&self, claims: &SlotClaims, owner: usize, others: &[usize]) -> Option<usize> {
         let open = self.nodes[owner].myself.migrating.iter().find(|open| open.slot == claims.slot)?;
         match others {
@@ -265,7 +267,7 @@ impl Cluster<'_> {
             all.iter().partition(|claims| claims.holders(Some(owner)).is_empty());
         self.take_over(&complete, owner)?;
         for claims in scattered {
-            // The owner serves the slot from here on, so move its keys before handling the next slot.
+            // `owner` serves the slot after this call, so move the slot's keys to it before handling the next slot.
             self.take_over(&[claims], owner)?;
             self.gather_keys(claims, owner)?;
         }
@@ -283,7 +285,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Makes the other masters release these slots, and `owner` claim them.
+    /// Makes `owner` the owner of these slots, after the other masters have given up their ownership.
     fn take_over(&mut self, all: &[&SlotClaims], owner: usize) -> Result<(), String> {
         let id = self.nodes[owner].myself.id.clone();
         for claims in all {
@@ -301,7 +303,7 @@ impl Cluster<'_> {
     fn gather_keys(&mut self, claims: &SlotClaims, owner: usize) -> Result<(), String> {
         let (slot, id) = (claims.slot, self.nodes[owner].myself.id.clone());
         for at in claims.holders(Some(owner)) {
-            // The node would redirect MIGRATE unless it is importing the slot.
+            // The node that holds the keys would redirect MIGRATE unless it is importing the slot.
             self.nodes[at].set_slots_if_master(&[slot], &["NODE", &id])?;
             self.nodes[at].set_slots(&[slot], &["IMPORTING", &id])?;
             let (from, to) = (&self.nodes[at].addr, &self.nodes[owner].addr);
@@ -314,12 +316,12 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Makes `owner` claim the slots, regardless of their previous owners.
+    /// Assigns the slots to `owner`, regardless of their previous owners.
     fn claim(&mut self, owner: usize, slots: &[Slot]) -> Result<(), String> {
         let node = &mut self.nodes[owner];
         let id = node.myself.id.clone();
-        // Bump the epoch first, so that the claim always wins over other claims, including those of unreachable
-        // masters.
+        // Bump the config epoch first, so that this node wins over every other master that claims the slots, including
+        // unreachable ones.
         node.call(&["CLUSTER", "BUMPEPOCH"])?;
         node.set_slots(slots, &["NODE", &id])?;
         slots.iter().for_each(|slot| node.myself.slots.insert(*slot));
@@ -400,8 +402,8 @@ impl Cluster<'_> {
 }
 
 impl Node {
-    /// Releases a slot to another master but keeps its keys. Uses MULTI/EXEC, so that no gossip message in between
-    /// makes the node delete the keys.
+    /// Assigns a slot of this node to the master `owner` without deleting the node's keys in it. Uses MULTI/EXEC, so
+    /// that no gossip message between the commands makes the node delete the keys.
     fn release_slot(&mut self, slot: &str, owner: &str) -> Result<(), String> {
         self.call(&["MULTI"])?;
         // Do not reconnect: a new connection would be outside the transaction.

@@ -52,12 +52,13 @@ impl Cluster<'_> {
             CliError::new("")
         })?;
         require_empty_node(&mut node)?;
-        // A replica gets the functions from its master.
+        // Copy the function libraries only to a new master. A replica gets them through replication.
         if master.is_none() {
             self.copy_functions(&mut node)?;
         }
         output::step(format!(">>> Send CLUSTER MEET to node {addr} to make it join the cluster."));
-        // Meet every member directly, because nodes ignore gossip about a node for a minute after CLUSTER FORGET.
+        // Make the new node meet every member directly, because nodes ignore gossip about a node for a minute after
+        // CLUSTER FORGET.
         for member in &mut self.nodes {
             let meet_args = member.meet_args();
             node.call_or_fail(&[vec!["CLUSTER".to_owned(), "MEET".to_owned()], meet_args].concat())?;
@@ -103,8 +104,8 @@ impl Cluster<'_> {
         let removed = self.find(id);
         let (addr, id) = self.removable(id, removed)?;
         output::step(">>> Sending CLUSTER FORGET messages to the cluster...");
-        // First assign the node's replicas to other masters: a Redstart node broadcasts FORGET to all others, and a
-        // replica cannot forget its master.
+        // First assign the node's replicas to other masters. A replica cannot forget its own master, and a Redstart
+        // node broadcasts CLUSTER FORGET to all other nodes.
         for at in 0..self.nodes.len() {
             if self.nodes[at].myself.master.as_ref() != Some(&id) {
                 continue;
@@ -119,7 +120,7 @@ impl Cluster<'_> {
         }
         for at in (0..self.nodes.len()).filter(|at| Some(*at) != removed) {
             match self.nodes[at].call(&["CLUSTER", "FORGET", &id]) {
-                // Another node has already propagated the FORGET.
+                // Not an error: another node has already broadcast the CLUSTER FORGET to this one.
                 Err(text) if text.contains("Unknown node") => {}
                 done => {
                     done.map_err(|text| self.nodes[at].fatal_error(&text))?;

@@ -26,9 +26,9 @@ use crate::tools::connection::Login;
 /// The level of detail of the progress output.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
-    /// A line for each slot, and a dot for each key.
+    /// Print a line for each migrated slot, and a dot for each key.
     Keys,
-    /// One character per slot, printed by the caller.
+    /// Print only one character per migrated slot. The caller prints it.
     Slots,
 }
 
@@ -56,8 +56,8 @@ impl Cluster<'_> {
         Ok(batch_len(counts.into_iter()))
     }
 
-    /// Migrates a batch of slots from `source` to `target`. The commands are pipelined, because a node rewrites
-    /// nodes.conf for each one that arrives alone.
+    /// Migrates a batch of slots from `source` to `target`. The CLUSTER SETSLOT commands are pipelined, because a node
+    /// would otherwise rewrite nodes.conf after each of them.
     pub fn move_slots(
         &mut self,
         source: usize,
@@ -68,8 +68,8 @@ impl Cluster<'_> {
         let (from, to) = (self.nodes[source].myself.id.clone(), self.nodes[target].myself.id.clone());
         // The target must be importing first, because the source starts to redirect clients to it.
         self.nodes[target].set_slots(slots, &["IMPORTING", &from])?;
-        // If this fails, leave the slots open on the target for `fix` to find. The target may have keys from an earlier
-        // attempt.
+        // If this fails, leave the target in the importing state for `--cluster fix` to find, because the target may
+        // have keys from an earlier attempt.
         self.nodes[source].set_slots(slots, &["MIGRATING", &to])?;
         let mut moved = Ok(());
         let mut completed = 0;
@@ -87,7 +87,7 @@ impl Cluster<'_> {
             }
             completed += 1;
         }
-        // Close the completed slots even if a later one failed.
+        // Transfer the ownership of the fully migrated slots, even if a later slot failed.
         let finished =
             if completed > 0 { self.transfer_ownership(source, target, &slots[..completed]) } else { Ok(()) };
         moved.and(finished)
@@ -98,8 +98,8 @@ impl Cluster<'_> {
         // The source should have no keys left, because a migrating slot gets no new keys there. Check anyway, because
         // the source deletes any remaining keys when it loses the slot.
         let left = match self.keys_in(source, slots) {
-            // The source is unreachable. Continue, so that its replica learns the new owner before a failover. After a
-            // failover the replica may have new keys, so that case is an error.
+            // The source is unreachable. Continue, so that its replica learns the slots' new owner before a failover.
+            // If the failover has already happened, fail instead: the promoted replica may have new keys.
             Err(_) if !self.nodes[source].client.is_open() && !self.has_lost(source, slots) => Vec::new(),
             left => left?,
         };
@@ -133,8 +133,8 @@ impl Cluster<'_> {
     pub fn broadcast_owners(&mut self) -> Result<(), String> {
         let mut moved = std::mem::take(&mut self.unannounced);
         for owner in moved.values().copied().collect::<BTreeSet<_>>() {
-            // Skip slots that the owner has lost, for example in a failover. Broadcasting them would take them from
-            // their current owner.
+            // Skip slots that their recorded owner has since lost, for example in a failover. Broadcasting the outdated
+            // owner would take them from the current one.
             let node = &mut self.nodes[owner];
             let is_still_master = node.refresh().is_ok() && node.is_master();
             moved.retain(|slot, at| *at != owner || is_still_master && node.myself.slots.has(*slot));
@@ -235,8 +235,8 @@ impl Cluster<'_> {
         let mut others: Vec<&mut Node> = before.iter_mut().chain(after).filter(|node| node.is_master()).collect();
         let id = from.myself.id.clone();
         let is_replaced = |line: &NodeInfo| line.has("fail") && line.slots.is_empty();
-        // The timeout applies to each I/O step, and big keys take many, so keep waiting. Give up only if the source has
-        // been failed over, because it may then never reply.
+        // The MIGRATE timeout applies to each I/O step, and big keys take many steps, so keep waiting for the reply.
+        // Give up only if the source has been failed over, because it may then never reply.
         from.call_slow(&words, limit, || others.iter_mut().any(|node| node.sees(&id, is_replaced))).map(drop)
     }
 
@@ -297,7 +297,8 @@ fn is_transient(error: &str) -> bool {
     error.contains("CLUSTERDOWN") || (error.starts_with("IOERR") && !error.contains("connecting"))
 }
 
-/// Returns true while failures have lasted less time than a cluster may need to recover. The first call sets `since`.
+/// Returns true while a failed request should be retried, that is, until the cluster has had enough time to recover.
+/// `since` is the time of the first failure and is set by the first call.
 fn within_retry_window(since: &mut Option<Instant>) -> bool {
     since.get_or_insert_with(Instant::now).elapsed() < Duration::from_secs(15)
 }
@@ -318,8 +319,8 @@ pub fn no_errors(replies: &[Reply]) -> Result<(), String> {
     }
 }
 
-/// Returns the first error in CLUSTER SETSLOT replies, ignoring the one from a master that lost its last slot and
-/// became a replica. That node learns the slots from its master.
+/// Returns the first error among CLUSTER SETSLOT replies. Ignores the error from a master that has become a replica
+/// after losing its last slot, because that node learns the slot owners from its new master.
 fn check_setslot_replies(replies: &[Reply]) -> Result<(), String> {
     let is_replica = |text: &&[u8]| text.ends_with(b"Please use SETSLOT only with masters.");
     match replies.iter().filter_map(Reply::error).find(|text| !is_replica(text)) {
@@ -378,7 +379,7 @@ impl Node {
     /// Returns the type and contents of a key in a canonical order, or `None` if the key does not exist.
     fn value(&mut self, key: &[u8]) -> Result<Option<Vec<Reply>>, String> {
         let mut ask = |words: &[&[u8]]| match self.call_with_asking(words) {
-            // The key has already been migrated.
+            // An ASK redirection means that the key has already been migrated, so treat it as missing.
             Err(text) if text.starts_with("ASK ") => Ok(Reply::Status(b"none".to_vec())),
             reply => reply,
         };

@@ -15,8 +15,7 @@ use crate::tools::cli::options::Options;
 use crate::tools::cli::reply::Reply;
 use crate::tools::connection::ResolvedAddr;
 
-/// The timeout of a request. It is long enough that the cluster will have failed over a node that is blocked for this
-/// long.
+/// The timeout of a request. If a node is blocked for this long, the cluster will already have failed it over.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to keep reconnecting to a node that keeps closing the connection.
@@ -43,7 +42,7 @@ pub struct NodeInfo {
     pub flags: Vec<String>,
     pub master: Option<String>,
     pub epoch: u64,
-    /// Whether the reporting node has a bus link to this node.
+    /// Whether the node that answered CLUSTER NODES has a cluster bus link to the node on this line.
     pub is_linked: bool,
     pub slots: SlotSet,
     pub migrating: Vec<OpenSlot>,
@@ -155,7 +154,7 @@ impl Node {
     }
 
     /// Like `call`, for a slow command. Each time `limit` elapses, calls `is_replaced` to check whether the node has
-    /// been failed over. If so, it may never reply and is abandoned.
+    /// been failed over. Such a node may never reply, so the wait ends and the node gets no further requests.
     pub fn call_slow(
         &mut self,
         words: &[&[u8]],

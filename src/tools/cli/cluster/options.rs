@@ -12,7 +12,7 @@ pub struct ClusterOptions {
     /// For `reshard`, the source node IDs or `all`. For `import`, the address of the source server.
     pub from: Option<String>,
     pub to: Option<String>,
-    /// The number of slots to move. 0 prompts for it.
+    /// The number of slots to move. If it is 0, the user is prompted for the number.
     pub slots: i64,
     /// The timeout argument of MIGRATE, which applies to each I/O step.
     pub timeout_ms: i64,

@@ -44,12 +44,13 @@ impl Cluster<'_> {
             return Ok(());
         }
         let moved = self.move_in_batches(source, target, slots, progress);
-        // Broadcast even after a failure, because some slots may have moved.
+        // Send the new slot owners to all masters even after a failure, because some slots may have moved.
         let broadcast = self.broadcast_owners().map_err(CliError::new);
         moved.and(broadcast)
     }
 
-    /// Moves `slots` in batches. A failure leaves open slots, which `fix` can close.
+    /// Moves `slots` in batches. A failure leaves slots in the migrating or importing state, which `--cluster fix` can
+    /// repair.
     fn move_in_batches(
         &mut self,
         source: usize,
@@ -140,7 +141,8 @@ impl Cluster<'_> {
         })
     }
 
-    /// Looks up a source master by ID. If it is the target, prints an error and returns `None`.
+    /// Looks up a source master of a reshard by its ID. If that master is also the target, prints an error and returns
+    /// `None`.
     fn source(&self, id: &str, target: usize) -> Result<Option<usize>, CliError> {
         let source = self.master(id)?;
         if source == target {
@@ -265,7 +267,7 @@ pub fn balance(masters: &[(usize, f32)], threshold: f32) -> Option<Vec<i64>> {
         return None;
     }
     let mut surplus: Vec<i64> = masters.iter().map(|(slots, weight)| *slots as i64 - share(*weight)).collect();
-    // Shares are rounded down. The remainder goes to the masters that have no surplus.
+    // Each master's slot share was rounded down. Give the leftover slots to the masters that have no surplus.
     let mut left: i64 = surplus.iter().sum();
     while left > 0 {
         for one in surplus.iter_mut().filter(|one| **one <= 0) {
@@ -286,7 +288,7 @@ mod tests {
     fn slots_are_spread_by_weight() {
         assert_eq!(balance(&[(5461, 1.0), (5462, 1.0), (5461, 1.0)], 2.0), None);
         assert_eq!(balance(&[(16384, 1.0), (0, 1.0)], 2.0), Some(vec![8192, -8192]));
-        // The rounding remainder goes to the masters with a deficit.
+        // The slot left over by rounding goes to a master that has too few slots.
         assert_eq!(balance(&[(16384, 1.0), (0, 1.0), (0, 1.0)], 2.0), Some(vec![10923, -5462, -5461]));
         assert_eq!(balance(&[(8192, 0.0), (8192, 1.0)], 2.0), Some(vec![8192, -8192]));
         assert_eq!(balance(&[(16384, 0.0)], 2.0), None);
