@@ -2,14 +2,14 @@
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
-# On arm64 the kernel may have pages of 64 KiB.
+# On arm64 the kernel may use 64 KiB pages.
 RUN if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi && \
     cargo install --locked --path . --root /built && strip --strip-debug /built/bin/*
 RUN root=. && . packaging/programs.sh && \
     other_names | while read -r name program; do ln -s "$program" "/built/bin/$name"; done
 
 FROM debian:bookworm-slim
-# The number that the official image of Redis has, so that a volume of it goes on being readable.
+# Use the same UID and GID as the official Redis image, so that its volumes remain readable.
 RUN groupadd --system --gid 999 redis && useradd --system --uid 999 --gid redis --home-dir /data redis && \
     install -d -o redis -g redis /data
 COPY --from=build /built/bin/ /usr/local/bin/

@@ -6,10 +6,10 @@ BUILD_PROFILE ?= release
 CARGO_TARGET_DIR ?= target
 BIN_DIR ?= $(CARGO_TARGET_DIR)/$(patsubst dev,debug,$(BUILD_PROFILE))
 
-# jemalloc is built by a make of its own, which must not inherit this one's variables.
+# jemalloc is built by a separate make, which must not inherit this one's variables.
 RUN_CARGO = env -u MAKEFLAGS -u MFLAGS -u MAKELEVEL -u PREFIX -u DESTDIR $(CARGO)
 BUILD = $(RUN_CARGO) build --profile $(BUILD_PROFILE)
-# Prints each installed name with the program behind it.
+# Prints each installed name and the program that it runs.
 NAMES = root=. && . packaging/programs.sh && { programs | awk '{ print $$1, $$1 }'; other_names; }
 
 .PHONY: all test install clean
@@ -33,7 +33,7 @@ $(BIN_DIR)/redis-server: Cargo.toml Cargo.lock $(shell find src -name '*.rs')
 install: $(BIN_DIR)/redis-server
 	BIN_DIR="$(BIN_DIR)" scripts/install.sh --programs-only "$(DESTDIR)$(PREFIX)"
 
-# The copies of redis.conf stay: they may have been edited.
+# The copies of redis.conf are kept, because they may have been edited.
 clean:
 	$(RUN_CARGO) clean
 	@$(NAMES) | while read -r name _; do rm -f "$$name" "src/$$name"; done

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The first process of a container, which becomes the server. Its arguments are those of redis-server, or a command.
+# The container's first process, which execs the server. Its arguments are those of redis-server, or a command.
 set -e
 
 # --port 7000, or /etc/redis.conf --port 7000
@@ -10,18 +10,18 @@ esac
 case $1 in
 redis-server | redis-sentinel)
 	if [ "$(id -u)" = 0 ]; then
-		# What cannot be given to the user, on a read-only volume for instance, is named here and stays as it is.
+		# Files whose owner cannot be changed, for example on a read-only volume, are reported and left as they are.
 		find . ! -user redis -exec chown redis {} + || true
 		exec setpriv --reuid redis --regid redis --init-groups "$0" "$@"
 	fi
-	# Other users of the host have no business with the data.
+	# Other users of the host must not have access to the data.
 	[ "$(umask)" != 0022 ] || umask 0077
 	;;
 *) exec "$@" ;;
 esac
 
-# Whether somebody has decided about protected mode: an argument, or a file that is named. A file that includes others is
-# taken to have, and so is standard input, which can be read only once.
+# Succeeds if protected mode is configured, by an argument or in a named file. A file that includes others is assumed
+# to configure it, and so is standard input, which can be read only once.
 decided() {
 	case " $* " in
 	*" --protected-mode "* | *" - "*) return 0 ;;
@@ -39,7 +39,7 @@ decided() {
 	return 1
 }
 
-# Which connections reach a container is decided outside of it, so without a password all are served.
+# Network access to a container is controlled outside it, so accept all connections even without a password.
 if [ "$1" = redis-server ] && ! decided "$@"; then
 	set -- "$@" --protected-mode no
 fi

@@ -1,10 +1,10 @@
-# To be sourced: reads packaging/programs, where the installed programs are listed.
+# Source this file. Its functions read packaging/programs, the list of installed programs.
 
-# programs: the built programs, each with what prints its usage.
+# programs: prints the built programs, each with the option that prints its usage.
 programs() { awk -F ' *[|] *' '!/^#/ && $2 !~ /^=/ { print $1, $2 }' "$root/packaging/programs"; }
 
-# other_names: the links, each with the program that it leads to.
+# other_names: prints the aliases (symbolic links), each with its target program.
 other_names() { awk -F ' *[|] *' '!/^#/ && $2 ~ /^=/ { print $1, substr($2, 2) }' "$root/packaging/programs"; }
 
-# summary PROGRAM: what it is.
+# summary PROGRAM: prints the program's description.
 summary() { awk -F ' *[|] *' -v name="$1" '$1 == name { print $3 }' "$root/packaging/programs"; }

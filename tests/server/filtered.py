@@ -1,7 +1,7 @@
 """Runs a program under the SystemCallFilter= lines of a systemd unit: filtered.py UNIT PROGRAM ARGUMENTS...
 
-A call that they do not allow ends the program with SIGSYS, whatever the unit says about errors, so that a test sees it.
-Exit code 99: this machine lacks libseccomp, systemd-analyze or the right to filter.
+A disallowed system call kills the program with SIGSYS, regardless of SystemCallErrorNumber=, so that a test detects it.
+Exits with 99 if this machine lacks libseccomp, systemd-analyze or permission to install a filter.
 """
 
 import ctypes
@@ -13,7 +13,7 @@ KILL_PROCESS, ALLOW = 0x80000000, 0x7FFF0000
 
 
 def calls(group):
-    """The names in a group such as @system-service, those of the groups in it too."""
+    """Returns the system call names in a group such as @system-service, including those of nested groups."""
     shown = subprocess.run(["systemd-analyze", "syscall-filter", group], capture_output=True, text=True, check=True)
     names = set()
     for word in (line.strip() for line in shown.stdout.splitlines()[1:]):
@@ -46,7 +46,7 @@ def main():
     rules = ctypes.c_void_p(seccomp.seccomp_init(KILL_PROCESS))
     for name in names:
         number = seccomp.seccomp_syscall_resolve_name(name.encode())
-        # Below 0: a call of other processors.
+        # A negative number means that this architecture does not have the system call.
         if number >= 0 and seccomp.seccomp_rule_add(rules, ALLOW, number, 0):
             sys.exit(99)
     if seccomp.seccomp_load(rules):
