@@ -151,7 +151,7 @@ impl Record {
     }
 
     fn to_bytes(self) -> [u8; RECORD_BYTES] {
-        debug_assert!(self.end <= MAX_END, "an AOF of more than 256 TiB");
+        debug_assert!(self.end <= MAX_END, "cannot checksum an AOF of more than 256 TiB");
         let mut bytes = [0; RECORD_BYTES];
         bytes[..8].copy_from_slice(&(self.end & MAX_END | u64::from(self.check()) << 48).to_le_bytes());
         bytes[8..].copy_from_slice(&self.crc.to_le_bytes());

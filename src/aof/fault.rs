@@ -71,8 +71,8 @@ impl fmt::Display for FaultKind {
             FaultKind::LineEnd([a, b]) => write!(f, "Expected \\r\\n, got: {a:02x}{b:02x}"),
             FaultKind::NoArguments => write!(f, "Expected a command, got one without arguments"),
             FaultKind::TooLarge(value) => write!(f, "The length {value} is not in the suitable range"),
-            FaultKind::LongAnnotation => write!(f, "Expected the annotation to end within {MAX_ANNOTATION} bytes"),
-            FaultKind::TooLong => write!(f, "The command is longer than 4 GiB"),
+            FaultKind::LongAnnotation => write!(f, "Expected the '#' annotation to end within {MAX_ANNOTATION} bytes"),
+            FaultKind::TooLong => write!(f, "The command in the AOF is longer than 4 GiB"),
         }
     }
 }

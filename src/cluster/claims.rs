@@ -362,7 +362,7 @@ impl Cluster {
     pub(super) fn fix_replica_chain(&mut self, facts: &Facts) {
         let master = self.nodes.me().master.and_then(|master| self.nodes[master].master);
         if let Some(master) = master.filter(|master| *master != MYSELF && self.nodes[*master].is_master()) {
-            self.log(Level::Notice, "I'm a replica of a replica. Reconfiguring myself to follow the master of both.");
+            self.log(Level::Notice, "I'm a replica of a replica. Reconfiguring myself to follow my master's master.");
             // If the new master is in the same shard, this replica's data is an earlier state of that master's data.
             let (own, theirs) = (self.nodes.me().shard, self.nodes[master].shard);
             self.become_replica_of(facts, master, own.is_some() && own == theirs);

@@ -256,13 +256,13 @@ impl Cluster {
             return Some("this node has just started");
         }
         if !message.is_forced && self.config_changed_recently(facts) {
-            return Some("a voter set was in force until recently");
+            return Some("the cluster has only just switched from a voter set to voting by masters");
         }
         if self.last_vote_epoch == self.current_epoch {
             return Some("already voted for this epoch");
         }
         let Some(master) = self.nodes[candidate].master.filter(|_| !self.nodes[candidate].is_master()) else {
-            return Some("it is a master, or its master is not known");
+            return Some("it is a master, or this node does not know which master it replicates");
         };
         if !self.nodes[master].has_failed() && !message.is_forced {
             return Some("its master is up");
@@ -272,7 +272,7 @@ impl Cluster {
             && self.nodes[master].answered_at.is_some_and(is_fresh)
             && !self.has_mixed_election(master)
         {
-            return Some("this node recently answered its master, which may still accept writes");
+            return Some("this node recently answered the candidate's master, which may still accept writes");
         }
         let limit = if message.is_forced { FORCED_VOTE_GAP_MS } else { 2 * self.settings.node_timeout };
         if self.nodes[master].voted_at.is_some_and(|at| facts.now.since(at) < limit) {
@@ -280,6 +280,6 @@ impl Cluster {
         }
         let is_newer = |owner: Peer| self.nodes[owner].config_epoch > message.config_epoch;
         let is_stale = message.slots.iter().any(|slot| self.owners.of(slot).is_some_and(is_newer));
-        is_stale.then_some("a slot that it claims has an owner with a higher config epoch")
+        is_stale.then_some("a slot that the candidate claims has an owner with a higher config epoch")
     }
 }

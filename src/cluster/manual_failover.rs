@@ -83,8 +83,8 @@ impl Cluster {
         }
         if mode != FailoverMode::Takeover && self.older_voters_must_wait(facts) {
             return Err(
-                "The voter set has just changed, and voters of an older release do not vote yet. Try again after \
-                        cluster-node-timeout",
+                "The voter set has just changed, and voters that run an older Redstart release cannot vote yet. \
+                 Try again after cluster-node-timeout",
             );
         }
         self.reset_manual_failover(facts);

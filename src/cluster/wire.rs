@@ -259,7 +259,7 @@ impl fmt::Display for WireError {
                 write!(f, "unsupported protocol version {version} (expected {VERSION})")
             }
             WireError::UnknownType(kind) => write!(f, "unknown message type {kind}"),
-            WireError::Length => f.write_str("the contents do not match the declared length"),
+            WireError::Length => f.write_str("the message's contents do not match the declared length"),
             WireError::Name => f.write_str("invalid node id or address"),
         }
     }

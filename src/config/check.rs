@@ -67,17 +67,17 @@ impl Checker<'_> {
         let is_open = config.requirepass.is_empty() && !has_users && !config.protected_mode;
         if is_open && config.bind.iter().any(|address| is_any_address(address)) {
             let reason = "everyone who reaches this machine can read and change all data: \
-                          all addresses are bound, there is no password, and protected-mode is no";
+                          all addresses are bound, there is no password, and protected-mode is set to 'no'";
             self.warn(
                 "protected-mode",
                 reason,
-                "set requirepass or users, bind to private addresses, or leave protected-mode on",
+                "set requirepass or define ACL users, bind to private addresses, or leave protected-mode on",
             );
         }
         let len = self.config().requirepass.len();
         if (1..SHORT_PASSWORD).contains(&len) {
             let reason = format!("a password of only {len} bytes is easy to guess");
-            self.report(Severity::Note, "requirepass", reason, "generate a strong one with redis-cli ACL GENPASS");
+            self.report(Severity::Note, "requirepass", reason, "generate a strong password: redis-cli ACL GENPASS");
         }
     }
 
@@ -91,7 +91,7 @@ impl Checker<'_> {
             self.warn(
                 "maxmemory",
                 reason,
-                "leave room for copy-on-write during saves: start with two thirds of the available memory",
+                "leave room for copy-on-write during saves: set maxmemory to about two thirds of the available memory",
             );
         }
     }
@@ -99,7 +99,7 @@ impl Checker<'_> {
     fn check_persistence(&mut self) {
         let config = self.config();
         if !config.appendonly && config.appendfsync == AppendFsync::Always {
-            let reason = "appendfsync always has no effect, because the append only file is off";
+            let reason = "'appendfsync always' has no effect, because the append only file is off";
             self.warn("appendfsync", reason, "set appendonly yes, or remove appendfsync");
         }
     }
@@ -124,7 +124,7 @@ impl Checker<'_> {
         let io_threads = config.io_threads;
         if io_threads > 1 {
             let reason = format!("io-threads {io_threads} has no effect: one thread does all network I/O");
-            self.warn("io-threads", reason, "remove it; to use more cores, run several servers or a cluster");
+            self.warn("io-threads", reason, "remove io-threads; for more cores, run several servers or a cluster");
         }
         if has_no_log {
             self.warn("daemonize", "a daemon without logfile or syslog discards its log", "set logfile");
@@ -138,8 +138,8 @@ impl Checker<'_> {
             );
         }
         if is_decreasing {
-            let reason = "oom-score-adj-values should not decrease from master to replica to child: an unprivileged \
-                process cannot lower its score";
+            let reason = "oom-score-adj-values should not decrease from master to replica to background child: \
+                an unprivileged process cannot lower its OOM score";
             self.warn("oom-score-adj-values", reason, "0 200 800 is the default");
         }
     }

@@ -231,7 +231,7 @@ impl Directive {
                 put(config, text.to_owned());
             }
             Kind::Bytes { put, .. } => put(config, word.to_vec()),
-            Kind::Special { .. } => unreachable!("special directives are handled by `set`"),
+            Kind::Special { .. } => unreachable!("a config directive with its own parser reached the generic parser"),
         }
         Ok(())
     }

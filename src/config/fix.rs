@@ -57,7 +57,7 @@ pub(crate) fn hints(findings: &[Finding], mode: Mode) -> Vec<String> {
     let option = if mode == Mode::Sentinel { " --sentinel" } else { "" };
     let hint = |file| {
         let file = shell_word(file);
-        format!("To correct the lines whose meaning is clear, run: redis-server --check-config {file} --fix{option}")
+        format!("To correct the unambiguous config mistakes, run: redis-server --check-config {file} --fix{option}")
     };
     files.into_iter().map(hint).collect()
 }

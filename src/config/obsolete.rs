@@ -23,7 +23,7 @@ const fn ignored(name: &'static str, advice: &'static str) -> Obsolete {
     Obsolete { name, last_release: None, advice }
 }
 
-const VM: &str = "virtual memory was removed: limit memory with maxmemory and maxmemory-policy";
+const VM: &str = "Redis removed its virtual memory feature: limit memory with maxmemory and maxmemory-policy";
 
 pub(crate) static OBSOLETE: [Obsolete; 17] = [
     removed("glueoutputbuf", "2.4", "replies are always batched before they are sent"),

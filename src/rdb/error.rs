@@ -118,7 +118,7 @@ impl fmt::Display for RdbErrorKind {
             ),
             BadLengthEncoding(byte) => write!(f, "unknown length encoding 0x{byte:02x}"),
             LengthTooLarge { len, left } => {
-                write!(f, "the length {len} exceeds the {left} remaining bytes")
+                write!(f, "the length {len} exceeds the {left} remaining bytes of the RDB data")
             }
             LengthOutOfRange(len) => write!(f, "the length {len} is out of range"),
             BadStringEncoding(encoding) => write!(f, "unknown string encoding {encoding}"),
@@ -132,7 +132,7 @@ impl fmt::Display for RdbErrorKind {
             }
             BadNodeContainer(encoding) => write!(f, "unknown quicklist node container {encoding}"),
             EmptyValue => write!(f, "a collection has no elements"),
-            KeyMeta => write!(f, "the next key has module metadata, which this server cannot load"),
+            KeyMeta => write!(f, "a key in the RDB data has module metadata, which this server cannot load"),
             PreReleaseFunction => write!(f, "Pre-release function format not supported."),
             BadModuleData(reason) => write!(f, "invalid module data: {reason}"),
             WrongChecksum { stored, computed } => {

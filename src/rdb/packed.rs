@@ -85,7 +85,7 @@ pub(super) fn zipmap<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Par
     if *stated >= MANY_FIELDS || usize::from(*stated) == count {
         Ok(())
     } else {
-        Err("the element count does not match the header")
+        Err("the zipmap element count does not match the header")
     }
 }
 

@@ -72,8 +72,11 @@ impl Sentinel {
             && !is_undecided
             && self.has_recent_majority(facts, master)
         {
-            let text =
-                format!("'{}' and its replicas all replicate from each other. Restoring its master role.", master.name);
+            let text = format!(
+                "'{}' and its replicas all replicate from each other. Promoting the last known \
+                         master again.",
+                master.name
+            );
             self.log(Level::Warning, text);
             self.announce_promotion(InstanceId::Master(key));
             self.send_replicaof(InstanceId::Master(key), None);

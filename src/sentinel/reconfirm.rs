@@ -145,7 +145,11 @@ impl Sentinel {
     fn commit_reconfirmation(&mut self, facts: &Facts, key: Key, epoch: u64) {
         let master = self.masters.get_mut(&key).expect("master exists");
         (master.config_epoch, master.backoff, master.reconfirmation) = (epoch, None, None);
-        let text = format!("The current master of '{}' was confirmed in epoch {epoch}", master.name);
+        let text = format!(
+            "The sentinels voted to keep the current master of '{}': its role was confirmed in epoch \
+                            {epoch}",
+            master.name
+        );
         self.log(Level::Notice, text);
         self.push_action(Action::Save { sync: true });
         self.broadcast_hello(facts, key);

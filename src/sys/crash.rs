@@ -175,7 +175,7 @@ extern "C" fn on_signal(signal: libc::c_int, info: *mut libc::siginfo_t, context
 
 fn on_panic(info: &PanicHookInfo<'_>) {
     if FAULTS.fetch_add(1, SeqCst) > 0 {
-        line(Level::Warning, format_args!("Failed again while writing this report: {info}"));
+        line(Level::Warning, format_args!("Failed again (panic) while writing this crash report: {info}"));
         give_up();
     }
     FIRST_SIGNAL.store(libc::SIGABRT, SeqCst);

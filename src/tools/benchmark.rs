@@ -288,7 +288,7 @@ fn measure(options: &Options, targets: &[Target], out: &mut dyn Write) -> Result
         return Err(format!("Error: unknown test in -t: {}. --help lists the tests.", unknown.join(", ")));
     }
     if tests.is_empty() {
-        return Err("Error: -t names no test. --help lists the tests.".to_owned());
+        return Err("Error: the list of tests given to -t is empty. --help lists the tests.".to_owned());
     }
     Ok(())
 }

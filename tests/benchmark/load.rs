@@ -225,7 +225,7 @@ fn sequential_creates_every_member_and_key() {
 #[test]
 fn unknown_test_name_exits_with_1_after_running_the_known_tests() {
     let server = Server::start();
-    for (tests, error) in [("sett", "unknown test in -t: sett"), ("set,gett", "-t: gett"), (",", "names no test")] {
+    for (tests, error) in [("sett", "unknown test in -t: sett"), ("set,gett", "-t: gett"), (",", "-t is empty")] {
         let result = run(server.port, &format!("-q -n 10 -t {tests}"));
         assert!(result.code == Some(1) && result.error.contains(error), "{result:?}");
     }

@@ -565,7 +565,7 @@ fn cluster_doctor_reports_problems() {
     nodes.0[1].call(&["config", "set", "masterauth", "other"]);
     let result = nodes.run(&["doctor", &first], "");
     assert_eq!(result.code, Some(1));
-    for fault in ["It has no reachable replica", "masterauth does not match", "none has a replica"] {
+    for fault in ["has no reachable replica", "masterauth does not match", "none has a replica"] {
         assert!(result.out.contains(fault), "{fault}: {}", result.out);
     }
     let (id, to) = (nodes.0[0].id(), nodes.0[1].id());

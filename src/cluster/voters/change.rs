@@ -106,7 +106,9 @@ impl Cluster {
             return Err("The voters must be an odd number of distinct nodes".to_owned());
         }
         if forced && self.needs_no_voter_config(facts) {
-            return Err("The masters vote in this cluster, and all of them respond. See 'cluster-voters'".to_owned());
+            return Err("FORCE is refused: the masters are the voters (see 'cluster-voters') and all of them \
+                        respond"
+                .to_owned());
         }
         if forced {
             self.force_voter_config(facts, next);
@@ -319,7 +321,11 @@ impl Cluster {
             let names: Vec<String> = config.members.iter().map(name).collect();
             let text = match config.is_active() {
                 true => format!("Voter set changed in epoch {}: {}", config.version.epoch, names.join(", ")),
-                false => format!("Voter set ended in epoch {}: only masters with slots vote.", config.version.epoch),
+                false => format!(
+                    "Voter set dissolved in epoch {}: from now on, only masters with slots vote in \
+                                  failovers.",
+                    config.version.epoch
+                ),
             };
             self.log(Level::Notice, text);
         }

@@ -28,7 +28,10 @@ impl Cluster {
             return self.check_lost_config(facts);
         }
         if let Some(reason) = self.fallback_reason(facts) {
-            let text = format!("{reason}. A majority of the masters decides until a new voter set can be created.");
+            let text = format!(
+                "{reason}. A majority of the masters decides until a new voter set can be created \
+                                to vote on failovers."
+            );
             self.log(Level::Warning, text);
             self.voters.is_unconfirmed_takeover = false;
             self.force_voter_config(facts, Vec::new());
@@ -56,7 +59,7 @@ impl Cluster {
             has_started.then_some("Too many voters have left the cluster to form a quorum")
         } else {
             (has_started && self.masters_override_voters())
-                .then_some("A majority of the masters responds, but no quorum of the voters")
+                .then_some("A majority of the masters responds, but too few voters do to form a quorum")
         }
     }
 
@@ -96,7 +99,8 @@ impl Cluster {
             self.voters.newest_seen = self.voters.config.version;
             self.log(
                 Level::Warning,
-                "No node that responds has the voter set. A majority of the masters decides, as in Redis.",
+                "No reachable node knows the current voter set. A majority of the masters decides on failovers, \
+                 as in Redis.",
             );
             self.save_now();
             self.update_state(facts);

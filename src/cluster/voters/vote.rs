@@ -217,14 +217,14 @@ impl Cluster {
         if slots.iter().any(|slot| self.owners.of(slot).is_some_and(is_newer))
             && !self.rule_disabled(Rule::VoteForNewestOwner)
         {
-            return Some("a slot that it claims has an owner with a higher config epoch");
+            return Some("a slot that the candidate claims has an owner with a higher config epoch");
         }
         // If this node is itself a candidate for the same slots, it votes only for a node with more data.
         let is_candidate = candidate != MYSELF && self.voters.candidate.epoch_at.is_some();
         if is_candidate && !message.is_forced && self.owners.slots_of(self.shard_master()).intersects(slots) {
             let own = (self.advertised_offset(facts), self.nodes.me().id);
             if (message.offset, message.sender) < own {
-                return Some("this node has more recent data");
+                return Some("this node has more recent data than the candidate");
             }
         }
         let id = self.nodes[candidate].id;
@@ -272,7 +272,7 @@ impl Cluster {
         let may_write = |grant: &Grant| is_fresh(grant.at) && grant.slots.intersects(slots) && counts;
         let mut others = self.nodes.iter().filter(|(_, node)| node.id != candidate);
         if others.any(|(_, node)| node.grant_given.as_ref().is_some_and(may_write)) {
-            return Some("this node recently answered its master, which may still accept writes");
+            return Some("this node recently answered the candidate's master, which may still accept writes");
         }
         let is_own = self.nodes.me().id != candidate && self.owners.slots_of(MYSELF).intersects(slots);
         let may_write = self.may_write(facts.now) && !self.rule_disabled(Rule::VoteWaitsForOwnLease);
@@ -320,7 +320,7 @@ impl Cluster {
         }
         let votes = std::mem::take(&mut self.voters.candidate).votes;
         if shard == MYSELF {
-            self.log(Level::Notice, format!("The voters have confirmed this master in epoch {epoch}."));
+            self.log(Level::Notice, format!("The voters agreed in epoch {epoch} that this master keeps its slots."));
             self.nodes.me_mut().config_epoch = epoch;
             self.save_now();
         }

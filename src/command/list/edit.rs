@@ -22,7 +22,7 @@ pub(crate) const LSET: DataCommand = Command::new(
         name: "lset",
         flags: WRITE.or(DENYOOM),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
-        complexity: "O(N) for N elements between the index and the nearer end, skipped node by node; O(1) for the first \
+        complexity: "O(N) for N elements between the index and the nearer end of the list; O(1) for the first \
                      and last elements.",
         summary: "Replaces the element at a given index of a list.",
         syntax: "key index element",

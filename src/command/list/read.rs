@@ -47,7 +47,7 @@ pub(crate) const LRANGE: DataCommand = Command::new(
         name: "lrange",
         arity: 4,
         complexity: "O(S+N) for N returned elements, where S is the distance from the nearer end to the first of them, \
-                     skipped node by node.",
+                     counted in list elements.",
         summary: "Returns the elements of a list within a range of indices.",
         syntax: "key start stop",
         ..READ_SPEC
@@ -89,7 +89,7 @@ pub(crate) const LINDEX: DataCommand = Command::new(
     Spec {
         name: "lindex",
         arity: 3,
-        complexity: "O(N) for N elements between the index and the nearer end, skipped node by node; O(1) for the first \
+        complexity: "O(N) for N elements between the index and the nearer end of the list; O(1) for the first \
                      and last elements.",
         summary: "Returns the element at a given index of a list.",
         syntax: "key index",

@@ -53,7 +53,7 @@ pub(crate) const XTRIM: DataCommand = Command::new(
         acl: Categories::STREAM,
         group: Group::Stream,
         since: "5.0.0",
-        complexity: "O(N) for N removed entries, which are removed in nodes of about a hundred.",
+        complexity: "O(N) for N removed entries, which are removed in blocks of about 100 entries.",
         summary: "Trims a stream by removing its oldest entries.",
         syntax: "key <MAXLEN|MINID> [<=|~>] threshold [LIMIT count] [<KEEPREF|DELREF|ACKED>@8.2.0]",
         tips: &["nondeterministic_output"],

@@ -98,7 +98,7 @@ pub(crate) const DELEX: DataCommand = Command::new(
         flags: WRITE.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::DELETE).or(KeyFlags::VARIABLE))],
         since: "8.4.0",
-        complexity: "O(N) for a string of N bytes if a digest is compared.",
+        complexity: "O(N) for a string of N bytes if its digest is compared (IFDEQ or IFDNE).",
         summary: "Deletes a key, optionally only if its string value or digest meets a condition.",
         syntax: "key [<IFEQ value|IFNE value|IFDEQ digest|IFDNE digest>:condition]",
         ..STRING_SPEC

@@ -272,7 +272,7 @@ impl MasterLink {
         let new = word.map(parse_id);
         let (Some(resume), false) = (self.resume, new == Some(None)) else {
             self.warning(
-                "The master replied +CONTINUE with an invalid ID, or although no partial resync was requested",
+                "The master replied +CONTINUE with an invalid ID, or this replica had not requested a partial resync",
             );
             let text = format!("+CONTINUE{}", quote(rest));
             return self.abort_handshake(now, Cause::InvalidStream(text), Retry::Delayed);

@@ -50,7 +50,10 @@ impl AtomicMigrations {
             if let Some((id, ranges)) = words.split_first()
                 && let Some(slots) = SlotSet::parse(ranges)
             {
-                log::warn!("This snapshot was saved during an import. It may hold only some keys of slots {slots}.");
+                log::warn!(
+                    "This snapshot was saved during an atomic slot migration to this node. It may hold \
+                            only some keys of slots {slots}."
+                );
                 self.start(id, slots);
             }
         }

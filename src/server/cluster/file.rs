@@ -86,8 +86,8 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 fn keep_copy(path: &Path, suffix: &str, text: &[u8]) -> String {
     let copy = with_suffix(path, suffix);
     match files::replace_file(&copy, text, MODE) {
-        Ok(()) => format!("That version is kept as {}.", copy.display()),
-        Err(error) => format!("That version could not be kept as {}: {}.", copy.display(), reason(&error)),
+        Ok(()) => format!("A copy of the overwritten file is kept as {}.", copy.display()),
+        Err(error) => format!("The file's old contents could not be kept as {}: {}.", copy.display(), reason(&error)),
     }
 }
 

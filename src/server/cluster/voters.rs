@@ -70,7 +70,7 @@ impl Server {
                     NoConfigReason::Foreign => "add masters until there are three, or run Redstart on all nodes",
                     NoConfigReason::TooFew => "add replicas until there are three nodes",
                     NoConfigReason::Unknown => "use CLUSTER MEET to add the nodes that 'cluster-voters' names",
-                    NoConfigReason::Soon => "the nodes are about to agree on the voters",
+                    NoConfigReason::Soon => "wait a moment: the nodes are still choosing the failover voters",
                 };
                 format!("{topology}: no failover is possible; {advice}")
             }

@@ -372,7 +372,7 @@ pub const SLAVES: ServerCommand = subcommand(Spec {
 pub const SLOT_STATS: ServerCommand = subcommand(Spec {
     name: "cluster|slot-stats",
     arity: -4,
-    complexity: "O(N log N) where N is the number of slots of this node, O(N) for a range",
+    complexity: "O(N log N) where N is the number of slots of this node, O(N) with SLOTSRANGE",
     summary: "Returns the key count and resource usage of this node's hash slots.",
     syntax: "<SLOTSRANGE start-slot end-slot|ORDERBY metric [LIMIT limit] [<ASC|DESC>]>",
     tips: &["nondeterministic_output", "request_policy:all_shards"],

@@ -177,7 +177,7 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             "GET <pattern> [<pattern> ...]",
             "    Return the parameters that match a glob-style pattern, with their values.",
             "SET <directive> <value> [<directive> <value> ...]",
-            "    Set parameters. The values last until the next restart.",
+            "    Set parameters. The values last until the next restart, unless saved with REWRITE.",
             "REWRITE",
             "    Write the current configuration to the configuration file.",
             "RESETSTAT",

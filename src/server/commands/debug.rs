@@ -75,7 +75,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     ]),
     sub("CLIENT-EVICTION", 2..=2, faults::client_eviction, &[
         "CLIENT-EVICTION",
-        "    Show the number of clients and their memory in each size bucket.",
+        "    Show the number of clients and their memory in each size bucket used for client eviction.",
     ]),
     sub("CLUSTERLINK", 5..=5, kill_link, &[
         "CLUSTERLINK KILL <TO|FROM|ALL> <node-id>",
@@ -188,7 +188,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     ]),
     sub("REPLYBUFFER", 4..=4, knobs::reply_buffer, &[
         "REPLYBUFFER PEAK-RESET-TIME <NEVER|RESET|milliseconds>",
-        "    Validated but ignored: reply buffers return to a pool once they are written.",
+        "    Accepted for compatibility, but has no effect: reply buffers are pooled.",
         "REPLYBUFFER RESIZING <0|1>",
         "    With 0, connections keep their reply buffers instead of pooling them.",
     ]),
@@ -281,7 +281,7 @@ fn panic(srv: &mut Server, _: &mut Call<'_>) -> CmdResult {
 
 fn segfault(_: &mut Server, _: &mut Call<'_>) -> CmdResult {
     crash::fault();
-    Err(CmdError::Fixed("ERR the server survived the segmentation fault"))
+    Err(CmdError::Fixed("ERR DEBUG SEGFAULT failed to crash the server"))
 }
 
 fn rewrite_all(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {

@@ -231,7 +231,7 @@ impl Identity {
 pub fn allocator_thread(srv: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
     let before = srv.config.jemalloc_bg_thread;
     if !alloc::set_background_purge(new_config.jemalloc_bg_thread) {
-        return Err("The allocator rejected the background thread setting".to_owned());
+        return Err("The allocator rejected the background thread setting (jemalloc-bg-thread)".to_owned());
     }
     let undo = UndoGuard(Some(move || {
         alloc::set_background_purge(before);

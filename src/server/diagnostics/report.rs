@@ -94,8 +94,8 @@ const ADVICE: &[Advice] = &[
         applies: |config| config.slowlog_log_slower_than / 1000 > config.latency_monitor_threshold as i64,
         ..advice(
             &[latency::COMMAND],
-            "Some of these commands are below the slow log threshold: lower slowlog-log-slower-than to match \
-             latency-monitor-threshold.",
+            "Some commands that caused latency spikes are below the slow log threshold: lower \
+             slowlog-log-slower-than to match latency-monitor-threshold.",
         )
     },
     advice(&[latency::COMMAND], "Use SLOWLOG GET to see the slow commands, with their arguments and clients."),
@@ -106,7 +106,7 @@ const ADVICE: &[Advice] = &[
     ),
     advice(
         &[latency::FAST_COMMAND],
-        "Very cheap commands were slow, which means that the process was waiting for a CPU. Check what else \
+        "Normally fast commands were slow, which means that the process was waiting for a CPU. Check what else \
          runs on this machine, or on its host if it is a virtual machine. `redis-cli --intrinsic-latency 100` \
          measures the scheduling delay.",
     ),

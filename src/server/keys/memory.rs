@@ -213,7 +213,7 @@ pub fn doctor(report: &MemoryReport, clients: u64) -> String {
         ),
         (
             report.clients / clients.max(1) > LARGE_CLIENT,
-            "Clients: they use more than 200 kB each on average, for incomplete requests or unread replies. \
+            "Clients: connections use more than 200 kB each on average, for incomplete requests or unread replies. \
              Check qbuf and omem in CLIENT LIST, and use client-output-buffer-limit to cap the replies.",
         ),
     ];

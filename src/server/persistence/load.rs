@@ -127,7 +127,7 @@ fn remove_leftovers(config: &Config) {
                 log::info!("Removed {}, left behind by an interrupted save", path.display());
             }
             for path in cleared.kept {
-                log::info!("Kept {}: it has a temporary name, but may be a backup. Remove it if not.", path.display());
+                log::info!("Kept {}: it looks temporary, but may be a backup. Remove it if unneeded.", path.display());
             }
         }
         Err(error) => log::warn!("Failed to scan for leftover temporary files: {}", reason(&error)),
@@ -396,7 +396,7 @@ impl Loader {
                     if entry.is_repaired {
                         let key = entry.key.escape_ascii();
                         log::warn!(
-                            "The stored length of the stream '{key}' is wrong. Using the number of its entries."
+                            "The stored length of the stream '{key}' is wrong. Using the actual number of entries."
                         );
                     }
                     if let Some(key) = self.insert_entry(srv, entry) {

@@ -152,7 +152,7 @@ impl Functions {
 /// when loading them.
 pub fn check_libraries(sources: &[Vec<u8>]) -> Result<(), Vec<u8>> {
     let engine = ScriptEngine::new((REDIS_VERSION, version_number()), 0, false).and_then(FunctionEngine::new);
-    let engine = engine.map_err(|error| format!("The Lua interpreter does not start: {error}").into_bytes())?;
+    let engine = engine.map_err(|error| format!("Failed to start the Lua interpreter: {error}").into_bytes())?;
     let mut functions = Functions { engine: Some(Box::new(engine)), ..Functions::default() };
     sources.iter().try_for_each(|code| functions.load(code, false, Source::Checker).map(drop))
 }

@@ -84,8 +84,8 @@ impl Server {
                 "WARNING: Sentinel was not able to save the new configuration on disk!!!: {}. {}",
                 reason(error),
                 match node.core.grants_leases() {
-                    true => "It stops voting and granting leases until the file can be written.",
-                    false => "It continues and retries.",
+                    true => "This sentinel stops voting and granting leases until the file can be written.",
+                    false => "This sentinel keeps running and will retry the write.",
                 }
             ),
             // An earlier write failed too and was logged, so do not log again.

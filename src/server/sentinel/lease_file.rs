@@ -134,8 +134,8 @@ impl Server {
             self.replication.lease.resume(&text, is_confirmed);
             self.refresh_effect_mask();
             log::info!(
-                "This master had a Sentinel lease before its restart. Writes wait for a new lease or for all replicas, for \
-                 at most {}. 'FAILOVER LEASE OFF' ends the wait.",
+                "This master had a Sentinel lease before its restart. Writes wait until it has a new lease or all \
+                 replicas acknowledge it as their master, for at most {}. 'FAILOVER LEASE OFF' ends the wait.",
                 if is_confirmed { "a minute" } else { "1.5 seconds unless a sentinel offers a lease" }
             );
         }

@@ -42,7 +42,7 @@ pub fn log_starting(config: &Config, source: &StartupConfig, clock: &Clock) {
         ),
     }
     if config.appendfsync != AppendFsync::Everysec && !config.appendonly {
-        log::warn!("appendfsync is set but appendonly is no: it has no effect.");
+        log::warn!("appendfsync is set but appendonly is no: appendfsync has no effect.");
     }
     if (1..SMALL_MAXMEMORY).contains(&config.maxmemory) {
         log::warn!(

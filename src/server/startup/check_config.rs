@@ -41,7 +41,7 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
                 eprintln!("Can't write '{file}': {}", reason(&error));
                 return 1;
             }
-            println!("{file}: corrected; the old lines are kept as comments.");
+            println!("{file}: corrected; the old lines are kept as comments in this configuration file.");
         }
         fixed
     } else {

@@ -100,12 +100,13 @@ impl ConflictCheck<'_> {
                 Relation::SameInstance if known.is_some() => continue,
                 Relation::SameInstance => (
                     Severity::Note,
-                    "It has the same 'dir' or 'pidfile', so the check assumes that this file is for its restart."
+                    "That server has the same 'dir' or 'pidfile', so the check assumes that you will restart it \
+                     with this configuration file."
                         .into(),
                 ),
                 Relation::Unknown => (
                     Severity::Warning,
-                    "Unless that is the server which this file configures, the start will fail.".into(),
+                    "Unless that process is the server you are about to restart, the start will fail.".into(),
                 ),
                 Relation::Other => (Severity::Error, format!("Stop that process or change '{directive}'.")),
             };

@@ -275,7 +275,7 @@ fn limit_clients(config: &mut Config) -> Result<(), StartupError> {
     }
     if limit.got <= RESERVED_FDS {
         return Err(format!(
-            "The process may open {} files at most (ulimit -n), and needs {} for a single client. Raise the limit.",
+            "The process may open {} files at most (ulimit -n), but needs {} to serve any client. Raise the limit.",
             limit.got,
             RESERVED_FDS + 1
         ));

@@ -50,7 +50,7 @@ pub(super) fn test() {
     alloc::set_background_purge(false);
     let regions = regions();
     if !stop_others() {
-        return raw("Another thread could not be stopped: the memory was not tested.\n");
+        return raw("Another thread of the server could not be stopped: the memory was not tested.\n");
     }
     let (began, mut tested, mut passed) = (Instant::now(), 0, true);
     let Ok(pagemap) = File::open("/proc/self/pagemap") else {

@@ -77,7 +77,7 @@ impl Test {
                 _ => (1, &command[..]),
             };
             if !(1..=MAX_REPEATS).contains(&times) {
-                return Err(format!("A command of a sequence can be repeated 1 to {MAX_REPEATS} times, not {times}"));
+                return Err(format!("The repeat count before a command must be 1 to {MAX_REPEATS}, not {times}"));
             }
             test.bytes.extend(Test::from_command(command).bytes.repeat(times as usize));
             test.commands += times;

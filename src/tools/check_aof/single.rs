@@ -189,7 +189,8 @@ impl Check<'_> {
                 let name = &aof.name;
                 writeln!(
                     self.out,
-                    "AOF {name} is well-formed. If it was edited or restored, --accept keeps all of it."
+                    "AOF {name} is well-formed. If it was edited or restored, --accept keeps all of it and \
+                     replaces its checksums."
                 )?;
             }
         }
@@ -212,7 +213,7 @@ impl Check<'_> {
                     command.at
                 )?;
             }
-            std::cmp::Ordering::Equal => writeln!(self.out, "Warning: there are more such commands in AOF {name}")?,
+            std::cmp::Ordering::Equal => writeln!(self.out, "Warning: more commands would be refused in AOF {name}")?,
             std::cmp::Ordering::Greater => {}
         }
         Ok(())

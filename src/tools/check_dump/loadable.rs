@@ -51,7 +51,7 @@ impl LoadCheck {
             }
             CheckEvent::Note(CheckNote::Function(code)) => self.libraries.push(code.clone()),
             CheckEvent::Note(CheckNote::SelectDb(db)) if *db >= i32::MAX as u64 => {
-                self.add_error(format!("DB {db} is beyond the largest value of 'databases'"));
+                self.add_error(format!("DB {db} is out of range even with the largest value of 'databases'"));
             }
             CheckEvent::Note(CheckNote::SelectDb(db)) => self.highest_db = self.highest_db.max(*db),
             CheckEvent::Note(_) => {}

@@ -250,7 +250,7 @@ fn memory(info: &Info, limit: Option<u64>) -> Vec<Verdict> {
             found.push(Verdict::new(Level::Error, what, "CONFIG SET maxmemory and maxmemory-policy, or remove keys"));
         } else if maxmemory == 0.0 {
             let what = format!("maxmemory is not set: at {size} the OOM killer would terminate the server");
-            found.push(Verdict::new(Level::Note, what, "CONFIG SET maxmemory to three quarters of that size"));
+            found.push(Verdict::new(Level::Note, what, "CONFIG SET maxmemory to three quarters of the memory size"));
         }
     }
     if rss > used * 1.5 && rss - used > 200e6 {
@@ -391,7 +391,7 @@ fn failovers(cluster: &Cluster) -> Vec<Verdict> {
     }
     for node in cluster.nodes.iter().filter(|node| node.has_failed()) {
         let what = format!("{} is marked as failing by the other nodes", node.address);
-        found.push(Verdict::new(Level::Warning, what, "restart it, or run CLUSTER FORGET for it on all nodes"));
+        found.push(Verdict::new(Level::Warning, what, "restart the node, or run CLUSTER FORGET for it on all nodes"));
     }
     found.sort_by_key(|verdict| verdict.level);
     found

@@ -82,7 +82,7 @@ fn route(request: &httparse::Request<'_, '_>, policy: &AccessPolicy) -> Result<R
         "/" if policy.has_page => return Ok(Resource::Page),
         "/events" if policy.has_page => Resource::Events,
         "/metrics" => Resource::Metrics,
-        _ => return Err(("404 Not Found", "only /metrics is served, and / with --server")),
+        _ => return Err(("404 Not Found", "the only paths are /metrics and, with --server, the web page at /")),
     };
     if has_token || policy.token.is_none() {
         Ok(resource)

@@ -190,7 +190,7 @@ impl Options {
         } else if self.count.is_none() {
             self.count = Some(parse_count("the count", text)?);
         } else {
-            return Err(format!("\"{text}\": the interval and the count were already given").into());
+            return Err(format!("\"{text}\": extra argument after the interval and the count").into());
         }
         Ok(())
     }
@@ -440,7 +440,7 @@ mod tests {
             ("--nothing", "Unknown option --nothing"),
             ("-p", "-p needs a value"),
             ("db:port", "Invalid server port."),
-            ("1 2 3", "\"3\": the interval and the count were already given"),
+            ("1 2 3", "\"3\": extra argument after the interval and the count"),
             ("0", "Invalid value of the interval"),
             ("1 1.5", "Invalid value of the count"),
             ("nan", "Invalid value of the interval"),

@@ -365,7 +365,7 @@ fn cluster_state(cluster: &Cluster) -> Option<Verdict> {
     let failed = cluster.nodes.iter().filter(|node| node.has_failed() && node.slots > 0);
     let failed: Vec<String> = failed.map(|node| node.address.to_string()).collect();
     let (why, remedy) = match (missing > 0.0, failed.is_empty()) {
-        (true, _) => (format!("{missing} slots are not assigned"), "assign them to masters with CLUSTER ADDSLOTSRANGE"),
+        (true, _) => (format!("{missing} slots are not assigned"), "assign the slots with CLUSTER ADDSLOTSRANGE"),
         (_, false) => (
             format!("cannot reach {}", failed.join(" ")),
             "restart the failed master, or run CLUSTER FAILOVER TAKEOVER on its replica, which may lose the \

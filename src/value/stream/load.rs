@@ -45,12 +45,12 @@ impl StreamLoader {
         });
         if let Some((first_entry, last_entry)) = walk.next() {
             if self.log.length > 0 && first_entry <= before {
-                return Err("node IDs are not in ascending order");
+                return Err("stream node IDs are not in ascending order");
             }
             self.log.last_id = last_entry;
         }
         self.log.length += entries;
-        if self.log.push_node(node) { Ok(()) } else { Err("node IDs are not in ascending order") }
+        if self.log.push_node(node) { Ok(()) } else { Err("stream node IDs are not in ascending order") }
     }
 
     /// Returns the number of entries in the nodes so far.
@@ -65,7 +65,7 @@ impl StreamLoader {
             return Err("the stream length does not match the number of entries");
         }
         if log.length > 0 && meta.last_id < log.last_id {
-            return Err("the last ID is smaller than the ID of the last entry");
+            return Err("the stream's last ID is smaller than the ID of the last entry");
         }
         log.last_id = meta.last_id;
         (log.max_deleted_id, log.entries_added) = meta.added.unwrap_or((StreamId::MIN, meta.length));

@@ -61,17 +61,17 @@ impl Node {
         let (live, deleted, fields) = (reader.count()?, reader.count()?, reader.count()?);
         let mut node = Node::new(first, reader.take(fields)?.iter().copied(), bytes.len());
         if reader.int()? != 0 {
-            return Err("the master entry has no terminator");
+            return Err("the master entry (header) of a stream node has no terminator");
         }
         let mut last = None;
         for _ in 0..live + deleted {
             reader.entry(&mut node, fields, &mut last)?;
         }
         if reader.listpack.read()?.is_some() {
-            return Err("the node has extra elements after its last entry");
+            return Err("a stream node has extra elements after its last entry");
         }
         if node.len() != live {
-            return Err("the number of entries does not match the master entry");
+            return Err("the number of entries does not match the master entry (header) of the stream node");
         }
         node.shrink();
         Ok(node)
@@ -98,7 +98,7 @@ impl<'a> Reader<'a> {
 
     #[inline(always)]
     fn int(&mut self) -> Result<i64, Reason> {
-        self.listpack.read()?.ok_or(TRUNCATED)?.as_int().ok_or("an entry header element is not an integer")
+        self.listpack.read()?.ok_or(TRUNCATED)?.as_int().ok_or("a stream entry header element is not an integer")
     }
 
     /// Reads an item count. Each item needs at least one listpack element, so a count too large for the remaining bytes
@@ -126,7 +126,7 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
         if id < node.first || last.is_some_and(|last| id <= last) {
-            return Err("entry IDs are not in ascending order");
+            return Err("stream entry IDs are not in ascending order");
         }
         *last = Some(id);
         node.push(id, own, elements, 0);

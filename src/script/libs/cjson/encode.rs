@@ -51,7 +51,7 @@ impl Encoder {
         unsafe {
             self.out.steps.spend_or_raise(8);
             if self.out.len > MAX_OUTPUT_LEN {
-                raise_error(state, b"Cannot serialise, the text is too long");
+                raise_error(state, b"Cannot serialise, the resulting JSON text is too long");
             }
             match ffi::lua_type(state, -1) {
                 ffi::LUA_TNIL => self.out.push(b"null"),

@@ -34,7 +34,7 @@ pub const LIST: ServerCommand = command(
             ("5.0.0", "Added optional `TYPE` filter."),
             ("6.0.0", "Added `user` field."),
             ("6.2.0", "Added `argv-mem`, `tot-mem`, `laddr` and `redir` fields and the optional `ID` filter."),
-            ("8.1.0", "Added the Valkey filters, which are the same as for `CLIENT KILL`."),
+            ("8.1.0", "Added the same filters as for `CLIENT KILL`, as in Valkey."),
         ],
         ..ADMIN_SPEC
     },

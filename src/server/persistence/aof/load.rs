@@ -55,7 +55,7 @@ fn read_aof_checksums(config: &Config, path: &Path) -> Option<Checksums> {
         Ok(sums) => {
             if sums.damaged() > 0 {
                 log::warn!(
-                    "{} checksum records in {} are corrupt and are ignored.",
+                    "{} checksum records in {} are corrupt and are ignored, so parts of the AOF are not verified.",
                     sums.damaged(),
                     checksum_file.display()
                 );
@@ -86,10 +86,10 @@ fn truncate_aof_tail(config: &Config, part: &Part<'_>, path: &Path, valid: u64) 
     log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
     log::warn!("!!! Truncating the AOF {name} at offset {valid} !!!");
     match save_tail(path, valid) {
-        Ok(Some(kept)) => log::warn!("The truncated tail was saved to {}.", kept.display()),
+        Ok(Some(kept)) => log::warn!("The truncated AOF tail was saved to {}.", kept.display()),
         Ok(None) => {}
         // Continue anyway: a full disk is the usual cause of an incomplete tail, and must not prevent startup.
-        Err(error) => log::warn!("Discarding the incomplete tail, because it can't be saved: {}.", reason(&error)),
+        Err(error) => log::warn!("Discarding the incomplete AOF tail: it can't be backed up: {}.", reason(&error)),
     }
     let file = File::options().write(true).open(path);
     let truncated = file.and_then(|file| file.set_len(valid).and_then(|()| file.sync_all()));

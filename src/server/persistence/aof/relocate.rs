@@ -83,8 +83,8 @@ impl Aof {
         };
         if is_blocked {
             log::warn!(
-                "{} holds another AOF, so this server's AOF stays in {}. A start with the current 'dir' would load the \
-                 other AOF. Run BGREWRITEAOF to replace it, or set 'dir' back.",
+                "{} holds another AOF, so this server's AOF stays in {}. A restart with the current 'dir' would load \
+                 the other AOF. Run BGREWRITEAOF to replace it with this server's data, or set 'dir' back.",
                 new.display(),
                 self.dir.display()
             );

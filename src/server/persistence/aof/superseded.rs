@@ -99,7 +99,8 @@ impl super::Aof {
         manifest.newer_snapshot = Some(fingerprint);
         if let Err(failure) = journal.write_manifest(manifest, &mut files) {
             log::warn!(
-                "{}. With appendonly yes the next start would load the older append only file.",
+                "{}. With appendonly yes the next start would load the older append only file instead of the \
+                 newer RDB snapshot.",
                 files.error_message(&failure)
             );
         }

@@ -90,7 +90,7 @@ impl Server {
         self.persistence.aof.remove_history(&self.bio, &self.config);
         self.refresh_effect_mask();
         if self.persistence.aof.base_is_linked_to_snapshot(&self.config) {
-            log::info!("The AOF base is a hard link to {}. A rewrite separates the two.", self.config.dbfilename);
+            log::info!("The AOF base is a hard link to {}. An AOF rewrite ends the link.", self.config.dbfilename);
             self.persistence.aof.schedule_rewrite();
         }
         Ok(())

@@ -120,7 +120,7 @@ impl SocketPayloadReader {
 
     /// Discards the on-disk copy of the RDB after an error, so that the load can continue without it.
     fn discard_copy(&mut self, why: &str) {
-        log::warn!("{why}. Loading continues without a copy on disk.");
+        log::warn!("{why}. Loading of the master's RDB continues without a copy on disk.");
         self.copy.take().into_iter().for_each(IncomingRdb::discard);
     }
 

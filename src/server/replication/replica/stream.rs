@@ -397,6 +397,13 @@ impl Server {
 fn on_master_registration_failed(srv: &mut Server) {
     let now = srv.clock.steady();
     if let Some(replica) = &mut srv.replication.replica_state {
-        replica.link.on_closed(now, CloseReason::Io("the connection could not be registered".to_owned()));
+        replica.link.on_closed(
+            now,
+            CloseReason::Io(
+                "the connection could not be registered with the event \
+                                                   loop"
+                    .to_owned(),
+            ),
+        );
     }
 }

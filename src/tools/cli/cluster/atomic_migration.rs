@@ -101,7 +101,7 @@ impl Node {
         loop {
             let jobs = self.jobs()?.unwrap_or_default();
             let Some(job) = jobs.into_iter().find(|job| !old.contains(&job.name)) else {
-                return Err("the node no longer lists the migration".to_owned());
+                return Err("the migration is no longer in the source node's list of migrations".to_owned());
             };
             match job.state.as_str() {
                 "success" => return Ok(()),

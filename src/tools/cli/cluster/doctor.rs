@@ -76,7 +76,7 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
             print_verdict(&heading(&cluster, node, node_facts), &node_problems(&cluster, node, node_facts, &facts));
     }
     for (line, reason) in unreachable {
-        let reason = if reason.is_empty() { "It does not respond as a cluster node".to_owned() } else { reason };
+        let reason = if reason.is_empty() { "No valid cluster reply from this node".to_owned() } else { reason };
         let role = if line.has("slave") { "replica" } else { "master" };
         problems += print_verdict(&format!("{} {role}", line.addr), &[reason]);
     }
@@ -114,10 +114,10 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
     let mut problems = Vec::new();
     if node_facts.info_field("cluster_state") != Some("ok") {
         let reason = node_facts.info_field("cluster_fault").map_or(String::new(), |reason| format!(": {reason}"));
-        problems.push(format!("It reports that the cluster is down{reason}"));
+        problems.push(format!("This node reports that the cluster is down{reason}"));
     }
     if !node.myself.slots.is_empty() && cluster.replicas(&node.myself.id) == 0 {
-        problems.push("It has no reachable replica, so it cannot fail over".to_owned());
+        problems.push("This master has no reachable replica, so it cannot fail over".to_owned());
     }
     if let Some(status) = node_facts.info_field("master_link_status").filter(|status| *status != "up") {
         let reason = match node_facts.info_field("master_link_error") {
@@ -127,7 +127,7 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
             }
             None => String::new(),
         };
-        problems.push(format!("Its link to its master is {status}{reason}"));
+        problems.push(format!("This replica's link to its master is {status}{reason}"));
     }
     problems.extend(masterauth_problem(node_facts, all).map(str::to_owned));
     let is_this_node = |line: &&NodeInfo| line.id == node.myself.id;
@@ -146,12 +146,12 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
     let seen: Vec<String> = seen.into_iter().collect();
     if !disconnected_peers.is_empty() {
         problems.push(format!(
-            "It is known as {}, where these peers cannot reach it: {}",
+            "This node is known as {}, but these peers cannot reach it at that address: {}",
             seen.join(", "),
             disconnected_peers.join(", ")
         ));
     } else if seen.len() > 1 {
-        problems.push(format!("Its peers know it under different addresses: {}", seen.join(", ")));
+        problems.push(format!("Other nodes know this node under different addresses: {}", seen.join(", ")));
     }
     for (word, open) in [("is migrating", &node.myself.migrating), ("is importing", &node.myself.importing)] {
         if !open.is_empty() {
@@ -172,7 +172,7 @@ fn masterauth_problem(node: &Facts, all: &[Facts]) -> Option<&'static str> {
     if given.is_empty() {
         let is_needed = passwords.any(|password| Some(password) != fallback);
         return is_needed
-            .then_some("masterauth is missing: it cannot replicate from a master that requires a password");
+            .then_some("masterauth is missing: this node cannot replicate from a master that requires a password");
     }
     // Compare `masterauth` with `requirepass` only if `masteruser` is unset. Other users have their own passwords.
     let differs = node.master_user.as_deref() == Some("") && passwords.any(|password| password != given);

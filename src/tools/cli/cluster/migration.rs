@@ -279,7 +279,7 @@ impl Cluster<'_> {
             );
             return Err("keys differ".to_owned());
         }
-        output::warn("*** The values are equal. Deleting the duplicate of each key...");
+        output::warn("*** Both nodes have equal values. Deleting the keys from the node that does not own the slot...");
         let non_owner = if self.nodes[source].myself.slots.has(slot) { target } else { source };
         for key in same {
             self.nodes[non_owner].call_with_asking(&[b"UNLINK".as_slice(), key])?;

@@ -123,7 +123,7 @@ pub const CLUSTER_FIELDS: &[(&str, &str, &str)] = &[
     ("redis_cluster_slots_ok", "cluster_slots_ok", "slots whose node is reachable"),
     ("redis_cluster_slots_pfail", "cluster_slots_pfail", "slots whose node is in PFAIL state"),
     ("redis_cluster_slots_fail", "cluster_slots_fail", "slots whose node is in FAIL state"),
-    ("redis_cluster_known_nodes", "cluster_known_nodes", "known nodes, including those not in use"),
+    ("redis_cluster_known_nodes", "cluster_known_nodes", "known nodes, including those in handshake state"),
     ("redis_cluster_size", "cluster_size", "masters that own slots"),
     (
         "redis_cluster_current_epoch",
