@@ -193,9 +193,9 @@ pub struct Node {
     /// Redstart's header extension (write lease and voter fields) from the node's last message. `None` if the node does
     /// not run Redstart.
     pub lease_header: Option<LeaseHeader>,
-    /// With a voter configuration: the last write lease that the local node granted to this peer. `grant_received` is
-    /// for the other direction: the send time of the local node's latest lease request that the peer granted.
+    /// The last write lease that the local node, as a voter, granted to this peer.
     pub grant_given: Option<Grant>,
+    /// When the local node sent the latest lease request that this peer granted.
     pub grant_received: Option<Millis>,
     /// In its last reply, this peer refused the local node a write lease, because the peer has voted in a newer epoch.
     pub needs_new_epoch: bool,

@@ -151,8 +151,8 @@ impl Sentinel {
         self.offer_without_grant(instance);
     }
 
-    /// Sends FAILOVER LEASE before a hello message. A master that receives only hellos from a sentinel disables its
-    /// write lease.
+    /// Sends FAILOVER LEASE before a hello message. A master stops requiring a write lease when a sentinel sends it
+    /// hello messages without FAILOVER LEASE.
     pub(super) fn before_hello(&mut self, facts: &Facts, instance: InstanceId) {
         let master = &self.masters[&instance.master()];
         match Sentinel::holder(master, instance.master()) == instance {

@@ -271,7 +271,7 @@ impl Server {
         removed.len()
     }
 
-    /// Closes the clients of deleted users. The clients are unauthenticated until they are freed.
+    /// Closes the clients of deleted users. It also logs them out, because they are freed only later.
     fn close_clients_of(&mut self, is_gone: impl Fn(UserId) -> bool, current_slot: usize) {
         for slot in self.clients.slots_where(|client| client.user.is_some_and(&is_gone)) {
             self.clients.set_default_user(&self.acl, slot);

@@ -265,8 +265,8 @@ impl Server {
         }
     }
 
-    /// Reports the state of the dataset to the cluster state machine without waiting for the next tick. A recent write
-    /// or sync may decide which replica can take over, and the master may fail before that tick.
+    /// Reports to the cluster state machine, before the next tick, whether this node has keys and is in sync. Failover
+    /// uses both to choose a replica, and the master may fail before that tick.
     pub(super) fn update_cluster_data_state(&mut self) {
         let facts = self.cluster_facts();
         if let Some(node) = &mut self.cluster {

@@ -192,7 +192,7 @@ impl Server {
             return Ok(());
         }
         log::info!("Writing initial AOF before exiting.");
-        crate::server::startup::notify_supervisor("STATUS=Writing the first append only file\n");
+        crate::server::startup::notify_supervisor("STATUS=Writing the initial AOF\n");
         self.write_first_base().inspect_err(|error| log::warn!("Error writing initial AOF, can't exit: {error}"))
     }
 
