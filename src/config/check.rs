@@ -185,7 +185,7 @@ mod tests {
     fn appendfsync_always_without_aof_causes_one_warning() {
         assert_eq!(
             summarize("appendonly no\nappendfsync always\n"),
-            [(Severity::Warning, 2, "appendfsync".to_owned())]
+            [(Severity::Warning, 2, "'appendfsync".to_owned())]
         );
         assert_eq!(summarize("appendonly yes\nappendfsync always\n"), []);
         assert_eq!(summarize("appendfsync no\n"), []);
