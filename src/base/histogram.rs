@@ -68,7 +68,7 @@ impl Histogram {
         converted
     }
 
-    /// Returns the given percentiles in nanoseconds. The results equal [`Histogram::percentile`] of the converted
+    /// Returns the given percentiles in nanoseconds. The results equal the percentiles of the converted
     /// histogram, because the conversion is monotonic.
     pub(crate) fn percentiles_in_ns(&self, percents: &[f64], to_ns: impl Fn(u64) -> u64) -> Vec<u64> {
         let pages = self.page_counts();
