@@ -16,6 +16,7 @@ pub mod command;
 pub mod config;
 pub mod ds;
 pub mod keyspace;
+pub mod modules;
 pub mod net;
 pub(crate) mod pubsub;
 pub mod rdb;

@@ -4,8 +4,8 @@
 //! keys. `Writer::new` allocates the buffer, so call it before forking the child that writes.
 //!
 //! Invariants: the output is byte-identical to that of Redis 7.0 wherever the element order is defined. Hash field
-//! TTLs, which Redis 7.0 lacks, follow their hash. Nothing is allocated per key. After an error, both the file and the
-//! writer are unusable.
+//! TTLs, which Redis 7.0 lacks, follow their hash. Nothing is allocated per key, except for module types. After an
+//! error, both the file and the writer are unusable.
 //!
 //! Counterpart in C Redis: `rewriteAppendOnlyFileRio` and its callees.
 //!
@@ -17,7 +17,7 @@
 //! XADD key id field value...   one by one          XSETID key id ENTRIESADDED n MAXDELETEDID id
 //! XGROUP CREATE key group id ENTRIESREAD n         XGROUP CREATECONSUMER key group consumer
 //! XCLAIM key group consumer 0 id TIME ms RETRYCOUNT n JUSTID FORCE
-//! HPEXPIREAT key ms FIELDS 1 field
+//! HPEXPIREAT key ms FIELDS 1 field                 RESTORE key 0 payload, unless a module type has its own commands
 //! ```
 
 use std::io::{self, Write};
@@ -26,6 +26,8 @@ use crate::base::buffered::{BUFFER_BYTES, Buffered, Progress};
 use crate::base::float;
 use crate::base::millis::Millis;
 use crate::base::num;
+use crate::rdb;
+use crate::value::module::{CommandWriter, ModuleRef};
 use crate::value::stream::{Consumer, Group, StreamId};
 use crate::value::{HashRef, ListRef, SetRef, Stream, ValueRef, View, ZsetRef};
 
@@ -86,6 +88,7 @@ impl<W: Write> Writer<W> {
             View::Object(ValueRef::Hash(hash)) => self.out.hash(key, hash)?,
             View::Object(ValueRef::Zset(zset)) => self.out.zset(key, zset)?,
             View::Object(ValueRef::Stream(stream)) => self.out.stream(key, stream)?,
+            View::Object(ValueRef::Module(value)) => self.out.module_value(key, value)?,
         }
         if let Some(at) = expire {
             self.out.head(3, b"PEXPIREAT", key)?;
@@ -110,6 +113,27 @@ impl<W: Write> Writer<W> {
     /// Flushes the buffer, and returns the sink and the number of bytes written. The caller must fsync.
     pub fn finish(self) -> io::Result<(W, u64)> {
         self.out.out.finish()
+    }
+}
+
+/// Writes the commands of one module value until the first error.
+struct ModuleCommands<'a, W> {
+    out: &'a mut Output<W>,
+    key: &'a [u8],
+    value: ModuleRef<'a>,
+    result: io::Result<()>,
+}
+
+impl<W: Write> CommandWriter for ModuleCommands<'_, W> {
+    fn command(&mut self, args: &[&[u8]]) {
+        if self.result.is_ok() {
+            self.result = self.out.words(args);
+        }
+    }
+
+    fn restore(&mut self) {
+        let payload = rdb::dump_payload(View::Object(ValueRef::Module(self.value)), true);
+        self.command(&[b"RESTORE", self.key, b"0", &payload]);
     }
 }
 
@@ -167,6 +191,12 @@ impl<W: Write> Output<W> {
         self.line(b'*', args)?;
         self.bulk(name)?;
         self.bulk(key)
+    }
+
+    fn module_value(&mut self, key: &[u8], value: ModuleRef<'_>) -> io::Result<()> {
+        let mut commands = ModuleCommands { out: self, key, value, result: Ok(()) };
+        value.with(|value| value.rewrite(key, &mut commands));
+        commands.result
     }
 
     /// Writes a complete command.

@@ -46,6 +46,7 @@ bitflags::bitflags! {
         const STREAM = 1 << 8;
         const KEY_MISS = 1 << 9;
         const NEW = 1 << 10;
+        const MODULE = 1 << 11;
     }
 }
 
@@ -64,6 +65,9 @@ pub struct Event {
 }
 
 impl Event {
+    /// The event for a write that sends no keyspace notification. It is in no class, so it is never recorded.
+    pub const NONE: Event = Event::new(Class::empty(), "");
+
     pub const fn new(class: Class, name: &'static str) -> Event {
         Event { class, name }
     }

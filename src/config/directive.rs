@@ -9,6 +9,7 @@
 //! Counterpart in C Redis: `standardConfig`, `typeInterface` and the per-type functions in `config.c`.
 
 use super::fields::Config;
+use super::module::ModuleNumber;
 use super::number::NumberFormat;
 use std::borrow::Cow;
 
@@ -118,6 +119,8 @@ pub enum Kind {
         get: fn(&Config) -> String,
         put: fn(&mut Config, &[Vec<u8>]) -> ConfigResult,
     },
+    /// A number that belongs to a built-in module and is stored in `Config::module_values`.
+    Module(ModuleNumber),
 }
 
 /// One parameter of the server.
@@ -176,6 +179,7 @@ impl Directive {
             Kind::Text { get, .. } => get(config).into(),
             Kind::Bytes { get, .. } => get(config).to_vec(),
             Kind::Special { get, .. } => get(config).into_bytes(),
+            Kind::Module(_) => self.module_value(&config.module_values).to_string().into_bytes(),
         }
     }
 
@@ -231,6 +235,7 @@ impl Directive {
                 put(config, text.to_owned());
             }
             Kind::Bytes { put, .. } => put(config, word.to_vec()),
+            Kind::Module(number) => number.set(self.name, &mut config.module_values, word)?,
             Kind::Special { .. } => unreachable!("a config directive with its own parser reached the generic parser"),
         }
         Ok(())

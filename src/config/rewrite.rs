@@ -252,7 +252,7 @@ fn lines(directive: &Directive, config: &Config, default: &Config) -> Vec<Line> 
     let is_default = directive.get(config) == directive.get(default);
     let one = |value: &[u8]| vec![Line { text: [directive.name.as_bytes(), b" ", value].concat(), force: !is_default }];
     match directive.kind {
-        Kind::YesNo { .. } | Kind::Choice { .. } => one(&directive.get(config)),
+        Kind::YesNo { .. } | Kind::Choice { .. } | Kind::Module(_) => one(&directive.get(config)),
         Kind::Number { get, format, .. } => one(number_text(get(config), format).as_bytes()),
         Kind::Text { .. } | Kind::Bytes { .. } => {
             let value = directive.get(config);

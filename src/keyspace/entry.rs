@@ -13,7 +13,8 @@
 //!             Raw:    24 bytes, the parts of a Vec<u8>: a string that is large or was edited in place (bit 6)
 //!             Object: 8 bytes, a Box<Value>
 //!             Small:  1 | 4 bytes of length, the bytes of a small list, set, hash or sorted set (InlineEncoding);
-//!                     bit 6 marks a set that is an intset, or a hash with field TTLs
+//!                     bit 6 marks a set that is an intset, a hash with field TTLs, or (with the kind of a list) a
+//!                     value of a module type
 //! ```
 //!
 //! A 16-byte key takes 29 bytes with an integer value and 86 with a 64-byte string (96 with a TTL). Block sizes are
@@ -29,7 +30,7 @@ use std::ptr::NonNull;
 use crate::base::copy;
 use crate::base::millis::Millis;
 use crate::ds::blocks::{Blocks, SMALL_MAX};
-use crate::value::{InlineEncoding, Value, ValueRef};
+use crate::value::{InlineEncoding, Typed, Value, ValueRef};
 
 pub use crate::value::View;
 
@@ -52,6 +53,8 @@ const INTS: u8 = GROWN;
 /// Entry flag that marks a hash stored as (field, value, expire time) triples. Shares its bit with `GROWN`, which only
 /// raw strings use.
 const FIELD_TTLS: u8 = GROWN;
+/// Entry flag that turns the kind `LIST` into an inline value of a module type.
+const MODULE: u8 = GROWN;
 
 const HEAD: usize = 4;
 const EXPIRE_META_LEN: usize = 10;
@@ -81,8 +84,13 @@ fn small(value: &Value) -> Option<(InlineEncoding, &[u8])> {
 }
 
 impl NewValue<'_> {
+    /// Wraps a collection or a value of a module type.
+    pub fn of(value: impl Typed) -> NewValue<'static> {
+        NewValue::Object(Box::new(value.into_value()))
+    }
+
     /// Returns true if a collection with these encoded bytes is small enough to store inline.
-    pub(super) fn fits(bytes: &[u8]) -> bool {
+    pub(crate) fn fits(bytes: &[u8]) -> bool {
         bytes.len() <= SMALL_VALUE_MAX
     }
 
@@ -111,6 +119,7 @@ fn small_kind(encoding: InlineEncoding) -> u8 {
         InlineEncoding::Hash => HASH,
         InlineEncoding::ListpackEx => HASH | FIELD_TTLS,
         InlineEncoding::Zset => ZSET,
+        InlineEncoding::Module => LIST | MODULE,
     }
 }
 
@@ -248,6 +257,7 @@ impl<'a> EntryRef<'a> {
     pub fn small(self) -> Option<(InlineEncoding, &'a [u8])> {
         let flags = self.flags();
         let encoding = match flags & KIND {
+            LIST if flags & MODULE != 0 => InlineEncoding::Module,
             LIST => InlineEncoding::List,
             SET if flags & INTS != 0 => InlineEncoding::Ints,
             SET => InlineEncoding::Set,

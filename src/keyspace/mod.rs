@@ -11,6 +11,7 @@
 //! Counterpart in C Redis: `db.c`, `expire.c`.
 
 pub(crate) mod access;
+pub(crate) mod budget;
 pub(crate) mod by_slot;
 pub(crate) mod compact;
 pub(crate) mod db;
@@ -20,10 +21,13 @@ pub(crate) mod evict;
 pub(crate) mod value_guard;
 
 pub use access::AccessClock;
+pub use budget::{MemoryBudget, MemoryLimit};
 pub use db::{Db, Expire, ExpireStep, FieldExpireStep, KeyEntry, LookupResult, Replaced};
 pub use entries::{Entries, EntryMut};
 pub use entry::{EntryRef, NewValue, RemovedValue, View};
 pub use value_guard::ValueGuard;
+
+use std::collections::BTreeMap;
 
 use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
@@ -66,6 +70,9 @@ pub struct Settings {
     pub sort_key: Option<SortKey>,
     /// The size limits of the compact collection encodings.
     pub limits: Limits,
+    pub memory_limit: MemoryLimit,
+    /// The values of the module directives that differ from their defaults, by name.
+    pub module_values: BTreeMap<&'static str, f64>,
 }
 
 /// The number of small integers that Redis 7.0 shares.
@@ -87,6 +94,8 @@ impl Settings {
             checksums: true,
             sort_key: None,
             limits: Limits::new(seed),
+            memory_limit: MemoryLimit::NONE,
+            module_values: BTreeMap::new(),
         }
     }
 }

@@ -10,6 +10,7 @@ use std::io;
 use super::format::type_name;
 use crate::base::errors::reason;
 use crate::base::lzf::LzfError;
+use crate::value::module::LoadError;
 
 /// A decoding error, with the number of bytes consumed when it was detected.
 #[derive(Debug)]
@@ -32,7 +33,7 @@ pub enum RdbErrorKind {
     /// An unknown type or opcode in a file of version `MAX_VERSION`. The file may be intact, because this server does
     /// not support all record types of that version.
     NewerRecord(u8),
-    /// A key of a module-defined type.
+    /// A key of a module type that is not built in.
     ModuleType {
         name: [u8; 9],
         key: Box<[u8]>,
@@ -73,6 +74,11 @@ pub enum RdbErrorKind {
     /// An empty collection where none is allowed.
     EmptyValue,
     BadModuleData(&'static str),
+    /// A value of the built-in module type `name` is invalid, or has an unknown encoding version.
+    BadModuleValue {
+        name: &'static str,
+        reason: LoadError,
+    },
     /// A key that has module metadata attached.
     KeyMeta,
     /// A function library in the format of the Redis 7.0 release candidates.
@@ -135,6 +141,7 @@ impl fmt::Display for RdbErrorKind {
             KeyMeta => write!(f, "a key in the RDB data has module metadata, which this server cannot load"),
             PreReleaseFunction => write!(f, "Pre-release function format not supported."),
             BadModuleData(reason) => write!(f, "invalid module data: {reason}"),
+            BadModuleValue { name, reason } => write!(f, "cannot load a value of the module type '{name}': {reason}"),
             WrongChecksum { stored, computed } => {
                 write!(f, "wrong checksum: computed {computed:016x}, stored {stored:016x}")
             }

@@ -34,6 +34,7 @@
 //!           5  length (string f64)...             sorted set
 //!           12, 17 string                         sorted set, as a ziplist or listpack
 //!           15, 19, 21, 26, 27                    stream (`object::stream`)
+//!           7                                     value of a module type (`module`)
 //!
 //! length    00nnnnnn                              6 bits
 //!           01nnnnnn nnnnnnnn                     14 bits
@@ -56,6 +57,7 @@
 mod check;
 mod error;
 mod format;
+mod module;
 mod object;
 mod output;
 mod packed;

@@ -284,17 +284,12 @@ impl<R: Read> Reader<R> {
                 Ok(Item::Entry(Entry { key, value, expire, idle, frequency, is_repaired }))
             }
             Decoded::Empty => Ok(Item::EmptyKey { key }),
-            Decoded::Unsupported => {
-                let skip = self.options.unsupported == Unsupported::Skip;
-                if skip && skip::skip_value(&mut self.source, code)? {
-                    Ok(Item::Unsupported { key, code, expire })
-                } else if code == kind::MODULE_2 {
-                    let name = skip::module_name(self.source.length()?);
-                    self.source.fail(Kind::ModuleType { name, key: key.into() })
-                } else {
-                    self.source.fail(Kind::UnsupportedType { code, key: key.into() })
-                }
+            Decoded::UnknownModule(_) if self.options.unsupported == Unsupported::Skip => {
+                skip::skip_module_data(&mut self.source)?;
+                Ok(Item::Unsupported { key, code, expire })
             }
+            Decoded::UnknownModule(name) => self.source.fail(Kind::ModuleType { name, key: key.into() }),
+            Decoded::Unsupported => self.source.fail(Kind::UnsupportedType { code, key: key.into() }),
         }
     }
 
@@ -336,7 +331,7 @@ impl<R: Read> Reader<R> {
         }
         let _when = self.source.length()?;
         let is_empty = skip::skip_module_data(&mut self.source)?;
-        Ok(Item::ModuleAux { module: skip::module_name(id), is_empty })
+        Ok(Item::ModuleAux { module: super::module::type_name(id), is_empty })
     }
 
     fn end(&mut self, version: u32) -> Result<Checksum> {

@@ -39,6 +39,7 @@ impl<W: Write> Output<W> {
             }
             View::Object(ValueRef::Zset(_)) => kind::ZSET_2,
             View::Object(ValueRef::Stream(_)) => kind::STREAM_2,
+            View::Object(ValueRef::Module(_)) => kind::MODULE_2,
         })
     }
 
@@ -52,6 +53,7 @@ impl<W: Write> Output<W> {
             View::Object(ValueRef::Hash(hash)) => self.hash(hash),
             View::Object(ValueRef::Zset(zset)) => self.zset(zset),
             View::Object(ValueRef::Stream(stream)) => self.stream(stream),
+            View::Object(ValueRef::Module(value)) => self.module_value(value),
         }
     }
 

@@ -100,6 +100,8 @@ pub enum Group {
     Geo,
     Stream,
     Bitmap,
+    /// The commands of all families in `src/modules/`.
+    Module,
 }
 
 impl Group {
@@ -122,6 +124,7 @@ impl Group {
             Group::Geo => "geo",
             Group::Stream => "stream",
             Group::Bitmap => "bitmap",
+            Group::Module => "module",
         }
     }
 }
@@ -153,14 +156,23 @@ bitflags::bitflags! {
         const CONNECTION = 1 << 18;
         const TRANSACTION = 1 << 19;
         const SCRIPTING = 1 << 20;
+        const JSON = 1 << 21;
+        const BLOOM = 1 << 22;
+        const CUCKOO = 1 << 23;
+        const CMS = 1 << 24;
+        const TOPK = 1 << 25;
+        const TDIGEST = 1 << 26;
+        const SEARCH = 1 << 27;
+        const TIMESERIES = 1 << 28;
     }
 }
 
 impl Categories {
     pub const NONE: Categories = Categories::empty();
 
-    /// The category names, indexed by bit number.
-    pub const NAMES: [&'static str; 21] = [
+    /// The category names, indexed by bit number. No command is in `search` or `timeseries`; they exist so that ACL
+    /// rules written for Redis 8 are valid.
+    pub const NAMES: [&'static str; 29] = [
         "keyspace",
         "read",
         "write",
@@ -182,6 +194,14 @@ impl Categories {
         "connection",
         "transaction",
         "scripting",
+        "json",
+        "bloom",
+        "cuckoo",
+        "cms",
+        "topk",
+        "tdigest",
+        "search",
+        "timeseries",
     ];
 
     pub const fn or(self, other: Categories) -> Categories {
@@ -194,7 +214,7 @@ impl Categories {
 
     /// Returns the names of the categories in this set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        (0..21).filter(move |bit| self.0 & (1 << bit) != 0).map(|bit| Categories::NAMES[bit])
+        (0..Categories::NAMES.len()).filter(move |bit| self.0 & (1 << bit) != 0).map(|bit| Categories::NAMES[bit])
     }
 }
 
@@ -258,15 +278,17 @@ impl Spec {
         if self.arity >= 0 { argc == self.arity as usize } else { argc >= self.arity.unsigned_abs() as usize }
     }
 
-    /// Returns all ACL categories of the command: the explicit ones and those implied by its flags.
+    /// Returns all ACL categories of the command: the explicit ones and those implied by its flags. As in
+    /// Redis 8, a module command is never in `@slow`, and is in `@fast` only if `acl` says so.
     pub(crate) fn categories(&self) -> Categories {
         let mut set = self.acl;
+        let is_module = self.group == Group::Module;
         let implied = [
             (WRITE, Categories::WRITE),
             (READONLY, if self.group == Group::Scripting { Categories::NONE } else { Categories::READ }),
             (ADMIN, Categories::ADMIN.or(Categories::DANGEROUS)),
             (PUBSUB, Categories::PUBSUB),
-            (FAST, Categories::FAST),
+            (FAST, if is_module { Categories::NONE } else { Categories::FAST }),
             (BLOCKING, Categories::BLOCKING),
         ];
         for (flag, category) in implied {
@@ -274,7 +296,7 @@ impl Spec {
                 set = set.or(category);
             }
         }
-        if !set.has(Categories::FAST) {
+        if !set.has(Categories::FAST) && !is_module {
             set = set.or(Categories::SLOW);
         }
         set

@@ -14,6 +14,7 @@ pub mod hash;
 pub(crate) mod hll;
 pub(crate) mod limits;
 pub mod list;
+pub mod module;
 pub(crate) mod set;
 pub mod stream;
 pub(crate) mod zset;
@@ -22,6 +23,7 @@ pub use dup_filter::DupFilter;
 pub use hash::{Hash, HashRef};
 pub use limits::Limits;
 pub use list::{List, ListRef};
+pub use module::{ModuleBox, ModuleRef};
 pub use set::{Set, SetRef};
 pub use stream::Stream;
 pub use zset::{Zset, ZsetRef};
@@ -36,7 +38,12 @@ pub enum Value {
     Hash(Hash),
     Zset(Zset),
     Stream(Stream),
+    /// A value of a type in `src/modules/`.
+    Module(ModuleBox),
 }
+
+// The module variants must not enlarge `Value`, which every large collection pays for, or `ValueRef`.
+const _: () = assert!(size_of::<ModuleBox>() <= 16 && size_of::<ModuleRef<'_>>() <= 16);
 
 /// A borrowed collection, stored either inline or on the heap.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +53,7 @@ pub enum ValueRef<'a> {
     Hash(HashRef<'a>),
     Zset(ZsetRef<'a>),
     Stream(&'a Stream),
+    Module(ModuleRef<'a>),
 }
 
 /// A borrowed value of any type, including strings.
@@ -71,6 +79,8 @@ pub enum InlineEncoding {
     ListpackEx,
     /// A `ForwardListpack` of alternating members and scores.
     Zset,
+    /// A value of a module type, in that type's own encoding. The first byte identifies the type.
+    Module,
 }
 
 impl Value {
@@ -81,6 +91,7 @@ impl Value {
             Value::Hash(hash) => ValueRef::Hash(hash.as_ref()),
             Value::Zset(zset) => ValueRef::Zset(zset.as_ref()),
             Value::Stream(stream) => ValueRef::Stream(stream),
+            Value::Module(value) => ValueRef::Module(ModuleRef::Heap(value)),
         }
     }
 
@@ -92,6 +103,7 @@ impl Value {
             Value::Hash(hash) => hash.as_inline(),
             Value::Zset(zset) => zset.as_inline(),
             Value::Stream(_) => None,
+            Value::Module(value) => value.0.as_inline().map(|bytes| (InlineEncoding::Module, bytes)),
         }
     }
 
@@ -102,6 +114,7 @@ impl Value {
             InlineEncoding::Ints | InlineEncoding::Set => Value::Set(Set::from_inline(encoding, bytes)),
             InlineEncoding::Hash | InlineEncoding::ListpackEx => Value::Hash(Hash::from_inline(encoding, bytes)),
             InlineEncoding::Zset => Value::Zset(Zset::from_inline(bytes)),
+            InlineEncoding::Module => Value::Module(ModuleBox::from_inline(bytes)),
         }
     }
 
@@ -113,18 +126,19 @@ impl Value {
             Value::Hash(hash) => hash.into_buffer(),
             Value::Zset(zset) => zset.into_buffer(),
             Value::Stream(_) => Vec::new(),
+            Value::Module(value) => value.0.into_buffer(),
         }
     }
 
-    /// Returns true if the collection is empty and its key must be deleted. Always false for streams, which may be
-    /// empty.
+    /// Returns true if the collection is empty and its key must be deleted. Always false for streams and module
+    /// types, which may be empty.
     pub fn should_delete(&self) -> bool {
         match self {
             Value::List(list) => list.is_empty(),
             Value::Set(set) => set.is_empty(),
             Value::Hash(hash) => hash.is_empty(),
             Value::Zset(zset) => zset.is_empty(),
-            Value::Stream(_) => false,
+            Value::Stream(_) | Value::Module(_) => false,
         }
     }
 
@@ -140,6 +154,7 @@ impl Value {
             Value::Set(Set::Table(dict)) => dict.spare_bytes(),
             Value::Hash(Hash::Table(big)) => big.spare_bytes(),
             Value::Zset(Zset::Tree(tree)) => tree.spare_bytes(),
+            Value::Module(value) => value.0.spare_bytes(),
             _ => 0,
         }
     }
@@ -150,6 +165,7 @@ impl Value {
             Value::Set(Set::Table(dict)) => dict.compact(percent, moves),
             Value::Hash(Hash::Table(big)) => big.compact(percent, moves),
             Value::Zset(Zset::Tree(tree)) => tree.compact(percent, moves),
+            Value::Module(value) => value.0.compact(percent, moves),
             _ => false,
         }
     }
@@ -169,6 +185,7 @@ impl<'a> ValueRef<'a> {
             InlineEncoding::Ints | InlineEncoding::Set => ValueRef::Set(SetRef::from_inline(encoding, bytes)),
             InlineEncoding::Hash | InlineEncoding::ListpackEx => ValueRef::Hash(HashRef::from_inline(encoding, bytes)),
             InlineEncoding::Zset => ValueRef::Zset(ZsetRef::from_inline(bytes)),
+            InlineEncoding::Module => ValueRef::Module(ModuleRef::Inline(bytes)),
         }
     }
 
@@ -179,6 +196,7 @@ impl<'a> ValueRef<'a> {
             ValueRef::Hash(_) => "hash",
             ValueRef::Zset(_) => "zset",
             ValueRef::Stream(_) => "stream",
+            ValueRef::Module(value) => value.type_name(),
         }
     }
 
@@ -190,6 +208,7 @@ impl<'a> ValueRef<'a> {
             ValueRef::Hash(hash) => hash.encoding(),
             ValueRef::Zset(zset) => zset.encoding(),
             ValueRef::Stream(_) => "stream",
+            ValueRef::Module(_) => "raw",
         }
     }
 
@@ -201,6 +220,7 @@ impl<'a> ValueRef<'a> {
             ValueRef::Hash(hash) => hash.memory(),
             ValueRef::Zset(zset) => zset.memory(),
             ValueRef::Stream(stream) => stream.memory(),
+            ValueRef::Module(value) => value.memory(),
         }
     }
 
@@ -211,6 +231,7 @@ impl<'a> ValueRef<'a> {
             ValueRef::Hash(hash) => hash.free_effort(),
             ValueRef::Zset(zset) => zset.free_effort(),
             ValueRef::Stream(stream) => stream.free_effort(),
+            ValueRef::Module(value) => value.free_effort(),
         }
     }
 }

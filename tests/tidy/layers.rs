@@ -13,15 +13,17 @@ use crate::source::{Finding, Source, Token, closing, follows, paths_at};
 pub const LAYERS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("ds", &["base"]),
-    ("config", &["base"]),
+    // `config` and `value` read the registration tables of `modules`. They are the only uses of a higher layer.
+    ("config", &["base", "modules::directives"]),
     ("resp", &["base"]),
     ("call", &["base", "resp"]),
     ("spec", &["base", "resp", "call"]),
-    ("value", &["base", "ds"]),
+    ("value", &["base", "ds", "modules::TYPES"]),
     ("rdb", &["base", "ds", "value"]),
-    ("aof", &["base", "resp", "value"]),
+    ("aof", &["base", "resp", "value", "rdb"]),
     ("keyspace", &["base", "ds", "value", "call"]),
     ("command", &["base", "ds", "resp", "call", "spec", "value", "keyspace", "rdb"]),
+    ("modules", &["base", "ds", "config", "resp", "call", "spec", "value", "keyspace", "rdb", "command"]),
     ("acl", &["base", "spec"]),
     // `pubsub` and `tracking` need `call`, because they store clients as `call::ClientRef`.
     ("pubsub", &["base", "call"]),
@@ -36,7 +38,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
         "server",
         &[
             "base", "ds", "config", "resp", "call", "spec", "value", "rdb", "aof", "keyspace", "command", "acl",
-            "pubsub", "tracking", "script", "repl", "cluster", "sentinel", "sys", "net",
+            "pubsub", "tracking", "script", "repl", "cluster", "sentinel", "sys", "net", "modules",
         ],
     ),
     // The command specifications do not refer to handlers, so a tool that uses them does not link the server.

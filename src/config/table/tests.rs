@@ -2,6 +2,7 @@
 
 use crate::config::directive::{Change, Directive, Flags, Kind};
 use crate::config::fields::Config;
+use crate::config::module::ModuleNumber;
 use crate::config::table::{lookup, table};
 use std::collections::BTreeSet;
 
@@ -130,6 +131,8 @@ fn another_value(directive: &Directive, config: &Config) -> String {
         Kind::Text { .. } if directive.name.ends_with("ipv4") => "192.0.2.1".to_owned(),
         Kind::Text { .. } if directive.name.ends_with("ipv6") => "2001:db8::1".to_owned(),
         Kind::Text { .. } | Kind::Bytes { .. } => "some-text".to_owned(),
+        Kind::Module(ModuleNumber::Integer { max, .. }) => max.to_string(),
+        Kind::Module(ModuleNumber::Fraction { .. }) => "0.125".to_owned(),
         Kind::Special { .. } => match directive.name {
             "bind" => "127.0.0.1 ::1",
             "cluster-voters" => "021a8e142b5adbac3faf49576fc721cbfff566f3",

@@ -33,6 +33,8 @@ pub(super) enum Decoded {
     Empty,
     /// There is no decoder for this type. No input was consumed.
     Unsupported,
+    /// A value of the module type with this name, which is not built in. Only the type id was consumed.
+    UnknownModule([u8; 9]),
 }
 
 impl Decoded {
@@ -68,6 +70,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, dialect: Dialect
             let (stream, is_repaired) = stream::decode(source, code)?;
             if is_repaired { Decoded::Repaired(stream.into_value()) } else { Decoded::of(stream) }
         }
+        kind::MODULE_2 => super::module::decode(source)?,
         _ => return Ok(Decoded::Unsupported),
     })
 }

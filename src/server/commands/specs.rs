@@ -8,13 +8,24 @@
 
 use crate::command::FAMILIES;
 use crate::command::spec::{DataCommand, Spec, Table};
+use crate::modules;
 use crate::server::commands::{SERVER_FAMILIES, ServerCommand};
 
+/// The families of data commands: those of the core types, then those of the built-in modules.
+pub const DATA_FAMILIES: &[&[DataCommand]] = &{
+    let (mut all, mut i) = ([FAMILIES[0]; FAMILIES.len() + modules::COMMANDS.len()], 0);
+    while i < all.len() {
+        all[i] = if i < FAMILIES.len() { FAMILIES[i] } else { modules::COMMANDS[i - FAMILIES.len()] };
+        i += 1;
+    }
+    all
+};
+
 /// The number of data commands, which need only the keyspace, and the number of server commands.
-pub const DATA_COUNT: usize = DataCommand::count(FAMILIES);
+pub const DATA_COUNT: usize = DataCommand::count(DATA_FAMILIES);
 pub const SERVER_COUNT: usize = ServerCommand::count(SERVER_FAMILIES);
 
-pub static DATA: [Spec; DATA_COUNT] = DataCommand::specs(FAMILIES);
+pub static DATA: [Spec; DATA_COUNT] = DataCommand::specs(DATA_FAMILIES);
 pub static SERVER: [Spec; SERVER_COUNT] = ServerCommand::specs(SERVER_FAMILIES);
 
 /// Returns a table of all specifications, indexed by name.
@@ -27,7 +38,7 @@ mod tests {
     use super::*;
     use crate::command::spec::syntax::{self, Argument, ArgumentType};
     use crate::command::spec::table::LookupError;
-    use crate::command::spec::{Begin, KeyFlags};
+    use crate::command::spec::{Begin, Group, KeyFlags};
     use crate::config::Mode;
     use crate::server::exec::registry::{Handler, Registry};
 
@@ -117,7 +128,8 @@ mod tests {
             }
             let arity = (1 + spec.name.matches('|').count() + min_words(&arguments)) as i16;
             let arity = if varies(&arguments) { -arity } else { arity };
-            if !AS_DOCUMENTED.contains(&spec.name) {
+            // The arity of a module command is often less strict than its syntax, as it is in Redis.
+            if !AS_DOCUMENTED.contains(&spec.name) && spec.group != Group::Module {
                 assert_eq!(spec.arity, arity, "{} {}", spec.name, spec.syntax);
             }
             for (index, key) in spec.keys.iter().enumerate().filter(|(_, key)| !key.flags.has(KeyFlags::NOT_KEY)) {

@@ -19,6 +19,7 @@ use super::runtime::event_loop::EventLoop;
 use super::startup;
 use crate::config::{Config, Directive, MaxmemoryPolicy};
 use crate::keyspace::{Db, Keyspace, SHARED_INTEGERS};
+use crate::server::keys::evict;
 use crate::server::runtime::cron;
 use crate::sys::{crash, log as server_log, title};
 
@@ -245,6 +246,9 @@ impl Server {
     /// Updates the server after changes to the `changed` directives have been committed.
     pub(crate) fn apply_config_changes(&mut self, changed: &[&'static Directive]) {
         APPLY_RULES.iter().filter(|rule| rule.trigger(changed).is_some()).for_each(|rule| (rule.run)(self));
+        if self.ks.settings.module_values != self.config.module_values {
+            set_keyspace_settings(self);
+        }
     }
 
     /// Locks the data files that the server writes under the new configuration, and starts the AOF if it is being
@@ -354,6 +358,10 @@ fn set_keyspace_settings(srv: &mut Server) {
     // Under an LRU or LFU policy each key needs its own access data, so Redis does not share integers. Imitate that.
     let own_bits = config.maxmemory > 0 && keeps_access_bits(config.maxmemory_policy);
     settings.shared_integers = if own_bits { 0 } else { SHARED_INTEGERS };
+    settings.memory_limit.bytes = config.maxmemory;
+    settings.memory_limit.evictable = evict::policy(config.maxmemory_policy).map(|policy| policy.scope);
+    settings.memory_limit.allocated = crate::sys::alloc::used_memory;
+    settings.module_values.clone_from(&config.module_values);
 }
 
 fn set_value_limits(srv: &mut Server) {

@@ -10,7 +10,6 @@ use std::cell::OnceCell;
 use crate::base::histogram::Histogram;
 use crate::call::Args;
 use crate::call::args::word_of;
-use crate::command::FAMILIES;
 use crate::command::spec::names::{NameIndex, lower_case, lowercase_word, tails_match};
 use crate::command::spec::{DataCommand, DataHandler, MAY_REPLICATE, Spec, WRITE};
 use crate::config::Mode;
@@ -108,7 +107,7 @@ pub enum Description {
     Docs,
 }
 
-static DATA_HANDLERS: [DataHandler; specs::DATA_COUNT] = DataCommand::handlers(FAMILIES);
+static DATA_HANDLERS: [DataHandler; specs::DATA_COUNT] = DataCommand::handlers(specs::DATA_FAMILIES);
 static SERVER_HANDLERS: [ServerHandler; specs::SERVER_COUNT] = ServerCommand::handlers(SERVER_FAMILIES);
 
 /// The reason a command lookup failed.

@@ -100,7 +100,7 @@ fn time_limit_ns(tenacity: u32) -> u64 {
     }
 }
 
-fn policy(configured: MaxmemoryPolicy) -> Option<Policy> {
+pub(in crate::server) fn policy(configured: MaxmemoryPolicy) -> Option<Policy> {
     let (scope, rank) = match configured {
         MaxmemoryPolicy::AllkeysLru => (KeyScope::All, Rank::Lru),
         MaxmemoryPolicy::AllkeysLfu => (KeyScope::All, Rank::Lfu),

@@ -10,7 +10,7 @@ use crate::server::Server;
 use crate::server::client::Client;
 
 /// Maps the `notify-keyspace-events` flags to event classes.
-const CLASSES: [(NotifyFlags, Class); 11] = [
+const CLASSES: [(NotifyFlags, Class); 12] = [
     (NotifyFlags::GENERIC, Class::GENERIC),
     (NotifyFlags::STRING, Class::STRING),
     (NotifyFlags::LIST, Class::LIST),
@@ -22,6 +22,7 @@ const CLASSES: [(NotifyFlags, Class); 11] = [
     (NotifyFlags::STREAM, Class::STREAM),
     (NotifyFlags::KEY_MISS, Class::KEY_MISS),
     (NotifyFlags::NEW, Class::NEW),
+    (NotifyFlags::MODULE, Class::MODULE),
 ];
 
 impl Server {

@@ -15,6 +15,7 @@ use crate::call::{Call, CmdResult, DbId};
 use crate::ds::element::{DigitBuf, Elem};
 use crate::keyspace::EntryRef;
 use crate::server::Server;
+use crate::value::module::ItemWriter;
 use crate::value::stream::StreamId;
 use crate::value::{Stream, ValueRef, View};
 
@@ -46,6 +47,24 @@ impl Digest {
     }
 }
 
+impl ItemWriter for Digest {
+    fn unsigned(&mut self, value: u64) {
+        self.append(&value.to_le_bytes());
+    }
+
+    fn float(&mut self, value: f32) {
+        self.append(&value.to_le_bytes());
+    }
+
+    fn double(&mut self, value: f64) {
+        self.append(&value.to_le_bytes());
+    }
+
+    fn string(&mut self, bytes: &[u8]) {
+        self.append(bytes);
+    }
+}
+
 /// Mixes a value's type and content into `digest`, and also whether its key has a TTL. The expire time itself is
 /// excluded.
 fn add_value(digest: &mut Digest, entry: EntryRef<'_>) {
@@ -55,6 +74,7 @@ fn add_value(digest: &mut Digest, entry: EntryRef<'_>) {
         View::Object(ValueRef::Set(_)) => 2,
         View::Object(ValueRef::Zset(_)) => 3,
         View::Object(ValueRef::Hash(_)) => 4,
+        View::Object(ValueRef::Module(_)) => 5,
         View::Object(ValueRef::Stream(_)) => 6,
     };
     digest.append(&kind.to_be_bytes());
@@ -63,6 +83,10 @@ fn add_value(digest: &mut Digest, entry: EntryRef<'_>) {
         View::Str(bytes) => digest.append(bytes),
         View::Object(ValueRef::List(list)) => list.for_each(|element| digest.append(element.to_bytes(&mut [0; 24]))),
         View::Object(ValueRef::Stream(stream)) => add_stream(digest, stream),
+        View::Object(ValueRef::Module(value)) => {
+            digest.append(value.type_name().as_bytes());
+            value.with(|value| value.digest(digest));
+        }
         View::Object(ValueRef::Set(set)) => set.iter().for_each(|m| digest.add(m.to_bytes(&mut DigitBuf::default()))),
         View::Object(ValueRef::Hash(hash)) => hash.iter().for_each(|(field, value)| {
             let mut pair = Digest::default();

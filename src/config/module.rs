@@ -1,0 +1,76 @@
+//! The numeric directives of built-in modules, such as `bf-initial-size`.
+//!
+//! A module declares its directives in `src/modules/`, so they have no fields in `Config`. Their values are stored by
+//! name in `Config::module_values`.
+//!
+//! Invariants: only values that differ from the default are stored.
+//!
+//! Counterpart in C Redis: `RedisModule_RegisterNumericConfig`.
+
+use std::collections::BTreeMap;
+
+use super::directive::{ConfigResult, Directive, Kind};
+use super::number::NumberFormat;
+
+/// The values of module directives that differ from their defaults, by directive name.
+pub type ModuleValues = BTreeMap<&'static str, f64>;
+
+/// The default and the bounds of a module directive.
+#[derive(Clone, Copy, Debug)]
+pub enum ModuleNumber {
+    Integer {
+        default: u32,
+        min: u32,
+        max: u32,
+    },
+    /// A number above 0 and below 1.
+    Fraction {
+        default: f64,
+    },
+}
+
+impl ModuleNumber {
+    fn default(self) -> f64 {
+        match self {
+            ModuleNumber::Integer { default, .. } => f64::from(default),
+            ModuleNumber::Fraction { default } => default,
+        }
+    }
+
+    /// Parses `word` and stores it as the value of the directive `name`.
+    pub(super) fn set(self, name: &'static str, values: &mut ModuleValues, word: &[u8]) -> ConfigResult {
+        let value = match self {
+            ModuleNumber::Integer { min, max, .. } => {
+                let value = NumberFormat::Integer.parse(word)?;
+                NumberFormat::Integer.check_range(value, min.into(), max.into())?;
+                value as f64
+            }
+            ModuleNumber::Fraction { .. } => {
+                let value = std::str::from_utf8(word).ok().and_then(|text| text.parse::<f64>().ok());
+                value.filter(|value| 0.0 < *value && *value < 1.0).ok_or("argument must be above 0 and below 1")?
+            }
+        };
+        if value == self.default() {
+            values.remove(name);
+        } else {
+            values.insert(name, value);
+        }
+        Ok(())
+    }
+}
+
+impl Directive {
+    pub(crate) const fn module_integer(name: &'static str, default: u32, min: u32, max: u32) -> Directive {
+        Directive::new(name, Kind::Module(ModuleNumber::Integer { default, min, max }))
+    }
+
+    pub(crate) const fn module_fraction(name: &'static str, default: f64) -> Directive {
+        Directive::new(name, Kind::Module(ModuleNumber::Fraction { default }))
+    }
+
+    /// Returns the value of a module directive. Panics for any other directive.
+    pub(crate) fn module_value(&self, values: &ModuleValues) -> f64 {
+        let Kind::Module(number) = self.kind else { unreachable!("{} is not a module directive", self.name) };
+        values.get(self.name).copied().unwrap_or(number.default())
+    }
+}

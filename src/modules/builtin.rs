@@ -1,0 +1,38 @@
+//! The names, versions, files and directives of the Redis modules that are built in.
+//!
+//! The versions are those of Redis Stack 7.4, which match the Redis version that the server reports by default. The
+//! directives and their defaults are those of Redis 8.
+//!
+//! Counterpart in C Redis: the `RedisModule_Init` calls of RedisJSON and RedisBloom.
+
+use super::Module;
+use crate::config::Directive;
+
+pub(crate) const JSON: Module =
+    Module { name: "ReJSON", version: 20808, files: &["rejson.so", "librejson.so", "libjson.so"], directives: &[] };
+
+/// The module of all five probabilistic types.
+pub(crate) const BLOOM: Module = Module {
+    name: "bf",
+    version: 20805,
+    files: &["redisbloom.so", "libvalkey_bloom.so"],
+    directives: &[
+        BF_ERROR_RATE,
+        BF_EXPANSION_FACTOR,
+        BF_INITIAL_SIZE,
+        CF_BUCKET_SIZE,
+        CF_EXPANSION_FACTOR,
+        CF_INITIAL_SIZE,
+        CF_MAX_EXPANSIONS,
+        CF_MAX_ITERATIONS,
+    ],
+};
+
+pub(crate) const BF_ERROR_RATE: Directive = Directive::module_fraction("bf-error-rate", 0.01);
+pub(crate) const BF_EXPANSION_FACTOR: Directive = Directive::module_integer("bf-expansion-factor", 2, 0, 32768);
+pub(crate) const BF_INITIAL_SIZE: Directive = Directive::module_integer("bf-initial-size", 100, 1, 1 << 30);
+pub(crate) const CF_BUCKET_SIZE: Directive = Directive::module_integer("cf-bucket-size", 2, 1, 255);
+pub(crate) const CF_EXPANSION_FACTOR: Directive = Directive::module_integer("cf-expansion-factor", 1, 0, 32768);
+pub(crate) const CF_INITIAL_SIZE: Directive = Directive::module_integer("cf-initial-size", 1024, 2, 1 << 30);
+pub(crate) const CF_MAX_EXPANSIONS: Directive = Directive::module_integer("cf-max-expansions", 32, 1, 65536);
+pub(crate) const CF_MAX_ITERATIONS: Directive = Directive::module_integer("cf-max-iterations", 20, 1, 65535);

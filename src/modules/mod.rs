@@ -1,0 +1,81 @@
+//! The built-in equivalents of Redis modules: value types with their commands, one directory per family.
+//!
+//! [`FAMILIES`] is the only list of them. The tables below are extracted from it at compile time, so a program that
+//! reads the types or the command specifications does not link the handlers. See docs/internals/modules.md.
+//!
+//! Invariants: as in `command`, code in this module has no access to the server, connections or other clients.
+//!
+//! Counterpart in C Redis: `module.c`, and the `RedisModule_OnLoad` function of each module.
+
+#![allow(dead_code)]
+
+pub(crate) mod builtin;
+
+use crate::command::spec::DataCommand;
+use crate::config::Directive;
+use crate::keyspace::Keyspace;
+use crate::value::module::ModuleType;
+
+/// All families, in the order in which their modules and commands are listed.
+#[rustfmt::skip]
+const FAMILIES: &[Family] = &[
+];
+
+/// A group of commands and the value types that they work on.
+pub(crate) struct Family {
+    /// The Redis module that provides the family. Several families can share a module.
+    pub module: &'static Module,
+    pub types: &'static [ModuleType],
+    pub commands: &'static [DataCommand],
+}
+
+/// A Redis module as clients and configuration files know it.
+#[derive(Debug)]
+pub(crate) struct Module {
+    /// The name in MODULE LIST, HELLO and INFO.
+    pub name: &'static str,
+    /// The reported version: major * 10000 + minor * 100 + patch.
+    pub version: u32,
+    /// The file names that `loadmodule` accepts for this module.
+    pub files: &'static [&'static str],
+    pub directives: &'static [Directive],
+}
+
+/// Builds an array of one field of every family. `$empty` is any value of the field's type.
+macro_rules! of_each_family {
+    ($field:ident, $empty:expr) => {{
+        let (mut all, mut i) = ([$empty; FAMILIES.len()], 0);
+        while i < FAMILIES.len() {
+            all[i] = FAMILIES[i].$field;
+            i += 1;
+        }
+        all
+    }};
+}
+
+/// The commands of each family.
+pub const COMMANDS: [&[DataCommand]; FAMILIES.len()] = of_each_family!(commands, [].as_slice());
+/// The value types of each family.
+pub(crate) static TYPES: [&[ModuleType]; FAMILIES.len()] = of_each_family!(types, [].as_slice());
+static MODULES: [&Module; FAMILIES.len()] = of_each_family!(module, &builtin::JSON);
+
+/// Iterates over the built-in modules, each once.
+pub(crate) fn all() -> impl Iterator<Item = &'static Module> {
+    let is_first = |(i, module): &(usize, &Module)| MODULES[..*i].iter().all(|earlier| earlier.name != module.name);
+    MODULES.iter().copied().enumerate().filter(is_first).map(|(_, module)| module)
+}
+
+/// Iterates over the directives of all modules.
+pub(crate) fn directives() -> impl Iterator<Item = &'static Directive> {
+    all().flat_map(|module| module.directives)
+}
+
+/// Returns the current value of a directive that was declared with `Directive::module_integer`.
+pub(crate) fn integer(ks: &Keyspace, directive: &Directive) -> u32 {
+    directive.module_value(&ks.settings.module_values) as u32
+}
+
+/// Returns the current value of a directive that was declared with `Directive::module_fraction`.
+pub(crate) fn fraction(ks: &Keyspace, directive: &Directive) -> f64 {
+    directive.module_value(&ks.settings.module_values)
+}

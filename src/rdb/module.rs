@@ -1,0 +1,156 @@
+//! Reading and writing the values of module types.
+//!
+//! This file handles the type id, the kind of each item and the end marker. The type itself decides which items a value
+//! consists of (`value::module`).
+//!
+//! Counterpart in C Redis: the `RDB_TYPE_MODULE_2` branches of `rdbSaveObject` and `rdbLoadObject`.
+//!
+//! ```text
+//! 7 module            id (kind, data)... 0         kinds: 1 and 2 integer, 3 f32, 4 f64, 5 string
+//! id                  a length of 64 bits: nine characters of 6 bits each, then 10 bits of encoding version
+//! ```
+
+use std::io::{self, Read, Write};
+
+use super::format::module;
+use super::object::Decoded;
+use super::output::Output;
+use super::source::{self, Source};
+use super::{RdbError, RdbErrorKind as Kind};
+use crate::value::Value;
+use crate::value::module::{ItemReader, ItemWriter, LoadError, ModuleRef, ModuleType};
+
+const ID_CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const VERSION_BITS: usize = 10;
+
+/// Returns the type name in a module type id.
+pub(super) fn type_name(id: u64) -> [u8; 9] {
+    std::array::from_fn(|i| ID_CHARACTERS[(id >> (VERSION_BITS + 6 * (8 - i)) & 63) as usize])
+}
+
+fn type_id(name: &str, version: u16) -> u64 {
+    let code = |character| ID_CHARACTERS.iter().position(|known| *known == character);
+    let codes = name.bytes().map(|character| code(character).expect("a type name has only the characters of an id"));
+    codes.fold(0, |id, code| id << 6 | code as u64) << VERSION_BITS | u64::from(version)
+}
+
+/// Reads a value of RDB type 7. If its type is not built in, reads only the id.
+pub(super) fn decode<R: Read>(source: &mut Source<R>) -> source::Result<Decoded> {
+    let id = source.length()?;
+    let name = type_name(id);
+    let Some(module_type) = ModuleType::find(&name) else { return Ok(Decoded::UnknownModule(name)) };
+    let mut items = Items { source, error: None };
+    let loaded = (module_type.load)(&mut items, (id % (1 << VERSION_BITS)) as u16);
+    let loaded = loaded.and_then(|value| items.kind(&[module::EOF], "the end of the value").map(|()| value));
+    match (items.error, loaded) {
+        (Some(error), _) => Err(error),
+        (None, Ok(value)) => Ok(Decoded::Value(Value::Module(value))),
+        (None, Err(reason)) => source.fail(Kind::BadModuleValue { name: module_type.name, reason }),
+    }
+}
+
+/// Reads items for a type's loader.
+struct Items<'a, R> {
+    source: &'a mut Source<R>,
+    /// The first error of the source. It takes precedence over the loader's result, so that the caller can distinguish
+    /// a truncated input from an invalid value.
+    error: Option<RdbError>,
+}
+
+impl<R: Read> Items<'_, R> {
+    fn read<T>(&mut self, read: impl FnOnce(&mut Source<R>) -> source::Result<T>) -> Result<T, LoadError> {
+        if self.error.is_none() {
+            match read(self.source) {
+                Ok(value) => return Ok(value),
+                Err(error) => self.error = Some(error),
+            }
+        }
+        Err("the input cannot be read".into())
+    }
+
+    /// Reads the kind of the next item, which must be one of `kinds`.
+    fn kind(&mut self, kinds: &[u64], expected: &str) -> Result<(), LoadError> {
+        if kinds.contains(&self.read(Source::length)?) { Ok(()) } else { Err(LoadError::expected(expected)) }
+    }
+}
+
+impl<R: Read> ItemReader for Items<'_, R> {
+    fn unsigned(&mut self) -> Result<u64, LoadError> {
+        self.kind(&[module::UINT, module::SINT], "an integer")?;
+        self.read(Source::length)
+    }
+
+    fn float(&mut self) -> Result<f32, LoadError> {
+        self.kind(&[module::FLOAT], "a float")?;
+        self.read(Source::array).map(f32::from_le_bytes)
+    }
+
+    fn double(&mut self) -> Result<f64, LoadError> {
+        self.kind(&[module::DOUBLE], "a double")?;
+        self.read(Source::array).map(f64::from_le_bytes)
+    }
+
+    fn string(&mut self) -> Result<Vec<u8>, LoadError> {
+        self.kind(&[module::STRING], "a string")?;
+        let mut bytes = Vec::new();
+        self.read(|source| source.string().map(|string| string.store(&mut bytes)))?;
+        Ok(bytes)
+    }
+}
+
+impl<W: Write> Output<W> {
+    pub(super) fn module_value(&mut self, value: ModuleRef<'_>) -> io::Result<()> {
+        value.with(|value| {
+            self.length(type_id(value.name(), value.version()))?;
+            let mut items = ItemOutput { out: self, result: Ok(()) };
+            value.save(&mut items);
+            items.result
+        })?;
+        self.length(module::EOF)
+    }
+}
+
+/// Writes the items of a value until the first error.
+struct ItemOutput<'a, W> {
+    out: &'a mut Output<W>,
+    result: io::Result<()>,
+}
+
+impl<W: Write> ItemOutput<'_, W> {
+    fn item(&mut self, kind: u64, write: impl FnOnce(&mut Output<W>) -> io::Result<()>) {
+        if self.result.is_ok() {
+            self.result = self.out.length(kind).and_then(|()| write(self.out));
+        }
+    }
+}
+
+impl<W: Write> ItemWriter for ItemOutput<'_, W> {
+    fn unsigned(&mut self, value: u64) {
+        self.item(module::UINT, |out| out.length(value));
+    }
+
+    fn float(&mut self, value: f32) {
+        self.item(module::FLOAT, |out| out.put(&value.to_le_bytes()));
+    }
+
+    fn double(&mut self, value: f64) {
+        self.item(module::DOUBLE, |out| out.put(&value.to_le_bytes()));
+    }
+
+    fn string(&mut self, bytes: &[u8]) {
+        self.item(module::STRING, |out| out.string(bytes));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn module_type_ids_hold_the_name_and_the_version() {
+        assert_eq!(type_id("ReJSON-RL", 3), 0x45e2_5238_df91_2c03);
+        for module_type in ModuleType::all() {
+            assert_eq!(type_name(type_id(module_type.name, 1023)), module_type.name.as_bytes());
+        }
+    }
+}
