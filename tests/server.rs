@@ -63,6 +63,9 @@ mod cluster_master_link;
 #[path = "server/cluster_routes.rs"]
 mod cluster_routes;
 
+#[path = "server/compat_version.rs"]
+mod compat_version;
+
 #[path = "server/config.rs"]
 mod config;
 

@@ -1,13 +1,14 @@
 //! Parsing and formatting of doubles, for scores, numbers in scripts and RESP3 doubles.
 //!
-//! Accepts the same input as Redis, and produces byte-for-byte the same output as Redis 7.0. The caller decides whether
-//! infinities are allowed. See `longdouble` for long doubles.
+//! Accepts the same input as Redis, and produces byte-for-byte the same output as Redis 7.0 or Redis 8 (see
+//! [`DoubleFormat`]). The caller decides whether infinities are allowed. See `longdouble` for long doubles.
 //!
 //! Invariants: the output of [`write_f64`] parses back to the same double.
 //!
 //! Counterpart in C Redis: `string2d`, `addReplyDouble` (`%.17g`), `d2string`, `fixedpoint_d2string`.
 
 use super::float_text::{Magnitude, scan};
+use super::grisu;
 use super::num::{IntBuf, digits10_u64, format_u64, shift_right_half_even, write_i64, write_u64, write_u64_padded};
 use std::fmt::{self, Write};
 
@@ -34,6 +35,28 @@ const FRACTION_BITS: u32 = 52;
 
 /// The binary exponent of the least significant bit of a subnormal double.
 const MIN_LAST_BIT: i64 = -1074;
+
+/// How doubles are printed for clients, as selected by `compat-version`. Files, digests and propagated commands never
+/// depend on it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DoubleFormat {
+    /// 17 significant digits, as in Redis 7.0: `0.10000000000000001`.
+    #[default]
+    SeventeenDigits,
+    /// Only as many digits as are needed to parse the same double, as in Redis 8: `0.1`.
+    Short,
+}
+
+impl DoubleFormat {
+    /// Appends `value` in this format.
+    #[inline]
+    pub(crate) fn write(self, out: &mut Vec<u8>, value: f64) {
+        match self {
+            DoubleFormat::SeventeenDigits => write_f64(out, value),
+            DoubleFormat::Short => write_f64_short(out, value),
+        }
+    }
+}
 
 /// Parses a decimal, hexadecimal (`0x1.8p3`) or infinite (`inf`) number to the nearest double. Rejects NaN, whitespace,
 /// and finite numbers that overflow to infinity or underflow to zero.
@@ -162,17 +185,41 @@ pub(crate) fn write_f64(out: &mut Vec<u8>, value: f64) {
     if (-4..DIGITS).contains(&exponent) {
         write_positional(out, digits, exponent);
     } else {
-        write_scientific(out, digits, exponent);
+        write_scientific(out, digits, exponent, 2);
     }
 }
 
 /// Appends `value` in the format that Redis 7.0 uses in listpacks, in the AOF and in ZSCAN of a small set: integers up
 /// to 2^62 have no exponent, and other values are formatted by [`write_f64`].
 pub(crate) fn write_f64_stored(out: &mut Vec<u8>, value: f64) {
-    if value as i64 as f64 == value && value.abs() <= (1i64 << 62) as f64 {
+    if is_stored_as_integer(value) {
         write_whole(out, value);
     } else {
         write_f64(out, value);
+    }
+}
+
+fn is_stored_as_integer(value: f64) -> bool {
+    value as i64 as f64 == value && value.abs() <= (1i64 << 62) as f64
+}
+
+/// Appends `value` in the format of Redis 8 replies. For example, `3.1` stays `3.1` and 10^-7 becomes `1e-7`.
+fn write_f64_short(out: &mut Vec<u8>, value: f64) {
+    if is_stored_as_integer(value) {
+        return write_whole(out, value);
+    }
+    if !value.is_finite() {
+        return write_non_finite(out, value);
+    }
+    if value < 0.0 {
+        out.push(b'-');
+    }
+    let (digits, last_place) = grisu::digits(value.abs());
+    let exponent = last_place + digits10_u64(digits) as i32 - 1;
+    if (-6..=7).contains(&last_place) || (last_place < 0 && exponent.abs() < 4) {
+        write_positional(out, digits, exponent);
+    } else {
+        write_scientific(out, digits, exponent, 1);
     }
 }
 
@@ -225,11 +272,11 @@ fn write_positional(out: &mut Vec<u8>, digits: u64, exponent: i32) {
     }
 }
 
-fn write_scientific(out: &mut Vec<u8>, digits: u64, exponent: i32) {
+fn write_scientific(out: &mut Vec<u8>, digits: u64, exponent: i32, exponent_width: usize) {
     write_positional(out, digits, 0);
     out.push(b'e');
     out.push(if exponent < 0 { b'-' } else { b'+' });
-    write_u64_padded(out, u64::from(exponent.unsigned_abs()), 2);
+    write_u64_padded(out, u64::from(exponent.unsigned_abs()), exponent_width);
 }
 
 /// Returns the first 17 significant digits of a positive finite `value`, correctly rounded, and the decimal exponent of
@@ -319,6 +366,39 @@ mod tests {
         let mut out = Vec::new();
         write(&mut out, value);
         String::from_utf8(out).unwrap()
+    }
+
+    /// The expected replies are from ZSCORE on Redis 8.8.
+    #[test]
+    fn short_doubles_are_formatted_like_redis_8_scores() {
+        for (value, reply) in [
+            (0.1, "0.1"),
+            (-0.0, "-0"),
+            (0.1 + 0.2, "0.30000000000000004"),
+            (1e-6, "0.000001"),
+            (1e-7, "1e-7"),
+            (0.001234567, "0.001234567"),
+            (0.0001234567, "1.234567e-4"),
+            (-12345.1234567, "-1.23451234567e+4"),
+            (4e18, "4000000000000000000"),
+            (5e18, "5e+18"),
+            (1e23, "99999999999999990000000"),
+            (5e-324, "5e-324"),
+            (f64::MAX, "1.7976931348623157e+308"),
+            (f64::NEG_INFINITY, "-inf"),
+        ] {
+            assert_eq!(written(write_f64_short, value), reply);
+        }
+    }
+
+    #[test]
+    fn short_doubles_parse_back_to_the_same_value() {
+        let mut rng = crate::base::rng::Rng::new(8);
+        let powers_of_two = (0..2047).flat_map(|field| [field << 52, (field << 52) + 1, ((field + 1) << 52) - 1]);
+        for bits in powers_of_two.chain((0..50_000).map(|_| rng.next_u64())) {
+            let value = f64::from_bits(bits);
+            assert!(value.is_nan() || written(write_f64_short, value).parse() == Ok(value), "{value:e}");
+        }
     }
 
     /// The expected replies are from `ZADD z <text> a` and `ZSCORE z a` on Redis 7.0.15.

@@ -11,6 +11,7 @@ pub(crate) mod errors;
 pub(crate) mod float;
 mod float_text;
 pub(crate) mod glob;
+mod grisu;
 pub mod hash;
 pub(crate) mod histogram;
 pub mod ids;

@@ -14,6 +14,7 @@ use self::hash::{GeoPoint, LATITUDE, LONGITUDE};
 use super::spec::*;
 use super::zset::add::{self, add_pairs};
 use super::zset::score_arg;
+use crate::base::float::DoubleFormat;
 use crate::base::longdouble::LongDouble;
 use crate::base::{float, num};
 use crate::call::{Args, Call, CmdError, CmdResult};
@@ -123,9 +124,13 @@ fn reply_distance(reply: &mut ReplyBuf, distance: f64) {
     reply.bulk(&text);
 }
 
-/// Replies with the longitude and latitude, with the same digits that Redis 7.0 prints for a `long double`.
+/// Replies with the longitude and latitude. Redis 7.0 prints them as `long double`, and Redis 8 like other doubles.
 fn reply_point(reply: &mut ReplyBuf, point: GeoPoint) {
     reply.array(2);
+    if reply.doubles == DoubleFormat::Short {
+        reply.double(point.longitude);
+        return reply.double(point.latitude);
+    }
     let mut text = Vec::with_capacity(NUMBER_CAPACITY);
     for coordinate in [point.longitude, point.latitude] {
         text.clear();

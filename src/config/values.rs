@@ -7,6 +7,7 @@
 //!
 //! Counterpart in C Redis: `configEnum`, `struct saveparam`, `clientBufferLimitsConfig`, `NOTIFY_*`.
 
+use crate::base::float::DoubleFormat;
 use crate::base::ids::RunId;
 
 /// An enumeration whose values are configured by name.
@@ -223,15 +224,37 @@ pub enum ConfigObsolete {
 }
 choice!(ConfigObsolete: "refuse" => Refuse, "warn" => Warn, "silent" => Silent);
 
-/// `compat-version`: the Redis release whose wording is used in errors about replicas, for clients that match the text.
-/// Redstart extension.
+/// `compat-version`: the Redis release that clients are to see, in the reported version, the format of doubles and the
+/// wording of errors. Redstart extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompatVersion {
-    Redis7,
-    /// Errors say "slave" instead of "replica".
+    /// Like `Redis74`, but errors say "slave" instead of "replica".
     Redis3,
+    /// The same as `Redis74`. Redstart 0.1.0 knows only this name for the default, so CONFIG REWRITE must keep it.
+    Redis70,
+    Redis74,
+    Redis80,
+    Redis88,
 }
-choice!(CompatVersion: "7.0" => Redis7, "3.0" => Redis3);
+choice!(CompatVersion: "3.0" => Redis3, "7.0" => Redis70, "7.4" => Redis74, "8.0" => Redis80, "8.8" => Redis88);
+
+impl CompatVersion {
+    /// Returns the Redis version that is reported to clients.
+    pub const fn reported(self) -> &'static str {
+        match self {
+            CompatVersion::Redis3 | CompatVersion::Redis70 | CompatVersion::Redis74 => "7.4.0",
+            CompatVersion::Redis80 => "8.0.0",
+            CompatVersion::Redis88 => "8.8.0",
+        }
+    }
+
+    pub(crate) fn doubles(self) -> DoubleFormat {
+        match self {
+            CompatVersion::Redis3 | CompatVersion::Redis70 | CompatVersion::Redis74 => DoubleFormat::SeventeenDigits,
+            CompatVersion::Redis80 | CompatVersion::Redis88 => DoubleFormat::Short,
+        }
+    }
+}
 
 /// One save point: a snapshot after `seconds` when at least `changes` keys have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

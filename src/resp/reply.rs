@@ -10,6 +10,7 @@
 
 mod blocks;
 
+use crate::base::float::DoubleFormat;
 use crate::base::{copy, float, num};
 use blocks::FullBlocks;
 
@@ -31,6 +32,7 @@ pub struct ReplyBuf {
     full: Option<Box<FullBlocks>>,
     uses_blocks: bool,
     pub proto: Proto,
+    pub doubles: DoubleFormat,
     /// Number of leading bytes that have already been written to the socket. Stored here so that the count stays with
     /// the buffer when the buffer is moved.
     pub sent: usize,
@@ -70,7 +72,17 @@ pub struct Deferred(usize);
 
 impl ReplyBuf {
     pub fn new(proto: Proto) -> ReplyBuf {
-        ReplyBuf { bytes: Vec::new(), base: 0, full: None, uses_blocks: false, proto, sent: 0, limit: usize::MAX }
+        let doubles = DoubleFormat::default();
+        ReplyBuf {
+            bytes: Vec::new(),
+            base: 0,
+            full: None,
+            uses_blocks: false,
+            proto,
+            doubles,
+            sent: 0,
+            limit: usize::MAX,
+        }
     }
 
     /// Creates a block-based buffer for a connection. Its memory use is proportional to the unsent bytes.
@@ -247,7 +259,7 @@ impl ReplyBuf {
         let start = self.bytes.len();
         self.raw(if self.proto == Proto::Resp2 { b"$00\r\n" } else { b"," });
         let digits = self.bytes.len();
-        float::write_f64(&mut self.bytes, value);
+        self.doubles.write(&mut self.bytes, value);
         if self.proto == Proto::Resp2 {
             let len = self.bytes.len() - digits;
             if len < 10 {

@@ -21,6 +21,7 @@ use super::raise::{ArgCount, CallResult, LuaArgs, function, native, unpack};
 use super::raw::{CFunctionEntry, LuaBuffer, StepBudget, bytes_at, push_string, register_functions};
 use super::sandbox::SOURCE;
 use super::scoped_host::ScopedHost;
+use crate::base::float::DoubleFormat;
 use crate::call::Args;
 use crate::resp::{Argv, Proto, ReplyBuf};
 
@@ -30,6 +31,8 @@ pub struct RunContext {
     pub host: ScopedHost,
     /// Protocol version of command replies, set by `redis.setresp`.
     pub proto: Proto,
+    /// The format of doubles in the arguments and replies of commands.
+    pub doubles: DoubleFormat,
     /// True if the server has asked to abort the script.
     pub stopped: bool,
     /// A debugger is attached and must be notified of each command.
@@ -65,7 +68,7 @@ const FUNCTIONS: &[CFunctionEntry] = &[
 ];
 
 /// Builds the table of Rust functions that is passed to `sandbox.lua`.
-pub fn raw(lua: &Lua, version: (&str, u32)) -> mlua::Result<Table> {
+pub fn raw(lua: &Lua, version: &str) -> mlua::Result<Table> {
     let raw = lua.create_table()?;
     raw.set("native", lua.create_function(native)?)?;
     raw.set("unpack", unpack(lua)?)?;
@@ -76,7 +79,14 @@ pub fn raw(lua: &Lua, version: (&str, u32)) -> mlua::Result<Table> {
     Ok(raw)
 }
 
-fn redis(lua: &Lua, (version, number): (&str, u32)) -> mlua::Result<Table> {
+/// Sets `REDIS_VERSION` and `REDIS_VERSION_NUM`, which has one byte per component, in the `redis` table.
+pub fn set_version(redis: &Table, version: &str) -> mlua::Result<()> {
+    let number = version.split('.').fold(0u32, |number, part| number << 8 | part.parse().unwrap_or(0));
+    redis.raw_set("REDIS_VERSION", version)?;
+    redis.raw_set("REDIS_VERSION_NUM", number)
+}
+
+fn redis(lua: &Lua, version: &str) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     let mut lua_ptr = std::ptr::null_mut();
     // SAFETY: the closure leaves nothing on the stack. The `Lua` value stays at the same address for the lifetime of
@@ -88,8 +98,7 @@ fn redis(lua: &Lua, (version, number): (&str, u32)) -> mlua::Result<Table> {
     unsafe { register_functions(lua, &table, FUNCTIONS, &Value::LightUserData(LightUserData(lua_ptr)))? };
     table.set("breakpoint", function(lua, ArgCount::Few, Value::Nil, breakpoint)?)?;
     table.set("debug", function(lua, ArgCount::Many, Value::Nil, debug)?)?;
-    table.set("REDIS_VERSION", version)?;
-    table.set("REDIS_VERSION_NUM", number)?;
+    set_version(&table, version)?;
     for (level, name) in ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"].into_iter().enumerate() {
         table.set(name, level)?;
     }
@@ -217,7 +226,7 @@ unsafe extern "C-unwind" fn log(state: *mut ffi::lua_State) -> c_int {
             run.argv.clear();
             for at in 2..=ffi::lua_gettop(state) {
                 // Values other than strings and numbers are skipped.
-                push_argument(&mut run.argv, state, at);
+                push_argument(&mut run.argv, run.doubles, state, at);
             }
             run.host.with(|host| host.log(level as u8, Args::of(&run.argv)));
             if run.argv.memory() > MAX_RETAINED_BYTES {
@@ -273,7 +282,7 @@ unsafe extern "C-unwind" fn acl_check_cmd(state: *mut ffi::lua_State) -> c_int {
         }
         let answer = with_context(lua_of(state), |run| {
             run.argv.clear();
-            if (1..=ffi::lua_gettop(state)).any(|at| push_argument(&mut run.argv, state, at).is_some()) {
+            if (1..=ffi::lua_gettop(state)).any(|at| push_argument(&mut run.argv, run.doubles, state, at).is_some()) {
                 return Err("ERR redis.acl_check_cmd() require string or integer arguments");
             }
             let allowed = run.host.with(|host| host.acl_allows(Args::of(&run.argv))).ok_or(NO_HOST)?;

@@ -283,7 +283,7 @@ mod tests {
 
     /// Returns an engine and a cache that holds `count` scripts of the form `return N`.
     fn filled(count: usize, retention: Retention) -> (ScriptEngine, Cache) {
-        let engine = ScriptEngine::new(("7.0.15", 0), 1, false).unwrap();
+        let engine = ScriptEngine::new("7.0.15", 1, false).unwrap();
         let mut cache = Cache::default();
         (0..count).for_each(|i| assert!(!add(&engine, &mut cache, i, retention)));
         (engine, cache)

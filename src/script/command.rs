@@ -18,6 +18,7 @@ use super::api::{ARGV_MAX, MAX_RETAINED_BYTES, NO_ARGUMENT, NO_HOST, RunContext,
 use super::convert::COUNTED;
 use super::raw::{StepBudget, bytes_at, push_string, raise_error};
 use super::{Verdict, debugger};
+use crate::base::float::DoubleFormat;
 use crate::base::{float, num};
 use crate::call::Args;
 use crate::resp::reader::{self, Element};
@@ -92,11 +93,11 @@ fn run(lua: &Lua, state: *mut ffi::lua_State) -> (CommandOutcome, Verdict) {
     if count == 0 {
         return (CommandOutcome::Rejected(NO_ARGUMENT), Verdict::Continue);
     }
-    if let Some(error) = (1..=count).find_map(|at| push_argument(&mut run.argv, state, at)) {
+    if let Some(error) = (1..=count).find_map(|at| push_argument(&mut run.argv, run.doubles, state, at)) {
         return (CommandOutcome::Rejected(error), Verdict::Continue);
     }
     run.reply.truncate(0);
-    run.reply.proto = run.proto;
+    (run.reply.proto, run.reply.doubles) = (run.proto, run.doubles);
     let (argv, reply) = (&run.argv, &mut run.reply);
     let Some(verdict) = run.host.with(|host| host.call(Args::of(argv), reply)) else {
         return (CommandOutcome::Rejected(NO_HOST), Verdict::Continue);
@@ -120,7 +121,12 @@ const LONG_ARGUMENT_LEN: usize = 256 * 1024;
 
 /// Appends the Lua value at stack index `at` to `argv`. Returns an error message if the value is not a valid argument.
 #[inline]
-pub(super) fn push_argument(argv: &mut Argv, state: *mut ffi::lua_State, at: c_int) -> Option<&'static str> {
+pub(super) fn push_argument(
+    argv: &mut Argv,
+    doubles: DoubleFormat,
+    state: *mut ffi::lua_State,
+    at: c_int,
+) -> Option<&'static str> {
     // SAFETY: `at` is a valid stack index, and the value's type is checked before it is read.
     unsafe {
         match ffi::lua_type(state, at) {
@@ -139,10 +145,12 @@ pub(super) fn push_argument(argv: &mut Argv, state: *mut ffi::lua_State, at: c_i
             ffi::LUA_TNUMBER => {
                 let number = ffi::lua_tonumber(state, at);
                 let is_integer = number.trunc() == number && number.abs() < 1e17;
-                if is_integer && !(number == 0.0 && number.is_sign_negative()) {
+                // Redis 7.0 passes negative zero as `-0`, and Redis 8 as `0`.
+                let is_negative_zero = number == 0.0 && number.is_sign_negative();
+                if is_integer && (!is_negative_zero || doubles == DoubleFormat::Short) {
                     argv.push(num::format_i64(number as i64, &mut [0; num::MAX_DECIMAL_LEN]));
                 } else {
-                    push_double(argv, number);
+                    push_double(argv, doubles, number);
                 }
             }
             _ => return Some("ERR Lua redis lib command arguments must be strings or integers"),
@@ -151,9 +159,9 @@ pub(super) fn push_argument(argv: &mut Argv, state: *mut ffi::lua_State, at: c_i
     None
 }
 
-fn push_double(argv: &mut Argv, value: f64) {
+fn push_double(argv: &mut Argv, doubles: DoubleFormat, value: f64) {
     let mut text = Vec::with_capacity(24);
-    float::write_f64(&mut text, value);
+    doubles.write(&mut text, value);
     argv.push(&text);
 }
 

@@ -18,6 +18,7 @@ use super::raw::{hook_gc_cycles, schedule_hook};
 use super::sandbox::{self, Sandbox};
 use super::scoped_host::ScopedHost;
 use super::{Host, Verdict};
+use crate::base::float::DoubleFormat;
 use crate::resp::{Proto, ReplyBuf};
 
 /// Lua instructions between two timeout checks.
@@ -51,16 +52,29 @@ pub struct ScriptEngine {
     gc_threshold: usize,
     /// Number of Lua GC cycles left to complete. While it is above 0, a GC step follows each script run.
     gc_cycles_left: u8,
+    /// The Redis version that the engine was created with. The top-level code of a function library always sees this
+    /// one, so that a library registers the same functions on every server.
+    default_version: &'static str,
+    /// The current value of `redis.REDIS_VERSION`.
+    version: &'static str,
 }
 
 impl ScriptEngine {
     /// Creates an engine. `version` provides `redis.REDIS_VERSION` and `redis.REDIS_VERSION_NUM`. `deprecated` exposes
     /// `getfenv`, `setfenv` and `newproxy`, which let scripts interfere with each other.
-    pub fn new(version: (&str, u32), seed: u32, deprecated: bool) -> mlua::Result<ScriptEngine> {
+    pub fn new(version: &'static str, seed: u32, deprecated: bool) -> mlua::Result<ScriptEngine> {
         let sandbox = sandbox::new(version, seed, deprecated)?;
         let functions = sandbox.lua.create_table()?;
         let entry = Entry::new(&sandbox.lua, &sandbox.globals, &functions, &sandbox.handler)?;
-        let engine = ScriptEngine { sandbox, functions, entry, gc_threshold: GC_MIN_THRESHOLD, gc_cycles_left: 0 };
+        let engine = ScriptEngine {
+            sandbox,
+            functions,
+            entry,
+            gc_threshold: GC_MIN_THRESHOLD,
+            gc_cycles_left: 0,
+            default_version: version,
+            version,
+        };
         engine.sandbox.lua.set_app_data(RunContext::default());
         set_tick_hook(&engine.sandbox.lua, TICK_INSTRUCTIONS)?;
         hook_gc_cycles(&engine.sandbox.lua)?;
@@ -156,7 +170,12 @@ impl ScriptEngine {
         host: &mut dyn Host,
         reply: &mut ReplyBuf,
     ) -> Result<(), ScriptError> {
-        let (result, proto, stopped) = self.run_with_host(host, || self.entry.run(function, args));
+        let (version, doubles) = host.compat().unwrap_or((self.default_version, DoubleFormat::default()));
+        // Setting the version fails only if Lua is out of memory. The next run then tries again.
+        if version != self.version && api::set_version(&self.sandbox.redis, version).is_ok() {
+            self.version = version;
+        }
+        let (result, proto, stopped) = self.run_with_host(host, doubles, || self.entry.run(function, args));
         let result = result.map(|returned| {
             let mut writer = Writer { reply, proto, on_error: &mut |message| host.record_error(message) };
             self.entry.write(returned, &mut writer);
@@ -184,7 +203,8 @@ impl ScriptEngine {
 impl ScriptEngine {
     /// Runs the top-level code of a function library. Returns the error message on failure.
     pub fn load(&self, code: &Function, host: &mut dyn Host) -> Result<(), Vec<u8>> {
-        let (result, _, stopped) = self.run_with_host(host, || self.sandbox.run.call::<(bool, Value)>(code));
+        let (result, _, stopped) =
+            self.run_with_host(host, DoubleFormat::default(), || self.sandbox.run.call::<(bool, Value)>(code));
         let to_reply = |error| format!("ERR {}", api::error_message(&error)).into_bytes();
         if stopped {
             self.reset_hook();
@@ -198,11 +218,16 @@ impl ScriptEngine {
 
     /// Calls `run` with `host` installed in the run context. Returns the result, the protocol version that the script
     /// selected, and whether the host aborted the script.
-    fn run_with_host<R>(&self, host: &mut dyn Host, run: impl FnOnce() -> R) -> (R, Proto, bool) {
+    fn run_with_host<R>(
+        &self,
+        host: &mut dyn Host,
+        doubles: DoubleFormat,
+        run: impl FnOnce() -> R,
+    ) -> (R, Proto, bool) {
         let lua = &self.sandbox.lua;
         let install = |scoped| {
             if let Some(mut run) = lua.app_data_mut::<RunContext>() {
-                run.host = scoped;
+                (run.host, run.doubles) = (scoped, doubles);
             }
         };
         let result = ScopedHost::scope(host, install, run);

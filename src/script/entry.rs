@@ -338,7 +338,7 @@ mod tests {
         }
 
         fn with(deprecated: bool) -> Runner {
-            Runner(ScriptEngine::new(("7.0.15", 0), 1, deprecated).unwrap(), Cache::default())
+            Runner(ScriptEngine::new("7.0.15", 1, deprecated).unwrap(), Cache::default())
         }
 
         fn run(&mut self, text: &str, keys: &[&str], others: &[&str]) -> String {

@@ -32,6 +32,7 @@ mod standard;
 pub use engine::ScriptEngine;
 pub use entry::{KeysAndArgs, ScriptError};
 
+use crate::base::float::DoubleFormat;
 use crate::call::Args;
 use crate::resp::ReplyBuf;
 
@@ -86,4 +87,10 @@ pub trait Host {
     /// Counts in the error stats an error reply that the script itself produced, as opposed to one from a command that
     /// it called.
     fn record_error(&mut self, message: &[u8]);
+
+    /// Returns the Redis version and the format of doubles that the script is to see, or `None` for the version that
+    /// the engine was created with and the default format.
+    fn compat(&self) -> Option<(&'static str, DoubleFormat)> {
+        None
+    }
 }

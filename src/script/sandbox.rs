@@ -40,7 +40,7 @@ pub struct Sandbox {
     pub protect: Function,
 }
 
-pub fn new(version: (&str, u32), seed: u32, deprecated: bool) -> mlua::Result<Sandbox> {
+pub fn new(version: &str, seed: u32, deprecated: bool) -> mlua::Result<Sandbox> {
     let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
     // With `catch_rust_panics(false)`, mlua would install its own `pcall`, which aborts the process at the C call
     // nesting limit instead of raising an error.

@@ -4,6 +4,7 @@
 
 use super::{BASE, bulk};
 use crate::base::float;
+use crate::base::float::DoubleFormat;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::scanning::{self, Filter};
 use crate::command::spec::*;
@@ -176,8 +177,11 @@ fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         }
         text.clear();
         // Quirk: ZSCAN returns scores as strings even in RESP3. Large integer scores are formatted differently in the
-        // listpack and tree encodings, as in Redis.
+        // listpack and tree encodings, as in Redis. Even Redis 8 prints 17 digits for the tree encoding.
         match zset {
+            ZsetRef::Packed(_) if call.reply.doubles == DoubleFormat::Short => {
+                DoubleFormat::Short.write(&mut text, score)
+            }
             ZsetRef::Packed(_) => float::write_f64_stored(&mut text, score),
             ZsetRef::Tree(_) => float::write_f64(&mut text, score),
         }

@@ -257,6 +257,7 @@ impl Server {
         let placeholder = ReplyBuf::new(client.reply.proto);
         let mut reply = std::mem::replace(&mut client.reply, placeholder);
         reply.limit = limit.saturating_add(reply.sent);
+        reply.doubles = self.config.compat_version.doubles();
         if reply.capacity() == 0 {
             reply.swap_buffer(self.exec.buffers.replies.pop().unwrap_or_default());
         }

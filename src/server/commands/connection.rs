@@ -16,7 +16,6 @@ use crate::command::spec::*;
 use crate::resp::Proto;
 use crate::server::Server;
 use crate::server::client::{Flags as ClientFlags, Names};
-use crate::server::runtime::version::REDIS_VERSION;
 
 pub const COMMANDS: &[ServerCommand] = &[AUTH, ECHO, HELLO, PING, QUIT, RESET, SELECT];
 
@@ -203,7 +202,7 @@ fn write_hello_reply(srv: &Server, call: &mut Call<'_>) {
     let reply = &mut *call.reply;
     let is_sentinel = srv.sentinel.is_some();
     reply.map(if is_sentinel { 6 } else { 7 });
-    for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
+    for (name, value) in [("server", "redis"), ("version", srv.config.compat_version.reported())] {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
     }

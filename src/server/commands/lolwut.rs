@@ -11,7 +11,6 @@ use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::server::Server;
-use crate::server::runtime::version::REDIS_VERSION;
 
 pub const COMMANDS: &[ServerCommand] = &[LOLWUT];
 
@@ -47,7 +46,7 @@ fn lolwut(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     };
     let (columns, rows) = (size(first, COLUMNS)?, size(first + 1, ROWS)?);
     let mut text = maze(columns, rows, &mut srv.ks.rng);
-    text.push_str(&format!("\nRedis ver. {REDIS_VERSION}\n"));
+    text.push_str(&format!("\nRedis ver. {}\n", srv.config.compat_version.reported()));
     call.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }

@@ -115,8 +115,8 @@ pub fn run_checks(srv: &Server, slot: usize, command_id: CommandId, args: Args<'
         args,
     };
     CHECKS.iter().try_for_each(|check| check(&context)).map_err(|error| match srv.config.compat_version {
-        CompatVersion::Redis7 => error,
         CompatVersion::Redis3 => to_legacy_wording(error),
+        _ => error,
     })
 }
 

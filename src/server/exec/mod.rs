@@ -121,13 +121,14 @@ impl Exec {
 }
 
 impl Clients {
-    /// Recomputes the size limit of the reply buffer. The last command may have changed the client state or the
-    /// configuration that the limit depends on.
+    /// Recomputes the size limit of the reply buffer and its format of doubles. The last command may have changed the
+    /// client state or the configuration that they depend on.
     #[inline]
-    fn limit_reply(&self, config: &Config, caller: &Caller, reply: &mut ReplyBuf) {
+    fn configure_reply(&self, config: &Config, caller: &Caller, reply: &mut ReplyBuf) {
         // Do not raise the limit of a full buffer, because a command has already truncated its reply.
         if matches!(caller.origin, Origin::Client | Origin::Exec) && !reply.is_full() {
             reply.limit = self.reply_limit(config, caller.client.slot as usize).saturating_add(reply.sent);
+            reply.doubles = config.compat_version.doubles();
         }
     }
 }
@@ -191,7 +192,7 @@ impl Server {
             Handler::Data(run) => run(&mut self.ks, &mut call),
             Handler::Server(run) => {
                 let result = run(self, &mut call);
-                self.clients.limit_reply(&self.config, caller, reply);
+                self.clients.configure_reply(&self.config, caller, reply);
                 result
             }
         };

@@ -1,11 +1,9 @@
 //! Version strings: the Redis release that Redstart is compatible with, and Redstart's own.
 
-/// The Redis version reported to clients, which use it for feature detection.
-pub const REDIS_VERSION: &str = "7.4.0";
-/// Returns `REDIS_VERSION` as a number with one byte per component, as scripts see it.
-pub(crate) fn version_number() -> u32 {
-    REDIS_VERSION.split('.').fold(0, |number, part| number << 8 | part.parse().unwrap_or(0))
-}
+use crate::config::CompatVersion;
+
+/// The Redis version in files, logs and the output of the tools, whatever `compat-version` reports to clients.
+pub const REDIS_VERSION: &str = CompatVersion::Redis74.reported();
 
 pub const REDSTART_VERSION: &str = env!("CARGO_PKG_VERSION");
 

@@ -15,7 +15,7 @@ use crate::script::functions::FunctionEngine;
 use crate::script::library::{Header, Libraries, Library, Policy};
 use crate::script::{Host, KeysAndArgs, ScriptEngine, Verdict};
 use crate::server::Server;
-use crate::server::runtime::version::{REDIS_VERSION, version_number};
+use crate::server::runtime::version::REDIS_VERSION;
 use crate::server::scripting::ScriptMode;
 use crate::sys::clock::{ns_since, ticks};
 
@@ -151,7 +151,7 @@ impl Functions {
 /// Loads the function libraries of an RDB file into a temporary engine. Returns the error that a server would report
 /// when loading them.
 pub fn check_libraries(sources: &[Vec<u8>]) -> Result<(), Vec<u8>> {
-    let engine = ScriptEngine::new((REDIS_VERSION, version_number()), 0, false).and_then(FunctionEngine::new);
+    let engine = ScriptEngine::new(REDIS_VERSION, 0, false).and_then(FunctionEngine::new);
     let engine = engine.map_err(|error| format!("Failed to start the Lua interpreter: {error}").into_bytes())?;
     let mut functions = Functions { engine: Some(Box::new(engine)), ..Functions::default() };
     sources.iter().try_for_each(|code| functions.load(code, false, Source::Checker).map(drop))

@@ -12,6 +12,7 @@
 
 use crate::acl::Denied;
 use crate::acl::log::Context;
+use crate::base::float::DoubleFormat;
 use crate::call::effects::{Replicate, Targets};
 use crate::call::{Args, Caller, CmdError, Effects, Origin};
 use crate::cluster::Slot;
@@ -220,6 +221,12 @@ pub fn script_log(level: u8, words: Args<'_>) {
 }
 
 impl Host for ScriptHost<'_> {
+    fn compat(&self) -> Option<(&'static str, DoubleFormat)> {
+        // A script from the master or the AOF must write the same data whatever this server's `compat-version` is.
+        let version = self.srv.config.compat_version;
+        (!self.caller.replayed).then(|| (version.reported(), version.doubles()))
+    }
+
     fn call(&mut self, args: Args<'_>, reply: &mut ReplyBuf) -> Verdict {
         match self.check_command(args) {
             Ok(command_id) => self.run(command_id, args, reply),

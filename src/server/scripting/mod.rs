@@ -16,7 +16,7 @@ pub(crate) mod ldb;
 use super::Server;
 use super::exec::checks::{self, SlowPathFlags};
 use super::exec::registry::CommandId;
-use super::runtime::version::{REDIS_VERSION, version_number};
+use super::runtime::version::REDIS_VERSION;
 use crate::call::{Args, Call, Caller, CmdError, CmdResult};
 use crate::command::spec::{DENYOOM, Flags, MAY_REPLICATE, STALE, WRITE};
 use crate::resp::ReplyBuf;
@@ -87,7 +87,7 @@ impl Server {
     /// Creates a Lua state with the scripting API installed.
     pub(crate) fn new_engine(&mut self) -> Result<ScriptEngine, CmdError> {
         let seed = self.ks.rng.next_u64() as u32;
-        ScriptEngine::new((REDIS_VERSION, version_number()), seed, self.config.lua_enable_deprecated_api)
+        ScriptEngine::new(REDIS_VERSION, seed, self.config.lua_enable_deprecated_api)
             .map_err(|error| CmdError::text(format!("ERR Failed to start the Lua interpreter: {error}")))
     }
 

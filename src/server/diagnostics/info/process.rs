@@ -7,7 +7,7 @@ use super::writer::InfoValue;
 use crate::base::crc64;
 use crate::config::Supervised;
 use crate::server::Server;
-use crate::server::runtime::version::{REDIS_VERSION, REDSTART_VERSION};
+use crate::server::runtime::version::REDSTART_VERSION;
 use crate::sys::process::{CpuScope, CpuTime, cpu_time};
 use crate::sys::{kernel, notify};
 
@@ -27,7 +27,7 @@ pub fn server(srv: &Server, out: &mut InfoWriter) {
     let uptime = srv.clock.mono_us().saturating_sub(id.started_mono_us) / 1_000_000;
     let mode = srv.mode();
     let lines: &[(&str, &dyn InfoValue)] = &[
-        ("redis_version", &REDIS_VERSION),
+        ("redis_version", &srv.config.compat_version.reported()),
         ("redstart_version", &REDSTART_VERSION),
         ("redis_git_sha1", &GIT_SHA1),
         ("redis_git_dirty", &0),
