@@ -10,7 +10,9 @@
 use std::collections::BTreeMap;
 
 use super::directive::{ConfigResult, Directive, Kind};
+use super::fields::Config;
 use super::number::NumberFormat;
+use crate::modules::loading::parse_load_request;
 
 /// The values of module directives that differ from their defaults, by directive name.
 pub type ModuleValues = BTreeMap<&'static str, f64>;
@@ -57,6 +59,18 @@ impl ModuleNumber {
         }
         Ok(())
     }
+}
+
+/// Returns the default configuration, changed by the arguments of the `loadmodule` lines in `config`. CONFIG REWRITE
+/// keeps those lines, so it needs to write only the values that differ from this result.
+pub(super) fn defaults_after_loadmodule(config: &Config) -> Config {
+    let mut defaults = Config::default();
+    let requests = config.loadmodule.iter().filter_map(|line| parse_load_request(&line.words));
+    for (directive, value) in requests.flat_map(|request| request.settings) {
+        // An invalid argument is accepted at startup only if the file also has the directive, whose line is kept.
+        _ = directive.set(&mut defaults, std::slice::from_ref(value));
+    }
+    defaults
 }
 
 impl Directive {

@@ -57,7 +57,7 @@ pub(crate) fn rewrite_sentinel(old: &[u8], config: &Config, users: &[Vec<u8>], s
 
 fn rewrite_lines(old: &[u8], config: &Config, users: &[Vec<u8>], all: bool, skip: &[&str]) -> RewriteState {
     let mut text = RewriteState::read(old);
-    let default = Config::default();
+    let default = super::module::defaults_after_loadmodule(config);
     for directive in table().filter(|directive| !skip.contains(&directive.name)) {
         let lines = match text.is_overridden_by_include(directive, config) {
             true => {

@@ -8,8 +8,13 @@
 use super::Module;
 use crate::config::Directive;
 
-pub(crate) const JSON: Module =
-    Module { name: "ReJSON", version: 20808, files: &["rejson.so", "librejson.so", "libjson.so"], directives: &[] };
+pub(crate) const JSON: Module = Module {
+    name: "ReJSON",
+    version: 20808,
+    files: &["rejson.so", "librejson.so", "libjson.so"],
+    directives: &[],
+    arguments: &[],
+};
 
 /// The module of all five probabilistic types.
 pub(crate) const BLOOM: Module = Module {
@@ -25,6 +30,11 @@ pub(crate) const BLOOM: Module = Module {
         CF_INITIAL_SIZE,
         CF_MAX_EXPANSIONS,
         CF_MAX_ITERATIONS,
+    ],
+    arguments: &[
+        ("ERROR_RATE", BF_ERROR_RATE),
+        ("INITIAL_SIZE", BF_INITIAL_SIZE),
+        ("CF_MAX_EXPANSIONS", CF_MAX_EXPANSIONS),
     ],
 };
 

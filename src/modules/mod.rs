@@ -10,6 +10,7 @@
 #![allow(dead_code)]
 
 pub(crate) mod builtin;
+pub(crate) mod loading;
 
 use crate::command::spec::DataCommand;
 use crate::config::Directive;
@@ -39,6 +40,8 @@ pub(crate) struct Module {
     /// The file names that `loadmodule` accepts for this module.
     pub files: &'static [&'static str],
     pub directives: &'static [Directive],
+    /// The `loadmodule` arguments that take a value, each with the directive that it sets.
+    pub arguments: &'static [(&'static str, Directive)],
 }
 
 /// Builds an array of one field of every family. `$empty` is any value of the field's type.
@@ -63,6 +66,12 @@ static MODULES: [&Module; FAMILIES.len()] = of_each_family!(module, &builtin::JS
 pub(crate) fn all() -> impl Iterator<Item = &'static Module> {
     let is_first = |(i, module): &(usize, &Module)| MODULES[..*i].iter().all(|earlier| earlier.name != module.name);
     MODULES.iter().copied().enumerate().filter(is_first).map(|(_, module)| module)
+}
+
+/// Returns the module that provides the command with this full name, or `None` for a core command.
+pub(crate) fn of_command(name: &str) -> Option<&'static Module> {
+    let family = COMMANDS.iter().position(|commands| commands.iter().any(|command| command.spec.name == name))?;
+    Some(MODULES[family])
 }
 
 /// Iterates over the directives of all modules.

@@ -2,7 +2,7 @@
 //!
 //! Reads a file up to its end or the first error, reports each item and key to a callback, and collects statistics.
 //!
-//! Invariants: module values, which have no decoder, are skipped and counted, so that an intact file passes.
+//! Invariants: values of module types that are not built in are skipped and counted, so that an intact file passes.
 //!
 //! Counterpart in C Redis: `redis_check_rdb`.
 
@@ -41,14 +41,16 @@ pub struct KeyInfo<'a> {
     pub name: &'a [u8],
     /// The RDB object type.
     pub code: u8,
-    /// The type name as reported by TYPE.
+    /// The type name as reported by TYPE, or `module` if the type is unknown.
     pub type_name: &'static str,
+    /// The name of the value's module type, if that type is not built in.
+    pub unknown_module: Option<[u8; 9]>,
     pub expire: Option<Millis>,
     /// File offset of the entry, including any preceding expire time or LRU/LFU data.
     pub offset: u64,
     /// Size of the entry in the file.
     pub bytes: u64,
-    /// Number of elements, or the length of a string. 0 for skipped values.
+    /// Number of elements, or the length of a string. 1 for a module type, and 0 for a skipped value.
     pub elements: u64,
 }
 
@@ -117,15 +119,21 @@ fn step<R: Read>(
     let note = match item {
         Item::Entry(entry) => {
             let ((type_name, elements), expire) = (type_and_len(&entry.value), entry.expire);
-            report_key(reader, stats, EntrySummary { db: *db, type_name, elements, expire, from }, now, on_event);
+            report_key(
+                reader,
+                stats,
+                EntrySummary { db: *db, type_name, unknown_module: None, elements, expire, from },
+                now,
+                on_event,
+            );
             return Ok(true);
         }
-        Item::Unsupported { expire, .. } => {
+        Item::Unsupported { module, expire, .. } => {
             stats.skipped += 1;
             report_key(
                 reader,
                 stats,
-                EntrySummary { db: *db, type_name: "module", elements: 0, expire, from },
+                EntrySummary { db: *db, type_name: "module", unknown_module: Some(module), elements: 0, expire, from },
                 now,
                 on_event,
             );
@@ -158,6 +166,7 @@ fn step<R: Read>(
 struct EntrySummary {
     db: u64,
     type_name: &'static str,
+    unknown_module: Option<[u8; 9]>,
     elements: u64,
     expire: Option<Millis>,
     from: u64,
@@ -180,6 +189,7 @@ fn report_key<R: Read>(
         name: name.expect("the entry's key was read"),
         code,
         type_name: summary.type_name,
+        unknown_module: summary.unknown_module,
         expire: summary.expire,
         offset: summary.from,
         bytes: reader.offset() - summary.from,

@@ -110,6 +110,9 @@ impl fmt::Display for RdbErrorKind {
                 "record type {code} is unknown: the file is damaged, or uses hash templates of Redis 8.10, which this \
                  server cannot load"
             ),
+            ModuleType { name, key } if key.is_empty() => {
+                write!(f, "the value is of the module type '{}', which this server cannot load", name.escape_ascii())
+            }
             ModuleType { name, key } => write!(
                 f,
                 "key '{}' is of the module type '{}', which this server cannot load",

@@ -75,15 +75,16 @@ pub enum Item<'a> {
     EmptyKey {
         key: &'a [u8],
     },
-    /// An entry that was skipped because of `Unsupported::Skip`.
+    /// An entry of an unknown module type, skipped because of `Unsupported::Skip`.
     Unsupported {
         key: &'a [u8],
-        code: u8,
+        /// The name of the value's module type.
+        module: [u8; 9],
         expire: Option<Millis>,
     },
     /// The source of a function library.
     Function(&'a [u8]),
-    /// Skipped module aux data. C Redis refuses to load such a file without the module.
+    /// Skipped module aux data. No built-in module has any. C Redis refuses to load such a file without the module.
     ModuleAux {
         module: [u8; 9],
         /// True if the module's aux data holds only counts of zero. Redis Stack writes such data for modules that were
@@ -284,9 +285,9 @@ impl<R: Read> Reader<R> {
                 Ok(Item::Entry(Entry { key, value, expire, idle, frequency, is_repaired }))
             }
             Decoded::Empty => Ok(Item::EmptyKey { key }),
-            Decoded::UnknownModule(_) if self.options.unsupported == Unsupported::Skip => {
+            Decoded::UnknownModule(module) if self.options.unsupported == Unsupported::Skip => {
                 skip::skip_module_data(&mut self.source)?;
-                Ok(Item::Unsupported { key, code, expire })
+                Ok(Item::Unsupported { key, module, expire })
             }
             Decoded::UnknownModule(name) => self.source.fail(Kind::ModuleType { name, key: key.into() }),
             Decoded::Unsupported => self.source.fail(Kind::UnsupportedType { code, key: key.into() }),

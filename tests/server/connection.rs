@@ -29,7 +29,7 @@ fn hello_switches_the_protocol_and_describes_the_server() {
     assert_eq!(map[..4], [bulk("server"), bulk("redis"), bulk("version"), bulk("7.4.0")]);
     assert_eq!(map[4..6], [bulk("proto"), Reply::Int(3)]);
     assert_eq!(map[8..12], [bulk("mode"), bulk("standalone"), bulk("role"), bulk("master")]);
-    assert_eq!(map[12..], [bulk("modules"), Reply::Array(vec![])]);
+    assert_eq!(map[12..], [bulk("modules"), client.call(&["MODULE", "LIST"])]);
     assert_eq!(client.call(&["CLIENT", "GETNAME"]), bulk("me"));
     assert_eq!(
         (client_info_field(&mut client, "resp"), client_info_field(&mut client, "name")),
@@ -406,10 +406,9 @@ fn debug_segfault_and_panic_crash_with_a_report() {
 }
 
 #[test]
-fn module_list_is_empty_and_module_load_fails() {
+fn module_load_is_protected_and_fails_for_other_modules() {
     let server = Server::start();
     let mut client = server.client();
-    assert_eq!(client.call(&["MODULE", "LIST"]), Reply::Array(vec![]));
     assert!(client.call(&["MODULE", "HELP"]).list().len() > 8);
     for request in [["MODULE", "LOAD", "/x.so"], ["MODULE", "LOADEX", "/x.so"], ["MODULE", "UNLOAD", "x"]] {
         let refused = client.call(&request).text();
@@ -418,7 +417,7 @@ fn module_list_is_empty_and_module_load_fails() {
     let server = Server::with_config("enable-module-command local\n");
     let mut client = server.client();
     let loaded = client.call(&["MODULE", "LOAD", "/x.so"]);
-    assert_eq!(loaded, error("ERR Error loading the extension. Modules are not part of this release yet."));
+    assert_eq!(loaded, error("ERR Error loading the extension. Only the built-in modules are supported."));
     let unloaded = client.call(&["MODULE", "UNLOAD", "x"]);
     assert_eq!(unloaded, error("ERR Error unloading module: no such module with that name"));
 }

@@ -218,7 +218,11 @@ fn every_write_command_that_the_replica_lacks_has_a_case() {
     let covered: BTreeSet<String> =
         commands.map(|command| command.split(' ').next().unwrap().to_ascii_lowercase()).collect();
     for name in names(&mut pair.master).difference(&names(&mut pair.replica)) {
-        assert!(covered.contains(name) || NOT_FROM_CLIENTS.contains(&name.as_str()), "{name} has no case");
+        // The commands of the built-in modules, which have a dot in their name, have no equivalent in Redis 7.0.
+        assert!(
+            name.contains('.') || covered.contains(name) || NOT_FROM_CLIENTS.contains(&name.as_str()),
+            "{name} has no case"
+        );
     }
 }
 

@@ -14,7 +14,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("ds", &["base"]),
     // `config` and `value` read the registration tables of `modules`. They are the only uses of a higher layer.
-    ("config", &["base", "modules::directives"]),
+    ("config", &["base", "modules::directives", "modules::loading"]),
     ("resp", &["base"]),
     ("call", &["base", "resp"]),
     ("spec", &["base", "resp", "call"]),

@@ -14,7 +14,8 @@ use crate::base::millis::Millis;
 use crate::call::{Args, Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, View, discard, event};
-use crate::rdb::{self, DowngradedPayload, PayloadError, ValueOwned};
+use crate::rdb::RdbErrorKind::{BadModuleValue, ModuleType};
+use crate::rdb::{self, DowngradedPayload, PayloadError, RdbError, ValueOwned};
 use crate::resp::Argv;
 use crate::value::{HashRef, ValueRef};
 
@@ -174,6 +175,9 @@ pub fn store(
     }
     let value = value.map_err(|error| match error {
         PayloadError::VersionOrChecksum => CmdError::Fixed("ERR DUMP payload version or checksum are wrong"),
+        PayloadError::BadData(RdbError { kind: kind @ (ModuleType { .. } | BadModuleValue { .. }), .. }) => {
+            CmdError::text(format!("ERR Bad data format: {kind}"))
+        }
         PayloadError::BadData(damage) => {
             log::debug!("RESTORE rejected an invalid payload: {damage}");
             CmdError::Fixed("ERR Bad data format")

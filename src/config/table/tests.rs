@@ -66,12 +66,14 @@ fn set_text(directive: &Directive, config: &mut Config, text: &str) -> Result<Ch
 
 #[test]
 fn names_match_redis_7_0_15_plus_extensions() {
+    let of_modules = || crate::modules::directives().map(|directive| directive.name);
     let known: BTreeSet<&str> = table().flat_map(Directive::names).collect();
-    let expected: BTreeSet<&str> = redis_directives().iter().map(|redis| redis.name).chain(EXTENSIONS).collect();
+    let expected: BTreeSet<&str> =
+        redis_directives().iter().map(|redis| redis.name).chain(EXTENSIONS).chain(of_modules()).collect();
     assert_eq!(known, expected);
     assert_eq!(table().flat_map(Directive::names).count(), known.len(), "names must be unique");
     let shown = table().filter(|directive| !directive.has(Flags::HIDDEN)).flat_map(Directive::names).count();
-    assert_eq!(shown, 192 + EXTENSIONS.len());
+    assert_eq!(shown, 192 + EXTENSIONS.len() + of_modules().count());
 }
 
 #[test]

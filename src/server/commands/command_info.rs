@@ -156,8 +156,7 @@ const BEYOND_7_0: [&str; 8] = [
 /// The FILTERBY option of COMMAND LIST.
 enum Filter<'a> {
     None,
-    /// Matches nothing, because modules are not supported.
-    Module,
+    Module(&'a [u8]),
     Category(Option<Categories>),
     Pattern(&'a [u8]),
 }
@@ -166,7 +165,9 @@ impl Filter<'_> {
     fn passes(&self, spec: &Spec) -> bool {
         match self {
             Filter::None => true,
-            Filter::Module => false,
+            Filter::Module(name) => {
+                crate::modules::of_command(spec.name).is_some_and(|module| module.name.as_bytes() == *name)
+            }
             Filter::Category(category) => category.is_some_and(|c| spec.categories().has(c)),
             Filter::Pattern(pattern) => glob::matches(pattern, spec.name.as_bytes(), Case::Insensitive),
         }
@@ -183,7 +184,7 @@ fn filter(args: Args<'_>) -> Result<Filter<'_>, CmdError> {
     }
     let value = args.get(4);
     if args.is(3, "module") {
-        Ok(Filter::Module)
+        Ok(Filter::Module(value))
     } else if args.is(3, "aclcat") {
         let named = |name: &str| name.as_bytes().eq_ignore_ascii_case(value);
         let bit = Categories::NAMES.iter().position(|name| named(name));

@@ -217,7 +217,7 @@ fn write_hello_reply(srv: &Server, call: &mut Call<'_>) {
         reply.bulk(value.as_bytes());
     }
     reply.bulk(b"modules");
-    reply.array(0);
+    super::module::write_list(crate::modules::all().filter(|_| !is_sentinel), reply);
 }
 
 pub const SELECT: ServerCommand = command(

@@ -1,4 +1,5 @@
-//! The MODULE command. Modules are not supported, so the list is empty and loading fails.
+//! The MODULE command. It lists the built-in modules. Loading one of them only applies its arguments, and loading any
+//! other module fails.
 //!
 //! Invariants: the command table entries match those of Redis, so ACL rules and `enable-module-command` have the same
 //! meaning.
@@ -9,6 +10,8 @@ use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::help;
 use crate::command::spec::*;
+use crate::modules::{self, loading};
+use crate::resp::ReplyBuf;
 use crate::server::Server;
 
 pub const COMMANDS: &[ServerCommand] = &[MODULE, HELP, LIST, LOAD, LOADEX, UNLOAD];
@@ -39,7 +42,7 @@ pub const MODULE: ServerCommand = command(
 
 pub const LIST: ServerCommand = command(
     |_, call| {
-        call.reply.array(0);
+        write_list(modules::all(), call.reply);
         Ok(())
     },
     Spec {
@@ -53,13 +56,27 @@ pub const LIST: ServerCommand = command(
     },
 );
 
+/// Writes the module list of MODULE LIST and HELLO. A built-in module has no path and no arguments.
+pub fn write_list(modules: impl Iterator<Item = &'static modules::Module>, reply: &mut ReplyBuf) {
+    let (mark, mut count) = (reply.defer(), 0);
+    for module in modules {
+        reply.map(4);
+        ["name", module.name, "ver"].iter().for_each(|word| reply.bulk(word.as_bytes()));
+        reply.int(module.version.into());
+        ["path", "", "args"].iter().for_each(|word| reply.bulk(word.as_bytes()));
+        reply.array(0);
+        count += 1;
+    }
+    reply.close_array(mark, count);
+}
+
 pub const LOAD: ServerCommand = command(
-    load,
+    |srv, call| load(srv, call, call.args.from(2).map(<[u8]>::to_vec).collect(), &[]),
     Spec { name: "module|load", arity: -3, summary: "Loads a module.", syntax: "path [arg [arg ...]]", ..CHANGE_SPEC },
 );
 
 pub const LOADEX: ServerCommand = command(
-    load,
+    loadex,
     Spec {
         name: "module|loadex",
         arity: -3,
@@ -70,15 +87,52 @@ pub const LOADEX: ServerCommand = command(
     },
 );
 
-fn load(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+fn loadex(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+    let (mut configs, mut at) = (Vec::new(), 3);
+    while at + 2 < call.args.len() && call.args.is(at, "config") {
+        configs.push((call.arg(at + 1), call.arg(at + 2).to_vec()));
+        at += 3;
+    }
+    if at < call.args.len() && !call.args.is(at, "args") {
+        return Err(CmdError::Syntax);
+    }
+    let words = std::iter::once(call.arg(2)).chain(call.args.iter().skip(at + 1));
+    load(srv, call, words.map(<[u8]>::to_vec).collect(), &configs)
+}
+
+/// Sets the directives of a built-in module: all of them, or none if one is invalid. `words` holds the module's path and
+/// its arguments, and `configs` holds directive names and values.
+fn load(srv: &mut Server, call: &mut Call<'_>, words: Vec<Vec<u8>>, configs: &[(&[u8], Vec<u8>)]) -> CmdResult {
     allowed(srv, call.caller.client.slot as usize)?;
-    Err(CmdError::Fixed("ERR Error loading the extension. Modules are not part of this release yet."))
+    let failure = |reason: &str| CmdError::text(format!("ERR Error loading the extension. {reason}."));
+    let mut request =
+        loading::parse_load_request(&words).ok_or_else(|| failure("Only the built-in modules are supported"))?;
+    for (name, value) in configs {
+        let directive = request.module.directives.iter().find(|directive| directive.matches_name(name));
+        let unknown = || failure(&format!("The module has no directive '{}'", name.escape_ascii()));
+        request.settings.push((directive.ok_or_else(unknown)?, value));
+    }
+    let mut config = srv.config.clone();
+    for (directive, value) in &request.settings {
+        let result = directive.set(&mut config, std::slice::from_ref(value));
+        result.map_err(|error| failure(&format!("Invalid value for {}: {error}", directive.name)))?;
+    }
+    if let Some(warning) = request.warning() {
+        log::warn!("{warning}");
+    }
+    srv.config = config;
+    srv.apply_config_changes(&request.settings.iter().map(|(directive, _)| *directive).collect::<Vec<_>>());
+    call.reply.ok();
+    Ok(())
 }
 
 pub const UNLOAD: ServerCommand = command(
     |srv, call| {
         allowed(srv, call.caller.client.slot as usize)?;
-        Err(CmdError::Fixed("ERR Error unloading module: no such module with that name"))
+        Err(CmdError::Fixed(match modules::all().any(|module| module.name.as_bytes() == call.arg(2)) {
+            true => "ERR Error unloading module: the module is built in",
+            false => "ERR Error unloading module: no such module with that name",
+        }))
     },
     Spec { name: "module|unload", arity: 3, summary: "Unloads a module.", syntax: "name", ..CHANGE_SPEC },
 );

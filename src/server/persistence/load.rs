@@ -375,8 +375,9 @@ pub(super) fn unloadable_reason(item: &Item<'_>, databases: usize) -> Option<Str
                  Exiting"
             )
         }),
-        Item::Unsupported { key, code, .. } => {
-            Some(format!("Key '{}' is of type {code}, which this server cannot load", key.escape_ascii()))
+        Item::Unsupported { key, module, .. } => {
+            let (key, module) = (key.escape_ascii(), module.escape_ascii());
+            Some(format!("Key '{key}' is of the module type '{module}', which this server cannot load"))
         }
         Item::ModuleAux { module, is_empty: false } => {
             let name = module.escape_ascii();

@@ -75,6 +75,8 @@ impl Server {
         if now_us >= self.stats.rates.next_sample_us {
             self.stats.rates.next_sample_us = now_us + 100_000;
             self.sample_rates(now_us);
+            self.ks.settings.memory_limit.not_counted =
+                self.scripts.vm_memory() + self.functions.vm_memory() + self.mem_not_counted_for_evict();
             self.huge_pages_cron();
             self.start_defrag_if_needed();
         }

@@ -1,25 +1,45 @@
 //! The startup banner and warnings, plus `--test-memory` and `--check-system`.
 //!
 //! Logs the startup lines of Redis 7.0.15 in the same order, because scripts wait for them. Warns once, in one line,
-//! about each problematic kernel setting, and rejects features that are not implemented.
+//! about each problematic kernel setting, and rejects modules that are not built in.
 //!
 //! Counterpart in C Redis: `redisAsciiArt`, `linuxMemoryWarnings`, `checkTcpBacklogSettings`.
+
+use std::slice;
 
 use super::{StartupConfig, files};
 use crate::config::parse::LoadedConfig;
 use crate::config::{AppendFsync, Config, Finding, Mode, Severity};
+use crate::modules::loading::parse_load_request;
 use crate::server::Server;
 use crate::server::runtime::version::{REDIS_VERSION, REDSTART_VERSION};
 use crate::sys::clock::Clock;
 use crate::sys::{kernel, log as server_log, memory_test};
 
-/// Adds an error for each `loadmodule` line. Modules are not implemented, and silently running without them would lose
-/// data.
-pub fn reject_modules(loaded: &mut LoadedConfig) {
-    let text =
-        "loadmodule: modules are not supported in this release. Remove the directive to start without the module.";
-    let errors = loaded.config.loadmodule.iter().map(|line| Finding::new(Severity::Error, &line.origin, text));
-    loaded.findings.extend(errors);
+/// Applies the `loadmodule` lines of built-in modules. A directive in the configuration takes precedence over an argument
+/// that sets it. Adds an error for any other module, because silently running without it would lose data.
+pub fn load_modules(loaded: &mut LoadedConfig) {
+    for line in loaded.config.loadmodule.clone() {
+        let mut findings = Vec::new();
+        let Some(request) = parse_load_request(&line.words) else {
+            let text = format!(
+                "loadmodule: '{}' is not built in, and other modules are not supported. Remove the directive to start \
+                 without the module.",
+                line.words[0].escape_ascii()
+            );
+            loaded.findings.push(Finding::new(Severity::Error, &line.origin, text));
+            continue;
+        };
+        for (directive, value) in &request.settings {
+            if loaded.origin_of(directive.name).is_none()
+                && let Err(error) = directive.set(&mut loaded.config, slice::from_ref(value))
+            {
+                findings.push((Severity::Error, format!("loadmodule: invalid value for {}: {error}", directive.name)));
+            }
+        }
+        findings.extend(request.warning().map(|text| (Severity::Warning, text)));
+        loaded.findings.extend(findings.into_iter().map(|(severity, text)| Finding::new(severity, &line.origin, text)));
+    }
 }
 
 /// A `maxmemory` below this value leaves almost no room for data, and causes a warning.

@@ -60,7 +60,7 @@ pub fn finish_and_validate(loader: Loader, file: Option<PathBuf>, mode: Mode) ->
     let mut loaded = loader.finish();
     users::validate(&mut loaded, mode);
     open::validate_renames(&mut loaded, mode);
-    banner::reject_modules(&mut loaded);
+    banner::load_modules(&mut loaded);
     if mode == Mode::Sentinel {
         sentinel::validate(&mut loaded);
     }

@@ -1,6 +1,6 @@
 //! Finds the contents of an intact snapshot that the server refuses to load.
 //!
-//! These are module keys and data, duplicate keys, and function libraries that fail to load. The server's configuration
+//! These are keys and data of unknown modules, duplicate keys, and function libraries that fail to load. The server's configuration
 //! is not available here.
 //!
 //! Counterpart in C Redis: none.
@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
 use crate::base::millis::Millis;
-use crate::rdb::{CheckEvent, CheckNote};
+use crate::rdb::{CheckEvent, CheckNote, KeyInfo};
 use crate::tools::{LibraryCheck, printable};
 
 /// The default of the `databases` directive.
@@ -36,8 +36,9 @@ impl LoadCheck {
 
     pub fn record(&mut self, passed: &CheckEvent<'_>) {
         match passed {
-            CheckEvent::Key(key) if key.type_name == "module" => {
-                self.add_error(format!("Key '{}' in DB {} has a module type", printable(key.name), key.db));
+            CheckEvent::Key(KeyInfo { name, db, unknown_module: Some(module), .. }) => {
+                let (name, module) = (printable(name), printable(module));
+                self.add_error(format!("Key '{name}' in DB {db} has a module type that is not built in: '{module}'"));
             }
             CheckEvent::Key(key) => {
                 let is_dropped = key.expire.zip(self.expired_before).is_some_and(|(expire, now)| expire < now);

@@ -69,7 +69,9 @@ impl Stats {
     }
 
     pub fn add(&mut self, key: &KeyInfo<'_>, now: Millis) {
-        let Some(of) = TYPES.iter().position(|name| *name == key.type_name) else { return };
+        // Any other name is that of a built-in module type.
+        let column = if TYPES.contains(&key.type_name) { key.type_name } else { "module" };
+        let Some(of) = TYPES.iter().position(|name| *name == column) else { return };
         let counts = &mut self.0.entry(key.db).or_default()[of];
         counts.keys += 1;
         counts.expires += u64::from(key.expire.is_some());
@@ -124,6 +126,7 @@ mod tests {
             name,
             code: 0,
             type_name,
+            unknown_module: None,
             expire,
             offset: 0,
             bytes: 20,

@@ -43,7 +43,7 @@ pub fn print_help(words: &[Vec<u8>], version: &str, out: &mut impl Write) -> io:
     commands.sort_by_key(|spec| spec.name);
     for spec in commands {
         let is_match = match group {
-            Some(group) => group.eq_ignore_ascii_case(spec.group.name().as_bytes()),
+            Some(group) => group.eq_ignore_ascii_case(group_name(spec).as_bytes()),
             None => starts_with_words(spec.name, &wanted),
         };
         if is_match {
@@ -67,9 +67,14 @@ fn entry(spec: &Spec, with_group: bool, out: &mut impl Write) -> io::Result<()> 
     line(out, "summary", spec.summary.trim_end_matches('.'))?;
     line(out, "since", spec.since)?;
     if with_group {
-        line(out, "group", spec.group.name())?;
+        line(out, "group", group_name(spec))?;
     }
     writeln!(out, "\r")
+}
+
+/// Returns the name for `help @<group>`. The commands of a module are grouped by their prefix, such as `json` or `bf`.
+pub fn group_name(spec: &Spec) -> &'static str {
+    spec.name.split_once('.').map_or(spec.group.name(), |(prefix, _)| prefix)
 }
 
 /// Returns the display name of a command, such as `CONFIG GET`.
@@ -149,6 +154,7 @@ mod tests {
     fn help_for_a_group_lists_its_commands() {
         let text = help_for(&["@hyperloglog"]);
         assert!(text.contains("PFADD") && text.contains("PFMERGE") && !text.contains("group:"));
+        assert!(help_for(&["@json"]).contains("JSON.SET") && !help_for(&["@bf"]).contains("CF.ADD"));
         assert!(help_for(&[]).starts_with("redis-cli 7.0.15\nTo get help"));
     }
 }

@@ -14,6 +14,8 @@ use crate::base::quote::repr;
 /// The number of bytes shown of a string that is not JSON. `MAX_ELEMENTS` is the limit for collections.
 const MAX_BYTES: usize = 1000;
 const MAX_ELEMENTS: usize = 10;
+/// The memory usage up to which a value of the JSON type is fetched.
+const MAX_DOCUMENT_BYTES: i64 = 10_000;
 
 /// Returns the command that fetches the start of a value of this type, and the arguments that follow the key.
 fn preview_command(kind: &str) -> (&'static [u8], &'static [&'static [u8]]) {
@@ -42,7 +44,11 @@ pub fn describe_key(
         return describe_key(client, key, false, delimiters);
     }
     let Some(known) = builtin_types().into_iter().find(|known| kind.text() == Some(known.name.as_bytes())) else {
-        return Ok(show(if kind.text() == Some(b"none") { &Reply::Nil } else { &kind }));
+        return match &kind {
+            Reply::Status(name) if name == b"none" => Ok(show(&Reply::Nil)),
+            Reply::Status(name) => describe_module_key(client, key, name),
+            _ => Ok(show(&kind)),
+        };
     };
     let size = client.call(&[known.size_command, &[key]].concat())?;
     let pttl = client.call(&[b"PTTL", key])?;
@@ -52,9 +58,7 @@ pub fn describe_key(
         // The key's type has changed meanwhile, or the user lacks permission to read it.
         return Ok(show(&reply));
     };
-    let ttl = pttl.int().filter(|left| *left >= 0);
-    let ttl = ttl.map_or(String::new(), |left| format!(", expires in {:.1} s", left as f64 / 1000.0));
-    let head = format!("{}, {size} {}{ttl}\n", known.name, known.unit).into_bytes();
+    let head = format!("{}, {size} {}{}\n", known.name, known.unit, ttl_text(&pttl)).into_bytes();
     if let Some(lines) = reply.text().and_then(pretty::json) {
         return Ok([head, lines.into_bytes(), b"\n".to_vec()].concat());
     }
@@ -62,6 +66,24 @@ pub fn describe_key(
     let shown = value.elements().len() / if matches!(value, Reply::Map(_)) { 2 } else { 1 };
     let more = reply.text().is_none() && usize::try_from(size).is_ok_and(|size| size > shown);
     Ok([head, show(&value), if more { b"...\n".to_vec() } else { Vec::new() }].concat())
+}
+
+/// Returns the output of `peek` for a key of a module type: its memory usage and TTL, and a JSON document if it is small.
+fn describe_module_key(client: &mut Client, key: &[u8], kind: &[u8]) -> Result<Vec<u8>, ConnectionError> {
+    let bytes = client.call(&[b"MEMORY", b"USAGE", key])?.int();
+    let size = bytes.map_or(String::new(), |bytes| format!(", {bytes} bytes"));
+    let mut text = format!("{}{size}{}\n", kind.escape_ascii(), ttl_text(&client.call(&[b"PTTL", key])?));
+    if kind == b"ReJSON-RL" && bytes.is_some_and(|bytes| bytes <= MAX_DOCUMENT_BYTES) {
+        let document = client.call(&[b"JSON.GET", key])?;
+        text.extend(document.text().and_then(pretty::json).map(|lines| lines + "\n"));
+    }
+    Ok(text.into_bytes())
+}
+
+/// Formats a reply to PTTL. Returns an empty string for a key without a TTL.
+fn ttl_text(pttl: &Reply) -> String {
+    let left = pttl.int().filter(|left| *left >= 0);
+    left.map_or(String::new(), |left| format!(", expires in {:.1} s", left as f64 / 1000.0))
 }
 
 /// Returns the first elements of a value. Hashes and sorted sets become a map.

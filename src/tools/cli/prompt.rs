@@ -227,7 +227,7 @@ fn candidates(typed: &str, server_commands: &[ServerCommand]) -> (usize, Vec<Str
     let begins = |name: &String| name.get(..typed.len()).is_some_and(|head| head.eq_ignore_ascii_case(typed));
     let is_lowercase = typed.bytes().all(|byte| !byte.is_ascii_uppercase());
     let mut names: Vec<String> = match typed.starts_with('@') {
-        true if start > 0 => specs().map(|spec| format!("@{}", spec.group.name())).collect(),
+        true if start > 0 => specs().map(|spec| format!("@{}", help::group_name(spec))).collect(),
         _ => {
             let extra = server_commands.iter().map(|command| command.name.replace('|', " ").to_ascii_uppercase());
             let names = specs().map(help::name).chain(extra);

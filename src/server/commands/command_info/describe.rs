@@ -19,7 +19,12 @@ fn write_info(registry: &Registry, id: CommandId, out: &mut ReplyBuf) {
     out.bulk(spec.name.as_bytes());
     out.int(spec.arity as i64);
     let shown = Flags::NAMES.iter().filter(|(flag, _)| spec.flags.has(*flag) && *flag != MAY_REPLICATE);
-    statuses(shown.map(|(_, name)| *name), out);
+    let mut flags: Vec<&str> = shown.map(|(_, name)| *name).collect();
+    if spec.group == Group::Module {
+        let leading = flags.iter().take_while(|flag| ["write", "readonly", "denyoom"].contains(flag)).count();
+        flags.insert(leading, "module");
+    }
+    statuses(flags.into_iter(), out);
     let (first, last, step) = spec.key_range(true);
     [first, last, step].into_iter().for_each(|n| out.int(n));
     let categories: Vec<String> = spec.categories().names().map(|name| format!("@{name}")).collect();
@@ -132,6 +137,7 @@ fn write_docs(registry: &Registry, command: &CommandEntry, out: &mut ReplyBuf) {
     text("since", spec.since, out);
     text("group", spec.group.name(), out);
     text("complexity", spec.complexity, out);
+    text("module", crate::modules::of_command(spec.name).map_or("", |module| module.name), out);
     if SYSTEM.contains(&spec.name) {
         word("doc_flags", out);
         statuses(std::iter::once("syscmd"), out);

@@ -20,6 +20,7 @@ mod writer;
 
 pub use writer::InfoWriter;
 
+use crate::modules::Module;
 use crate::server::Server;
 
 struct Section {
@@ -45,7 +46,7 @@ const SECTIONS: [Section; 13] = [
     section("stats", "Stats", stats::write),
     section("replication", "Replication", replication::write),
     section("cpu", "CPU", process::cpu),
-    Section { alias: "module_list", ..section("modules", "Modules", |_, _| ()) },
+    Section { alias: "module_list", ..section("modules", "Modules", modules) },
     Section { default: false, ..section("commandstats", "Commandstats", commandstats::commands) },
     section("errorstats", "Errorstats", commandstats::errors),
     Section { default: false, ..section("latencystats", "Latencystats", commandstats::latencies) },
@@ -61,6 +62,12 @@ const SENTINEL_SECTIONS: [Section; 5] = [
     section("cpu", "CPU", process::cpu),
     section("sentinel", "Sentinel", sentinel::write),
 ];
+
+fn modules(_: &Server, out: &mut InfoWriter) {
+    for Module { name, version, .. } in crate::modules::all() {
+        out.line("module", format_args!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]"));
+    }
+}
 
 /// Returns the requested sections in table order, or the default sections if none is requested. Unknown names are
 /// ignored.

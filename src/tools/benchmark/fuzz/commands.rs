@@ -194,14 +194,14 @@ impl Generator {
                     self.argument(spec, choice, words);
                 }
                 ArgumentType::Block => argument.arguments.iter().for_each(|part| self.argument(spec, part, words)),
-                ArgumentType::Key => words.push(self.key(spec.group)),
+                ArgumentType::Key => words.push(self.key(spec)),
                 _ => words.push(self.value(spec, argument)),
             }
         }
     }
 
     /// Returns a key name. Each type has its own key names, so most commands find a value of the right type.
-    fn key(&mut self, group: Group) -> Vec<u8> {
+    fn key(&mut self, spec: &Spec) -> Vec<u8> {
         const DATA: &[Group] = &[
             Group::String,
             Group::List,
@@ -212,8 +212,11 @@ impl Generator {
             Group::Geo,
             Group::Bitmap,
         ];
-        let group = if DATA.contains(&group) && !self.one_in(20) { group } else { DATA[self.rng.index(DATA.len())] };
-        let key = format!("{}:{}", group.name(), self.rng.below(self.keys));
+        // The commands of a module type share the part of their name before the dot.
+        let own = spec.name.split_once('.').map(|(family, _)| family);
+        let own = own.or(DATA.contains(&spec.group).then(|| spec.group.name()));
+        let kind = own.filter(|_| !self.one_in(20)).unwrap_or_else(|| DATA[self.rng.index(DATA.len())].name());
+        let key = format!("{kind}:{}", self.rng.below(self.keys));
         [self.prefix.as_slice(), key.as_bytes()].concat()
     }
 
