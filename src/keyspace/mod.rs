@@ -6,14 +6,17 @@
 //! (collections).
 //!
 //! Invariants: every modification happens inside a [`Call`]. An expired key is never visible; looking it up deletes it,
-//! propagates a `DEL` and raises the `expired` event.
+//! propagates a `DEL` and raises the `expired` event. Every function that can modify a key records it in the stream of
+//! key changes (`changes`).
 //!
 //! Counterpart in C Redis: `db.c`, `expire.c`.
 
 pub(crate) mod access;
 pub(crate) mod budget;
 pub(crate) mod by_slot;
+pub(crate) mod changes;
 pub(crate) mod compact;
+mod databases;
 pub(crate) mod db;
 pub(crate) mod entries;
 pub(crate) mod entry;
@@ -22,6 +25,7 @@ pub(crate) mod value_guard;
 
 pub use access::AccessClock;
 pub use budget::{MemoryBudget, MemoryLimit};
+pub use changes::{Change, DbChange, Removal};
 pub use db::{Db, Expire, ExpireStep, FieldExpireStep, KeyEntry, LookupResult, Replaced};
 pub use entries::{Entries, EntryMut};
 pub use entry::{EntryRef, NewValue, RemovedValue, View};
@@ -29,6 +33,7 @@ pub use value_guard::ValueGuard;
 
 use std::collections::BTreeMap;
 
+use self::changes::{ChangeLog, KeyChange};
 use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::base::num;
@@ -113,7 +118,9 @@ enum LookupMode {
 
 pub struct Keyspace {
     /// The allocated databases. Those beyond the initial ones are created on demand by [`Keyspace::database`].
-    pub dbs: Vec<Db>,
+    /// Private, so that no other module can change a key without a record in `changes`.
+    dbs: Vec<Db>,
+    changes: ChangeLog,
     /// The configured number of databases (`databases`).
     pub databases: usize,
     pub access: AccessClock,
@@ -158,6 +165,7 @@ impl Keyspace {
         let hash_seed = HashSeed::new(seed);
         Keyspace {
             dbs: (0..databases.min(INITIAL_DATABASES)).map(|_| Db::new(hash_seed)).collect(),
+            changes: ChangeLog::default(),
             databases,
             access: AccessClock::new(),
             settings: Settings::new(hash_seed),
@@ -188,11 +196,6 @@ impl Keyspace {
     #[inline]
     pub fn db(&self, id: DbId) -> &Db {
         &self.dbs[id.0 as usize]
-    }
-
-    #[inline]
-    pub(crate) fn db_mut(&mut self, id: DbId) -> &mut Db {
-        &mut self.dbs[id.0 as usize]
     }
 
     /// Looks up a key for reading. Counts the hit or miss, deletes the key if it has expired, and records the access.
@@ -231,7 +234,7 @@ impl Keyspace {
 
     #[inline(always)]
     fn lookup(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>, mode: LookupMode) -> Option<EntryMut<'_>> {
-        let Keyspace { dbs, access, settings, rng, .. } = self;
+        let Keyspace { dbs, changes, access, settings, rng, .. } = self;
         let dbs = &mut dbs[db.0 as usize];
         if settings.hide_expired && matches!(mode, LookupMode::Read | LookupMode::Inspect) && !call.caller.must_obey() {
             return lookup_hiding_expired(dbs, key, call.now);
@@ -243,11 +246,14 @@ impl Keyspace {
                 if matches!(mode, LookupMode::Read | LookupMode::Write) {
                     record_access(&mut entry, access, settings, rng, call);
                 }
+                if mode == LookupMode::Write {
+                    changes.record(db, key, KeyChange::Write);
+                }
                 Some(entry)
             }
             LookupResult::Expired(removed) => {
                 discard_expired(removed, settings.lazy_expire, call.fx);
-                on_key_expired(settings.lazy_expire, db, key, call.fx);
+                on_key_expired(settings.lazy_expire, db, key, changes, call.fx);
                 None
             }
         }
@@ -276,7 +282,7 @@ impl Keyspace {
         key: &'k [u8],
         call: &mut Call<'_>,
     ) -> Result<Option<ValueGuard<'k, T>>, CmdError> {
-        let (key_entry, scratch, _) = self.key_entry(key, call);
+        let (key_entry, scratch, _) = self.key_entry(key, false, call);
         match key_entry.entry() {
             None => Ok(None),
             Some(_) => ValueGuard::existing(key_entry, key, scratch).map(Some).ok_or(CmdError::WrongType),
@@ -301,7 +307,7 @@ impl Keyspace {
         key: &'k [u8],
         call: &mut Call<'_>,
     ) -> Result<ValueGuard<'k, T>, CmdError> {
-        let (key_entry, scratch, access) = self.key_entry(key, call);
+        let (key_entry, scratch, access) = self.key_entry(key, true, call);
         match key_entry.entry() {
             Some(_) => ValueGuard::existing(key_entry, key, scratch).ok_or(CmdError::WrongType),
             None => {
@@ -312,20 +318,28 @@ impl Keyspace {
     }
 
     /// Returns the `KeyEntry` for `key` in the selected database, the scratch buffer for a `ValueGuard`, and the
-    /// initial LRU/LFU bits for a new key.
+    /// initial LRU/LFU bits for a new key. The caller may insert a missing key only if `may_create` is true.
     #[inline(always)]
-    fn key_entry<'k>(&'k mut self, key: &[u8], call: &mut Call<'_>) -> (KeyEntry<'k>, &'k mut Vec<u8>, u32) {
-        let Keyspace { dbs, access, settings, rng, scratch, .. } = self;
+    fn key_entry<'k>(
+        &'k mut self,
+        key: &[u8],
+        may_create: bool,
+        call: &mut Call<'_>,
+    ) -> (KeyEntry<'k>, &'k mut Vec<u8>, u32) {
+        let Keyspace { dbs, changes, access, settings, rng, scratch, .. } = self;
         let db = call.db();
         let now = if call.caller.must_obey() { Millis(i64::MIN) } else { call.now };
         let db = &mut dbs[db.0 as usize];
         let (mut key_entry, removed) = db.key_entry(hash_of(db, key, call), key, now, call.now);
         if let Some(removed) = removed {
             discard_expired(removed, settings.lazy_expire, call.fx);
-            on_key_expired(settings.lazy_expire, call.db(), key, call.fx);
+            on_key_expired(settings.lazy_expire, call.db(), key, changes, call.fx);
         }
         if let db::KeyEntryState::Occupied(entry) = &mut key_entry.state {
             record_access(entry, access, settings, rng, call);
+        }
+        if may_create || key_entry.entry().is_some() {
+            changes.record(call.db(), key, KeyChange::Write);
         }
         (key_entry, scratch, access.initial_bits())
     }
@@ -342,7 +356,7 @@ impl Keyspace {
             self.lookup(db, key, call, LookupMode::Replace);
         }
         let access = self.access.initial_bits();
-        if let Some(removed) = self.dbs[db.0 as usize].put(key, value, expire, access, call.now) {
+        if let Some(removed) = self.insert(db, key, value, expire, access, call.now) {
             discard(removed, self.settings.lazy_server_del, call.fx);
         }
     }
@@ -355,7 +369,7 @@ impl Keyspace {
         // KEEPTTL must not keep the TTL of an expired key.
         let lost = expire == Expire::Keep && self.lookup(call.db(), key, call, LookupMode::Replace).is_none();
         let expire = if lost { Expire::Clear } else { expire };
-        let Keyspace { dbs, access, settings, rng, .. } = self;
+        let Keyspace { dbs, changes, access, settings, rng, .. } = self;
         let frozen = settings.freeze_access;
         let bits = |old: Option<u32>| match old {
             Some(bits) if access.lfu => {
@@ -367,6 +381,7 @@ impl Keyspace {
             }
             _ => access.initial_bits(),
         };
+        changes.record(call.db(), key, KeyChange::Write);
         let db = &mut dbs[call.db().0 as usize];
         match db.set(hash_of(db, key, call), key, value, expire, bits, call.now) {
             Replaced::Live(removed) => discard(removed, settings.lazy_server_del, call.fx),
@@ -376,7 +391,7 @@ impl Keyspace {
             Replaced::Nothing => call.notify(key, event::NEW),
             Replaced::Expired(removed) => {
                 discard_expired(removed, settings.lazy_expire, call.fx);
-                on_key_expired(settings.lazy_expire, call.db(), key, call.fx);
+                on_key_expired(settings.lazy_expire, call.db(), key, changes, call.fx);
                 call.notify(key, event::NEW);
             }
         }
@@ -393,37 +408,52 @@ impl Keyspace {
 
     /// Like [`Keyspace::delete_in`], but the caller decides whether the value is freed lazily.
     pub(crate) fn delete_with_lazyfree(&mut self, db: DbId, key: &[u8], lazy: bool, call: &mut Call<'_>) -> bool {
-        let Some(removed) = self.existing_entry(db, key, call, false).and_then(|mut key_entry| key_entry.take()) else {
-            return false;
-        };
+        self.delete_because(db, key, lazy, Removal::Deleted, call)
+    }
+
+    /// Like [`Keyspace::delete`], for a key that MIGRATE has moved to another server.
+    pub(crate) fn delete_migrated(&mut self, key: &[u8], call: &mut Call<'_>) -> bool {
+        self.delete_because(call.db(), key, self.settings.lazy_server_del, Removal::Migrated, call)
+    }
+
+    #[inline(always)]
+    fn delete_because(&mut self, db: DbId, key: &[u8], lazy: bool, why: Removal, call: &mut Call<'_>) -> bool {
+        let key_entry = self.existing_entry(db, key, call, KeyChange::Remove(why));
+        let Some(removed) = key_entry.and_then(|mut key_entry| key_entry.take()) else { return false };
         discard(removed, lazy, call.fx);
         true
     }
 
     /// Sets or clears the expire time of a key. The caller raises the keyspace events.
     pub fn set_expire(&mut self, key: &[u8], expire_at: Option<Millis>, call: &mut Call<'_>) -> bool {
-        self.dbs[call.db().0 as usize].set_expire(key, expire_at, call.now)
+        let exists = self.dbs[call.db().0 as usize].set_expire(key, expire_at, call.now);
+        if exists {
+            self.changes.record(call.db(), key, KeyChange::Expire);
+        }
+        exists
     }
 
     /// Returns the `KeyEntry` of an existing key, to change its TTL or delete it. Counts as an access for LRU/LFU, like
     /// [`Keyspace::write`].
     pub(crate) fn write_entry(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<KeyEntry<'_>> {
-        self.existing_entry(call.db(), key, call, true)
+        self.existing_entry(call.db(), key, call, KeyChange::Expire)
     }
 
-    /// Like [`Keyspace::lookup`], but returns a `KeyEntry`, which can also change the TTL or delete the key.
-    fn existing_entry(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>, touch: bool) -> Option<KeyEntry<'_>> {
-        let Keyspace { dbs, access, settings, rng, .. } = self;
+    /// Like [`Keyspace::lookup`], but returns a `KeyEntry`, which can also change the TTL or delete the key. A lookup
+    /// in order to remove the key does not count as an access.
+    fn existing_entry(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>, change: KeyChange) -> Option<KeyEntry<'_>> {
+        let Keyspace { dbs, changes, access, settings, rng, .. } = self;
         let id = db;
         let db = &mut dbs[id.0 as usize];
         let cutoff = if call.caller.must_obey() { Millis(i64::MIN) } else { call.now };
         let (mut key_entry, removed) = db.key_entry(hash_of(db, key, call), key, cutoff, call.now);
         if let Some(removed) = removed {
             discard_expired(removed, settings.lazy_expire, call.fx);
-            on_key_expired(settings.lazy_expire, id, key, call.fx);
+            on_key_expired(settings.lazy_expire, id, key, changes, call.fx);
         }
         let db::KeyEntryState::Occupied(entry) = &mut key_entry.state else { return None };
-        if touch {
+        changes.record(id, key, change);
+        if change == KeyChange::Expire {
             record_access(entry, access, settings, rng, call);
         }
         Some(key_entry)
@@ -439,7 +469,7 @@ impl Keyspace {
             LookupResult::Present(entry) => entry.entry().expires_at(),
             LookupResult::Expired(removed) => {
                 discard_expired(removed, lazy, fx);
-                on_key_expired(lazy, db, key, fx);
+                on_key_expired(lazy, db, key, &mut self.changes, fx);
                 None
             }
         }
@@ -464,7 +494,9 @@ impl Keyspace {
             }
             let id = DbId(i as u32);
             more |= db.expire_some(now, budget, |step| match step {
-                ExpireStep::Key(entry) => on_key_expired(self.settings.lazy_expire, id, entry.key(), fx),
+                ExpireStep::Key(entry) => {
+                    on_key_expired(self.settings.lazy_expire, id, entry.key(), &mut self.changes, fx)
+                }
                 ExpireStep::Value(removed) => discard_expired(removed, self.settings.lazy_expire, fx),
             });
             more |= db.expire_fields(now, budget, |step| match step {
@@ -473,10 +505,14 @@ impl Keyspace {
                     fx.propagate_deletion(id, &[b"HDEL", key, field]);
                 }
                 FieldExpireStep::Hash(key) => {
+                    self.changes.record(id, key, KeyChange::Write);
                     fx.notify(id, event::FIELD_EXPIRED, key);
                     fx.touch(id, key);
                 }
-                FieldExpireStep::Key(key) => fx.notify(id, event::DEL, key),
+                FieldExpireStep::Key(key) => {
+                    self.changes.record(id, key, KeyChange::Remove(Removal::Expired));
+                    fx.notify(id, event::DEL, key);
+                }
                 FieldExpireStep::Value(removed) => discard(removed, self.settings.lazy_expire, fx),
             });
         }
@@ -500,6 +536,7 @@ impl Keyspace {
     /// Empties the given databases and returns the number of keys removed. The contents are freed on the background
     /// thread, unless they are small and `lazy` is false.
     pub fn flush(&mut self, which: std::ops::Range<usize>, lazy: bool, fx: &mut Effects) -> u64 {
+        which.clone().for_each(|index| self.changes.record_database(DbChange::Flushed(DbId(index as u32))));
         let mut removed = 0;
         for db in self.dbs[which].iter_mut().filter(|db| !db.is_empty() || !db.wheel_is_empty()) {
             let gone = db.take();
@@ -574,7 +611,8 @@ fn lookup_hiding_expired<'a>(db: &'a mut Db, key: &[u8], now: Millis) -> Option<
 }
 
 /// Records the side effects of a key's expiry: the statistic, the propagated DEL or UNLINK, and the notifications.
-fn on_key_expired(lazy: bool, db: DbId, key: &[u8], fx: &mut Effects) {
+fn on_key_expired(lazy: bool, db: DbId, key: &[u8], changes: &mut ChangeLog, fx: &mut Effects) {
+    changes.record(db, key, KeyChange::Remove(Removal::Expired));
     fx.counts.expired += 1;
     fx.propagate_deletion(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, key]);
     fx.notify(db, event::EXPIRED, key);

@@ -38,6 +38,7 @@ use exec::Exec;
 use exec::blocking::Blocking;
 use exec::pause::Pause;
 use exec::registry::Registry;
+use keys::changes::ChangeSubscribers;
 use keys::evict::Evict;
 use keys::expire::Expiry;
 use keys::watch::Watch;
@@ -63,6 +64,7 @@ pub(crate) struct Server {
     pub evict: Evict,
     pub migrations: Migrations,
     pub watch: Watch,
+    pub subscribers: ChangeSubscribers,
     pub blocking: Blocking,
     pub pubsub: PubSub,
     pub tracking: Tracking,

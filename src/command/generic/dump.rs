@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use crate::base::millis::Millis;
 use crate::call::{Args, Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
-use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, View, discard, event};
+use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, Removal, View, discard, event};
 use crate::rdb::RdbErrorKind::{BadModuleValue, ModuleType};
 use crate::rdb::{self, DowngradedPayload, PayloadError, RdbError, ValueOwned};
 use crate::resp::Argv;
@@ -183,7 +183,7 @@ pub fn store(
             CmdError::Fixed("ERR Bad data format")
         }
     })?;
-    let old = ks.db_mut(db).remove(key);
+    let old = ks.remove(db, key, Removal::Deleted);
     let existed = old.is_some();
     if let Some(removed) = old {
         discard(removed, ks.settings.lazy_server_del, call.fx);
@@ -208,7 +208,7 @@ pub fn store(
         ValueOwned::Bytes(bytes) => NewValue::Owned(bytes),
         ValueOwned::Object(object) => NewValue::Object(object),
     };
-    ks.db_mut(db).put(key, value, expire_at.map_or(Expire::Clear, Expire::At), access, call.now);
+    ks.insert(db, key, value, expire_at.map_or(Expire::Clear, Expire::At), access, call.now);
     call.notify(key, event::NEW);
     propagate(ks, call, expire_at.filter(|_| !options.absolute));
     call.modified(key, RESTORED, 1);

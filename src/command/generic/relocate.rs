@@ -11,7 +11,7 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::{Call, Class, CmdError, CmdResult, DbId, Event};
 use crate::command::spec::*;
-use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, RemovedValue, View, discard, event};
+use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, Removal, RemovedValue, View, discard, event};
 use crate::value::{InlineEncoding, Value, ValueRef};
 
 const RENAME_FROM: Event = Event::new(Class::GENERIC, "rename_from");
@@ -125,19 +125,20 @@ fn move_key(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 
 /// Moves an existing key from one `(database, name)` to another, overwriting the destination.
 fn move_entry(ks: &mut Keyspace, from: (DbId, &[u8]), to: (DbId, &[u8]), call: &mut Call<'_>) {
-    let source = ks.db_mut(from.0);
+    let source = ks.db(from.0);
     let entry =
         source.entries.get(source.entries.hash(from.1), from.1).expect("the caller has checked that the key exists");
     let (access, expire) = (entry.access(), expire_of(entry));
     // A small value stored inside the key's entry is copied. A value with its own allocation is moved.
     let mut buf = Vec::new();
     let plain = if entry.external_len() == 0 { duplicate(entry, &mut buf) } else { NewValue::Bytes(b"") };
-    let value = match source.remove(from.1).expect("the key was just looked up") {
+    let why = if from.0 == to.0 { Removal::Renamed } else { Removal::Moved };
+    let value = match ks.remove(from.0, from.1, why).expect("the key was just looked up") {
         RemovedValue::Plain => plain,
         RemovedValue::Buffer(buffer) => NewValue::Owned(buffer),
         RemovedValue::Object(object) => NewValue::Object(object),
     };
-    if let Some(old) = ks.db_mut(to.0).put(to.1, value, expire, access, call.now) {
+    if let Some(old) = ks.insert(to.0, to.1, value, expire, access, call.now) {
         discard(old, ks.settings.lazy_server_del, call.fx);
     }
 }
@@ -264,7 +265,7 @@ fn swapdb(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let second = index(2, "ERR invalid second DB index")?;
     let (first, second) = (database_at(ks, first)?, database_at(ks, second)?);
     if first != second {
-        ks.dbs.swap(first.0 as usize, second.0 as usize);
+        ks.swap(first, second);
         call.fx.swap(first, second);
     }
     call.fx.dirty += 1;

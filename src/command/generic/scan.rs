@@ -150,9 +150,7 @@ const REPLICA_MAX_ATTEMPTS: usize = 100;
 fn random_key(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let mut attempts = 0;
     loop {
-        let Keyspace { dbs, rng, settings, .. } = &mut *ks;
-        let db = &dbs[call.db().0 as usize];
-        let Some(entry) = db.entries.random(|| rng.next_u64()) else {
+        let Some(entry) = ks.random_entry(call.db()) else {
             call.reply.null();
             return Ok(());
         };
@@ -161,8 +159,9 @@ fn random_key(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             return Ok(());
         }
         attempts += 1;
-        let may_all_be_expired = settings.hide_expired && db.volatile() == db.len();
         let key = entry.key().to_vec();
+        let db = ks.db(call.db());
+        let may_all_be_expired = ks.settings.hide_expired && db.volatile() == db.len();
         // `Keyspace::inspect` returns `None` for an expired key, so another key is tried. For a command from the master
         // or the AOF, it still finds the key.
         if ks.inspect(&key, call).is_some() || (may_all_be_expired && attempts == REPLICA_MAX_ATTEMPTS) {

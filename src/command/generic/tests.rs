@@ -61,7 +61,7 @@ impl Fixture {
     }
 
     fn put(&mut self, key: &str, value: NewValue<'_>, expire: Expire) {
-        self.ks.dbs[0].put(key.as_bytes(), value, expire, self.ks.access.initial_bits(), self.now);
+        self.ks.insert(DbId(0), key.as_bytes(), value, expire, self.ks.access.initial_bits(), self.now);
     }
 
     /// Stores a list that has one node per element.
@@ -82,7 +82,7 @@ fn swapdb_records_effect_only_for_different_databases() {
     let mut fixture = Fixture::new();
     fixture.put("k", NewValue::Int(1), Expire::Clear);
     assert_eq!(fixture.run("SWAPDB 3 0").1.swapped, [(DbId(3), DbId(0))]);
-    assert_eq!((fixture.ks.dbs[0].len(), fixture.ks.dbs[3].len()), (0, 1));
+    assert_eq!((fixture.ks.dbs()[0].len(), fixture.ks.dbs()[3].len()), (0, 1));
     let (_, fx) = fixture.run("SWAPDB 3 3");
     assert!(fx.swapped.is_empty() && fx.dirty == 1);
 }
@@ -207,5 +207,5 @@ fn randomkey_reaches_every_key() {
     fixture.advance(10);
     let drawn: BTreeSet<String> = (0..1_000).flat_map(|_| elements(&fixture.reply("RANDOMKEY"))).collect();
     assert_eq!(drawn.len(), 20, "{drawn:?}");
-    assert_eq!(fixture.ks.dbs[0].len(), 20, "RANDOMKEY deletes the expired keys that it samples");
+    assert_eq!(fixture.ks.dbs()[0].len(), 20, "RANDOMKEY deletes the expired keys that it samples");
 }

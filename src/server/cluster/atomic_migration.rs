@@ -24,7 +24,7 @@ use crate::call::effects::Replicate;
 use crate::call::{Args, Call, CmdError, CmdResult, DbId};
 use crate::cluster::admin::SetSlotAction;
 use crate::cluster::{MYSELF, Slot, SlotSet};
-use crate::keyspace::{discard, event};
+use crate::keyspace::{Removal, discard, event};
 use crate::rdb::SLOT_IMPORT_FIELD;
 use crate::server::Server;
 
@@ -173,8 +173,9 @@ pub fn flush_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 /// replication stream may add keys to one of these slots.
 fn delete_slots(srv: &mut Server, call: &mut Call<'_>, slots: &SlotSet, lazy: bool, notify: bool) {
     call.fx.replicate = Replicate::Rewritten;
+    let why = if notify { Removal::Deleted } else { Removal::Migrated };
     let mut deleted = 0;
-    for db in (0..srv.ks.dbs.len() as u32).map(DbId) {
+    for db in (0..srv.ks.dbs().len() as u32).map(DbId) {
         let entries = &srv.ks.db(db).entries;
         let keys: Vec<Box<[u8]>> = if srv.ks.settings.cluster {
             let in_slots = slots.iter().flat_map(|slot| entries.entries_in_slot(slot.index(), usize::MAX));
@@ -184,7 +185,7 @@ fn delete_slots(srv: &mut Server, call: &mut Call<'_>, slots: &SlotSet, lazy: bo
             entries.iter().filter(|entry| slots.has(Slot::of(entry.key()))).map(|entry| entry.key().into()).collect()
         };
         for key in keys {
-            let Some(removed) = srv.ks.db_mut(db).remove(&key) else { continue };
+            let Some(removed) = srv.ks.remove(db, &key, why) else { continue };
             discard(removed, lazy, call.fx);
             call.fx.also_propagate(db, &[b"DEL", &key]);
             call.fx.touch(db, &key);

@@ -310,7 +310,7 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 fn flush_replica_data(srv: &mut Server, call: &mut Call<'_>) {
     let id = RunId::random(&mut srv.ks.rng);
     srv.replication.ids.change(id);
-    let all = 0..srv.ks.dbs.len();
+    let all = 0..srv.ks.dbs().len();
     srv.exec.dirty += srv.empty_databases(all, true, call.fx);
     srv.on_flushall();
     call.replicate_as(&[b"FLUSHALL"]);

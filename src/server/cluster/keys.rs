@@ -9,7 +9,7 @@ use super::route::Redirect;
 use crate::call::{ClientRef, CmdError, DbId, Effects};
 use crate::cluster::{MYSELF, Slot, SlotSet};
 use crate::command::spec::WRITE;
-use crate::keyspace::{Keyspace, discard};
+use crate::keyspace::{Keyspace, Removal, discard};
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::exec::pause::PausePurpose;
@@ -115,7 +115,7 @@ impl Server {
         let keys = self.ks.stored_keys_in_slot(slot, count);
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
         for key in &keys {
-            let Some(removed) = self.ks.db_mut(DB).remove(key) else { continue };
+            let Some(removed) = self.ks.remove(DB, key, Removal::Migrated) else { continue };
             discard(removed, true, &mut fx);
             fx.dirty += 1;
             fx.also_propagate(DB, &[b"DEL", key]);

@@ -245,7 +245,7 @@ impl Server {
     pub(crate) fn cluster_loaded(&mut self) -> Result<(), String> {
         let mut facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
-        if node.core.nodes().me().is_master() && self.ks.dbs.iter().skip(1).any(|db| !db.is_empty()) {
+        if node.core.nodes().me().is_master() && self.ks.dbs().iter().skip(1).any(|db| !db.is_empty()) {
             return Err("You can't have keys in a DB different than DB 0 when in Cluster mode. Exiting.".to_owned());
         }
         // An empty dataset does not mean that the data was lost if it was loaded from an AOF, or if its keys had
@@ -260,7 +260,7 @@ impl Server {
     /// Records in nodes.conf that this node has keys, before the first write is acknowledged or replicated.
     #[inline]
     pub(super) fn record_first_cluster_key(&mut self) {
-        if self.cluster.as_ref().is_some_and(|node| !node.core.had_keys()) && !self.ks.dbs[0].is_empty() {
+        if self.cluster.as_ref().is_some_and(|node| !node.core.had_keys()) && !self.ks.dbs()[0].is_empty() {
             self.update_cluster_data_state();
         }
     }
@@ -299,7 +299,7 @@ impl Server {
             data_age: follow.and_then(|follow| follow.data_age(self.clock.steady())),
             is_loading: self.persistence.loading.is_some(),
             is_in_sync: follow.is_some_and(|follow| follow.is_up()),
-            has_keys: !self.ks.dbs[0].is_empty(),
+            has_keys: !self.ks.dbs()[0].is_empty(),
         }
     }
 

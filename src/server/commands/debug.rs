@@ -13,6 +13,7 @@ mod digest;
 mod faults;
 mod inspect;
 mod knobs;
+pub mod mirror;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -112,6 +113,11 @@ const SUBCOMMANDS: &[Subcommand] = &[
     sub("HTSTATS-KEY", 3..=3, inspect::htstats_key, &[
         "HTSTATS-KEY <key>",
         "    Return hash table statistics for the value of <key>.",
+    ]),
+    sub("KEY-MIRROR", 3..=3, mirror::key_mirror, &[
+        "KEY-MIRROR <START|STOP|CHECK|CHANGES>",
+        "    Keep a digest of each key, updated only from the internal stream of key changes. CHECK returns",
+        "    the keys whose digest is wrong. CHANGES returns the latest changes since the previous call.",
     ]),
     sub("LEAK", 3..=3, faults::leak, &[
         "LEAK <string>",
@@ -369,7 +375,7 @@ fn populate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
     let db = call.db();
-    srv.ks.db_mut(db).entries.reserve(count.min(POPULATE_RESERVE_MAX));
+    srv.ks.reserve(db, count.min(POPULATE_RESERVE_MAX));
     for i in 0..count {
         let key = [prefix, format!(":{i}").as_bytes()].concat();
         if srv.ks.write(&key, call).is_some() {

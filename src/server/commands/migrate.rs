@@ -370,7 +370,7 @@ fn delete_migrated(srv: &mut Server, keys: &[&[u8]], call: &mut Call<'_>) {
     let mut argv = Argv::new();
     argv.push(b"DEL");
     for key in keys {
-        srv.ks.delete(key, call);
+        srv.ks.delete_migrated(key, call);
         call.modified(key, event::DEL, 1);
         argv.push(key);
     }

@@ -66,7 +66,7 @@ pub const FLUSHALL: ServerCommand = command(
 
 fn flushall(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let lazy = is_lazy(srv, call)?;
-    let all = 0..srv.ks.dbs.len();
+    let all = 0..srv.ks.dbs().len();
     // Update the dirty counter now, not at the end of the execution unit, because `on_flushall` may save and reset it.
     srv.exec.dirty += srv.empty_databases(all, lazy, call.fx);
     srv.on_flushall();

@@ -211,7 +211,7 @@ impl Keyspace {
     /// Returns the bytes used by the databases' hash tables and their expiry and slot indexes.
     pub(crate) fn table_memory(&self) -> usize {
         let of = |db: &Db| db.entries.table().memory_usage() + db.wheel_bytes() + db.entries.by_slot_bytes();
-        self.dbs.iter().map(of).sum()
+        self.dbs().iter().map(of).sum()
     }
 }
 

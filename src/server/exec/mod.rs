@@ -185,6 +185,7 @@ impl Server {
         let (start, dirty, began) = (reply.len(), fx.dirty, self.exec.last_ticks);
         let ref_bytes = fx.bulk_refs.bytes();
         let first_run = woken_by.is_none();
+        debug_assert!(!self.ks.has_changes(), "key changes are delivered before the next command");
         fx.mask = self.exec.effect_mask;
         fx.replicate = Replicate::Verbatim;
         let mut call = Call { args, caller, now: self.clock.now(), woken_by, reply, fx };
@@ -196,6 +197,7 @@ impl Server {
                 result
             }
         };
+        self.subscribers.deliver(&mut self.ks);
         let failed = result.is_err();
         if let Err(error) = result {
             if caller.origin == Origin::Master {
@@ -258,6 +260,7 @@ impl Server {
             Handler::Data(run) => run(&mut self.ks, &mut call),
             Handler::Server(run) => run(self, &mut call),
         };
+        self.subscribers.deliver(&mut self.ks);
         if let Err(error) = result {
             reply.truncate(start);
             reply.error(&error.message());
@@ -318,6 +321,7 @@ impl Server {
             counts: _,
             swapped,
         } = fx;
+        self.subscribers.deliver(&mut self.ks);
         self.exec.dirty += std::mem::take(dirty);
         debug_assert!(block.is_none(), "only a client's command can block");
         self.propagate(ops, wrap);

@@ -9,7 +9,7 @@ impl Server {
     /// Signals watching and blocked clients that the whole dataset was replaced. Watched keys that exist count as
     /// modified, and every key with blocked clients may be ready.
     pub fn signal_dataset_replaced(&mut self) {
-        let dbs: Vec<DbId> = (0..self.ks.dbs.len()).map(|i| DbId(i as u32)).collect();
+        let dbs: Vec<DbId> = (0..self.ks.dbs().len()).map(|i| DbId(i as u32)).collect();
         for db in &dbs {
             let keys: Vec<Box<[u8]>> = self.watch.keys_in(*db).map(Box::from).collect();
             for key in keys {

@@ -40,8 +40,8 @@ use std::time::Duration;
 use crate::call::{Class, Effects, Event};
 use crate::config::MaxmemoryPolicy;
 use crate::keyspace::db::KeyScope;
-use crate::keyspace::discard;
 use crate::keyspace::evict::{Eviction, Policy, Rank};
+use crate::keyspace::{Removal, discard};
 use crate::server::Server;
 use crate::server::diagnostics::latency;
 use crate::server::exec::checks::SlowPathFlags;
@@ -244,11 +244,10 @@ impl Server {
     /// candidate.
     fn evict_one(&mut self, policy: Policy, fx: &mut Effects) -> Option<isize> {
         let (samples, lazy) = (self.config.maxmemory_samples as usize, self.config.lazyfree_lazy_eviction);
-        let ks = &mut self.ks;
-        let (db, key) = self.evict.eviction.victim(&mut ks.dbs, policy, samples, &ks.access, &mut ks.rng)?;
+        let (db, key) = self.ks.eviction_victim(&mut self.evict.eviction, policy, samples)?;
         let (before, garbage) = (self.used_memory(), fx.garbage.len());
         let began = ticks();
-        let taken = self.ks.db_mut(db).remove(&key).expect("the eviction victim exists");
+        let taken = self.ks.remove(db, &key, Removal::Evicted).expect("the eviction victim exists");
         discard(taken, lazy, fx);
         if self.config.latency_monitor_threshold > 0 {
             self.diagnostics.record_latency(&self.config, latency::EVICTION_DEL, us_since(began));

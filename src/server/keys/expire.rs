@@ -114,7 +114,8 @@ impl Server {
     fn poll_next_expiry(&mut self) {
         let now = self.clock.now();
         let idle = !self.ks.settings.active_expire || self.ks.settings.hide_expired;
-        self.expiry.next = if idle { None } else { self.ks.dbs.iter().filter_map(|db| db.next_expire_time(now)).min() };
+        self.expiry.next =
+            if idle { None } else { self.ks.dbs().iter().filter_map(|db| db.next_expire_time(now)).min() };
         let own = self.replication.local_expires.next_expiry().filter(|_| !self.pause.is_on());
         self.expiry.next = self.expiry.next.or(own);
         self.expiry.polled_ms = self.clock.mono_us() / 1000;
@@ -164,7 +165,7 @@ impl Server {
                 false => self.ks.expire_slice(self.clock.now(), STEPS, &mut fx),
             };
             self.stats.flush_counts(&mut fx);
-            if fx.dirty != 0 || !fx.is_quiet() {
+            if fx.dirty != 0 || !fx.is_quiet() || self.ks.has_changes() {
                 self.drain_server_side(&mut fx);
             }
             if !self.expiry.cut_short || ns_since(start) > slice_ns {

@@ -111,7 +111,7 @@ impl Server {
         let used = self.used_memory() as u64;
         let startup = self.stats.startup_memory as u64;
         let clients = self.clients.memory() as u64;
-        let with_keys = self.ks.dbs.iter().enumerate().filter(|(_, db)| !db.is_empty());
+        let with_keys = self.ks.dbs().iter().enumerate().filter(|(_, db)| !db.is_empty());
         let tables = with_keys.map(|(i, db)| {
             let bytes = [db.entries.table().memory_usage(), db.wheel_bytes(), db.entries.by_slot_bytes()];
             (DbId(i as u32), bytes.map(|bytes| bytes as u64))

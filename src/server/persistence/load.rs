@@ -389,6 +389,14 @@ pub(super) fn unloadable_reason(item: &Item<'_>, databases: usize) -> Option<Str
 
 impl Loader {
     pub(super) fn run<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), LoadAbort> {
+        srv.ks.set_loading(self.temp_dbs.is_none());
+        let result = self.read_items(srv, reader);
+        srv.ks.set_loading(false);
+        srv.subscribers.deliver(&mut srv.ks);
+        result
+    }
+
+    fn read_items<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), LoadAbort> {
         reader.header()?;
         let mut migrations = AtomicMigrations::default();
         loop {
@@ -457,7 +465,7 @@ impl Loader {
     fn select(&mut self, srv: &mut Server, db: DbId) {
         self.db = db.0 as usize;
         if let Some(temp_dbs) = &mut self.temp_dbs {
-            temp_dbs.extend(srv.ks.dbs.iter().skip(temp_dbs.len()).map(Db::empty_like));
+            temp_dbs.extend(srv.ks.dbs().iter().skip(temp_dbs.len()).map(Db::empty_like));
         }
     }
 
@@ -466,7 +474,7 @@ impl Loader {
     fn target<'s>(&'s mut self, srv: &'s mut Server) -> &'s mut Db {
         match &mut self.temp_dbs {
             Some(temp_dbs) => &mut temp_dbs[self.db],
-            None => &mut srv.ks.dbs[self.db],
+            None => srv.ks.db_for_loading(DbId(self.db as u32)),
         }
     }
 

@@ -240,7 +240,7 @@ impl Server {
     pub fn debug_load_aof(&mut self) -> Result<(), CmdError> {
         self.flush_aof_for_reading();
         let mut fx = Effects::default();
-        self.empty_databases(0..self.ks.dbs.len(), false, &mut fx);
+        self.empty_databases(0..self.ks.dbs().len(), false, &mut fx);
         self.flush_functions();
         self.drain_server_side(&mut fx);
         self.persistence
@@ -265,7 +265,7 @@ impl Server {
         }
         if flush {
             let mut fx = Effects::default();
-            self.empty_databases(0..self.ks.dbs.len(), false, &mut fx);
+            self.empty_databases(0..self.ks.dbs().len(), false, &mut fx);
             self.flush_functions();
             self.drain_server_side(&mut fx);
         }

@@ -211,7 +211,7 @@ impl<'a> Snapshot<'a> {
             self.libraries.iter().try_for_each(|library| writer.function(&library.code))?;
         }
         let mut delay = KeyDelay::new(self.key_delay);
-        let dbs = if filter.exclude_data { &[] } else { &self.ks.dbs[..] };
+        let dbs = if filter.exclude_data { &[] } else { self.ks.dbs() };
         for (id, db) in dbs.iter().enumerate() {
             writer.begin_db(id as u64, db.len() as u64, db.volatile() as u64)?;
             for entry in db.entries.iter() {

@@ -106,7 +106,7 @@ impl Server {
         self.begin_loading(size.unwrap_or(0));
         let mut loader = self.new_loader(LOAD_MODE);
         if let LoadTarget::TempDbs { serve } = target {
-            loader.temp_dbs = Some(self.ks.dbs.iter().map(Db::empty_like).collect());
+            loader.temp_dbs = Some(self.ks.dbs().iter().map(Db::empty_like).collect());
             loader.temp_functions = Some(Functions::default());
             if serve {
                 self.persistence.async_loading = true;

@@ -8,7 +8,6 @@
 //! Counterpart in C Redis: `serverCron`, `clientsCron`, `databasesCron`.
 
 use crate::config::Config;
-use crate::keyspace::Keyspace;
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::client::clients::Clients;
@@ -43,14 +42,6 @@ impl Clients {
             }
         }
         hz
-    }
-}
-
-impl Keyspace {
-    fn rebalance_tables(&mut self) {
-        for db in &mut self.dbs {
-            db.entries.rebalance(REBALANCE_STEPS);
-        }
     }
 }
 
@@ -90,7 +81,7 @@ impl Server {
         self.retry_accepts();
         self.reload_changed_certificates();
         if self.config.activerehashing {
-            self.ks.rebalance_tables();
+            self.ks.rebalance_tables(REBALANCE_STEPS);
         }
         self.replica_cron();
         self.persistence_cron();

@@ -76,6 +76,7 @@ pub(crate) fn build(
         migrations: Default::default(),
         links: Default::default(),
         watch: Default::default(),
+        subscribers: Default::default(),
         blocking: Default::default(),
         pubsub: Default::default(),
         tracking: Tracking { keys: Keys::new(rng.next_u64()), ..Tracking::default() },
@@ -179,8 +180,7 @@ impl Server {
     /// next server as soon as the pid file disappears or their connection closes.
     pub(super) fn release_for_exit(mut self: Box<Server>) {
         let (pidfile, clients) = (self.identity.pidfile.take(), std::mem::take(&mut self.clients));
-        // Leak the dataset: the kernel reclaims the memory at exit much faster than dropping every key would.
-        std::mem::forget(std::mem::take(&mut self.ks.dbs));
+        self.ks.leak();
         drop(self);
         if let Some(pidfile) = pidfile {
             pidfile.remove();

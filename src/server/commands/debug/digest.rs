@@ -23,7 +23,7 @@ use super::inspect::find;
 
 /// A 160-bit digest built from SHA-1 hashes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Digest([u8; 20]);
+pub(super) struct Digest([u8; 20]);
 
 impl Digest {
     /// Mixes `bytes` into the digest. The result does not depend on the order of the calls.
@@ -68,6 +68,13 @@ impl ItemWriter for Digest {
 /// Mixes a value's type and content into `digest`, and also whether its key has a TTL. The expire time itself is
 /// excluded.
 fn add_value(digest: &mut Digest, entry: EntryRef<'_>) {
+    add_content(digest, entry);
+    if entry.expires_at().is_some() {
+        digest.add(b"!!expire!!");
+    }
+}
+
+fn add_content(digest: &mut Digest, entry: EntryRef<'_>) {
     let kind: u32 = match entry.view() {
         View::Int(_) | View::Str(_) => 0,
         View::Object(ValueRef::List(_)) => 1,
@@ -102,9 +109,25 @@ fn add_value(digest: &mut Digest, entry: EntryRef<'_>) {
             digest.add(&pair.0);
         }),
     }
-    if entry.expires_at().is_some() {
-        digest.add(b"!!expire!!");
+}
+
+/// Returns a digest of a value that also covers what DEBUG DIGEST leaves out: hash field TTLs and consumer groups. It
+/// does not cover the key's TTL.
+pub(super) fn of_whole_value(entry: EntryRef<'_>) -> Digest {
+    let mut digest = Digest::default();
+    add_content(&mut digest, entry);
+    match entry.view() {
+        View::Object(ValueRef::Hash(hash)) => hash.iter().for_each(|(field, _)| {
+            let mut buf = DigitBuf::default();
+            let field = field.to_bytes(&mut buf);
+            if let Some(at) = hash.expire_at(field) {
+                digest.add(&[field, &at.0.to_le_bytes()].concat());
+            }
+        }),
+        stream @ View::Object(ValueRef::Stream(_)) => digest.append(&crate::rdb::dump_payload(stream, false)),
+        _ => {}
     }
+    digest
 }
 
 fn add_stream(digest: &mut Digest, stream: &Stream) {
@@ -133,7 +156,7 @@ fn add_db<'a>(all: &mut Digest, db: DbId, entries: impl Iterator<Item = EntryRef
 
 pub(super) fn digest(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let mut all = Digest::default();
-    for (i, db) in srv.ks.dbs.iter().enumerate() {
+    for (i, db) in srv.ks.dbs().iter().enumerate() {
         add_db(&mut all, DbId(i as u32), db.entries.iter());
     }
     call.reply.status(&all.to_hex());

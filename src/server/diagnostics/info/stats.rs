@@ -62,7 +62,7 @@ fn traffic(srv: &Server, out: &mut InfoWriter) {
 
 fn keys(srv: &Server, out: &mut InfoWriter) {
     let (stats, now) = (&srv.stats, srv.clock.now());
-    let with_keys = srv.ks.dbs.iter().filter(|db| !db.is_empty());
+    let with_keys = srv.ks.dbs().iter().filter(|db| !db.is_empty());
     let lag = with_keys.map(|db| db.expire_lag(now)).max().unwrap_or(0);
     out.line("expired_subkeys", stats.expired_fields);
     out.line("expired_keys", stats.expired_keys);
@@ -121,7 +121,7 @@ fn errors_and_event_loop(srv: &Server, out: &mut InfoWriter) {
 
 pub fn keyspace(srv: &Server, out: &mut InfoWriter) {
     let now = srv.clock.now();
-    for (id, db) in srv.ks.dbs.iter().enumerate().filter(|(_, db)| !db.is_empty()) {
+    for (id, db) in srv.ks.dbs().iter().enumerate().filter(|(_, db)| !db.is_empty()) {
         let (keys, expires, ttl, hashes) = (db.len(), db.volatile(), db.average_ttl(now), db.expiring_hashes());
         // Omit `subexpiry` when it is zero: some exporters know only the first three fields and drop a line that has a
         // fourth.

@@ -42,7 +42,7 @@ impl Snapshot<'_> {
         }
         self.libraries.iter().try_for_each(|library| writer.function(&library.code))?;
         let mut delay = KeyDelay::new(self.key_delay);
-        for (id, db) in self.ks.dbs.iter().enumerate() {
+        for (id, db) in self.ks.dbs().iter().enumerate() {
             writer.begin_db(id as u64, db.len() as u64)?;
             for entry in db.entries.iter() {
                 writer.entry(entry.key(), entry.view(), entry.expires_at())?;

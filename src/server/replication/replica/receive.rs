@@ -265,7 +265,7 @@ impl Server {
     fn flush_data_and_functions(&mut self) {
         let lazy = self.config.replica_lazy_flush;
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
-        self.empty_databases(0..self.ks.dbs.len(), lazy, &mut fx);
+        self.empty_databases(0..self.ks.dbs().len(), lazy, &mut fx);
         self.flush_functions();
         fx.ops.clear();
         self.drain_server_side(&mut fx);
@@ -356,10 +356,8 @@ impl Server {
         log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
         let spare: Vec<Db> = arrived.temp_dbs.unwrap_or_default();
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
-        self.empty_databases(0..self.ks.dbs.len(), true, &mut fx);
-        for (db, new) in self.ks.dbs.iter_mut().zip(spare) {
-            *db = new;
-        }
+        self.empty_databases(0..self.ks.dbs().len(), true, &mut fx);
+        self.ks.install_loaded(spare);
         self.functions = arrived.temp_functions.unwrap_or_default();
         fx.ops.clear();
         self.drain_server_side(&mut fx);

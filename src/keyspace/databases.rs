@@ -1,0 +1,97 @@
+//! Access to the databases for code that does not follow a command's lookup rules, such as loading and eviction.
+//!
+//! These functions ignore expire times and record no [`Effects`](crate::call::Effects).
+//!
+//! Invariants: each function either records its change in the stream of key changes, or changes no key.
+//!
+//! Counterpart in C Redis: `dbAddRDBLoad`, `dbGenericDelete`, `dbSwapDatabases`, `swapMainDbWithTempDb`.
+
+use super::changes::{DbChange, KeyChange, Removal};
+use super::evict::{Eviction, Policy};
+use super::{Db, EntryRef, Expire, Keyspace, NewValue, RemovedValue};
+use crate::base::millis::Millis;
+use crate::call::DbId;
+
+impl Keyspace {
+    /// Returns the allocated databases, indexed by their ids.
+    #[inline]
+    pub fn dbs(&self) -> &[Db] {
+        &self.dbs
+    }
+
+    /// Stores a key with the LRU/LFU bits `access`. Returns the old value if the key existed.
+    pub(crate) fn insert(
+        &mut self,
+        db: DbId,
+        key: &[u8],
+        value: NewValue<'_>,
+        expire: Expire,
+        access: u32,
+        now: Millis,
+    ) -> Option<RemovedValue> {
+        self.changes.record(db, key, KeyChange::Write);
+        self.dbs[db.0 as usize].put(key, value, expire, access, now)
+    }
+
+    /// Removes a key, whether or not it has expired. Returns its value if it existed.
+    pub(crate) fn remove(&mut self, db: DbId, key: &[u8], why: Removal) -> Option<RemovedValue> {
+        let removed = self.dbs[db.0 as usize].remove(key)?;
+        self.changes.record(db, key, KeyChange::Remove(why));
+        Some(removed)
+    }
+
+    pub(crate) fn swap(&mut self, first: DbId, second: DbId) {
+        self.changes.record_database(DbChange::Swapped(first, second));
+        self.dbs.swap(first.0 as usize, second.0 as usize);
+    }
+
+    /// Returns a database for the RDB loader to fill, and records it as loaded. Subscribers then scan all its keys, so
+    /// this is no way to change a single key.
+    #[inline]
+    pub(crate) fn db_for_loading(&mut self, db: DbId) -> &mut Db {
+        self.changes.record_database(DbChange::Loaded(db));
+        &mut self.dbs[db.0 as usize]
+    }
+
+    /// Replaces the databases, which the caller has flushed, with those that an async load has filled.
+    pub(crate) fn install_loaded(&mut self, loaded: Vec<Db>) {
+        for (index, (db, new)) in self.dbs.iter_mut().zip(loaded).enumerate() {
+            if !(db.is_empty() && new.is_empty()) {
+                self.changes.record_database(DbChange::Loaded(DbId(index as u32)));
+            }
+            *db = new;
+        }
+    }
+
+    /// Presizes the table of a database for `expected` keys.
+    pub(crate) fn reserve(&mut self, db: DbId, expected: usize) {
+        self.dbs[db.0 as usize].entries.reserve(expected);
+    }
+
+    /// Performs up to `steps` deferred resizing steps in each table.
+    pub(crate) fn rebalance_tables(&mut self, steps: usize) {
+        for db in &mut self.dbs {
+            db.entries.rebalance(steps);
+        }
+    }
+
+    /// Returns a random entry of a database. The key may have expired.
+    pub(crate) fn random_entry(&mut self, db: DbId) -> Option<EntryRef<'_>> {
+        self.dbs[db.0 as usize].entries.random(|| self.rng.next_u64())
+    }
+
+    /// Returns the next key to evict, or `None` if no key is eligible under `policy`.
+    pub(crate) fn eviction_victim(
+        &mut self,
+        eviction: &mut Eviction,
+        policy: Policy,
+        samples: usize,
+    ) -> Option<(DbId, Vec<u8>)> {
+        eviction.victim(&mut self.dbs, policy, samples, &self.access, &mut self.rng)
+    }
+
+    /// Removes all databases without freeing them. At exit, the kernel reclaims that memory much faster.
+    pub(crate) fn leak(&mut self) {
+        std::mem::forget(std::mem::take(&mut self.dbs));
+    }
+}
