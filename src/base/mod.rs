@@ -18,6 +18,7 @@ pub mod ids;
 pub(crate) mod longdouble;
 pub mod lzf;
 pub mod millis;
+pub(crate) mod murmur;
 pub mod num;
 pub mod quote;
 pub mod rng;

@@ -20,6 +20,8 @@
 //! The low 14 bits of an element's hash select a register. The register stores the maximum number of trailing zeros
 //! seen in the other 50 bits, plus one.
 
+use crate::base::murmur::murmur64a;
+
 mod dense;
 mod estimate;
 mod sparse;
@@ -271,24 +273,4 @@ pub(crate) fn count_registers(registers: &Registers) -> u64 {
         }
     }
     estimate(&histogram)
-}
-
-/// Computes Austin Appleby's MurmurHash64A, the 64-bit variant of MurmurHash2.
-fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
-    const M: u64 = 0xc6a4_a793_5bd1_e995;
-    const R: u32 = 47;
-    let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(M);
-    let words = bytes.chunks_exact(8);
-    let rest = words.remainder();
-    for word in words {
-        let k = u64::from_le_bytes(word.try_into().expect("chunks of eight")).wrapping_mul(M);
-        hash = (hash ^ (k ^ k >> R).wrapping_mul(M)).wrapping_mul(M);
-    }
-    if !rest.is_empty() {
-        let mut last = [0; 8];
-        last[..rest.len()].copy_from_slice(rest);
-        hash = (hash ^ u64::from_le_bytes(last)).wrapping_mul(M);
-    }
-    hash = (hash ^ hash >> R).wrapping_mul(M);
-    hash ^ hash >> R
 }
