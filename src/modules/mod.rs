@@ -11,6 +11,7 @@
 
 pub(crate) mod builtin;
 pub(crate) mod loading;
+mod probabilistic;
 
 use crate::command::spec::DataCommand;
 use crate::config::Directive;
@@ -20,6 +21,11 @@ use crate::value::module::ModuleType;
 /// All families, in the order in which their modules and commands are listed.
 #[rustfmt::skip]
 const FAMILIES: &[Family] = &[
+    probabilistic::bloom::FAMILY,
+    probabilistic::cuckoo::FAMILY,
+    probabilistic::count_min::FAMILY,
+    probabilistic::top_k::FAMILY,
+    probabilistic::tdigest::FAMILY,
 ];
 
 /// A group of commands and the value types that they work on.

@@ -1,0 +1,13 @@
+//! The Cuckoo filter and the CF commands.
+//!
+//! Counterpart in C Redis: `cuckoo.c`, `cf.c` and the second half of `rebloom.c` in RedisBloom.
+
+mod commands;
+mod filter;
+mod persistence;
+
+use crate::modules::{Family, builtin};
+use crate::value::module::ModuleType;
+
+pub(crate) const FAMILY: Family =
+    Family { module: &builtin::BLOOM, types: &[ModuleType::of::<filter::CuckooFilter>()], commands: commands::ALL };

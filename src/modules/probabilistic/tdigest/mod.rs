@@ -1,0 +1,14 @@
+//! The t-digest and the TDIGEST commands.
+//!
+//! Counterpart in C Redis: `tdigest.c` and `rm_tdigest.c` in RedisBloom.
+
+mod commands;
+mod digest;
+mod distribution;
+mod persistence;
+
+use crate::modules::{Family, builtin};
+use crate::value::module::ModuleType;
+
+pub(crate) const FAMILY: Family =
+    Family { module: &builtin::BLOOM, types: &[ModuleType::of::<digest::TDigest>()], commands: commands::ALL };
