@@ -39,7 +39,7 @@ fn describe(change: Change<'_>) -> String {
     match change {
         Change::Written(db, entry) => of_key("written", db, entry.key()),
         Change::ExpireChanged(db, entry) => of_key("expire-changed", db, entry.key()),
-        Change::Removed(db, key, why) => of_key(&format!("{why:?}").to_lowercase(), db, key),
+        Change::Removed(db, key, why) => of_key(&format!("{why:?}").to_ascii_lowercase(), db, key),
         Change::Database(DbChange::Flushed(db)) => format!("flushed {}", db.0),
         Change::Database(DbChange::Swapped(first, second)) => format!("swapped {} {}", first.0, second.0),
         Change::Database(DbChange::Loaded(db)) => format!("loaded {}", db.0),
