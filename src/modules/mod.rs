@@ -10,6 +10,7 @@
 #![allow(dead_code)]
 
 pub(crate) mod builtin;
+pub mod json;
 pub(crate) mod loading;
 mod probabilistic;
 
@@ -21,6 +22,7 @@ use crate::value::module::ModuleType;
 /// All families, in the order in which their modules and commands are listed.
 #[rustfmt::skip]
 const FAMILIES: &[Family] = &[
+    json::FAMILY,
     probabilistic::bloom::FAMILY,
     probabilistic::cuckoo::FAMILY,
     probabilistic::count_min::FAMILY,
