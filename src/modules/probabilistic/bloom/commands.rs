@@ -328,7 +328,7 @@ const INFO: DataCommand = Command::new(
         arity: -2,
         acl: ACL_FAST,
         summary: "Returns the parameters and statistics of a Bloom filter.",
-        syntax: "key [CAPACITY|SIZE|FILTERS|ITEMS|EXPANSION]:field",
+        syntax: "key [<CAPACITY|SIZE|FILTERS|ITEMS|EXPANSION>:field]",
         ..BF_READ
     },
 );
