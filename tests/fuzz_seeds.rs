@@ -31,8 +31,12 @@ mod aof;
 mod bus;
 #[path = "cargo-fuzz/targets/config.rs"]
 mod config;
+#[path = "cargo-fuzz/targets/loadchunk.rs"]
+mod loadchunk;
 #[path = "cargo-fuzz/targets/nodes_conf.rs"]
 mod nodes_conf;
+#[path = "cargo-fuzz/targets/probabilistic.rs"]
+mod probabilistic;
 #[path = "cargo-fuzz/targets/rdb.rs"]
 mod rdb;
 #[path = "cargo-fuzz/targets/resp.rs"]

@@ -3,6 +3,8 @@
 #[allow(dead_code)]
 #[path = "../fuzz/corpus.rs"]
 pub mod rdb_corpus;
+#[path = "sketches.rs"]
+pub mod sketches;
 
 use std::path::Path;
 
