@@ -132,6 +132,9 @@ mod fairness;
 #[path = "server/install.rs"]
 mod install;
 
+#[path = "server/probabilistic.rs"]
+mod probabilistic;
+
 #[path = "server/process_setup.rs"]
 mod process_setup;
 

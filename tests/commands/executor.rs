@@ -40,7 +40,7 @@ pub struct Outcome {
 
 impl Executor {
     pub fn new(resp3: bool) -> Executor {
-        let entries = FAMILIES.iter().copied().flatten();
+        let entries = FAMILIES.iter().chain(&redstart::modules::COMMANDS).copied().flatten();
         let mut executor = Executor {
             ks: Keyspace::new(16, 1),
             now: START,

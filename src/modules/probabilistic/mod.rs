@@ -13,6 +13,8 @@ mod chunks;
 pub(super) mod count_min;
 pub(super) mod cuckoo;
 pub(super) mod tdigest;
+#[cfg(test)]
+mod test_support;
 pub(super) mod top_k;
 
 use std::ops::RangeInclusive;

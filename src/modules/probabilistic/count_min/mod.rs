@@ -5,6 +5,8 @@
 mod commands;
 mod persistence;
 mod sketch;
+#[cfg(test)]
+mod tests;
 
 use crate::modules::{Family, builtin};
 use crate::value::module::ModuleType;

@@ -5,6 +5,8 @@
 mod commands;
 mod filter;
 mod persistence;
+#[cfg(test)]
+mod tests;
 
 use crate::modules::{Family, builtin};
 use crate::value::module::ModuleType;

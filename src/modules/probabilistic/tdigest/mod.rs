@@ -6,6 +6,8 @@ mod commands;
 mod digest;
 mod distribution;
 mod persistence;
+#[cfg(test)]
+mod tests;
 
 use crate::modules::{Family, builtin};
 use crate::value::module::ModuleType;
