@@ -16,7 +16,7 @@ use super::view::JsonRef;
 /// The most segments in one group.
 const FANOUT: usize = 32;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Items {
     segments: Vec<Segment>,
     len: usize,
@@ -167,6 +167,13 @@ impl Segment {
     }
 }
 
+impl Clone for Items {
+    /// Recomputes `heap`, because the copied buffers have no spare capacity.
+    fn clone(&self) -> Items {
+        Items::from_segments(self.segments.clone())
+    }
+}
+
 impl Items {
     /// Creates a sequence from `count` packed values.
     pub(super) fn from_packed(count: usize, bytes: Vec<u8>) -> Items {
@@ -247,7 +254,26 @@ impl Items {
     }
 
     pub(super) fn push(&mut self, item: NewItem<'_>) {
-        self.insert(self.len, item);
+        if !item.as_small().is_some_and(|value| self.append_to_last_run(value)) {
+            self.insert(self.len, item);
+        }
+    }
+
+    /// The fast path of `push`. Returns false if the last leaf is not a run with spare capacity for `value`.
+    fn append_to_last_run(&mut self, value: &[u8]) -> bool {
+        let is_appended = match self.segments.last_mut() {
+            Some(Segment::Group(group)) => group.append_to_last_run(value),
+            Some(Segment::Run(run))
+                if run.count < MAX_ITEMS && run.bytes.len() + value.len() <= run.bytes.capacity().min(MAX_SIZE) =>
+            {
+                run.bytes.extend_from_slice(value);
+                run.count += 1;
+                true
+            }
+            _ => false,
+        };
+        self.len += usize::from(is_appended);
+        is_appended
     }
 
     /// Calls `change` once with the value at `index`, and stores the result.

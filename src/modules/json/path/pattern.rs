@@ -71,10 +71,7 @@ impl Patterns {
 /// Returns `None` if the pattern is invalid.
 fn compile(mode: Mode, pattern: &[u8], budget: &mut Budget) -> Result<Option<Compiled>, CmdError> {
     const TOO_LARGE: CmdError = CmdError::Fixed("ERR the regular expression is too large or too deeply nested");
-    // Building a character class is by far the slowest part of parsing, especially with case folding.
-    let classes = pattern.iter().filter(|&&byte| byte == b'[').count()
-        + pattern.windows(2).filter(|pair| pair[0] == b'\\' && pair[1].is_ascii_alphabetic()).count();
-    budget.charge_steps(64 * pattern.len() + 4096 * classes)?;
+    budget.charge_steps(parsing_steps(pattern))?;
     let mut parser = ParserBuilder::new().nest_limit(MAX_NESTING).crlf(mode != Mode::Operator).build();
     let mut hir = match parser.parse(&String::from_utf8_lossy(pattern)) {
         Ok(hir) => hir,
@@ -94,6 +91,20 @@ fn compile(mode: Mode, pattern: &[u8], budget: &mut Budget) -> Result<Option<Com
     budget.charge_steps(8 * nfa.states().len())?;
     let engine = PikeVM::new_from_nfa(nfa).map_err(|_| TOO_LARGE)?;
     Ok(Some(Compiled { cache: engine.create_cache(), engine, steps_per_byte: 1 + positions(&hir) / 16 }))
+}
+
+/// Estimates the cost of parsing a pattern, which is dominated by its character classes. Ignoring case in a class that
+/// covers most of Unicode takes milliseconds.
+fn parsing_steps(pattern: &[u8]) -> usize {
+    let count = |bytes: &[u8]| pattern.windows(bytes.len()).filter(|window| *window == bytes).count();
+    let ignores_case = pattern.split(|&byte| byte == b'(').any(|group| {
+        group
+            .strip_prefix(b"?")
+            .is_some_and(|rest| rest.iter().take_while(|c| c.is_ascii_alphabetic()).any(|&c| c == b'i'))
+    });
+    let may_be_wide = !pattern.is_ascii() || pattern.contains(&b'\\') || count(b"[^") + count(b":^") > 0;
+    let steps_per_class = if ignores_case && may_be_wide { 65_536 } else { 1024 };
+    64 * pattern.len() + 1024 * count(b"\\") + steps_per_class * (count(b"[") + count(b"\\p") + count(b"\\P"))
 }
 
 /// Returns the size of an expression with its repetitions written out. This bounds the engine's work for each byte.
