@@ -31,6 +31,10 @@ mod aof;
 mod bus;
 #[path = "cargo-fuzz/targets/config.rs"]
 mod config;
+#[path = "cargo-fuzz/targets/json_load.rs"]
+mod json_load;
+#[path = "cargo-fuzz/targets/json_path.rs"]
+mod json_path;
 #[path = "cargo-fuzz/targets/loadchunk.rs"]
 mod loadchunk;
 #[path = "cargo-fuzz/targets/nodes_conf.rs"]

@@ -75,6 +75,9 @@ mod config_errors;
 #[path = "server/config_atomicity.rs"]
 mod config_atomicity;
 
+#[path = "server/json.rs"]
+mod json;
+
 #[path = "server/key_changes.rs"]
 mod key_changes;
 

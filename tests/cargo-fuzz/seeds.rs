@@ -146,3 +146,29 @@ pub fn nodes_conf() -> Vec<Vec<u8>> {
     );
     vec![three_nodes.into_bytes(), replica.into_bytes()]
 }
+
+pub fn json_path() -> Vec<Vec<u8>> {
+    let paths = [
+        "$",
+        "a[4].b",
+        r#"$['a',"\u0062"][-1,0:4:2,::-1,*]"#,
+        "$..a..*",
+        "$.a[?(@ > 1 && !(@ == 2.5e0) || @.b[?@] || @ =~ $.b.a)]",
+        r"$..[?length(@) >= count(@.*) && (match(@, '\\p{Ll}+') || search(value(@..a), '(?i)[^x]'))]",
+        "$[?@.k != null].k\0[{\"k\":1},{\"k\":null},[]]",
+    ];
+    paths.map(|path| path.as_bytes().to_vec()).into()
+}
+
+pub fn json_load() -> Vec<Vec<u8>> {
+    let members: Vec<_> = (0..200).map(|index| format!("\"m{}\":[{index}]", index % 150)).collect();
+    let inputs: [&[u8]; 6] = [
+        b"\x00\x20\x01\x80a\xfe\x40\x05\x01\x02s\xfe\x04\0\0\0\0\0\0\0\x40\x08\xff\x101\xfe",
+        b"\x02[1]\xfe\x01key\xfeindex",
+        b"\x03{\"a\":[null,true,-1,2.0,1e21,18446744073709551615],\"\\u00e9\\n\":{}}",
+        b"\x04\xa2\x61a\x9f\xf6\xf5\x38\xff\xf9\x41\x00\xfa\x47\xc3\x50\x00\xff\x61b\xd8\x4d\x42\x00\x80",
+        b"\x04\x83\xd8\x54\x42\x66\x32\xda\x00\x01\x00\x00\x42\x4d\x3e\xd8\x55\x44\xcd\xcc\x4c\x3e",
+        &format!("\x03{{{}}}", members.join(",")).into_bytes(),
+    ];
+    inputs.map(<[u8]>::to_vec).into()
+}

@@ -9,6 +9,9 @@
 //!
 //! Invariants: a document that is small enough for the keyspace to store it inside the key's entry is tagged.
 
+#[cfg(test)]
+mod tests;
+
 use super::builder::Builder;
 use super::node::Node;
 use super::number::Number;

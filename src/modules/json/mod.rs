@@ -25,6 +25,8 @@ mod node;
 mod number;
 mod packed;
 mod path;
+#[cfg(test)]
+mod tests;
 mod text;
 mod tree;
 mod update;

@@ -12,6 +12,8 @@
 mod evaluate;
 mod parse;
 mod pattern;
+#[cfg(test)]
+mod tests;
 
 use std::borrow::Cow;
 
