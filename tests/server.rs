@@ -153,6 +153,9 @@ mod older_replicas;
 #[path = "server/migrate.rs"]
 mod migrate;
 
+#[path = "server/modules.rs"]
+mod modules;
+
 #[path = "server/proxy.rs"]
 mod proxy;
 

@@ -7,8 +7,6 @@
 //!
 //! Counterpart in C Redis: `module.c`, and the `RedisModule_OnLoad` function of each module.
 
-#![allow(dead_code)]
-
 pub(crate) mod builtin;
 pub mod json;
 pub(crate) mod loading;
