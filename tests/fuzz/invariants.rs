@@ -87,6 +87,8 @@ fn elements(value: ValueRef<'_>) -> Vec<Vec<u8>> {
             assert_eq!(items.len(), zset.len());
         }
         ValueRef::Stream(stream) => items = stream_content(stream),
+        // Module types have fuzz targets of their own, which know their invariants.
+        ValueRef::Module(value) => items.push(value.type_name().into()),
     }
     items
 }
@@ -152,6 +154,7 @@ fn change(value: &mut Value, limits: &Limits, rng: &mut Rng) {
             zset.remove(&member);
         }
         Value::Stream(stream) => change_stream(stream, limits, rng),
+        Value::Module(_) => {}
     }
 }
 
