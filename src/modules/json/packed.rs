@@ -55,7 +55,7 @@ fn read_u64(bytes: &[u8]) -> u64 {
 }
 
 /// Returns the size of the value at the start of `bytes`.
-#[inline]
+#[inline(always)]
 pub(super) fn size(bytes: &[u8]) -> usize {
     match bytes[0] {
         tag @ SHORT_STRING..NULL => 1 + usize::from(tag - SHORT_STRING),
