@@ -41,6 +41,7 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::num::NonZeroU64;
 use std::ptr::NonNull;
 
+pub(crate) use walk::BucketDraws;
 pub use walk::{Iter, TableStats};
 
 /// The load factor above which a bucket is split, in eighths of an entry per bucket (62 means 7.75 entries).
@@ -171,7 +172,6 @@ impl Table {
         self.len == 0
     }
 
-    #[cfg(test)]
     pub(crate) fn bucket_count(&self) -> usize {
         self.buckets as usize
     }
@@ -851,8 +851,9 @@ fn allocated(memory: *mut u8, layout: Layout) -> NonNull<u8> {
     NonNull::new(memory).unwrap_or_else(|| handle_alloc_error(layout))
 }
 
+/// Asks the CPU to load the cache line at `address`, which does not need to be valid.
 #[inline(always)]
-fn prefetch(address: u64) {
+pub(crate) fn prefetch(address: u64) {
     #[cfg(target_arch = "x86_64")]
     {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};

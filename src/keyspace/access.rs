@@ -1,8 +1,12 @@
-//! LRU and LFU arithmetic on the 24 access bits of an entry.
+//! LRU and LFU arithmetic on the 25 access bits of an entry.
 //!
-//! LRU: the time of the last access in seconds, modulo 2^24 (194 days). LFU: 16 bits for the time of the last decrement
-//! in minutes, and an 8-bit logarithmic counter. The probability of an increment falls as the counter rises, so 255
-//! represents millions of accesses.
+//! ```text
+//! LRU   bits 1..25: the time of the last access in seconds, modulo 2^24 (194 days)
+//! LFU   bits 9..25: the time of the last access in minutes; bits 1..9: a logarithmic counter; bit 0: protected
+//! ```
+//!
+//! The probability of an increment falls as the counter rises, so 255 represents millions of accesses. The time and the
+//! counter are the same as in Redis. Bit 0 holds the key's [`Segment`], which only eviction reads.
 //!
 //! Counterpart in C Redis: `LRU_CLOCK`, `estimateObjectIdleTime`, `LFULogIncr`, `LFUDecrAndReturn`.
 
@@ -11,7 +15,30 @@ use crate::base::rng::Rng;
 
 const CLOCK_MAX: u32 = (1 << 24) - 1;
 /// The initial LFU counter of a key. It is above zero so that new keys are not evicted first.
-const LFU_INIT: u32 = 5;
+pub(super) const LFU_INIT: u32 = 5;
+const PROTECTED: u32 = 1;
+
+/// Under an LFU policy, whether a key has shown that it is reused. See [`super::evict`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Segment {
+    /// The key has not been read since it was created.
+    Probation,
+    /// The key has been read, has been written many times, or was created again soon after its eviction.
+    Protected,
+}
+
+impl Segment {
+    pub(super) fn of(bits: u32) -> Segment {
+        if bits & PROTECTED == 0 { Segment::Probation } else { Segment::Protected }
+    }
+
+    pub(super) fn other(self) -> Segment {
+        match self {
+            Segment::Probation => Segment::Protected,
+            Segment::Protected => Segment::Probation,
+        }
+    }
+}
 
 /// The current time for LRU and LFU, the choice between the two, and the LFU parameters.
 #[derive(Clone, Copy, Debug)]
@@ -41,44 +68,66 @@ impl AccessClock {
     /// Returns the LRU or LFU bits for a new key.
     #[inline]
     pub(crate) fn initial_bits(&self) -> u32 {
-        if self.lfu { self.minutes << 8 | LFU_INIT } else { self.seconds }
+        if self.lfu { self.lfu_bits(LFU_INIT, false) } else { self.seconds << 1 }
+    }
+
+    /// Returns the LFU bits for a new key that was evicted a short time ago.
+    pub(super) fn readmitted_bits(&self) -> u32 {
+        self.lfu_bits(LFU_INIT, true)
+    }
+
+    #[inline]
+    fn lfu_bits(&self, counter: u32, is_protected: bool) -> u32 {
+        (self.minutes << 8 | counter) << 1 | u32::from(is_protected)
     }
 
     /// Returns a key's LRU or LFU bits after one more access.
     #[inline]
-    pub(crate) fn after_access(&self, bits: u32, rng: &mut Rng) -> u32 {
+    pub(crate) fn after_access(&self, bits: u32, is_read: bool, rng: &mut Rng) -> u32 {
         if !self.lfu {
-            return self.seconds;
+            return self.seconds << 1;
         }
         let counter = self.frequency(bits);
         let base = counter.saturating_sub(LFU_INIT) as f64;
         let chance = 1.0 / (base * self.log_factor as f64 + 1.0);
         let grown = counter < 255 && (rng.next_u64() >> 11) as f64 / ((1u64 << 53) as f64) < chance;
-        self.minutes << 8 | (counter + grown as u32)
+        let counter = counter + grown as u32;
+        // A few writes do not protect a key, because clients often create one with several commands (HSET, EXPIRE).
+        self.lfu_bits(counter, bits & PROTECTED != 0 || is_read || counter > LFU_INIT + 1)
     }
 
     /// Returns the LFU counter after applying the decay for the elapsed time.
     pub fn frequency(&self, bits: u32) -> u32 {
-        let (last, counter) = (bits >> 8, bits & 0xff);
-        let elapsed = (self.minutes.wrapping_sub(last)) & 0xffff;
-        let periods = elapsed.checked_div(self.decay_minutes).unwrap_or(0);
-        counter.saturating_sub(periods)
+        let periods = self.idle_minutes(bits).checked_div(self.decay_minutes).unwrap_or(0);
+        (bits >> 1 & 0xff).saturating_sub(periods)
+    }
+
+    /// Returns the minutes since the last access (LFU).
+    pub(super) fn idle_minutes(&self, bits: u32) -> u32 {
+        self.minutes.wrapping_sub(bits >> 9) & 0xffff
     }
 
     /// Returns the seconds since the last access (LRU).
     pub(crate) fn idle_seconds(&self, bits: u32) -> u32 {
-        self.seconds.wrapping_sub(bits) & CLOCK_MAX
+        self.seconds.wrapping_sub(lru_field(bits)) & CLOCK_MAX
     }
 
     /// Returns the LRU bits that represent the given idle time. Used by RDB loading and RESTORE.
     pub(crate) fn bits_for_idle(&self, seconds: u64) -> u32 {
-        self.seconds.wrapping_sub(seconds.min(CLOCK_MAX as u64) as u32) & CLOCK_MAX
+        (self.seconds.wrapping_sub(seconds.min(CLOCK_MAX as u64) as u32) & CLOCK_MAX) << 1
     }
 
-    /// Returns the access bits for the given LFU counter. Used by RDB loading and RESTORE.
+    /// Returns the access bits for the given LFU counter. Used by RDB loading and RESTORE. These formats do not store
+    /// the segment, so a key is protected if its counter shows an access.
     pub(crate) fn bits_for_frequency(&self, frequency: u8) -> u32 {
-        self.minutes << 8 | frequency as u32
+        self.lfu_bits(frequency.into(), u32::from(frequency) > LFU_INIT)
     }
+}
+
+/// Returns the 24 access bits that Redis stores in an object's `lru` field.
+#[inline]
+pub(crate) fn lru_field(bits: u32) -> u32 {
+    bits >> 1
 }
 
 impl Default for AccessClock {
@@ -108,10 +157,24 @@ mod tests {
         clock.tick(Millis(0));
         let mut bits = clock.initial_bits();
         for _ in 0..1000 {
-            bits = clock.after_access(bits, &mut rng);
+            bits = clock.after_access(bits, true, &mut rng);
         }
         assert!((10..60).contains(&clock.frequency(bits)), "{}", clock.frequency(bits));
         clock.tick(Millis(5 * 60_000));
-        assert_eq!(clock.frequency(bits), (bits & 0xff) - 5);
+        assert_eq!(clock.frequency(bits), (lru_field(bits) & 0xff) - 5);
+    }
+
+    #[test]
+    fn lfu_protects_a_key_after_one_read_or_many_writes() {
+        let clock = AccessClock { lfu: true, ..AccessClock::new() };
+        let mut rng = Rng::new(7);
+        let written = clock.after_access(clock.initial_bits(), false, &mut rng);
+        assert_eq!((Segment::of(written), clock.frequency(written)), (Segment::Probation, 6));
+        let read = clock.after_access(clock.initial_bits(), true, &mut rng);
+        assert_eq!((Segment::of(read), clock.frequency(read)), (Segment::Protected, 6));
+        assert_eq!(Segment::of(clock.after_access(read, false, &mut rng)), Segment::Protected);
+        let counter = (0..100).fold(written, |bits, _| clock.after_access(bits, false, &mut rng));
+        assert_eq!(Segment::of(counter), Segment::Protected);
+        assert_eq!(clock.frequency(clock.readmitted_bits()), LFU_INIT);
     }
 }

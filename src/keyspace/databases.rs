@@ -7,7 +7,6 @@
 //! Counterpart in C Redis: `dbAddRDBLoad`, `dbGenericDelete`, `dbSwapDatabases`, `swapMainDbWithTempDb`.
 
 use super::changes::{DbChange, KeyChange, Removal};
-use super::evict::{Eviction, Policy};
 use super::{Db, EntryRef, Expire, Keyspace, NewValue, RemovedValue};
 use crate::base::millis::Millis;
 use crate::call::DbId;
@@ -78,16 +77,6 @@ impl Keyspace {
     /// Returns a random entry of a database. The key may have expired.
     pub(crate) fn random_entry(&mut self, db: DbId) -> Option<EntryRef<'_>> {
         self.dbs[db.0 as usize].entries.random(|| self.rng.next_u64())
-    }
-
-    /// Returns the next key to evict, or `None` if no key is eligible under `policy`.
-    pub(crate) fn eviction_victim(
-        &mut self,
-        eviction: &mut Eviction,
-        policy: Policy,
-        samples: usize,
-    ) -> Option<(DbId, Vec<u8>)> {
-        eviction.victim(&mut self.dbs, policy, samples, &self.access, &mut self.rng)
     }
 
     /// Removes all databases without freeing them. At exit, the kernel reclaims that memory much faster.

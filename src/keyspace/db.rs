@@ -18,7 +18,7 @@ use super::entry::{EntryRef, ExpireMeta, NewValue, RemovedValue};
 use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
-use crate::ds::table::Handle;
+use crate::ds::table::BucketDraws;
 use crate::ds::wheel::{Fired, SlotId, Wheel};
 use crate::value::Value;
 
@@ -49,6 +49,17 @@ pub enum KeyScope {
     Volatile,
 }
 
+impl KeyScope {
+    #[inline]
+    pub(super) fn contains(self, entry: EntryRef<'_>) -> bool {
+        self == KeyScope::All || entry.expire_meta().is_some()
+    }
+}
+
+/// In a database with at most this many keys in scope, every call of [`Db::sample`] visits at least one bucket.
+const SMALL_DB_KEYS: usize = 256;
+/// [`Db::sample`] visits at most this many buckets for each key that it is asked for.
+const MAX_BUCKETS_PER_SAMPLE: usize = 10;
 /// The maximum number of timing wheel records drawn at random to find a live one, that is, one that still belongs to a
 /// key. After [`Db::prepare_sampling`], at least one in 17 is live.
 const RANDOM_DRAWS: usize = 512;
@@ -285,34 +296,40 @@ impl Db {
         }
     }
 
-    /// Visits up to `n` random entries in `scope`. If few keys have a TTL, volatile keys are drawn from the timing
-    /// wheel, so that no time is spent on the others.
+    /// Returns the number of keys in `scope`.
+    pub(crate) fn count(&self, scope: KeyScope) -> usize {
+        match scope {
+            KeyScope::All => self.len(),
+            KeyScope::Volatile => self.volatile,
+        }
+    }
+
+    /// Visits about `n` random entries in `scope`. Each entry is equally likely. If few keys have a TTL, volatile keys
+    /// are drawn from the timing wheel, so that no time is spent on the others.
     pub(crate) fn sample(
         &self,
         scope: KeyScope,
         n: usize,
+        draws: &mut BucketDraws,
         rng: &mut Rng,
-        scratch: &mut Vec<Handle>,
         mut visit: impl FnMut(EntryRef<'_>),
     ) {
-        if scope == KeyScope::All || self.volatile == self.len() {
-            return self.entries.sample(n, || rng.next_u64(), scratch, visit);
+        let count = self.count(scope);
+        if count * 2 <= self.len() {
+            return (0..n.min(count)).filter_map(|_| self.random(scope, rng)).for_each(visit);
         }
-        if self.volatile * 2 < self.len() {
-            return (0..n.min(self.volatile)).filter_map(|_| self.random(scope, rng)).for_each(visit);
-        }
-        let mut left = n;
-        self.entries.sample(
-            n * 2,
-            || rng.next_u64(),
-            scratch,
-            |entry| {
-                if left > 0 && entry.expire_meta().is_some() {
-                    left -= 1;
+        // Whole buckets are the cheapest unbiased sample. A bucket often holds more than `n` keys, so the number of
+        // buckets is rounded at random and may be 0. In a small database it is rounded up, which keeps the order of
+        // eviction close to exact. A table that is sparse because resizing is paused yields fewer keys.
+        let rounding = if count <= SMALL_DB_KEYS { count - 1 } else { rng.index(count) };
+        let buckets = (n * self.entries.table().bucket_count() + rounding) / count;
+        for _ in 0..buckets.min(n * MAX_BUCKETS_PER_SAMPLE) {
+            self.entries.sample_bucket(draws, rng, |entry| {
+                if scope.contains(entry) {
                     visit(entry);
                 }
-            },
-        );
+            });
+        }
     }
 
     /// Returns an approximately uniformly chosen entry in `scope`.

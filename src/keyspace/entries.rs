@@ -10,15 +10,17 @@
 //! Counterpart in C Redis: `db->dict`.
 #![allow(unsafe_code)]
 
+use std::collections::VecDeque;
 use std::ptr::NonNull;
 
 use super::by_slot::{FINGERPRINT_BITS, KeysBySlot, SlotOf};
 use super::entry::{self, EntryCell, EntryRef, ExpireMeta, NewValue, RemovedValue, View};
 use crate::base::bytes::is_same;
 use crate::base::hash::HashSeed;
+use crate::base::rng::Rng;
 use crate::ds::arena::DefragContext;
 use crate::ds::blocks::{Blocks, EvacuationBoundary};
-use crate::ds::table::{Handle, Slot, Table};
+use crate::ds::table::{BucketDraws, Handle, Slot, Table};
 use crate::value::Value;
 
 pub struct Entries {
@@ -221,6 +223,24 @@ impl Entries {
         self.table.iter().map(|h| unsafe { entry_of(h) })
     }
 
+    /// Like [`Entries::iter`], for a caller that reads each entry in full, such as a snapshot. Prefetches the entries well
+    /// before they are returned, so that the cost per entry is about the same whether or not they fit in the CPU cache.
+    pub(crate) fn iter_prefetching(&self) -> impl Iterator<Item = EntryRef<'_>> {
+        /// The table's iterator prefetches an entry's first cache line, which holds its length. The rest is prefetched
+        /// this many entries later, and the entry is returned as many entries after that.
+        const DISTANCE: usize = 8;
+        let mut entries = self.iter();
+        let mut window: VecDeque<EntryRef<'_>> = entries.by_ref().take(2 * DISTANCE).collect();
+        std::iter::from_fn(move || {
+            let next = window.pop_front()?;
+            window.extend(entries.next());
+            if let Some(upcoming) = window.get(DISTANCE) {
+                upcoming.prefetch();
+            }
+            Some(next)
+        })
+    }
+
     /// Runs one step of SCAN: calls `visit` for each entry of a bucket. Returns the next cursor, or 0 at the end.
     pub fn scan<'a>(&'a self, cursor: u64, mut visit: impl FnMut(EntryRef<'a>)) -> u64 {
         // SAFETY: the handles come from this table, which is borrowed with `self`.
@@ -233,19 +253,18 @@ impl Entries {
         self.table.random(random).map(|h| unsafe { entry_of(h) })
     }
 
-    /// Visits up to `n` neighbouring entries for eviction; each entry is equally likely. `scratch` is a reusable
-    /// buffer.
-    pub(crate) fn sample(
-        &self,
-        n: usize,
-        random: impl FnMut() -> u64,
-        scratch: &mut Vec<Handle>,
-        mut visit: impl FnMut(EntryRef<'_>),
-    ) {
-        scratch.clear();
-        self.table.sample(n, random, scratch);
+    /// Visits the entries of one random table bucket.
+    pub(crate) fn sample_bucket(&self, draws: &mut BucketDraws, rng: &mut Rng, mut visit: impl FnMut(EntryRef<'_>)) {
         // SAFETY: the handles come from this table, which is borrowed with `self`.
-        scratch.iter().for_each(|&h| visit(unsafe { entry_of(h) }));
+        self.table.sample_bucket(draws, rng, |h| visit(unsafe { entry_of(h) }));
+    }
+
+    /// Returns an entry whose key has this 64-bit hash.
+    pub(crate) fn with_hash(&self, hash: u64) -> Option<EntryRef<'_>> {
+        // SAFETY: the handles come from this table, so they point to live entries.
+        let slot = self.table.find(hash, |h| self.hash(unsafe { entry_of(h) }.key()) == hash)?;
+        // SAFETY: the handle comes from this table, which is borrowed with `self`.
+        Some(unsafe { entry_of(slot.handle()) })
     }
 
     /// Presizes the table for `expected` keys, before a file of known size is loaded.

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! byte 0      flags: kind (0..7), has TTL (bit 3), long key (bit 4), long value (bit 5), kind-specific (bit 6)
-//! bytes 1..4  access: LRU clock (seconds, 24 bits) or LFU (16 bits of minutes, 8 of logarithmic counter)
+//! bytes 1..4  together with bit 7 of byte 0: the 25 access bits for LRU or LFU (see `access`)
 //! [10 bytes]  only if the key has a TTL: expire time in ms (8), id of its timing wheel record (2)
 //! 1 | 4       key length
 //! n           key
@@ -30,6 +30,7 @@ use std::ptr::NonNull;
 use crate::base::copy;
 use crate::base::millis::Millis;
 use crate::ds::blocks::{Blocks, SMALL_MAX};
+use crate::ds::table::prefetch;
 use crate::value::{InlineEncoding, Typed, Value, ValueRef};
 
 pub use crate::value::View;
@@ -39,6 +40,8 @@ const HAS_TTL: u8 = 1 << 3;
 const LONG_KEY: u8 = 1 << 4;
 const LONG_VALUE: u8 = 1 << 5;
 const GROWN: u8 = 1 << 6;
+/// The flags take this many bits of an entry's first four bytes, and the access bits take the rest.
+const FLAG_BITS: u32 = 7;
 
 const INT: u8 = 0;
 const INLINE: u8 = 1;
@@ -298,10 +301,10 @@ impl<'a> EntryRef<'a> {
         self.flags() & HAS_TTL != 0 && self.expires_at().is_some_and(|at| at <= now)
     }
 
-    /// Returns the 24 access bits: the LRU clock, or the LFU time and counter.
+    /// Returns the access bits, which [`super::AccessClock`] interprets.
     #[inline]
     pub fn access(self) -> u32 {
-        u32::from_ne_bytes(self.load(0)) >> 8
+        u32::from_le_bytes(self.load(0)) >> FLAG_BITS
     }
 
     /// Returns the entry's address, for DEBUG OBJECT. It stays the same as long as only numeric fields change.
@@ -349,6 +352,17 @@ impl<'a> EntryRef<'a> {
         }
     }
 
+    /// Prefetches the entry's block, or its beginning if the block is long. The CPU itself prefetches the rest of a long
+    /// sequential read.
+    #[inline]
+    pub(super) fn prefetch(self) {
+        const CACHE_LINE: usize = 64;
+        let (start, len) = (self.address(), self.block_len().min(8 * CACHE_LINE));
+        for line in start / CACHE_LINE + 1..(start + len).div_ceil(CACHE_LINE) {
+            prefetch((line * CACHE_LINE) as u64);
+        }
+    }
+
     /// Returns the heap bytes that the entry owns outside its block.
     pub(crate) fn external_len(self) -> usize {
         match self.kind() {
@@ -356,6 +370,12 @@ impl<'a> EntryRef<'a> {
             _ => self.object().map_or(0, Value::memory),
         }
     }
+}
+
+/// Returns the first bytes of an entry with these flags and access bits.
+#[inline]
+fn head(flags: u8, access: u32) -> [u8; HEAD] {
+    (u32::from(flags) & ((1 << FLAG_BITS) - 1) | access << FLAG_BITS).to_le_bytes()
 }
 
 #[inline]
@@ -437,7 +457,7 @@ pub(super) unsafe fn write(at: NonNull<u8>, key: &[u8], meta: Option<ExpireMeta>
     let mut writer = BlockWriter(at.as_ptr());
     // SAFETY: the fields add up to `encoded_len` bytes, which the caller guarantees are writable.
     unsafe {
-        writer.put(&(flags as u32 | access << 8).to_ne_bytes());
+        writer.put(&head(flags, access));
         if let Some(meta) = meta {
             writer.put(&meta.to_bytes());
         }
@@ -473,7 +493,7 @@ pub(super) unsafe fn copy_with_expire_meta(at: NonNull<u8>, from: EntryRef<'_>, 
     let mut writer = BlockWriter(at.as_ptr());
     // SAFETY: the fields add up to the length that the caller guarantees is writable.
     unsafe {
-        writer.put(&(flags as u32 | from.access() << 8).to_ne_bytes());
+        writer.put(&head(flags, from.access()));
         if let Some(meta) = meta {
             writer.put(&meta.to_bytes());
         }
@@ -516,7 +536,7 @@ impl EntryCell {
     #[inline]
     pub(super) fn set_access(&mut self, access: u32) {
         let flags = self.entry().flags();
-        self.store(0, &(flags as u32 | access << 8).to_ne_bytes());
+        self.store(0, &head(flags, access));
     }
 
     /// Overwrites the expiry metadata. Panics if the entry has no TTL.
@@ -614,7 +634,7 @@ pub(super) unsafe fn overwrite_plain(at: NonNull<u8>, capacity: usize, access: u
     }
     // SAFETY: `total` bytes fit the block.
     unsafe {
-        BlockWriter(at.as_ptr()).put(&((keep | kind) as u32 | access << 8).to_ne_bytes());
+        BlockWriter(at.as_ptr()).put(&head(keep | kind, access));
         let mut writer = BlockWriter(at.add(value_at).as_ptr());
         match value {
             NewValue::Int(i) => writer.put(&i.to_ne_bytes()),

@@ -126,6 +126,7 @@ pub struct Keyspace {
     pub access: AccessClock,
     pub settings: Settings,
     pub rng: Rng,
+    pub(crate) eviction_history: evict::History,
     pub compaction: compact::Compaction,
     /// A reusable buffer into which `ValueGuard` copies a small collection from its entry in order to modify it.
     scratch: Vec<u8>,
@@ -170,6 +171,7 @@ impl Keyspace {
             access: AccessClock::new(),
             settings: Settings::new(hash_seed),
             rng: Rng::new(seed ^ 0x9e37_79b9_7f4a_7c15),
+            eviction_history: evict::History::default(),
             compaction: compact::Compaction::default(),
             scratch: Vec::new(),
         }
@@ -244,7 +246,7 @@ impl Keyspace {
             LookupResult::Absent => None,
             LookupResult::Present(mut entry) => {
                 if matches!(mode, LookupMode::Read | LookupMode::Write) {
-                    record_access(&mut entry, access, settings, rng, call);
+                    record_access(&mut entry, mode == LookupMode::Read, access, settings, rng, call);
                 }
                 if mode == LookupMode::Write {
                     changes.record(db, key, KeyChange::Write);
@@ -326,22 +328,25 @@ impl Keyspace {
         may_create: bool,
         call: &mut Call<'_>,
     ) -> (KeyEntry<'k>, &'k mut Vec<u8>, u32) {
-        let Keyspace { dbs, changes, access, settings, rng, scratch, .. } = self;
+        let Keyspace { dbs, changes, access, settings, rng, scratch, eviction_history, .. } = self;
         let db = call.db();
         let now = if call.caller.must_obey() { Millis(i64::MIN) } else { call.now };
         let db = &mut dbs[db.0 as usize];
-        let (mut key_entry, removed) = db.key_entry(hash_of(db, key, call), key, now, call.now);
+        let hash = hash_of(db, key, call);
+        let (mut key_entry, removed) = db.key_entry(hash, key, now, call.now);
         if let Some(removed) = removed {
             discard_expired(removed, settings.lazy_expire, call.fx);
             on_key_expired(settings.lazy_expire, call.db(), key, changes, call.fx);
         }
-        if let db::KeyEntryState::Occupied(entry) = &mut key_entry.state {
-            record_access(entry, access, settings, rng, call);
+        let mut bits = 0;
+        match &mut key_entry.state {
+            db::KeyEntryState::Occupied(entry) => record_access(entry, false, access, settings, rng, call),
+            _ => bits = eviction_history.admit(call.db(), || hash, access),
         }
         if may_create || key_entry.entry().is_some() {
             changes.record(call.db(), key, KeyChange::Write);
         }
-        (key_entry, scratch, access.initial_bits())
+        (key_entry, scratch, bits)
     }
 
     /// Sets the value of a key, creating the key if needed. The caller raises the keyspace events.
@@ -355,7 +360,7 @@ impl Keyspace {
             // An earlier read may have reported an expired key as missing without deleting it. Delete it now.
             self.lookup(db, key, call, LookupMode::Replace);
         }
-        let access = self.access.initial_bits();
+        let access = self.eviction_history.admit(db, || self.dbs[db.0 as usize].entries.hash(key), &self.access);
         if let Some(removed) = self.insert(db, key, value, expire, access, call.now) {
             discard(removed, self.settings.lazy_server_del, call.fx);
         }
@@ -369,21 +374,17 @@ impl Keyspace {
         // KEEPTTL must not keep the TTL of an expired key.
         let lost = expire == Expire::Keep && self.lookup(call.db(), key, call, LookupMode::Replace).is_none();
         let expire = if lost { Expire::Clear } else { expire };
-        let Keyspace { dbs, changes, access, settings, rng, .. } = self;
-        let frozen = settings.freeze_access;
+        let Keyspace { dbs, changes, access, settings, rng, eviction_history, .. } = self;
+        let (id, frozen) = (call.db(), settings.freeze_access);
+        let db = &mut dbs[id.0 as usize];
+        let hash = hash_of(db, key, call);
         let bits = |old: Option<u32>| match old {
-            Some(bits) if access.lfu => {
-                if frozen {
-                    bits
-                } else {
-                    access.after_access(bits, rng)
-                }
-            }
-            _ => access.initial_bits(),
+            Some(bits) if access.lfu && frozen => bits,
+            Some(bits) => access.after_access(bits, false, rng),
+            None => eviction_history.admit(id, || hash, access),
         };
-        changes.record(call.db(), key, KeyChange::Write);
-        let db = &mut dbs[call.db().0 as usize];
-        match db.set(hash_of(db, key, call), key, value, expire, bits, call.now) {
+        changes.record(id, key, KeyChange::Write);
+        match db.set(hash, key, value, expire, bits, call.now) {
             Replaced::Live(removed) => discard(removed, settings.lazy_server_del, call.fx),
             Replaced::Expired(removed) if call.caller.must_obey() => {
                 discard_expired(removed, settings.lazy_expire, call.fx)
@@ -454,7 +455,7 @@ impl Keyspace {
         let db::KeyEntryState::Occupied(entry) = &mut key_entry.state else { return None };
         changes.record(id, key, change);
         if change == KeyChange::Expire {
-            record_access(entry, access, settings, rng, call);
+            record_access(entry, false, access, settings, rng, call);
         }
         Some(key_entry)
     }
@@ -594,12 +595,19 @@ fn hash_of(db: &Db, key: &[u8], call: &Call<'_>) -> u64 {
 }
 
 #[inline]
-fn record_access(entry: &mut EntryMut<'_>, clock: &AccessClock, settings: &Settings, rng: &mut Rng, call: &Call<'_>) {
+fn record_access(
+    entry: &mut EntryMut<'_>,
+    is_read: bool,
+    clock: &AccessClock,
+    settings: &Settings,
+    rng: &mut Rng,
+    call: &Call<'_>,
+) {
     if settings.freeze_access || call.caller.no_touch {
         return;
     }
     let old = entry.entry().access();
-    let new = clock.after_access(old, rng);
+    let new = clock.after_access(old, is_read, rng);
     if new != old {
         entry.set_access(new);
     }

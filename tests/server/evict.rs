@@ -91,6 +91,28 @@ fn every_policy_enforces_maxmemory_and_volatile_ones_spare_persistent_keys() {
 }
 
 #[test]
+fn lfu_history_is_small_and_freed_when_it_is_not_needed() {
+    let server = Server::start();
+    let mut client = server.client();
+    let fill = |client: &mut Client| {
+        (0..10_000).for_each(|i| client.send(&["SET", &format!("key:{i}"), &"v".repeat(100)]));
+        (0..10_000).for_each(|_| assert_eq!(client.reply(), status("OK")));
+    };
+    let stop_using_history: [&[&str]; 3] =
+        [&["CONFIG", "SET", "maxmemory", "0"], &["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"], &["FLUSHALL"]];
+    for command in stop_using_history {
+        client.call(&["FLUSHALL"]);
+        limit_to(&mut client, 600_000, "allkeys-lfu");
+        fill(&mut client);
+        let keys: u64 = client.call(&["DBSIZE"]).text().parse().unwrap();
+        let bytes = info_number(&mut client, "mem_eviction_history");
+        assert!(bytes > 0 && bytes <= 2 * keys, "{bytes} bytes for {keys} keys");
+        assert_eq!(client.call(command), status("OK"));
+        wait_until("the history to be freed", || info_number(&mut client, "mem_eviction_history") == 0);
+    }
+}
+
+#[test]
 fn writes_fail_with_oom_when_no_key_is_evictable() {
     let server = Server::start();
     let mut client = server.client();

@@ -284,8 +284,9 @@ fn samples_include_every_entry_equally_often() {
     for len in [7, 700] {
         let mut table = Table::new();
         (1..=len).for_each(|n| add(&mut table, n));
-        let (mut rng, mut sampled) = (Rng::new(9), Vec::new());
-        (0..len * 80).for_each(|_| table.sample(5, || rng.next_u64(), &mut sampled));
+        let (mut draws, mut rng, mut sampled) = (BucketDraws::default(), Rng::new(9), Vec::new());
+        (0..table.bucket_count() * 400)
+            .for_each(|_| table.sample_bucket(&mut draws, &mut rng, |handle| sampled.push(handle)));
         let mut counts: HashMap<u64, u32> = HashMap::new();
         sampled.iter().for_each(|handle| *counts.entry(handle.bits()).or_default() += 1);
         // Each entry is expected to be drawn 400 times, with a standard deviation of 20.
@@ -302,25 +303,6 @@ fn random_entry_of_a_nearly_empty_table() {
     table.set_resize_paused(true);
     add(&mut table, 42);
     assert_eq!(table.random(|| rng.next_u64()).map(Handle::bits), Some(42));
-    let mut sampled = Vec::new();
-    table.sample(5, || rng.next_u64(), &mut sampled);
-    assert!(sampled.len() <= 1);
-}
-
-#[test]
-fn sample_returns_the_requested_number_of_distinct_entries() {
-    let mut table = Table::new();
-    (1..=5_000).for_each(|n| add(&mut table, n));
-    let mut rng = Rng::new(3);
-    let mut seen = HashSet::new();
-    for _ in 0..2_000 {
-        let mut sampled = Vec::new();
-        table.sample(16, || rng.next_u64(), &mut sampled);
-        let distinct: HashSet<u64> = sampled.iter().map(|h| h.bits()).collect();
-        assert_eq!((sampled.len(), distinct.len()), (16, 16));
-        seen.extend(distinct);
-    }
-    assert!(seen.len() > 4_900);
 }
 
 #[test]

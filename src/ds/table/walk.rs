@@ -8,6 +8,7 @@
 //! Counterpart in C Redis: `dictScan`, `dictNext`, `dictGetFairRandomKey`, `dictGetSomeKeys`, `dictGetStats`.
 
 use super::{Handle, Node, Table, lanes};
+use crate::base::rng::Rng;
 
 /// [`Table::random`] is unbiased as long as no bucket, including its overflow nodes, has more entries than this.
 const FAIR_CHAIN: u64 = 32;
@@ -29,6 +30,11 @@ pub struct TableStats {
     /// all longer chains.
     pub chains: [usize; 32],
 }
+
+/// The random numbers that select the next two buckets for [`Table::sample_bucket`]. They are drawn in advance, so that
+/// the buckets and their entries can be prefetched.
+#[derive(Default)]
+pub(crate) struct BucketDraws(Option<[u64; 2]>);
 
 impl Table {
     /// Iterates over all handles in arbitrary order, prefetching the entries of each node.
@@ -98,13 +104,7 @@ impl Table {
     /// bucket and one of `FAIR_CHAIN` positions until the position is occupied, which takes about five tries. There are
     /// two exceptions to uniformity: entries in longer chains (about one chain in 10^5) are slightly less likely, and a
     /// table that is nearly empty because resizing is paused falls back to the next non-empty bucket.
-    pub fn random(&self, rng: impl FnMut() -> u64) -> Option<Handle> {
-        let (index, position) = self.random_position(rng)?;
-        self.bucket(index).nth(position)
-    }
-
-    /// Chooses an entry uniformly at random. Returns the index of its bucket and its position in that bucket's chain.
-    fn random_position(&self, mut rng: impl FnMut() -> u64) -> Option<(usize, usize)> {
+    pub fn random(&self, mut rng: impl FnMut() -> u64) -> Option<Handle> {
         if self.len == 0 {
             return None;
         }
@@ -114,36 +114,28 @@ impl Table {
             let len = self.bucket(index).chain_len() as u64;
             let position = bits % FAIR_CHAIN.max(len);
             if position < len {
-                return Some((index, position as usize));
+                return self.bucket(index).nth(position as usize);
             }
         }
         let start = self.random_index(rng());
         let index = (start..self.buckets as usize).chain(0..start).find(|index| self.bucket(*index).chain_len() > 0)?;
-        Some((index, (rng() % self.bucket(index).chain_len() as u64) as usize))
+        self.bucket(index).nth((rng() % self.bucket(index).chain_len() as u64) as usize)
     }
 
-    /// Appends up to `n` consecutive entries to `out` and prefetches them, as a sample for eviction. The first entry is
-    /// chosen uniformly, because always starting at the head of a bucket would favour the bucket's oldest entries. A
-    /// sparse table may yield fewer than `n`.
-    pub(crate) fn sample(&self, n: usize, rng: impl FnMut() -> u64, out: &mut Vec<Handle>) {
-        let Some((mut index, mut skip)) = self.random_position(rng) else { return };
-        let (buckets, wanted) = (self.buckets as usize, out.len() + n.min(self.len));
-        for _ in 0..=buckets.min(n.saturating_mul(10)) {
-            for node in self.bucket(index).chain() {
-                node.for_each(&mut |handle| {
-                    if skip > 0 {
-                        skip -= 1;
-                    } else if out.len() < wanted {
-                        handle.prefetch();
-                        out.push(handle);
-                    }
-                });
-            }
-            if out.len() >= wanted {
-                return;
-            }
-            index = if index + 1 == buckets { 0 } else { index + 1 };
+    /// Visits the entries of one random bucket, as a sample for eviction. Every entry is equally likely to be visited.
+    pub(crate) fn sample_bucket(&self, draws: &mut BucketDraws, rng: &mut Rng, mut f: impl FnMut(Handle)) {
+        if self.buckets == 0 {
+            return;
         }
+        let [current, next] = draws.0.unwrap_or_else(|| [rng.next_u64(), rng.next_u64()]);
+        let after_next = rng.next_u64();
+        draws.0 = Some([next, after_next]);
+        let [current, next, after_next] = [current, next, after_next].map(|bits| self.bucket(self.random_index(bits)));
+        current.chain().skip(1).for_each(Node::prefetch_entries);
+        after_next.prefetch();
+        next.prefetch_entries();
+        next.child().into_iter().for_each(Node::prefetch);
+        current.chain().for_each(|node| node.for_each(&mut f));
     }
 
     /// Replaces every handle with `f(handle)`, for an owner that relocates its entries. The hashes must not change.
@@ -176,6 +168,14 @@ impl Table {
             }
         }
         stats
+    }
+
+    /// Prefetches the first overflow node of a bucket, if the bucket exists and has one.
+    #[inline]
+    fn prefetch_overflow(&self, index: usize) {
+        if index < self.buckets as usize {
+            self.bucket(index).child().into_iter().for_each(Node::prefetch);
+        }
     }
 
     fn random_index(&self, bits: u64) -> usize {
@@ -214,6 +214,7 @@ impl Iterator for Iter<'_> {
                 None if self.next_bucket == self.table.buckets as usize => return None,
                 None => {
                     self.next_bucket += 1;
+                    self.table.prefetch_overflow(self.next_bucket + 1);
                     Some(self.table.bucket(self.next_bucket - 1))
                 }
             };

@@ -38,10 +38,10 @@
 use std::time::Duration;
 
 use crate::call::{Class, Effects, Event};
-use crate::config::MaxmemoryPolicy;
+use crate::config::{Config, MaxmemoryPolicy};
 use crate::keyspace::db::KeyScope;
 use crate::keyspace::evict::{Eviction, Policy, Rank};
-use crate::keyspace::{Removal, discard};
+use crate::keyspace::{Keyspace, Removal, discard};
 use crate::server::Server;
 use crate::server::diagnostics::latency;
 use crate::server::exec::checks::SlowPathFlags;
@@ -112,6 +112,13 @@ pub(in crate::server) fn policy(configured: MaxmemoryPolicy) -> Option<Policy> {
         MaxmemoryPolicy::Noeviction => return None,
     };
     Some(Policy { scope, rank })
+}
+
+/// Frees the record of evicted keys if the configuration no longer needs it, or if it is too large for the remaining
+/// keys.
+pub fn trim_eviction_history(ks: &mut Keyspace, config: &Config) {
+    let is_needed = config.maxmemory > 0 && config.maxmemory_policy.is_lfu();
+    ks.eviction_history.trim(if is_needed { ks.total_keys() } else { 0 });
 }
 
 fn us_since(began: u64) -> u64 {
@@ -218,10 +225,10 @@ impl Server {
         let Some(policy) = policy(self.config.maxmemory_policy) else { return EvictResult::OutOfMemory };
         let mut freed = pending as isize;
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
-        let mut evicted = 0;
+        let (mut evicted, mut key) = (0, Vec::new());
         let mut memory = EvictResult::Fits;
         while freed < excess as isize {
-            let Some(gain) = self.evict_one(policy, &mut fx) else {
+            let Some(gain) = self.evict_one(policy, &mut key, &mut fx) else {
                 self.drain_server_side(&mut fx);
                 return if self.await_background(&budget) { EvictResult::Fits } else { EvictResult::OutOfMemory };
             };
@@ -241,13 +248,13 @@ impl Server {
     }
 
     /// Evicts one key. Returns the bytes freed, immediately or by the background thread, or `None` if there is no
-    /// candidate.
-    fn evict_one(&mut self, policy: Policy, fx: &mut Effects) -> Option<isize> {
+    /// candidate. `key` is a reusable buffer for the key's name.
+    fn evict_one(&mut self, policy: Policy, key: &mut Vec<u8>, fx: &mut Effects) -> Option<isize> {
         let (samples, lazy) = (self.config.maxmemory_samples as usize, self.config.lazyfree_lazy_eviction);
-        let (db, key) = self.ks.eviction_victim(&mut self.evict.eviction, policy, samples)?;
+        let db = self.evict.eviction.victim(&mut self.ks, policy, samples, key)?;
         let (before, garbage) = (self.used_memory(), fx.garbage.len());
         let began = ticks();
-        let taken = self.ks.remove(db, &key, Removal::Evicted).expect("the eviction victim exists");
+        let taken = self.ks.remove(db, key, Removal::Evicted).expect("the eviction victim exists");
         discard(taken, lazy, fx);
         if self.config.latency_monitor_threshold > 0 {
             self.diagnostics.record_latency(&self.config, latency::EVICTION_DEL, us_since(began));
@@ -257,10 +264,9 @@ impl Server {
         // result.
         let gain = before as isize - self.used_memory() as isize + lazy_bytes as isize;
         self.stats.evicted_keys += 1;
-        fx.also_propagate(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, &key]);
-        fx.notify(db, EVICTED, &key);
-        fx.touch(db, &key);
-        self.evict.eviction.recycle(key);
+        fx.also_propagate(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, key]);
+        fx.notify(db, EVICTED, key);
+        fx.touch(db, key);
         Some(gain)
     }
 

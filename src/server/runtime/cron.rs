@@ -13,6 +13,7 @@ use crate::server::client::Flags;
 use crate::server::client::clients::Clients;
 use crate::server::diagnostics::latency;
 use crate::server::exec::checks::SlowPathFlags;
+use crate::server::keys::evict::trim_eviction_history;
 use crate::sys::clock::{ns_since, ticks};
 use crate::sys::{crash, notify};
 
@@ -83,6 +84,7 @@ impl Server {
         if self.config.activerehashing {
             self.ks.rebalance_tables(REBALANCE_STEPS);
         }
+        trim_eviction_history(&mut self.ks, &self.config);
         self.replica_cron();
         self.persistence_cron();
         self.master_cron();

@@ -42,7 +42,7 @@ pub(super) fn object(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         if shared { i32::MAX } else { 1 },
         entry.encoding(),
         dump_payload(value, srv.config.rdbcompression).len() - PAYLOAD_FRAME,
-        entry.access(),
+        crate::keyspace::access::lru_field(entry.access()),
         srv.ks.access.idle_seconds(entry.access()),
         match value {
             View::Object(ValueRef::List(list)) => list_stats(list, &srv.ks.settings.limits),

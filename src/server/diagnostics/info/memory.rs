@@ -38,6 +38,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
         ("mem_clients_normal", report.clients),
         ("mem_cluster_links", report.cluster_links),
         ("mem_aof_buffer", srv.persistence.aof.buffer_memory() as u64),
+        ("mem_eviction_history", srv.ks.eviction_history.memory() as u64),
     ]);
     out.line("mem_allocator", alloc::allocator_name());
     out.line("mem_huge_pages", huge_pages::collapsed_bytes());
