@@ -186,6 +186,9 @@ mod standalone_admin;
 #[path = "server/instances.rs"]
 mod instances;
 
+#[path = "server/loading.rs"]
+mod loading;
+
 #[path = "server/master_and_replica.rs"]
 mod master_and_replica;
 

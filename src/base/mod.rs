@@ -20,6 +20,7 @@ pub mod lzf;
 pub mod millis;
 pub(crate) mod murmur;
 pub mod num;
+pub(crate) mod progress;
 pub mod quote;
 pub mod rng;
 pub(crate) mod text_file;

@@ -1,7 +1,7 @@
 //! Streaming parser for RDB files.
 //!
 //! `Reader` parses the file structure and returns one item at a time. Unlike in C Redis, the caller inserts the
-//! entries, reports duplicates with `Reader::duplicate_key`, drops expired keys, counts and logs `Item::EmptyKey`, and
+//! entries, detects duplicates, drops expired keys, counts and logs `Item::EmptyKey`, and
 //! logs the aux fields.
 //!
 //! Invariants: items borrow from the reader, so keys and short strings need no allocation. Nothing is read after an
@@ -11,7 +11,7 @@
 
 use std::io::Read;
 
-use super::error::{RdbError, RdbErrorKind as Kind};
+use super::error::RdbErrorKind as Kind;
 use super::format::{
     Dialect, FIRST_WITH_CHECKSUM, MAX_VERSION, ReadPhase, VALKEY_VERSION, kind, module, op, type_name,
 };
@@ -48,6 +48,16 @@ pub struct Reader<R> {
     scratch: Vec<u8>,
     attributes: Attributes,
     ended: Option<Checksum>,
+    keys: KeyCounts,
+}
+
+/// How many keys a reader has reached. These counts measure progress if the size of the input is unknown.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyCounts {
+    pub read: u64,
+    /// The sum of the database sizes that the input has announced so far. Each database announces its size when it
+    /// begins.
+    pub announced: u64,
 }
 
 /// Metadata from the opcodes that precede an entry.
@@ -132,12 +142,17 @@ impl<R: Read> Reader<R> {
             scratch: Vec::new(),
             attributes: Attributes::default(),
             ended: None,
+            keys: KeyCounts::default(),
         }
     }
 
     /// Returns the number of bytes consumed so far.
     pub fn offset(&self) -> u64 {
         self.source.offset()
+    }
+
+    pub(crate) fn key_counts(&self) -> KeyCounts {
+        self.keys
     }
 
     /// Returns the phase that the reader was in when it last returned, for error reports.
@@ -149,11 +164,6 @@ impl<R: Read> Reader<R> {
     pub(crate) fn current_entry(&self) -> Option<(u8, Option<&[u8]>)> {
         let key = (self.phase == ReadPhase::ReadValue).then_some(&self.key[..]);
         self.code.map(|code| (code, key))
-    }
-
-    /// Builds the error for a duplicate key that the caller has detected.
-    pub(crate) fn duplicate_key(&self, db: u64, key: &[u8]) -> RdbError {
-        self.source.error(Kind::DuplicateKey { db, key: key.into() })
     }
 
     pub fn input(&mut self) -> &mut R {
@@ -265,6 +275,7 @@ impl<R: Read> Reader<R> {
             return self.source.fail(Kind::LengthOutOfRange(self.key.len() as u64));
         }
         self.phase = ReadPhase::ReadValue;
+        self.keys.read += 1;
         Ok(())
     }
 
@@ -297,6 +308,7 @@ impl<R: Read> Reader<R> {
     fn resize_db(&mut self) -> Result<Item<'_>> {
         self.phase = ReadPhase::ReadLength;
         let (keys, expires) = (self.source.length()?, self.source.length()?);
+        self.keys.announced = self.keys.announced.saturating_add(keys);
         // An entry takes at least three bytes (type, key and value), and an expire time nine more.
         let left = self.source.left().unwrap_or(3 * MAX_SIZE_HINT);
         let keys = keys.min(left / 3);

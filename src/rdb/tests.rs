@@ -387,8 +387,10 @@ fn error_messages_describe_each_kind_of_corruption() {
     for (bytes, text) in cases {
         assert_eq!(read(bytes).unwrap_err().to_string(), text);
     }
-    let reader = Reader::new(&b""[..], ReadOptions::default());
-    assert_eq!(reader.duplicate_key(3, b"a\n").to_string(), r"duplicate key 'a\n' in DB 3 (at byte 0)");
+    assert_eq!(
+        RdbError { offset: 0, kind: RdbErrorKind::DuplicateKey { db: 3, key: b"a\n"[..].into() } }.to_string(),
+        r"duplicate key 'a\n' in DB 3 (at byte 0)"
+    );
 }
 
 #[test]

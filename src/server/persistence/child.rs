@@ -18,6 +18,7 @@ use nix::unistd::{self, Pid};
 
 use super::aof::{PreviousRdb, RewriteChild};
 use crate::base::errors::reason;
+use crate::base::progress::{Amount, ProgressLog};
 use crate::config::Config;
 use crate::config::values::OomScoreAdj;
 use crate::server::Server;
@@ -100,6 +101,7 @@ pub struct SavingChild {
     /// The event loop token of the progress pipe, or `None` if registering the pipe failed. `reap_child` then reads the
     /// pipe.
     reports_token: Option<mio::Token>,
+    log: ProgressLog,
 }
 
 impl std::fmt::Debug for SavingChild {
@@ -123,6 +125,14 @@ impl Bio {
 }
 
 impl Persistence {
+    /// Logs the progress of a child that takes long. Called while replicas wait for the child's RDB.
+    pub(in crate::server) fn log_sync_progress(&mut self, clock: &Clock) {
+        let amount = Amount::Keys { done: self.current_save_keys_processed, total: self.current_save_keys_total };
+        if let Some(progress) = self.child.as_mut().and_then(|child| child.log.line(clock.mono_us() / 1000, amount)) {
+            log::info!("Writing the RDB for a full sync: {progress}");
+        }
+    }
+
     /// Reads the child's latest progress report.
     pub(in crate::server) fn on_child_report(&mut self, clock: &Clock) {
         let now_us = clock.mono_us();
@@ -192,7 +202,9 @@ impl Server {
         let state = &mut self.persistence;
         (state.current_cow_size, state.current_cow_peak, state.cow_reported_us) = (0, 0, 0);
         (state.current_save_keys_processed, state.current_save_keys_total) = (0, keys);
-        state.child = Some(SavingChild { pid, started, is_stopped: false, purpose, reports: reader, reports_token });
+        let log = ProgressLog::new(self.clock.mono_us() / 1000);
+        state.child =
+            Some(SavingChild { pid, started, is_stopped: false, purpose, reports: reader, reports_token, log });
         self.ks.set_fork_child_active(true);
     }
 

@@ -8,20 +8,24 @@
 //!
 //! Counterpart in C Redis: `loadDataFromDisk`, `rdbLoadRioWithLoadingCtx`, `rdbLoadProgressCallback`.
 
+mod batch;
+
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use self::batch::Batch;
 use super::aof::AofLoadOutcome;
 use super::rdb::KeyDelay;
 use crate::base::errors::reason;
 use crate::base::millis::Millis;
 use crate::base::num;
+use crate::base::progress::{Amount, ProgressLog};
 use crate::call::DbId;
 use crate::call::effects::{PropagationBuffer, Targets};
 use crate::config::Config;
-use crate::keyspace::{Db, Expire, Keyspace, NewValue, Replaced};
-use crate::rdb::{Checksum, Entry, Item, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
+use crate::keyspace::{Db, Keyspace};
+use crate::rdb::{Checksum, Entry, Item, KeyCounts, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
 use crate::repl::RdbReplInfo;
 use crate::server::Server;
 use crate::server::cluster::atomic_migration::AtomicMigrations;
@@ -31,7 +35,7 @@ use crate::server::persistence::Persistence;
 use crate::server::scripting::functions::Functions;
 use crate::sys::{clock, notify, temp_files};
 
-/// Progress of a load. The fields hold the values of the INFO fields of the same name.
+/// Progress of a load. The public fields hold the values of the INFO fields of the same name.
 #[derive(Clone, Copy, Debug)]
 pub struct Loading {
     /// When loading started, in Unix seconds.
@@ -40,6 +44,25 @@ pub struct Loading {
     pub loading_loaded_bytes: u64,
     /// Memory usage of the server that wrote the file, or 0 if not known yet.
     pub loading_rdb_used_mem: u64,
+    keys: KeyCounts,
+    log: ProgressLog,
+}
+
+impl Loading {
+    fn log_progress(&mut self) {
+        let amount = progress_amount(self.loading_loaded_bytes, self.loading_total_bytes, self.keys);
+        if let Some(progress) = self.log.line(clock::monotonic_ns() / 1_000_000, amount) {
+            log::info!("Loading the dataset: {progress}");
+        }
+    }
+}
+
+/// Returns the progress through RDB data: in bytes, or in keys if the size is unknown (0), as in a diskless full sync.
+pub(in crate::server) fn progress_amount(bytes: u64, size: u64, keys: KeyCounts) -> Amount {
+    match size {
+        0 => Amount::Keys { done: keys.read, total: keys.announced },
+        total => Amount::Bytes { done: bytes, total },
+    }
 }
 
 /// The reason that a load ended early.
@@ -326,6 +349,7 @@ impl Server {
         notify::extend_timeout();
         if let Some(loading) = &mut self.persistence.loading {
             loading.loading_loaded_bytes = loaded;
+            loading.log_progress();
         }
         // A file may create and delete far more keys than remain at the end, so regularly purge deleted keys from the
         // expiry index.
@@ -347,6 +371,8 @@ impl Server {
             loading_total_bytes: size,
             loading_loaded_bytes: 0,
             loading_rdb_used_mem: 0,
+            keys: KeyCounts::default(),
+            log: ProgressLog::new(clock::monotonic_ns() / 1_000_000),
         });
         self.exec.set_flag(SlowPathFlags::LOADING, true);
     }
@@ -399,8 +425,13 @@ impl Loader {
     fn read_items<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), LoadAbort> {
         reader.header()?;
         let mut migrations = AtomicMigrations::default();
+        let mut batch = Batch::default();
         loop {
-            match reader.next_item()? {
+            let item = reader.next_item()?;
+            if !matches!(item, Item::Entry(_)) {
+                self.insert_batch(srv, &mut batch)?;
+            }
+            match item {
                 Item::Entry(entry) => {
                     if entry.is_repaired {
                         let key = entry.key.escape_ascii();
@@ -408,9 +439,8 @@ impl Loader {
                             "The stored length of the stream '{key}' is wrong. Using the actual number of entries."
                         );
                     }
-                    if let Some(key) = self.insert_entry(srv, entry) {
-                        return Err(reader.duplicate_key(self.db as u64, &key).into());
-                    }
+                    self.add_entry(srv, entry, &mut batch);
+                    batch.set_last_offset(reader.offset());
                     self.delay.pause();
                 }
                 Item::Aux { name, value } => {
@@ -447,7 +477,7 @@ impl Loader {
                     return Err(LoadAbort::Unloadable(unloadable_reason(&item, srv.ks.databases).unwrap_or_default()));
                 }
             }
-            self.serve_if_due(srv, reader.offset())?;
+            self.after_item(srv, reader, &mut batch)?;
         }
     }
 
@@ -488,46 +518,57 @@ impl Loader {
         }
     }
 
-    /// Inserts an entry into the current database. Returns the key if it is a duplicate and merging is off.
+    /// Adds an entry of the current database to `batch`, unless the entry has expired.
     #[inline]
-    fn insert_entry(&mut self, srv: &mut Server, entry: Entry<'_>) -> Option<Vec<u8>> {
+    fn add_entry(&mut self, srv: &mut Server, entry: Entry<'_>, batch: &mut Batch) {
         if !self.mode.keep_expired && entry.expire.is_some_and(|at| at < self.now) {
-            self.on_expired_key(srv, entry.key);
-            return None;
+            return self.on_expired_key(srv, entry.key);
         }
         let access = match (entry.frequency, entry.idle) {
             (Some(frequency), _) if srv.ks.access.lfu => srv.ks.access.bits_for_frequency(frequency),
             (_, Some(idle)) if !srv.ks.access.lfu => srv.ks.access.bits_for_idle(idle),
             _ => srv.ks.access.initial_bits(),
         };
-        let value = match entry.value {
-            Loaded::Int(int) => NewValue::Int(int),
-            Loaded::Bytes(bytes) => NewValue::Bytes(bytes),
-            Loaded::Owned(bytes) => NewValue::Owned(bytes),
-            Loaded::Object(object) => NewValue::Object(object),
-        };
-        let expire = entry.expire.map_or(Expire::Clear, Expire::At);
         self.loaded += 1;
-        let now = self.now;
-        let db = self.target(srv);
-        match db.set(db.entries.hash(entry.key), entry.key, value, expire, |_| access, now) {
-            Replaced::Nothing => None,
-            Replaced::Live(_) | Replaced::Expired(_) if self.mode.merge => None,
-            Replaced::Live(_) | Replaced::Expired(_) => Some(entry.key.to_vec()),
+        batch.push(&self.temp_dbs.as_deref().unwrap_or(srv.ks.dbs())[self.db], entry, access);
+    }
+
+    /// Inserts the batch's keys into the current database. Fails if a key is a duplicate and merging is off.
+    fn insert_batch(&mut self, srv: &mut Server, batch: &mut Batch) -> Result<(), RdbError> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let (now, db, merge) = (self.now, self.db as u64, self.mode.merge);
+        match batch.insert_into(self.target(srv), now) {
+            Some((key, offset)) if !merge => {
+                Err(RdbError { offset, kind: RdbErrorKind::DuplicateKey { db, key: key.into() } })
+            }
+            _ => Ok(()),
         }
     }
 
+    /// Inserts a full batch, and serves clients if that is due.
     #[inline]
-    fn serve_if_due(&mut self, srv: &mut Server, offset: u64) -> Result<(), LoadAbort> {
+    fn after_item<R: Read>(
+        &mut self,
+        srv: &mut Server,
+        reader: &Reader<R>,
+        batch: &mut Batch,
+    ) -> Result<(), LoadAbort> {
+        let offset = reader.offset();
+        if batch.is_full() || offset >= self.serve_at {
+            self.insert_batch(srv, batch)?;
+        }
         if offset < self.serve_at {
             return Ok(());
         }
         self.serve_at = offset + self.serve_every;
+        if let Some(loading) = &mut srv.persistence.loading {
+            loading.keys = reader.key_counts();
+        }
         srv.loading_progress(offset, self.mode.serve)
     }
-}
 
-impl Loader {
     /// Handles an aux field of the RDB file, which is a name-value pair of metadata.
     fn aux(&mut self, srv: &mut Server, name: &[u8], value: &[u8]) {
         let number = || num::parse_i64(value).unwrap_or(0);
@@ -572,7 +613,9 @@ fn report_damage<R: Read>(file: Option<&Path>, reader: &Reader<R>, error: &RdbEr
     log::warn!("--- RDB ERROR DETECTED ---");
     log::warn!("[offset {}] {}", error.offset, error.kind);
     log::warn!("[additional info] While doing: {}", reader.phase().name());
-    if let Some((code, key)) = reader.current_entry() {
+    // The loader detects a duplicate key after the reader has moved on to other keys.
+    let is_duplicate = matches!(error.kind, RdbErrorKind::DuplicateKey { .. });
+    if let Some((code, key)) = reader.current_entry().filter(|_| !is_duplicate) {
         if let Some(key) = key {
             log::warn!("[additional info] Reading key '{}'", key.escape_ascii());
         }

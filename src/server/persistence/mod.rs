@@ -12,7 +12,7 @@
 pub mod aof;
 mod bgsave;
 mod child;
-mod load;
+pub(super) mod load;
 mod rdb;
 pub(in crate::server) mod sync;
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::load::{LoadAbort, LoadMode, unloadable_reason};
 use crate::base::errors::reason;
 use crate::keyspace::Db;
-use crate::rdb::{Item, RdbErrorKind, ReadOptions, Reader};
+use crate::rdb::{Item, KeyCounts, RdbErrorKind, ReadOptions, Reader};
 use crate::repl::replica::LoadFailure;
 use crate::server::Server;
 use crate::server::exec::checks::SlowPathFlags;
@@ -52,11 +52,22 @@ pub struct ValidatedRdb {
     pub libraries: Vec<Vec<u8>>,
 }
 
-/// Validates RDB data by parsing it to its end without storing any keys.
-pub fn validate_rdb<R: Read>(input: R, options: ReadOptions, databases: usize) -> Result<ValidatedRdb, SyncLoadError> {
+/// The number of keys between two progress reports of [`validate_rdb`].
+const REPORT_KEYS: u64 = 64;
+
+/// Validates RDB data by parsing it to its end without storing any keys. Calls `report` regularly with its progress.
+pub fn validate_rdb<R: Read>(
+    input: R,
+    options: ReadOptions,
+    databases: usize,
+    mut report: impl FnMut(KeyCounts),
+) -> Result<ValidatedRdb, SyncLoadError> {
     let mut reader = Reader::new(input, options);
     let mut libraries = Vec::new();
     let mut walk = || loop {
+        if reader.key_counts().read.is_multiple_of(REPORT_KEYS) {
+            report(reader.key_counts());
+        }
         match reader.next_item()? {
             Item::Eof(_) => return Ok(()),
             Item::Function(code) => libraries.push(code.to_vec()),

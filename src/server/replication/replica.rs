@@ -267,6 +267,9 @@ impl Server {
         let now = self.clock.steady();
         let Some(replica) = &mut self.replication.replica_state else { return };
         replica.link.tick(now);
+        if let (Some(receiving), Some(progress)) = (&mut replica.receiving, replica.link.progress(now)) {
+            receiving.log_progress(progress.total.max(0) as u64, self.clock.mono_us() / 1000);
+        }
         let newline = replica.link.newline_due(now);
         if newline {
             self.send_to_master(b"\n");

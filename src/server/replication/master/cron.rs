@@ -9,7 +9,7 @@
 use super::sync::log_line;
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
-use crate::repl::master::PeerId;
+use crate::repl::master::{PeerId, PeerState};
 use crate::server::Server;
 use crate::server::client::clients::Clients;
 use crate::server::exec::pause::PausePurpose;
@@ -54,6 +54,9 @@ impl Server {
         let child = self.persistence.running_child();
         let waiting: Vec<PeerId> = self.replication.replicas.needing_keepalive(child).collect();
         waiting.into_iter().for_each(|id| self.replication.master.send_to_replica(&mut self.clients, id, b"\n"));
+        if self.replication.replicas.iter().any(|peer| peer.state == PeerState::WaitBgsaveEnd) {
+            self.persistence.log_sync_progress(&self.clock);
+        }
         let now = self.clock.steady();
         self.replication.record_keepalives(&mut self.clients, now);
         for (id, line) in self.replication.replicas.timed_out(now, self.config.repl_timeout, child) {

@@ -18,6 +18,7 @@ use super::socket_reader::SocketPayloadReader;
 use super::validate::RdbValidator;
 use super::{LinkState, seconds};
 use crate::base::errors::reason;
+use crate::base::progress::ProgressLog;
 use crate::call::Effects;
 use crate::config::Config;
 use crate::config::values::ReplDisklessLoad;
@@ -27,6 +28,7 @@ use crate::repl::replica::transfer::Kind;
 use crate::repl::replica::{LoadError, LoadFailure};
 use crate::server::Server;
 use crate::server::persistence::Persistence;
+use crate::server::persistence::load::progress_amount;
 use crate::server::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, ValidatedRdb};
 use crate::server::replication::Replication;
 use crate::server::runtime::links::Released;
@@ -43,6 +45,7 @@ pub(super) struct IncomingRdb {
     file: File,
     len: u64,
     validator: RdbValidator,
+    log: ProgressLog,
 }
 
 impl IncomingRdb {
@@ -62,6 +65,14 @@ impl IncomingRdb {
         // This runs on every poll. Notifying the validator more than once is harmless.
         self.validator.on_complete(self.len);
         self.validator.poll_result()
+    }
+
+    /// Logs the progress of a long transfer. `size` is the RDB's length, or 0 if the master did not announce it.
+    pub fn log_progress(&mut self, size: u64, now_ms: u64) {
+        let amount = progress_amount(self.len, size, self.validator.key_counts());
+        if let Some(progress) = self.log.line(now_ms, amount) {
+            log::info!("MASTER <-> REPLICA sync: Receiving the RDB: {progress}");
+        }
     }
 
     pub fn discard(self) {
@@ -161,7 +172,9 @@ impl Server {
         );
         let file = temp_files::create(&path, FILE_MODE)?;
         match start_validator(&path) {
-            Ok(validator) => Ok(IncomingRdb { path, file, len: 0, validator }),
+            Ok(validator) => {
+                Ok(IncomingRdb { path, file, len: 0, validator, log: ProgressLog::new(self.clock.mono_us() / 1000) })
+            }
             Err(error) => {
                 // Remove the temporary file. Errors are ignored, because a leftover would be empty.
                 let _ = std::fs::remove_file(&path);

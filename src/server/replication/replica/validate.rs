@@ -13,10 +13,10 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
+use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel, sync_channel};
 
 use crate::base::errors::reason;
-use crate::rdb::ReadOptions;
+use crate::rdb::{KeyCounts, ReadOptions};
 use crate::repl::replica::LoadFailure;
 use crate::server::persistence::sync::{SyncLoadError, ValidatedRdb, validate_rdb};
 use crate::sys::lookup::BackgroundTask;
@@ -36,14 +36,19 @@ enum FileProgress {
 pub(super) struct RdbValidator {
     sender: Sender<FileProgress>,
     notified_len: u64,
+    /// The thread's progress reports, or `None` if the thread does not parse the file.
+    reports: Option<Receiver<KeyCounts>>,
+    keys: KeyCounts,
     thread: BackgroundTask<Result<ValidatedRdb, SyncLoadError>>,
 }
 
 impl RdbValidator {
     /// Starts validating the file at `path` for a server with `databases` databases.
     pub fn start(path: &Path, options: ReadOptions, databases: usize) -> io::Result<RdbValidator> {
-        RdbValidator::spawn(path, move |reader| {
-            let validated = validate_rdb(&mut *reader, options, databases)?;
+        // A report is dropped while the previous one is unread.
+        let (reporter, reports) = sync_channel(1);
+        let validator = RdbValidator::spawn(path, move |reader| {
+            let validated = validate_rdb(&mut *reader, options, databases, |keys| _ = reporter.try_send(keys))?;
             reader.wait_and_fsync(validated.len)?;
             if reader.len != validated.len {
                 let more = reader.len - validated.len;
@@ -53,7 +58,8 @@ impl RdbValidator {
                 ));
             }
             Ok(validated)
-        })
+        })?;
+        Ok(RdbValidator { reports: Some(reports), ..validator })
     }
 
     /// Starts a thread that fsyncs the file without validating it. Used for the on-disk copy of an RDB that is loaded
@@ -74,7 +80,7 @@ impl RdbValidator {
         let thread = BackgroundTask::spawn("examiner", move || {
             work(&mut GrowingFileReader { file, at: 0, synced: 0, len: 0, is_complete: false, receiver })
         })?;
-        Ok(RdbValidator { sender, notified_len: 0, thread })
+        Ok(RdbValidator { sender, notified_len: 0, reports: None, keys: KeyCounts::default(), thread })
     }
 
     /// Notifies the validator thread that the RDB file has grown to `len` bytes.
@@ -90,6 +96,12 @@ impl RdbValidator {
     pub fn on_complete(&mut self, len: u64) {
         let _ = self.sender.send(FileProgress::Grown(len));
         let _ = self.sender.send(FileProgress::Complete);
+    }
+
+    /// Returns how many keys the thread had reached at about the time of the previous call.
+    pub fn key_counts(&mut self) -> KeyCounts {
+        self.keys = self.reports.as_ref().and_then(|reports| reports.try_recv().ok()).unwrap_or(self.keys);
+        self.keys
     }
 
     pub fn poll_result(&self) -> Option<Result<ValidatedRdb, SyncLoadError>> {

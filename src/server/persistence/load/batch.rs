@@ -1,0 +1,103 @@
+//! [`Batch`]: keys that the loader has read and not yet inserted.
+//!
+//! In a large database, each insertion touches a table bucket that is not in the CPU cache. Waiting for these buckets
+//! one at a time would take half of the loading time. A batch prefetches the buckets of several keys before it inserts
+//! them.
+//!
+//! Counterpart in C Redis: none.
+
+use std::ops::Range;
+
+use crate::base::millis::Millis;
+use crate::keyspace::{Db, Expire, NewValue, Replaced};
+use crate::rdb::{Entry, Loaded};
+
+const KEYS: usize = 32;
+
+#[derive(Default)]
+pub(super) struct Batch {
+    keys: Vec<PendingKey>,
+    /// The names and short string values of the keys.
+    bytes: Vec<u8>,
+}
+
+struct PendingKey {
+    hash: u64,
+    name: Range<usize>,
+    value: PendingValue,
+    expire: Expire,
+    access: u32,
+    /// Where the entry ends in the input.
+    offset: u64,
+}
+
+enum PendingValue {
+    /// A range of [`Batch::bytes`].
+    Copied(Range<usize>),
+    Owned(NewValue<'static>),
+}
+
+impl Batch {
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.keys.len() == KEYS
+    }
+
+    /// Adds an entry that belongs in `db`, with the LRU/LFU bits `access`.
+    #[inline]
+    pub fn push(&mut self, db: &Db, entry: Entry<'_>, access: u32) {
+        let hash = db.entries.hash(entry.key);
+        db.entries.prefetch_bucket(hash);
+        let name = self.copy(entry.key);
+        let value = match entry.value {
+            Loaded::Bytes(bytes) => PendingValue::Copied(self.copy(bytes)),
+            Loaded::Int(int) => PendingValue::Owned(NewValue::Int(int)),
+            Loaded::Owned(bytes) => PendingValue::Owned(NewValue::Owned(bytes)),
+            Loaded::Object(object) => PendingValue::Owned(NewValue::Object(object)),
+        };
+        self.keys.push(PendingKey {
+            hash,
+            name,
+            value,
+            expire: entry.expire.map_or(Expire::Clear, Expire::At),
+            access,
+            offset: 0,
+        });
+    }
+
+    /// Records where the entry that was added last ends in the input.
+    #[inline]
+    pub fn set_last_offset(&mut self, offset: u64) {
+        if let Some(last) = self.keys.last_mut().filter(|last| last.offset == 0) {
+            last.offset = offset;
+        }
+    }
+
+    #[inline]
+    fn copy(&mut self, bytes: &[u8]) -> Range<usize> {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(bytes);
+        start..self.bytes.len()
+    }
+
+    /// Moves the keys into `db`. Returns the name and input offset of the first key that replaced an existing one.
+    pub fn insert_into(&mut self, db: &mut Db, now: Millis) -> Option<(Vec<u8>, u64)> {
+        self.keys.iter().for_each(|key| db.entries.prefetch_entry(key.hash));
+        let mut duplicate = None;
+        for PendingKey { hash, name, value, expire, access, offset } in self.keys.drain(..) {
+            let name = &self.bytes[name];
+            let value = match value {
+                PendingValue::Copied(range) => NewValue::Bytes(&self.bytes[range]),
+                PendingValue::Owned(value) => value,
+            };
+            if !matches!(db.set(hash, name, value, expire, |_| access, now), Replaced::Nothing) {
+                duplicate.get_or_insert_with(|| (name.to_vec(), offset));
+            }
+        }
+        self.bytes.clear();
+        duplicate
+    }
+}

@@ -1,0 +1,58 @@
+//! Loading RDB data: progress in the log during a long load or full sync, and duplicate keys.
+
+use crate::harness::{Server, TempDir, status, wait_until};
+
+/// With these delays, saving or loading the keys of `populated` takes at least 20 seconds.
+const SLOW_SAVE: &str = "rdb-key-save-delay 1000\n";
+const SLOW_LOAD: &str = "key-load-delay 1000\nloading-process-events-interval-bytes 1024\n";
+
+fn populated(config: &str) -> Server {
+    let config =
+        format!("save \"\"\nenable-debug-command yes\nrepl-diskless-sync-delay 0\nrdbcompression no\n{config}");
+    let server = Server::with_config(&config);
+    assert_eq!(server.client().call(&["DEBUG", "POPULATE", "20000", "key", "2000"]), status("OK"));
+    server
+}
+
+fn replica_of(master: &Server, config: &str) -> Server {
+    Server::with_config(&format!("save \"\"\nreplicaof 127.0.0.1 {}\n{config}", master.port))
+}
+
+/// Waits for a log line with `task`, the total amount of work and an estimate of the time left.
+fn wait_for_estimate(server: &Server, task: &str, total: &str) {
+    let has_estimate = |line: &str| line.contains(task) && line.contains(total) && line.ends_with(" s left");
+    wait_until(task, || server.log().lines().any(has_estimate));
+}
+
+#[test]
+fn slow_load_logs_progress_and_quick_load_does_not() {
+    let server = populated("");
+    assert_eq!(server.client().call(&["DEBUG", "RELOAD"]), status("OK"));
+    assert!(!server.log().contains("Loading the dataset"));
+    let server = Server::start_loading(server.into_dir(), SLOW_LOAD);
+    wait_for_estimate(&server, "Loading the dataset: ", " of 38.");
+}
+
+#[test]
+fn slow_full_sync_logs_progress_on_master_and_replica() {
+    let masters = [populated(SLOW_SAVE), populated(SLOW_SAVE)];
+    let to_file = replica_of(&masters[0], "");
+    let diskless = replica_of(&masters[1], "repl-diskless-load swapdb\nloading-process-events-interval-bytes 1024\n");
+    wait_for_estimate(&masters[0], "Writing the RDB for a full sync: ", " of 20000 keys");
+    wait_for_estimate(&to_file, "Receiving the RDB: ", " of 20000 keys");
+    wait_for_estimate(&diskless, "Loading the dataset: ", " of 20000 keys");
+}
+
+#[test]
+fn duplicate_key_fails_the_load_and_is_reported_with_its_offset() {
+    let mut rdb = b"REDIS0010\xfe\x00".to_vec();
+    for key in *b"abacd" {
+        rdb.extend([0, 1, key, 1, b'v']);
+    }
+    rdb.extend([0xff, 0, 0, 0, 0, 0, 0, 0, 0]);
+    let dir = TempDir::new();
+    std::fs::write(dir.join("dump.rdb"), rdb).unwrap();
+    let Err((_, exit)) = Server::try_start(dir, "", &[]) else { panic!("the server loaded a duplicate key") };
+    assert!(exit.output.contains("[offset 26] duplicate key 'a' in DB 0"), "{}", exit.output);
+    assert!(!exit.output.contains("Reading key"), "{}", exit.output);
+}
