@@ -104,9 +104,9 @@ fn lfu_history_is_small_and_freed_when_it_is_not_needed() {
         client.call(&["FLUSHALL"]);
         limit_to(&mut client, 600_000, "allkeys-lfu");
         fill(&mut client);
-        let keys: u64 = client.call(&["DBSIZE"]).text().parse().unwrap();
+        let Reply::Int(keys) = client.call(&["DBSIZE"]) else { panic!("DBSIZE returns an integer") };
         let bytes = info_number(&mut client, "mem_eviction_history");
-        assert!(bytes > 0 && bytes <= 2 * keys, "{bytes} bytes for {keys} keys");
+        assert!(bytes > 0 && bytes <= 2 * keys as u64, "{bytes} bytes for {keys} keys");
         assert_eq!(client.call(command), status("OK"));
         wait_until("the history to be freed", || info_number(&mut client, "mem_eviction_history") == 0);
     }

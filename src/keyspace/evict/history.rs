@@ -18,7 +18,7 @@ use crate::keyspace::access::{AccessClock, Segment};
 
 /// The bounds of the target share of keys on probation. A lower share needs more samples to find a victim. A higher
 /// share leaves too few protected keys to serve a loop over more keys than fit.
-const MIN_PROBATION: f64 = 0.15;
+const MIN_PROBATION: f64 = 0.11;
 const MAX_PROBATION: f64 = 0.7;
 /// One returning key moves the target by at most this many keys.
 const MAX_STEP: f64 = 64.0;
