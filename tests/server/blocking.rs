@@ -166,7 +166,7 @@ fn blocked_xreadgroup_claim_is_served_by_an_idle_pending_entry() {
     // CLIENT PAUSE delays a blocked XREADGROUP CLAIM, and the BLOCK timeout still applies.
     block_client(&mut client, &mut worker, &claim);
     client.call(&["CLIENT", "PAUSE", "100000", "WRITE"]);
-    client.call(&["DEBUG", "SLEEP", "0.25"]);
+    client.wait_server_ms(250);
     assert_eq!(client.info("blocked_clients"), "1");
     client.call(&["CLIENT", "UNPAUSE"]);
     assert!(matches!(worker.reply(), Reply::Array(streams) if streams.len() == 1));

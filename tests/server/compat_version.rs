@@ -58,8 +58,8 @@ fn compat_version_selects_the_format_of_doubles_from_the_next_command_on() {
 
 #[test]
 fn compat_version_may_differ_between_master_and_replica() {
-    let master = Server::with_config("compat-version 8.8\nrepl-diskless-sync-delay 0\n");
-    let replica = Server::with_config(&format!("replicaof 127.0.0.1 {}\n", master.port));
+    let master = Server::with_config("compat-version 8.8\nrepl-diskless-sync-delay 0\nenable-debug-command yes\n");
+    let replica = Server::with_config(&format!("replicaof 127.0.0.1 {}\nenable-debug-command yes\n", master.port));
     let (mut writer, mut reader) = (master.client(), replica.client());
     wait_until("the link is up", || reader.info("master_link_status") == "up");
     let script = "redis.call('SET', 'score', redis.call('ZINCRBY', 'z', 0.1, 0.1)) \

@@ -310,13 +310,16 @@ fn flush_aborts_watch_only_if_the_key_existed() {
 #[test]
 fn debug_requires_enable_debug_command() {
     let server = Server::start();
-    let refused = server.client().call(&["DEBUG", "SLEEP", "0"]).text();
+    let mut client = server.client();
+    client.send(&["DEBUG", "SLEEP", "0"]);
+    let refused = client.reply().text();
     assert!(refused.starts_with("ERR DEBUG command not allowed. If the enable-debug-command"));
     // In a transaction, the command is rejected when it is queued, and the transaction is aborted.
     for forbidden in [&["DEBUG", "SLEEP", "0"][..], &["MODULE", "LOAD", "x.so"]] {
         let mut client = server.client();
         client.call(&["MULTI"]);
-        assert!(client.call(forbidden).text().contains("command not allowed. If the enable-"), "{forbidden:?}");
+        client.send(forbidden);
+        assert!(client.reply().text().contains("command not allowed. If the enable-"), "{forbidden:?}");
         assert_eq!(client.call(&["SET", "k", "v"]), status("QUEUED"));
         assert_eq!(client.call(&["EXEC"]), error("EXECABORT Transaction discarded because of previous errors."));
         assert_eq!(client.call(&["EXISTS", "k"]), Reply::Int(0));

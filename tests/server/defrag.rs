@@ -22,7 +22,9 @@ fn frag_bytes(client: &mut Client) -> usize {
 
 #[test]
 fn active_defrag_empties_sparse_pages_while_clients_write() {
-    let server = Server::with_config("activedefrag no\nactive-defrag-ignore-bytes 1mb\nactive-defrag-cycle-min 60\n");
+    let server = Server::with_config(
+        "activedefrag no\nactive-defrag-ignore-bytes 1mb\nactive-defrag-cycle-min 60\nenable-debug-command yes\n",
+    );
     let mut client = server.client();
     let key = |n: usize| format!("key:{n}");
     send_for_each(&mut client, 0..KEYS, |n| match n % 3 {
@@ -45,7 +47,8 @@ fn active_defrag_empties_sparse_pages_while_clients_write() {
 
 /// Aggressive active defragmentation settings. A defragmentation pass may start while the test is still removing
 /// members, so the thresholds are low enough for the remaining fragmentation to trigger another pass.
-const EAGER: &str = "activedefrag yes\nactive-defrag-ignore-bytes 100kb\nactive-defrag-cycle-min 60\n";
+const EAGER: &str =
+    "activedefrag yes\nactive-defrag-ignore-bytes 100kb\nactive-defrag-cycle-min 60\nenable-debug-command yes\n";
 
 /// The commands that add and remove a member of each large collection.
 const COLLECTIONS: [(&[&str], &str); 3] =

@@ -580,11 +580,15 @@ impl Client {
         Some(Client { stream: BufReader::new(stream) })
     }
 
-    /// Sends one command and returns its reply.
+    /// Sends one command and returns its reply. Panics if the command is DEBUG and the server has not enabled it,
+    /// because a comparison of two such errors, for example in place of two digests, would always pass.
     #[track_caller]
     pub fn call(&mut self, args: &[&str]) -> Reply {
         self.send(args);
-        self.reply()
+        let reply = self.reply();
+        let is_disabled = matches!(&reply, Reply::Error(text) if text.starts_with("ERR DEBUG command not allowed"));
+        assert!(!is_disabled, "{args:?} needs enable-debug-command");
+        reply
     }
 
     /// Sends the requests as a pipeline and returns the last reply, or `None` if the connection fails or times out.
