@@ -91,3 +91,10 @@ fn compat_version_is_rewritten_only_if_it_is_not_the_default() {
         assert_eq!(text.lines().find(|line| line.starts_with("compat-version")), line);
     }
 }
+
+/// Redstart 0.1.0 does not accept the value `7.4`, and a rollback keeps the configuration file.
+#[test]
+fn compat_version_is_not_set_by_the_shipped_file() {
+    let shipped = include_str!("../../conf/redis.conf");
+    assert_eq!(shipped.lines().find(|line| line.starts_with("compat-version")), None);
+}
