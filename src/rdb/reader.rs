@@ -1,8 +1,7 @@
 //! Streaming parser for RDB files.
 //!
 //! `Reader` parses the file structure and returns one item at a time. Unlike in C Redis, the caller inserts the
-//! entries, detects duplicates, drops expired keys, counts and logs `Item::EmptyKey`, and
-//! logs the aux fields.
+//! entries, detects duplicates, drops expired keys, counts and logs `Item::EmptyKey`, and logs the aux fields.
 //!
 //! Invariants: items borrow from the reader, so keys and short strings need no allocation. Nothing is read after an
 //! error or `Item::Eof`.
