@@ -21,9 +21,10 @@ const PROTECTED: u32 = 1;
 /// Under an LFU policy, whether a key has shown that it is reused. See [`super::evict`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Segment {
-    /// The key has not been read since it was created.
+    /// The key's value has not been read or modified since the key was created.
     Probation,
-    /// The key has been read, has been written many times, or was created again soon after its eviction.
+    /// The key's value has been read or modified, the key has been accessed many times in other ways, or it was created
+    /// again soon after its eviction.
     Protected,
 }
 
@@ -81,9 +82,10 @@ impl AccessClock {
         (self.minutes << 8 | counter) << 1 | u32::from(is_protected)
     }
 
-    /// Returns a key's LRU or LFU bits after one more access.
+    /// Returns a key's LRU or LFU bits after one more access. `uses_value` is true if the command reads or modifies the
+    /// value, and false if it only replaces the value or changes the TTL.
     #[inline]
-    pub(crate) fn after_access(&self, bits: u32, is_read: bool, rng: &mut Rng) -> u32 {
+    pub(crate) fn after_access(&self, bits: u32, uses_value: bool, rng: &mut Rng) -> u32 {
         if !self.lfu {
             return self.seconds << 1;
         }
@@ -92,8 +94,9 @@ impl AccessClock {
         let chance = 1.0 / (base * self.log_factor as f64 + 1.0);
         let grown = counter < 255 && (rng.next_u64() >> 11) as f64 / ((1u64 << 53) as f64) < chance;
         let counter = counter + grown as u32;
-        // A few writes do not protect a key, because clients often create one with several commands (HSET, EXPIRE).
-        self.lfu_bits(counter, bits & PROTECTED != 0 || is_read || counter > LFU_INIT + 1)
+        // Other accesses protect a key only if there are many, because clients often set the TTL right after creating a
+        // key, and several clients may store the same key after a miss.
+        self.lfu_bits(counter, bits & PROTECTED != 0 || uses_value || counter > LFU_INIT + 1)
     }
 
     /// Returns the LFU counter after applying the decay for the elapsed time.
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn lfu_protects_a_key_after_one_read_or_many_writes() {
+    fn lfu_protects_a_key_after_one_use_of_its_value_or_many_other_accesses() {
         let clock = AccessClock { lfu: true, ..AccessClock::new() };
         let mut rng = Rng::new(7);
         let written = clock.after_access(clock.initial_bits(), false, &mut rng);

@@ -304,8 +304,8 @@ impl Db {
         }
     }
 
-    /// Visits about `n` random entries in `scope`. Each entry is equally likely. If few keys have a TTL, volatile keys
-    /// are drawn from the timing wheel, so that no time is spent on the others.
+    /// Visits about `n` random entries in `scope`, but not more than there are. Each entry is equally likely. If few
+    /// keys have a TTL, volatile keys are drawn from the timing wheel, so that no time is spent on the others.
     pub(crate) fn sample(
         &self,
         scope: KeyScope,
@@ -318,11 +318,16 @@ impl Db {
         if count * 2 <= self.len() {
             return (0..n.min(count)).filter_map(|_| self.random(scope, rng)).for_each(visit);
         }
+        // `maxmemory-samples` may be far above the number of keys, which must then limit the work.
+        let (n, table_buckets) = (n.min(count), self.entries.table().bucket_count());
+        if n == count && table_buckets <= n * MAX_BUCKETS_PER_SAMPLE {
+            return self.entries.iter().filter(|entry| scope.contains(*entry)).for_each(visit);
+        }
         // Whole buckets are the cheapest unbiased sample. A bucket often holds more than `n` keys, so the number of
         // buckets is rounded at random and may be 0. In a small database it is rounded up, which keeps the order of
         // eviction close to exact. A table that is sparse because resizing is paused yields fewer keys.
         let rounding = if count <= SMALL_DB_KEYS { count - 1 } else { rng.index(count) };
-        let buckets = (n * self.entries.table().bucket_count() + rounding) / count;
+        let buckets = (n * table_buckets + rounding) / count;
         for _ in 0..buckets.min(n * MAX_BUCKETS_PER_SAMPLE) {
             self.entries.sample_bucket(draws, rng, |entry| {
                 if scope.contains(entry) {

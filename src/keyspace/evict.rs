@@ -4,10 +4,10 @@
 //! calls, which approximates the exact order. The caller (`server::keys::evict`) checks the memory limit and deletes
 //! the key.
 //!
-//! The LFU policies add two ideas from the literature. As in S3-FIFO, a new key is on probation until it is read, and
-//! keys on probation are evicted quickly. As in ARC, the share of keys on probation adapts to the workload, using a
-//! record of recent evictions ([`History`]). Neither needs a queue: a key's [`Segment`] is one bit in its entry, each
-//! segment has its own pool, and the samples estimate the sizes of the segments.
+//! The LFU policies add two ideas from the literature. As in S3-FIFO, a new key is on probation until its value is
+//! read or modified, and keys on probation are evicted quickly. As in ARC, the share of keys on probation adapts to the
+//! workload, using a record of recent evictions ([`History`]). Neither needs a queue: a key's [`Segment`] is one bit in
+//! its entry, each segment has its own pool, and the samples estimate the sizes of the segments.
 //!
 //! Invariants: a pool holds hashes of keys, not entries. A candidate may have been deleted, accessed or changed since it
 //! was sampled, so it is looked up and ranked again before it is returned.

@@ -246,7 +246,7 @@ impl Keyspace {
             LookupResult::Absent => None,
             LookupResult::Present(mut entry) => {
                 if matches!(mode, LookupMode::Read | LookupMode::Write) {
-                    record_access(&mut entry, mode == LookupMode::Read, access, settings, rng, call);
+                    record_access(&mut entry, true, access, settings, rng, call);
                 }
                 if mode == LookupMode::Write {
                     changes.record(db, key, KeyChange::Write);
@@ -340,7 +340,7 @@ impl Keyspace {
         }
         let mut bits = 0;
         match &mut key_entry.state {
-            db::KeyEntryState::Occupied(entry) => record_access(entry, false, access, settings, rng, call),
+            db::KeyEntryState::Occupied(entry) => record_access(entry, true, access, settings, rng, call),
             _ => bits = eviction_history.admit(call.db(), || hash, access),
         }
         if may_create || key_entry.entry().is_some() {
@@ -597,7 +597,7 @@ fn hash_of(db: &Db, key: &[u8], call: &Call<'_>) -> u64 {
 #[inline]
 fn record_access(
     entry: &mut EntryMut<'_>,
-    is_read: bool,
+    uses_value: bool,
     clock: &AccessClock,
     settings: &Settings,
     rng: &mut Rng,
@@ -607,7 +607,7 @@ fn record_access(
         return;
     }
     let old = entry.entry().access();
-    let new = clock.after_access(old, is_read, rng);
+    let new = clock.after_access(old, uses_value, rng);
     if new != old {
         entry.set_access(new);
     }

@@ -91,6 +91,47 @@ fn every_policy_enforces_maxmemory_and_volatile_ones_spare_persistent_keys() {
 }
 
 #[test]
+fn maxmemory_samples_above_the_number_of_keys_evicts_in_the_exact_order() {
+    let server = Server::with_config("maxmemory-samples 2147483647\n");
+    let mut client = server.client();
+    let (keys, value) = (0..100, "v".repeat(10_000));
+    for i in keys.clone() {
+        assert_eq!(
+            client.call(&["SET", &i.to_string(), &value, "EX", &(10_000 + 1_000 * i).to_string()]),
+            status("OK")
+        );
+    }
+    let limit = (info_number(&mut client, "used_memory") - 500_000).to_string();
+    let configure = ["CONFIG", "SET", "maxmemory-policy", "volatile-ttl", "maxmemory", &limit];
+    assert_eq!(client.call(&configure), status("OK"));
+    wait_until("keys are evicted", || info_number(&mut client, "evicted_keys") >= 20);
+    assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", "0"]), status("OK"));
+    let exists: Vec<bool> = keys.map(|i| client.call(&["EXISTS", &i.to_string()]) == Reply::Int(1)).collect();
+    assert!(exists.is_sorted() && exists[99], "{exists:?}");
+}
+
+#[test]
+fn lfu_keeps_keys_that_are_modified_but_never_read_during_a_scan() {
+    let server = Server::with_config("maxmemory-policy allkeys-lfu\nlfu-decay-time 0\n");
+    let mut client = server.client();
+    let value = "v".repeat(1000);
+    for i in 0..1_000 {
+        let key = format!("read:{i}");
+        client.call(&["SET", &key, &value]);
+        client.call(&["STRLEN", &key]);
+    }
+    for i in [0..200, 0..200].into_iter().flatten() {
+        client.call(&["INCR", &format!("modified:counter:{i}")]);
+        client.call(&["RPUSH", &format!("modified:list:{i}"), "a"]);
+    }
+    limit_to(&mut client, 300_000, "allkeys-lfu");
+    (0..3_000).for_each(|i| assert_eq!(client.call(&["SET", &format!("scan:{i}"), &value]), status("OK")));
+    assert!(info_number(&mut client, "evicted_keys") > 2_000);
+    let left = client.call(&["KEYS", "modified:*"]).list().len();
+    assert!(left >= 300, "{left} of 400");
+}
+
+#[test]
 fn lfu_history_is_small_and_freed_when_it_is_not_needed() {
     let server = Server::start();
     let mut client = server.client();
