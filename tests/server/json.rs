@@ -304,6 +304,14 @@ fn json_commands_fail_without_changes_when_a_path_explodes() {
 }
 
 #[test]
+fn json_mget_compiles_a_regular_expression_once_for_all_keys() {
+    let keys: Vec<String> = (0..200).map(|number| format!("user:{number}")).collect();
+    let sets: String = keys.iter().map(|key| format!("JSON.SET {key} $ [\"Ann@x.org\",\"?\"] => +OK\n")).collect();
+    let (keys, replies) = (keys.join(" "), [r#"["Ann@x.org"]"#; 200].join(" "));
+    check_on_new_server(&format!(r"{sets}JSON.MGET {keys} $[?@=~'(?i)^[a-z]+@x\\.org'] => ({replies})"));
+}
+
+#[test]
 fn json_commands_from_the_aof_have_no_work_limit() {
     // The path visits every chain of four values and then fails to find `x`, which takes more steps than a client has.
     let (deep, path) = (nested_arrays(110), "$[?@..*..*..*..x||@==0]");

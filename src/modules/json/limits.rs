@@ -6,6 +6,7 @@
 //! Invariants: the limits on nesting depend only on the contents of a document, so all servers agree on them. A budget
 //! also depends on the memory layout, so commands from a master or the AOF run with an unlimited one.
 
+use super::path::Patterns;
 use crate::call::CmdError;
 
 /// The most arrays and objects that may enclose each other. This is what serde_json parses, here and in RedisJSON.
@@ -19,7 +20,7 @@ pub(super) const MAX_DESCENT: usize = 3 * (MAX_DEPTH + 1);
 pub(super) const TOO_DEEP: CmdError =
     CmdError::Fixed("ERR recursion limit exceeded: a document can have at most 127 nested arrays and objects");
 
-/// The work that one command may still do on one document.
+/// The work that one command may still do.
 #[derive(Clone, Debug)]
 pub struct Budget {
     /// Visited values, and the equivalent in comparisons and regular expression matching.
@@ -31,6 +32,8 @@ pub struct Budget {
     copies: usize,
     /// The part of `copies` that has been used.
     pub(super) copied: usize,
+    /// The regular expressions compiled so far. A command pays for each only once, however many documents it reads.
+    pub(super) patterns: Option<Box<Patterns>>,
 }
 
 fn subtract(remaining: &mut usize, amount: usize, message: &'static str) -> Result<(), CmdError> {
@@ -39,14 +42,26 @@ fn subtract(remaining: &mut usize, amount: usize, message: &'static str) -> Resu
 }
 
 impl Budget {
-    pub const UNLIMITED: Budget =
-        Budget { steps: usize::MAX, matches: usize::MAX, output: usize::MAX, copies: usize::MAX, copied: 0 };
+    pub const UNLIMITED: Budget = Budget {
+        steps: usize::MAX,
+        matches: usize::MAX,
+        output: usize::MAX,
+        copies: usize::MAX,
+        copied: 0,
+        patterns: None,
+    };
 
     /// Returns the budget for a document that takes `size` bytes.
     #[inline]
     pub fn for_document(size: usize) -> Budget {
-        let mut budget =
-            Budget { steps: 4_000_000, matches: 1_000_000, output: 64 << 20, copies: 256 << 20, copied: 0 };
+        let mut budget = Budget {
+            steps: 4_000_000,
+            matches: 1_000_000,
+            output: 64 << 20,
+            copies: 256 << 20,
+            copied: 0,
+            patterns: None,
+        };
         budget.add_document(size);
         budget
     }

@@ -5,7 +5,6 @@
 
 use std::cmp::Ordering;
 
-use super::pattern::Patterns;
 use super::{Comparison, Condition, MatchVisitor, Operand, Query, Segment, Selector, Step};
 use crate::call::CmdError;
 use crate::modules::json::limits::{Budget, MAX_DESCENT};
@@ -36,12 +35,11 @@ pub(super) struct Evaluator<'b, 'v> {
     budget: &'b mut Budget,
     /// The location of the current value. The queries of a filter extend it temporarily.
     location: Vec<u32>,
-    patterns: Option<Box<Patterns>>,
 }
 
 impl<'b, 'v> Evaluator<'b, 'v> {
     pub(super) fn new(root: JsonRef<'v>, budget: &'b mut Budget) -> Evaluator<'b, 'v> {
-        Evaluator { root, budget, location: Vec::new(), patterns: None }
+        Evaluator { root, budget, location: Vec::new() }
     }
 
     pub(super) fn run(&mut self, segments: &[Segment<'_>], visit: &mut Visitor<'_, 'v>) -> Result<(), CmdError> {
@@ -147,7 +145,10 @@ impl<'b, 'v> Evaluator<'b, 'v> {
             Condition::Matches(mode, operands) => {
                 match (self.operand(current, &operands[0])?, self.operand(current, &operands[1])?) {
                     (Some(Json::String(string)), Some(Json::String(pattern))) => {
-                        Ok(self.patterns.get_or_insert_default().is_match(*mode, pattern, string, self.budget)?)
+                        let mut patterns = self.budget.patterns.take().unwrap_or_default();
+                        let result = patterns.is_match(*mode, pattern, string, self.budget);
+                        self.budget.patterns = Some(patterns);
+                        Ok(result?)
                     }
                     _ => Ok(false),
                 }

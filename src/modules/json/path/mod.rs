@@ -22,6 +22,7 @@ use super::node::Node;
 use super::view::{Json, JsonRef};
 use crate::call::CmdError;
 use evaluate::{Evaluator, Stop};
+pub(super) use pattern::Patterns;
 
 #[derive(Clone, Debug)]
 pub struct Path<'a> {

@@ -31,12 +31,13 @@ pub(super) enum Mode {
 }
 
 /// The expressions that one command has compiled, by mode and pattern.
-#[derive(Default)]
-pub(super) struct Patterns {
+#[derive(Clone, Debug, Default)]
+pub(in crate::modules::json) struct Patterns {
     compiled: [HashMap<Vec<u8>, Option<Compiled>>; 3],
     memory: usize,
 }
 
+#[derive(Clone, Debug)]
 struct Compiled {
     engine: PikeVM,
     cache: Cache,
