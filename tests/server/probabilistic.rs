@@ -136,6 +136,26 @@ fn probabilistic_sizes_are_checked_before_they_are_allocated() {
 }
 
 #[test]
+fn probabilistic_capacity_limit_does_not_apply_to_the_aof() {
+    // The arrays are never written, so they take address space but no memory.
+    let lines = [
+        "BF.RESERVE a 0.25 1073741825 NONSCALING",
+        "BF.INSERT b CAPACITY 1073741825 ERROR 0.25 NONSCALING ITEMS x",
+        "CF.RESERVE c 1073741825",
+        "CF.INSERT d CAPACITY 1073741825 ITEMS x",
+    ];
+    let server = Server::start();
+    for line in lines {
+        assert!(run(&mut server.client(), line).text().contains("apacity"), "{line}");
+    }
+    let dir = server.into_dir();
+    let encode = |line: &&str| crate::harness::encode_request(&line.split(' ').collect::<Vec<_>>());
+    std::fs::write(dir.join("appendonly.aof"), lines.iter().flat_map(encode).collect::<Vec<_>>()).unwrap();
+    let server = Server::in_dir(dir, "appendonly yes\n");
+    assert_eq!(run(&mut server.client(), "DEL a b c d"), Reply::Int(4));
+}
+
+#[test]
 fn probabilistic_items_that_fail_on_the_master_are_not_added_on_the_replica() {
     let master = start("maxmemory 30mb\ncf-max-expansions 2\n");
     let replica = start_replica(&master, "propagation-error-behavior panic\n");

@@ -77,9 +77,15 @@ fn wrong_arity(args: Args<'_>) -> CmdError {
     CmdError::Arity(String::from_utf8_lossy(args.get(0)).to_ascii_lowercase().into())
 }
 
-/// Stores `value` under the key at argument 1, and records the write.
+/// Returns the largest capacity of a new Bloom or Cuckoo filter. Older versions of RedisBloom have no limit, so none
+/// applies to a command from the master or the AOF.
+fn max_capacity(call: &Call<'_>) -> u64 {
+    if call.caller.must_obey() { u64::MAX } else { 1 << 30 }
+}
+
+/// Stores `value` under the key at argument 1, and records the write. As in Redis, a replaced value loses its TTL.
 fn store(ks: &mut Keyspace, value: impl ModuleValue, call: &mut Call<'_>) {
-    ks.set(call.arg(1), NewValue::of(value), Expire::Keep, call);
+    ks.set(call.arg(1), NewValue::of(value), Expire::Clear, call);
     record_write(call);
 }
 

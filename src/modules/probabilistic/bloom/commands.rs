@@ -13,8 +13,8 @@ use crate::command::spec::*;
 use crate::keyspace::{Keyspace, MemoryBudget};
 use crate::modules::probabilistic::chunks::{ChunkError, Chunked, HEADER_CURSOR, reply_chunk};
 use crate::modules::probabilistic::{
-    CREATED_KEY, READ_SPEC, UPDATED_KEY, WRITE_SPEC, double, integer, integer_in, probability, propagate_prefix,
-    record_write, reply_count, store, wrong_arity,
+    CREATED_KEY, READ_SPEC, UPDATED_KEY, WRITE_SPEC, double, integer, integer_in, max_capacity, probability,
+    propagate_prefix, record_write, reply_count, store, wrong_arity,
 };
 use crate::modules::{self, builtin};
 use crate::resp::Proto;
@@ -28,7 +28,6 @@ const ACL_FAST: Categories = Categories::BLOOM.or(Categories::FAST);
 const ONE_ITEM: &str = "O(K), where K is the number of hash functions";
 const MANY_ITEMS: &str = "O(K*N), where K is the number of hash functions and N is the number of items";
 
-const MAX_CAPACITY: u64 = 1 << 30;
 const MAX_EXPANSION: u64 = 32_768;
 /// A higher error rate is lowered to this one, as in Redis.
 const MAX_ERROR_RATE: f64 = 0.25;
@@ -75,7 +74,7 @@ const RESERVE: DataCommand = Command::new(
 );
 
 fn reserve(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let create = parse_reserve(call.args)?;
+    let create = parse_reserve(call.args, max_capacity(call))?;
     if ks.exists_for_write::<BloomFilter>(call.arg(1), call)? {
         return Err(CmdError::Fixed("ERR item exists"));
     }
@@ -90,14 +89,14 @@ fn reserve(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-fn parse_reserve(args: Args<'_>) -> Result<CreateArgs, CmdError> {
+fn parse_reserve(args: Args<'_>, max_capacity: u64) -> Result<CreateArgs, CmdError> {
     if args.len() > 7 {
         return Err(wrong_arity(args));
     }
     double(args, 2, "ERR bad error rate")?;
     let error_rate = probability(args, 2, "ERR error rate must be in the range (0.000000, 1.000000)")?;
     integer(args, 3, "ERR bad capacity")?;
-    let capacity = integer_in(args, 3, 1..=MAX_CAPACITY, "ERR capacity must be in the range [1, 1073741824]")?;
+    let capacity = integer_in(args, 3, 1..=max_capacity, "ERR capacity must be in the range [1, 1073741824]")?;
     // Like Redis, ignore unknown options.
     let find = |word| (4..args.len()).find(|at| args.is(*at, word));
     let expansion = match find("expansion") {
@@ -144,7 +143,7 @@ const MADD: DataCommand = Command::new(
 );
 
 const INSERT: DataCommand = Command::new(
-    |ks, call| insert_items(ks, call, parse_insert(call.args)?),
+    |ks, call| insert_items(ks, call, parse_insert(call.args, max_capacity(call))?),
     Spec {
         name: "bf.insert",
         arity: -4,
@@ -175,7 +174,7 @@ impl InsertArgs {
     };
 }
 
-fn parse_insert(args: Args<'_>) -> Result<InsertArgs, CmdError> {
+fn parse_insert(args: Args<'_>, max_capacity: u64) -> Result<InsertArgs, CmdError> {
     let (mut insert, mut at) = (InsertArgs::DEFAULT, 2);
     while !args.is(at, "items") {
         if at + 1 >= args.len() {
@@ -186,7 +185,7 @@ fn parse_insert(args: Args<'_>) -> Result<InsertArgs, CmdError> {
             insert.create.is_non_scaling = true;
         } else if args.is(at, "capacity") {
             at += 1;
-            insert.create.capacity = Some(integer_in(args, at, 1..=MAX_CAPACITY, "Bad capacity")?);
+            insert.create.capacity = Some(integer_in(args, at, 1..=max_capacity, "Bad capacity")?);
         } else if args.is(at, "error") {
             at += 1;
             insert.create.error_rate = Some(probability(args, at, "Bad error rate")?);

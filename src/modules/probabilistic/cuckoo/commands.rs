@@ -12,8 +12,8 @@ use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::modules::probabilistic::chunks::{Chunked, HEADER_CURSOR, reply_chunk};
 use crate::modules::probabilistic::{
-    CREATED_KEY, READ_SPEC, UPDATED_KEY, WRITE_SPEC, integer, integer_in, record_write, reply_fields, store,
-    wrong_arity,
+    CREATED_KEY, READ_SPEC, UPDATED_KEY, WRITE_SPEC, integer, integer_in, max_capacity, record_write, reply_fields,
+    store, wrong_arity,
 };
 use crate::modules::{self, builtin};
 
@@ -36,8 +36,6 @@ const INSERT_SPEC: Spec = Spec {
     syntax: "key [CAPACITY capacity:integer] [NOCREATE] ITEMS item ...",
     ..CF_WRITE
 };
-
-const MAX_CAPACITY: u64 = 1 << 30;
 
 const NOT_FOUND: CmdError = CmdError::Fixed("ERR not found");
 const KEY_EXISTS: CmdError = CmdError::Fixed("ERR item exists");
@@ -101,7 +99,7 @@ fn reserve(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         }
     }
     let message = "Capacity must be in the range [2 * BUCKETSIZE, 1073741824]";
-    let capacity = integer_in(args, 2, min_capacity(parameters)..=MAX_CAPACITY, message)?;
+    let capacity = integer_in(args, 2, min_capacity(parameters)..=max_capacity(call), message)?;
     if ks.exists_for_write::<CuckooFilter>(call.arg(1), call)? {
         return Err(KEY_EXISTS);
     }
@@ -173,7 +171,7 @@ fn parse_insert(ks: &Keyspace, call: &Call<'_>) -> Result<InsertArgs, CmdError> 
             // The master has checked the capacity against its own bucket size.
             let min = if call.caller.must_obey() { 1 } else { min_capacity(default_parameters(ks)) };
             let message = "Capacity must be in the range [cf-bucket-size * 2, 1073741824]";
-            insert.capacity = Some(integer_in(args, at, min..=MAX_CAPACITY, message)?);
+            insert.capacity = Some(integer_in(args, at, min..=max_capacity(call), message)?);
         } else {
             return Err(CmdError::Fixed("Unknown argument received"));
         }
