@@ -50,23 +50,28 @@ pub struct MemoryBudget {
 }
 
 impl Keyspace {
-    /// Returns the budget of the command `call`. If keys can be evicted to make room, the budget is all of `maxmemory`.
-    /// Otherwise it is the unused part.
+    /// Returns the budget of the command `call`. It is the unused part of `maxmemory` plus the part that eviction can
+    /// free, which is estimated from the share of evictable keys.
     pub fn memory_budget(&self, call: &Call<'_>) -> MemoryBudget {
         if call.caller.must_obey() {
             return MemoryBudget::UNLIMITED;
         }
+        MemoryBudget { claimed: 0, room: self.room_for_allocation().max(MIN_BYTES), max: MAX_BYTES }
+    }
+
+    fn room_for_allocation(&self) -> u64 {
         let limit = &self.settings.memory_limit;
-        let room = match limit.evictable {
+        let used = || ((limit.allocated)().saturating_sub(self.spare_bytes() + limit.not_counted)) as u64;
+        match limit.evictable {
             _ if limit.bytes == 0 => u64::MAX,
             Some(KeyScope::All) => limit.bytes,
-            Some(KeyScope::Volatile) if self.dbs.iter().any(|db| db.volatile() > 0) => limit.bytes,
-            _ => {
-                let used = (limit.allocated)().saturating_sub(self.spare_bytes() + limit.not_counted);
-                limit.bytes.saturating_sub(used as u64)
+            Some(KeyScope::Volatile) => {
+                let volatile: usize = self.dbs.iter().map(|db| db.volatile()).sum();
+                let persistent_share = 1.0 - volatile as f64 / self.total_keys().max(1) as f64;
+                limit.bytes.saturating_sub((used() as f64 * persistent_share) as u64)
             }
-        };
-        MemoryBudget { claimed: 0, room: room.max(MIN_BYTES), max: MAX_BYTES }
+            None => limit.bytes.saturating_sub(used()),
+        }
     }
 }
 
@@ -114,6 +119,22 @@ mod tests {
         assert_eq!(budget.zeroed::<u32>(20), Ok(vec![0; 20]));
         assert_eq!(budget.claim(21), Err(ABOVE_MAXMEMORY));
         assert_eq!(budget.claim(20), Ok(()));
+    }
+
+    #[test]
+    fn memory_budget_under_a_volatile_policy_counts_only_keys_with_a_ttl_as_evictable() {
+        use crate::base::millis::Millis;
+        use crate::call::DbId;
+        use crate::keyspace::{Expire, NewValue};
+
+        let mut ks = Keyspace::new(1, 1);
+        for key in 0..100u8 {
+            let expire = if key < 10 { Expire::At(Millis(1_000)) } else { Expire::Clear };
+            ks.insert(DbId(0), &[key], NewValue::Int(1), expire, 0, Millis(0));
+        }
+        let evictable = Some(KeyScope::Volatile);
+        ks.settings.memory_limit = MemoryLimit { bytes: 100 << 20, evictable, allocated: || 100 << 20, not_counted: 0 };
+        assert_eq!(ks.room_for_allocation() >> 20, 10);
     }
 
     #[test]
