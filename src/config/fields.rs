@@ -135,7 +135,7 @@ config! {
     aof_rewrite_cpulist: String = none(),
     bgsave_cpulist: String = none(),
     config_obsolete: ConfigObsolete = ConfigObsolete::Warn,
-    compat_version: CompatVersion = CompatVersion::Redis74,
+    compat_version: CompatVersion = CompatVersion::Redis70,
 
     // Access control directives.
     requirepass: Vec<u8> = Vec::new(),

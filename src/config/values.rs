@@ -228,21 +228,20 @@ choice!(ConfigObsolete: "refuse" => Refuse, "warn" => Warn, "silent" => Silent);
 /// wording of errors. Redstart extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompatVersion {
-    /// Like `Redis74`, but errors say "slave" instead of "replica".
+    /// Like `Redis70`, but errors say "slave" instead of "replica".
     Redis3,
-    /// The same as `Redis74`. Redstart 0.1.0 knows only this name for the default, so CONFIG REWRITE must keep it.
+    /// The default: behaves like Redis 7.0 and reports 7.4.0.
     Redis70,
-    Redis74,
     Redis80,
     Redis88,
 }
-choice!(CompatVersion: "3.0" => Redis3, "7.0" => Redis70, "7.4" => Redis74, "8.0" => Redis80, "8.8" => Redis88);
+choice!(CompatVersion: "3.0" => Redis3, "7.0" => Redis70, "8.0" => Redis80, "8.8" => Redis88);
 
 impl CompatVersion {
     /// Returns the Redis version that is reported to clients.
     pub const fn reported(self) -> &'static str {
         match self {
-            CompatVersion::Redis3 | CompatVersion::Redis70 | CompatVersion::Redis74 => "7.4.0",
+            CompatVersion::Redis3 | CompatVersion::Redis70 => "7.4.0",
             CompatVersion::Redis80 => "8.0.0",
             CompatVersion::Redis88 => "8.8.0",
         }
@@ -250,7 +249,7 @@ impl CompatVersion {
 
     pub(crate) fn doubles(self) -> DoubleFormat {
         match self {
-            CompatVersion::Redis3 | CompatVersion::Redis70 | CompatVersion::Redis74 => DoubleFormat::SeventeenDigits,
+            CompatVersion::Redis3 | CompatVersion::Redis70 => DoubleFormat::SeventeenDigits,
             CompatVersion::Redis80 | CompatVersion::Redis88 => DoubleFormat::Short,
         }
     }

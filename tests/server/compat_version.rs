@@ -14,9 +14,8 @@ fn compat_version_selects_the_version_in_info_hello_and_scripts() {
     let mut client = server.client();
     let library = "#!lua name=lib\nlocal at_load = redis.REDIS_VERSION\n\
                    redis.register_function('versions', function() return {at_load, redis.REDIS_VERSION} end)";
-    assert_eq!(client.config("compat-version"), "7.4");
+    assert_eq!(client.config("compat-version"), "7.0");
     for (setting, version, number) in [
-        ("7.4", "7.4.0", 0x07_0400),
         ("8.0", "8.0.0", 0x08_0000),
         ("8.8", "8.8.0", 0x08_0800),
         ("7.0", "7.4.0", 0x07_0400),
@@ -84,17 +83,10 @@ fn compat_version_is_rewritten_only_if_it_is_not_the_default() {
     let server = Server::with_config("");
     let mut client = server.client();
     let file = client.info("config_file");
-    for (version, line) in [("7.4", None), ("8.8", Some("compat-version 8.8")), ("7.0", Some("compat-version 7.0"))] {
+    for (version, line) in [("7.0", None), ("8.8", Some("compat-version 8.8"))] {
         set_version(&mut client, version);
         assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
         let text = std::fs::read_to_string(&file).unwrap();
         assert_eq!(text.lines().find(|line| line.starts_with("compat-version")), line);
     }
-}
-
-/// Redstart 0.1.0 does not accept the value `7.4`, and a rollback keeps the configuration file.
-#[test]
-fn compat_version_is_not_set_by_the_shipped_file() {
-    let shipped = include_str!("../../conf/redis.conf");
-    assert_eq!(shipped.lines().find(|line| line.starts_with("compat-version")), None);
 }

@@ -3,7 +3,7 @@
 use crate::config::CompatVersion;
 
 /// The Redis version in files, logs and the output of the tools, whatever `compat-version` reports to clients.
-pub const REDIS_VERSION: &str = CompatVersion::Redis74.reported();
+pub const REDIS_VERSION: &str = CompatVersion::Redis70.reported();
 
 pub const REDSTART_VERSION: &str = env!("CARGO_PKG_VERSION");
 
