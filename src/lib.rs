@@ -30,3 +30,4 @@ pub mod sys;
 pub mod tools;
 pub(crate) mod tracking;
 pub mod value;
+pub mod vector;

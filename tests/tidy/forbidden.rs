@@ -26,6 +26,7 @@ pub const UNSAFE: &[&str] = &[
     "src/base/crc64/folded.rs",
     "src/command/bitmap/words.rs",
     "src/value/hll/dense.rs",
+    "src/vector/simd.rs",
     // Holds a raw pointer to the script's host, for Rust functions that are registered in Lua and outlive one script
     // run.
     "src/script/scoped_host.rs",

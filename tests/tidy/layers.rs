@@ -13,6 +13,7 @@ use crate::source::{Finding, Source, Token, closing, follows, paths_at};
 pub const LAYERS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("ds", &["base"]),
+    ("vector", &["base"]),
     // `config` and `value` read the registration tables of `modules`. They are the only uses of a higher layer.
     ("config", &["base", "modules::directives", "modules::loading"]),
     ("resp", &["base"]),
@@ -23,7 +24,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
     ("aof", &["base", "resp", "value", "rdb"]),
     ("keyspace", &["base", "ds", "value", "call"]),
     ("command", &["base", "ds", "resp", "call", "spec", "value", "keyspace", "rdb"]),
-    ("modules", &["base", "ds", "config", "resp", "call", "spec", "value", "keyspace", "rdb", "command"]),
+    ("modules", &["base", "ds", "config", "resp", "call", "spec", "value", "keyspace", "rdb", "command", "vector"]),
     ("acl", &["base", "spec"]),
     // `pubsub` and `tracking` need `call`, because they store clients as `call::ClientRef`.
     ("pubsub", &["base", "call"]),
