@@ -179,7 +179,7 @@ impl Directive {
             Kind::Text { get, .. } => get(config).into(),
             Kind::Bytes { get, .. } => get(config).to_vec(),
             Kind::Special { get, .. } => get(config).into_bytes(),
-            Kind::Module(_) => self.module_value(&config.module_values).to_string().into_bytes(),
+            Kind::Module(number) => number.format(self.module_value(&config.module_values)).into_bytes(),
         }
     }
 
@@ -259,7 +259,7 @@ impl PartialEq for Directive {
     }
 }
 
-fn yes_or_no(word: &[u8]) -> Result<bool, ConfigError> {
+pub(super) fn yes_or_no(word: &[u8]) -> Result<bool, ConfigError> {
     if word.eq_ignore_ascii_case(b"yes") {
         Ok(true)
     } else if word.eq_ignore_ascii_case(b"no") {

@@ -1,4 +1,4 @@
-//! The numeric directives of built-in modules, such as `bf-initial-size`.
+//! The directives of built-in modules, such as `bf-initial-size`.
 //!
 //! A module declares its directives in `src/modules/`, so they have no fields in `Config`. Their values are stored by
 //! name in `Config::module_values`.
@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use super::directive::{ConfigResult, Directive, Kind};
+use super::directive::{ConfigResult, Directive, Kind, yes_or_no};
 use super::fields::Config;
 use super::number::NumberFormat;
 use crate::modules::loading::parse_load_request;
@@ -29,6 +29,10 @@ pub enum ModuleNumber {
     Fraction {
         default: f64,
     },
+    /// Stored as 1 or 0.
+    YesNo {
+        default: bool,
+    },
 }
 
 impl ModuleNumber {
@@ -36,6 +40,15 @@ impl ModuleNumber {
         match self {
             ModuleNumber::Integer { default, .. } => f64::from(default),
             ModuleNumber::Fraction { default } => default,
+            ModuleNumber::YesNo { default } => f64::from(default),
+        }
+    }
+
+    /// Returns `value` as CONFIG GET formats it.
+    pub(super) fn format(self, value: f64) -> String {
+        match self {
+            ModuleNumber::YesNo { .. } => if value == 0.0 { "no" } else { "yes" }.to_owned(),
+            _ => value.to_string(),
         }
     }
 
@@ -51,6 +64,7 @@ impl ModuleNumber {
                 let value = std::str::from_utf8(word).ok().and_then(|text| text.parse::<f64>().ok());
                 value.filter(|value| 0.0 < *value && *value < 1.0).ok_or("argument must be above 0 and below 1")?
             }
+            ModuleNumber::YesNo { .. } => f64::from(yes_or_no(word)?),
         };
         if value == self.default() {
             values.remove(name);
@@ -80,6 +94,10 @@ impl Directive {
 
     pub(crate) const fn module_fraction(name: &'static str, default: f64) -> Directive {
         Directive::new(name, Kind::Module(ModuleNumber::Fraction { default }))
+    }
+
+    pub(crate) const fn module_yes_no(name: &'static str, default: bool) -> Directive {
+        Directive::new(name, Kind::Module(ModuleNumber::YesNo { default }))
     }
 
     /// Returns the value of a module directive. Panics for any other directive.

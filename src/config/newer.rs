@@ -45,7 +45,6 @@ static UNSUPPORTED_DIRECTIVES: &[UnsupportedDirective] = &[
     entry("Redis 8.0", "cluster-compatibility-sample-ratio", "0"),
     entry("Redis 8.0", "repl-rdb-channel", "no"),
     entry("Redis 8.0", "replica-full-sync-buffer-limit", "0"),
-    entry("Redis 8", "vset-force-single-threaded-execution", "no"),
     entry("Redis 8.4", "aof-load-corrupt-tail-max-size", "0"),
     entry("Redis 8.4", "cluster-slot-migration-handoff-max-lag-bytes", "1048576"),
     entry("Redis 8.4", "cluster-slot-migration-write-pause-timeout", "10000"),

@@ -12,6 +12,7 @@
 pub(crate) mod builtin;
 pub(crate) mod loading;
 mod probabilistic;
+pub mod vectorset;
 
 use crate::command::spec::DataCommand;
 use crate::config::Directive;
@@ -26,6 +27,7 @@ const FAMILIES: &[Family] = &[
     probabilistic::count_min::FAMILY,
     probabilistic::top_k::FAMILY,
     probabilistic::tdigest::FAMILY,
+    vectorset::FAMILY,
 ];
 
 /// A group of commands and the value types that they work on.

@@ -100,7 +100,7 @@ impl Graph {
         let mut neighbours = Vec::with_capacity(list.len());
         self.measure(self.vector(full.slot()), list, |neighbour| neighbours.push(neighbour));
         neighbours.sort_unstable();
-        let can_reroute = self.links.get(layer, slot).len() + 2 <= self.links.capacity(layer);
+        let can_reroute = self.links.get(layer, slot).len() + 2 <= self.target_degree();
         for old in neighbours.iter().rev().take(MAX_COMPARED).take_while(|old| old.distance() >= full.distance()) {
             let old_list = self.links.get(layer, old.slot());
             let is_shortcut = |via: u32| self.between(via, old.slot()) <= old.distance();

@@ -53,7 +53,7 @@ enum Formula {
     /// 1 minus the sum, in single precision.
     OneMinusSingle,
     OneMinusDouble,
-    /// 1 minus the sum times this factor and the factors that follow both vectors.
+    /// 1 minus the sum times the factors that follow both vectors, each divided by this number.
     Scaled(f32),
     /// Twice the share of differing bits.
     Hamming,
@@ -72,7 +72,7 @@ impl Space {
     /// Returns `None` if the dimension is out of range, or if `ScaledI8` or `Binary` has a metric other than cosine.
     pub fn new(element: Element, metric: Metric, dimension: usize) -> Option<Space> {
         let formula = match (element, metric) {
-            (Element::ScaledI8, Metric::Cosine) => Formula::Scaled(1.0 / (127.0 * 127.0)),
+            (Element::ScaledI8, Metric::Cosine) => Formula::Scaled(127.0),
             (Element::Binary, Metric::Cosine) => Formula::Hamming,
             (Element::ScaledI8 | Element::Binary, _) => return None,
             (_, Metric::L2) => Formula::Sum,
@@ -178,6 +178,11 @@ impl Space {
         }
     }
 
+    /// Returns the dot product of two blobs, or with the L2 metric the sum of their squared differences.
+    pub fn sum(&self, a: &[u8], b: &[u8]) -> f64 {
+        (self.kernel)(a, b)
+    }
+
     /// Returns the distance of two vectors in the stored form. A result that would be NaN is infinite.
     #[inline]
     pub fn distance(&self, a: &[u8], b: &[u8]) -> f64 {
@@ -186,11 +191,11 @@ impl Space {
             Formula::OneMinusSingle => f64::from(1.0 - (self.kernel)(a, b) as f32),
             Formula::OneMinusDouble => 1.0 - (self.kernel)(a, b),
             Formula::Hamming => f64::from((self.kernel)(a, b) as f32 * 2.0 / self.dimension as f32),
-            Formula::Scaled(factor) => {
+            Formula::Scaled(divisor) => {
                 let (Some((a, a_scale)), Some((b, b_scale))) = (a.split_last_chunk(), b.split_last_chunk()) else {
                     return f64::INFINITY;
                 };
-                let scale = f32::from_le_bytes(*a_scale) * f32::from_le_bytes(*b_scale) * factor;
+                let scale = (f32::from_le_bytes(*a_scale) / divisor) * (f32::from_le_bytes(*b_scale) / divisor);
                 f64::from(1.0 - (self.kernel)(a, b) as f32 * scale)
             }
         };

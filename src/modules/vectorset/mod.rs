@@ -1,0 +1,34 @@
+//! Vector sets: named vectors with optional JSON attributes, searched by cosine similarity. See docs/vector-sets.md.
+//!
+//! Invariants: every command is deterministic, so writes are propagated unchanged.
+//!
+//! Counterpart in C Redis: `modules/vector-sets`.
+
+mod attributes;
+mod commands;
+mod filter;
+mod persistence;
+mod quantization;
+mod set;
+mod similarity;
+#[cfg(test)]
+mod tests;
+
+pub use filter::Filter;
+pub use set::VectorSet;
+
+use super::{Family, Module};
+use crate::config::Directive;
+use crate::value::module::ModuleType;
+
+pub(super) const FAMILY: Family =
+    Family { module: &MODULE, types: &[ModuleType::of::<VectorSet>()], commands: commands::ALL };
+
+const MODULE: Module = Module {
+    name: "vectorset",
+    version: 1,
+    files: &[],
+    // This directive has no effect, because every command runs on the main thread.
+    directives: &[Directive::module_yes_no("vset-force-single-threaded-execution", false)],
+    arguments: &[],
+};
