@@ -41,3 +41,5 @@ mod probabilistic;
 mod rdb;
 #[path = "cargo-fuzz/targets/resp.rs"]
 mod resp;
+#[path = "cargo-fuzz/targets/vector_set.rs"]
+mod vector_set;

@@ -135,6 +135,9 @@ mod install;
 #[path = "server/probabilistic.rs"]
 mod probabilistic;
 
+#[path = "server/vector_sets.rs"]
+mod vector_sets;
+
 #[path = "server/process_setup.rs"]
 mod process_setup;
 

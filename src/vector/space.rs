@@ -178,11 +178,6 @@ impl Space {
         }
     }
 
-    /// Returns the dot product of two blobs, or with the L2 metric the sum of their squared differences.
-    pub fn sum(&self, a: &[u8], b: &[u8]) -> f64 {
-        (self.kernel)(a, b)
-    }
-
     /// Returns the distance of two vectors in the stored form. A result that would be NaN is infinite.
     #[inline]
     pub fn distance(&self, a: &[u8], b: &[u8]) -> f64 {

@@ -5,6 +5,8 @@
 pub mod rdb_corpus;
 #[path = "sketches.rs"]
 pub mod sketches;
+#[path = "vector_sets.rs"]
+pub mod vector_sets;
 
 use std::path::Path;
 

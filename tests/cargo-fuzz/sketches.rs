@@ -48,12 +48,12 @@ impl Database {
     }
 
     /// Runs commands that are separated by semicolons, and returns their replies.
-    fn run_all(&mut self, lines: &str) -> Vec<Option<Vec<u8>>> {
+    pub fn run_all(&mut self, lines: &str) -> Vec<Option<Vec<u8>>> {
         lines.split(';').map(|line| self.run(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())).collect()
     }
 
     /// Returns the DUMP payload of `k` without its footer.
-    fn dump(&mut self) -> Vec<u8> {
+    pub fn dump(&mut self) -> Vec<u8> {
         let payload = last_bulk(&self.run(&[b"dump", b"k"]).expect("DUMP succeeds"));
         payload[..payload.len() - 10].to_vec()
     }

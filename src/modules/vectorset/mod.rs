@@ -15,7 +15,7 @@ mod similarity;
 mod tests;
 
 pub use filter::Filter;
-pub use set::VectorSet;
+use set::VectorSet;
 
 use super::{Family, Module};
 use crate::config::Directive;

@@ -6,7 +6,7 @@
 
 use crate::call::CmdError;
 use crate::keyspace::MemoryBudget;
-use crate::vector::{Element, Metric, Space, Vector};
+use crate::vector::{Element, MAX_DIMENSION, Metric, Space, Vector};
 
 /// The discriminants are those in RDB files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,8 +88,7 @@ pub(super) fn floats(bytes: &[u8]) -> impl Iterator<Item = f32> {
 /// The matrix of the REDUCE option. It is stored because older releases of Redis saved random matrices.
 #[derive(Clone, Debug)]
 pub(super) struct Projection {
-    /// The space of the matrix's rows and of the input vectors.
-    input: Space,
+    input: usize,
     /// One row of little-endian floats per output dimension.
     matrix: Vec<u8>,
 }
@@ -103,26 +102,38 @@ impl Projection {
             let entry = |column: usize| if (row & column).count_ones() % 2 == 1 { -scale } else { scale };
             matrix.extend((0..input).flat_map(|column| entry(column).to_le_bytes()));
         }
-        Projection::from_matrix(input, output, matrix).ok_or(CmdError::Syntax)
+        Ok(Projection { input, matrix })
     }
 
     /// Returns `None` if `input` is out of range or the matrix has the wrong size.
     pub(super) fn from_matrix(input: usize, output: usize, matrix: Vec<u8>) -> Option<Projection> {
-        let input = Space::new(Element::F32, Metric::InnerProduct, input)?;
-        (matrix.len() == input.blob_len() * output).then_some(Projection { input, matrix })
+        ((1..=MAX_DIMENSION).contains(&input) && matrix.len() == input * output * 4)
+            .then_some(Projection { input, matrix })
     }
 
     pub(super) fn input_dimension(&self) -> usize {
-        self.input.dimension()
+        self.input
     }
 
     pub(super) fn matrix(&self) -> &[u8] {
         &self.matrix
     }
 
-    /// Multiplies the matrix by a vector that has the input dimension.
+    /// Multiplies the matrix by a vector that has the input dimension. Each row is summed from left to right, so that a
+    /// replica of a Redis master stores the same bits. Eight rows at a time hide the latency of the additions.
     pub(super) fn apply(&self, values: &[f32]) -> Vec<f32> {
-        let bytes: Vec<u8> = values.iter().flat_map(|x| x.to_le_bytes()).collect();
-        self.matrix.chunks(bytes.len()).map(|row| self.input.sum(row, &bytes) as f32).collect()
+        let mut output = Vec::new();
+        for block in self.matrix.as_chunks::<4>().0.chunks(8 * values.len()) {
+            let count = block.len() / values.len();
+            let rows: [_; 8] = std::array::from_fn(|row| &block[row % count * values.len()..][..values.len()]);
+            let mut sums = [0f32; 8];
+            for (column, value) in values.iter().enumerate() {
+                for (sum, row) in sums.iter_mut().zip(&rows) {
+                    *sum += f32::from_le_bytes(row[column]) * value;
+                }
+            }
+            output.extend_from_slice(&sums[..count]);
+        }
+        output
     }
 }

@@ -118,7 +118,7 @@ impl Members {
 }
 
 #[derive(Clone, Debug)]
-pub struct VectorSet {
+pub(super) struct VectorSet {
     pub(super) graph: Graph,
     pub(super) members: Members,
     pub(super) quantization: Quantization,
