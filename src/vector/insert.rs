@@ -24,7 +24,7 @@ impl Graph {
     /// Links a new node in all of its layers. `entry` is the entry point from before the node was added.
     pub(super) fn connect(&mut self, slot: u32, entry: (u8, u32), ef: usize) {
         let level = self.links.level(slot).min(entry.0);
-        let mut start = self.descend(self.vector(slot), entry, level);
+        let mut start = self.descend(self.vector(slot), entry, level, ef);
         for layer in (0..=level).rev() {
             let candidates = self.search_layer(self.vector(slot), layer, start, ef.max(self.target_degree()));
             start = candidates[0];
@@ -38,8 +38,8 @@ impl Graph {
     /// Searches for more neighbours of a node that has few links left in layer 0.
     pub(super) fn add_links(&mut self, slot: u32) {
         let Some(entry) = self.links.entry() else { return };
-        let start = self.descend(self.vector(slot), entry, 0);
-        let candidates = self.search_layer(self.vector(slot), 0, start, 4 * self.target_degree());
+        let (vector, ef) = (self.vector(slot), 4 * self.target_degree());
+        let candidates = self.search_layer(vector, 0, self.descend(vector, entry, 0, ef), ef);
         self.choose_links(0, slot, &candidates);
     }
 

@@ -19,6 +19,9 @@ const STOP_INTERVAL: usize = 1024;
 const PREFETCH_BYTES: usize = 4096;
 /// The beam width with which a range query approaches the query vector.
 const RANGE_EF: usize = 32;
+/// The beam in layer 1 is this many times narrower than the one in layer 0, and at most `MAX_DESCENT_EF` wide.
+const DESCENT_EF_DIVISOR: usize = 8;
+const MAX_DESCENT_EF: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Hit {
@@ -230,7 +233,7 @@ impl Graph {
             return self.scan(query, k, f64::INFINITY, limits);
         };
         let mut beam = Beam::new(ef);
-        let stopped = self.explore(query_bytes, 0, self.descend(query_bytes, entry, 0), ef, &mut beam, &mut limits);
+        let stopped = self.explore(query_bytes, 0, self.descend(query_bytes, entry, 0, ef), ef, &mut beam, &mut limits);
         let mut nearest = beam.nearest.into_vec();
         if nearest.len() > k {
             nearest.select_nth_unstable(k);
@@ -246,7 +249,7 @@ impl Graph {
         let query = query.as_bytes();
         let boundary = Candidate::new(radius.max(radius + radius.abs() * epsilon) as f32 + 0.0, u32::MAX);
         let mut ball = Ball { beam: Beam::new(RANGE_EF), boundary, inside: Vec::new() };
-        let stopped = self.explore(query, 0, self.descend(query, entry, 0), RANGE_EF, &mut ball, &mut limits);
+        let stopped = self.explore(query, 0, self.descend(query, entry, 0, RANGE_EF), RANGE_EF, &mut ball, &mut limits);
         Found { hits: self.exact_hits(query, &ball.inside, radius), stopped }
     }
 
@@ -294,11 +297,16 @@ impl Graph {
         }
     }
 
-    /// Walks greedily from `entry` through the layers above `layer`, and returns the nearest node that it finds.
-    pub(super) fn descend(&self, query: &[u8], (top, entry): (u8, u32), layer: u8) -> Candidate {
+    /// Walks from `entry` through the layers above `layer`, and returns the nearest node that it finds. `ef` is the beam
+    /// width of the search that follows. Layer 1 gets a narrow beam too, because a greedy walk can end in the wrong
+    /// cluster, which a search in layer 0 cannot leave if the cluster has more than `ef` nodes.
+    pub(super) fn descend(&self, query: &[u8], (top, entry): (u8, u32), layer: u8, ef: usize) -> Candidate {
         let mut nearest = Candidate::new(self.space.distance(query, self.vector(entry)) as f32, entry);
         let (mut visited, mut unseen) = (Visited::new(self.len(), 8), Vec::new());
         for layer in (layer + 1..=top).rev() {
+            if layer == 1 && ef >= 2 * DESCENT_EF_DIVISOR {
+                return self.search_layer(query, 1, nearest, (ef / DESCENT_EF_DIVISOR).min(MAX_DESCENT_EF))[0];
+            }
             loop {
                 let from = nearest;
                 visited.mark(self.links.get(layer, from.slot()), &mut unseen);
