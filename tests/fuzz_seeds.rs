@@ -31,8 +31,16 @@ mod aof;
 mod bus;
 #[path = "cargo-fuzz/targets/config.rs"]
 mod config;
+#[path = "cargo-fuzz/targets/json_load.rs"]
+mod json_load;
+#[path = "cargo-fuzz/targets/json_path.rs"]
+mod json_path;
+#[path = "cargo-fuzz/targets/loadchunk.rs"]
+mod loadchunk;
 #[path = "cargo-fuzz/targets/nodes_conf.rs"]
 mod nodes_conf;
+#[path = "cargo-fuzz/targets/probabilistic.rs"]
+mod probabilistic;
 #[path = "cargo-fuzz/targets/rdb.rs"]
 mod rdb;
 #[path = "cargo-fuzz/targets/resp.rs"]

@@ -75,6 +75,9 @@ mod config_errors;
 #[path = "server/config_atomicity.rs"]
 mod config_atomicity;
 
+#[path = "server/json.rs"]
+mod json;
+
 #[path = "server/key_changes.rs"]
 mod key_changes;
 
@@ -132,6 +135,9 @@ mod fairness;
 #[path = "server/install.rs"]
 mod install;
 
+#[path = "server/probabilistic.rs"]
+mod probabilistic;
+
 #[path = "server/process_setup.rs"]
 mod process_setup;
 
@@ -146,6 +152,9 @@ mod older_replicas;
 
 #[path = "server/migrate.rs"]
 mod migrate;
+
+#[path = "server/modules.rs"]
+mod modules;
 
 #[path = "server/proxy.rs"]
 mod proxy;

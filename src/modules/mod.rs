@@ -7,10 +7,10 @@
 //!
 //! Counterpart in C Redis: `module.c`, and the `RedisModule_OnLoad` function of each module.
 
-#![allow(dead_code)]
-
 pub(crate) mod builtin;
+pub mod json;
 pub(crate) mod loading;
+mod probabilistic;
 
 use crate::command::spec::DataCommand;
 use crate::config::Directive;
@@ -20,6 +20,12 @@ use crate::value::module::ModuleType;
 /// All families, in the order in which their modules and commands are listed.
 #[rustfmt::skip]
 const FAMILIES: &[Family] = &[
+    json::FAMILY,
+    probabilistic::bloom::FAMILY,
+    probabilistic::cuckoo::FAMILY,
+    probabilistic::count_min::FAMILY,
+    probabilistic::top_k::FAMILY,
+    probabilistic::tdigest::FAMILY,
 ];
 
 /// A group of commands and the value types that they work on.
