@@ -377,6 +377,18 @@ impl Selector {
         self.keys.iter().any(|known| known.access.covers(needed) && matches_key(known))
     }
 
+    /// Returns true if one pattern grants `needed` for every key that starts with `prefix`.
+    pub fn allows_prefix(&self, prefix: &[u8], needed: Access) -> bool {
+        let covers_prefix = |pattern: &[u8]| {
+            let Some(start) = pattern.strip_suffix(b"*") else { return false };
+            // The final star is no wildcard if it is escaped, or inside a character class that is not closed.
+            let is_escaped = start.iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 1;
+            let matches = |key: &[u8]| glob::matches(pattern, key, Case::Sensitive);
+            start.is_empty() || !is_escaped && matches(prefix) && matches(&[prefix, b"?"].concat())
+        };
+        self.all_keys || self.keys.iter().any(|known| known.access.covers(needed) && covers_prefix(&known.pattern))
+    }
+
     /// Returns true if the selector grants read access to every key.
     pub fn reads_all_keys(&self) -> bool {
         self.all_keys || self.keys.iter().any(|known| known.access.read && &*known.pattern == b"*")

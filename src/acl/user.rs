@@ -9,7 +9,7 @@
 use sha2::{Digest as _, Sha256};
 
 use super::commands::Commands;
-use super::selector::{Denied, Request, RuleError, Selector, allows_channel};
+use super::selector::{Access, Denied, Request, RuleError, Selector, allows_channel};
 use crate::base::quote;
 
 /// The server settings needed to interpret ACL rules.
@@ -157,6 +157,11 @@ impl User {
     /// it reads keys that are not among its arguments.
     pub fn reads_all_keys(&self, commands: &Commands, request: &Request<'_>) -> bool {
         self.selectors.iter().any(|s| s.reads_all_keys() && s.check(commands, request).is_ok())
+    }
+
+    /// Returns true if a selector grants `needed` for every key that starts with `prefix`. Search commands need this.
+    pub fn allows_prefix(&self, prefix: &[u8], needed: Access) -> bool {
+        self.selectors.iter().any(|selector| selector.allows_prefix(prefix, needed))
     }
 
     /// Compares a user before and after a change. If the user may have lost access to a channel, returns the channel

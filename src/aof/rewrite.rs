@@ -64,6 +64,11 @@ impl<W: Write> Writer<W> {
         self.out.words(&[b"FUNCTION", b"LOAD", source])
     }
 
+    /// Writes a command that belongs to no key. Before the first database, it runs in database 0.
+    pub fn command(&mut self, words: &[&[u8]]) -> io::Result<()> {
+        self.out.words(words)
+    }
+
     /// Starts database `id`, which has `keys` keys. Writes nothing for an empty database.
     pub fn begin_db(&mut self, id: u64, keys: u64) -> io::Result<()> {
         if keys == 0 {

@@ -89,6 +89,8 @@ pub enum WaitFor {
     Stream,
     /// A consumer group of a stream. The client is unblocked with an error if the key is deleted or changes type.
     Group,
+    /// Nothing but `BlockOn::retry_at`. The command does its work in several steps.
+    Retry,
 }
 
 impl WaitFor {
@@ -98,6 +100,7 @@ impl WaitFor {
             WaitFor::List => "list",
             WaitFor::Zset => "zset",
             WaitFor::Stream | WaitFor::Group => "stream",
+            WaitFor::Retry => "none",
         }
     }
 }

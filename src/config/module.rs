@@ -25,6 +25,10 @@ pub enum ModuleNumber {
         min: u32,
         max: u32,
     },
+    /// An upper limit. A negative value stands for the largest one.
+    Limit {
+        default: u32,
+    },
     /// A number above 0 and below 1.
     Fraction {
         default: f64,
@@ -34,7 +38,7 @@ pub enum ModuleNumber {
 impl ModuleNumber {
     fn default(self) -> f64 {
         match self {
-            ModuleNumber::Integer { default, .. } => f64::from(default),
+            ModuleNumber::Integer { default, .. } | ModuleNumber::Limit { default } => f64::from(default),
             ModuleNumber::Fraction { default } => default,
         }
     }
@@ -47,6 +51,7 @@ impl ModuleNumber {
                 NumberFormat::Integer.check_range(value, min.into(), max.into())?;
                 value as f64
             }
+            ModuleNumber::Limit { .. } => u32::try_from(NumberFormat::Integer.parse(word)?).unwrap_or(u32::MAX).into(),
             ModuleNumber::Fraction { .. } => {
                 let value = std::str::from_utf8(word).ok().and_then(|text| text.parse::<f64>().ok());
                 value.filter(|value| 0.0 < *value && *value < 1.0).ok_or("argument must be above 0 and below 1")?
@@ -76,6 +81,10 @@ pub(super) fn defaults_after_loadmodule(config: &Config) -> Config {
 impl Directive {
     pub(crate) const fn module_integer(name: &'static str, default: u32, min: u32, max: u32) -> Directive {
         Directive::new(name, Kind::Module(ModuleNumber::Integer { default, min, max }))
+    }
+
+    pub(crate) const fn module_limit(name: &'static str, default: u32) -> Directive {
+        Directive::new(name, Kind::Module(ModuleNumber::Limit { default }))
     }
 
     pub(crate) const fn module_fraction(name: &'static str, default: f64) -> Directive {

@@ -11,11 +11,12 @@ pub(crate) mod builtin;
 pub mod json;
 pub(crate) mod loading;
 mod probabilistic;
+pub mod search;
 
 use crate::command::spec::DataCommand;
 use crate::config::Directive;
 use crate::keyspace::Keyspace;
-use crate::value::module::ModuleType;
+use crate::value::module::{AuxType, ModuleType};
 
 /// All families, in the order in which their modules and commands are listed.
 #[rustfmt::skip]
@@ -26,6 +27,7 @@ const FAMILIES: &[Family] = &[
     probabilistic::count_min::FAMILY,
     probabilistic::top_k::FAMILY,
     probabilistic::tdigest::FAMILY,
+    search::FAMILY,
 ];
 
 /// A group of commands and the value types that they work on.
@@ -66,6 +68,8 @@ macro_rules! of_each_family {
 pub const COMMANDS: [&[DataCommand]; FAMILIES.len()] = of_each_family!(commands, [].as_slice());
 /// The value types of each family.
 pub(crate) static TYPES: [&[ModuleType]; FAMILIES.len()] = of_each_family!(types, [].as_slice());
+/// The records of RDB files that belong to no key.
+pub(crate) static AUX_TYPES: &[AuxType] = search::persistence::AUX_TYPES;
 static MODULES: [&Module; FAMILIES.len()] = of_each_family!(module, &builtin::JSON);
 
 /// Iterates over the built-in modules, each once.
@@ -76,6 +80,9 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Module> {
 
 /// Returns the module that provides the command with this full name, or `None` for a core command.
 pub(crate) fn of_command(name: &str) -> Option<&'static Module> {
+    if search::commands::FAMILIES.iter().copied().flatten().any(|command| command.spec.name == name) {
+        return Some(search::FAMILY.module);
+    }
     let family = COMMANDS.iter().position(|commands| commands.iter().any(|command| command.spec.name == name))?;
     Some(MODULES[family])
 }

@@ -22,6 +22,7 @@ pub enum CheckNote {
     Aux { name: Vec<u8>, value: Vec<u8> },
     SelectDb(u64),
     ModuleAux { module: [u8; 9], is_empty: bool },
+    ModuleRecord { module: [u8; 9] },
     Function(Vec<u8>),
     EmptyKey { key: Vec<u8> },
     Checksum(Checksum),
@@ -154,6 +155,7 @@ fn step<R: Read>(
             CheckNote::SelectDb(id)
         }
         Item::ModuleAux { module, is_empty } => CheckNote::ModuleAux { module, is_empty },
+        Item::ModuleRecord { module, .. } => CheckNote::ModuleRecord { module },
         Item::Eof(checksum) => CheckNote::Checksum(checksum),
     };
     let more = !matches!(note, CheckNote::Checksum(_));

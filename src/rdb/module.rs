@@ -18,7 +18,7 @@ use super::output::Output;
 use super::source::{self, Source};
 use super::{RdbError, RdbErrorKind as Kind};
 use crate::value::Value;
-use crate::value::module::{ItemReader, ItemWriter, LoadError, ModuleRef, ModuleType};
+use crate::value::module::{AuxPosition, AuxRecord, AuxType, ItemReader, ItemWriter, LoadError, ModuleRef, ModuleType};
 
 const ID_CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: usize = 10;
@@ -39,13 +39,34 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>) -> source::Result<Decoded>
     let id = source.length()?;
     let name = type_name(id);
     let Some(module_type) = ModuleType::find(&name) else { return Ok(Decoded::UnknownModule(name)) };
+    let value = read_items(source, module_type.name, |items| (module_type.load)(items, version_of(id)))?;
+    Ok(Decoded::Value(Value::Module(value)))
+}
+
+/// Reads the items of a record that belongs to no key. Reads nothing and returns `None` if its type is not built in.
+pub(super) fn decode_aux<R: Read>(source: &mut Source<R>, id: u64, when: u64) -> source::Result<Option<AuxRecord>> {
+    let Some(aux_type) = AuxType::find(&type_name(id)) else { return Ok(None) };
+    let position = if when == AuxPosition::AfterKeys as u64 { AuxPosition::AfterKeys } else { AuxPosition::BeforeKeys };
+    read_items(source, aux_type.name, |items| (aux_type.load)(items, version_of(id), position)).map(Some)
+}
+
+fn version_of(id: u64) -> u16 {
+    (id % (1 << VERSION_BITS)) as u16
+}
+
+/// Runs the loader of the type `name`, and reads the end marker.
+fn read_items<R: Read, T>(
+    source: &mut Source<R>,
+    name: &'static str,
+    load: impl FnOnce(&mut dyn ItemReader) -> Result<T, LoadError>,
+) -> source::Result<T> {
     let mut items = Items { source, error: None };
-    let loaded = (module_type.load)(&mut items, (id % (1 << VERSION_BITS)) as u16);
+    let loaded = load(&mut items);
     let loaded = loaded.and_then(|value| items.kind(&[module::EOF], "the end of the value").map(|()| value));
     match (items.error, loaded) {
         (Some(error), _) => Err(error),
-        (None, Ok(value)) => Ok(Decoded::Value(Value::Module(value))),
-        (None, Err(reason)) => source.fail(Kind::BadModuleValue { name: module_type.name, reason }),
+        (None, Ok(value)) => Ok(value),
+        (None, Err(reason)) => source.fail(Kind::BadModuleValue { name, reason }),
     }
 }
 
@@ -100,12 +121,20 @@ impl<R: Read> ItemReader for Items<'_, R> {
 
 impl<W: Write> Output<W> {
     pub(super) fn module_value(&mut self, value: ModuleRef<'_>) -> io::Result<()> {
-        value.with(|value| {
-            self.length(type_id(value.name(), value.version()))?;
-            let mut items = ItemOutput { out: self, result: Ok(()) };
-            value.save(&mut items);
-            items.result
-        })?;
+        value.with(|value| self.module_items(value.name(), value.version(), |items| value.save(items)))
+    }
+
+    /// Writes a type id, the items that `save` supplies, and the end marker.
+    pub(super) fn module_items(
+        &mut self,
+        name: &str,
+        version: u16,
+        save: impl FnOnce(&mut dyn ItemWriter),
+    ) -> io::Result<()> {
+        self.length(type_id(name, version))?;
+        let mut items = ItemOutput { out: self, result: Ok(()) };
+        save(&mut items);
+        items.result?;
         self.length(module::EOF)
     }
 }

@@ -21,6 +21,7 @@ use super::source::{BUFFER_BYTES, RdbString, Result, Source};
 use super::{Loaded, OWNED_FROM, ReadOptions, Trailing, Unsupported};
 use crate::base::millis::Millis;
 use crate::base::num;
+use crate::value::module::AuxRecord;
 
 /// Maximum length of a string that can represent a 64-bit integer.
 const MAX_INT_LEN: usize = num::MAX_DECIMAL_LEN;
@@ -84,7 +85,12 @@ pub enum Item<'a> {
     },
     /// The source of a function library.
     Function(&'a [u8]),
-    /// Skipped module aux data. No built-in module has any. C Redis refuses to load such a file without the module.
+    /// The aux data of a built-in module.
+    ModuleRecord {
+        module: [u8; 9],
+        record: AuxRecord,
+    },
+    /// Skipped aux data of a module that is not built in. C Redis refuses to load such a file without the module.
     ModuleAux {
         module: [u8; 9],
         /// True if the module's aux data holds only counts of zero. Redis Stack writes such data for modules that were
@@ -330,9 +336,12 @@ impl<R: Read> Reader<R> {
         if self.source.length()? != module::UINT {
             return self.source.fail(Kind::BadModuleData("the 'when' field is missing"));
         }
-        let _when = self.source.length()?;
+        let (when, module) = (self.source.length()?, super::module::type_name(id));
+        if let Some(record) = super::module::decode_aux(&mut self.source, id, when)? {
+            return Ok(Item::ModuleRecord { module, record });
+        }
         let is_empty = skip::skip_module_data(&mut self.source)?;
-        Ok(Item::ModuleAux { module: super::module::type_name(id), is_empty })
+        Ok(Item::ModuleAux { module, is_empty })
     }
 
     fn end(&mut self, version: u32) -> Result<Checksum> {

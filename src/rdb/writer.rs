@@ -15,6 +15,7 @@ use super::output::Output;
 use super::{View, WriteOptions};
 use crate::base::buffered::{BUFFER_BYTES, Progress};
 use crate::base::millis::Millis;
+use crate::value::module::{AuxPosition, ItemWriter};
 
 pub struct Writer<W> {
     out: Output<W>,
@@ -91,6 +92,21 @@ impl<W: Write> Writer<W> {
         self.out.byte(op::AUX)?;
         self.out.string(name)?;
         self.out.int(value)
+    }
+
+    /// Writes a module's record that belongs to no key. `save` supplies its items.
+    pub(crate) fn module_aux(
+        &mut self,
+        name: &str,
+        version: u16,
+        position: AuxPosition,
+        save: impl FnOnce(&mut dyn ItemWriter),
+    ) -> io::Result<()> {
+        self.out.byte(op::MODULE_AUX)?;
+        self.out.module_items(name, version, |items| {
+            items.unsigned(position as u64);
+            save(items);
+        })
     }
 
     /// Writes a function library. Libraries must precede the first database.

@@ -170,8 +170,8 @@ bitflags::bitflags! {
 impl Categories {
     pub const NONE: Categories = Categories::empty();
 
-    /// The category names, indexed by bit number. No command is in `search` or `timeseries`; they exist so that ACL
-    /// rules written for Redis 8 are valid.
+    /// The category names, indexed by bit number. No command is in `timeseries`; it exists so that ACL rules
+    /// written for Redis 8 are valid.
     pub const NAMES: [&'static str; 29] = [
         "keyspace",
         "read",

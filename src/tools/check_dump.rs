@@ -253,9 +253,13 @@ impl Report<'_> {
 
 fn note_line(note: &CheckNote) -> Option<String> {
     Some(match note {
+        // The pieces of a saved HNSW graph are binary and large.
+        CheckNote::Aux { name, .. } if name.starts_with(b"search-hnsw") => return None,
         CheckNote::Aux { name, value } => format!("AUX FIELD {} = '{}'", printable(name), printable(value)),
         CheckNote::SelectDb(id) => format!("Selecting DB ID {id}"),
-        CheckNote::ModuleAux { module, .. } => format!("MODULE AUX for: {}", printable(module)),
+        CheckNote::ModuleAux { module, .. } | CheckNote::ModuleRecord { module } => {
+            format!("MODULE AUX for: {}", printable(module))
+        }
         CheckNote::EmptyKey { key } => format!("Key '{}' has no elements and will not be loaded", printable(key)),
         CheckNote::Checksum(Checksum::Verified) => "Checksum OK".to_owned(),
         CheckNote::Checksum(Checksum::NotWritten) => {

@@ -139,6 +139,31 @@ impl ModuleType {
     }
 }
 
+/// Where in an RDB file a module's record is, with the number that the file has for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuxPosition {
+    BeforeKeys = 1,
+    AfterKeys = 2,
+}
+
+/// The contents of a module's record that belongs to no key. Only the module knows the actual type.
+pub type AuxRecord = Box<dyn Any + Send>;
+
+/// A kind of record in RDB files that belongs to no key.
+#[derive(Clone, Copy, Debug)]
+pub struct AuxType {
+    pub name: &'static str,
+    /// Reads a record of the given encoding version, under the same rules as [`ModuleValue::load`].
+    pub load: fn(&mut dyn ItemReader, u16, AuxPosition) -> Result<AuxRecord, LoadError>,
+}
+
+impl AuxType {
+    /// Returns the registered kind of record with this name.
+    pub fn find(name: &[u8]) -> Option<&'static AuxType> {
+        crate::modules::AUX_TYPES.iter().find(|known| known.name.as_bytes() == name)
+    }
+}
+
 /// The object-safe part of [`ModuleValue`], whose methods are documented there.
 pub(crate) trait DynValue: Any + Debug + Send {
     fn name(&self) -> &'static str;

@@ -19,7 +19,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
     ("resp", &["base"]),
     ("call", &["base", "resp"]),
     ("spec", &["base", "resp", "call"]),
-    ("value", &["base", "ds", "modules::TYPES"]),
+    ("value", &["base", "ds", "modules::TYPES", "modules::AUX_TYPES"]),
     ("rdb", &["base", "ds", "value"]),
     ("aof", &["base", "resp", "value", "rdb"]),
     ("keyspace", &["base", "ds", "value", "call"]),

@@ -69,4 +69,5 @@ pub const SERVER_FAMILIES: &[&[ServerCommand]] = &[
     slowlog::COMMANDS,
     commandlog::COMMANDS,
     transaction::COMMANDS,
+    crate::server::keys::search::COMMANDS,
 ];

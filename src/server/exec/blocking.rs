@@ -382,7 +382,10 @@ impl Server {
         self.blocking.set_retry_time(client_ref, blocked, later);
         if later.is_none() {
             let keys: Vec<Key> = blocked.keys.iter().map(|key| (blocked.db, key.clone())).collect();
-            keys.iter().for_each(|key| self.serve_blocked_client(client_ref, key));
+            match blocked.wait_for {
+                WaitFor::Retry => self.rerun_blocked(client_ref, b""),
+                _ => keys.iter().for_each(|key| self.serve_blocked_client(client_ref, key)),
+            }
             self.serve_blocked();
         }
     }

@@ -9,20 +9,22 @@
 //! Counterpart in C Redis: `moduleNotifyKeyspaceEvent`, `moduleFireServerEvent`.
 
 use crate::keyspace::Keyspace;
+use crate::modules::search::Search;
 use crate::server::commands::debug::mirror::Mirror;
 
 #[derive(Default)]
 pub struct ChangeSubscribers {
     /// The state of DEBUG KEY-MIRROR.
     pub mirror: Option<Box<Mirror>>,
+    pub search: Search,
 }
 
 impl ChangeSubscribers {
     /// Enables the stream if there is a subscriber, and disables it otherwise. Must be called after a subscriber is
     /// added or removed. A new subscriber scans the existing keys itself.
     pub fn refresh(&self, ks: &mut Keyspace) {
-        let ChangeSubscribers { mirror } = self;
-        ks.set_changes_enabled(mirror.is_some());
+        let ChangeSubscribers { mirror, search } = self;
+        ks.set_changes_enabled(mirror.is_some() || !search.is_empty());
     }
 
     /// Delivers the recorded changes, if there are any.
@@ -36,11 +38,14 @@ impl ChangeSubscribers {
     #[cold]
     #[inline(never)]
     fn deliver_pending(&mut self, ks: &mut Keyspace) {
-        let ChangeSubscribers { mirror } = self;
+        let ChangeSubscribers { mirror, search } = self;
         ks.deliver_changes(|ks, change| {
             if let Some(mirror) = mirror {
                 mirror.apply(ks, change);
             }
+            search.apply(change);
         });
+        // A flush drops all search indexes.
+        self.refresh(ks);
     }
 }

@@ -7,4 +7,5 @@ pub mod evict;
 pub mod expire;
 pub mod memory;
 pub mod notify;
+pub mod search;
 pub mod watch;

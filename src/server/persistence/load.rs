@@ -21,12 +21,16 @@ use crate::call::DbId;
 use crate::call::effects::{PropagationBuffer, Targets};
 use crate::config::Config;
 use crate::keyspace::{Db, Expire, Keyspace, NewValue, Replaced};
+use crate::modules::search::INDEXED_DB;
+use crate::modules::search::deadline::Deadline;
+use crate::modules::search::persistence::LoadedSearch;
 use crate::rdb::{Checksum, Entry, Item, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
 use crate::repl::RdbReplInfo;
 use crate::server::Server;
 use crate::server::cluster::atomic_migration::AtomicMigrations;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::propagate::Wrap;
+use crate::server::keys::search;
 use crate::server::persistence::Persistence;
 use crate::server::scripting::functions::Functions;
 use crate::sys::{clock, notify, temp_files};
@@ -107,6 +111,8 @@ pub(super) struct Loader {
     pub temp_dbs: Option<Vec<Db>>,
     /// Temporary function libraries, used together with `temp_dbs`.
     pub temp_functions: Option<Functions>,
+    /// The search indexes of the file. With `temp_dbs`, the caller installs them together with the databases.
+    pub search: LoadedSearch,
     repl_aux: ReplAuxFields,
     /// The time against which expire times are checked: a loaded key with an earlier expire time counts as expired.
     now: Millis,
@@ -300,6 +306,7 @@ impl Server {
             mode,
             temp_dbs: None,
             temp_functions: None,
+            search: LoadedSearch::default(),
             repl_aux: ReplAuxFields::default(),
             now: self.clock.now(),
             db: 0,
@@ -390,10 +397,25 @@ pub(super) fn unloadable_reason(item: &Item<'_>, databases: usize) -> Option<Str
 impl Loader {
     pub(super) fn run<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), LoadAbort> {
         srv.ks.set_loading(self.temp_dbs.is_none());
-        let result = self.read_items(srv, reader);
+        let result = self.read_items(srv, reader).and_then(|()| self.build_indexes(srv, reader.offset()));
         srv.ks.set_loading(false);
         srv.subscribers.deliver(&mut srv.ks);
+        if result.is_ok() && self.temp_dbs.is_none() {
+            search::install(srv, std::mem::take(&mut self.search));
+        }
         result
+    }
+
+    /// Indexes the loaded keys for the file's search indexes, and serves clients meanwhile. `offset` is the file's size.
+    fn build_indexes(&mut self, srv: &mut Server, offset: u64) -> Result<(), LoadAbort> {
+        loop {
+            let db = self.temp_dbs.as_ref().map_or(srv.ks.db(INDEXED_DB), |dbs| &dbs[INDEXED_DB.0 as usize]);
+            if self.search.build(db, &mut Deadline::slice(clock::monotonic_ns)) {
+                self.search.take_warnings().iter().for_each(|warning| log::warn!("{warning}"));
+                return Ok(());
+            }
+            srv.loading_progress(offset, self.mode.serve)?;
+        }
     }
 
     fn read_items<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), LoadAbort> {
@@ -413,6 +435,8 @@ impl Loader {
                     }
                     self.delay.pause();
                 }
+                Item::ModuleRecord { record, .. } => self.search.add_record(record),
+                Item::Aux { name, value } if self.search.add_aux_field(name, value) => {}
                 Item::Aux { name, value } => {
                     migrations.read_aux_field(name, value);
                     self.aux(srv, name, value);

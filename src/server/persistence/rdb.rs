@@ -21,6 +21,7 @@ use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 use crate::config::Config;
 use crate::keyspace::{EntryRef, Keyspace};
+use crate::modules::search::Search;
 use crate::rdb::{Access, AuxFields, EXPIRING_VERSION, ReplicationAux, VALKEY_VERSION, VERSION, WriteOptions, Writer};
 use crate::repl::RdbReplInfo;
 use crate::repl::master::Filter;
@@ -29,6 +30,7 @@ use crate::server::Server;
 use crate::server::runtime::identity::Identity;
 use crate::server::runtime::version::REDIS_VERSION;
 use crate::sys::{clock, files, notify, signals, temp_files};
+use crate::value::module::AuxPosition;
 
 /// Number of bytes between fsyncs with `rdb-save-incremental-fsync`, which keeps the final fsync short.
 const SYNC_EVERY: u64 = 4 << 20;
@@ -49,6 +51,7 @@ enum SavedAccess {
 pub(super) struct Snapshot<'a> {
     pub ks: &'a Keyspace,
     pub libraries: &'a Libraries,
+    pub search: &'a Search,
     pub dir: PathBuf,
     name: String,
     options: WriteOptions,
@@ -88,6 +91,7 @@ impl<'a> Snapshot<'a> {
         Snapshot {
             ks: &srv.ks,
             libraries: srv.functions.libraries(),
+            search: &srv.subscribers.search,
             dir: srv.config.data_dir(),
             name: config.dbfilename.clone(),
             options: WriteOptions {
@@ -210,6 +214,9 @@ impl<'a> Snapshot<'a> {
         if !filter.exclude_functions {
             self.libraries.iter().try_for_each(|library| writer.function(&library.code))?;
         }
+        // Valkey's search module has a format of its own, so Valkey would reject the whole file.
+        let search = (!filter.exclude_data && !filter.for_valkey).then_some(self.search);
+        search.iter().try_for_each(|search| search.save(AuxPosition::BeforeKeys, &mut writer))?;
         let mut delay = KeyDelay::new(self.key_delay);
         let dbs = if filter.exclude_data { &[] } else { self.ks.dbs() };
         for (id, db) in dbs.iter().enumerate() {
@@ -222,6 +229,7 @@ impl<'a> Snapshot<'a> {
                 }
             }
         }
+        search.iter().try_for_each(|search| search.save(AuxPosition::AfterKeys, &mut writer))?;
         progress(writer.progress().keys);
         Ok(writer.finish()?.0)
     }

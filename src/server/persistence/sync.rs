@@ -16,6 +16,7 @@ use std::time::Duration;
 use super::load::{LoadAbort, LoadMode, unloadable_reason};
 use crate::base::errors::reason;
 use crate::keyspace::Db;
+use crate::modules::search::persistence::LoadedSearch;
 use crate::rdb::{Item, RdbErrorKind, ReadOptions, Reader};
 use crate::repl::replica::LoadFailure;
 use crate::server::Server;
@@ -40,6 +41,7 @@ pub struct LoadedDataset {
     /// The loaded databases, unless the load was in place.
     pub temp_dbs: Option<Vec<Db>>,
     pub temp_functions: Option<Functions>,
+    pub search: LoadedSearch,
 }
 
 /// The category and message of a failure to load the dataset of a full sync.
@@ -129,7 +131,8 @@ impl Server {
                     self.signal_dataset_replaced();
                 }
                 let (temp_dbs, temp_functions) = (loader.temp_dbs.take(), loader.temp_functions.take());
-                Ok(LoadedDataset { len: reader.offset(), stream_db: loader.stream_db(), temp_dbs, temp_functions })
+                let (len, stream_db) = (reader.offset(), loader.stream_db());
+                Ok(LoadedDataset { len, stream_db, temp_dbs, temp_functions, search: loader.search })
             }
             Err(stop) => {
                 if !matches!(stop, LoadAbort::Exit) {

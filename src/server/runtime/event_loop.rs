@@ -217,6 +217,9 @@ impl Server {
             self.defrag_slice();
         }
         self.continue_eviction();
+        if self.subscribers.search.has_work() {
+            crate::server::keys::search::run_slice(self);
+        }
         self.handle_stop_signal();
     }
 
@@ -238,7 +241,7 @@ impl Server {
 
     /// Returns how long the process may sleep: until the next timer, or 0 if work is pending.
     fn sleep_us(&self) -> u64 {
-        if self.exec.units.has_events() {
+        if self.exec.units.has_events() || self.subscribers.search.has_work() {
             return 0;
         }
         let waits = self.blocking.has_resumed() || self.pause.has_released() || self.tracking.keys.has_unregistered();

@@ -41,6 +41,9 @@ impl Snapshot<'_> {
             writer.timestamp(self.created.secs())?;
         }
         self.libraries.iter().try_for_each(|library| writer.function(&library.code))?;
+        for command in self.search.to_commands() {
+            writer.command(&command.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        }
         let mut delay = KeyDelay::new(self.key_delay);
         for (id, db) in self.ks.dbs().iter().enumerate() {
             writer.begin_db(id as u64, db.len() as u64)?;

@@ -1,0 +1,265 @@
+//! The commands that describe indexes: FT.INFO, FT._LIST, FT.TAGVALS and FT.SYNDUMP.
+//!
+//! Counterpart in C Redis: `info_command.c` of RediSearch.
+
+use super::{Context, SPEC, SearchCommand};
+use crate::base::millis::Millis;
+use crate::call::{Call, CmdError, CmdResult};
+use crate::command::spec::*;
+use crate::keyspace::Db;
+use crate::modules::search::INDEXED_DB;
+use crate::modules::search::args::shown;
+use crate::modules::search::deadline::Deadline;
+use crate::modules::search::document::format_number;
+use crate::modules::search::index::{Failures, FieldContents, Index};
+use crate::modules::search::schema::{Definition, Field, FieldKind};
+use crate::modules::search::text::Language;
+use crate::resp::{Proto, ReplyBuf};
+
+const READ: Spec = Spec { arity: 2, flags: READONLY, syntax: "index", ..SPEC };
+
+pub(super) const COMMANDS: &[SearchCommand] = &[
+    Command::new(info, Spec { name: "ft.info", summary: "Returns the definition and statistics of an index.", ..READ }),
+    Command::new(synonyms, Spec { name: "ft.syndump", summary: "Returns the synonyms of an index.", ..READ }),
+    Command::new(
+        list,
+        Spec {
+            name: "ft._list",
+            arity: -1,
+            acl: Categories::SEARCH.or(Categories::ADMIN).or(Categories::SLOW),
+            summary: "Returns the names of all indexes.",
+            syntax: "",
+            ..READ
+        },
+    ),
+    Command::new(
+        tag_values,
+        Spec {
+            name: "ft.tagvals",
+            arity: 3,
+            acl: Categories::SEARCH.or(Categories::SLOW).or(Categories::DANGEROUS),
+            complexity: "O(N), where N is the number of distinct tags",
+            summary: "Returns the distinct values of a TAG field.",
+            syntax: "index field",
+            ..READ
+        },
+    ),
+];
+
+fn list(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    call.reply.set(context.search.indexes.len());
+    context.search.indexes.keys().for_each(|name| call.reply.status_bytes(name));
+    Ok(())
+}
+
+fn tag_values(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    let (index, _) = context.open(call.arg(1), call.now, &mut { Deadline::NEVER })?;
+    let (number, field) = index.definition.field(call.arg(2)).ok_or(CmdError::Fixed("No such field"))?;
+    let (FieldKind::Tag { .. }, FieldContents::Terms(dictionary)) = (field.kind, &index.fields()[number].contents)
+    else {
+        return Err(CmdError::Fixed("Not a tag field"));
+    };
+    let expired = index.expired_docs(call.now);
+    let tags: Vec<_> =
+        dictionary.with_prefix(b"").filter(|(_, id)| !dictionary.postings(*id).is_subset(&expired)).collect();
+    call.reply.set(tags.len());
+    tags.iter().for_each(|(tag, _)| call.reply.bulk(tag));
+    Ok(())
+}
+
+fn synonyms(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    let synonyms = &context.index(call.arg(1))?.definition.synonyms;
+    call.reply.map(synonyms.len());
+    for (word, groups) in synonyms {
+        call.reply.bulk(word);
+        call.reply.array(groups.len());
+        groups.iter().for_each(|group| call.reply.bulk(group));
+    }
+    Ok(())
+}
+
+/// A part of the reply of FT.INFO.
+enum Item<'a> {
+    Word(&'a [u8]),
+    Bulk(&'a [u8]),
+    Count(u64),
+    Number(f64),
+    List(Vec<Item<'a>>),
+    Map(Pairs<'a>),
+    /// A field of the schema, with its flags.
+    Field(Pairs<'a>, Vec<&'static str>),
+}
+
+type Pairs<'a> = Vec<(&'static str, Item<'a>)>;
+
+fn word(text: &str) -> Item<'_> {
+    Item::Word(text.as_bytes())
+}
+
+fn megabytes(bytes: usize) -> Item<'static> {
+    Item::Number(bytes as f64 / f64::from(1 << 20))
+}
+
+impl Item<'_> {
+    fn write(&self, reply: &mut ReplyBuf) {
+        let write_pairs = |pairs: &Pairs<'_>, reply: &mut ReplyBuf| {
+            for (name, item) in pairs {
+                reply.status(name);
+                item.write(reply);
+            }
+        };
+        match self {
+            Item::Word(bytes) if !bytes.iter().any(|byte| b"\r\n".contains(byte)) => reply.status_bytes(bytes),
+            Item::Word(bytes) | Item::Bulk(bytes) => reply.bulk(bytes),
+            Item::Count(count) => reply.int(*count as i64),
+            Item::Number(number) => reply.double_text(&format_number(*number)),
+            Item::List(items) => {
+                reply.array(items.len());
+                items.iter().for_each(|item| item.write(reply));
+            }
+            Item::Map(pairs) => {
+                reply.map(pairs.len());
+                write_pairs(pairs, reply);
+            }
+            Item::Field(pairs, flags) => {
+                let is_map = reply.proto == Proto::Resp3;
+                if is_map {
+                    reply.map(pairs.len() + 1)
+                } else {
+                    reply.array(2 * pairs.len() + flags.len())
+                }
+                write_pairs(pairs, reply);
+                if is_map {
+                    reply.status("flags");
+                    reply.array(flags.len());
+                }
+                flags.iter().for_each(|flag| reply.status(flag));
+            }
+        }
+    }
+}
+
+fn info(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    let name = call.arg(1);
+    // Clients look for either of the two phrases.
+    let unknown = || CmdError::text(format!("Unknown index name {}: no such index", shown(name)));
+    let name = context.find(name)?.ok_or_else(unknown)?.definition.name.clone();
+    let (index, db) = (context.search.indexes.get_mut(&name).ok_or_else(unknown)?, context.ks.db(INDEXED_DB));
+    index.expire_fields(db, call.now, &mut Deadline::slice(context.clock));
+    let definition = &index.definition;
+    let mut pairs = vec![
+        ("index_name", Item::Word(&definition.name)),
+        ("index_options", Item::List(definition.option_names().into_iter().map(word).collect())),
+        ("index_definition", describe_keys(definition)),
+        ("attributes", Item::List(definition.fields.iter().map(describe_field).collect())),
+    ];
+    pairs.extend(statistics(index, db, call.now));
+    if let Some(words) = &definition.stop_words {
+        pairs.push(("stopwords_list", Item::List(words.iter().map(|word| Item::Bulk(word)).collect())));
+    }
+    let mut errors = describe_failures(&index.failures);
+    errors.push(("background indexing status", word("OK")));
+    let fields = definition.fields.iter().zip(index.fields()).map(|(field, contents)| {
+        let errors = ("Index Errors", Item::Map(describe_failures(&contents.failures)));
+        Item::Map(vec![("identifier", Item::Word(&field.path)), ("attribute", Item::Word(&field.name)), errors])
+    });
+    pairs.extend([("Index Errors", Item::Map(errors)), ("field statistics", Item::List(fields.collect()))]);
+    Item::Map(pairs).write(call.reply);
+    Ok(())
+}
+
+fn describe_keys(definition: &Definition) -> Item<'_> {
+    let language = (definition.language != Language::default()).then(|| definition.language.name());
+    let pairs = [
+        ("key_type", Some(word(definition.key_type.name()))),
+        ("prefixes", Some(Item::List(definition.prefixes.iter().map(|prefix| Item::Word(prefix)).collect()))),
+        ("filter", definition.filter.as_deref().map(Item::Word)),
+        ("default_language", language.map(word)),
+        ("language_field", definition.language_field.as_deref().map(Item::Word)),
+        ("default_score", Some(Item::Number(definition.default_score))),
+        ("score_field", definition.score_field.as_deref().map(Item::Word)),
+        ("payload_field", definition.payload_field.as_deref().map(Item::Word)),
+        ("indexes_all", Some(word("false"))),
+    ];
+    Item::Map(pairs.into_iter().filter_map(|(name, item)| Some((name, item?))).collect())
+}
+
+fn describe_field(field: &Field) -> Item<'_> {
+    let mut pairs = vec![
+        ("identifier", Item::Word(&field.path)),
+        ("attribute", Item::Word(&field.name)),
+        ("type", word(field.kind.name())),
+    ];
+    match &field.kind {
+        FieldKind::Text { weight } => pairs.push(("WEIGHT", Item::Number(*weight))),
+        FieldKind::Tag { separator, .. } => pairs.push(("SEPARATOR", Item::Word(separator.as_slice()))),
+        FieldKind::Vector(spec) => {
+            pairs.extend([
+                ("algorithm", word(spec.algorithm_name())),
+                ("data_type", word(spec.element.name())),
+                ("dim", Item::Count(spec.dimension as u64)),
+                ("distance_metric", word(spec.metric.name())),
+            ]);
+            if let Some(hnsw) = spec.hnsw {
+                pairs.push(("M", Item::Count(hnsw.links as u64)));
+                pairs.push(("ef_construction", Item::Count(hnsw.ef_construction as u64)));
+            }
+        }
+        FieldKind::GeoShape { is_spherical } => {
+            pairs.push(("coord_system", word(if *is_spherical { "SPHERICAL" } else { "FLAT" })));
+        }
+        FieldKind::Numeric | FieldKind::Geo => {}
+    }
+    Item::Field(pairs, field.option_names().collect())
+}
+
+fn describe_failures(failures: &Failures) -> Pairs<'_> {
+    let (reason, key) = failures.last.as_ref().map_or(("N/A", &b"N/A"[..]), |(reason, key)| (reason, key));
+    vec![
+        ("indexing failures", Item::Count(failures.count)),
+        ("last indexing error", word(reason)),
+        ("last indexing error key", Item::Bulk(key)),
+    ]
+}
+
+fn statistics(index: &Index, db: &Db, now: Millis) -> Pairs<'static> {
+    let (mut terms, mut records, mut vector_bytes) = (0, 0, 0);
+    for (field, contents) in index.definition.fields.iter().zip(index.fields()) {
+        match &contents.contents {
+            FieldContents::Terms(dictionary) => {
+                terms += if field.is_text() { dictionary.len() } else { 0 };
+                records += dictionary.pairs();
+            }
+            FieldContents::Numbers(ranges) | FieldContents::Points(ranges) => records += ranges.len(),
+            FieldContents::Vectors(vectors) => {
+                records += vectors.graph.len();
+                vector_bytes += vectors.memory();
+            }
+            FieldContents::Nothing => {}
+        }
+    }
+    let inverted_bytes = index.memory() - index.document_memory() - vector_bytes;
+    vec![
+        ("num_docs", Item::Count(index.len() as u64 - index.expired_docs(now).len())),
+        ("max_doc_id", Item::Count(index.docs().max().map_or(0, |doc| u64::from(doc) + 1))),
+        ("num_terms", Item::Count(terms as u64)),
+        ("num_records", Item::Count(records as u64)),
+        ("inverted_sz_mb", megabytes(inverted_bytes)),
+        ("vector_index_sz_mb", megabytes(vector_bytes)),
+        ("doc_table_size_mb", megabytes(index.document_memory())),
+        // These structures of RediSearch do not exist here, or are part of the document table.
+        ("offset_vectors_sz_mb", megabytes(0)),
+        ("sortable_values_size_mb", megabytes(0)),
+        ("key_table_size_mb", megabytes(0)),
+        ("total_index_memory_sz_mb", megabytes(index.memory())),
+        ("records_per_doc_avg", Item::Number(records as f64 / index.len().max(1) as f64)),
+        ("bytes_per_record_avg", Item::Number(inverted_bytes as f64 / records.max(1) as f64)),
+        ("offsets_per_term_avg", Item::Number(0.0)),
+        ("offset_bits_per_record_avg", Item::Number(0.0)),
+        ("hash_indexing_failures", Item::Count(index.failures.count)),
+        ("indexing", Item::Count(index.is_scanning().into())),
+        ("percent_indexed", Item::Number(index.scan_progress(db))),
+        ("number_of_uses", Item::Count(index.uses)),
+        ("cleaning", Item::Count(0)),
+    ]
+}

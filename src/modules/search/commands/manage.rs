@@ -1,0 +1,272 @@
+//! The commands that create, change and drop indexes.
+//!
+//! Invariants: as in RediSearch, a change is propagated in a spelling that succeeds if the change has been made already.
+//!
+//! Counterpart in C Redis: `CreateIndexCommand`, `DropIndexCommand` and their neighbours in `module.c` of RediSearch.
+
+use super::{Context, KeyAccess, SHARDED, SPEC, SearchCommand, SearchHandler, no_such_index};
+use crate::call::effects::Replicate;
+use crate::call::{BlockOn, Call, CmdError, CmdResult, Origin, WaitFor};
+use crate::command::spec::*;
+use crate::keyspace::event;
+use crate::modules::search::INDEXED_DB;
+use crate::modules::search::args::{self, ArgCursor, unsupported};
+use crate::modules::search::deadline::Deadline;
+use crate::modules::search::index::Index;
+use crate::modules::search::schema::{self, Field, IndexOptions};
+use crate::modules::search::text::folded;
+
+/// A database with at most this many keys is indexed within the command, however slow the machine is at the moment.
+const MAX_KEYS_INDEXED_AT_ONCE: usize = 128;
+
+const CREATE: Spec = Spec {
+    arity: -5,
+    flags: WRITE.or(DENYOOM),
+    complexity: "O(N) in the background, where N is the number of keys",
+    summary: "Creates an index of the hashes or JSON documents whose keys have given prefixes.",
+    syntax: "index definition ...",
+    ..SPEC
+};
+const ALTER: Spec = Spec { summary: "Adds fields to an index.", syntax: "index change ...", ..CREATE };
+const DROP_INDEX: Spec = Spec {
+    arity: -2,
+    flags: WRITE,
+    acl: Categories::SEARCH.or(Categories::SLOW).or(Categories::DANGEROUS),
+    complexity: "O(1), or O(N) with DD, where N is the number of documents",
+    summary: "Drops an index, and optionally deletes its documents.",
+    syntax: "index [DD]",
+    ..SPEC
+};
+const DROP: Spec =
+    Spec { summary: "Drops an index, and by default deletes its documents.", syntax: "index [KEEPDOCS]", ..DROP_INDEX };
+const ALIAS_ADD: Spec =
+    Spec { arity: 3, flags: WRITE.or(DENYOOM), summary: "Adds an alias for an index.", syntax: "alias index", ..SPEC };
+const ALIAS_UPDATE: Spec = Spec { summary: "Adds an alias, or moves it to another index.", ..ALIAS_ADD };
+const ALIAS_DELETE: Spec = Spec { arity: 2, flags: WRITE, summary: "Removes an alias.", syntax: "alias", ..SPEC };
+const SYNONYM_UPDATE: Spec = Spec {
+    arity: -4,
+    flags: WRITE.or(DENYOOM),
+    summary: "Adds words to a synonym group.",
+    syntax: "index group [SKIPINITIALSCAN] word ...",
+    ..SPEC
+};
+
+const fn named(name: &'static str, run: SearchHandler, spec: Spec) -> SearchCommand {
+    Command::new(run, Spec { name, ..spec })
+}
+
+/// The names with `_` are those that RediSearch propagates. Redis 8 puts another `_` in front.
+pub(super) const COMMANDS: &[SearchCommand] = &[
+    named("ft.create", create::<false>, CREATE),
+    named("ft._createifnx", create::<true>, CREATE),
+    named("_ft._createifnx", create::<true>, CREATE),
+    named("ft.alter", alter::<false>, ALTER),
+    named("ft._alterifnx", alter::<true>, ALTER),
+    named("_ft._alterifnx", alter::<true>, ALTER),
+    named("ft.dropindex", drop_index::<false, false>, DROP_INDEX),
+    named("ft._dropindexifx", drop_index::<true, false>, DROP_INDEX),
+    named("_ft._dropindexifx", drop_index::<true, false>, DROP_INDEX),
+    named("ft.drop", drop_index::<false, true>, DROP),
+    named("ft._dropifx", drop_index::<true, true>, DROP),
+    named("_ft._dropifx", drop_index::<true, true>, DROP),
+    named("ft.aliasadd", add_alias::<false>, ALIAS_ADD),
+    named("ft._aliasaddifnx", add_alias::<true>, ALIAS_ADD),
+    named("_ft._aliasaddifnx", add_alias::<true>, ALIAS_ADD),
+    named("ft.aliasupdate", update_alias, ALIAS_UPDATE),
+    named("_ft.aliasupdate", update_alias, ALIAS_UPDATE),
+    named("ft.aliasdel", delete_alias::<false>, ALIAS_DELETE),
+    named("ft._aliasdelifx", delete_alias::<true>, ALIAS_DELETE),
+    named("_ft._aliasdelifx", delete_alias::<true>, ALIAS_DELETE),
+    named("ft.synupdate", update_synonyms, SYNONYM_UPDATE),
+    named("_ft.synupdate", update_synonyms, SYNONYM_UPDATE),
+];
+
+/// Replies OK, and propagates the command under the name `name`.
+fn succeed_as(name: &str, call: &mut Call<'_>) -> CmdResult {
+    let mut words = args::collect(call.args, 0);
+    words[0] = name.as_bytes();
+    call.replicate_as(&words);
+    call.fx.dirty += 1;
+    call.reply.ok();
+    Ok(())
+}
+
+/// Handles a change that has been made already: succeeds if the command is `IDEMPOTENT`, and fails otherwise.
+fn already_done<const IDEMPOTENT: bool>(error: &'static str, call: &mut Call<'_>) -> CmdResult {
+    if !IDEMPOTENT {
+        return Err(CmdError::Fixed(error));
+    }
+    call.reply.ok();
+    Ok(())
+}
+
+/// Starts indexing the existing keys, and runs the first slice of that.
+fn scan(context: &mut Context<'_>, name: &[u8], call: &Call<'_>) {
+    let Some(index) = context.search.indexes.get_mut(name) else { return };
+    let db = context.ks.db(INDEXED_DB);
+    // An index must be complete when the AOF has been loaded.
+    let is_unlimited = db.len() <= MAX_KEYS_INDEXED_AT_ONCE || call.caller.origin == Origin::Aof;
+    index.start_scan();
+    index.continue_scan(db, &mut if is_unlimited { Deadline::NEVER } else { Deadline::slice(context.clock) });
+    context.search.has_work |= index.is_scanning();
+}
+
+fn create<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    let (name, must_obey) = (call.arg(1), call.caller.must_obey());
+    if call.db() != INDEXED_DB {
+        return Err(CmdError::Fixed("Cannot create index on db != 0"));
+    } else if context.is_sharded && !must_obey {
+        return Err(SHARDED);
+    } else if context.search.indexes.contains_key(name) {
+        return already_done::<IDEMPOTENT>("Index already exists", call);
+    }
+    let definition = schema::parse_definition(name, &args::collect(call.args, 2), must_obey)?;
+    let skips_scan = definition.options.contains(IndexOptions::SKIP_INITIAL_SCAN);
+    context.search.insert(Index::new(definition));
+    if !skips_scan {
+        scan(context, name, call);
+    }
+    succeed_as("FT._CREATEIFNX", call)
+}
+
+fn alter<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    let (index, words) = (context.index(call.arg(1))?, args::collect(call.args, 2));
+    let mut args = ArgCursor::new(&words);
+    let skips_scan = args.accept("SKIPINITIALSCAN");
+    if !args.accept("SCHEMA") {
+        return Err(CmdError::Fixed("ALTER must be followed by SCHEMA"));
+    } else if !args.accept("ADD") {
+        return Err(CmdError::Fixed("Unknown action passed to ALTER SCHEMA"));
+    }
+    let mut definition = index.definition.clone();
+    let fields = schema::parse_fields(definition.key_type, args, call.caller.must_obey())?;
+    if definition.field(&fields.first().ok_or(CmdError::Fixed("No fields provided"))?.name).is_some() && IDEMPOTENT {
+        return already_done::<true>("", call);
+    }
+    if let Some(feature) = fields.iter().find_map(Field::missing_feature).filter(|_| !call.caller.must_obey()) {
+        return Err(unsupported(feature));
+    }
+    definition.fields.extend(fields);
+    definition.validate().map_err(CmdError::text)?;
+    let name = definition.name.clone();
+    index.extend(definition);
+    if !skips_scan {
+        scan(context, &name, call);
+    }
+    succeed_as("FT._ALTERIFNX", call)
+}
+
+/// FT.DROPINDEX, and the older FT.DROP, which `DELETES_BY_DEFAULT`.
+///
+/// Documents are deleted in slices, between which the caller is blocked. The index exists until the last slice, so
+/// other clients see a consistent state, and the caller cannot write new documents that a later slice would delete.
+fn drop_index<const IDEMPOTENT: bool, const DELETES_BY_DEFAULT: bool>(
+    context: &mut Context<'_>,
+    call: &mut Call<'_>,
+) -> CmdResult {
+    let mut deletes = DELETES_BY_DEFAULT;
+    for option in call.args.from(2) {
+        deletes = match &option.to_ascii_uppercase()[..] {
+            b"DD" => true,
+            b"KEEPDOCS" | b"_FORCEKEEPDOCS" => false,
+            // Clients send an empty argument in place of an option.
+            b"" => deletes,
+            _ => return Err(CmdError::Fixed("Unknown argument")),
+        };
+    }
+    let Some(index) = context.find(call.arg(1))? else {
+        return already_done::<IDEMPOTENT>("Unknown Index name", call);
+    };
+    let (name, prefixes) = (index.definition.name.clone(), index.definition.prefixes.clone());
+    if deletes {
+        context.check_access(&prefixes, KeyAccess::Delete)?;
+        if !delete_documents(context, &name, call) {
+            call.fx.replicate = Replicate::Rewritten;
+            let wait = BlockOn::new(WaitFor::Retry, [&name[..]].into_iter(), None);
+            call.block_on(BlockOn { retry_at: Some(call.now.plus(1)), ..wait });
+            return Ok(());
+        }
+    }
+    let index = context.search.indexes.remove(&name).ok_or_else(|| no_such_index(&name))?;
+    context.search.discard(index);
+    call.replicate_as(&[b"FT._DROPINDEXIFX", &name]);
+    call.fx.dirty += 1;
+    call.reply.ok();
+    Ok(())
+}
+
+/// Deletes the keys of an index, or one slice of them if the caller can be blocked. Returns true if none is left.
+fn delete_documents(context: &mut Context<'_>, name: &[u8], call: &mut Call<'_>) -> bool {
+    let Some(index) = context.search.indexes.get_mut(name) else { return true };
+    let may_block = call.caller.origin == Origin::Client && context.ks.db(INDEXED_DB).len() > MAX_KEYS_INDEXED_AT_ONCE;
+    let mut deadline = if may_block { Deadline::slice(context.clock) } else { Deadline::NEVER };
+    index.continue_scan(context.ks.db(INDEXED_DB), &mut deadline);
+    for doc in index.docs().clone() {
+        let key = index.key(doc).to_vec();
+        if context.ks.delete_in(INDEXED_DB, &key, call) {
+            call.modified_in(INDEXED_DB, &key, event::DEL, 1);
+            call.fx.also_propagate(INDEXED_DB, &[b"DEL", &key]);
+        }
+        if may_block {
+            // The stream of key changes would do this after the command, outside the time limit.
+            index.on_removed(&key);
+        }
+        if deadline.check() {
+            return false;
+        }
+    }
+    !index.is_scanning()
+}
+
+fn add_alias<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    check_alias_target(context, call)?;
+    if context.search.resolve(call.arg(1)).is_some() {
+        return already_done::<IDEMPOTENT>("Alias already exists", call);
+    }
+    context.index(call.arg(2))?.definition.aliases.insert(call.arg(1).to_vec());
+    succeed_as("FT._ALIASADDIFNX", call)
+}
+
+fn check_alias_target(context: &mut Context<'_>, call: &Call<'_>) -> CmdResult {
+    if context.find(call.arg(2))?.is_none_or(|index| index.definition.name != call.arg(2)) {
+        Err(CmdError::Fixed("Unknown index name (or name is an alias itself)"))
+    } else if context.search.indexes.contains_key(call.arg(1)) {
+        Err(CmdError::Fixed("Alias conflicts with an existing index name"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Removes an alias. Returns false if it does not exist.
+fn remove_alias(context: &mut Context<'_>, alias: &[u8]) -> Result<bool, CmdError> {
+    let mut definitions = context.search.indexes.values().map(|index| &index.definition);
+    let Some(owner) = definitions.find(|definition| definition.aliases.contains(alias)) else { return Ok(false) };
+    let name = owner.name.clone();
+    Ok(context.index(&name)?.definition.aliases.remove(alias))
+}
+
+fn update_alias(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    check_alias_target(context, call)?;
+    remove_alias(context, call.arg(1))?;
+    context.index(call.arg(2))?.definition.aliases.insert(call.arg(1).to_vec());
+    succeed_as("FT.ALIASUPDATE", call)
+}
+
+fn delete_alias<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    match remove_alias(context, call.arg(1))? {
+        true => succeed_as("FT._ALIASDELIFX", call),
+        false => already_done::<IDEMPOTENT>("Alias does not exist", call),
+    }
+}
+
+/// Queries expand synonyms, so no document needs to be indexed again.
+fn update_synonyms(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    let (synonyms, group) = (&mut context.index(call.arg(1))?.definition.synonyms, call.arg(2).to_vec());
+    for word in call.args.from(if call.args.is(3, "skipinitialscan") { 4 } else { 3 }) {
+        let groups = synonyms.entry(folded(word)).or_default();
+        if !groups.contains(&group) {
+            groups.push(group.clone());
+        }
+    }
+    succeed_as("FT.SYNUPDATE", call)
+}

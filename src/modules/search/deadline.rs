@@ -1,0 +1,66 @@
+//! Time limits for queries and for slices of background work.
+//!
+//! Invariants: a deadline that has passed stays passed. The server supplies the clock.
+//!
+//! Counterpart in C Redis: `TimedOut_WithCounter` of RediSearch.
+
+/// A function that returns monotonic nanoseconds.
+pub(crate) type Clock = fn() -> u64;
+
+/// The length of one slice of background work. A slice ends with the document that exceeds this time, so the value
+/// leaves room below 2 ms.
+const SLICE_NS: u64 = 1_000_000;
+
+/// The number of cheap steps between two readings of the clock.
+const STEPS_PER_CHECK: usize = 128;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Deadline {
+    clock: Clock,
+    end_ns: u64,
+    steps: usize,
+    has_passed: bool,
+}
+
+impl Deadline {
+    pub(crate) const NEVER: Deadline = Deadline { clock: || 0, end_ns: u64::MAX, steps: 0, has_passed: false };
+
+    /// Returns a deadline `ms` milliseconds from now. As in the TIMEOUT option, 0 means no limit.
+    pub(crate) fn after_ms(clock: Clock, ms: u64) -> Deadline {
+        if ms == 0 { Deadline::NEVER } else { Deadline::after_ns(clock, ms.saturating_mul(1_000_000)) }
+    }
+
+    /// Returns the deadline of a slice of background work that starts now.
+    pub(crate) fn slice(clock: Clock) -> Deadline {
+        Deadline::after_ns(clock, SLICE_NS)
+    }
+
+    fn after_ns(clock: Clock, ns: u64) -> Deadline {
+        Deadline { clock, end_ns: clock().saturating_add(ns), ..Deadline::NEVER }
+    }
+
+    /// Reads the clock. Returns true if the deadline has passed.
+    pub(crate) fn check(&mut self) -> bool {
+        self.steps = 0;
+        self.has_passed = self.has_passed || (self.clock)() >= self.end_ns;
+        self.has_passed
+    }
+
+    /// Counts one cheap step, and reads the clock only occasionally. Returns true if the deadline has passed.
+    #[inline]
+    pub(crate) fn tick(&mut self) -> bool {
+        self.charge(1)
+    }
+
+    /// Like [`Deadline::tick`], for work that equals `steps` cheap steps.
+    #[inline]
+    pub(crate) fn charge(&mut self, steps: usize) -> bool {
+        self.steps += steps;
+        if self.steps >= STEPS_PER_CHECK { self.check() } else { self.has_passed }
+    }
+
+    /// Returns true if an earlier check has found that the deadline has passed.
+    pub(crate) fn has_passed(&self) -> bool {
+        self.has_passed
+    }
+}

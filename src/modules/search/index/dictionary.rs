@@ -1,0 +1,201 @@
+//! The inverted index of a TEXT or TAG field: its terms in byte order, each with the documents that contain it.
+//!
+//! Most terms occur in very few documents. A short term with up to three documents therefore needs no allocation of its
+//! own. Frequencies and positions are not stored here, but in each document's record.
+//!
+//! Invariants: every term has at least one document. A term keeps its id while it exists.
+//!
+//! Counterpart in C Redis: `InvertedIndex` and `TagIndex` of RediSearch.
+
+use roaring::RoaringBitmap;
+
+use super::DocId;
+use super::slab::Slab;
+use super::sorted::{Position, SortedList};
+
+pub(crate) type TermId = u32;
+
+const INLINE_BYTES: usize = 22;
+const INLINE_DOCS: usize = 3;
+/// Longer lists of documents are stored as bitmaps.
+const MAX_LISTED_DOCS: usize = 256;
+
+#[derive(Debug)]
+enum TermText {
+    Inline(u8, [u8; INLINE_BYTES]),
+    Heap(Box<[u8]>),
+}
+
+impl TermText {
+    fn new(text: &[u8]) -> TermText {
+        let mut bytes = [0; INLINE_BYTES];
+        let Some(start) = bytes.get_mut(..text.len()) else { return TermText::Heap(text.into()) };
+        start.copy_from_slice(text);
+        TermText::Inline(text.len() as u8, bytes)
+    }
+
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        match self {
+            TermText::Inline(len, bytes) => &bytes[..usize::from(*len)],
+            TermText::Heap(bytes) => bytes,
+        }
+    }
+}
+
+/// The documents that contain a term, in ascending order.
+#[derive(Debug)]
+pub(crate) enum Postings {
+    Inline(u8, [DocId; INLINE_DOCS]),
+    #[expect(clippy::box_collection, reason = "the box keeps the enum at 16 bytes")]
+    List(Box<Vec<DocId>>),
+    Bitmap(Box<RoaringBitmap>),
+}
+
+impl Postings {
+    /// Returns the smallest representation of `docs`.
+    fn from_sorted(docs: &[DocId]) -> Postings {
+        match docs.len() {
+            len @ ..=INLINE_DOCS => {
+                Postings::Inline(len as u8, std::array::from_fn(|i| docs.get(i).copied().unwrap_or(0)))
+            }
+            len if len <= MAX_LISTED_DOCS => Postings::List(Box::new(docs.to_vec())),
+            _ => Postings::Bitmap(Box::new(docs.iter().collect())),
+        }
+    }
+
+    /// Returns the documents, which are either a list or a bitmap.
+    fn parts(&self) -> Result<&[DocId], &RoaringBitmap> {
+        match self {
+            Postings::Inline(len, docs) => Ok(&docs[..usize::from(*len)]),
+            Postings::List(docs) => Ok(docs),
+            Postings::Bitmap(docs) => Err(docs),
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.parts().map_or_else(|bitmap| bitmap.len() as usize, <[DocId]>::len)
+    }
+
+    /// Adds the documents to `out`. If `within` is given, adds only those that are in it.
+    pub(crate) fn add_to(&self, out: &mut RoaringBitmap, within: Option<&RoaringBitmap>) {
+        match (self.parts(), within) {
+            (Ok(docs), _) => out.extend(docs.iter().filter(|doc| within.is_none_or(|within| within.contains(**doc)))),
+            (Err(docs), Some(within)) => *out |= docs & within,
+            (Err(docs), None) => *out |= docs,
+        }
+    }
+
+    /// Returns true if all documents are in `docs`.
+    pub(crate) fn is_subset(&self, docs: &RoaringBitmap) -> bool {
+        self.parts().map_or_else(|bitmap| bitmap.is_subset(docs), |list| list.iter().all(|doc| docs.contains(*doc)))
+    }
+
+    /// Adds a document. Returns false if it was present.
+    fn insert(&mut self, doc: DocId) -> bool {
+        let docs = match self {
+            Postings::Bitmap(docs) => return docs.insert(doc),
+            Postings::Inline(len, docs) => &docs[..usize::from(*len)],
+            Postings::List(docs) => &docs[..],
+        };
+        let Err(at) = docs.binary_search(&doc) else { return false };
+        if !(INLINE_DOCS + 1..MAX_LISTED_DOCS).contains(&docs.len()) {
+            *self = Postings::from_sorted(&[&docs[..at], &[doc], &docs[at..]].concat());
+        } else if let Postings::List(docs) = self {
+            docs.insert(at, doc);
+        }
+        true
+    }
+
+    fn remove(&mut self, doc: DocId) {
+        let remaining: Vec<DocId> = match self {
+            Postings::Bitmap(docs) => {
+                docs.remove(doc);
+                // Unlike `len`, `select` stops after the first containers.
+                if docs.select(MAX_LISTED_DOCS as u32 / 2).is_some() {
+                    return;
+                }
+                docs.iter().collect()
+            }
+            Postings::List(docs) => {
+                docs.binary_search(&doc).into_iter().for_each(|at| _ = docs.remove(at));
+                if docs.len() > INLINE_DOCS.max(docs.capacity() / 4) {
+                    return;
+                }
+                std::mem::take(docs)
+            }
+            Postings::Inline(len, docs) => docs[..usize::from(*len)].iter().copied().filter(|id| *id != doc).collect(),
+        };
+        *self = Postings::from_sorted(&remaining);
+    }
+}
+
+#[derive(Debug)]
+struct Term {
+    text: TermText,
+    postings: Postings,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Dictionary {
+    terms: Slab<Term>,
+    order: SortedList<TermId>,
+    /// The number of pairs of a term and a document.
+    pairs: usize,
+}
+
+impl Dictionary {
+    pub(crate) fn len(&self) -> usize {
+        self.terms.len()
+    }
+
+    pub(crate) fn pairs(&self) -> usize {
+        self.pairs
+    }
+
+    /// Estimates the heap usage in bytes.
+    pub(crate) fn memory(&self) -> usize {
+        self.len() * (size_of::<Term>() + size_of::<TermId>()) + (self.pairs - self.len()) * size_of::<u16>()
+    }
+
+    fn position(&self, text: &[u8]) -> Position {
+        self.order.lower_bound(|id| self.terms[*id].text.bytes() < text)
+    }
+
+    pub(crate) fn find(&self, text: &[u8]) -> Option<TermId> {
+        self.order.get(self.position(text)).filter(|id| self.terms[*id].text.bytes() == text)
+    }
+
+    pub(crate) fn postings(&self, term: TermId) -> &Postings {
+        &self.terms[term].postings
+    }
+
+    /// Iterates in byte order over the terms that start with `prefix`.
+    pub(crate) fn with_prefix<'a>(&'a self, prefix: &[u8]) -> impl Iterator<Item = (&'a [u8], TermId)> {
+        let terms = self.order.iter_from(self.position(prefix)).map(|id| (self.terms[id].text.bytes(), id));
+        terms.take_while(move |(text, _)| text.starts_with(prefix))
+    }
+
+    /// Records that `doc` contains `text`, which may be known already. Returns the id of the term.
+    pub(super) fn add(&mut self, text: &[u8], doc: DocId) -> TermId {
+        let at = self.position(text);
+        if let Some(id) = self.order.get(at).filter(|id| self.terms[*id].text.bytes() == text) {
+            self.pairs += usize::from(self.terms[id].postings.insert(doc));
+            return id;
+        }
+        let id = self.terms.insert(Term { text: TermText::new(text), postings: Postings::from_sorted(&[doc]) });
+        self.order.insert(at, id);
+        self.pairs += 1;
+        id
+    }
+
+    /// Removes `doc` from the documents of `term`, which must include it.
+    pub(super) fn remove(&mut self, term: TermId, doc: DocId) {
+        self.terms[term].postings.remove(doc);
+        self.pairs -= 1;
+        if matches!(self.terms[term].postings, Postings::Inline(0, _)) {
+            self.order.remove(self.position(self.terms[term].text.bytes()));
+            self.terms.remove(term);
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Extraction of the values to index from a document.
+//!
+//! Invariants: extraction does not change the index, so a document with an invalid field leaves no trace in it.
+//!
+//! Counterpart in C Redis: `Document_LoadSchemaFieldHash`, `Document_LoadSchemaFieldJson` and the field preprocessors
+//! of RediSearch.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use super::record::Statistics;
+use crate::base::float;
+use crate::modules::json::{Budget, Json, JsonRef};
+use crate::modules::search::document::{Document, FieldPath, bytes_of};
+use crate::modules::search::geo::Point;
+use crate::modules::search::schema::{Definition, Field, FieldKind, FieldOptions, VectorSpec};
+use crate::modules::search::text::{self, Language, MIN_STEMMED_BYTES, STEM_MARK};
+use crate::vector::Vector;
+
+/// The distance between the positions of two strings of one TEXT field, which keeps a phrase within one string.
+const POSITION_GAP: u32 = 100;
+/// The most words, tags, numbers and points of one document. It keeps the size of a record within 32 bits.
+const MAX_VALUES: usize = 1 << 26;
+const TOO_MANY_VALUES: &str = "The document has too many values to index";
+
+/// Terms, each with its positions.
+type Terms = BTreeMap<Vec<u8>, Vec<u32>>;
+
+pub(super) enum Values {
+    /// The document does not have the field.
+    Missing,
+    /// The document has the field, but nothing is indexed for it.
+    Ignored,
+    Terms(Terms),
+    Numbers(Vec<f64>),
+    Points(Vec<Point>),
+    Vectors(Vec<Vector>),
+}
+
+/// The reason that a document cannot be indexed.
+pub(super) struct Rejection {
+    pub field: usize,
+    pub reason: &'static str,
+}
+
+/// The value of a field before it is converted.
+enum Source<'a> {
+    Bytes(Cow<'a, [u8]>),
+    /// The matches of a JSON path.
+    Json(Vec<JsonRef<'a>>),
+}
+
+struct Extractor<'d> {
+    definition: &'d Definition,
+    language: Language,
+    /// The position of the previous word. Positions continue from one TEXT field to the next.
+    position: u32,
+    values: usize,
+}
+
+/// Returns the values of each field of the schema, and the document's statistics.
+pub(super) fn extract(definition: &Definition, document: Document<'_>) -> Result<(Vec<Values>, Statistics), Rejection> {
+    let get = |path: &Option<Vec<u8>>| document.get(&FieldPath::new(definition.key_type, path.as_ref()?));
+    let language = get(&definition.language_field).and_then(|name| Language::from_name(&name.into_bytes()?));
+    let score = get(&definition.score_field).and_then(|score| score.as_number()).filter(|score| score.is_finite());
+    let mut extractor =
+        Extractor { definition, language: language.unwrap_or(definition.language), position: 0, values: 0 };
+    let fields = definition.fields.iter().enumerate();
+    let values = fields
+        .map(|(number, field)| extractor.field(field, document).map_err(|reason| Rejection { field: number, reason }))
+        .collect::<Result<Vec<_>, _>>()?;
+    let statistics = statistics(definition, &values, score.unwrap_or(definition.default_score));
+    Ok((values, statistics))
+}
+
+fn statistics(definition: &Definition, values: &[Values], score: f64) -> Statistics {
+    let (mut length, mut frequencies) = (0u32, BTreeMap::<&[u8], u32>::new());
+    for (field, values) in definition.fields.iter().zip(values).filter(|(field, _)| field.is_text()) {
+        let Values::Terms(terms) = values else { continue };
+        for (term, positions) in terms {
+            let is_stem = term.first() == Some(&STEM_MARK);
+            let frequency = field.frequency_step(is_stem).saturating_mul(positions.len() as u32);
+            let total = frequencies.entry(term).or_default();
+            *total = total.saturating_add(frequency);
+            length = length.saturating_add(if is_stem { 0 } else { frequency });
+        }
+    }
+    let score = (score as f32).clamp(f32::MIN, f32::MAX);
+    Statistics { length, max_frequency: frequencies.into_values().max().unwrap_or(0), score }
+}
+
+fn add_position(terms: &mut Terms, term: &[u8], position: u32) {
+    match terms.get_mut(term) {
+        Some(positions) => positions.push(position),
+        None => _ = terms.insert(term.to_vec(), vec![position]),
+    }
+}
+
+impl Extractor<'_> {
+    fn field(&mut self, field: &Field, document: Document<'_>) -> Result<Values, &'static str> {
+        let source = match (document, FieldPath::new(self.definition.key_type, &field.path)) {
+            (Document::Hash(hash), _) => hash.get(&field.path).map(bytes_of).map(Source::Bytes),
+            (Document::Json(root), FieldPath::Json(path)) => {
+                let matches = path.select(root, &mut Budget::for_document(root.size()));
+                let matches = matches.map_err(|_| "The JSON path takes too many steps on this document")?;
+                (!matches.is_empty()).then_some(Source::Json(matches))
+            }
+            (Document::Json(_), _) => None,
+        };
+        let Some(source) = source else { return Ok(Values::Missing) };
+        if field.has(FieldOptions::NO_INDEX) {
+            return Ok(Values::Ignored);
+        }
+        let values = match field.kind {
+            FieldKind::Text { .. } => Values::Terms(self.words(field, &source.strings(false)?)),
+            FieldKind::Tag { separator, is_case_sensitive } => {
+                Values::Terms(self.tags(field, &source.strings(true)?, separator, is_case_sensitive))
+            }
+            FieldKind::Numeric => Values::Numbers(source.numbers()?),
+            FieldKind::Geo => {
+                let points: Option<_> = source.strings(false)?.into_iter().map(Point::parse).collect();
+                Values::Points(points.ok_or("Invalid geo string")?)
+            }
+            FieldKind::Vector(spec) => Values::Vectors(source.vectors(&spec)?),
+            FieldKind::GeoShape { .. } => Values::Ignored,
+        };
+        self.values += match &values {
+            Values::Numbers(numbers) => numbers.len(),
+            Values::Points(points) => points.len(),
+            Values::Vectors(vectors) => vectors.len(),
+            _ => 0,
+        };
+        if self.values > MAX_VALUES { Err(TOO_MANY_VALUES) } else { Ok(values) }
+    }
+
+    /// Counts one value. Returns false if the document has too many.
+    fn count_value(&mut self) -> bool {
+        self.values += 1;
+        self.values <= MAX_VALUES
+    }
+
+    fn words(&mut self, field: &Field, strings: &[&[u8]]) -> Terms {
+        let mut terms = Terms::new();
+        for (number, string) in strings.iter().enumerate() {
+            if number > 0 {
+                self.position = self.position.saturating_add(POSITION_GAP - 1);
+            }
+            if string.is_empty() && field.has(FieldOptions::INDEX_EMPTY) && self.count_value() {
+                add_position(&mut terms, b"", self.position);
+            }
+            text::for_each_word(string, |word| {
+                if !self.definition.is_stop_word(word) && self.count_value() {
+                    self.position = self.position.saturating_add(1);
+                    add_position(&mut terms, word, self.position);
+                }
+            });
+        }
+        if !field.has(FieldOptions::NO_STEM) {
+            let stems: Vec<_> = (terms.iter().filter(|(word, _)| word.len() >= MIN_STEMMED_BYTES))
+                .filter_map(|(word, positions)| {
+                    let stem = self.language.marked_stem(word).filter(|stem| stem[1..] != word[..])?;
+                    Some((stem, positions.clone()))
+                })
+                .collect();
+            stems.into_iter().for_each(|(stem, positions)| terms.entry(stem).or_default().extend(positions));
+        }
+        terms
+    }
+
+    fn tags(&mut self, field: &Field, strings: &[&[u8]], separator: Option<u8>, is_case_sensitive: bool) -> Terms {
+        let tags = strings.iter().flat_map(|string| string.split(|byte| Some(*byte) == separator));
+        tags.map(<[u8]>::trim_ascii)
+            .filter(|tag| (!tag.is_empty() || field.has(FieldOptions::INDEX_EMPTY)) && self.count_value())
+            .map(|tag| (if is_case_sensitive { tag.to_vec() } else { text::folded(tag) }, vec![0]))
+            .collect()
+    }
+}
+
+/// Iterates over the matches of a path, with each array replaced by its elements and without nulls.
+fn scalars<'a>(matches: &[JsonRef<'a>]) -> impl Iterator<Item = Json<'a>> {
+    let flattened = matches.iter().flat_map(|value| {
+        let array = if let Json::Array(array) = value.get() { Some(array) } else { None };
+        array.is_none().then_some(*value).into_iter().chain(array.into_iter().flat_map(|array| array.iter()))
+    });
+    flattened.map(JsonRef::get).filter(|value| !matches!(value, Json::Null))
+}
+
+fn wrong_type(value: Json<'_>) -> &'static str {
+    match value {
+        Json::String(_) => "Invalid JSON type: String type can represent only TEXT, TAG, GEO or GEOMETRY field",
+        Json::Number(_) => "Invalid JSON type: Numeric type can represent only NUMERIC field",
+        Json::Bool(_) => "Invalid JSON type: Boolean type can be represent only TAG field",
+        Json::Null | Json::Array(_) | Json::Object(_) => "Invalid JSON type: the field cannot hold this value",
+    }
+}
+
+impl Source<'_> {
+    fn strings(&self, allows_booleans: bool) -> Result<Vec<&[u8]>, &'static str> {
+        match self {
+            Source::Bytes(bytes) => Ok(vec![bytes]),
+            Source::Json(matches) => (scalars(matches).take(MAX_VALUES + 1))
+                .map(|value| match value {
+                    Json::String(string) => Ok(string),
+                    Json::Bool(value) if allows_booleans => Ok(if value { &b"true"[..] } else { b"false" }),
+                    other => Err(wrong_type(other)),
+                })
+                .collect(),
+        }
+    }
+
+    fn numbers(&self) -> Result<Vec<f64>, &'static str> {
+        match self {
+            Source::Bytes(bytes) => Ok(vec![float::parse_f64(bytes).ok_or("Invalid numeric value")?]),
+            Source::Json(matches) => scalars(matches).take(MAX_VALUES + 1).map(number_of).collect(),
+        }
+    }
+
+    fn vectors(self, spec: &VectorSpec) -> Result<Vec<Vector>, &'static str> {
+        const WRONG_LENGTH: &str = "Invalid vector length: it does not match the field";
+        let space = super::vectors::space_of(spec);
+        let matches = match self {
+            Source::Bytes(blob) => return Ok(vec![space.encode(&blob).ok_or(WRONG_LENGTH)?]),
+            Source::Json(matches) => matches,
+        };
+        let is_nested = matches!(scalars(&matches).next(), Some(Json::Array(_)));
+        let arrays: Vec<_> =
+            if is_nested { scalars(&matches).collect() } else { matches.iter().map(|value| value.get()).collect() };
+        (arrays.into_iter().filter(|value| !matches!(value, Json::Null)))
+            .map(|value| {
+                let Json::Array(array) = value else { return Err(wrong_type(value)) };
+                let numbers = array.iter().map(|element| number_of(element.get())).collect::<Result<Vec<_>, _>>()?;
+                space.encode_numbers(&numbers).ok_or(WRONG_LENGTH)
+            })
+            .collect()
+    }
+}
+
+fn number_of(value: Json<'_>) -> Result<f64, &'static str> {
+    if let Json::Number(number) = value { Ok(number.as_f64()) } else { Err(wrong_type(value)) }
+}

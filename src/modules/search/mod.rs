@@ -1,0 +1,130 @@
+//! Secondary indexes over hashes and JSON documents, and the FT.* commands. See docs/internals/search.md.
+//!
+//! | files | contents |
+//! |---|---|
+//! | `schema/`, `filter` | the definition of an index |
+//! | `index/` | the contents of an index |
+//! | `query/` | parsing, planning, evaluating and scoring queries |
+//! | `document`, `text`, `geo` | reading values, and analysing them |
+//! | `commands/` | the command handlers |
+//! | `persistence/` | definitions and HNSW graphs in RDB files |
+//!
+//! Invariants: indexes cover database 0 only. The server passes every change of a key to [`Search::apply`] before the
+//! next command runs, and supplies the clock for time limits.
+//!
+//! Counterpart in C Redis: the RediSearch module.
+
+mod args;
+pub(crate) mod commands;
+pub(crate) mod deadline;
+mod document;
+mod filter;
+mod geo;
+mod index;
+pub(crate) mod persistence;
+mod query;
+mod schema;
+mod settings;
+mod text;
+
+use std::collections::BTreeMap;
+
+use self::deadline::Deadline;
+use self::index::Index;
+use super::Family;
+use crate::call::{DbId, Garbage};
+use crate::keyspace::{Change, Db, DbChange};
+
+pub(super) const FAMILY: Family = Family { module: &settings::MODULE, types: &[], commands: &[] };
+
+/// The database whose keys are indexed.
+pub(crate) const INDEXED_DB: DbId = DbId(0);
+
+/// The server-wide state of search.
+#[derive(Debug, Default)]
+pub struct Search {
+    indexes: BTreeMap<Vec<u8>, Index>,
+    /// Dropped indexes that the server has yet to pass to its background thread.
+    garbage: Vec<Garbage>,
+    /// True if an index may be scanning or there may be garbage.
+    has_work: bool,
+}
+
+impl Search {
+    /// Returns true if there is no state that depends on the keyspace or must be saved.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.indexes.is_empty()
+    }
+
+    /// Returns true if [`Search::work`] has something to do.
+    #[inline]
+    pub(crate) fn has_work(&self) -> bool {
+        self.has_work
+    }
+
+    /// Updates the indexes for one change of the dataset.
+    pub(crate) fn apply(&mut self, change: Change<'_>) {
+        let indexes = self.indexes.values_mut();
+        match change {
+            Change::Written(INDEXED_DB, entry) => indexes.for_each(|index| index.on_written(entry)),
+            Change::ExpireChanged(INDEXED_DB, entry) => indexes.for_each(|index| index.on_expire_changed(entry)),
+            Change::Removed(INDEXED_DB, key, _) => indexes.for_each(|index| index.on_removed(key)),
+            Change::Database(DbChange::Flushed(INDEXED_DB)) => self.clear(),
+            Change::Database(DbChange::Loaded(INDEXED_DB)) => self.rebuild(),
+            Change::Database(DbChange::Swapped(first, second)) if (first == INDEXED_DB) != (second == INDEXED_DB) => {
+                self.rebuild();
+            }
+            _ => {}
+        }
+    }
+
+    /// Drops everything that FLUSHALL drops.
+    fn clear(&mut self) {
+        std::mem::take(&mut self.indexes).into_values().for_each(|index| self.discard(index));
+    }
+
+    /// Empties all indexes and starts indexing the keys again.
+    fn rebuild(&mut self) {
+        for definition in self.indexes.values().map(|index| index.definition.clone()).collect::<Vec<_>>() {
+            let mut index = Index::new(definition);
+            index.start_scan();
+            self.insert(index);
+        }
+    }
+
+    /// Adds an index, which replaces any other of the same name.
+    fn insert(&mut self, index: Index) {
+        self.has_work |= index.is_scanning();
+        if let Some(old) = self.indexes.insert(index.definition.name.clone(), index) {
+            self.discard(old);
+        }
+    }
+
+    fn discard(&mut self, index: Index) {
+        self.garbage.push(Garbage { bytes: index.memory(), objects: 1, what: Box::new(index), timed: false });
+        self.has_work = true;
+    }
+
+    /// Returns the name of the index that has `name` as its name or as an alias.
+    fn resolve(&self, name: &[u8]) -> Option<&Vec<u8>> {
+        let by_alias = || self.indexes.values().find(|index| index.definition.aliases.contains(name));
+        self.indexes.get(name).or_else(by_alias).map(|index| &index.definition.name)
+    }
+
+    /// Indexes existing keys until the deadline. Returns the dropped indexes, which the caller must free.
+    pub(crate) fn work(&mut self, db: &Db, deadline: &mut Deadline) -> Vec<Garbage> {
+        for index in self.indexes.values_mut().filter(|index| index.is_scanning()) {
+            index.continue_scan(db, deadline);
+            if deadline.check() {
+                break;
+            }
+        }
+        self.has_work = self.indexes.values().any(Index::is_scanning);
+        std::mem::take(&mut self.garbage)
+    }
+
+    /// Leaves the indexes to the kernel at exit, which reclaims their memory much faster.
+    pub(crate) fn leak(&mut self) {
+        std::mem::forget(std::mem::take(self));
+    }
+}

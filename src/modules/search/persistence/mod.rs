@@ -1,0 +1,134 @@
+//! Saving the state of search in RDB files and AOF rewrites, and restoring it.
+//!
+//! Definitions and HNSW graphs are saved. Everything else is rebuilt from the keys at the end of a load, while the server
+//! still replies that it is loading.
+//!
+//! Invariants: a server without search state writes nothing. A load changes the server's indexes only when it has
+//! succeeded.
+//!
+//! Counterpart in C Redis: the `aux_save` and `aux_load` callbacks of RediSearch.
+
+mod definitions;
+mod graphs;
+
+use std::any::Any;
+use std::io::{self, Write};
+
+use self::graphs::SavedGraph;
+use super::Search;
+use super::args::shown;
+use super::deadline::Deadline;
+use super::index::Index;
+use super::schema::Definition;
+use crate::keyspace::Db;
+use crate::rdb::Writer;
+use crate::value::module::{AuxPosition, AuxType};
+
+/// The module records that are not part of a key. [`LoadedSearch::add_record`] receives what they load.
+pub(crate) const AUX_TYPES: &[AuxType] = &[AuxType {
+    name: definitions::NAME,
+    load: |input, version, position| match position {
+        AuxPosition::BeforeKeys => Ok(Box::new(definitions::load(input, version)?)),
+        AuxPosition::AfterKeys => Ok(Box::new(())),
+    },
+}];
+
+impl Search {
+    /// Writes the records that belong at `position` of an RDB file.
+    pub(crate) fn save<W: Write>(&self, position: AuxPosition, writer: &mut Writer<W>) -> io::Result<()> {
+        if position == AuxPosition::BeforeKeys && !self.indexes.is_empty() {
+            writer.module_aux(definitions::NAME, definitions::VERSION, position, |out| {
+                definitions::save(self.indexes.values().map(|index| &index.definition), out);
+            })?;
+            self.indexes
+                .values()
+                .try_for_each(|index| graphs::save(index, &mut |name, value| writer.aux(name, value)))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the commands that recreate the state. They must run in database 0, before the keys are created.
+    pub(crate) fn to_commands(&self) -> impl Iterator<Item = Vec<Vec<u8>>> {
+        self.indexes.values().flat_map(|index| index.definition.to_commands())
+    }
+
+    /// Adds what a load has built. Loaded indexes replace those of the same name.
+    pub(crate) fn install(&mut self, loaded: LoadedSearch) {
+        loaded.search.indexes.into_values().for_each(|index| self.insert(index));
+    }
+}
+
+/// The search state of an RDB file that is being loaded.
+#[derive(Debug, Default)]
+pub struct LoadedSearch {
+    search: Search,
+    graphs: Vec<SavedGraph>,
+    /// True if the aux fields that follow belong to the last of `graphs`.
+    is_in_graph: bool,
+    warnings: Vec<String>,
+}
+
+impl LoadedSearch {
+    /// Accepts a record that one of [`AUX_TYPES`] has loaded.
+    pub(crate) fn add_record(&mut self, record: Box<dyn Any + Send>) {
+        if let Ok(definitions) = record.downcast::<Vec<Definition>>() {
+            definitions.into_iter().for_each(|definition| self.add_index(definition));
+        }
+    }
+
+    fn add_index(&mut self, definition: Definition) {
+        if let Some(feature) = definition.missing_feature() {
+            let name = shown(&definition.name);
+            self.warnings
+                .push(format!("The search index '{name}' uses {feature}, which has no effect on this server."));
+        }
+        self.graphs.retain(|graph| graph.index_name != definition.name);
+        self.is_in_graph = false;
+        let mut index = Index::new(definition);
+        index.start_scan();
+        self.search.insert(index);
+    }
+
+    /// Accepts an aux field. Returns false if it does not belong to search.
+    pub(crate) fn add_aux_field(&mut self, name: &[u8], value: &[u8]) -> bool {
+        let graph = self.graphs.last_mut().filter(|_| self.is_in_graph);
+        match name {
+            graphs::START => {
+                let graph = graphs::parse_start(value).and_then(|(name, field, epsilon)| {
+                    SavedGraph::start(self.search.indexes.get_mut(name)?, field, epsilon)
+                });
+                self.is_in_graph = graph.is_some();
+                self.graphs.extend(graph);
+            }
+            graphs::NODES => graph.into_iter().for_each(|graph| graph.add_nodes(value)),
+            graphs::LINKS => graph.into_iter().for_each(|graph| graph.add_links(value)),
+            _ => return false,
+        }
+        true
+    }
+
+    /// Indexes the keys of `db`, which is completely loaded, until about the deadline. Returns true when all is done.
+    pub(crate) fn build(&mut self, db: &Db, deadline: &mut Deadline) -> bool {
+        if self.search.has_work() {
+            self.search.work(db, deadline);
+            return false;
+        }
+        let Some(graph) = self.graphs.last_mut() else { return true };
+        let Some(index) = self.search.indexes.get_mut(&graph.index_name) else { return self.graphs.pop().is_none() };
+        match graph.step(index, deadline) {
+            Ok(false) => {}
+            Ok(true) => _ = self.graphs.pop(),
+            Err(reason) => {
+                let definition = index.definition.clone();
+                self.warnings.push(format!("Rebuilding the search index '{}': {reason}.", shown(&definition.name)));
+                self.add_index(definition);
+            }
+        }
+        false
+    }
+
+    /// Returns the messages for the log that have accumulated.
+    pub(crate) fn take_warnings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.warnings)
+    }
+}

@@ -1,0 +1,197 @@
+//! Splits a query into tokens.
+//!
+//! Invariants: punctuation without a meaning separates words and is otherwise ignored. A lexer is a position in the
+//! query, so a copy of it can look ahead.
+//!
+//! Counterpart in C Redis: `lexer.rl` of RediSearch's two query parsers.
+
+use crate::modules::search::text::is_word_byte;
+
+/// Words and names in tokens still contain their backslashes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Token<'a> {
+    /// A word or a number.
+    Word(&'a [u8]),
+    /// `$name`
+    Parameter(&'a [u8]),
+    /// A word or a parameter with `*` at its start, its end or both.
+    Affix {
+        text: &'a [u8],
+        is_parameter: bool,
+        open_start: bool,
+        open_end: bool,
+    },
+    /// `@name`
+    Field(&'a [u8]),
+    /// The text between quotes.
+    Quoted(&'a [u8]),
+    /// The text within `w'...'`.
+    Pattern(&'a [u8]),
+    /// `=>`
+    Arrow,
+    Symbol(u8),
+    End,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lexer<'a> {
+    text: &'a [u8],
+    pub offset: usize,
+    /// True from dialect 2 on, which has single quotes and patterns.
+    is_modern: bool,
+    /// The offset of the latest token, and the latest word or name. Error messages report them.
+    pub token_start: usize,
+    pub last_word: &'a [u8],
+}
+
+/// Removes the backslashes that escape the next byte.
+pub(super) fn unescape(text: &[u8]) -> Vec<u8> {
+    let mut bytes = text.iter().copied();
+    std::iter::from_fn(|| bytes.next().map(|byte| if byte == b'\\' { bytes.next().unwrap_or(byte) } else { byte }))
+        .collect()
+}
+
+fn word_len(text: &[u8]) -> usize {
+    let mut len = 0;
+    loop {
+        match text[len..] {
+            [b'\\', _, ..] => len += 2,
+            [byte, ..] if is_word_byte(byte) => len += 1,
+            _ => return len,
+        }
+    }
+}
+
+/// Returns the length of a number such as `-1.5e-3` at the start of `text`, or 0.
+fn number_len(text: &[u8]) -> usize {
+    let after_digits = |start: usize| {
+        let count = text.iter().skip(start).take_while(|byte| byte.is_ascii_digit()).count();
+        (count > 0).then_some(start + count)
+    };
+    let after_sign = |start: usize| start + usize::from(text.get(start) == Some(&b'-'));
+    let Some(mut len) = after_digits(after_sign(0)) else { return 0 };
+    if text.get(len) == Some(&b'.') {
+        len = after_digits(len + 1).unwrap_or(len);
+    }
+    if matches!(text.get(len), Some(b'e' | b'E')) {
+        len = after_digits(after_sign(len + 1)).unwrap_or(len);
+    }
+    len
+}
+
+/// Returns the text between the quote at the start of `text` and the next such quote that is not escaped.
+fn quoted(text: &[u8]) -> Option<&[u8]> {
+    let mut end = 1;
+    while *text.get(end)? != text[0] {
+        end += if text[end] == b'\\' { 2 } else { 1 };
+    }
+    Some(&text[1..end])
+}
+
+/// Returns the word, parameter or affix at the start of `text`, with its length.
+fn word_token(text: &[u8]) -> Option<(Token<'_>, usize)> {
+    let open_start = text.starts_with(b"*");
+    let is_parameter = text[usize::from(open_start)..].starts_with(b"$");
+    let start = usize::from(open_start) + usize::from(is_parameter);
+    let len = word_len(&text[start..]).max(if is_parameter { 0 } else { number_len(&text[start..]) });
+    let (word, open_end) = (&text[start..start + len], text.get(start + len) == Some(&b'*'));
+    let token = match is_parameter {
+        _ if len == 0 => return None,
+        _ if open_start || open_end => Token::Affix { text: word, is_parameter, open_start, open_end },
+        true => Token::Parameter(word),
+        false => Token::Word(word),
+    };
+    Some((token, start + len + usize::from(open_end)))
+}
+
+impl<'a> Lexer<'a> {
+    pub(super) fn new(text: &'a [u8], dialect: u32) -> Lexer<'a> {
+        Lexer { text, offset: 0, is_modern: dialect >= 2, token_start: 0, last_word: b"" }
+    }
+
+    fn rest(&self) -> &'a [u8] {
+        &self.text[self.offset..]
+    }
+
+    pub(super) fn peek(mut self) -> Token<'a> {
+        self.advance()
+    }
+
+    /// Consumes and returns the next token.
+    pub(super) fn advance(&mut self) -> Token<'a> {
+        loop {
+            let Some((token, len)) = self.token_here() else {
+                self.offset += 1;
+                continue;
+            };
+            if let Token::Word(text) | Token::Field(text) | Token::Parameter(text) | Token::Affix { text, .. } = token {
+                self.last_word = text;
+            }
+            if token != Token::End {
+                self.token_start = self.offset;
+            }
+            self.offset += len;
+            return token;
+        }
+    }
+
+    /// Returns the token at the current offset with its length, or `None` if the byte there is ignored.
+    fn token_here(&self) -> Option<(Token<'a>, usize)> {
+        let rest = self.rest();
+        if self.is_modern
+            && rest.starts_with(b"w'")
+            && let Some(pattern) = quoted(&rest[1..])
+        {
+            return Some((Token::Pattern(pattern), pattern.len() + 3));
+        }
+        let string = || quoted(rest).map(|text| (Token::Quoted(text), text.len() + 2));
+        word_token(rest).or_else(|| match *rest {
+            [] => Some((Token::End, 0)),
+            [b'=', b'>', ..] => Some((Token::Arrow, 2)),
+            [b'"', ..] => string().or(Some((Token::Symbol(b'"'), 1))),
+            [b'\'', ..] if self.is_modern => string(),
+            [b'@', ref name @ ..] => {
+                Some(word_len(name)).filter(|len| *len > 0).map(|len| (Token::Field(&name[..len]), len + 1))
+            }
+            [byte, ..] => b"(){}[]|-~*%:;".contains(&byte).then_some((Token::Symbol(byte), 1)),
+        })
+    }
+
+    /// Consumes the next token if it is `token`. Returns true if it was.
+    pub(super) fn accept(&mut self, token: Token<'_>) -> bool {
+        let mut ahead = *self;
+        let is_next = ahead.advance() == token;
+        if is_next {
+            *self = ahead;
+        }
+        is_next
+    }
+
+    fn skip_blanks(&mut self) {
+        self.offset += self.rest().iter().take_while(|byte| byte.is_ascii_whitespace() || **byte == b',').count();
+    }
+
+    /// Consumes `literal` if it follows after blanks. Returns true if it does.
+    pub(super) fn accept_literal(&mut self, literal: &str) -> bool {
+        self.skip_blanks();
+        let is_next = self.rest().starts_with(literal.as_bytes());
+        self.offset += if is_next { literal.len() } else { 0 };
+        is_next
+    }
+
+    /// Consumes and returns the bytes up to the next blank or bracket. Arguments such as `+inf` and `.5` need this,
+    /// because they are not tokens.
+    pub(super) fn argument(&mut self) -> &'a [u8] {
+        self.skip_blanks();
+        let (rest, mut len) = (self.rest(), 0);
+        while rest.get(len).is_some_and(|byte| !byte.is_ascii_whitespace() && !b"()[]{},;|".contains(byte)) {
+            len = (len + if rest[len] == b'\\' { 2 } else { 1 }).min(rest.len());
+        }
+        self.token_start = self.offset;
+        self.offset += len;
+        if len > 0 {
+            self.last_word = &rest[..len];
+        }
+        &rest[..len]
+    }
+}

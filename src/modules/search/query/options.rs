@@ -1,0 +1,134 @@
+//! The options that FT.SEARCH, FT.AGGREGATE and FT.EXPLAIN share.
+//!
+//! Counterpart in C Redis: `RSSearchOptions` and `handleCommonArgs` of RediSearch.
+
+use std::collections::BTreeMap;
+
+use super::score::Scorer;
+use super::tree::{Kind, Node, NumberRange, Proximity};
+use crate::call::CmdError;
+use crate::keyspace::Keyspace;
+use crate::modules::search::args::{ArgCursor, find_keyword, shown, unsupported};
+use crate::modules::search::geo::Circle;
+use crate::modules::search::schema::{Definition, FieldKind};
+use crate::modules::search::settings;
+use crate::modules::search::text::Language;
+use crate::modules::{self};
+
+const MAX_DIALECT: usize = 4;
+
+/// A FILTER or GEOFILTER option of FT.SEARCH.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FieldFilter {
+    Numeric(NumberRange),
+    Geo(Circle),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct QueryOptions<'a> {
+    pub dialect: u32,
+    pub scorer: Scorer,
+    /// The time limit in milliseconds, or 0 for none.
+    pub timeout_ms: u64,
+    pub filters: Vec<(&'a [u8], FieldFilter)>,
+    parameters: BTreeMap<&'a [u8], &'a [u8]>,
+    pub(super) is_verbatim: bool,
+    pub(super) keeps_stop_words: bool,
+    pub(super) language: Option<Language>,
+    pub(super) proximity: Proximity,
+    pub(super) in_fields: Option<&'a [&'a [u8]]>,
+    pub(super) in_keys: Option<&'a [&'a [u8]]>,
+    pub(super) max_expansions: usize,
+    /// The fewest bytes of a prefix, a suffix or an infix.
+    pub(super) min_affix: usize,
+}
+
+impl<'a> QueryOptions<'a> {
+    /// Returns the options that the server's configuration sets.
+    pub(crate) fn new(ks: &Keyspace) -> QueryOptions<'a> {
+        QueryOptions {
+            dialect: modules::integer(ks, &settings::DEFAULT_DIALECT),
+            scorer: Scorer::Bm25Standard,
+            timeout_ms: modules::integer(ks, &settings::TIMEOUT).into(),
+            filters: Vec::new(),
+            parameters: BTreeMap::new(),
+            is_verbatim: false,
+            keeps_stop_words: false,
+            language: None,
+            proximity: Proximity::default(),
+            in_fields: None,
+            in_keys: None,
+            max_expansions: modules::integer(ks, &settings::MAX_EXPANSIONS) as usize,
+            min_affix: modules::integer(ks, &settings::MIN_PREFIX) as usize,
+        }
+    }
+
+    /// Returns the value that PARAMS gives to `$name`.
+    pub(crate) fn parameter(&self, name: &[u8]) -> Option<&'a [u8]> {
+        self.parameters.get(name).copied()
+    }
+
+    /// Parses the next option if it is one of the shared ones. Returns true if it is.
+    pub(crate) fn parse_option(&mut self, args: &mut ArgCursor<'a, 'a>) -> Result<bool, CmdError> {
+        let mut rest = *args;
+        match &rest.take().unwrap_or_default().to_ascii_uppercase()[..] {
+            b"PARAMS" => self.set_parameters(rest.list("PARAMS")?)?,
+            b"DIALECT" => {
+                let dialect = rest.count("DIALECT").ok().filter(|dialect| (1..=MAX_DIALECT).contains(dialect));
+                let error = CmdError::Fixed("DIALECT requires a non negative integer >=1 and <= 4");
+                self.dialect = dialect.ok_or(error)? as u32;
+            }
+            b"SCORER" => {
+                let name = rest.value("SCORER")?;
+                let scorer = find_keyword(&Scorer::NAMES, name);
+                self.scorer = scorer.ok_or_else(|| CmdError::text(format!("No such scorer {}", shown(name))))?;
+            }
+            b"LANGUAGE" => {
+                let language =
+                    Language::from_name(rest.value("LANGUAGE")?).ok_or(CmdError::Fixed("No such language"))?;
+                if !language.has_stemmer() {
+                    return Err(unsupported(format!("LANGUAGE {}", language.name())));
+                }
+                self.language = Some(language);
+            }
+            b"TIMEOUT" => self.timeout_ms = rest.count("TIMEOUT")? as u64,
+            b"VERBATIM" => self.is_verbatim = true,
+            b"NOSTOPWORDS" => self.keeps_stop_words = true,
+            b"SLOP" => self.proximity.slop = u32::try_from(rest.integer("SLOP")?).ok(),
+            b"INORDER" => self.proximity.in_order = true,
+            b"INFIELDS" => self.in_fields = Some(rest.list("INFIELDS")?).filter(|names| !names.is_empty()),
+            b"INKEYS" => self.in_keys = Some(rest.list("INKEYS")?),
+            b"FORMAT" if rest.accept("STRING") => {}
+            name @ (b"FORMAT" | b"EXPANDER" | b"PAYLOAD" | b"EXPLAINSCORE" | b"HIGHLIGHT" | b"SUMMARIZE") => {
+                return Err(unsupported(shown(name)));
+            }
+            _ => return Ok(false),
+        }
+        *args = rest;
+        Ok(true)
+    }
+
+    fn set_parameters(&mut self, words: &[&'a [u8]]) -> Result<(), CmdError> {
+        let (pairs, []) = words.as_chunks::<2>() else {
+            return Err(CmdError::Fixed("Parameters must be specified in PARAM VALUE pairs"));
+        };
+        match pairs.iter().find(|[name, value]| self.parameters.insert(name, value).is_some()) {
+            Some([name, _]) => Err(CmdError::text(format!("Duplicate parameter `{}`", shown(name)))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the conditions of the FILTER and GEOFILTER options.
+    pub(super) fn filter_nodes(&self, definition: &Definition) -> Result<Vec<Node>, CmdError> {
+        let kind_of = |&(name, filter): &(&[u8], FieldFilter)| match (
+            definition.field(name).map(|(number, field)| (number, field.kind)),
+            filter,
+        ) {
+            (Some((number, FieldKind::Numeric)), FieldFilter::Numeric(range)) => Ok(Kind::Numeric(number, range)),
+            (Some((number, FieldKind::Geo)), FieldFilter::Geo(circle)) => Ok(Kind::Geo(number, circle)),
+            _ if self.dialect == 1 => Ok(Kind::Nothing),
+            _ => Err(CmdError::text(format!("Unknown Field '{}'", shown(name)))),
+        };
+        self.filters.iter().map(|filter| Ok(Node { kind: kind_of(filter)?, weight: 0.0 })).collect()
+    }
+}

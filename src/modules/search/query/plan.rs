@@ -1,0 +1,333 @@
+//! The plan of a query, and its two ways of evaluation: for all documents at once, and for one document.
+//!
+//! [`Plan::select`] combines sets of document ids. An intersection starts with its most selective operand, and passes
+//! the result on to the others. An operand that would produce many more documents than that tests their records instead,
+//! with [`Plan::matches`].
+//!
+//! Invariants: both ways agree. After the deadline has passed, `select` may omit documents but never adds a wrong one.
+//!
+//! Counterpart in C Redis: the iterators in `index.c` of RediSearch.
+
+use std::ops::{Bound, RangeInclusive};
+
+use roaring::RoaringBitmap;
+
+use super::proximity;
+use super::terms::{Resolver, TermSet};
+use super::tree::{Kind, Node, NumberRange, Proximity, VectorClause, VectorLimit};
+use crate::call::CmdError;
+use crate::modules::search::deadline::Deadline;
+use crate::modules::search::geo::Circle;
+use crate::modules::search::index::ranges::{RangeIndex, number_key};
+use crate::modules::search::index::record::{self, Record};
+use crate::modules::search::index::vectors::VectorSearch;
+use crate::modules::search::index::{DocId, FieldContents, Index};
+use crate::modules::search::schema::{FieldKind, HnswSpec};
+
+/// How many documents can be taken from a range index in the time that testing one record takes.
+const RECORD_TEST_COST: usize = 4;
+/// The most VECTOR_RANGE clauses in a query. Each holds the distances of its documents.
+pub(crate) const MAX_VECTOR_RANGES: usize = 64;
+
+/// The distances that a vector clause has computed.
+#[derive(Debug)]
+pub(crate) struct Distances {
+    /// The name under which results have the distance, if they have it.
+    pub name: Option<Vec<u8>>,
+    /// Sorted by document.
+    by_doc: Vec<(DocId, f64)>,
+}
+
+impl Distances {
+    /// Runs a vector clause. A KNN clause considers only `candidates`, if they are given.
+    pub(super) fn compute(
+        index: &Index,
+        clause: &VectorClause,
+        candidates: Option<&RoaringBitmap>,
+        deadline: &mut Deadline,
+    ) -> Distances {
+        let mut by_doc = Vec::new();
+        if let FieldKind::Vector(spec) = index.definition.fields[clause.field].kind
+            && let FieldContents::Vectors(field) = &index.fields()[clause.field].contents
+            && let Some(query) = field.graph.space().encode(&clause.blob)
+        {
+            let is_exact = clause.is_exact || spec.hnsw.is_none();
+            let search = VectorSearch { index, number: clause.field, field, query, is_exact };
+            let HnswSpec { ef_runtime, epsilon, .. } = spec.hnsw.unwrap_or(HnswSpec::DEFAULT);
+            by_doc = match clause.limit {
+                VectorLimit::Count(k) => {
+                    search.nearest(k, clause.ef_runtime.unwrap_or(ef_runtime), candidates, deadline)
+                }
+                VectorLimit::Radius(radius) => search.within(radius, clause.epsilon.unwrap_or(epsilon), deadline),
+            };
+        }
+        by_doc.sort_unstable_by_key(|(doc, _)| *doc);
+        Distances { name: clause.alias.clone(), by_doc }
+    }
+
+    pub(crate) fn get(&self, doc: DocId) -> Option<f64> {
+        self.by_doc.binary_search_by_key(&doc, |(doc, _)| *doc).ok().map(|at| self.by_doc[at].1)
+    }
+
+    pub(super) fn docs(&self) -> RoaringBitmap {
+        self.by_doc.iter().map(|(doc, _)| *doc).collect()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Plan<'a> {
+    pub operator: Operator<'a>,
+    pub weight: f64,
+    /// The approximate number of matching documents.
+    estimate: usize,
+}
+
+#[derive(Debug)]
+pub(super) enum Operator<'a> {
+    All,
+    Terms(TermSet<'a>),
+    Numeric(usize, &'a RangeIndex, RangeInclusive<u64>),
+    Geo(usize, &'a RangeIndex, Circle),
+    /// The documents that lack a field.
+    Missing(&'a RoaringBitmap),
+    /// The documents within a vector range.
+    Near(RoaringBitmap),
+    And(Vec<Plan<'a>>, Proximity),
+    Or(Vec<Plan<'a>>),
+    Not(Box<Plan<'a>>),
+    Optional(Box<Plan<'a>>),
+}
+
+fn key_range((low, high): NumberRange) -> RangeInclusive<u64> {
+    // The keys of the infinities are far from the ends of the range of integers.
+    let key = |bound, step: i64, unbounded| match bound {
+        Bound::Included(value) => number_key(value),
+        Bound::Excluded(value) => number_key(value).saturating_add_signed(step),
+        Bound::Unbounded => unbounded,
+    };
+    key(low, 1, 0)..=key(high, -1, u64::MAX)
+}
+
+pub(super) struct Planner<'a, 'q> {
+    pub resolver: Resolver<'a, 'q>,
+    pub needs_scores: bool,
+    pub distances: Vec<Distances>,
+}
+
+impl<'a> Planner<'a, '_> {
+    pub(super) fn plan(&mut self, node: &Node) -> Result<Plan<'a>, CmdError> {
+        let operator = match &node.kind {
+            Kind::And(nodes, proximity) => Operator::And(self.plan_all(nodes)?, *proximity),
+            Kind::Or(nodes) => Operator::Or(self.plan_all(nodes)?),
+            Kind::Not(node) => Operator::Not(Box::new(self.plan(node)?)),
+            Kind::Optional(node) => Operator::Optional(Box::new(self.plan(node)?)),
+            leaf => self.plan_leaf(leaf)?,
+        };
+        let estimate = match &operator {
+            Operator::Terms(terms) => terms.estimate(),
+            Operator::Numeric(_, ranges, keys) => ranges.estimate(keys.clone()),
+            Operator::Geo(_, ranges, circle) => {
+                let keys = circle.key_ranges().take_while(|_| !self.resolver.deadline.tick());
+                keys.map(|keys| ranges.estimate(keys)).sum()
+            }
+            Operator::Missing(docs) => docs.len() as usize,
+            Operator::Near(docs) => docs.len() as usize,
+            Operator::And(plans, _) => plans.iter().map(|plan| plan.estimate).min().unwrap_or(0),
+            Operator::Or(plans) => plans.iter().map(|plan| plan.estimate).sum(),
+            Operator::All | Operator::Not(_) | Operator::Optional(_) => self.resolver.index.len(),
+        };
+        Ok(Plan { operator, weight: node.weight, estimate })
+    }
+
+    fn plan_all(&mut self, nodes: &[Node]) -> Result<Vec<Plan<'a>>, CmdError> {
+        nodes.iter().map(|node| self.plan(node)).collect()
+    }
+
+    fn plan_leaf(&mut self, kind: &Kind) -> Result<Operator<'a>, CmdError> {
+        let index = self.resolver.index;
+        let ranges = |number: usize| match &index.fields()[number].contents {
+            FieldContents::Numbers(ranges) | FieldContents::Points(ranges) => Ok(ranges),
+            _ => Err(CmdError::Syntax),
+        };
+        let mut terms = match *kind {
+            Kind::Text(mask, ref pattern) => self.resolver.text(mask, pattern),
+            Kind::Tag(number, ref patterns) => self.resolver.tags(number, patterns),
+            Kind::All => return Ok(Operator::All),
+            Kind::Numeric(number, range) => return Ok(Operator::Numeric(number, ranges(number)?, key_range(range))),
+            Kind::Geo(number, circle) => return Ok(Operator::Geo(number, ranges(number)?, circle)),
+            Kind::Missing(number) => return Ok(Operator::Missing(&index.fields()[number].missing)),
+            Kind::VectorRange(_) if self.distances.len() == MAX_VECTOR_RANGES => {
+                return Err(CmdError::text(format!(
+                    "Syntax error: the query has over {MAX_VECTOR_RANGES} vector ranges"
+                )));
+            }
+            Kind::VectorRange(ref clause) => {
+                let distances = Distances::compute(index, clause, None, self.resolver.deadline);
+                let docs = distances.docs();
+                self.distances.push(distances);
+                return Ok(Operator::Near(docs));
+            }
+            _ => return Ok(Operator::Or(Vec::new())),
+        };
+        if self.needs_scores {
+            terms.count_documents(self.resolver.deadline);
+        }
+        Ok(Operator::Terms(terms))
+    }
+}
+
+/// Collects document ids that arrive in any order, until the deadline.
+fn collect(docs: impl Iterator<Item = DocId>, deadline: &mut Deadline) -> RoaringBitmap {
+    const BATCH: usize = 1 << 16;
+    let (mut docs, mut all) = (docs.peekable(), RoaringBitmap::new());
+    while docs.peek().is_some() && !deadline.has_passed() {
+        let mut batch: Vec<_> = docs.by_ref().take(BATCH).collect();
+        deadline.charge(batch.len());
+        batch.sort_unstable();
+        all |= batch.into_iter().collect::<RoaringBitmap>();
+    }
+    all
+}
+
+fn retain(docs: &RoaringBitmap, cost: usize, deadline: &mut Deadline, keep: impl Fn(DocId) -> bool) -> RoaringBitmap {
+    docs.iter().take_while(|_| !deadline.charge(cost)).filter(|doc| keep(*doc)).collect()
+}
+
+impl Plan<'_> {
+    /// Returns the matching documents. If `within` is given, returns only those that are in it.
+    pub(super) fn select(
+        &self,
+        index: &Index,
+        within: Option<&RoaringBitmap>,
+        deadline: &mut Deadline,
+    ) -> RoaringBitmap {
+        let universe = within.unwrap_or(index.docs());
+        if deadline.charge(1 + self.estimate / 64) {
+            return RoaringBitmap::new();
+        }
+        let tests_records = within.is_some_and(|docs| docs.len() as usize * RECORD_TEST_COST < self.estimate);
+        match &self.operator {
+            Operator::All | Operator::Optional(_) => universe.clone(),
+            Operator::Terms(terms) => terms.select(within, deadline),
+            Operator::Numeric(..) | Operator::Geo(..) if tests_records => {
+                retain(universe, 1, deadline, |doc| self.matches(doc, index.record(doc)))
+            }
+            Operator::Numeric(_, ranges, keys) => collect(ranges.docs(keys.clone()), deadline) & universe,
+            Operator::Geo(_, ranges, circle) => {
+                let near = collect(circle.key_ranges().flat_map(|keys| ranges.docs(keys)), deadline) & universe;
+                retain(&near, 1, deadline, |doc| self.matches(doc, index.record(doc)))
+            }
+            Operator::Missing(docs) => *docs & universe,
+            Operator::Near(docs) => docs & universe,
+            Operator::And(plans, proximity) => select_all(plans, *proximity, index, within, deadline),
+            Operator::Or(plans) => {
+                plans.iter().fold(RoaringBitmap::new(), |docs, plan| docs | plan.select(index, within, deadline))
+            }
+            Operator::Not(plan) => {
+                let excluded = plan.select(index, within, deadline);
+                if deadline.has_passed() { RoaringBitmap::new() } else { universe - excluded }
+            }
+        }
+    }
+
+    /// Returns true if the document `doc`, whose record is `record`, matches.
+    pub(super) fn matches(&self, doc: DocId, record: &Record) -> bool {
+        match &self.operator {
+            Operator::All | Operator::Optional(_) => true,
+            Operator::Terms(terms) => {
+                let mut is_found = false;
+                terms.for_each_in(record, |term, _| is_found |= term.is_selected);
+                is_found
+            }
+            Operator::Numeric(number, _, keys) => {
+                record.numbers(*number).any(|value| keys.contains(&number_key(value)))
+            }
+            Operator::Geo(number, _, circle) => record.points(*number).any(|point| circle.contains(point)),
+            Operator::Missing(docs) => docs.contains(doc),
+            Operator::Near(docs) => docs.contains(doc),
+            Operator::And(..) | Operator::Or(_) => self.add_positions(doc, record, &mut Vec::new()),
+            Operator::Not(plan) => !plan.matches(doc, record),
+        }
+    }
+
+    /// Returns true if the document matches, and in that case appends the positions of the matching words to `out`.
+    fn add_positions(&self, doc: DocId, record: &Record, out: &mut Vec<u32>) -> bool {
+        match &self.operator {
+            Operator::Terms(terms) if terms.is_text() => {
+                let start = out.len();
+                terms.for_each_in(record, |term, occurrences| {
+                    out.extend(occurrences.iter().filter(|_| term.is_selected).map(record::position_of));
+                });
+                out.len() > start
+            }
+            Operator::And(plans, proximity) => {
+                let Some(lists) = position_lists(plans, doc, record, true) else { return false };
+                let is_match = proximity::is_satisfied(*proximity, &lists);
+                out.extend(lists.iter().flatten().filter(|_| is_match));
+                is_match
+            }
+            Operator::Or(plans) => plans.iter().filter(|plan| plan.add_positions(doc, record, out)).count() > 0,
+            Operator::Optional(plan) => {
+                plan.add_positions(doc, record, out);
+                true
+            }
+            _ => self.matches(doc, record),
+        }
+    }
+
+    /// Returns the number of leaves, which is proportional to the time that testing one document takes.
+    pub(super) fn size(&self) -> usize {
+        match &self.operator {
+            Operator::And(plans, _) | Operator::Or(plans) => 1 + plans.iter().map(Plan::size).sum::<usize>(),
+            Operator::Not(plan) | Operator::Optional(plan) => plan.size(),
+            _ => 1,
+        }
+    }
+}
+
+/// Returns the sorted positions of each of `plans` that matches the document. The list of an operand without words is
+/// empty. If `needs_all` is true, returns `None` unless all of them match.
+pub(super) fn position_lists(
+    plans: &[Plan<'_>],
+    doc: DocId,
+    record: &Record,
+    needs_all: bool,
+) -> Option<Vec<Vec<u32>>> {
+    let mut lists = Vec::new();
+    for plan in plans {
+        let mut positions = Vec::new();
+        if plan.add_positions(doc, record, &mut positions) {
+            positions.sort_unstable();
+            lists.push(positions);
+        } else if needs_all {
+            return None;
+        }
+    }
+    Some(lists)
+}
+
+fn select_all(
+    plans: &[Plan<'_>],
+    proximity: Proximity,
+    index: &Index,
+    within: Option<&RoaringBitmap>,
+    deadline: &mut Deadline,
+) -> RoaringBitmap {
+    let mut ordered: Vec<_> = plans.iter().collect();
+    ordered.sort_by_key(|plan| plan.estimate);
+    let mut docs: Option<RoaringBitmap> = None;
+    for plan in ordered {
+        let remaining = plan.select(index, docs.as_ref().or(within), deadline);
+        if docs.insert(remaining).is_empty() {
+            break;
+        }
+    }
+    let docs = docs.unwrap_or_default();
+    if proximity == Proximity::default() {
+        return docs;
+    }
+    retain(&docs, plans.iter().map(Plan::size).sum(), deadline, |doc| {
+        position_lists(plans, doc, index.record(doc), true)
+            .is_some_and(|lists| proximity::is_satisfied(proximity, &lists))
+    })
+}

@@ -1,0 +1,155 @@
+//! The scorers, which rank the documents that match a query.
+//!
+//! Invariants: a score depends only on the indexed documents, and not on their ids or the order of writes.
+//!
+//! Counterpart in C Redis: `ext/default.c` of RediSearch.
+
+use super::plan::{Operator, Plan, position_lists};
+use super::proximity::distance_penalty;
+use super::terms::TermSet;
+use super::tree::Proximity;
+use crate::modules::search::index::record::Record;
+use crate::modules::search::index::{DocId, Index};
+
+const K1: f64 = 1.2;
+const STANDARD_B: f64 = 0.75;
+const LEGACY_B: f64 = 0.5;
+/// The divisor of a score before BM25STD.TANH applies the hyperbolic tangent.
+const TANH_FACTOR: f64 = 4.0;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scorer {
+    Bm25Standard,
+    Bm25Tanh,
+    /// BM25STD, divided by the highest score of the query.
+    Bm25Normalized,
+    /// The formula of RediSearch before version 2.8, which ignores the length of the document.
+    Bm25Legacy,
+    TfIdf,
+    TfIdfByLength,
+    DisMax,
+    DocumentScore,
+    /// Compares payloads. Queries have none, so every score is 0.
+    Hamming,
+}
+
+impl Scorer {
+    pub(super) const NAMES: [(&str, Scorer); 9] = [
+        ("BM25STD", Scorer::Bm25Standard),
+        ("BM25STD.TANH", Scorer::Bm25Tanh),
+        ("BM25STD.NORM", Scorer::Bm25Normalized),
+        ("BM25", Scorer::Bm25Legacy),
+        ("TFIDF", Scorer::TfIdf),
+        ("TFIDF.DOCNORM", Scorer::TfIdfByLength),
+        ("DISMAX", Scorer::DisMax),
+        ("DOCSCORE", Scorer::DocumentScore),
+        ("HAMMING", Scorer::Hamming),
+    ];
+
+    fn is_standard_bm25(self) -> bool {
+        matches!(self, Scorer::Bm25Standard | Scorer::Bm25Tanh | Scorer::Bm25Normalized)
+    }
+}
+
+/// Computes the scores of one query.
+#[derive(Debug)]
+pub(super) struct Scoring {
+    scorer: Scorer,
+    documents: f64,
+    average_length: f64,
+    /// For each term that a document contains: its word, its frequency, and whether the query selects its field.
+    scratch: Vec<(usize, f64, bool)>,
+}
+
+impl Scoring {
+    pub(super) fn new(scorer: Scorer, index: &Index) -> Scoring {
+        Scoring { scorer, documents: index.len() as f64, average_length: index.average_length(), scratch: Vec::new() }
+    }
+
+    /// Returns the score of a document that matches `plan`.
+    pub(super) fn score(&mut self, plan: &Plan<'_>, doc: DocId, record: &Record) -> f64 {
+        let (statistics, scorer) = (record.statistics(), self.scorer);
+        let document_score = f64::from(statistics.score);
+        let mut sum = || self.sum(plan, doc, record).unwrap_or(0.0);
+        let penalty = || match &plan.operator {
+            Operator::And(plans, _) | Operator::Or(plans) => {
+                position_lists(plans, doc, record, false).map_or(1.0, |lists| distance_penalty(&lists))
+            }
+            _ => 1.0,
+        };
+        let score = match scorer {
+            Scorer::Bm25Standard | Scorer::Bm25Normalized => document_score * sum(),
+            Scorer::Bm25Tanh => (document_score * sum() / TANH_FACTOR).tanh(),
+            Scorer::Bm25Legacy => document_score * sum() / penalty(),
+            Scorer::TfIdf => document_score * sum() / f64::from(statistics.max_frequency.max(1)) / penalty(),
+            Scorer::TfIdfByLength => document_score * sum() / f64::from(statistics.length.max(1)) / penalty(),
+            Scorer::DisMax => sum(),
+            Scorer::DocumentScore => document_score,
+            Scorer::Hamming => 0.0,
+        };
+        // Extreme weights can overflow. Adding zero turns a negative zero into a positive one.
+        if score.is_nan() { 0.0 } else { score + 0.0 }
+    }
+
+    /// Returns what `plan` adds to the score, or `None` if the document does not match it.
+    fn sum(&mut self, plan: &Plan<'_>, doc: DocId, record: &Record) -> Option<f64> {
+        let sum = match &plan.operator {
+            Operator::All => self.term_score(1.0, 1.0, record),
+            Operator::Terms(terms) => self.terms(terms, record)?,
+            Operator::And(_, proximity) if *proximity != Proximity::default() && !plan.matches(doc, record) => {
+                return None;
+            }
+            Operator::And(plans, _) => plans.iter().map(|plan| self.sum(plan, doc, record)).sum::<Option<f64>>()?,
+            Operator::Or(plans) => {
+                let combine = if self.scorer == Scorer::DisMax { f64::max } else { |a, b| a + b };
+                plans.iter().filter_map(|plan| self.sum(plan, doc, record)).reduce(combine)?
+            }
+            Operator::Optional(plan) => self.sum(plan, doc, record).unwrap_or(0.0),
+            _ if !plan.matches(doc, record) => return None,
+            Operator::Numeric(..) | Operator::Geo(..) if !self.scorer.is_standard_bm25() => {
+                self.term_score(1.0, 1.0, record)
+            }
+            _ => 0.0,
+        };
+        Some(plan.weight * sum)
+    }
+
+    fn terms(&mut self, terms: &TermSet<'_>, record: &Record) -> Option<f64> {
+        self.scratch.clear();
+        terms.for_each_in(record, |term, occurrences| {
+            self.scratch.push((term.word, f64::from(term.step) * occurrences.len() as f64, term.is_selected));
+        });
+        self.scratch.sort_unstable_by_key(|(word, ..)| *word);
+        let words = self.scratch.chunk_by(|a, b| a.0 == b.0).filter(|fields| fields.iter().any(|field| field.2));
+        let scores = words.map(|fields| {
+            let frequency = fields.iter().map(|(_, frequency, _)| frequency).sum();
+            self.term_score(frequency, self.inverse_frequency(terms.words[fields[0].0].documents), record)
+        });
+        scores.reduce(if terms.are_alternatives || self.scorer == Scorer::DisMax { f64::max } else { |a, b| a + b })
+    }
+
+    /// Returns the inverse document frequency of a word that occurs in `count` documents.
+    fn inverse_frequency(&self, count: u64) -> f64 {
+        let count = count.max(1) as f64;
+        match self.scorer.is_standard_bm25() {
+            true => (1.0 + (self.documents - count + 0.5) / (count + 0.5)).ln(),
+            false => (1.0 + self.documents / count).log2().floor(),
+        }
+    }
+
+    fn term_score(&self, frequency: f64, inverse_frequency: f64, record: &Record) -> f64 {
+        match self.scorer {
+            scorer if scorer.is_standard_bm25() => {
+                let length = f64::from(record.statistics().length);
+                let relative = if self.average_length > 0.0 { length / self.average_length } else { 1.0 };
+                let saturation = K1 * (1.0 - STANDARD_B + STANDARD_B * relative);
+                inverse_frequency * frequency * (K1 + 1.0) / (frequency + saturation)
+            }
+            Scorer::Bm25Legacy => {
+                inverse_frequency * frequency / (frequency + K1 * (1.0 - LEGACY_B + LEGACY_B * self.average_length))
+            }
+            Scorer::DisMax => frequency,
+            _ => inverse_frequency * frequency,
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! Resolves the patterns of a query to the terms of an index, and finds those terms in documents.
+//!
+//! Each field has its own dictionary. A *word* is the text of a term, which several fields can share. As in RediSearch,
+//! scorers count a word in all TEXT fields, also if the query selects only some of them.
+//!
+//! Invariants: a pattern expands to the first words in byte order, so the result does not depend on the order of writes.
+//!
+//! Counterpart in C Redis: `Query_EvalTokenNode`, `Query_EvalPrefixNode` and `DefaultExpander` of RediSearch.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use roaring::RoaringBitmap;
+
+use super::QueryOptions;
+use super::tree::{FieldMask, Pattern};
+use crate::base::glob::{self, Case};
+use crate::modules::search::deadline::Deadline;
+use crate::modules::search::index::dictionary::{Dictionary, TermId};
+use crate::modules::search::index::record::{self, Occurrence, Record};
+use crate::modules::search::index::{FieldContents, Index};
+use crate::modules::search::schema::{Definition, Field, FieldOptions};
+use crate::modules::search::text::{STEM_MARK, is_within_edit_distance};
+
+/// Returns the words that `word` stands for, each with true if it applies only to fields that are stemmed.
+pub(super) fn expand_word(word: &[u8], definition: &Definition, options: &QueryOptions<'_>) -> BTreeMap<Vec<u8>, bool> {
+    let mut words = BTreeMap::new();
+    if !options.is_verbatim {
+        if let Some(stem) = options.language.unwrap_or(definition.language).marked_stem(word) {
+            // A word that is its own stem is indexed only as a word.
+            words.extend([(stem[1..].to_vec(), true), (stem, true)]);
+        }
+        words.extend(definition.synonyms_of(word).map(|synonym| (synonym.clone(), false)));
+    }
+    words.insert(word.to_vec(), false);
+    words
+}
+
+/// The terms of one field that a query operand refers to.
+#[derive(Debug)]
+struct FieldTerms<'a> {
+    number: usize,
+    field: &'a Field,
+    dictionary: &'a Dictionary,
+    /// Sorted by id.
+    terms: Vec<Term>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Term {
+    id: TermId,
+    /// The position in `TermSet::words`.
+    pub word: usize,
+    /// False if the term only adds to the frequency of a word that matches in another field.
+    pub is_selected: bool,
+    /// What one occurrence adds to the word's frequency.
+    pub step: u32,
+}
+
+#[derive(Debug)]
+pub(super) struct Word {
+    pub text: Vec<u8>,
+    /// The number of documents that contain the word. Set by [`TermSet::count_documents`].
+    pub documents: u64,
+}
+
+/// The terms that one operand of a query matches.
+#[derive(Debug)]
+pub(super) struct TermSet<'a> {
+    pub words: Vec<Word>,
+    fields: Vec<FieldTerms<'a>>,
+    /// True if only the best word of a document counts for its score, and false if all do.
+    pub are_alternatives: bool,
+}
+
+/// Builds the term sets of one query.
+pub(super) struct Resolver<'a, 'q> {
+    pub index: &'a Index,
+    pub options: &'q QueryOptions<'q>,
+    pub deadline: &'q mut Deadline,
+    /// True if a pattern had more expansions than the limit allows.
+    pub is_truncated: bool,
+}
+
+impl<'a> Resolver<'a, '_> {
+    fn field_terms(&self, number: usize) -> Option<FieldTerms<'a>> {
+        let FieldContents::Terms(dictionary) = &self.index.fields()[number].contents else { return None };
+        Some(FieldTerms { number, field: &self.index.definition.fields[number], dictionary, terms: Vec::new() })
+    }
+
+    pub(super) fn text(&mut self, mask: FieldMask, pattern: &Pattern) -> TermSet<'a> {
+        let numbers = self.index.definition.fields.iter().enumerate().filter(|(_, field)| field.is_text());
+        let fields = numbers.filter_map(|(number, _)| self.field_terms(number)).collect();
+        self.resolve(fields, mask, std::slice::from_ref(pattern))
+    }
+
+    pub(super) fn tags(&mut self, number: usize, patterns: &[Pattern]) -> TermSet<'a> {
+        self.resolve(Vec::from_iter(self.field_terms(number)), 1, patterns)
+    }
+
+    /// Looks up `patterns` in `fields`, of which `mask` selects those that can match.
+    fn resolve(&mut self, mut fields: Vec<FieldTerms<'a>>, mask: FieldMask, patterns: &[Pattern]) -> TermSet<'a> {
+        let is_in_mask = |bit: usize| mask >> bit & 1 == 1;
+        let mut words = BTreeMap::new();
+        for pattern in patterns {
+            match pattern {
+                _ if self.deadline.charge(fields.len()) => break,
+                Pattern::Word(word) => words = expand_word(word, &self.index.definition, self.options),
+                Pattern::Exact(word) => _ = words.insert(word.clone(), false),
+                _ => {
+                    let selected = fields.iter().enumerate().filter(|(bit, _)| is_in_mask(*bit));
+                    let found = self.expand_pattern(pattern, selected.map(|(_, field)| field));
+                    words.extend(found.into_iter().map(|word| (word.to_vec(), false)));
+                }
+            }
+        }
+        for (bit, FieldTerms { field, dictionary, terms, .. }) in fields.iter_mut().enumerate() {
+            for (word, (text, needs_stemming)) in words.iter().enumerate().take_while(|_| !self.deadline.tick()) {
+                let is_selected = is_in_mask(bit) && !(*needs_stemming && field.has(FieldOptions::NO_STEM));
+                let step = field.frequency_step(text.first() == Some(&STEM_MARK));
+                terms.extend(dictionary.find(text).map(|id| Term { id, word, is_selected, step }));
+            }
+            terms.sort_unstable_by_key(|term| term.id);
+        }
+        fields.retain(|field| !field.terms.is_empty());
+        let words = words.into_keys().map(|text| Word { text, documents: 0 }).collect();
+        TermSet { words, fields, are_alternatives: !matches!(patterns, [Pattern::Word(_)]) }
+    }
+
+    /// Returns the words of `fields` that match a pattern for several words, up to the limit on expansions.
+    fn expand_pattern<'f>(
+        &mut self,
+        pattern: &Pattern,
+        fields: impl Iterator<Item = &'f FieldTerms<'a>>,
+    ) -> Vec<&'a [u8]>
+    where
+        'a: 'f,
+    {
+        if matches!(pattern, Pattern::Affix { text, .. } if text.len() < self.options.min_affix) {
+            return Vec::new();
+        }
+        let (matcher, limit) = (Matcher::new(pattern), self.options.max_expansions);
+        let mut words = BTreeSet::new();
+        for field in fields {
+            let terms = field.dictionary.with_prefix(matcher.prefix()).map(|(text, _)| text);
+            let is_stem = |text: &[u8]| field.field.is_text() && text.first() == Some(&STEM_MARK);
+            let terms = terms.take_while(|text| !is_stem(text) && !self.deadline.charge(1 + text.len() / 64));
+            words.extend(terms.filter(|text| matcher.matches(text)).take(limit + 1));
+        }
+        self.is_truncated |= words.len() > limit;
+        words.into_iter().take(limit).collect()
+    }
+}
+
+/// A pattern that is prepared for testing many terms.
+enum Matcher<'p> {
+    Prefix(&'p [u8]),
+    Suffix(&'p [u8]),
+    Infix(Box<memchr::memmem::Finder<'p>>),
+    Fuzzy(&'p [u8], usize),
+    Glob(Vec<u8>),
+}
+
+impl<'p> Matcher<'p> {
+    fn new(pattern: &'p Pattern) -> Matcher<'p> {
+        match pattern {
+            Pattern::Affix { text, open_start: true, open_end: true } => {
+                Matcher::Infix(Box::new(memchr::memmem::Finder::new(text)))
+            }
+            Pattern::Affix { text, open_start: true, .. } => Matcher::Suffix(text),
+            Pattern::Affix { text, .. } => Matcher::Prefix(text),
+            Pattern::Word(text) | Pattern::Exact(text) => Matcher::Fuzzy(text, 0),
+            Pattern::Fuzzy(text, distance) => Matcher::Fuzzy(text, *distance),
+            Pattern::Wildcard(text) => {
+                // Unlike a glob pattern, a wildcard pattern has no character classes.
+                let (mut escaped, mut bytes) = (Vec::new(), text.iter().copied());
+                while let Some(byte) = bytes.next() {
+                    match byte {
+                        b'\\' => escaped.extend([byte, bytes.next().unwrap_or(byte)]),
+                        b'[' => escaped.extend(b"\\["),
+                        _ => escaped.push(byte),
+                    }
+                }
+                Matcher::Glob(escaped)
+            }
+        }
+    }
+
+    /// Returns the bytes that every matching term starts with.
+    fn prefix(&self) -> &[u8] {
+        match self {
+            Matcher::Prefix(text) => text,
+            Matcher::Glob(text) => text.split(|byte| b"*?\\".contains(byte)).next().unwrap_or_default(),
+            _ => b"",
+        }
+    }
+
+    fn matches(&self, term: &[u8]) -> bool {
+        let characters = |text: &[u8]| String::from_utf8_lossy(text).chars().collect::<Vec<_>>();
+        match *self {
+            Matcher::Prefix(text) => term.starts_with(text),
+            Matcher::Suffix(text) => term.ends_with(text),
+            Matcher::Infix(ref finder) => finder.find(term).is_some(),
+            Matcher::Fuzzy(text, distance) if text.len().abs_diff(term.len()) > 4 * distance => false,
+            Matcher::Fuzzy(text, distance) if text.is_ascii() && term.is_ascii() => {
+                is_within_edit_distance(text, term, distance)
+            }
+            Matcher::Fuzzy(text, distance) => is_within_edit_distance(&characters(text), &characters(term), distance),
+            Matcher::Glob(ref pattern) => pattern == b"*" || glob::matches(pattern, term, Case::Sensitive),
+        }
+    }
+}
+
+impl TermSet<'_> {
+    fn selected(&self) -> impl Iterator<Item = (&Dictionary, TermId)> {
+        self.fields.iter().flat_map(|field| {
+            field.terms.iter().filter(|term| term.is_selected).map(|term| (field.dictionary, term.id))
+        })
+    }
+
+    /// Returns an upper bound of the number of matching documents.
+    pub(super) fn estimate(&self) -> usize {
+        self.selected().map(|(dictionary, id)| dictionary.postings(id).len()).sum()
+    }
+
+    /// Returns the matching documents. If `within` is given, returns only those that are in it.
+    pub(super) fn select(&self, within: Option<&RoaringBitmap>, deadline: &mut Deadline) -> RoaringBitmap {
+        let mut docs = RoaringBitmap::new();
+        for postings in self.selected().map(|(dictionary, id)| dictionary.postings(id)) {
+            postings.add_to(&mut docs, within);
+            if deadline.charge(postings.len()) {
+                break;
+            }
+        }
+        docs
+    }
+
+    /// Sets the number of documents of each word.
+    pub(super) fn count_documents(&mut self, deadline: &mut Deadline) {
+        let mut lists = vec![Vec::new(); self.words.len()];
+        for field in &self.fields {
+            field.terms.iter().for_each(|term| lists[term.word].push(field.dictionary.postings(term.id)));
+        }
+        for (word, lists) in self.words.iter_mut().zip(lists) {
+            word.documents = lists.iter().map(|postings| postings.len()).max().unwrap_or(0) as u64;
+            if lists.len() > 1 && !deadline.charge(word.documents as usize) {
+                let mut docs = RoaringBitmap::new();
+                lists.iter().for_each(|postings| postings.add_to(&mut docs, None));
+                word.documents = docs.len();
+            }
+        }
+    }
+
+    /// Calls `visit` with each term that the document contains, and its occurrences.
+    pub(super) fn for_each_in(&self, record: &Record, mut visit: impl FnMut(&Term, &[Occurrence])) {
+        for FieldTerms { number, terms, .. } in &self.fields {
+            let occurrences = record.occurrences(*number);
+            if terms.len() <= occurrences.len() {
+                let found = terms.iter().map(|term| (term, record::occurrences_of(occurrences, term.id)));
+                found.filter(|(_, group)| !group.is_empty()).for_each(|(term, group)| visit(term, group));
+            } else {
+                for group in occurrences.chunk_by(|a, b| record::term_of(a) == record::term_of(b)) {
+                    let found = terms.binary_search_by_key(&record::term_of(&group[0]), |term| term.id);
+                    found.into_iter().for_each(|at| visit(&terms[at], group));
+                }
+            }
+        }
+    }
+
+    /// Returns true if the terms belong to TEXT fields, and therefore have positions.
+    pub(super) fn is_text(&self) -> bool {
+        self.fields.first().is_some_and(|field| field.field.is_text())
+    }
+}

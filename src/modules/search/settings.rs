@@ -1,0 +1,47 @@
+//! The module's name and directives.
+//!
+//! The version is that of Redis Stack 7.4, and the directives are those of Redis 8. The `search-*` directives that have
+//! no effect here are listed in `config::newer`.
+//!
+//! Counterpart in C Redis: `config.c` of RediSearch.
+
+use crate::config::Directive;
+use crate::modules::Module;
+
+pub(crate) const MODULE: Module = Module {
+    name: "search",
+    version: 21015,
+    files: &["redisearch.so", "libsearch.so"],
+    directives: &[
+        CURSOR_MAX_IDLE,
+        DEFAULT_DIALECT,
+        INDEX_CURSOR_LIMIT,
+        MAX_AGGREGATE_RESULTS,
+        MAX_EXPANSIONS,
+        MAX_SEARCH_RESULTS,
+        MIN_PREFIX,
+        TIMEOUT,
+    ],
+    arguments: &[
+        ("CURSOR_MAX_IDLE", CURSOR_MAX_IDLE),
+        ("DEFAULT_DIALECT", DEFAULT_DIALECT),
+        ("INDEX_CURSOR_LIMIT", INDEX_CURSOR_LIMIT),
+        ("MAXAGGREGATERESULTS", MAX_AGGREGATE_RESULTS),
+        ("MAXEXPANSIONS", MAX_EXPANSIONS),
+        ("MAXPREFIXEXPANSIONS", MAX_EXPANSIONS),
+        ("MAXSEARCHRESULTS", MAX_SEARCH_RESULTS),
+        ("MINPREFIX", MIN_PREFIX),
+        ("TIMEOUT", TIMEOUT),
+    ],
+};
+
+pub(crate) const CURSOR_MAX_IDLE: Directive = Directive::module_integer("search-cursor-max-idle", 300_000, 1, u32::MAX);
+pub(crate) const DEFAULT_DIALECT: Directive = Directive::module_integer("search-default-dialect", 1, 1, 4);
+pub(crate) const INDEX_CURSOR_LIMIT: Directive =
+    Directive::module_integer("search-index-cursor-limit", 128, 0, u32::MAX);
+pub(crate) const MAX_AGGREGATE_RESULTS: Directive = Directive::module_limit("search-max-aggregate-results", 1 << 31);
+pub(crate) const MAX_EXPANSIONS: Directive =
+    Directive::module_integer("search-max-prefix-expansions", 200, 1, u32::MAX);
+pub(crate) const MAX_SEARCH_RESULTS: Directive = Directive::module_limit("search-max-search-results", 1_000_000);
+pub(crate) const MIN_PREFIX: Directive = Directive::module_integer("search-min-prefix", 2, 1, u32::MAX);
+pub(crate) const TIMEOUT: Directive = Directive::module_integer("search-timeout", 500, 0, u32::MAX);
