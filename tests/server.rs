@@ -75,6 +75,9 @@ mod config_errors;
 #[path = "server/config_atomicity.rs"]
 mod config_atomicity;
 
+#[path = "server/json.rs"]
+mod json;
+
 #[path = "server/key_changes.rs"]
 mod key_changes;
 
@@ -153,6 +156,9 @@ mod older_replicas;
 #[path = "server/migrate.rs"]
 mod migrate;
 
+#[path = "server/modules.rs"]
+mod modules;
+
 #[path = "server/proxy.rs"]
 mod proxy;
 
@@ -182,6 +188,9 @@ mod standalone_admin;
 
 #[path = "server/instances.rs"]
 mod instances;
+
+#[path = "server/loading.rs"]
+mod loading;
 
 #[path = "server/master_and_replica.rs"]
 mod master_and_replica;

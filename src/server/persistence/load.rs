@@ -8,30 +8,38 @@
 //!
 //! Counterpart in C Redis: `loadDataFromDisk`, `rdbLoadRioWithLoadingCtx`, `rdbLoadProgressCallback`.
 
+mod batch;
+
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use self::batch::Batch;
 use super::aof::AofLoadOutcome;
 use super::rdb::KeyDelay;
 use crate::base::errors::reason;
 use crate::base::millis::Millis;
 use crate::base::num;
+use crate::base::progress::{Amount, ProgressLog};
 use crate::call::DbId;
 use crate::call::effects::{PropagationBuffer, Targets};
 use crate::config::Config;
-use crate::keyspace::{Db, Expire, Keyspace, NewValue, Replaced};
-use crate::rdb::{Checksum, Entry, Item, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
+use crate::keyspace::{Db, Keyspace};
+use crate::modules::search::INDEXED_DB;
+use crate::modules::search::deadline::Deadline;
+use crate::modules::search::persistence::LoadedSearch;
+use crate::rdb::{Checksum, Entry, Item, KeyCounts, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
 use crate::repl::RdbReplInfo;
 use crate::server::Server;
 use crate::server::cluster::atomic_migration::AtomicMigrations;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::propagate::Wrap;
+use crate::server::keys::search;
 use crate::server::persistence::Persistence;
 use crate::server::scripting::functions::Functions;
 use crate::sys::{clock, notify, temp_files};
 
-/// Progress of a load. The fields hold the values of the INFO fields of the same name.
+/// Progress of a load. The public fields hold the values of the INFO fields of the same name.
 #[derive(Clone, Copy, Debug)]
 pub struct Loading {
     /// When loading started, in Unix seconds.
@@ -40,6 +48,25 @@ pub struct Loading {
     pub loading_loaded_bytes: u64,
     /// Memory usage of the server that wrote the file, or 0 if not known yet.
     pub loading_rdb_used_mem: u64,
+    keys: KeyCounts,
+    log: ProgressLog,
+}
+
+impl Loading {
+    fn log_progress(&mut self) {
+        let amount = progress_amount(self.loading_loaded_bytes, self.loading_total_bytes, self.keys);
+        if let Some(progress) = self.log.line(clock::monotonic_ns() / 1_000_000, amount) {
+            log::info!("Loading the dataset: {progress}");
+        }
+    }
+}
+
+/// Returns the progress through RDB data: in bytes, or in keys if the size is unknown (0), as in a diskless full sync.
+pub(in crate::server) fn progress_amount(bytes: u64, size: u64, keys: KeyCounts) -> Amount {
+    match size {
+        0 => Amount::Keys { done: keys.read, total: keys.announced },
+        total => Amount::Bytes { done: bytes, total },
+    }
 }
 
 /// The reason that a load ended early.
@@ -107,6 +134,8 @@ pub(super) struct Loader {
     pub temp_dbs: Option<Vec<Db>>,
     /// Temporary function libraries, used together with `temp_dbs`.
     pub temp_functions: Option<Functions>,
+    /// The search indexes of the file. With `temp_dbs`, the caller installs them together with the databases.
+    pub search: LoadedSearch,
     repl_aux: ReplAuxFields,
     /// The time against which expire times are checked: a loaded key with an earlier expire time counts as expired.
     now: Millis,
@@ -300,6 +329,7 @@ impl Server {
             mode,
             temp_dbs: None,
             temp_functions: None,
+            search: LoadedSearch::default(),
             repl_aux: ReplAuxFields::default(),
             now: self.clock.now(),
             db: 0,
@@ -326,6 +356,7 @@ impl Server {
         notify::extend_timeout();
         if let Some(loading) = &mut self.persistence.loading {
             loading.loading_loaded_bytes = loaded;
+            loading.log_progress();
         }
         // A file may create and delete far more keys than remain at the end, so regularly purge deleted keys from the
         // expiry index.
@@ -347,6 +378,8 @@ impl Server {
             loading_total_bytes: size,
             loading_loaded_bytes: 0,
             loading_rdb_used_mem: 0,
+            keys: KeyCounts::default(),
+            log: ProgressLog::new(clock::monotonic_ns() / 1_000_000),
         });
         self.exec.set_flag(SlowPathFlags::LOADING, true);
     }
@@ -390,17 +423,37 @@ pub(super) fn unloadable_reason(item: &Item<'_>, databases: usize) -> Option<Str
 impl Loader {
     pub(super) fn run<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), LoadAbort> {
         srv.ks.set_loading(self.temp_dbs.is_none());
-        let result = self.read_items(srv, reader);
+        let result = self.read_items(srv, reader).and_then(|()| self.build_indexes(srv, reader.offset()));
         srv.ks.set_loading(false);
         srv.subscribers.deliver(&mut srv.ks);
+        if result.is_ok() && self.temp_dbs.is_none() {
+            search::install(srv, std::mem::take(&mut self.search));
+        }
         result
+    }
+
+    /// Indexes the loaded keys for the file's search indexes, and serves clients meanwhile. `offset` is the file's size.
+    fn build_indexes(&mut self, srv: &mut Server, offset: u64) -> Result<(), LoadAbort> {
+        loop {
+            let db = self.temp_dbs.as_ref().map_or(srv.ks.db(INDEXED_DB), |dbs| &dbs[INDEXED_DB.0 as usize]);
+            if self.search.build(db, &mut Deadline::slice(clock::monotonic_ns)) {
+                self.search.take_warnings().iter().for_each(|warning| log::warn!("{warning}"));
+                return Ok(());
+            }
+            srv.loading_progress(offset, self.mode.serve)?;
+        }
     }
 
     fn read_items<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), LoadAbort> {
         reader.header()?;
         let mut migrations = AtomicMigrations::default();
+        let mut batch = Batch::default();
         loop {
-            match reader.next_item()? {
+            let item = reader.next_item()?;
+            if !matches!(item, Item::Entry(_)) {
+                self.insert_batch(srv, &mut batch)?;
+            }
+            match item {
                 Item::Entry(entry) => {
                     if entry.is_repaired {
                         let key = entry.key.escape_ascii();
@@ -408,11 +461,12 @@ impl Loader {
                             "The stored length of the stream '{key}' is wrong. Using the actual number of entries."
                         );
                     }
-                    if let Some(key) = self.insert_entry(srv, entry) {
-                        return Err(reader.duplicate_key(self.db as u64, &key).into());
-                    }
+                    self.add_entry(srv, entry, &mut batch);
+                    batch.set_last_offset(reader.offset());
                     self.delay.pause();
                 }
+                Item::ModuleRecord { record, .. } => self.search.add_record(record),
+                Item::Aux { name, value } if self.search.add_aux_field(name, value) => {}
                 Item::Aux { name, value } => {
                     migrations.read_aux_field(name, value);
                     self.aux(srv, name, value);
@@ -447,7 +501,7 @@ impl Loader {
                     return Err(LoadAbort::Unloadable(unloadable_reason(&item, srv.ks.databases).unwrap_or_default()));
                 }
             }
-            self.serve_if_due(srv, reader.offset())?;
+            self.after_item(srv, reader, &mut batch)?;
         }
     }
 
@@ -488,46 +542,57 @@ impl Loader {
         }
     }
 
-    /// Inserts an entry into the current database. Returns the key if it is a duplicate and merging is off.
+    /// Adds an entry of the current database to `batch`, unless the entry has expired.
     #[inline]
-    fn insert_entry(&mut self, srv: &mut Server, entry: Entry<'_>) -> Option<Vec<u8>> {
+    fn add_entry(&mut self, srv: &mut Server, entry: Entry<'_>, batch: &mut Batch) {
         if !self.mode.keep_expired && entry.expire.is_some_and(|at| at < self.now) {
-            self.on_expired_key(srv, entry.key);
-            return None;
+            return self.on_expired_key(srv, entry.key);
         }
         let access = match (entry.frequency, entry.idle) {
             (Some(frequency), _) if srv.ks.access.lfu => srv.ks.access.bits_for_frequency(frequency),
             (_, Some(idle)) if !srv.ks.access.lfu => srv.ks.access.bits_for_idle(idle),
             _ => srv.ks.access.initial_bits(),
         };
-        let value = match entry.value {
-            Loaded::Int(int) => NewValue::Int(int),
-            Loaded::Bytes(bytes) => NewValue::Bytes(bytes),
-            Loaded::Owned(bytes) => NewValue::Owned(bytes),
-            Loaded::Object(object) => NewValue::Object(object),
-        };
-        let expire = entry.expire.map_or(Expire::Clear, Expire::At);
         self.loaded += 1;
-        let now = self.now;
-        let db = self.target(srv);
-        match db.set(db.entries.hash(entry.key), entry.key, value, expire, |_| access, now) {
-            Replaced::Nothing => None,
-            Replaced::Live(_) | Replaced::Expired(_) if self.mode.merge => None,
-            Replaced::Live(_) | Replaced::Expired(_) => Some(entry.key.to_vec()),
+        batch.push(&self.temp_dbs.as_deref().unwrap_or(srv.ks.dbs())[self.db], entry, access);
+    }
+
+    /// Inserts the batch's keys into the current database. Fails if a key is a duplicate and merging is off.
+    fn insert_batch(&mut self, srv: &mut Server, batch: &mut Batch) -> Result<(), RdbError> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let (now, db, merge) = (self.now, self.db as u64, self.mode.merge);
+        match batch.insert_into(self.target(srv), now) {
+            Some((key, offset)) if !merge => {
+                Err(RdbError { offset, kind: RdbErrorKind::DuplicateKey { db, key: key.into() } })
+            }
+            _ => Ok(()),
         }
     }
 
+    /// Inserts a full batch, and serves clients if that is due.
     #[inline]
-    fn serve_if_due(&mut self, srv: &mut Server, offset: u64) -> Result<(), LoadAbort> {
+    fn after_item<R: Read>(
+        &mut self,
+        srv: &mut Server,
+        reader: &Reader<R>,
+        batch: &mut Batch,
+    ) -> Result<(), LoadAbort> {
+        let offset = reader.offset();
+        if batch.is_full() || offset >= self.serve_at {
+            self.insert_batch(srv, batch)?;
+        }
         if offset < self.serve_at {
             return Ok(());
         }
         self.serve_at = offset + self.serve_every;
+        if let Some(loading) = &mut srv.persistence.loading {
+            loading.keys = reader.key_counts();
+        }
         srv.loading_progress(offset, self.mode.serve)
     }
-}
 
-impl Loader {
     /// Handles an aux field of the RDB file, which is a name-value pair of metadata.
     fn aux(&mut self, srv: &mut Server, name: &[u8], value: &[u8]) {
         let number = || num::parse_i64(value).unwrap_or(0);
@@ -572,7 +637,9 @@ fn report_damage<R: Read>(file: Option<&Path>, reader: &Reader<R>, error: &RdbEr
     log::warn!("--- RDB ERROR DETECTED ---");
     log::warn!("[offset {}] {}", error.offset, error.kind);
     log::warn!("[additional info] While doing: {}", reader.phase().name());
-    if let Some((code, key)) = reader.current_entry() {
+    // The loader detects a duplicate key after the reader has moved on to other keys.
+    let is_duplicate = matches!(error.kind, RdbErrorKind::DuplicateKey { .. });
+    if let Some((code, key)) = reader.current_entry().filter(|_| !is_duplicate) {
         if let Some(key) = key {
             log::warn!("[additional info] Reading key '{}'", key.escape_ascii());
         }

@@ -16,7 +16,8 @@ use std::time::Duration;
 use super::load::{LoadAbort, LoadMode, unloadable_reason};
 use crate::base::errors::reason;
 use crate::keyspace::Db;
-use crate::rdb::{Item, RdbErrorKind, ReadOptions, Reader};
+use crate::modules::search::persistence::LoadedSearch;
+use crate::rdb::{Item, KeyCounts, RdbErrorKind, ReadOptions, Reader};
 use crate::repl::replica::LoadFailure;
 use crate::server::Server;
 use crate::server::exec::checks::SlowPathFlags;
@@ -40,6 +41,7 @@ pub struct LoadedDataset {
     /// The loaded databases, unless the load was in place.
     pub temp_dbs: Option<Vec<Db>>,
     pub temp_functions: Option<Functions>,
+    pub search: LoadedSearch,
 }
 
 /// The category and message of a failure to load the dataset of a full sync.
@@ -52,11 +54,22 @@ pub struct ValidatedRdb {
     pub libraries: Vec<Vec<u8>>,
 }
 
-/// Validates RDB data by parsing it to its end without storing any keys.
-pub fn validate_rdb<R: Read>(input: R, options: ReadOptions, databases: usize) -> Result<ValidatedRdb, SyncLoadError> {
+/// The number of keys between two progress reports of [`validate_rdb`].
+const REPORT_KEYS: u64 = 64;
+
+/// Validates RDB data by parsing it to its end without storing any keys. Calls `report` regularly with its progress.
+pub fn validate_rdb<R: Read>(
+    input: R,
+    options: ReadOptions,
+    databases: usize,
+    mut report: impl FnMut(KeyCounts),
+) -> Result<ValidatedRdb, SyncLoadError> {
     let mut reader = Reader::new(input, options);
     let mut libraries = Vec::new();
     let mut walk = || loop {
+        if reader.key_counts().read.is_multiple_of(REPORT_KEYS) {
+            report(reader.key_counts());
+        }
         match reader.next_item()? {
             Item::Eof(_) => return Ok(()),
             Item::Function(code) => libraries.push(code.to_vec()),
@@ -129,7 +142,8 @@ impl Server {
                     self.signal_dataset_replaced();
                 }
                 let (temp_dbs, temp_functions) = (loader.temp_dbs.take(), loader.temp_functions.take());
-                Ok(LoadedDataset { len: reader.offset(), stream_db: loader.stream_db(), temp_dbs, temp_functions })
+                let (len, stream_db) = (reader.offset(), loader.stream_db());
+                Ok(LoadedDataset { len, stream_db, temp_dbs, temp_functions, search: loader.search })
             }
             Err(stop) => {
                 if !matches!(stop, LoadAbort::Exit) {
