@@ -135,6 +135,7 @@ fn another_value(directive: &Directive, config: &Config) -> String {
         Kind::Text { .. } | Kind::Bytes { .. } => "some-text".to_owned(),
         Kind::Module(ModuleNumber::Integer { max, .. }) => max.to_string(),
         Kind::Module(ModuleNumber::Fraction { .. }) => "0.125".to_owned(),
+        Kind::Module(ModuleNumber::Limit { .. }) => "12345".to_owned(),
         Kind::Module(ModuleNumber::YesNo { default }) => if default { "no" } else { "yes" }.to_owned(),
         Kind::Special { .. } => match directive.name {
             "bind" => "127.0.0.1 ::1",
