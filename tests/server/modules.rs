@@ -426,7 +426,9 @@ fn modules_are_named_by_module_list_info_and_command() {
     let server = Server::start();
     let mut client = server.client();
     let (list, info) = (call(&mut client, "MODULE LIST", ""), call(&mut client, "INFO", "").text());
-    for (name, version, command) in [("ReJSON", 20808, "json.set"), ("bf", 20805, "cms.incrby")] {
+    for (name, version, command) in
+        [("ReJSON", 20808, "json.set"), ("bf", 20805, "cms.incrby"), ("vectorset", 1, "vadd")]
+    {
         let fields = [bulk("name"), bulk(name), bulk("ver"), Reply::Int(version), bulk("path"), bulk(""), bulk("args")];
         assert!(list.list().iter().any(|module| module.list()[..7] == fields), "{list:?}");
         assert!(info.contains(&format!("\r\nmodule:name={name},ver={version},api=1,")), "{info}");
@@ -436,7 +438,7 @@ fn modules_are_named_by_module_list_info_and_command() {
         assert_eq!(flags.list(), ["write", "denyoom", "module"].map(status));
         assert!(call(&mut client, "COMMAND DOCS @", command).list()[1].list().contains(&bulk(name)));
     }
-    assert_eq!(list.list().len(), 2);
+    assert_eq!(list.list().len(), 4);
 }
 
 #[test]

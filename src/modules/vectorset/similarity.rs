@@ -62,8 +62,8 @@ pub(super) const VADD: DataCommand = Command::new(
         flags: WRITE.or(DENYOOM),
         complexity: "O(log(N)), where N is the number of elements in the set",
         summary: "Adds an element to a vector set, or updates its vector.",
-        syntax: "key [REDUCE dim:integer] <FP32 vector | VALUES num:integer value [value ...]>:format element [CAS] \
-                 [NOQUANT | BIN | Q8]:quant-type [EF build-exploration-factor:integer] [SETATTR attributes] \
+        syntax: "key [REDUCE dim:integer] <FP32 vector|VALUES num:integer value [value ...]>:format element [CAS] \
+                 [<NOQUANT|BIN|Q8>:quant-type] [EF build-exploration-factor:integer] [SETATTR attributes] \
                  [M numlinks:integer]",
         ..WRITE_SPEC
     },
@@ -162,7 +162,7 @@ pub(super) const VSIM: DataCommand = Command::new(
         arity: -4,
         complexity: "O(log(N)), where N is the number of elements in the set; O(N) with TRUTH",
         summary: "Returns the elements of a vector set that are most similar to a vector or an element.",
-        syntax: "key <ELE element | FP32 vector | VALUES num:integer value [value ...]>:format [WITHSCORES] \
+        syntax: "key <ELE element|FP32 vector|VALUES num:integer value [value ...]>:format [WITHSCORES] \
                  [WITHATTRIBS] [COUNT count] [EPSILON max-distance:double] [EF search-exploration-factor:integer] \
                  [FILTER expression] [FILTER-EF max-filtering-effort:integer] [TRUTH] [NOTHREAD]",
         ..READ_SPEC
