@@ -76,6 +76,20 @@ fn vector_set_commands_reply_as_in_redis() {
 }
 
 #[test]
+fn vector_set_element_with_nan_does_not_outrank_others() {
+    let server = Server::start();
+    let mut client = server.client();
+    // A NaN whose bytes are valid UTF-8, and 50.0 twice.
+    let blob = "A\u{80}\x7f\0\0HB\0\0HB";
+    for quantization in ["Q8", "NOQUANT", "BIN"] {
+        assert_eq!(client.call(&["VADD", quantization, "FP32", blob, "nan", quantization]), Reply::Int(1));
+        run(&mut client, &format!("VADD {quantization} VALUES 3 1 2 3 near {quantization}"));
+        let nearest = run(&mut client, &format!("VSIM {quantization} VALUES 3 0 2 3 COUNT 1"));
+        assert_eq!(nearest, Reply::Array(vec![bulk("near")]), "{quantization}");
+    }
+}
+
+#[test]
 fn vector_set_graphs_stay_equal_on_replicas_across_a_full_sync() {
     let master = Server::with_config(CONFIG);
     let (mut writer, mut rng) = (master.client(), Rng::new(1));

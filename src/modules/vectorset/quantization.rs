@@ -40,7 +40,8 @@ impl Quantization {
         let squares = |values: &[f32]| values.iter().map(|x| x * x).sum::<f32>();
         let (fours, tail) = values.as_chunks::<4>();
         let sum = tail.iter().fold(fours.iter().map(|four| squares(four)).sum::<f32>(), |sum, x| sum + x * x);
-        let norm = if sum > 0.0 { sum.sqrt() } else { 1.0 };
+        // A NaN must spread to all elements. Otherwise the rest would stay unscaled and outrank the true neighbours.
+        let norm = if sum == 0.0 { 1.0 } else { sum.sqrt() };
         let unit: Vec<f32> = values.iter().map(|x| x / norm).collect();
         let mut bytes = Vec::with_capacity(space.stored_len());
         match self {
