@@ -45,5 +45,9 @@ mod probabilistic;
 mod rdb;
 #[path = "cargo-fuzz/targets/resp.rs"]
 mod resp;
+#[path = "cargo-fuzz/targets/search_load.rs"]
+mod search_load;
+#[path = "cargo-fuzz/targets/search_query.rs"]
+mod search_query;
 #[path = "cargo-fuzz/targets/vector_set.rs"]
 mod vector_set;

@@ -183,6 +183,9 @@ mod skipped_commands;
 #[path = "server/scripting.rs"]
 mod scripting;
 
+#[path = "server/search.rs"]
+mod search;
+
 #[path = "server/standalone_admin.rs"]
 mod standalone_admin;
 

@@ -155,6 +155,9 @@ pub enum Trailing {
     Refuse,
 }
 
+/// The module type of the record that holds Valkey's search indexes. It can be skipped, because it holds no keys.
+pub const VALKEY_SEARCH: [u8; 9] = *b"Vk-Search";
+
 /// How to handle an entry whose type has no decoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unsupported {

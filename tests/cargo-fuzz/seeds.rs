@@ -10,6 +10,8 @@ pub mod vector_sets;
 
 use std::path::Path;
 
+use redstart::value::module::{ItemReader, LoadError};
+
 const IDS: [&str; 3] = [
     "0123456789abcdef0123456789abcdef01234567",
     "1111111111111111111111111111111111111111",
@@ -173,4 +175,63 @@ pub fn json_load() -> Vec<Vec<u8>> {
         &format!("\x03{{{}}}", members.join(",")).into_bytes(),
     ];
     inputs.map(<[u8]>::to_vec).into()
+}
+
+/// Supplies whichever kind of item the loader asks for. An integer is one byte, and a string ends at the byte 0xfe.
+pub struct Items<'a>(pub &'a [u8]);
+
+impl Items<'_> {
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], LoadError> {
+        Ok(self.0.split_off(..N).ok_or("the input has ended")?.try_into().unwrap())
+    }
+}
+
+impl ItemReader for Items<'_> {
+    fn unsigned(&mut self) -> Result<u64, LoadError> {
+        self.take().map(|[byte]| if byte == u8::MAX { u64::MAX } else { byte.into() })
+    }
+
+    fn float(&mut self) -> Result<f32, LoadError> {
+        self.take().map(f32::from_le_bytes)
+    }
+
+    fn double(&mut self) -> Result<f64, LoadError> {
+        self.take().map(f64::from_le_bytes)
+    }
+
+    fn string(&mut self) -> Result<Vec<u8>, LoadError> {
+        self.0.first().ok_or("the input has ended")?;
+        let string = self.0.split(|&byte| byte == 0xfe).next().unwrap();
+        self.0 = self.0.get(string.len() + 1..).unwrap_or_default();
+        Ok(string.to_vec())
+    }
+}
+
+pub fn search_query() -> Vec<Vec<u8>> {
+    let queries = [
+        "*",
+        r#"-run ~"quiet sea" | @t|u:(riv* *ea *ui* %%se%% w'r?n*' $w) @u:"""#,
+        r#"@g:{a | b\ c | "" | $w | a*} @n:[(-1.5e0 +inf] @n>=$n ismissing(@n) @p:[-179 60 500 km]"#,
+        "(sea quiet)=>{$weight: 2; $slop: 1; $inorder: false} | @v:[VECTOR_RANGE 0.5 $v]=>{$yield_distance_as: r}",
+        "(@t:sea | -@n:[1 1])=>[KNN $n @v $v EF_RUNTIME 5 AS d]=>{$hybrid_policy: batches}",
+    ];
+    queries.map(|query| query.as_bytes().to_vec()).into()
+}
+
+pub fn search_load() -> Vec<Vec<u8>> {
+    const ONE: &[u8] = b"\0\0\0\0\0\0\xf0\x3f";
+    let fields =
+        [b"\x04t\xfe\0\x01\0\xff\0", ONE, b"g\xfe\x01u\xfe\x08\0\xff\x06,\xfen\xfe\0\x02\x21\0v\xfe\0\x10\0\xff\x02"]
+            .concat();
+    // The version, the parameters of the vector field, and the item that later versions have after the language.
+    let versions: [(u8, &[&[u8]], &[u8]); 3] = [
+        (20, &[b"\0\x04\x02\x02\0\0"], b""),
+        (23, &[b"\x02\x01\0\x04\x02\x02\0\0\x10\x20\x0a"], b""),
+        (27, &[b"\x02\x01\0\x04\x02\x02\0\x10\x20\x0a", ONE, b"\0"], b"\0"),
+    ];
+    let input = |(version, vector, index_all): (u8, &[&[u8]], &[u8])| {
+        let (rule, rest) = (b"HASH\xfe\x01\xfe\0\0\x01n\xfe\0", b"\x01the\xfe\0\x01alias\xfe");
+        [&[version][..], b"\x01i\xfe\x5b", &fields, &vector.concat(), rule, ONE, b"\0", index_all, rest].concat()
+    };
+    versions.map(input).into()
 }

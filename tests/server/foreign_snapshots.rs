@@ -127,8 +127,16 @@ fn module_records_are_skipped_only_if_they_are_empty() {
     let server = start(with_snapshot(10, &records), CONFIG);
     assert_eq!(server.client().call(&["GET", "job"]), bulk("todo"));
     for items in [&b"\x02\x01"[..], b"\x02\x00\x05\x01x"] {
-        assert!(startup_error(with_snapshot(10, &[&aux("ft_index0", 1, items), KEY])).contains("'ft_index0'"));
+        assert!(startup_error(with_snapshot(10, &[&aux("graphdata", 1, items), KEY])).contains("'graphdata'"));
     }
+}
+
+#[test]
+fn search_indexes_of_valkey_are_skipped_with_a_warning() {
+    let record = [&[247], &module_id("Vk-Search")[..], b"\x02\x02\x05\x01x\x00"].concat();
+    let server = start(with_snapshot(10, &[KEY, &record]), CONFIG);
+    assert_eq!(server.client().call(&["GET", "job"]), bulk("todo"));
+    assert!(server.log().contains("FT.CREATE"), "{}", server.log());
 }
 
 #[test]

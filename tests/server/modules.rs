@@ -470,7 +470,7 @@ fn loadmodule_accepts_built_in_files_and_applies_their_arguments() {
         |port: u16| ["--port", &port.to_string(), "--loadmodule", "/x/rejson.so", "a"].map(String::from).to_vec();
     Server::with_args(TempDir::new(), args);
     for (line, reason) in
-        [("redisearch.so", "'redisearch.so' is not built in"), ("redisbloom.so ERROR_RATE 1", "below 1")]
+        [("redistimeseries.so", "'redistimeseries.so' is not built in"), ("redisbloom.so ERROR_RATE 1", "below 1")]
     {
         let dir = TempDir::new();
         let ended = run(&dir, &["--check-config", &dir.write("redis.conf", &format!("loadmodule {line}\n"))]);

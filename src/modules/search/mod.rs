@@ -19,6 +19,7 @@ pub(crate) mod commands;
 pub(crate) mod deadline;
 mod document;
 mod filter;
+pub mod fuzzing;
 mod geo;
 mod index;
 pub(crate) mod persistence;

@@ -28,7 +28,9 @@ use crate::keyspace::{Db, Keyspace};
 use crate::modules::search::INDEXED_DB;
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::persistence::LoadedSearch;
-use crate::rdb::{Checksum, Entry, Item, KeyCounts, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
+use crate::rdb::{
+    Checksum, Entry, Item, KeyCounts, RdbError, RdbErrorKind, ReadOptions, Reader, VALKEY_SEARCH, type_name,
+};
 use crate::repl::RdbReplInfo;
 use crate::server::Server;
 use crate::server::cluster::atomic_migration::AtomicMigrations;
@@ -412,7 +414,7 @@ pub(super) fn unloadable_reason(item: &Item<'_>, databases: usize) -> Option<Str
             let (key, module) = (key.escape_ascii(), module.escape_ascii());
             Some(format!("Key '{key}' is of the module type '{module}', which this server cannot load"))
         }
-        Item::ModuleAux { module, is_empty: false } => {
+        Item::ModuleAux { module, is_empty: false } if *module != VALKEY_SEARCH => {
             let name = module.escape_ascii();
             Some(format!("The RDB file contains AUX module data I can't load: no matching module '{name}'"))
         }
@@ -496,6 +498,9 @@ impl Loader {
                 }
                 Item::ModuleAux { module, is_empty: true } => {
                     log::info!("Skipping the empty RDB record of the module type '{}'", module.escape_ascii());
+                }
+                Item::ModuleAux { module: VALKEY_SEARCH, .. } => {
+                    log::warn!("Skipping Valkey's search indexes. Their keys are loaded; run FT.CREATE to index them.");
                 }
                 item @ (Item::SelectDb(_) | Item::Unsupported { .. } | Item::ModuleAux { .. }) => {
                     return Err(LoadAbort::Unloadable(unloadable_reason(&item, srv.ks.databases).unwrap_or_default()));

@@ -95,4 +95,5 @@ const fn missing(name: &'static str) -> SearchCommand {
     Command::new(|_, call| Err(unsupported(shown(&call.arg(0).to_ascii_uppercase()))), spec)
 }
 
-const MISSING: &[SearchCommand] = &[missing("ft.hybrid"), missing("ft.profile"), missing("ft.spellcheck")];
+const MISSING: &[SearchCommand] =
+    &[missing("ft.config"), missing("ft.hybrid"), missing("ft.profile"), missing("ft.spellcheck")];

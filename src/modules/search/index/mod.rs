@@ -65,9 +65,12 @@ pub(crate) struct Failures {
 }
 
 /// The progress of indexing the keys that already exist.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug)]
 struct Scan {
-    cursor: u64,
+    /// The SCAN cursor of the next bucket, or `None` after the last one.
+    cursor: Option<u64>,
+    /// The keys of the current bucket that are not indexed yet. A whole bucket of vectors can take too long for a slice.
+    pending: Vec<Vec<u8>>,
     visited: usize,
 }
 
@@ -316,10 +319,7 @@ impl Index {
         loop {
             let Some(doc) = self.field_expiry.expired(now).next() else { return };
             let key = self.key(doc).to_vec();
-            match db.entries.get(db.entries.hash(&key), &key) {
-                Some(entry) => self.index_entry(entry, now),
-                None => self.on_removed(&key),
-            }
+            self.index_key(db, &key, now);
             if deadline.check() {
                 return;
             }
@@ -335,7 +335,7 @@ impl Index {
 
     /// Starts indexing the existing keys, from the beginning.
     pub(super) fn start_scan(&mut self) {
-        self.scan = Some(Scan::default());
+        self.scan = Some(Scan { cursor: Some(0), pending: Vec::new(), visited: 0 });
     }
 
     pub(crate) fn is_scanning(&self) -> bool {
@@ -344,24 +344,39 @@ impl Index {
 
     /// Returns the approximate share of the existing keys that has been indexed. It is 1 only when the scan is complete.
     pub(super) fn scan_progress(&self, db: &Db) -> f64 {
-        self.scan.map_or(1.0, |scan| (scan.visited as f64 / db.len().max(1) as f64).min(0.99))
+        self.scan.as_ref().map_or(1.0, |scan| (scan.visited as f64 / db.len().max(1) as f64).min(0.99))
     }
 
     /// Indexes existing keys until the scan is complete or the deadline has passed.
     pub(super) fn continue_scan(&mut self, db: &Db, deadline: &mut Deadline) {
-        while let Some(Scan { cursor, mut visited }) = self.scan {
-            let mut has_indexed = false;
-            let cursor = db.entries.scan(cursor, |entry| {
-                visited += 1;
-                if self.definition.covers(entry.key()) {
-                    self.index_entry(entry, BEFORE_ANY_EXPIRY);
-                    has_indexed = true;
-                }
-            });
-            self.scan = (cursor != 0).then_some(Scan { cursor, visited });
-            if if has_indexed { deadline.check() } else { deadline.charge(8) } {
+        /// The work of visiting one bucket of the database, in the steps of a deadline.
+        const BUCKET_COST: usize = 8;
+        let Some(mut scan) = self.scan.take() else { return };
+        loop {
+            let has_passed = if let Some(key) = scan.pending.pop() {
+                self.index_key(db, &key, BEFORE_ANY_EXPIRY);
+                deadline.check()
+            } else if let Some(cursor) = scan.cursor {
+                let next = db.entries.scan(cursor, |entry| {
+                    scan.visited += 1;
+                    scan.pending.extend(self.definition.covers(entry.key()).then(|| entry.key().to_vec()));
+                });
+                scan.cursor = (next != 0).then_some(next);
+                deadline.charge(BUCKET_COST)
+            } else {
+                return;
+            };
+            if has_passed {
+                self.scan = Some(scan);
                 return;
             }
+        }
+    }
+
+    fn index_key(&mut self, db: &Db, key: &[u8], now: Millis) {
+        match db.entries.get(db.entries.hash(key), key) {
+            Some(entry) => self.index_entry(entry, now),
+            None => self.on_removed(key),
         }
     }
 }

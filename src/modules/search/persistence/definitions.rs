@@ -15,7 +15,7 @@ use crate::modules::search::text::Language;
 use crate::value::module::{ItemReader, ItemWriter, LoadError};
 
 pub(super) const NAME: &str = "ft_index0";
-pub(super) const VERSION: u16 = 23;
+pub(crate) const VERSION: u16 = 23;
 
 /// The bits of an index's flags that follow from other parts of its definition.
 const HAS_STOP_WORDS: u64 = 8;
@@ -61,7 +61,7 @@ fn write_optional(out: &mut dyn ItemWriter, text: Option<&Vec<u8>>) {
     write_texts(out, text.into_iter());
 }
 
-pub(super) fn save<'a>(definitions: impl ExactSizeIterator<Item = &'a Definition>, out: &mut dyn ItemWriter) {
+pub(crate) fn save<'a>(definitions: impl ExactSizeIterator<Item = &'a Definition>, out: &mut dyn ItemWriter) {
     out.unsigned(definitions.len() as u64);
     definitions.for_each(|definition| save_definition(definition, out));
 }
@@ -166,7 +166,7 @@ struct Loader<'a> {
     version: u16,
 }
 
-pub(super) fn load(input: &mut dyn ItemReader, version: u16) -> Result<Vec<Definition>, LoadError> {
+pub(crate) fn load(input: &mut dyn ItemReader, version: u16) -> Result<Vec<Definition>, LoadError> {
     Loader { input, version }.list(|loader| match version {
         17..=27 => loader.definition(),
         _ => Err(LoadError::unknown_version(version)),

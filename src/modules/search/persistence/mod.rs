@@ -8,7 +8,7 @@
 //!
 //! Counterpart in C Redis: the `aux_save` and `aux_load` callbacks of RediSearch.
 
-mod definitions;
+pub(super) mod definitions;
 mod graphs;
 
 use std::any::Any;

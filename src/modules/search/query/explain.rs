@@ -12,6 +12,9 @@ use super::tree::{
 use crate::modules::search::schema::{Definition, FieldOptions};
 use crate::modules::search::text::STEM_MARK;
 
+/// The text repeats field names and synonyms, so it can be much longer than the query.
+const MAX_BYTES: usize = 16 << 20;
+
 struct Printer<'a> {
     definition: &'a Definition,
     options: &'a QueryOptions<'a>,
@@ -19,7 +22,8 @@ struct Printer<'a> {
     depth: usize,
 }
 
-pub(super) fn print(query: &Query, definition: &Definition, options: &QueryOptions<'_>) -> String {
+/// Returns the text, or `None` if it is too long.
+pub(super) fn print(query: &Query, definition: &Definition, options: &QueryOptions<'_>) -> Option<String> {
     let mut printer = Printer { definition, options, out: String::new(), depth: 0 };
     match &query.knn {
         None => printer.node(&query.root),
@@ -31,7 +35,7 @@ pub(super) fn print(query: &Query, definition: &Definition, options: &QueryOptio
             printer.append(&format!(" => {{{}}}", printer.vector(knn)));
         }
     }
-    printer.out
+    Some(printer.out).filter(|text| text.len() <= MAX_BYTES)
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -83,6 +87,9 @@ impl Printer<'_> {
     }
 
     fn node(&mut self, node: &Node) {
+        if self.out.len() > MAX_BYTES {
+            return;
+        }
         let mut children = |opening, nodes: &[Node]| {
             self.block(opening, |printer| nodes.iter().for_each(|node| printer.node(node)));
         };

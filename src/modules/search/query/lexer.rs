@@ -179,12 +179,12 @@ impl<'a> Lexer<'a> {
         is_next
     }
 
-    /// Consumes and returns the bytes up to the next blank or bracket. Arguments such as `+inf` and `.5` need this,
+    /// Consumes and returns the bytes up to the next blank, bracket or separator. Arguments such as `+inf` and `.5` need this,
     /// because they are not tokens.
     pub(super) fn argument(&mut self) -> &'a [u8] {
         self.skip_blanks();
         let (rest, mut len) = (self.rest(), 0);
-        while rest.get(len).is_some_and(|byte| !byte.is_ascii_whitespace() && !b"()[]{},;|".contains(byte)) {
+        while rest.get(len).is_some_and(|byte| !byte.is_ascii_whitespace() && !b"()[]{},;|=".contains(byte)) {
             len = (len + if rest[len] == b'\\' { 2 } else { 1 }).min(rest.len());
         }
         self.token_start = self.offset;

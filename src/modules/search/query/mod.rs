@@ -62,7 +62,8 @@ fn parse(text: &[u8], definition: &Definition, options: &QueryOptions<'_>) -> Re
 
 /// Returns the syntax tree of a query as text.
 pub(crate) fn explain(definition: &Definition, text: &[u8], options: &QueryOptions<'_>) -> Result<String, CmdError> {
-    Ok(explain::print(&parse(text, definition, options)?, definition, options))
+    explain::print(&parse(text, definition, options)?, definition, options)
+        .ok_or(CmdError::Fixed("ERR the query is too large to explain"))
 }
 
 /// Parses and evaluates a query. [`Matches::score`] may be used only if `needs_scores` is true. If the deadline passes,

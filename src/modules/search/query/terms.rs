@@ -122,6 +122,7 @@ impl<'a> Resolver<'a, '_> {
             terms.sort_unstable_by_key(|term| term.id);
         }
         fields.retain(|field| !field.terms.is_empty());
+        fields.shrink_to_fit();
         let words = words.into_keys().map(|text| Word { text, documents: 0 }).collect();
         TermSet { words, fields, are_alternatives: !matches!(patterns, [Pattern::Word(_)]) }
     }
