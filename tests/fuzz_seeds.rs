@@ -31,6 +31,8 @@ mod aof;
 mod bus;
 #[path = "cargo-fuzz/targets/config.rs"]
 mod config;
+#[path = "cargo-fuzz/targets/expression.rs"]
+mod expression;
 #[path = "cargo-fuzz/targets/json_load.rs"]
 mod json_load;
 #[path = "cargo-fuzz/targets/json_path.rs"]

@@ -15,6 +15,9 @@ mod nodes;
 #[path = "server/acl.rs"]
 mod acl;
 
+#[path = "server/aggregate.rs"]
+mod aggregate;
+
 #[path = "server/clients.rs"]
 mod clients;
 

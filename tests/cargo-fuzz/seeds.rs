@@ -235,3 +235,18 @@ pub fn search_load() -> Vec<Vec<u8>> {
     };
     versions.map(input).into()
 }
+
+/// Returns expressions of FT.AGGREGATE that use every operator and function.
+pub fn expression() -> Vec<Vec<u8>> {
+    let expressions = [
+        "(@a + 1.5e3) * -2 / .5 % 7 ^ +inf - 1",
+        "!exists(@a) || @a <= 1 && @b != 'x\\'y' || @a > 2 == (@b >= NULL) < 1",
+        "case(@a, abs(ceil(exp(@a))), floor(log(log2(sqrt(@b)))))",
+        "format(\"%s%%%s\", upper(lower(@a)), substr(to_str(@b), -3, to_number('2')))",
+        "contains(@a, 'a') + startswith(@a, 'c') + strlen(@a) + exists(split(@a, ',(', ' '))",
+        "parsetime(timefmt(@a, '%c %j %s %z %-d %G%V'), '%c %j %s %z')",
+        "minute(hour(day(month(@a)))) + year(@a) + dayofweek(@a) + dayofmonth(@a) + dayofyear(@a) + monthofyear(@a)",
+        "geodistance('13.4,52.5', @a, 48.85)",
+    ];
+    expressions.iter().map(|expression| expression.as_bytes().to_vec()).collect()
+}

@@ -2,15 +2,26 @@
 //!
 //! Counterpart in C Redis: `SchemaRule_ShouldIndex` of RediSearch.
 
+use super::aggregate::{Expression, FieldReader, Meter, Value};
 use super::document::Document;
 use super::schema::Definition;
 
 /// Checks the syntax of an expression.
-pub(super) fn validate(_expression: &[u8]) -> Result<(), String> {
-    Ok(())
+pub(super) fn validate(expression: &[u8]) -> Result<(), String> {
+    let parsed = Expression::parse(expression, &mut Vec::new());
+    parsed.map(drop).map_err(|error| String::from_utf8_lossy(&error.message()).into_owned())
 }
 
-/// Returns true if the document belongs in the index.
-pub(super) fn accepts(_definition: &Definition, _key: &[u8], _document: Document<'_>) -> bool {
-    true
+/// Returns true if the document belongs in the index. It does not if the expression fails, for example because it uses
+/// a field that the document lacks.
+pub(super) fn accepts(definition: &Definition, key: &[u8], document: Document<'_>) -> bool {
+    let Some(source) = &definition.filter else { return true };
+    let mut names = Vec::new();
+    let Ok(expression) = Expression::parse(source, &mut names) else { return false };
+    let read = |name: &Vec<u8>| match name.as_slice() {
+        b"__key" => Value::String(key.to_vec()),
+        _ => FieldReader::new(definition, name).read(document),
+    };
+    let row: Vec<Value> = names.iter().map(read).collect();
+    expression.evaluate(&row, &mut Meter::default()).is_ok_and(|value| value.is_true())
 }

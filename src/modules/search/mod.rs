@@ -6,6 +6,8 @@
 //! | `index/` | the contents of an index |
 //! | `query/` | parsing, planning, evaluating and scoring queries |
 //! | `document`, `text`, `geo` | reading values, and analysing them |
+//! | `aggregate/` | FT.AGGREGATE, its expressions and its cursors |
+//! | `suggestions`, `dictionaries` | the FT.SUG* and FT.DICT* commands |
 //! | `commands/` | the command handlers |
 //! | `persistence/` | definitions and HNSW graphs in RDB files |
 //!
@@ -14,9 +16,11 @@
 //!
 //! Counterpart in C Redis: the RediSearch module.
 
+pub mod aggregate;
 mod args;
 pub(crate) mod commands;
 pub(crate) mod deadline;
+mod dictionaries;
 mod document;
 mod filter;
 pub mod fuzzing;
@@ -26,17 +30,26 @@ pub(crate) mod persistence;
 mod query;
 mod schema;
 mod settings;
+mod suggestions;
 mod text;
 
 use std::collections::BTreeMap;
 
+use self::aggregate::OpenCursors;
 use self::deadline::Deadline;
+use self::dictionaries::Dictionaries;
 use self::index::Index;
 use super::Family;
+use crate::base::millis::Millis;
 use crate::call::{DbId, Garbage};
 use crate::keyspace::{Change, Db, DbChange};
+use crate::value::module::ModuleType;
 
-pub(super) const FAMILY: Family = Family { module: &settings::MODULE, types: &[], commands: &[] };
+pub(super) const FAMILY: Family = Family {
+    module: &settings::MODULE,
+    types: &[ModuleType::of::<suggestions::Suggestions>()],
+    commands: suggestions::COMMANDS,
+};
 
 /// The database whose keys are indexed.
 pub(crate) const INDEXED_DB: DbId = DbId(0);
@@ -45,6 +58,8 @@ pub(crate) const INDEXED_DB: DbId = DbId(0);
 #[derive(Debug, Default)]
 pub struct Search {
     indexes: BTreeMap<Vec<u8>, Index>,
+    cursors: OpenCursors,
+    dictionaries: Dictionaries,
     /// Dropped indexes that the server has yet to pass to its background thread.
     garbage: Vec<Garbage>,
     /// True if an index may be scanning or there may be garbage.
@@ -54,7 +69,7 @@ pub struct Search {
 impl Search {
     /// Returns true if there is no state that depends on the keyspace or must be saved.
     pub(crate) fn is_empty(&self) -> bool {
-        self.indexes.is_empty()
+        self.indexes.is_empty() && self.dictionaries.is_empty()
     }
 
     /// Returns true if [`Search::work`] has something to do.
@@ -81,6 +96,7 @@ impl Search {
 
     /// Drops everything that FLUSHALL drops.
     fn clear(&mut self) {
+        self.dictionaries = Dictionaries::default();
         std::mem::take(&mut self.indexes).into_values().for_each(|index| self.discard(index));
     }
 
@@ -102,6 +118,7 @@ impl Search {
     }
 
     fn discard(&mut self, index: Index) {
+        self.cursors.close_all_of(&index.definition.name);
         self.garbage.push(Garbage { bytes: index.memory(), objects: 1, what: Box::new(index), timed: false });
         self.has_work = true;
     }
@@ -122,6 +139,11 @@ impl Search {
         }
         self.has_work = self.indexes.values().any(Index::is_scanning);
         std::mem::take(&mut self.garbage)
+    }
+
+    /// Closes the cursors that have been idle for too long.
+    pub(crate) fn expire_cursors(&mut self, now: Millis) {
+        self.cursors.expire(now);
     }
 
     /// Leaves the indexes to the kernel at exit, which reclaims their memory much faster.

@@ -79,6 +79,7 @@ impl Server {
             self.trim_tracking();
         }
         self.migrations.close_idle(now_us);
+        self.subscribers.search.expire_cursors(self.clock.now());
         self.retry_accepts();
         self.reload_changed_certificates();
         if self.config.activerehashing {

@@ -13,7 +13,7 @@ mod search;
 use super::args::{shown, unsupported};
 use super::deadline::{Clock, Deadline};
 use super::index::Index;
-use super::{INDEXED_DB, Search};
+use super::{INDEXED_DB, Search, aggregate, dictionaries};
 use crate::base::millis::Millis;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
@@ -22,7 +22,8 @@ use crate::keyspace::Keyspace;
 pub(crate) type SearchHandler = fn(&mut Context<'_>, &mut Call<'_>) -> CmdResult;
 pub(crate) type SearchCommand = Command<SearchHandler>;
 
-pub(crate) const FAMILIES: &[&[SearchCommand]] = &[manage::COMMANDS, info::COMMANDS, search::COMMANDS, MISSING];
+pub(crate) const FAMILIES: &[&[SearchCommand]] =
+    &[manage::COMMANDS, info::COMMANDS, search::COMMANDS, aggregate::COMMANDS, dictionaries::COMMANDS, MISSING];
 
 /// The defaults of a search command's specification.
 pub(super) const SPEC: Spec = Spec { group: Group::Module, acl: Categories::SEARCH, complexity: "O(1)", ..Spec::BASE };

@@ -18,20 +18,31 @@ use self::graphs::SavedGraph;
 use super::Search;
 use super::args::shown;
 use super::deadline::Deadline;
+use super::dictionaries::{self, Dictionaries};
 use super::index::Index;
 use super::schema::Definition;
 use crate::keyspace::Db;
 use crate::rdb::Writer;
-use crate::value::module::{AuxPosition, AuxType};
+use crate::value::module::{AuxPosition, AuxType, LoadError};
 
 /// The module records that are not part of a key. [`LoadedSearch::add_record`] receives what they load.
-pub(crate) const AUX_TYPES: &[AuxType] = &[AuxType {
-    name: definitions::NAME,
-    load: |input, version, position| match position {
-        AuxPosition::BeforeKeys => Ok(Box::new(definitions::load(input, version)?)),
-        AuxPosition::AfterKeys => Ok(Box::new(())),
+pub(crate) const AUX_TYPES: &[AuxType] = &[
+    AuxType {
+        name: definitions::NAME,
+        load: |input, version, position| match position {
+            AuxPosition::BeforeKeys => Ok(Box::new(definitions::load(input, version)?)),
+            AuxPosition::AfterKeys => Ok(Box::new(())),
+        },
     },
-}];
+    AuxType {
+        name: dictionaries::NAME,
+        load: |input, version, position| match position {
+            _ if version > dictionaries::VERSION => Err(LoadError::unknown_version(version)),
+            AuxPosition::BeforeKeys => Ok(Box::new(())),
+            AuxPosition::AfterKeys => Ok(Box::new(Dictionaries::load(input)?)),
+        },
+    },
+];
 
 impl Search {
     /// Writes the records that belong at `position` of an RDB file.
@@ -44,16 +55,21 @@ impl Search {
                 .values()
                 .try_for_each(|index| graphs::save(index, &mut |name, value| writer.aux(name, value)))?;
         }
+        if position == AuxPosition::AfterKeys && !self.dictionaries.is_empty() {
+            writer
+                .module_aux(dictionaries::NAME, dictionaries::VERSION, position, |out| self.dictionaries.save(out))?;
+        }
         Ok(())
     }
 
     /// Returns the commands that recreate the state. They must run in database 0, before the keys are created.
     pub(crate) fn to_commands(&self) -> impl Iterator<Item = Vec<Vec<u8>>> {
-        self.indexes.values().flat_map(|index| index.definition.to_commands())
+        self.indexes.values().flat_map(|index| index.definition.to_commands()).chain(self.dictionaries.to_commands())
     }
 
     /// Adds what a load has built. Loaded indexes replace those of the same name.
     pub(crate) fn install(&mut self, loaded: LoadedSearch) {
+        self.dictionaries.merge(loaded.search.dictionaries);
         loaded.search.indexes.into_values().for_each(|index| self.insert(index));
     }
 }
@@ -71,8 +87,9 @@ pub struct LoadedSearch {
 impl LoadedSearch {
     /// Accepts a record that one of [`AUX_TYPES`] has loaded.
     pub(crate) fn add_record(&mut self, record: Box<dyn Any + Send>) {
-        if let Ok(definitions) = record.downcast::<Vec<Definition>>() {
-            definitions.into_iter().for_each(|definition| self.add_index(definition));
+        match record.downcast::<Vec<Definition>>() {
+            Ok(definitions) => definitions.into_iter().for_each(|definition| self.add_index(definition)),
+            Err(other) => other.downcast().into_iter().for_each(|loaded| self.search.dictionaries.merge(*loaded)),
         }
     }
 

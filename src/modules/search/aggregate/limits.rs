@@ -1,0 +1,116 @@
+//! The limits of an aggregation, and the [`Meter`] that enforces those on time and memory.
+//!
+//! Invariants: code that loops over rows or values reports its work to the meter, so that the time between two
+//! readings of the clock is bounded.
+
+use crate::call::CmdError;
+use crate::modules::search::deadline::Deadline;
+
+/// The longest expression in bytes, including the values of its parameters.
+pub(super) const MAX_EXPRESSION_LEN: usize = 64 << 10;
+/// The deepest nesting of parentheses, function calls and operators in an expression.
+pub(super) const MAX_EXPRESSION_DEPTH: usize = 128;
+/// The most APPLY, FILTER, GROUPBY, LOAD, SORTBY and LIMIT steps in a request.
+pub(super) const MAX_STEPS: usize = 256;
+/// The most properties in a row, and the most arguments of a step.
+pub(super) const MAX_PROPERTIES: usize = 4096;
+/// The most bytes that all expressions together may produce for one row.
+pub(super) const MAX_COMPUTED_BYTES: usize = 64 << 20;
+/// The most bytes of rows and groups that a request may hold at a time.
+pub(super) const MAX_MEMORY: usize = 512 << 20;
+/// The largest size of a RANDOM_SAMPLE.
+pub(super) const MAX_SAMPLE: usize = 1000;
+
+/// The work between two readings of the clock. The unit is roughly the processing of one byte.
+const WORK_PER_CLOCK_READING: usize = 64 << 10;
+/// The work that one row may still take after the timeout, before the request fails in the middle of that row.
+const WORK_AFTER_TIMEOUT: usize = 16 << 20;
+
+pub(super) const TIMEOUT_MESSAGE: &str = "Timeout limit was reached";
+pub(super) const TIMEOUT: CmdError = CmdError::Fixed(TIMEOUT_MESSAGE);
+
+pub(super) fn too_many_properties() -> CmdError {
+    CmdError::text(format!("A row has more than {MAX_PROPERTIES} properties"))
+}
+
+/// Counts the work and the memory of one command.
+pub struct Meter {
+    deadline: Deadline,
+    /// The work since the last reading of the clock.
+    work: usize,
+    /// The bytes that expressions have produced for the current row.
+    computed: usize,
+    /// The bytes of the rows and groups that are held.
+    held: usize,
+    max_held: usize,
+}
+
+impl Default for Meter {
+    /// Returns a meter without a time limit.
+    fn default() -> Meter {
+        Meter::new(Deadline::NEVER)
+    }
+}
+
+impl Meter {
+    pub(super) fn new(deadline: Deadline) -> Meter {
+        Meter { deadline, work: 0, computed: 0, held: 0, max_held: MAX_MEMORY }
+    }
+
+    #[cfg(test)]
+    pub(super) fn with_memory(self, max_held: usize) -> Meter {
+        Meter { max_held, ..self }
+    }
+
+    /// Returns true if the deadline had passed when the clock was last read. Callers check this between rows.
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.deadline.has_passed()
+    }
+
+    /// Records work. Fails only well after the timeout, so that an ordinary row is completed.
+    pub(super) fn work(&mut self, amount: usize) -> Result<(), CmdError> {
+        self.work = self.work.saturating_add(amount);
+        if self.has_timed_out() {
+            return if self.work > WORK_AFTER_TIMEOUT { Err(TIMEOUT) } else { Ok(()) };
+        }
+        if self.work >= WORK_PER_CLOCK_READING {
+            self.work = 0;
+            self.deadline.check();
+        }
+        Ok(())
+    }
+
+    pub(super) fn start_row(&mut self) {
+        self.computed = 0;
+    }
+
+    /// Records bytes that an expression produces.
+    pub(super) fn compute(&mut self, bytes: usize) -> Result<(), CmdError> {
+        self.computed = self.computed.saturating_add(bytes);
+        if self.computed > MAX_COMPUTED_BYTES {
+            let limit = MAX_COMPUTED_BYTES >> 20;
+            return Err(CmdError::text(format!("Expressions produce more than {limit} MiB for one row")));
+        }
+        self.work(bytes)
+    }
+
+    /// Records bytes that are kept until [`Meter::release`].
+    pub(super) fn hold(&mut self, bytes: usize) -> Result<(), CmdError> {
+        self.held = self.held.saturating_add(bytes);
+        if self.held > self.max_held {
+            let limit = self.max_held >> 20;
+            return Err(CmdError::text(format!(
+                "The aggregation needs more than {limit} MiB of memory. Use LIMIT or WITHCURSOR, or load fewer fields"
+            )));
+        }
+        self.work(bytes)
+    }
+
+    pub(super) fn release(&mut self, bytes: usize) {
+        self.held = self.held.saturating_sub(bytes);
+    }
+
+    pub(super) fn held(&self) -> usize {
+        self.held
+    }
+}
