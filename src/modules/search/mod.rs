@@ -141,6 +141,15 @@ impl Search {
         std::mem::take(&mut self.garbage)
     }
 
+    /// Returns the fields of INFO's section `search`.
+    pub(crate) fn statistics(&self) -> [(&'static str, usize); 3] {
+        [
+            ("search_number_of_indexes", self.indexes.len()),
+            ("search_used_memory_indexes", self.indexes.values().map(Index::memory).sum()),
+            ("search_global_total_user", self.cursors.count_all()),
+        ]
+    }
+
     /// Closes the cursors that have been idle for too long.
     pub(crate) fn expire_cursors(&mut self, now: Millis) {
         self.cursors.expire(now);

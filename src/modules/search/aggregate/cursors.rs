@@ -47,8 +47,12 @@ impl<T> Default for Cursors<T> {
 }
 
 impl<T> Cursors<T> {
+    pub(crate) fn count_all(&self) -> usize {
+        self.open.len()
+    }
+
     /// Returns the number of cursors of an index.
-    pub(crate) fn count(&self, index: &[u8]) -> usize {
+    fn count(&self, index: &[u8]) -> usize {
         self.open.values().filter(|cursor| *cursor.index == *index).count()
     }
 

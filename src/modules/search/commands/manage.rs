@@ -56,7 +56,17 @@ const fn named(name: &'static str, run: SearchHandler, spec: Spec) -> SearchComm
 }
 
 /// The names with `_` are those that RediSearch propagates. Redis 8 puts another `_` in front.
+const DELETE: Spec = Spec {
+    arity: -3,
+    flags: WRITE,
+    keys: &[KeySpec::one(2, KeyFlags::RM.or(KeyFlags::DELETE))],
+    summary: "Deletes a key. Older clients use it instead of DEL.",
+    syntax: "index key [DD]",
+    ..SPEC
+};
+
 pub(super) const COMMANDS: &[SearchCommand] = &[
+    named("ft.del", delete, DELETE),
     named("ft.create", create::<false>, CREATE),
     named("ft._createifnx", create::<true>, CREATE),
     named("_ft._createifnx", create::<true>, CREATE),
@@ -192,6 +202,18 @@ fn drop_index<const IDEMPOTENT: bool, const DELETES_BY_DEFAULT: bool>(
     call.replicate_as(&[b"FT._DROPINDEXIFX", &name]);
     call.fx.dirty += 1;
     call.reply.ok();
+    Ok(())
+}
+
+fn delete(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    context.index(call.arg(1))?;
+    let key = call.arg(2);
+    let is_deleted = context.ks.delete(key, call);
+    if is_deleted {
+        call.modified(key, event::DEL, 1);
+        call.replicate_as(&[b"DEL", key]);
+    }
+    call.reply.int(is_deleted.into());
     Ok(())
 }
 

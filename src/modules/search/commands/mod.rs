@@ -91,9 +91,15 @@ const SHARDED: CmdError = CmdError::Fixed(
      of one node",
 );
 
+/// Clients detect a missing command by the words "unknown command".
+fn reject(_: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    let name = call.arg(0).to_ascii_uppercase();
+    Err(unsupported(format!("unknown command '{0}': {0}", shown(&name))))
+}
+
 const fn missing(name: &'static str) -> SearchCommand {
     let spec = Spec { name, arity: -1, flags: READONLY, summary: "Is not supported, and returns an error.", ..SPEC };
-    Command::new(|_, call| Err(unsupported(shown(&call.arg(0).to_ascii_uppercase()))), spec)
+    Command::new(reject, spec)
 }
 
 const MISSING: &[SearchCommand] =

@@ -185,6 +185,7 @@ impl<'a> Parser<'a> {
                 let operand = if self.is_modern() { self.operand(mask)? } else { self.sequence(mask, extent)? };
                 Ok(operand.map(|operand| kind(Box::new(operand)).into()))
             }
+            Token::Symbol(b'*') if !self.is_modern() && self.depth > 1 => Err(self.syntax_error()),
             Token::Symbol(b'*') => Ok(Some(Kind::All.into())),
             Token::Field(name) => self.field_clause(name, mask),
             Token::Word(word) if self.is_modern() && is_keyword(word, "ismissing") && self.accept_symbol(b'(') => {
@@ -292,7 +293,7 @@ impl<'a> Parser<'a> {
             Some((number, field)) if expected.is_empty() || field.kind.name() == expected => Ok(Some((number, field))),
             Some((_, field)) if field.kind.name() == "GEOSHAPE" => Err(unsupported("GEOSHAPE")),
             _ if !self.is_modern() => Ok(None),
-            Some(_) => Err(error(&format!("Expected a {expected} field"))),
+            Some(_) => Err(error(&format!("Syntax error: Expected a {expected} field"))),
             None => Err(error("Unknown field")),
         }
     }

@@ -11,7 +11,8 @@ use super::tree::Proximity;
 use crate::modules::search::index::record::Record;
 use crate::modules::search::index::{DocId, Index};
 
-const K1: f64 = 1.2;
+/// RediSearch has this constant in single precision, which shows in the last digits of scores.
+const K1: f64 = 1.2f32 as f64;
 const STANDARD_B: f64 = 0.75;
 const LEGACY_B: f64 = 0.5;
 /// The divisor of a score before BM25STD.TANH applies the hyperbolic tangent.

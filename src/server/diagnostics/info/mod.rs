@@ -83,6 +83,13 @@ pub fn generate<'a>(srv: &Server, requested: impl Iterator<Item = &'a [u8]> + Cl
             (section.write)(srv, &mut out);
         }
     }
+    // Only its name selects this section, so that `all` and `everything` have the sections of Redis 7.0.
+    if srv.sentinel.is_none() && names("search") {
+        out.section("Search");
+        for (name, value) in srv.subscribers.search.statistics() {
+            out.line(name, format_args!("{value}"));
+        }
+    }
     // Omit the `tls` section if no certificate is configured.
     if !srv.tls.certificates.is_empty() && (all || default || names("tls")) {
         out.section("TLS");
