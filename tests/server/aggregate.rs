@@ -66,6 +66,8 @@ fn aggregate_loads_groups_and_sorts_hashes() {
             ),
             ("FT.AGGREGATE shop salt SCORER DOCSCORE ADDSCORES", "[1 [__score 1]]"),
             ("FT.AGGREGATE shop * LIMIT 0 0", "[4]"),
+            ("FT.AGGREGATE shop * FILTER @name>'m' LIMIT 0 0", "[2]"),
+            ("FT.AGGREGATE shop * GROUPBY 1 @name FILTER @name=='pear' LIMIT 0 0", "[1]"),
         ],
     );
     assert!(run(&mut client, "FT.AGGREGATE shop * NOSUCHOPTION").contains("NOSUCHOPTION"));
@@ -140,6 +142,21 @@ fn aggregate_stops_at_its_timeout() {
     let keys: String = (0..50).map(|i| format!(" @k{i}")).collect();
     let reply = run(&mut client, &format!("FT.AGGREGATE shop * TIMEOUT 1{applies} GROUPBY 50{keys}"));
     assert_eq!(reply, "error: Timeout limit was reached");
+}
+
+#[test]
+fn aggregate_cursor_opens_when_its_first_batch_times_out() {
+    let (_server, mut client) = shop("");
+    for item in 5..300 {
+        call(&mut client, &format!("HSET item:{item} price 1"));
+    }
+    let slow = format!("contains('{}','{}')", "a".repeat(40_000), "a".repeat(100));
+    let open = format!("FT.AGGREGATE shop * TIMEOUT 10 FILTER {slow} WITHCURSOR");
+    // On a busy machine, the query itself may time out.
+    wait_until(
+        "a cursor is open",
+        || matches!(call(&mut client, &open), Reply::Array(parts) if parts[1] != Reply::Int(0)),
+    );
 }
 
 #[test]

@@ -81,7 +81,8 @@ fn aggregate(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let words = args::collect(call.args, 3);
     let (request, options) = parse(context.ks, &words)?;
     let mut rng = Rng::new(context.ks.rng.next_u64());
-    let mut deadline = Deadline::after_ms(context.clock, options.timeout_ms);
+    let clock = context.clock;
+    let mut deadline = Deadline::after_ms(clock, options.timeout_ms);
     let (index, ks) = context.open(call.arg(1), call.now, &mut deadline)?;
     let matches = query::run(index, call.arg(2), &options, request.adds_scores, call.now, &mut deadline)?;
 
@@ -114,6 +115,8 @@ fn aggregate(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
         return Ok(());
     }
 
+    // The first batch may have used up the time. That must shorten the batch, but not prevent the cursor.
+    let meter = &mut Meter::new(Deadline::after_ms(clock, options.timeout_ms));
     let matches = if pipeline.reads_documents() { documents.save(meter)? } else { SavedMatches::default() };
     let (name, limits) = (definition.name.clone(), cursor_limits(ks, cursor));
     let memory = pipeline.memory() + matches.memory;

@@ -301,6 +301,9 @@ impl Planner<'_> {
             }
             let capacity = step.offset.saturating_add(take);
             self.plan.stages.push(Stage::Sort { keys, capacity });
+        } else if take == 0 && self.plan.stages.iter().any(|stage| matches!(stage, Stage::Filter(_))) {
+            // `LIMIT 0 0` asks for the count, so every row must pass the filters. An empty sort reads and drops them.
+            self.plan.stages.push(Stage::Sort { keys, capacity: 0 });
         }
         self.plan.stages.push(Stage::Limit { skip: step.offset, take });
         Ok(())
