@@ -23,6 +23,9 @@ pub(crate) enum Document<'a> {
     Json(JsonRef<'a>),
 }
 
+/// The name and the value of a field.
+pub(crate) type NamedValue<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>);
+
 /// The location of a value within a document.
 #[derive(Clone, Debug)]
 pub(crate) enum FieldPath<'a> {
@@ -153,7 +156,7 @@ impl<'a> Document<'a> {
     }
 
     /// Returns all fields of a hash with their values, or a JSON document as the single field `$`.
-    pub(crate) fn contents(self, dialect: u32) -> Vec<(Cow<'a, [u8]>, Cow<'a, [u8]>)> {
+    pub(crate) fn contents(self, dialect: u32) -> Vec<NamedValue<'a>> {
         match self {
             Document::Hash(hash) => hash.iter().map(|(field, value)| (bytes_of(field), bytes_of(value))).collect(),
             Document::Json(root) => {

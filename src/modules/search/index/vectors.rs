@@ -85,7 +85,7 @@ impl VectorField {
                 Some(pending) => _ = pending.insert(node, vector),
                 None if number == 0 => self.graph.insert(node, key, &vector),
                 // The name decides the level of a node, so each vector needs its own.
-                None => self.graph.insert(node, &[key, &number.to_le_bytes()].concat(), &vector),
+                None => self.graph.insert(node, &[key, &(number as u32).to_le_bytes()].concat(), &vector),
             }
         }
         for VectorEntry { node, .. } in old {

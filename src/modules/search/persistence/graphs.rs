@@ -29,7 +29,7 @@ pub(super) const LINKS: &[u8] = b"search-hnsw-links";
 const PIECE_BYTES: usize = 256 << 10;
 
 /// Passes the aux fields for the graphs of `index` to `write`.
-pub(super) fn save(index: &Index, write: &mut dyn FnMut(&[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
+pub(super) fn save(index: &Index, write: &mut impl FnMut(&[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
     for (number, (field, contents)) in index.definition.fields.iter().zip(index.fields()).enumerate() {
         let (FieldKind::Vector(spec), FieldContents::Vectors(vectors)) = (field.kind, &contents.contents) else {
             continue;
