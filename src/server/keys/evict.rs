@@ -256,6 +256,8 @@ impl Server {
         let began = ticks();
         let taken = self.ks.remove(db, key, Removal::Evicted).expect("the eviction victim exists");
         discard(taken, lazy, fx);
+        // What search indexes held for the key is part of the gain, and can be much more than the key itself.
+        self.subscribers.deliver(&mut self.ks);
         if self.config.latency_monitor_threshold > 0 {
             self.diagnostics.record_latency(&self.config, latency::EVICTION_DEL, us_since(began));
         }
