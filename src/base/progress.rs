@@ -14,6 +14,7 @@ const MIN_INTERVAL_MS: u64 = 5_000;
 pub enum Amount {
     Bytes { done: u64, total: u64 },
     Keys { done: u64, total: u64 },
+    Vectors { done: u64, total: u64 },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +41,7 @@ impl ProgressLog {
                 (done, total, format!("{} of {}", human(done), human(total)))
             }
             Amount::Keys { done, total } if total >= done => (done, total, format!("{done} of {total} keys")),
+            Amount::Vectors { done, total } => (done, total, format!("{done} of {total} vectors")),
             Amount::Bytes { done, .. } => (0, 0, human(done)),
             Amount::Keys { done, .. } => (0, 0, format!("{done} keys")),
         };

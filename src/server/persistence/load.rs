@@ -355,11 +355,16 @@ impl Server {
 
     /// Records that `loaded` bytes have been loaded, and serves clients if `serve` is set.
     pub(super) fn loading_progress(&mut self, loaded: u64, serve: bool) -> Result<(), LoadAbort> {
-        notify::extend_timeout();
         if let Some(loading) = &mut self.persistence.loading {
             loading.loading_loaded_bytes = loaded;
             loading.log_progress();
         }
+        self.between_load_steps(serve)
+    }
+
+    /// Does the periodic work of a load, and serves clients if `serve` is set.
+    fn between_load_steps(&mut self, serve: bool) -> Result<(), LoadAbort> {
+        notify::extend_timeout();
         // A file may create and delete far more keys than remain at the end, so regularly purge deleted keys from the
         // expiry index.
         self.ks.sweep_all_stale_expires();
@@ -424,8 +429,18 @@ pub(super) fn unloadable_reason(item: &Item<'_>, databases: usize) -> Option<Str
 
 impl Loader {
     pub(super) fn run<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), LoadAbort> {
+        self.run_with_keepalive(srv, reader, |_| {})
+    }
+
+    /// Like [`Loader::run`], but calls `keepalive` regularly while search indexes are built and the input is not read.
+    pub(super) fn run_with_keepalive<R: Read>(
+        &mut self,
+        srv: &mut Server,
+        reader: &mut Reader<R>,
+        keepalive: fn(&mut R),
+    ) -> Result<(), LoadAbort> {
         srv.ks.set_loading(self.temp_dbs.is_none());
-        let result = self.read_items(srv, reader).and_then(|()| self.build_indexes(srv, reader.offset()));
+        let result = self.read_items(srv, reader).and_then(|()| self.build_indexes(srv, reader, keepalive));
         srv.ks.set_loading(false);
         srv.subscribers.deliver(&mut srv.ks);
         if result.is_ok() && self.temp_dbs.is_none() {
@@ -434,15 +449,34 @@ impl Loader {
         result
     }
 
-    /// Indexes the loaded keys for the file's search indexes, and serves clients meanwhile. `offset` is the file's size.
-    fn build_indexes(&mut self, srv: &mut Server, offset: u64) -> Result<(), LoadAbort> {
+    /// Indexes the loaded keys for the file's search indexes, and serves clients meanwhile.
+    fn build_indexes<R: Read>(
+        &mut self,
+        srv: &mut Server,
+        reader: &mut Reader<R>,
+        keepalive: fn(&mut R),
+    ) -> Result<(), LoadAbort> {
+        let now_ms = || clock::monotonic_ns() / 1_000_000;
+        let (mut current_task, mut progress_log) = ("", ProgressLog::new(now_ms()));
         loop {
             let db = self.temp_dbs.as_ref().map_or(srv.ks.db(INDEXED_DB), |dbs| &dbs[INDEXED_DB.0 as usize]);
             if self.search.build(db, &mut Deadline::slice(clock::monotonic_ns)) {
                 self.search.take_warnings().iter().for_each(|warning| log::warn!("{warning}"));
                 return Ok(());
             }
-            srv.loading_progress(offset, self.mode.serve)?;
+            let (task, amount) = self.search.progress(db);
+            if task != current_task {
+                (current_task, progress_log) = (task, ProgressLog::new(now_ms()));
+            }
+            if let Some(progress) = progress_log.line(now_ms(), amount) {
+                log::info!("{task}: {progress}");
+            }
+            if let Some(loading) = &mut srv.persistence.loading {
+                loading.loading_loaded_bytes = reader.offset();
+            }
+            self.delay.pause();
+            keepalive(reader.input());
+            srv.between_load_steps(self.mode.serve)?;
         }
     }
 

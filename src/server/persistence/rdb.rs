@@ -293,7 +293,8 @@ impl Write for Sink {
     }
 }
 
-/// Per-key delay that tests use to slow down saving and loading (`rdb-key-save-delay`, `key-load-delay`).
+/// Per-key delay that tests use to slow down saving and loading (`rdb-key-save-delay`, `key-load-delay`). A load
+/// also applies it to each slice of building search indexes.
 pub(super) struct KeyDelay {
     delay: i32,
     rng: Rng,

@@ -104,16 +104,18 @@ impl Server {
         };
         let file = File::open(path).map_err(unreadable)?;
         let size = file.metadata().map_err(unreadable)?.len();
-        self.load_sync_stream(file, (Some(size), Some(path)), LoadTarget::InPlace, |_| is_ready()).1
+        self.load_sync_stream(file, (Some(size), Some(path)), LoadTarget::InPlace, |_| {}, |_| is_ready()).1
     }
 
     /// Loads a dataset from `input`, whose length is `size` if known, and returns the input with the result. After the
     /// last byte, the server stays in the loading state and keeps serving clients until `is_ready` returns true.
+    /// `keepalive` is called regularly while search indexes are built, which can take longer than `repl-timeout`.
     pub(in crate::server) fn load_sync_stream<R: Read>(
         &mut self,
         input: R,
         (size, path): (Option<u64>, Option<&Path>),
         target: LoadTarget,
+        keepalive: fn(&mut R),
         mut is_ready: impl FnMut(&mut R) -> bool,
     ) -> (R, Result<LoadedDataset, SyncLoadError>) {
         self.begin_loading(size.unwrap_or(0));
@@ -128,7 +130,7 @@ impl Server {
             }
         }
         let mut reader = Reader::new(input, self.ks.read_options(&self.config, size));
-        let mut outcome = loader.run(self, &mut reader);
+        let mut outcome = loader.run_with_keepalive(self, &mut reader, keepalive);
         while outcome.is_ok() && !is_ready(reader.input()) {
             std::thread::sleep(READY_POLL_INTERVAL);
             outcome = self.loading_progress(reader.offset(), true);

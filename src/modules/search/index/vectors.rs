@@ -57,6 +57,11 @@ impl VectorField {
         VectorField { graph, owners: Slab::default(), pending: None }
     }
 
+    /// Returns the number of vectors, including those in `pending`.
+    pub(crate) fn len(&self) -> usize {
+        self.owners.len()
+    }
+
     pub(crate) fn memory(&self) -> usize {
         self.graph.memory() + self.owners.len() * size_of::<Option<DocId>>()
     }

@@ -19,8 +19,9 @@ use super::Search;
 use super::args::shown;
 use super::deadline::Deadline;
 use super::dictionaries::{self, Dictionaries};
-use super::index::Index;
+use super::index::{FieldContents, Index};
 use super::schema::Definition;
+use crate::base::progress::Amount;
 use crate::keyspace::Db;
 use crate::rdb::Writer;
 use crate::value::module::{AuxPosition, AuxType, LoadError};
@@ -142,6 +143,24 @@ impl LoadedSearch {
             }
         }
         false
+    }
+
+    /// Returns what [`LoadedSearch::build`] is doing, as text for the log, and how far it has come.
+    pub(crate) fn progress(&self, db: &Db) -> (&'static str, Amount) {
+        let indexes = self.search.indexes.values();
+        if self.search.has_work() {
+            let share = indexes.map(|index| index.scan_progress(db)).sum::<f64>() / self.search.indexes.len() as f64;
+            let total = db.len() as u64;
+            return ("Building the search indexes", Amount::Keys { done: (share * total as f64) as u64, total });
+        }
+        let (mut done, mut total) = (0, 0);
+        for field in indexes.flat_map(Index::fields) {
+            if let FieldContents::Vectors(vectors) = &field.contents {
+                total += vectors.len() as u64;
+                done += (vectors.len() - vectors.pending.as_ref().map_or(0, |pending| pending.len())) as u64;
+            }
+        }
+        ("Restoring the HNSW graphs", Amount::Vectors { done, total })
     }
 
     /// Returns the messages for the log that have accumulated.

@@ -305,8 +305,13 @@ impl Server {
         } else {
             log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
         }
-        let (mut source, mut loaded) =
-            self.load_sync_stream(source, (size, None), target, SocketPayloadReader::poll_copy_done);
+        let (mut source, mut loaded) = self.load_sync_stream(
+            source,
+            (size, None),
+            target,
+            SocketPayloadReader::send_keepalive,
+            SocketPayloadReader::poll_copy_done,
+        );
         if loaded.is_ok()
             && let Err(error) = source.finish()
         {

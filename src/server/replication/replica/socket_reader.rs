@@ -96,7 +96,8 @@ impl SocketPayloadReader {
         self.stream.wait(false, Duration::from_millis(at_most_ms.min(500)));
     }
 
-    fn send_keepalive(&mut self) {
+    /// Sends a newline to the master if one is due.
+    pub fn send_keepalive(&mut self) {
         let now = clock::monotonic_ns();
         if now - self.newline_ns >= NEWLINE_NS {
             self.newline_ns = now;
