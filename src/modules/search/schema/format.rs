@@ -58,6 +58,13 @@ impl Definition {
     /// Returns the commands that create the index with its synonyms and aliases.
     pub(crate) fn to_commands(&self) -> Vec<Vec<Vec<u8>>> {
         let mut commands = vec![self.create_command()];
+        // Each further field has its own command, or a path such as `sortable` would be an option of the field before.
+        for field in self.fields.iter().skip(1) {
+            let mut words = Words::default();
+            words.push("FT._ALTERIFNX").push(&self.name).push("SKIPINITIALSCAN").push("SCHEMA").push("ADD");
+            words.field(field);
+            commands.push(words.0);
+        }
         let mut groups: BTreeMap<&[u8], Vec<Vec<u8>>> = BTreeMap::new();
         for (word, ids) in &self.synonyms {
             ids.iter().for_each(|id| groups.entry(id).or_default().push(word.clone()));
@@ -71,6 +78,7 @@ impl Definition {
         commands
     }
 
+    /// Returns the command that creates the index with its first field.
     fn create_command(&self) -> Vec<Vec<u8>> {
         let mut words = Words::default();
         words.push("FT._CREATEIFNX").push(&self.name).push("ON").push(self.key_type.name());
@@ -91,7 +99,7 @@ impl Definition {
         self.temporary_ms.iter().for_each(|ms| _ = words.number("TEMPORARY", ms / 1000));
         self.stop_words.iter().for_each(|stop_words| words.list("STOPWORDS", stop_words.iter()));
         words.push("SCHEMA");
-        self.fields.iter().for_each(|field| words.field(field));
+        self.fields.iter().take(1).for_each(|field| words.field(field));
         words.0
     }
 }

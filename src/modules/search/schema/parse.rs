@@ -108,6 +108,9 @@ fn parse_kind(
 /// Parses one option of `field`. Returns false if the next argument is not an option for this kind of field, in which
 /// case it starts the next field.
 fn parse_field_option(field: &mut Field, args: &mut ArgCursor<'_, '_>) -> Result<bool, CmdError> {
+    if starts_field_named_like_option(*args) {
+        return Ok(false);
+    }
     let mut allowed = FieldOptions::SORTABLE | FieldOptions::NO_INDEX | FieldOptions::INDEX_MISSING;
     allowed.set(FieldOptions::UNNORMALIZED, field.has(FieldOptions::SORTABLE));
     match &mut field.kind {
@@ -142,6 +145,13 @@ fn parse_field_option(field: &mut Field, args: &mut ArgCursor<'_, '_>) -> Result
     args.take();
     field.options.insert(option);
     Ok(true)
+}
+
+/// Returns true for arguments such as `weight NUMERIC`: the keyword of an option that has a value, followed by a word
+/// that is no valid value but continues the definition of a field.
+fn starts_field_named_like_option(mut args: ArgCursor<'_, '_>) -> bool {
+    ["WEIGHT", "PHONETIC", "SEPARATOR"].into_iter().any(|option| args.accept(option))
+        && ["AS", "TEXT", "TAG", "NUMERIC", "GEO", "VECTOR", "GEOSHAPE"].into_iter().any(|word| args.accept(word))
 }
 
 fn parse_vector(args: &mut ArgCursor<'_, '_>, must_obey: bool) -> Result<VectorSpec, CmdError> {
