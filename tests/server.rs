@@ -183,6 +183,9 @@ mod runbook_cluster;
 #[path = "server/skipped_commands.rs"]
 mod skipped_commands;
 
+#[path = "server/search_lifecycle.rs"]
+mod search_lifecycle;
+
 #[path = "server/scripting.rs"]
 mod scripting;
 

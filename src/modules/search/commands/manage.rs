@@ -15,6 +15,7 @@ use crate::modules::search::deadline::Deadline;
 use crate::modules::search::index::Index;
 use crate::modules::search::schema::{self, Field, IndexOptions};
 use crate::modules::search::text::folded;
+use crate::resp::Argv;
 
 /// A database with at most this many keys is indexed within the command, however slow the machine is at the moment.
 const MAX_KEYS_INDEXED_AT_ONCE: usize = 128;
@@ -188,12 +189,19 @@ fn drop_index<const IDEMPOTENT: bool, const DELETES_BY_DEFAULT: bool>(
         return already_done::<IDEMPOTENT>("Unknown Index name", call);
     };
     let (name, prefixes) = (index.definition.name.clone(), index.definition.prefixes.clone());
+    if call.woken_by.is_some() && !index.is_being_dropped {
+        // Since the previous slice, the name has come to stand for documents that the caller did not ask to delete.
+        return Err(CmdError::Fixed("ERR the index was replaced while its documents were being deleted"));
+    }
     if deletes {
         context.check_access(&prefixes, KeyAccess::Delete)?;
         if !delete_documents(context, &name, call) {
             call.fx.replicate = Replicate::Rewritten;
             let wait = BlockOn::new(WaitFor::Retry, [&name[..]].into_iter(), None);
-            call.block_on(BlockOn { retry_at: Some(call.now.plus(1)), ..wait });
+            // Later slices use the name of the index, because an alias can move to another index meanwhile.
+            let mut argv = Argv::with_capacity(3, 0);
+            [call.arg(0), &name[..], &b"DD"[..]].into_iter().for_each(|word| argv.push(word));
+            call.block_on(BlockOn { retry_at: Some(call.now.plus(1)), ..wait.rerun_as(argv) });
             return Ok(());
         }
     }
@@ -220,6 +228,7 @@ fn delete(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
 /// Deletes the keys of an index, or one slice of them if the caller can be blocked. Returns true if none is left.
 fn delete_documents(context: &mut Context<'_>, name: &[u8], call: &mut Call<'_>) -> bool {
     let Some(index) = context.search.indexes.get_mut(name) else { return true };
+    index.is_being_dropped = true;
     let may_block = call.caller.origin == Origin::Client && context.ks.db(INDEXED_DB).len() > MAX_KEYS_INDEXED_AT_ONCE;
     let mut deadline = if may_block { Deadline::slice(context.clock) } else { Deadline::NEVER };
     index.continue_scan(context.ks.db(INDEXED_DB), &mut deadline);

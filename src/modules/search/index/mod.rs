@@ -90,6 +90,8 @@ pub(crate) struct Index {
     scan: Option<Scan>,
     pub failures: Failures,
     pub uses: u64,
+    /// True if FT.DROPINDEX has begun to delete the documents.
+    pub is_being_dropped: bool,
 }
 
 fn hash_of(key: &[u8]) -> u32 {
@@ -172,6 +174,7 @@ impl Index {
             scan: None,
             failures: Failures::default(),
             uses: 0,
+            is_being_dropped: false,
         }
     }
 
