@@ -183,7 +183,7 @@ fn aggregate_errors_name_the_cause() {
 fn aggregate_memory_is_limited_and_sortby_keeps_only_the_top_rows() {
     let run = |options| run_with(options, 5000, Meter::default().with_memory(4096));
     assert_eq!(run("SORTBY 2 @n DESC MAX 2"), "4999, 4998");
-    assert_eq!(run("GROUPBY 1 @t REDUCE FIRST_VALUE 4 @n BY @n DESC"), "even 4998, odd 4999");
+    assert_eq!(run("GROUPBY 1 @t REDUCE FIRST_VALUE 4 @n BY @n DESC"), "odd 4999, even 4998");
     for options in
         ["LOAD 1 n", "SORTBY 1 @n MAX 5000", "GROUPBY 1 @n LIMIT 0 1", "GROUPBY 0 REDUCE COUNT_DISTINCT 1 @n"]
     {

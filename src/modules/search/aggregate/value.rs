@@ -157,10 +157,16 @@ pub(super) fn format_number(number: f64) -> String {
 
 /// Converts a string to lower case. A string that is not UTF-8 changes only in its ASCII letters.
 pub(super) fn lowercase(bytes: &[u8]) -> Vec<u8> {
-    str::from_utf8(bytes).map_or_else(|_| bytes.to_ascii_lowercase(), |text| text.to_lowercase().into_bytes())
+    str::from_utf8(bytes).map_or_else(
+        |_| bytes.to_ascii_lowercase(),
+        |text| text.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes(),
+    )
 }
 
 /// Converts a string to upper case. A string that is not UTF-8 changes only in its ASCII letters.
 pub(super) fn uppercase(bytes: &[u8]) -> Vec<u8> {
-    str::from_utf8(bytes).map_or_else(|_| bytes.to_ascii_uppercase(), |text| text.to_uppercase().into_bytes())
+    str::from_utf8(bytes).map_or_else(
+        |_| bytes.to_ascii_uppercase(),
+        |text| text.chars().flat_map(char::to_uppercase).collect::<String>().into_bytes(),
+    )
 }
