@@ -133,7 +133,8 @@ impl Scoring {
     fn inverse_frequency(&self, count: u64) -> f64 {
         let count = count.max(1) as f64;
         match self.scorer.is_standard_bm25() {
-            true => (1.0 + (self.documents - count + 0.5) / (count + 0.5)).ln(),
+            // RediSearch computes the argument in single precision, which shows in the eighth digit of a score.
+            true => f64::from(1.0 + ((self.documents - count) as f32 + 0.5) / (count as f32 + 0.5)).ln(),
             false => (1.0 + self.documents / count).log2().floor(),
         }
     }
