@@ -42,6 +42,17 @@ pub(super) struct Lexer<'a> {
     /// The offset of the latest token, and the latest word or name. Error messages report them.
     pub token_start: usize,
     pub last_word: &'a [u8],
+    /// The result of the latest scan, and the offset at which it began. Each level of a nested query looks at the same
+    /// token, which can be megabytes long.
+    scanned: Option<(usize, Scanned<'a>)>,
+}
+
+/// A token and its position in the query.
+#[derive(Clone, Copy, Debug)]
+struct Scanned<'a> {
+    token: Token<'a>,
+    start: usize,
+    end: usize,
 }
 
 /// Removes the backslashes that escape the next byte.
@@ -106,38 +117,45 @@ fn word_token(text: &[u8]) -> Option<(Token<'_>, usize)> {
 
 impl<'a> Lexer<'a> {
     pub(super) fn new(text: &'a [u8], dialect: u32) -> Lexer<'a> {
-        Lexer { text, offset: 0, is_modern: dialect >= 2, token_start: 0, last_word: b"" }
+        Lexer { text, offset: 0, is_modern: dialect >= 2, token_start: 0, last_word: b"", scanned: None }
     }
 
     fn rest(&self) -> &'a [u8] {
         &self.text[self.offset..]
     }
 
-    pub(super) fn peek(mut self) -> Token<'a> {
-        self.advance()
+    pub(super) fn peek(&mut self) -> Token<'a> {
+        self.scan().token
     }
 
     /// Consumes and returns the next token.
     pub(super) fn advance(&mut self) -> Token<'a> {
-        loop {
-            let Some((token, len)) = self.token_here() else {
-                self.offset += 1;
-                continue;
-            };
-            if let Token::Word(text) | Token::Field(text) | Token::Parameter(text) | Token::Affix { text, .. } = token {
-                self.last_word = text;
-            }
-            if token != Token::End {
-                self.token_start = self.offset;
-            }
-            self.offset += len;
-            return token;
+        let Scanned { token, start, end } = self.scan();
+        if let Token::Word(text) | Token::Field(text) | Token::Parameter(text) | Token::Affix { text, .. } = token {
+            self.last_word = text;
         }
+        if token != Token::End {
+            self.token_start = start;
+        }
+        self.offset = end;
+        token
     }
 
-    /// Returns the token at the current offset with its length, or `None` if the byte there is ignored.
-    fn token_here(&self) -> Option<(Token<'a>, usize)> {
-        let rest = self.rest();
+    /// Returns the next token without consuming it.
+    fn scan(&mut self) -> Scanned<'a> {
+        if let Some((_, scanned)) = self.scanned.filter(|(offset, _)| *offset == self.offset) {
+            return scanned;
+        }
+        let found = (self.offset..=self.text.len())
+            .find_map(|start| self.token_at(start).map(|(token, len)| Scanned { token, start, end: start + len }));
+        let scanned = found.expect("the end of the query is a token");
+        self.scanned = Some((self.offset, scanned));
+        scanned
+    }
+
+    /// Returns the token at `start` with its length, or `None` if the byte there is ignored.
+    fn token_at(&self, start: usize) -> Option<(Token<'a>, usize)> {
+        let rest = &self.text[start..];
         if self.is_modern
             && rest.starts_with(b"w'")
             && let Some(pattern) = quoted(&rest[1..])
@@ -159,10 +177,9 @@ impl<'a> Lexer<'a> {
 
     /// Consumes the next token if it is `token`. Returns true if it was.
     pub(super) fn accept(&mut self, token: Token<'_>) -> bool {
-        let mut ahead = *self;
-        let is_next = ahead.advance() == token;
+        let is_next = self.peek() == token;
         if is_next {
-            *self = ahead;
+            self.advance();
         }
         is_next
     }

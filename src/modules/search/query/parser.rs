@@ -52,7 +52,7 @@ pub(super) fn parse(text: &[u8], definition: &Definition, options: &QueryOptions
     let mask = options.in_fields.map_or(ALL_FIELDS, |names| {
         names.iter().fold(0, |mask, name| mask | definition.field(name).map_or(0, |(at, _)| mask_of(definition, at)))
     });
-    let root = if lexer.peek() == Token::End { None } else { parser.expression(mask)? };
+    let root = if parser.lexer.peek() == Token::End { None } else { parser.expression(mask)? };
     let knn = if parser.is_modern() && parser.lexer.accept(Token::Arrow) { Some(parser.knn()?) } else { None };
     parser.expect(Token::End)?;
     Ok(Query { root: root.unwrap_or(Kind::Nothing.into()), knn })
