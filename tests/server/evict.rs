@@ -141,9 +141,11 @@ fn lfu_history_is_small_and_freed_when_it_is_not_needed() {
     };
     let stop_using_history: [&[&str]; 3] =
         [&["CONFIG", "SET", "maxmemory", "0"], &["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"], &["FLUSHALL"]];
+    let limit = (info_number(&mut client, "used_memory") + 600_000).to_string();
     for command in stop_using_history {
         client.call(&["FLUSHALL"]);
-        limit_to(&mut client, 600_000, "allkeys-lfu");
+        wait_until("the old keys to be freed", || info_number(&mut client, "lazyfree_pending_objects") == 0);
+        client.call(&["CONFIG", "SET", "maxmemory", &limit, "maxmemory-policy", "allkeys-lfu"]);
         fill(&mut client);
         let Reply::Int(keys) = client.call(&["DBSIZE"]) else { panic!("DBSIZE returns an integer") };
         let bytes = info_number(&mut client, "mem_eviction_history");

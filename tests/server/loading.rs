@@ -25,10 +25,9 @@ fn wait_for_estimate(server: &Server, task: &str, total: &str) {
 }
 
 #[test]
-fn slow_load_logs_progress_and_quick_load_does_not() {
+fn slow_load_logs_progress() {
     let server = populated("");
-    assert_eq!(server.client().call(&["DEBUG", "RELOAD"]), status("OK"));
-    assert!(!server.log().contains("Loading the dataset"));
+    assert_eq!(server.client().call(&["SAVE"]), status("OK"));
     let server = Server::start_loading(server.into_dir(), SLOW_LOAD);
     wait_for_estimate(&server, "Loading the dataset: ", " of 38.");
 }

@@ -218,9 +218,10 @@ fn every_write_command_that_the_replica_lacks_has_a_case() {
     let covered: BTreeSet<String> =
         commands.map(|command| command.split(' ').next().unwrap().to_ascii_lowercase()).collect();
     for name in names(&mut pair.master).difference(&names(&mut pair.replica)) {
-        // The commands of the built-in modules, which have a dot in their name, have no equivalent in Redis 7.0.
+        // The commands of the built-in modules have no equivalent in Redis 7.0.
+        let is_of_module = name.contains('.') || ["vadd", "vrem", "vsetattr"].contains(&name.as_str());
         assert!(
-            name.contains('.') || covered.contains(name) || NOT_FROM_CLIENTS.contains(&name.as_str()),
+            is_of_module || covered.contains(name) || NOT_FROM_CLIENTS.contains(&name.as_str()),
             "{name} has no case"
         );
     }
