@@ -146,8 +146,10 @@ impl<'a> Parser<'a> {
     fn legacy_union(&mut self, mask: FieldMask, is_in_field: bool) -> Parsed {
         let mut operands = Vec::from_iter(self.operand(mask)?);
         loop {
+            let is_bar = self.lexer.peek() == Token::Symbol(b'|');
             let mut ahead = self.lexer;
-            if ahead.advance() != Token::Symbol(b'|') || is_in_field && matches!(ahead.peek(), Token::Field(_)) {
+            ahead.advance();
+            if !is_bar || is_in_field && matches!(ahead.peek(), Token::Field(_)) {
                 return Ok(combine(operands, Kind::Or));
             }
             self.lexer = ahead;
