@@ -224,7 +224,8 @@ pub fn search_load() -> Vec<Vec<u8>> {
         [b"\x04t\xfe\0\x01\0\xff\0", ONE, b"g\xfe\x01u\xfe\x08\0\xff\x06,\xfen\xfe\0\x02\x21\0v\xfe\0\x10\0\xff\x02"]
             .concat();
     // The version, the parameters of the vector field, and the item that later versions have after the language.
-    let versions: [(u8, &[&[u8]], &[u8]); 3] = [
+    type Version<'a> = (u8, &'a [&'a [u8]], &'a [u8]);
+    let versions: [Version<'_>; 3] = [
         (20, &[b"\0\x04\x02\x02\0\0"], b""),
         (23, &[b"\x02\x01\0\x04\x02\x02\0\0\x10\x20\x0a"], b""),
         (27, &[b"\x02\x01\0\x04\x02\x02\0\x10\x20\x0a", ONE, b"\0"], b"\0"),
