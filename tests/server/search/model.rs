@@ -82,8 +82,8 @@ impl Doc {
             |bytes: [u8; 2]| if is_json { format!("{bytes:?}") } else { String::from_utf8(bytes.into()).unwrap() };
         let fields = [
             ("t", Some(quoted(text(&self.texts[0])))),
-            ("u", Some(quoted(text(&self.texts[1]).to_uppercase()))),
-            ("g", Some(if is_json { format!("{:?}", self.tags) } else { self.tags.join(" , ").to_uppercase() })),
+            ("u", Some(quoted(text(&self.texts[1]).to_ascii_uppercase()))),
+            ("g", Some(if is_json { format!("{:?}", self.tags) } else { self.tags.join(" , ").to_ascii_uppercase() })),
             ("n", self.number.map(|number| number.to_string())),
             ("p", self.point.map(|(x, y)| quoted(format!("{x},{y}")))),
             ("v", self.vector.map(vector)),
@@ -106,7 +106,8 @@ fn text_query(rng: &mut Rng) -> Query {
     let (scope, fields): (_, &[usize]) =
         [("", &[0, 1][..]), ("@t:", &[0]), ("@u:", &[1]), ("@t|u:", &[0, 1])][rng.index(4)];
     let ((word, stem), other) = (WORDS[rng.index(WORDS.len())], WORDS[rng.index(WORDS.len())].0);
-    let any_word = |text: String, test: Box<dyn Fn(usize, (&str, &str)) -> bool>| {
+    type WordTest = Box<dyn Fn(usize, (&str, &str)) -> bool>;
+    let any_word = |text: String, test: WordTest| {
         let in_field = move |doc: &Doc, field: usize| doc.texts[field].iter().any(|at| test(field, WORDS[*at]));
         query(format!("({scope}{text})"), move |doc| fields.iter().any(|field| in_field(doc, *field)))
     };
