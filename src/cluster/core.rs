@@ -50,6 +50,8 @@ pub struct Facts {
 pub struct Settings {
     /// `cluster-node-timeout`, in ms.
     pub node_timeout: i64,
+    /// `cluster-ping-interval`, in ms. It can only shorten the interval, because write leases depend on the pings.
+    pub ping_interval: Option<i64>,
     /// `cluster-replica-validity-factor`.
     pub validity_factor: i64,
     /// `repl-ping-replica-period`, in ms.

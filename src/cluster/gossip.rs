@@ -300,6 +300,7 @@ impl Cluster {
         // Renewing the write lease needs direct PONGs from a majority of the voting nodes. For other nodes, a recent
         // PONG time from gossip is enough.
         let limit = self.settings.node_timeout / if self.has_voter_config() { 4 } else { 2 };
+        let limit = self.settings.ping_interval.map_or(limit, |interval| interval.min(limit));
         let voter_limit = if self.is_lease_short(facts) { 0 } else { VOTER_PING_MS };
         let pong_age = |node: &Node| node.pong_received.map_or(i64::MAX, |at| facts.now.since(at));
         // Gossip does not carry a replica's master, so ping a replica whose master is unknown.

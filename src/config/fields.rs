@@ -280,8 +280,11 @@ config! {
     // Cluster directives.
     cluster_enabled: bool = false,
     cluster_config_file: String = "nodes.conf".to_owned(),
+    cluster_databases: u32 = 1,
     /// Milliseconds that a node may be unreachable before it is considered failing.
     cluster_node_timeout: u64 = 15_000,
+    /// Milliseconds between pings to a node, if less than the usual interval. 0 means the usual interval. For tests.
+    cluster_ping_interval: u64 = 0,
     /// The cluster bus port. 0 means the client port plus 10000.
     cluster_port: u16 = 0,
     cluster_announce_ip: String = none(),

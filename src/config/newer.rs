@@ -107,7 +107,6 @@ static UNSUPPORTED_DIRECTIVES: &[UnsupportedDirective] = &[
     entry("Valkey", "rdma-rx-size", "1048576"),
     entry("Valkey", "unixsocketgroup", ""),
     entry("Valkey", "cluster-config-save-behavior", "sync"),
-    entry("Valkey", "cluster-databases", "1"),
     entry("Valkey", "cluster-slot-migration-log-max-len", "1000"),
     entry("Valkey", "mptcp", "no"),
     entry("Valkey", "repl-mptcp", "no"),

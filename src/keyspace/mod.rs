@@ -121,8 +121,11 @@ pub struct Keyspace {
     /// Private, so that no other module can change a key without a record in `changes`.
     dbs: Vec<Db>,
     changes: ChangeLog,
-    /// The configured number of databases (`databases`).
+    /// The number of databases that a loaded file may use. At least `databases`, also in cluster mode, so that the AOF
+    /// of a former standalone server can be replayed.
     pub databases: usize,
+    /// The number of databases that clients and a master may use: `databases`, or `cluster-databases` in cluster mode.
+    pub selectable_databases: usize,
     pub access: AccessClock,
     pub settings: Settings,
     pub rng: Rng,
@@ -168,6 +171,7 @@ impl Keyspace {
             dbs: (0..databases.min(INITIAL_DATABASES)).map(|_| Db::new(hash_seed)).collect(),
             changes: ChangeLog::default(),
             databases,
+            selectable_databases: databases,
             access: AccessClock::new(),
             settings: Settings::new(hash_seed),
             rng: Rng::new(seed ^ 0x9e37_79b9_7f4a_7c15),
@@ -178,9 +182,21 @@ impl Keyspace {
     }
 
     /// Enables cluster mode, which indexes keys by hash slot. Must be called once, before any key is added.
-    pub(crate) fn enable_cluster_mode(&mut self, slot_of: by_slot::SlotOf) {
+    pub(crate) fn enable_cluster_mode(&mut self, databases: usize, slot_of: by_slot::SlotOf) {
         self.settings.cluster = true;
+        self.selectable_databases = databases;
+        self.databases = self.databases.max(databases);
         self.dbs.iter_mut().for_each(|db| db.entries.enable_slot_index(slot_of));
+    }
+
+    /// Returns true in a cluster that has only database 0, as a Redis cluster does.
+    pub(crate) fn is_single_database_cluster(&self) -> bool {
+        self.settings.cluster && self.selectable_databases == 1
+    }
+
+    /// Like [`Keyspace::database`], for a database that a client or the master names.
+    pub(crate) fn selectable_database(&mut self, number: u64) -> Option<DbId> {
+        if number < self.selectable_databases as u64 { self.database(number) } else { None }
     }
 
     /// Returns the id of database `number`, or `None` if it is out of range. Allocates the database on first use, so

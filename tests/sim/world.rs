@@ -160,6 +160,7 @@ pub struct World {
 fn settings(number: usize, node_timeout: i64) -> Settings {
     Settings {
         node_timeout,
+        ping_interval: None,
         validity_factor: 10,
         replica_ping_ms: 10_000,
         no_failover: false,

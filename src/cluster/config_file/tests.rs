@@ -12,6 +12,7 @@ const ID: [&str; 3] = [
 fn settings() -> Settings {
     Settings {
         node_timeout: 1_000,
+        ping_interval: None,
         validity_factor: 10,
         replica_ping_ms: 10_000,
         no_failover: false,

@@ -9,7 +9,7 @@
 
 use crate::base::millis::Millis;
 use crate::base::num;
-use crate::call::{Call, Class, CmdError, CmdResult, DbId, Event};
+use crate::call::{Call, Class, CmdError, CmdResult, DbId, Event, Origin};
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, Removal, RemovedValue, View, discard, event};
 use crate::value::{InlineEncoding, Value, ValueRef};
@@ -105,10 +105,13 @@ pub(crate) const MOVE: DataCommand = Command::new(
 );
 
 fn move_key(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    if ks.settings.cluster {
+    if ks.is_single_database_cluster() && call.caller.origin != Origin::Aof {
         return Err(CmdError::Fixed("ERR MOVE is not allowed in cluster mode"));
     }
     let (key, from, to) = (call.arg(1), call.db(), database(ks, call.arg(2))?);
+    if is_hidden(ks, call, to) {
+        return Err(CmdError::DbIndexOutOfRange);
+    }
     if from == to {
         return Err(CmdError::SameObject);
     }
@@ -166,8 +169,11 @@ pub(crate) const COPY: DataCommand = Command::new(
 
 fn copy(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (to, replace) = copy_options(ks, call)?;
-    if ks.settings.cluster && (call.db() != DbId(0) || to != DbId(0)) {
-        return Err(CmdError::Fixed("ERR Copying to another database is not allowed in cluster mode"));
+    if is_hidden(ks, call, to) {
+        return Err(match ks.is_single_database_cluster() {
+            true => CmdError::Fixed("ERR Copying to another database is not allowed in cluster mode"),
+            false => CmdError::DbIndexOutOfRange,
+        });
     }
     let (key, newkey) = (call.arg(1), call.arg(2));
     if to == call.db() && key == newkey {
@@ -274,6 +280,12 @@ fn swapdb(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 }
 
 /// Parses a database index argument.
+/// Returns true if `db` is beyond `cluster-databases`. The AOF may use such a database, because the node checks after
+/// loading that it is empty.
+fn is_hidden(ks: &Keyspace, call: &Call<'_>, db: DbId) -> bool {
+    db.0 as usize >= ks.selectable_databases && call.caller.origin != Origin::Aof
+}
+
 fn database(ks: &mut Keyspace, arg: &[u8]) -> Result<DbId, CmdError> {
     database_at(ks, int32(arg)?)
 }

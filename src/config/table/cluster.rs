@@ -2,18 +2,20 @@
 //!
 //! Invariants: bounds fit the field's type, and flags match Redis 7.0.15 (see `table/tests.rs`).
 //!
-//! Counterpart in C Redis: the same entries of `static_configs[]`. `cluster-slot-stats-enabled` and
-//! `cluster-announce-client-*` come from Valkey.
+//! Counterpart in C Redis: the same entries of `static_configs[]`. `cluster-slot-stats-enabled`,
+//! `cluster-databases`, `cluster-ping-interval` and `cluster-announce-client-*` come from Valkey.
 
 use super::{checks, special};
-use crate::config::directive::{Directive, Kind};
+use crate::config::directive::{Directive, Flags, Kind};
 use crate::config::number::NumberFormat;
 use crate::config::values::Choice;
 
 pub(super) const DIRECTIVES: &[Directive] = &[
     yes_no!("cluster-enabled", cluster_enabled).immutable(),
     text!("cluster-config-file", cluster_config_file).immutable(),
+    number!("cluster-databases", cluster_databases, 1, i32::MAX).immutable(),
     number!("cluster-node-timeout", cluster_node_timeout, 0, i64::MAX),
+    number!("cluster-ping-interval", cluster_ping_interval, 0, i64::MAX).flags(Flags::HIDDEN),
     number!("cluster-port", cluster_port, 0, 65535).immutable(),
     text!("cluster-announce-ip", cluster_announce_ip),
     text!("cluster-announce-hostname", cluster_announce_hostname).check(checks::announced_hostname),

@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 
 /// Parameters that Redis 7.0.15 does not have. The parameters for COMMANDLOG, CLUSTER SLOT-STATS and the availability
 /// zone come from Valkey, and `locale-collate` comes from Redis 7.2.
-const EXTENSIONS: [&str; 22] = [
+const EXTENSIONS: [&str; 23] = [
     "aof-checksum",
     "availability-zone",
     "cluster-announce-client-ipv4",
     "cluster-announce-client-ipv6",
     "cluster-announce-client-port",
     "cluster-announce-client-tls-port",
+    "cluster-databases",
     "cluster-slot-stats-enabled",
     "cluster-voters",
     "commandlog-execution-slower-than",
@@ -32,6 +33,9 @@ const EXTENSIONS: [&str; 22] = [
     "tls-auth-clients-user",
     "tls-auto-reload-interval",
 ];
+
+/// Hidden parameters that come from Valkey.
+const HIDDEN_EXTENSIONS: [&str; 1] = ["cluster-ping-interval"];
 
 struct RedisDirective {
     name: &'static str,
@@ -68,8 +72,13 @@ fn set_text(directive: &Directive, config: &mut Config, text: &str) -> Result<Ch
 fn names_match_redis_7_0_15_plus_extensions() {
     let of_modules = || crate::modules::directives().map(|directive| directive.name);
     let known: BTreeSet<&str> = table().flat_map(Directive::names).collect();
-    let expected: BTreeSet<&str> =
-        redis_directives().iter().map(|redis| redis.name).chain(EXTENSIONS).chain(of_modules()).collect();
+    let expected: BTreeSet<&str> = redis_directives()
+        .iter()
+        .map(|redis| redis.name)
+        .chain(EXTENSIONS)
+        .chain(HIDDEN_EXTENSIONS)
+        .chain(of_modules())
+        .collect();
     assert_eq!(known, expected);
     assert_eq!(table().flat_map(Directive::names).count(), known.len(), "names must be unique");
     let shown = table().filter(|directive| !directive.has(Flags::HIDDEN)).flat_map(Directive::names).count();

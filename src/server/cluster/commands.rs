@@ -8,7 +8,7 @@
 use std::net::IpAddr;
 
 use super::bus::SaveMode;
-use super::{info, slot_stats, voters};
+use super::{info, keys, slot_stats, voters};
 use crate::base::ids::RunId;
 use crate::base::num;
 use crate::call::{Args, Call, CmdError, CmdResult, Origin};
@@ -32,7 +32,7 @@ const SUBCOMMANDS: &[(&str, Subcommand)] = &[
     ("countkeysinslot", |srv, call| {
         let slot = u64::try_from(call.args.int(2)?).ok().and_then(Slot::new);
         let slot = slot.ok_or(CmdError::Fixed("ERR Invalid slot"))?;
-        call.reply.len_of(srv.keys_in_slot(slot));
+        call.reply.len_of(keys::count_in_database(srv, call.db(), slot));
         Ok(())
     }),
     ("delslots", |srv, call| run_slots_command(srv, call, false, Cluster::delete_slots)),
@@ -231,7 +231,7 @@ fn keys_in_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let (slot, count) = (call.args.int(2)?, call.args.int(3)?);
     let slot = u64::try_from(slot).ok().and_then(Slot::new).ok_or_else(invalid)?;
     let count = usize::try_from(count).map_err(|_| invalid())?;
-    let keys = srv.some_keys_in_slot(slot, count);
+    let keys = srv.some_keys_in_slot(call.db(), slot, count);
     call.reply.array(keys.len());
     keys.iter().for_each(|key| call.reply.bulk(key));
     Ok(())
@@ -415,7 +415,7 @@ fn help_text(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             "COUNT-FAILURE-REPORTS <node-id>",
             "    Returns the number of failure reports for a node.",
             "COUNTKEYSINSLOT <slot>",
-            "    Returns the number of keys that this node has in a slot.",
+            "    Returns the number of keys that this node has in a slot of the selected database.",
             "DELSLOTS <slot> [<slot> ...]",
             "    Marks slots as unassigned on this node.",
             "DELSLOTSRANGE <start slot> <end slot> [<start slot> <end slot> ...]",
@@ -425,7 +425,7 @@ fn help_text(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             "FORGET <node-id>",
             "    Removes a node from the cluster.",
             "GETKEYSINSLOT <slot> <count>",
-            "    Returns the names of keys that this node has in a slot.",
+            "    Returns the names of keys that this node has in a slot of the selected database.",
             "FLUSHSLOT <slot> [ASYNC|SYNC]",
             "    Deletes all keys of a slot.",
             "FLUSHSLOTS",

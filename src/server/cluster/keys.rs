@@ -9,14 +9,12 @@ use super::route::Redirect;
 use crate::call::{ClientRef, CmdError, DbId, Effects};
 use crate::cluster::{MYSELF, Slot, SlotSet};
 use crate::command::spec::WRITE;
-use crate::keyspace::{Keyspace, Removal, discard};
+use crate::keyspace::{Db, Keyspace, Removal, discard};
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::exec::pause::PausePurpose;
 use crate::sys::clock::{ns_since, ticks};
 
-/// The only database in cluster mode.
-const DB: DbId = DbId(0);
 /// The time per event loop iteration for deleting the keys of slots that this node has lost. `KEYS_PER_BATCH` keys are
 /// deleted between two clock reads.
 const SLICE_NS: u64 = 200_000;
@@ -24,8 +22,22 @@ const KEYS_PER_BATCH: usize = 16;
 
 /// Returns the slots that have keys.
 pub(super) fn filled_slots(ks: &Keyspace) -> SlotSet {
-    let entries = &ks.db(DB).entries;
-    Slot::all().filter(|slot| entries.count_in_slot(slot.index()) > 0).collect()
+    Slot::all().filter(|slot| ks.count_in_slot(*slot) > 0).collect()
+}
+
+/// Returns an error if the loaded data has keys in a database that the clients of this cluster cannot select.
+pub(super) fn check_databases(ks: &Keyspace) -> Result<(), String> {
+    let last_used = ks.dbs().iter().rposition(|db| !db.is_empty());
+    let Some(db) = last_used.filter(|db| *db >= ks.selectable_databases) else { return Ok(()) };
+    let allowed = match ks.selectable_databases {
+        1 => "0".to_owned(),
+        count => format!("0 to {}", count - 1),
+    };
+    Err(format!(
+        "You can't have keys in a DB different than DB {allowed} when in Cluster mode. DB {db} has keys: set \
+         'cluster-databases' to at least {} on all nodes. Exiting.",
+        db + 1
+    ))
 }
 
 /// The hash slots that this node no longer owns and whose keys are being deleted incrementally.
@@ -36,28 +48,38 @@ pub(super) struct Dropping {
 }
 
 impl Keyspace {
-    fn stored_keys_in_slot(&self, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
-        let entries = self.db(DB).entries.entries_in_slot(slot.index(), count);
+    /// Returns the number of stored keys of a slot in all databases.
+    fn count_in_slot(&self, slot: Slot) -> usize {
+        self.dbs().iter().map(|db| db.entries.count_in_slot(slot.index())).sum()
+    }
+
+    fn stored_keys_in_slot(&self, db: DbId, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
+        let entries = self.db(db).entries.entries_in_slot(slot.index(), count);
         entries.into_iter().map(|entry| entry.key().into()).collect()
     }
 }
 
+/// Returns the number of keys of a slot in one database.
+pub(super) fn count_in_database(srv: &Server, db: DbId, slot: Slot) -> usize {
+    if srv.is_dropped(slot) { 0 } else { srv.ks.db(db).entries.count_in_slot(slot.index()) }
+}
+
 impl Server {
+    /// Returns the number of keys of a slot in all databases.
     pub fn keys_in_slot(&self, slot: Slot) -> usize {
-        if self.is_dropped(slot) { 0 } else { self.ks.db(DB).entries.count_in_slot(slot.index()) }
+        if self.is_dropped(slot) { 0 } else { self.ks.count_in_slot(slot) }
     }
 
-    /// Returns up to `count` keys of a slot.
-    pub fn some_keys_in_slot(&self, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
-        if self.is_dropped(slot) { Vec::new() } else { self.ks.stored_keys_in_slot(slot, count) }
+    /// Returns up to `count` keys of a slot in one database.
+    pub fn some_keys_in_slot(&self, db: DbId, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
+        if self.is_dropped(slot) { Vec::new() } else { self.ks.stored_keys_in_slot(db, slot, count) }
     }
 
     /// Returns true if this node has keys, not counting those of lost slots that are still being deleted.
     pub fn has_keys(&self) -> bool {
-        let entries = &self.ks.db(DB).entries;
         let dropping = self.cluster.as_ref().and_then(|node| node.dropping.as_ref());
         let being_dropped: usize =
-            dropping.map_or(0, |dropping| dropping.slots.iter().map(|slot| entries.count_in_slot(slot.index())).sum());
+            dropping.map_or(0, |dropping| dropping.slots.iter().map(|slot| self.ks.count_in_slot(slot)).sum());
         self.ks.total_keys() > being_dropped
     }
 
@@ -68,8 +90,7 @@ impl Server {
 
     /// Schedules the keys of these slots for deletion in later event loop iterations.
     pub(super) fn drop_keys_of(&mut self, slots: &SlotSet) {
-        let entries = &self.ks.db(DB).entries;
-        let count = |slot: Slot| entries.count_in_slot(slot.index());
+        let count = |slot: Slot| self.ks.count_in_slot(slot);
         let filled: SlotSet = slots.iter().filter(|slot| count(*slot) > 0 && !self.is_dropped(*slot)).collect();
         let Some(node) = self.cluster.as_mut().filter(|_| !filled.is_empty()) else { return };
         let keys: usize = filled.iter().map(count).sum();
@@ -110,16 +131,18 @@ impl Server {
         node.dropping.take_if(|dropping| dropping.slots.is_empty());
     }
 
-    /// Deletes up to `count` keys of a slot. Returns the number of keys deleted.
+    /// Deletes up to `count` keys of a slot, from the first database that has any. Returns the number of keys deleted.
     fn drop_keys_in_slot(&mut self, slot: Slot, count: usize) -> usize {
-        let keys = self.ks.stored_keys_in_slot(slot, count);
+        let has_keys = |db: &Db| db.entries.count_in_slot(slot.index()) > 0;
+        let Some(db) = self.ks.dbs().iter().position(has_keys).map(|index| DbId(index as u32)) else { return 0 };
+        let keys = self.ks.stored_keys_in_slot(db, slot, count);
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
         for key in &keys {
-            let Some(removed) = self.ks.remove(DB, key, Removal::Migrated) else { continue };
+            let Some(removed) = self.ks.remove(db, key, Removal::Migrated) else { continue };
             discard(removed, true, &mut fx);
             fx.dirty += 1;
-            fx.also_propagate(DB, &[b"DEL", key]);
-            fx.touch(DB, key);
+            fx.also_propagate(db, &[b"DEL", key]);
+            fx.touch(db, key);
         }
         self.drain_server_side(&mut fx);
         keys.len()

@@ -118,6 +118,7 @@ pub fn settings(config: &Config) -> Settings {
     let host = |text: &str| Host::parse(text.as_bytes()).unwrap_or_default();
     Settings {
         node_timeout: i64::try_from(config.cluster_node_timeout).unwrap_or(i64::MAX / 8).min(i64::MAX / 8),
+        ping_interval: i64::try_from(config.cluster_ping_interval).ok().filter(|interval| *interval > 0),
         validity_factor: i64::from(config.cluster_replica_validity_factor),
         replica_ping_ms: i64::from(config.repl_ping_replica_period) * 1000,
         no_failover: config.cluster_replica_no_failover,
@@ -245,8 +246,8 @@ impl Server {
     pub(crate) fn cluster_loaded(&mut self) -> Result<(), String> {
         let mut facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
-        if node.core.nodes().me().is_master() && self.ks.dbs().iter().skip(1).any(|db| !db.is_empty()) {
-            return Err("You can't have keys in a DB different than DB 0 when in Cluster mode. Exiting.".to_owned());
+        if node.core.nodes().me().is_master() {
+            keys::check_databases(&self.ks)?;
         }
         // An empty dataset does not mean that the data was lost if it was loaded from an AOF, or if its keys had
         // expired.
@@ -260,7 +261,7 @@ impl Server {
     /// Records in nodes.conf that this node has keys, before the first write is acknowledged or replicated.
     #[inline]
     pub(super) fn record_first_cluster_key(&mut self) {
-        if self.cluster.as_ref().is_some_and(|node| !node.core.had_keys()) && !self.ks.dbs()[0].is_empty() {
+        if self.cluster.as_ref().is_some_and(|node| !node.core.had_keys()) && self.ks.total_keys() > 0 {
             self.update_cluster_data_state();
         }
     }
@@ -299,7 +300,7 @@ impl Server {
             data_age: follow.and_then(|follow| follow.data_age(self.clock.steady())),
             is_loading: self.persistence.loading.is_some(),
             is_in_sync: follow.is_some_and(|follow| follow.is_up()),
-            has_keys: !self.ks.dbs()[0].is_empty(),
+            has_keys: self.ks.total_keys() > 0,
         }
     }
 

@@ -9,10 +9,12 @@
 //! Counterpart in C Redis: `getNodeByQuery`, `clusterRedirectClient`.
 
 use crate::base::millis::Millis;
+use crate::base::num;
 use crate::call::{Args, CmdError, DbId};
 use crate::cluster::{ClientTransport, MYSELF, Node, Peer, Slot};
 use crate::command::spec::{MOVABLEKEYS, WRITE};
 use crate::config::{ClusterEndpointType, Config};
+use crate::keyspace::Keyspace;
 use crate::resp::Argv;
 use crate::server::Server;
 use crate::server::client::Flags;
@@ -59,6 +61,33 @@ struct RouteFlags {
     migrates: bool,
     /// The command is called by a script that has already written.
     has_written: bool,
+    /// The command is only being queued, in a cluster with several databases. Which of its keys have been migrated
+    /// depends on the queued SELECTs, so EXEC checks that.
+    is_queued: bool,
+    /// The request moves or copies a key to another database.
+    crosses_databases: bool,
+}
+
+impl RouteFlags {
+    fn of_client(client: Flags) -> RouteFlags {
+        let (is_asking, is_readonly) = (client.contains(Flags::ASKING), client.contains(Flags::READONLY));
+        RouteFlags { is_asking, is_readonly, ..RouteFlags::default() }
+    }
+}
+
+/// A key and the database in which a request accesses it.
+type KeyInDb<'a> = (DbId, &'a [u8]);
+
+/// Returns the database that a valid SELECT selects.
+fn selected_database(ks: &Keyspace, args: Args<'_>) -> Option<DbId> {
+    let index = args.opt(1).and_then(num::parse_u64)?;
+    (index < ks.selectable_databases as u64).then_some(DbId(index as u32))
+}
+
+/// Returns true if a command that runs in `db` is MOVE, or COPY to another database.
+fn crosses_databases(name: &str, args: Args<'_>, db: DbId) -> bool {
+    let names_other = |at: usize| args.is(at - 1, "db") && num::parse_u64(args.get(at)) != Some(db.0.into());
+    name == "move" || name == "copy" && (4..args.len()).any(names_other)
 }
 
 fn is_about_channels(name: &str) -> bool {
@@ -137,7 +166,8 @@ impl Server {
         let queue = client.transaction.iter().filter(|_| is_exec).flat_map(|transaction| &transaction.queue);
         let requests =
             std::iter::once((command_id, args)).chain(queue.map(|(command_id, argv)| (*command_id, Args::of(argv))));
-        self.route_requests(requests, client.flags, false)
+        let is_queued = !is_exec && client.flags.contains(Flags::MULTI) && !self.ks.is_single_database_cluster();
+        self.route_requests(requests, client.db, RouteFlags { is_queued, ..RouteFlags::of_client(client.flags) })
             .map(drop)
             .map_err(|why| self.redirection(why, self.transport_of(client)))
     }
@@ -147,6 +177,7 @@ impl Server {
     pub fn slot_for_script(
         &self,
         flags: Flags,
+        db: DbId,
         has_written: bool,
         command_id: CommandId,
         args: Args<'_>,
@@ -155,7 +186,11 @@ impl Server {
             let first = self.registry.entry(command_id).key_range.0 as usize;
             return Ok(args.opt(first).filter(|_| first > 0).map(Slot::of));
         }
-        self.route_requests(std::iter::once((command_id, args)), flags, has_written)
+        self.route_requests(
+            std::iter::once((command_id, args)),
+            db,
+            RouteFlags { has_written, ..RouteFlags::of_client(flags) },
+        )
     }
 
     /// Returns false if this is a cluster master whose write lease has expired. Reads the real clock, because the
@@ -174,22 +209,26 @@ impl Server {
         })
     }
 
-    /// Checks that this node serves all these requests together, for a client with these flags. Returns the slot of
-    /// their keys.
+    /// Checks that this node serves all these requests together, starting in database `db`. Returns the slot of their
+    /// keys.
     fn route_requests<'a>(
         &self,
         requests: impl Iterator<Item = (CommandId, Args<'a>)>,
-        client: Flags,
-        has_written: bool,
+        mut db: DbId,
+        mut route: RouteFlags,
     ) -> Result<Option<Slot>, Redirect> {
         let Some(node) = &self.cluster else { return Ok(None) };
-        let (mut keys, mut channels, mut route) =
-            (Vec::new(), Vec::new(), RouteFlags { has_written, ..RouteFlags::default() });
-        (route.is_asking, route.is_readonly) = (client.contains(Flags::ASKING), client.contains(Flags::READONLY));
+        let (mut keys, mut channels): (Vec<KeyInDb<'_>>, Vec<KeyInDb<'_>>) = Default::default();
         for (at, (command_id, args)) in requests.enumerate() {
             let name = self.registry.entry(command_id).spec.name;
             let names = if is_about_channels(name) { &mut channels } else { &mut keys };
-            names.extend(self.registry.keys_of(command_id, args));
+            names.extend(self.registry.keys_of(command_id, args).into_iter().map(|key| (db, key)));
+            if !self.ks.is_single_database_cluster() {
+                route.crosses_databases |= crosses_databases(name, args, db);
+                if name == "select" {
+                    db = selected_database(&self.ks, args).unwrap_or(db);
+                }
+            }
             route.writes |= self.effective_flags(command_id, args).has(WRITE);
             if at == 0 {
                 route.is_asking |= name == "restore-asking";
@@ -197,10 +236,10 @@ impl Server {
             }
         }
         route.is_channel = keys.is_empty();
-        let Some(first) = keys.first().or(channels.first()) else { return Ok(None) };
+        let Some((_, first)) = keys.first().or(channels.first()) else { return Ok(None) };
         let slot = Slot::of(first);
         let owner = node.core.owners().of(slot).ok_or(Redirect::NotServed)?;
-        if keys.iter().chain(&channels).any(|name| Slot::of(name) != slot) {
+        if keys.iter().chain(&channels).any(|(_, name)| Slot::of(name) != slot) {
             return Err(Redirect::CrossSlot);
         }
         self.check_cluster_state(node, owner, route)?;
@@ -230,20 +269,26 @@ impl Server {
         &self,
         node: &ClusterNode,
         (slot, owner): (Slot, Peer),
-        keys: &[&[u8]],
+        keys: &[KeyInDb<'_>],
         route: RouteFlags,
     ) -> Result<(), Redirect> {
         let core = &node.core;
-        let (entries, now) = (&self.ks.db(DbId(0)).entries, self.clock.now());
-        // An expired key counts as missing, even if it has not been deleted yet.
-        let is_there = |key: &&&[u8]| entries.get(entries.hash(key), key).is_some_and(|entry| !entry.is_expired(now));
-        let count_here = || keys.iter().filter(is_there).count();
+        // An expired key counts as missing, even if it has not been deleted yet. A queued SELECT may name a database
+        // that is not allocated yet.
+        let is_there = |(db, key): &&KeyInDb<'_>| {
+            let entries = self.ks.dbs().get(db.0 as usize).map(|db| &db.entries);
+            let entry = entries.and_then(|entries| entries.get(entries.hash(key), key));
+            entry.is_some_and(|entry| !entry.is_expired(self.clock.now()))
+        };
+        let count_here = || if route.is_queued { keys.len() } else { keys.iter().filter(is_there).count() };
         let me = core.nodes().me();
         // A replica answers reads as its master would, also while a slot migrates.
         let acts_for_shard = me.is_master() || (route.is_readonly || route.is_channel) && !route.writes;
         if owner == MYSELF || acts_for_shard && me.master == Some(owner) {
             let to = core.owners().migrating.get(&slot).filter(|_| !route.migrates && !route.is_channel);
             return match to.map(|to| (to, count_here())) {
+                // The key may exist in the other database on either node.
+                Some(_) if route.crosses_databases => Err(Redirect::Unstable),
                 Some((_, here)) if here == keys.len() => Ok(()),
                 Some((to, 0)) => Err(Redirect::Ask(slot, *to)),
                 Some(_) => Err(Redirect::Unstable),
@@ -254,7 +299,8 @@ impl Server {
             // The slot is being imported. A request for a single key is served even if the key is missing. With several
             // keys, all must be here, because a missing one may still be on the source node.
             let is_one = route.migrates || route.is_channel || keys.iter().all(|key| *key == keys[0]);
-            return if is_one || count_here() == keys.len() { Ok(()) } else { Err(Redirect::Unstable) };
+            let is_served = !route.crosses_databases && (is_one || count_here() == keys.len());
+            return if is_served { Ok(()) } else { Err(Redirect::Unstable) };
         }
         Err(Redirect::Moved(slot, owner))
     }

@@ -236,10 +236,13 @@ fn select(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let Ok(index) = i32::try_from(call.args.int(1)?) else {
         return Err(CmdError::Fixed("ERR value is out of range, value must between -2147483648 and 2147483647"));
     };
-    if srv.cluster.is_some() && index != 0 {
+    if srv.ks.is_single_database_cluster() && index != 0 {
         return Err(CmdError::Fixed("ERR SELECT is not allowed in cluster mode"));
     }
-    let db = u64::try_from(index).ok().and_then(|index| srv.ks.database(index)).ok_or(CmdError::DbIndexOutOfRange)?;
+    let db = u64::try_from(index)
+        .ok()
+        .and_then(|index| srv.ks.selectable_database(index))
+        .ok_or(CmdError::DbIndexOutOfRange)?;
     srv.clients[call.caller.client.slot as usize].db = db;
     call.reply.ok();
     Ok(())

@@ -119,6 +119,15 @@ pub(super) struct LoadMode {
     pub keep_expired: bool,
     /// Propagate a deletion for each expired key that the load skips, because replicas may still have that key.
     pub propagate_expired: bool,
+    /// The data is a full sync.
+    pub from_master: bool,
+}
+
+impl LoadMode {
+    /// Returns the number of databases that the data may use.
+    fn databases(self, srv: &Server) -> usize {
+        if self.from_master { srv.ks.selectable_databases } else { srv.ks.databases }
+    }
 }
 
 /// The unparsed replication aux fields of an RDB file.
@@ -249,7 +258,13 @@ impl Server {
         let began = clock::monotonic_ns();
         let path = self.config.snapshot_path();
         let replica = self.replication.is_replica();
-        let mode = LoadMode { merge: false, serve: true, keep_expired: replica, propagate_expired: !replica };
+        let mode = LoadMode {
+            merge: false,
+            serve: true,
+            keep_expired: replica,
+            propagate_expired: !replica,
+            from_master: false,
+        };
         if !replica {
             // Activate the replication backlog, so that it receives the deletions of keys that have expired since the
             // save.
@@ -271,7 +286,7 @@ impl Server {
     pub(super) fn reload(&mut self, merge: bool) -> Result<(), String> {
         let path = self.config.snapshot_path();
         // Keep expired keys, so that normal expiration deletes them shortly afterwards and propagates the DEL.
-        let mode = LoadMode { merge, serve: false, keep_expired: true, propagate_expired: false };
+        let mode = LoadMode { merge, serve: false, keep_expired: true, propagate_expired: false, from_master: false };
         match self.load_file(&path, mode)? {
             Some(_) => Ok(()),
             None => Err(format!("there is no file {}", path.display())),
@@ -309,8 +324,13 @@ impl Server {
     pub(super) fn load_preamble(&mut self, path: &Path, file: File, serve: bool) -> Result<u64, LoadAbort> {
         let size = file.metadata().map_err(|error| LoadAbort::Unloadable(reason(&error)))?.len();
         // Keep expired keys, because the commands after the preamble may still refer to them.
-        let mut loader =
-            self.new_loader(LoadMode { merge: false, serve, keep_expired: true, propagate_expired: false });
+        let mut loader = self.new_loader(LoadMode {
+            merge: false,
+            serve,
+            keep_expired: true,
+            propagate_expired: false,
+            from_master: false,
+        });
         let mut reader = Reader::new(file, self.ks.read_options(&self.config, Some(size)));
         match loader.run(self, &mut reader) {
             Ok(()) => {
@@ -412,7 +432,7 @@ pub(super) fn unloadable_reason(item: &Item<'_>, databases: usize) -> Option<Str
         Item::SelectDb(id) => (*id >= databases as u64).then(|| {
             format!(
                 "FATAL: Data file was created with a Redis server configured to handle more than {databases} databases. \
-                 Exiting"
+                 Raise 'databases', or 'cluster-databases' in cluster mode. Exiting"
             )
         }),
         Item::Unsupported { key, module, .. } => {
@@ -507,7 +527,7 @@ impl Loader {
                     migrations.read_aux_field(name, value);
                     self.aux(srv, name, value);
                 }
-                Item::SelectDb(id) if id < srv.ks.databases as u64 => {
+                Item::SelectDb(id) if id < self.mode.databases(srv) as u64 => {
                     srv.ks.database(id).into_iter().for_each(|db| self.select(srv, db));
                 }
                 Item::ResizeDb { keys, .. } => self.target(srv).entries.reserve(keys as usize),
@@ -537,7 +557,8 @@ impl Loader {
                     log::warn!("Skipping Valkey's search indexes. Their keys are loaded; run FT.CREATE to index them.");
                 }
                 item @ (Item::SelectDb(_) | Item::Unsupported { .. } | Item::ModuleAux { .. }) => {
-                    return Err(LoadAbort::Unloadable(unloadable_reason(&item, srv.ks.databases).unwrap_or_default()));
+                    let reason = unloadable_reason(&item, self.mode.databases(srv));
+                    return Err(LoadAbort::Unloadable(reason.unwrap_or_default()));
                 }
             }
             self.after_item(srv, reader, &mut batch)?;

@@ -88,7 +88,8 @@ pub fn validate_rdb<R: Read>(
 /// Clients are served between polls, so this bounds their delay.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-const LOAD_MODE: LoadMode = LoadMode { merge: false, serve: true, keep_expired: true, propagate_expired: false };
+const LOAD_MODE: LoadMode =
+    LoadMode { merge: false, serve: true, keep_expired: true, propagate_expired: false, from_master: true };
 
 impl Server {
     /// Loads the dataset of a full sync from a received file. Afterwards the server stays in the loading state until

@@ -373,13 +373,16 @@ impl ScriptHost<'_> {
         let client_ref = self.caller.client;
         let client = self.srv.clients.get(client_ref.slot as usize).filter(|client| client.id == client_ref.id);
         let flags = client.map_or(ClientFlags::default(), |client| client.flags);
-        let slot = self.srv.slot_for_script(flags, self.written, command_id, args).map_err(|why| match why {
-            Redirect::IsDown => "ERR Script attempted to execute a command while the cluster is down",
-            Redirect::ReadsOnly => {
-                "ERR Script attempted to execute a write command while the cluster is down and readonly"
-            }
-            _ => "ERR Script attempted to access a non local key in a cluster node",
-        })?;
+        let slot =
+            self.srv.slot_for_script(flags, self.caller.db, self.written, command_id, args).map_err(
+                |why| match why {
+                    Redirect::IsDown => "ERR Script attempted to execute a command while the cluster is down",
+                    Redirect::ReadsOnly => {
+                        "ERR Script attempted to execute a write command while the cluster is down and readonly"
+                    }
+                    _ => "ERR Script attempted to access a non local key in a cluster node",
+                },
+            )?;
         // Check this master's cluster write lease again before the script's first write. The lease may have expired
         // since EVAL or FCALL passed the pre-execution checks.
         if !self.written

@@ -116,7 +116,7 @@ fn keyspace(config: &Config, clock: &Clock, seed: u64) -> Keyspace {
     let mut ks = Keyspace::new(config.databases as usize, seed);
     ks.access.tick(clock.steady());
     if config.cluster_enabled {
-        ks.enable_cluster_mode(|key| Slot::of(key).index());
+        ks.enable_cluster_mode(config.cluster_databases as usize, |key| Slot::of(key).index());
     }
     ks
 }

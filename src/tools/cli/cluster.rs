@@ -9,6 +9,7 @@
 mod atomic_migration;
 mod check;
 mod create;
+mod databases;
 mod doctor;
 mod fix;
 mod import_backup;

@@ -12,6 +12,7 @@ use redstart_fuzz as seeds;
 fn load_and_save(file: &[u8]) -> Result<String, String> {
     let settings = Settings {
         node_timeout: 15_000,
+        ping_interval: None,
         validity_factor: 10,
         replica_ping_ms: 10_000,
         no_failover: false,

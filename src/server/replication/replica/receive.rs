@@ -146,7 +146,7 @@ impl Server {
         // Verify the checksum regardless of the configuration: this file comes from the network and replaces the
         // current dataset.
         let options = ReadOptions { checksum: true, ..self.ks.read_options(&self.config, size) };
-        let opened = self.create_incoming_rdb(|path| RdbValidator::start(path, options, self.ks.databases));
+        let opened = self.create_incoming_rdb(|path| RdbValidator::start(path, options, self.ks.selectable_databases));
         let Some(replica) = &mut self.replication.replica_state else { return };
         match opened {
             Ok(receiving) => replica.receiving = Some(receiving),

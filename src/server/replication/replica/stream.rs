@@ -14,6 +14,7 @@ use crate::base::num;
 use crate::base::quote::repr;
 use crate::call::{Args, ClientRef, CmdError, Effects};
 use crate::command::spec::WRITE;
+use crate::config::Config;
 use crate::config::values::PropagationErrorBehavior;
 use crate::repl::replica::CloseReason;
 use crate::repl::replica::link_failure::quote;
@@ -83,9 +84,10 @@ impl Replication {
 
     /// Disconnects from the master because its command uses a database that this server does not have. Continuing would
     /// apply writes to the wrong database.
-    fn on_missing_database(&mut self, clients: &mut Clients, slot: usize, args: Args<'_>) {
+    fn on_missing_database(&mut self, clients: &mut Clients, config: &Config, slot: usize, args: Args<'_>) {
+        let directive = if config.cluster_enabled { "cluster-databases" } else { "databases" };
         let words: Vec<String> = args.iter().take(4).map(quote).collect();
-        self.on_invalid_stream(clients, slot, format!("'{}' requires a higher 'databases' setting", words.join(" ")));
+        self.on_invalid_stream(clients, slot, format!("'{}' requires a higher '{directive}' setting", words.join(" ")));
     }
 }
 
@@ -106,7 +108,7 @@ impl Server {
             on_master_registration_failed(self);
             return;
         };
-        let selected = self.ks.database(db.unwrap_or(0).into());
+        let selected = self.ks.selectable_database(db.unwrap_or(0).into());
         let client = &mut self.clients[slot];
         client.flags.insert(Flags::AUTHENTICATED);
         client.flags.insert(Flags::MASTER);
@@ -275,7 +277,7 @@ impl Server {
         }
         if self.targets_missing_database(command_id, args) {
             // Disconnect now, before MULTI can queue the command, or later commands would go to the wrong database.
-            return self.replication.on_missing_database(&mut self.clients, slot, args);
+            return self.replication.on_missing_database(&mut self.clients, &self.config, slot, args);
         }
         let client = &mut self.clients[slot];
         client.last_command = Some(command_id);
@@ -292,8 +294,9 @@ impl Server {
         self.finish_unit(command_id, args, &caller, fx);
         if reply.bytes().first() == Some(&b'-') {
             let text = quote(reply.bytes().trim_ascii_end());
-            if ["swapdb", "move", "copy"].contains(&name) && text.contains("DB index") {
-                return self.replication.on_missing_database(&mut self.clients, slot, args);
+            let lacks_database = text.contains("DB index") || text.contains("not allowed in cluster mode");
+            if ["swapdb", "move", "copy"].contains(&name) && lacks_database {
+                return self.replication.on_missing_database(&mut self.clients, &self.config, slot, args);
             }
             self.log_master_command_error(name, &text);
         }
@@ -306,7 +309,7 @@ impl Server {
         if spec.name != "select" {
             return replica.lacks_database && spec.flags.has(WRITE);
         }
-        replica.lacks_database = num::parse_u64(args.get(1)).is_none_or(|db| db >= self.ks.databases as u64);
+        replica.lacks_database = num::parse_u64(args.get(1)).is_none_or(|db| db >= self.ks.selectable_databases as u64);
         replica.lacks_database
     }
 

@@ -17,7 +17,7 @@ impl Cluster<'_> {
     pub fn info(&mut self) -> Result<(), CliError> {
         let (mut keys, masters) = (0, self.masters());
         for at in &masters {
-            let size = self.nodes[*at].call_or_fail(&["DBSIZE"])?.int().unwrap_or(0);
+            let size = self.nodes[*at].count_all_keys()?;
             let node = &self.nodes[*at];
             let (slots, replicas) = (node.myself.slots.len(), self.replicas(&node.myself.id));
             let id = node.myself.id.get(..8).unwrap_or_default();

@@ -17,7 +17,7 @@ use crate::tools::cli::stdio::eprint_line;
 pub fn require_empty_node(node: &mut Node) -> Result<(), CliError> {
     let mut ask = |words: &[&str]| node.call_for_string(words).map_err(|text| node.fatal_error(&text));
     let (info, state) = (ask(&["INFO", "keyspace"])?, ask(&["CLUSTER", "INFO"])?);
-    if !info.contains("db0:") && field(&state, "cluster_known_nodes") == Some(1) {
+    if !info.contains(":keys=") && field(&state, "cluster_known_nodes") == Some(1) {
         return Ok(());
     }
     Err(output::fatal(format!(

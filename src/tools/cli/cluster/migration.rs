@@ -39,6 +39,9 @@ const MAX_BATCH_KEYS: i64 = 1000;
 /// The number of moved slots after which the new owners are broadcast to all masters.
 const BROADCAST_THRESHOLD: usize = 1000;
 
+/// The first keys of a slot in each database that has any: the database and the reply to CLUSTER GETKEYSINSLOT.
+pub type SlotKeys = Vec<(i64, Reply)>;
+
 /// Returns how many leading slots fit in one batch, given their key counts. The result is at least 1.
 pub fn batch_len(counts: impl Iterator<Item = i64>) -> usize {
     let mut keys = 0;
@@ -66,6 +69,7 @@ impl Cluster<'_> {
         progress: Progress,
     ) -> Result<(), String> {
         let (from, to) = (self.nodes[source].myself.id.clone(), self.nodes[target].myself.id.clone());
+        self.check_target_databases(source, target)?;
         // The target must be importing first, because the source starts to redirect clients to it.
         self.nodes[target].set_slots(slots, &["IMPORTING", &from])?;
         // If this fails, leave the target in the importing state for `--cluster fix` to find, because the target may
@@ -91,6 +95,16 @@ impl Cluster<'_> {
         let finished =
             if completed > 0 { self.transfer_ownership(source, target, &slots[..completed]) } else { Ok(()) };
         moved.and(finished)
+    }
+
+    /// Returns an error if `target` lacks a database in which `source` has keys. MIGRATE would store those keys in
+    /// another database.
+    fn check_target_databases(&mut self, source: usize, target: usize) -> Result<(), String> {
+        let last = self.nodes[source].databases()?.pop().unwrap_or(0);
+        let node = &mut self.nodes[target];
+        node.select(last).map_err(|text| {
+            format!("{} can't select database {last}: {text}. Set the same cluster-databases on all nodes", node.addr)
+        })
     }
 
     /// Makes `target` the owner of slots whose keys it has received.
@@ -164,8 +178,21 @@ impl Cluster<'_> {
         done
     }
 
-    /// Returns the first keys of each slot, as many as fit in one MIGRATE.
-    pub fn keys_in(&mut self, node: usize, slots: &[Slot]) -> Result<Vec<Reply>, String> {
+    /// Returns the first keys of each slot in each database, as many as fit in one MIGRATE.
+    pub fn keys_in(&mut self, node: usize, slots: &[Slot]) -> Result<Vec<SlotKeys>, String> {
+        let mut found = vec![SlotKeys::new(); slots.len()];
+        for db in self.nodes[node].databases()? {
+            self.nodes[node].select(db)?;
+            for (of_slot, keys) in found.iter_mut().zip(self.keys_in_selected_database(node, slots)?) {
+                if !keys.elements().is_empty() {
+                    of_slot.push((db, keys));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    fn keys_in_selected_database(&mut self, node: usize, slots: &[Slot]) -> Result<Vec<Reply>, String> {
         let count = self.pipeline().to_string();
         let mut requests = Vec::new();
         for slot in slots {
@@ -181,8 +208,24 @@ impl Cluster<'_> {
         usize::try_from(self.options.cluster.pipeline).unwrap_or(0).max(1)
     }
 
-    /// Migrates all keys of a slot in batches. `keys` is the first batch.
+    /// Migrates all keys of a slot in batches. `keys` is the first batch of each database.
     pub fn move_keys(
+        &mut self,
+        source: usize,
+        target: usize,
+        slot: Slot,
+        keys: SlotKeys,
+        progress: Progress,
+    ) -> Result<(), String> {
+        for (db, keys) in keys {
+            self.nodes[source].select(db)?;
+            self.nodes[target].select(db)?;
+            self.move_keys_of_selected_database(source, target, slot, keys, progress)?;
+        }
+        Ok(())
+    }
+
+    fn move_keys_of_selected_database(
         &mut self,
         source: usize,
         target: usize,
@@ -217,14 +260,16 @@ impl Cluster<'_> {
             if is_last {
                 return Ok(());
             }
-            keys = self.keys_in(source, &[slot])?.remove(0);
+            keys = self.keys_in_selected_database(source, &[slot])?.remove(0);
         }
     }
 
     fn migrate(&mut self, source: usize, target: usize, keys: &[&[u8]], replace: bool) -> Result<(), String> {
         let (host, port) = self.addr_for_peers(target);
         let timeout = self.options.cluster.timeout_ms.to_string();
-        let mut words: Vec<&[u8]> = vec![b"MIGRATE", host.as_bytes(), port.as_bytes(), b"", b"0", timeout.as_bytes()];
+        let db = self.nodes[source].client.server.login.database.to_string();
+        let mut words: Vec<&[u8]> =
+            vec![b"MIGRATE", host.as_bytes(), port.as_bytes(), b"", db.as_bytes(), timeout.as_bytes()];
         words.extend(replace.then_some(b"REPLACE".as_slice()));
         words.extend(credentials(&self.options.server.login));
         words.push(b"KEYS");

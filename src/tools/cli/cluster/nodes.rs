@@ -252,8 +252,8 @@ impl Node {
         Ok(replies)
     }
 
-    /// Returns the number of keys in each of `slots`.
-    pub fn count_keys(&mut self, slots: &[Slot]) -> Result<Vec<i64>, CliError> {
+    /// Returns the number of keys in each of `slots`, in the selected database.
+    pub(super) fn count_keys_in_selected_database(&mut self, slots: &[Slot]) -> Result<Vec<i64>, CliError> {
         let mut counts = Vec::with_capacity(slots.len());
         for some in slots.chunks(1000) {
             let mut requests = Vec::new();
