@@ -238,10 +238,15 @@ impl Clients {
     /// that call.
     #[inline]
     pub fn append_pending_pushes(&mut self, slot: usize, reply: &mut ReplyBuf) {
-        let pushed = &mut self[slot].reply;
-        if !pushed.is_empty() {
+        // Out of line, so that the check below is small enough to be inlined after every command.
+        #[cold]
+        fn append(pushed: &mut ReplyBuf, reply: &mut ReplyBuf) {
             reply.raw(&pushed.since(0));
             pushed.truncate(0);
+        }
+        let pushed = &mut self[slot].reply;
+        if !pushed.is_empty() {
+            append(pushed, reply);
         }
     }
 }
