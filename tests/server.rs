@@ -132,6 +132,9 @@ mod large_values;
 #[path = "server/info.rs"]
 mod info;
 
+#[path = "server/hotkeys.rs"]
+mod hotkeys;
+
 #[path = "server/fairness.rs"]
 mod fairness;
 

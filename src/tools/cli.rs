@@ -12,6 +12,7 @@ mod debugger;
 mod format;
 mod help;
 mod history;
+mod hotkeys;
 mod keynames;
 mod keys;
 mod keystats;
@@ -144,7 +145,7 @@ fn run(mut options: Options) -> Result<i32, CliError> {
         Mode::Scan => keys::scan(&options),
         Mode::BigKeys => keys::find_big_keys(&options, None),
         Mode::MemoryKeys(samples) => keys::find_big_keys(&options, Some(*samples)),
-        Mode::HotKeys => keys::find_hot_keys(&options),
+        Mode::HotKeys => hotkeys::run(&options),
         Mode::KeyStats(samples) => keystats::run(&options, *samples),
         Mode::Pipe => pipe::run(&options),
         Mode::Snapshot { file, functions } => snapshot::run(&options, file, *functions),

@@ -5,6 +5,9 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
 use crate::cli::{CLI, Replies, listen};
 use crate::harness::{CHECK_DUMP, ProcessOutput, SERVER, TempDir};
 
@@ -76,10 +79,39 @@ fn scan_bigkeys_memkeys_keystats_and_hotkeys_report_keys() {
     {
         assert!(text.lines().any(|found| found.trim_start_matches('\r') == line), "{line}\n{text}");
     }
+    server.call(&["acl", "setuser", "default", "-hotkeys"]);
     assert!(server.cli(&["--hotkeys"], "").err.contains("LFU"));
     server.call(&["config", "set", "maxmemory-policy", "allkeys-lfu"]);
     server.call(&["-r", "20", "get", "two"]);
     assert!(server.call(&["--hotkeys"]).contains("hot key found with counter: "));
+}
+
+#[test]
+fn hotkeys_without_lfu_removes_its_session_after_ctrl_c() {
+    let server = Server::start();
+    let mut cli = Command::new(CLI);
+    let cli = cli.args(["-s", "s", "--hotkeys"]).current_dir(server.dir.path()).stdout(Stdio::piped()).spawn().unwrap();
+    let started = (0..2000).any(|_| server.call(&["info", "hotkeys"]).contains("active:1"));
+    assert!(started, "redis-cli starts a session");
+    server.call(&["get", "wanted"]);
+    kill(Pid::from_raw(cli.id() as i32), Signal::SIGINT).unwrap();
+    let output = cli.wait_with_output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && text.contains("30 bytes 100.00%  \"wanted\""), "{text}");
+    assert_eq!(server.call(&["hotkeys", "get"]), "\n");
+}
+
+#[test]
+fn hotkeys_without_lfu_only_reads_the_session_of_another_client() {
+    let server = Server::start();
+    server.call(&["hotkeys", "start", "metrics", "1", "net"]);
+    server.call(&["mget", "wanted", "other"]);
+    let text = server.call(&["-3", "--hotkeys", "--pattern", "w*"]);
+    assert!(text.contains("Another client") && text.contains("\"wanted\"") && !text.contains("\"other\""), "{text}");
+    assert_eq!(server.call(&["hotkeys", "stop"]), "OK\n");
+    let results = server.call(&["hotkeys", "get"]);
+    assert!(server.call(&["--hotkeys"]).contains("an earlier session"));
+    assert_eq!(server.call(&["hotkeys", "get"]), results);
 }
 
 #[test]

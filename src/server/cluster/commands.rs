@@ -112,7 +112,7 @@ pub(super) fn core(srv: &Server) -> Result<&Cluster, CmdError> {
     srv.cluster.as_ref().map(|node| &node.core).ok_or(DISABLED)
 }
 
-pub(super) fn slot_of(text: &[u8]) -> Result<Slot, CmdError> {
+pub fn slot_of(text: &[u8]) -> Result<Slot, CmdError> {
     num::parse_u64(text).and_then(Slot::new).ok_or(CmdError::Fixed("ERR Invalid or out of range slot"))
 }
 

@@ -14,6 +14,7 @@ pub mod connection;
 pub mod debug;
 pub mod eval;
 pub mod function;
+pub mod hotkeys;
 pub mod info;
 pub mod latency;
 pub mod lolwut;
@@ -51,6 +52,7 @@ pub const SERVER_FAMILIES: &[&[ServerCommand]] = &[
     debug::COMMANDS,
     eval::COMMANDS,
     function::COMMANDS,
+    hotkeys::COMMANDS,
     info::COMMANDS,
     latency::COMMANDS,
     lolwut::COMMANDS,

@@ -4,13 +4,14 @@
 //! `commands/latency.rs`.
 //!
 //! Invariants: `exec::call` comes here only if the call's duration reaches `Exec::slow_ticks` or its size reaches
-//! `Exec::large_bytes`. Each threshold is the minimum over all consumers: zero while a monitor is attached or slot
-//! statistics are enabled, and the maximum value when nothing is enabled. Code that changes a consumer's settings must
-//! call `Server::refresh_diagnostics`.
+//! `Exec::large_bytes`. Each threshold is the minimum over all consumers: zero while a monitor is attached, slot
+//! statistics are enabled or hot keys are tracked, and the maximum value when nothing is enabled. Code that changes a
+//! consumer's settings must call `Server::refresh_diagnostics`.
 //!
 //! Counterpart in C Redis: the end of `call`, `slowlog.c`, `latency.c`, `replicationFeedMonitors`.
 
 mod crash_info;
+pub mod hotkeys;
 pub mod info;
 pub mod latency;
 mod monitor;
@@ -39,10 +40,12 @@ pub struct Diagnostics {
     pub large_requests: SlowLog,
     pub large_replies: SlowLog,
     pub latency: Latency,
+    /// The current or last session of HOTKEYS.
+    pub hotkeys: Option<Box<hotkeys::Session>>,
     /// Clients in MONITOR mode, in the order in which they attached.
     pub monitors: Vec<ClientRef>,
     /// Minimum duration of a call that the slow log, the latency monitor or MONITOR needs to see. Unlike
-    /// `Exec::slow_ticks`, it is not lowered to zero for the cluster slot statistics, which need every call.
+    /// `Exec::slow_ticks`, it is not lowered to zero for slot statistics and hot keys, which need every call.
     slow_ticks: u64,
 }
 
@@ -72,6 +75,10 @@ impl Diagnostics {
             LogKind::LargeRequest => &mut self.large_requests,
             LogKind::LargeReply => &mut self.large_replies,
         }
+    }
+
+    pub fn tracks_hot_keys(&self) -> bool {
+        self.hotkeys.as_ref().is_some_and(|session| session.is_active())
     }
 
     /// Records a latency sample for `event` if `us` reaches `latency-monitor-threshold`.
@@ -118,7 +125,8 @@ impl Server {
             us => ns_to_ticks(us.saturating_mul(999)),
         };
         let counts_slots = self.config.cluster_enabled && self.config.cluster_slot_stats_enabled;
-        self.exec.slow_ticks = if counts_slots { 0 } else { self.diagnostics.slow_ticks };
+        let needs_every_call = counts_slots || self.diagnostics.tracks_hot_keys();
+        self.exec.slow_ticks = if needs_every_call { 0 } else { self.diagnostics.slow_ticks };
         self.exec.tracks_latency = self.config.latency_tracking;
         let least_bytes = |log: LogKind| usize::try_from(log.limits(&self.config).0).unwrap_or(usize::MAX);
         self.exec.large_bytes = least_bytes(LogKind::LargeRequest).min(least_bytes(LogKind::LargeReply));
@@ -131,11 +139,12 @@ impl Server {
         }
     }
 
-    /// Reports a call to the slot statistics, the latency monitor, the command logs and MONITOR clients. Only calls
-    /// that reached the duration or size threshold get here.
+    /// Reports a call to the slot statistics, hot key tracking, the latency monitor, the command logs and MONITOR
+    /// clients. Only calls that reached the duration or size threshold get here.
     #[cold]
     pub(super) fn observe(&mut self, call: &CompletedCall<'_>) {
         self.charge_slot(call);
+        hotkeys::record(self, call);
         if call.ticks < self.diagnostics.slow_ticks && self.exec.input_len.max(call.reply_bytes) < self.exec.large_bytes
         {
             return;

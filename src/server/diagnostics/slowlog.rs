@@ -71,15 +71,16 @@ impl SlowLog {
 /// Copies the arguments, truncating their number and length. A marker states how much was omitted.
 pub fn truncate_args(args: &[&[u8]]) -> Vec<Vec<u8>> {
     let kept = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
-    let mut short: Vec<Vec<u8>> = args[..kept].iter().map(|arg| truncate_arg(arg)).collect();
+    let mut short: Vec<Vec<u8>> = args[..kept].iter().map(|arg| truncate_arg(arg, ARG_LEN_MAX)).collect();
     if kept < args.len() {
         short.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
     }
     short
 }
 
-fn truncate_arg(arg: &[u8]) -> Vec<u8> {
-    match arg.split_at_checked(ARG_LEN_MAX) {
+/// Returns the first `max_len` bytes of `arg`, followed by the number of omitted bytes if there are any.
+pub(super) fn truncate_arg(arg: &[u8], max_len: usize) -> Vec<u8> {
+    match arg.split_at_checked(max_len) {
         Some((kept, rest)) if !rest.is_empty() => {
             [kept, format!("... ({} more bytes)", rest.len()).as_bytes()].concat()
         }

@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::client::clients::Clients;
-use crate::server::diagnostics::latency;
+use crate::server::diagnostics::{hotkeys, latency};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::keys::evict::trim_eviction_history;
 use crate::sys::clock::{ns_since, ticks};
@@ -80,6 +80,7 @@ impl Server {
         }
         self.migrations.close_idle(now_us);
         self.subscribers.search.expire_cursors(self.clock.now());
+        hotkeys::stop_if_due(self);
         self.retry_accepts();
         self.reload_changed_certificates();
         if self.config.activerehashing {

@@ -247,8 +247,9 @@ pub fn throttle(options: &Options, rounds: u64) {
 }
 
 /// The number of hot keys in the summary.
-const HOTTEST: usize = 16;
+pub const HOTTEST: usize = 16;
 
+/// Ranks the keys by their LFU counters.
 pub fn find_hot_keys(options: &Options) -> Result<i32, CliError> {
     let (mut scanner, mut rounds, mut sampled) = (KeyScan::start(options)?, 0, 0);
     let (total, mut hottest) = (scanner.total()?, Vec::<(i64, String)>::new());

@@ -5,6 +5,7 @@
 
 use std::io::{self, Stdin, Write};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal, raise};
@@ -82,6 +83,13 @@ impl Interrupts {
         signals.thread_block()?;
         let signal_fd = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
         Ok(Interrupts { signal_fd })
+    }
+
+    /// Waits until the user presses Ctrl-C or `limit` has passed.
+    pub fn wait(&self, limit: Duration) -> io::Result<()> {
+        let timeout = PollTimeout::try_from(limit).unwrap_or(PollTimeout::MAX);
+        poll(&mut [PollFd::new(self.as_fd(), PollFlags::POLLIN)], timeout)?;
+        Ok(())
     }
 }
 

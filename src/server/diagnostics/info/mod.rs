@@ -90,6 +90,10 @@ pub fn generate<'a>(srv: &Server, requested: impl Iterator<Item = &'a [u8]> + Cl
             out.line(name, format_args!("{value}"));
         }
     }
+    if srv.sentinel.is_none() && (names("hotkeys") || (srv.diagnostics.hotkeys.is_some() && (all || default))) {
+        out.section("Hotkeys");
+        srv.diagnostics.hotkeys.iter().for_each(|session| session.write_info(&mut out));
+    }
     // Omit the `tls` section if no certificate is configured.
     if !srv.tls.certificates.is_empty() && (all || default || names("tls")) {
         out.section("TLS");
