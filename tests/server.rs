@@ -135,6 +135,9 @@ mod info;
 #[path = "server/hotkeys.rs"]
 mod hotkeys;
 
+#[path = "server/idempotent_streams.rs"]
+mod idempotent_streams;
+
 #[path = "server/fairness.rs"]
 mod fairness;
 

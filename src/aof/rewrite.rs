@@ -4,8 +4,8 @@
 //! keys. `Writer::new` allocates the buffer, so call it before forking the child that writes.
 //!
 //! Invariants: the output is byte-identical to that of Redis 7.0 wherever the element order is defined. Hash field
-//! TTLs, which Redis 7.0 lacks, follow their hash. Nothing is allocated per key, except for module types. After an
-//! error, both the file and the writer are unusable.
+//! TTLs and stream producers, which Redis 7.0 lacks, follow their key. Nothing is allocated per key, except for module
+//! types. After an error, both the file and the writer are unusable.
 //!
 //! Counterpart in C Redis: `rewriteAppendOnlyFileRio` and its callees.
 //!
@@ -17,6 +17,7 @@
 //! XADD key id field value...   one by one          XSETID key id ENTRIESADDED n MAXDELETEDID id
 //! XGROUP CREATE key group id ENTRIESREAD n         XGROUP CREATECONSUMER key group consumer
 //! XCLAIM key group consumer 0 id TIME ms RETRYCOUNT n JUSTID FORCE
+//! XCFGSET key IDMP-DURATION s IDMP-MAXSIZE n       XIDMPRECORD key producer iid id
 //! HPEXPIREAT key ms FIELDS 1 field                 RESTORE key 0 payload, unless a module type has its own commands
 //! ```
 
@@ -28,7 +29,7 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::rdb;
 use crate::value::module::{CommandWriter, ModuleRef};
-use crate::value::stream::{Consumer, Group, StreamId};
+use crate::value::stream::{Consumer, Group, Producers, StreamId};
 use crate::value::{HashRef, ListRef, SetRef, Stream, ValueRef, View, ZsetRef};
 
 /// Maximum number of elements per command.
@@ -277,7 +278,22 @@ impl<W: Write> Output<W> {
         self.int(log.entries_added() as i64)?;
         self.bulk(b"MAXDELETEDID")?;
         self.id(log.max_deleted_id())?;
-        stream.groups().iter().try_for_each(|(name, group)| self.group(key, name, group))
+        stream.groups().iter().try_for_each(|(name, group)| self.group(key, name, group))?;
+        stream.persistent_producers().map_or(Ok(()), |producers| self.producers(key, producers))
+    }
+
+    fn producers(&mut self, key: &[u8], producers: &Producers) -> io::Result<()> {
+        self.head(6, b"XCFGSET", key)?;
+        self.bulk(b"IDMP-DURATION")?;
+        self.int(producers.limits().duration_secs as i64)?;
+        self.bulk(b"IDMP-MAXSIZE")?;
+        self.int(producers.limits().max_size as i64)?;
+        for (name, producer) in producers.iter() {
+            for (iid, id) in producer.records() {
+                self.words(&[b"XIDMPRECORD", key, name, iid, id.format(&mut [0; 41])])?;
+            }
+        }
+        Ok(())
     }
 
     fn group(&mut self, key: &[u8], name: &[u8], group: &Group) -> io::Result<()> {

@@ -200,6 +200,8 @@ config! {
     hll_sparse_max_bytes: u64 = 3000,
     stream_node_max_bytes: u64 = 4 * KB,
     stream_node_max_entries: u64 = 100,
+    stream_idmp_duration: u64 = 100,
+    stream_idmp_maxsize: u64 = 100,
 
     // Diagnostics directives.
     /// The execution time in microseconds from which a command enters the slow log. -1 disables the slow log.

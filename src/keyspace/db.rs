@@ -9,10 +9,12 @@
 //! Counterpart in C Redis: `redisDb`.
 
 mod fields;
+mod producers;
 
 pub use fields::FieldExpireStep;
 
 use self::fields::HashWheel;
+use self::producers::ProducerStreams;
 use super::entries::{Entries, EntryMut};
 use super::entry::{EntryRef, ExpireMeta, NewValue, RemovedValue};
 use crate::base::hash::HashSeed;
@@ -39,6 +41,7 @@ pub struct Db {
     expire_sum: i128,
     fired: Vec<Fired>,
     hashes: HashWheel,
+    producer_streams: ProducerStreams,
 }
 
 /// The set of keys to sample from.
@@ -74,7 +77,15 @@ impl Db {
     }
 
     fn with_entries(entries: Entries) -> Db {
-        Db { entries, wheel: Wheel::new(), volatile: 0, expire_sum: 0, fired: Vec::new(), hashes: HashWheel::default() }
+        Db {
+            entries,
+            wheel: Wheel::new(),
+            volatile: 0,
+            expire_sum: 0,
+            fired: Vec::new(),
+            hashes: HashWheel::default(),
+            producer_streams: ProducerStreams::default(),
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -155,8 +166,9 @@ impl Db {
         access: impl FnOnce(Option<u32>) -> u32,
         now: Millis,
     ) -> Replaced {
-        let Db { entries, wheel, volatile, expire_sum, hashes, .. } = self;
+        let Db { entries, wheel, volatile, expire_sum, hashes, producer_streams, .. } = self;
         hashes.adopt(&mut value, hash, now);
+        producer_streams.adopt(&value, hash);
         let mut expires = ExpireIndex { wheel, volatile, expire_sum };
         match entries.get_mut(hash, key) {
             Some(mut entry) => {

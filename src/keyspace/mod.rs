@@ -67,6 +67,8 @@ pub struct Settings {
     pub shared_integers: i64,
     /// `cluster-enabled`: only database 0 can be used.
     pub cluster: bool,
+    /// `compat-version 8.8`: XINFO STREAM has the fields of idempotent producers even for streams that have none.
+    pub always_reports_producers: bool,
     /// Whether active expiry runs. Set by DEBUG SET-ACTIVE-EXPIRE.
     pub active_expire: bool,
     /// Whether the checksums of files and payloads are verified. Set by DEBUG SET-SKIP-CHECKSUM-VALIDATION.
@@ -95,6 +97,7 @@ impl Settings {
             max_string: 512 << 20,
             shared_integers: SHARED_INTEGERS,
             cluster: false,
+            always_reports_producers: false,
             active_expire: true,
             checksums: true,
             sort_key: None,

@@ -8,6 +8,8 @@
 pub const VERSION: u32 = 10;
 /// The version used for files and payloads with hash field TTLs, which Redis 7.4 introduced.
 pub const EXPIRING_VERSION: u32 = 12;
+/// The version used for files and payloads with idempotent stream producers, which Redis 8.6 introduced.
+pub const PRODUCERS_VERSION: u32 = 13;
 /// The newest supported Redis RDB version, written by Redis 8.10. The hash template records of that version are not
 /// supported.
 pub const MAX_VERSION: u32 = 15;

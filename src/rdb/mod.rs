@@ -71,7 +71,8 @@ mod writer;
 pub use check::{CheckEvent, CheckFailure, CheckNote, CheckStats, KeyInfo, check};
 pub use error::{RdbError, RdbErrorKind};
 pub use format::{
-    EXPIRING_VERSION, MAX_VERSION, ReadPhase, VALKEY_VERSION, VERSION, is_redis7_compatible, is_snapshot, type_name,
+    EXPIRING_VERSION, MAX_VERSION, PRODUCERS_VERSION, ReadPhase, VALKEY_VERSION, VERSION, is_redis7_compatible,
+    is_snapshot, type_name,
 };
 pub use payload::{
     DowngradedPayload, FunctionsError, PayloadError, downgrade_functions, downgrade_payload, dump_for_valkey,

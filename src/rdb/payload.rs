@@ -10,7 +10,7 @@
 use std::fmt;
 use std::io::{self, Write};
 
-use super::format::{Dialect, EXPIRING_VERSION, MAX_VERSION, VALKEY_VERSION, VERSION, kind, op};
+use super::format::{Dialect, EXPIRING_VERSION, MAX_VERSION, PRODUCERS_VERSION, VALKEY_VERSION, VERSION, kind, op};
 use super::object::{self, Decoded};
 use super::output::Output;
 use super::source::Source;
@@ -90,6 +90,10 @@ fn has_field_ttls(value: View<'_>) -> bool {
     matches!(value, View::Object(ValueRef::Hash(hash)) if hash.first_expire().is_some())
 }
 
+fn has_producers(value: View<'_>) -> bool {
+    matches!(value, View::Object(ValueRef::Stream(stream)) if stream.persistent_producers().is_some())
+}
+
 fn dump_in(dialect: Dialect, value: View<'_>, compress: bool) -> Vec<u8> {
     const NEVER_FAILS: &str = "writing to a Vec cannot fail";
     let mut out = Output::new(Payload::default(), BUFFER_BYTES, true, compress);
@@ -97,6 +101,7 @@ fn dump_in(dialect: Dialect, value: View<'_>, compress: bool) -> Vec<u8> {
     out.kind(value).expect(NEVER_FAILS);
     out.value(value).expect(NEVER_FAILS);
     let version = match dialect {
+        _ if has_producers(value) => PRODUCERS_VERSION,
         _ if !has_field_ttls(value) => VERSION,
         Dialect::Redis => EXPIRING_VERSION,
         Dialect::Valkey => VALKEY_VERSION,

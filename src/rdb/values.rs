@@ -1,7 +1,7 @@
 //! Serialization of values: the RDB type and the bytes for each in-memory encoding.
 //!
 //! Values are written as Redis 7.0 would write them, so that it can read them. Hashes with field TTLs, which Redis 7.0
-//! lacks, use the format of Redis 7.4 or Valkey 9.
+//! lacks, use the format of Redis 7.4 or Valkey 9. Streams with idempotent producers use that of Redis 8.6.
 //!
 //! Counterpart in C Redis: `rdbSaveObjectType`, `rdbSaveObject`.
 
@@ -13,7 +13,7 @@ use super::output::Output;
 use crate::ds::element::Elem;
 use crate::ds::listpack::{AMBIGUOUS_LENGTHS, Listpack, has_ambiguous_element};
 use crate::ds::quicklist::PackRun;
-use crate::value::stream::{Group, StreamId};
+use crate::value::stream::{Group, Producers, StreamId};
 use crate::value::zset::write_listpack;
 use crate::value::{HashRef, ListRef, SetRef, Stream, ValueRef, ZsetRef};
 
@@ -38,6 +38,7 @@ impl<W: Write> Output<W> {
                 kind::ZSET_LISTPACK
             }
             View::Object(ValueRef::Zset(_)) => kind::ZSET_2,
+            View::Object(ValueRef::Stream(stream)) if stream.persistent_producers().is_some() => kind::STREAM_4,
             View::Object(ValueRef::Stream(_)) => kind::STREAM_2,
             View::Object(ValueRef::Module(_)) => kind::MODULE_2,
         })
@@ -161,7 +162,25 @@ impl<W: Write> Output<W> {
         self.id(log.max_deleted_id())?;
         self.length(log.entries_added())?;
         self.length(stream.groups().len() as u64)?;
-        stream.groups().iter().try_for_each(|(name, group)| self.group(name, group))
+        let producers = stream.persistent_producers();
+        stream.groups().iter().try_for_each(|(name, group)| self.group(name, group, producers.is_some()))?;
+        producers.map_or(Ok(()), |producers| self.producers(producers))
+    }
+
+    fn producers(&mut self, producers: &Producers) -> io::Result<()> {
+        self.length(producers.limits().duration_secs)?;
+        self.length(producers.limits().max_size)?;
+        self.length(producers.iter().len() as u64)?;
+        for (name, producer) in producers.iter() {
+            self.string(name)?;
+            self.length(producer.records().len() as u64)?;
+            for (iid, id) in producer.records() {
+                self.string(iid)?;
+                self.id(id)?;
+            }
+        }
+        self.length(producers.added)?;
+        self.length(producers.duplicates)
     }
 
     fn id(&mut self, id: StreamId) -> io::Result<()> {
@@ -169,7 +188,7 @@ impl<W: Write> Output<W> {
         self.length(id.seq)
     }
 
-    fn group(&mut self, name: &[u8], group: &Group) -> io::Result<()> {
+    fn group(&mut self, name: &[u8], group: &Group, with_active_time: bool) -> io::Result<()> {
         self.string(name)?;
         self.id(group.last_id)?;
         self.length(group.entries_read as u64)?;
@@ -183,6 +202,9 @@ impl<W: Write> Output<W> {
         for consumer in group.consumers() {
             self.string(consumer.name())?;
             self.put(&consumer.seen_time.to_le_bytes())?;
+            if with_active_time {
+                self.put(&consumer.active_time.to_le_bytes())?;
+            }
             self.length(consumer.pending().len() as u64)?;
             consumer.pending().iter().try_for_each(|id| self.put(&id.to_bytes()))?;
         }

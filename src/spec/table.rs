@@ -21,15 +21,6 @@ pub struct Entry {
     subcommands: Vec<usize>,
 }
 
-/// Commands that Redis 8.6 propagates only to record the state of idempotent stream producers, which Redstart does not
-/// store.
-const STREAM_PRODUCER_COMMANDS: [&str; 2] = ["XCFGSET", "XIDMPRECORD"];
-
-/// Returns true for an unimplemented command that carries no data and can be skipped in an AOF or a replication stream.
-pub(crate) fn is_ignorable(name: &[u8]) -> bool {
-    STREAM_PRODUCER_COMMANDS.iter().any(|command| name.eq_ignore_ascii_case(command.as_bytes()))
-}
-
 /// The reason why a lookup failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LookupError {

@@ -7,6 +7,7 @@
 
 use crate::base::hash::HashSeed;
 use crate::ds::quicklist::NodeLimits;
+use crate::value::stream::IdmpLimits;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -28,6 +29,7 @@ pub struct Limits {
     pub list_packed_threshold: usize,
     pub stream_node_max_bytes: usize,
     pub stream_node_max_entries: usize,
+    pub stream_idmp: IdmpLimits,
     pub hll_sparse_max_bytes: usize,
     /// The seed for the hash tables of large collections.
     pub seed: HashSeed,
@@ -49,6 +51,7 @@ impl Limits {
             list_packed_threshold: NodeLimits::PLAIN_THRESHOLD,
             stream_node_max_bytes: 4096,
             stream_node_max_entries: 100,
+            stream_idmp: IdmpLimits::DEFAULT,
             hll_sparse_max_bytes: 3000,
             seed,
         }

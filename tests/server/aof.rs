@@ -66,11 +66,6 @@ fn idempotent_xadd_in_an_aof_is_loaded_once() {
     let server = start(dir, ON);
     let Reply::Array(entries) = server.client().call(&["XRANGE", "s", "-", "+"]) else { panic!("no entries") };
     assert_eq!(entries.len(), 2, "{entries:?}");
-    let refused = server.client().call(&["XADD", "s", "IDMP", "producer", "2", "*", "a", "b"]);
-    assert!(
-        matches!(refused, Reply::Error(_)),
-        "clients must not be offered IDMP, which is not implemented: {refused:?}"
-    );
 }
 
 /// A rewrite after CONFIG SET dir moves the AOF. A complete AOF must exist at every moment of the move.

@@ -80,8 +80,17 @@ const FIELD_EXPIRY_CASES: &[&str] = &[
     "HEXPIRE h 9000 FIELDS 2 f g; HSETEX h KEEPTTL FIELDS 1 f 7; HSET h g 8",
 ];
 
+/// Test cases for idempotent stream producers, which have no equivalent before Redis 8.6.
+const PRODUCER_CASES: &[&str] = &[
+    "XADD s IDMP p 1 * f v; XADD s IDMP p 1 * f w",
+    "XADD s IDMPAUTO p MAXLEN 0 * f v",
+    "XADD s IDMP p 1 DELREF MINID 4 * f v",
+    "XADD s ACKED MAXLEN 1 IDMP p 1 * f v",
+    "XCFGSET s IDMP-MAXSIZE 5; XADD s 99999999999999-0 f v; XIDMPRECORD s p 1 99999999999999-0",
+];
+
 /// Write commands that a master rejects outside cluster mode, or that only a master or an AOF may send.
-const NOT_FROM_CLIENTS: &[&str] = &["trimslots", "cluster|flushslot", "xcfgset", "xidmprecord"];
+const NOT_FROM_CLIENTS: &[&str] = &["trimslots", "cluster|flushslot"];
 
 struct Pair {
     master: Client,
@@ -185,6 +194,9 @@ fn describe_key(client: &mut Client, key: &str, has_field_expiry: bool) -> Vec<R
         }
         "stream" => {
             parts.push(client.call(&["XRANGE", key, "-", "+"]));
+            let info = client.call(&["XINFO", "STREAM", key]);
+            let tracked = info.list().chunks(2).find(|pair| pair[0] == bulk("iids-tracked"));
+            parts.push(tracked.map_or(Reply::Int(0), |pair| pair[1].clone()));
             // Compare name, consumers, pending, last-delivered-id and entries-read. Skip the lag, because Redis
             // versions estimate it differently.
             parts.extend_from_slice(&client.call(&["XINFO", "GROUPS", key]).list()[0].list()[..10]);
@@ -214,7 +226,7 @@ fn every_write_command_that_the_replica_lacks_has_a_case() {
     let names = |client: &mut Client| -> BTreeSet<String> {
         client.call(&["COMMAND", "LIST", "FILTERBY", "ACLCAT", "write"]).list().iter().map(Reply::text).collect()
     };
-    let commands = CASES.iter().chain(FIELD_EXPIRY_CASES).flat_map(|case| case.split("; "));
+    let commands = CASES.iter().chain(FIELD_EXPIRY_CASES).chain(PRODUCER_CASES).flat_map(|case| case.split("; "));
     let covered: BTreeSet<String> =
         commands.map(|command| command.split(' ').next().unwrap().to_ascii_lowercase()).collect();
     for name in names(&mut pair.master).difference(&names(&mut pair.replica)) {
@@ -260,4 +272,9 @@ fn hash_field_expiry_reaches_a_replica_that_supports_it() {
     pair.assert_same_data("RESTORE");
     let count = |stats: &str| stats.split([',', '=']).nth(1).unwrap().parse::<u64>().unwrap();
     assert_eq!(count(&pair.replica.info("cmdstat_hpexpireat")), count(&calls) + 2, "one for each expire time");
+}
+
+#[test]
+fn idempotent_producers_reach_a_replica_that_supports_them() {
+    Pair::new(&binary()).check(PRODUCER_CASES);
 }

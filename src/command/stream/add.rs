@@ -5,9 +5,8 @@
 //!
 //! Counterpart in C Redis: `xaddCommand`, `xtrimCommand`, `streamParseAddOrTrimArgsOrReply`.
 
-use std::ops::Range;
-
 use super::delete::{refs_option, replicate_steps};
+use super::idempotent::{IdempotentId, count_duplicate};
 use super::{id_arg, reply_id, stream_event};
 use crate::base::num;
 use crate::call::{Args, Call, CmdError, CmdResult, Event, Garbage};
@@ -32,12 +31,13 @@ pub(crate) const XADD: DataCommand = Command::new(
         since: "5.0.0",
         complexity: "O(1) to add the entry, plus O(N) for N trimmed entries.",
         summary: "Appends an entry to a stream, creating the key if needed.",
-        syntax: "key [NOMKSTREAM] [<KEEPREF|DELREF|ACKED>@8.2.0] [<MAXLEN|MINID> [<=|~>] threshold [LIMIT count]] <*|id> field value [field value ...]",
+        syntax: "key [NOMKSTREAM] [<KEEPREF|DELREF|ACKED>@8.2.0] [<IDMPAUTO pid|IDMP pid iid>:idmp@8.6.0] [<MAXLEN|MINID> [<=|~>] threshold [LIMIT count]] <*|id> field value [field value ...]",
         tips: &["nondeterministic_output"],
         history: &[
             ("6.2.0", "Added the options `NOMKSTREAM`, `MINID` and `LIMIT`."),
             ("7.0.0", "The ID may have the form `<ms>-*` to generate the sequence number automatically."),
             ("8.2.0", "Added the options `KEEPREF`, `DELREF` and `ACKED`."),
+            ("8.6.0", "Added the options `IDMP` and `IDMPAUTO`."),
         ],
         ..Spec::BASE
     },
@@ -85,9 +85,8 @@ struct Options {
     no_mkstream: bool,
     /// The argument index of XADD's ID and the parsed ID, which is `None` for `*`.
     id: Option<(usize, Option<IdArg>)>,
-    /// The argument range of XADD's idempotent producer option (`IDMP name number` or `IDMPAUTO name`), which commands
-    /// from a Redis 8.6 master or AOF can contain. Empty if the option is absent.
-    producer: Range<usize>,
+    /// The argument index of XADD's IDMP or IDMPAUTO.
+    idmp_at: Option<usize>,
 }
 
 impl Options {
@@ -109,16 +108,22 @@ impl Options {
                 options.limit = Some(limit.map_err(|_| CmdError::Fixed("ERR The LIMIT argument must be >= 0."))?);
             } else if xadd && args.is(i, "NOMKSTREAM") {
                 options.no_mkstream = true;
-            } else if must_obey && xadd && (args.is(i, "IDMP") && more > 2 || args.is(i, "IDMPAUTO") && more > 1) {
-                let end = if args.is(i, "IDMP") { i + 3 } else { i + 2 };
-                options.producer = i..end;
-                i = end - 1;
+            } else if xadd && let Some(len) = IdempotentId::option_len(args, i)? {
+                if options.idmp_at.replace(i).is_some() {
+                    return Err(CmdError::Fixed("ERR syntax error, IDMP/IDMPAUTO specified multiple times"));
+                }
+                i += len - 1;
             } else if let Some(refs) = refs_option(args, i) {
                 if options.refs.replace(refs).is_some() {
                     return Err(CmdError::Syntax);
                 }
             } else if xadd {
                 options.id = Some((i, Some(IdArg::parse(args.get(i), 0).ok_or(super::INVALID_ID)?)));
+                if options.idmp_at.is_some() && !must_obey {
+                    return Err(CmdError::Fixed(
+                        "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+                    ));
+                }
                 break;
             } else {
                 return Err(CmdError::Syntax);
@@ -178,7 +183,7 @@ impl Options {
     /// Returns true if the options have the same effect on every Redis release, so that they can be propagated
     /// unchanged.
     fn are_exact(&self) -> bool {
-        self.refs.is_none() && self.producer.is_empty() && self.trim.as_ref().is_none_or(|trim| !trim.approximate)
+        self.refs.is_none() && self.trim.as_ref().is_none_or(|trim| !trim.approximate)
     }
 }
 
@@ -211,6 +216,14 @@ impl Trim {
         (trimmed.removed, trimmed.steps)
     }
 
+    /// Propagates the trim just performed as commands of its own.
+    fn replicate(&self, call: &mut Call<'_>, log: &Log, steps: &DeletionSteps) {
+        if self.refs != RefPolicy::Acked {
+            call.replicate_as(&[b"XTRIM", call.arg(1), b"MAXLEN", log.len().to_string().as_bytes()]);
+        }
+        replicate_steps(call.arg(1), steps, call);
+    }
+
     /// Returns the MAXLEN or MINID threshold with which an exact trim (without `~`) reproduces the trim just performed.
     fn exact(&self, log: &Log) -> Vec<u8> {
         match self.bound {
@@ -232,7 +245,6 @@ fn replicate_exact(call: &mut Call<'_>, options: &Options, id: Option<&[u8]>, lo
         for (i, arg) in call.args.iter().enumerate() {
             let is_option = (2..id_at).contains(&i);
             match (id, &threshold) {
-                _ if options.producer.contains(&i) => {}
                 _ if is_option && (trims_singly || refs_option(call.args, i).is_some()) => {}
                 (Some(id), _) if id_at == i => argv.push(id),
                 (_, Some((at, exact))) if *at == i => argv.push(exact),
@@ -258,14 +270,10 @@ fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     if given == Some(IdArg::Full(StreamId::MIN)) {
         return Err(CmdError::Fixed("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    if !options.producer.is_empty() && given.is_none() {
-        // With IDMP or IDMPAUTO, a propagated ID that is still `*` means that the master recognized the entry as a
-        // duplicate and did not add it.
-        call.reply.null();
-        return Ok(());
-    }
-    let key = call.arg(1);
-    let mut stream = if options.no_mkstream {
+    let (key, idempotent) = (call.arg(1), options.idmp_at.map(|at| IdempotentId::of_xadd(call.args, at, id_at + 1)));
+    // Redis also propagates an XADD that it has rejected as a duplicate. The ID of that command is still `*`.
+    let is_rejected = must_obey && idempotent.is_some() && given.is_none();
+    let mut stream = if options.no_mkstream || is_rejected {
         match ks.write_typed::<Stream>(key, call)? {
             Some(stream) => stream,
             None => {
@@ -276,6 +284,17 @@ fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     } else {
         ks.write_or_create::<Stream>(key, call)?
     };
+    if is_rejected {
+        count_duplicate(&mut stream, limits.stream_idmp);
+        call.reply.null();
+        return Ok(());
+    }
+    if let Some(idempotent) = &idempotent
+        && !must_obey
+        && idempotent.reply_if_duplicate(&mut stream, limits.stream_idmp, call)
+    {
+        return Ok(());
+    }
     let log = stream.log_mut();
     let id = new_id(log, given, call.now.0 as u64)?;
     if !log.append(id, item, &limits) {
@@ -283,20 +302,33 @@ fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     }
     reply_id(call.reply, id);
     call.modified(key, ADDED, 1);
-    let mut steps = DeletionSteps::default();
-    if let Some(trim) = &options.trim {
-        let removed;
-        (removed, steps) = trim.run(&mut stream, call);
-        if removed > 0 {
-            call.notify(key, TRIMMED);
-        }
+    let (removed, steps) = options.trim.as_ref().map(|trim| trim.run(&mut stream, call)).unwrap_or_default();
+    if removed > 0 {
+        call.notify(key, TRIMMED);
     }
     let id_generated = !matches!(given, Some(IdArg::Full(_)));
-    if id_generated || !options.are_exact() {
+    if let Some(idempotent) = &idempotent {
+        idempotent.record(&mut stream, id, limits.stream_idmp, call.now);
+        replicate_untrimmed(call, id, id_at);
+        idempotent.replicate(id, call);
+        options.trim.iter().filter(|_| removed > 0).for_each(|trim| trim.replicate(call, stream.log(), &steps));
+        drop(stream);
+        ks.track_producers(call.db(), key);
+    } else if id_generated || !options.are_exact() {
         let id_bytes = id.to_formatted();
         replicate_exact(call, &options, id_generated.then_some(&id_bytes), stream.log(), &steps);
     }
     Ok(())
+}
+
+/// Propagates XADD with the ID `id` and without options. The entry must still exist when XIDMPRECORD follows.
+fn replicate_untrimmed(call: &mut Call<'_>, id: StreamId, id_at: usize) {
+    let mut argv = Argv::new();
+    if call.needs_propagation() {
+        let id = id.to_formatted();
+        [b"XADD", call.arg(1), &id].into_iter().chain(call.args.from(id_at + 1)).for_each(|arg| argv.push(arg));
+    }
+    call.replicate_argv(argv);
 }
 
 const TOO_LARGE: CmdError = CmdError::Fixed("ERR Elements are too large to be stored");

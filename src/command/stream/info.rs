@@ -12,7 +12,7 @@ use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::resp::ReplyBuf;
 use crate::value::Stream as StreamValue;
-use crate::value::stream::{Consumer, Entry, Group as ConsumerGroup, Pending, StreamId, UNKNOWN};
+use crate::value::stream::{Consumer, Entry, Group as ConsumerGroup, Pending, Producers, StreamId, UNKNOWN};
 
 pub(crate) const XINFO: DataCommand = Command::new(
     |_, call| Err(help::unknown_subcommand(call)),
@@ -56,6 +56,7 @@ pub(crate) const STREAM: DataCommand = Command::new(
                 "Added the consumer field `active-time`. `seen-time` is the time of the consumer's last attempt \
                  to read or claim.",
             ),
+            ("8.6.0", "Added the fields of idempotent producers, from `idmp-duration` to `iids-duplicates`."),
         ],
         ..SUBCOMMAND
     },
@@ -152,10 +153,13 @@ fn full_count(call: &Call<'_>) -> Result<Option<usize>, CmdError> {
 }
 
 fn stream(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
+    // Some clients reject the fields that their Redis release lacks, so a plain stream has those of Redis 7.0.
+    let unused = ks.settings.always_reports_producers.then(|| Producers::new(ks.settings.limits.stream_idmp));
     let stream = existing(ks, call)?;
     let full = full_count(call)?;
+    let producers = stream.producers().or(unused.as_ref()).map(producer_fields);
     let (log, reply) = (stream.log(), &mut *call.reply);
-    reply.map(if full.is_some() { 9 } else { 10 });
+    reply.map(if full.is_some() { 9 } else { 10 } + producers.map_or(0, |fields| fields.len()));
     labelled_int(reply, "length", log.len() as i64);
     labelled_int(reply, "radix-tree-keys", log.node_count() as i64);
     labelled_int(reply, "radix-tree-nodes", log.radix_nodes() as i64);
@@ -163,6 +167,7 @@ fn stream(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     labelled_id(reply, "max-deleted-entry-id", log.max_deleted_id());
     labelled_int(reply, "entries-added", log.entries_added() as i64);
     labelled_id(reply, "recorded-first-entry-id", log.first_id());
+    producers.into_iter().flatten().for_each(|(name, value)| labelled_int(reply, name, value as i64));
     match full {
         None => {
             labelled_int(reply, "groups", stream.groups().len() as i64);
@@ -180,6 +185,17 @@ fn stream(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         }
     }
     Ok(())
+}
+
+fn producer_fields(producers: &Producers) -> [(&'static str, u64); 6] {
+    [
+        ("idmp-duration", producers.limits().duration_secs),
+        ("idmp-maxsize", producers.limits().max_size),
+        ("pids-tracked", producers.iter().len() as u64),
+        ("iids-tracked", producers.record_count() as u64),
+        ("iids-added", producers.added),
+        ("iids-duplicates", producers.duplicates),
+    ]
 }
 
 fn labelled_entry(reply: &mut ReplyBuf, name: &str, entry: Option<Entry<'_>>) {

@@ -12,6 +12,7 @@ mod add;
 mod claim;
 mod delete;
 mod group;
+mod idempotent;
 mod info;
 mod pending;
 mod range;
@@ -32,6 +33,7 @@ pub const COMMANDS: &[DataCommand] = &[
     delete::XACKDEL,
     add::XADD,
     claim::XAUTOCLAIM,
+    idempotent::XCFGSET,
     claim::XCLAIM,
     range::XDEL,
     delete::XDELEX,
@@ -42,6 +44,7 @@ pub const COMMANDS: &[DataCommand] = &[
     group::DESTROY,
     group::HELP,
     group::SETID,
+    idempotent::XIDMPRECORD,
     info::XINFO,
     info::CONSUMERS,
     info::GROUPS,

@@ -42,4 +42,6 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     number!("hll-sparse-max-bytes", hll_sparse_max_bytes, 0, i64::MAX, NumberFormat::Memory),
     number!("stream-node-max-bytes", stream_node_max_bytes, 0, i64::MAX, NumberFormat::Memory),
     number!("stream-node-max-entries", stream_node_max_entries, 0, i64::MAX),
+    number!("stream-idmp-duration", stream_idmp_duration, 1, 86_400),
+    number!("stream-idmp-maxsize", stream_idmp_maxsize, 1, 10_000),
 ];

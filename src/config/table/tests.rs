@@ -30,6 +30,8 @@ const EXTENSIONS: [&str; 23] = [
     "huge-pages",
     "locale-collate",
     "logfile-max-size",
+    "stream-idmp-duration",
+    "stream-idmp-maxsize",
     "tls-auth-clients-user",
     "tls-auto-reload-interval",
 ];

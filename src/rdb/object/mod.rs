@@ -67,7 +67,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, dialect: Dialect
             Decoded::of(zset::decode(source, code, limits)?)
         }
         kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5 => {
-            let (stream, is_repaired) = stream::decode(source, code)?;
+            let (stream, is_repaired) = stream::decode(source, code, limits.stream_idmp)?;
             if is_repaired { Decoded::Repaired(stream.into_value()) } else { Decoded::of(stream) }
         }
         kind::MODULE_2 => super::module::decode(source)?,

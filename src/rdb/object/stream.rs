@@ -1,4 +1,4 @@
-//! Decoding of streams: listpack nodes, metadata and consumer groups.
+//! Decoding of streams: listpack nodes, metadata, consumer groups and idempotent producers.
 //!
 //! The stream loader in `value::stream` validates the contents.
 //!
@@ -26,11 +26,11 @@ use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
 use crate::rdb::source::{Result, Source};
 use crate::value::Stream;
-use crate::value::stream::{StreamId, StreamLoader, StreamMeta};
+use crate::value::stream::{IdmpLimits, Producers, StreamId, StreamLoader, StreamMeta};
 
 /// Returns the stream, and whether its stored entry count was wrong. Previews of Redis 5 did not decrement the count on
 /// XDEL, and later releases load and save the wrong count unchanged.
-pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8) -> Result<(Stream, bool)> {
+pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, defaults: IdmpLimits) -> Result<(Stream, bool)> {
     let mut loading = StreamLoader::new();
     let mut digits = [0; MAX_DECIMAL_LEN];
     let mut first = Vec::new();
@@ -55,24 +55,36 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8) -> Result<(Strea
     for _ in 0..source.count()? {
         group(source, code, &mut loading)?;
     }
+    let mut stream = loading.finish();
     if code >= kind::STREAM_4 {
-        skip_producers(source)?;
-    }
-    Ok((loading.finish(), stored_length != length))
-}
-
-/// Skips the deduplication state of idempotent XADD, which this server does not implement.
-fn skip_producers<R: Read>(source: &mut Source<R>) -> Result<()> {
-    let (_seconds, _kept) = (source.length()?, source.length()?);
-    for _ in 0..source.count()? {
-        source.skip_string()?;
-        for _ in 0..source.count()? {
-            source.skip_string()?;
-            id(source)?;
+        let producers = producers(source, defaults)?;
+        // Redis writes this section for every stream.
+        if producers.must_persist() || producers.added > 0 {
+            *stream.producers_or_create(defaults) = producers;
         }
     }
-    let (_entries, _repeated) = (source.length()?, source.length()?);
-    Ok(())
+    Ok((stream, stored_length != length))
+}
+
+fn producers<R: Read>(source: &mut Source<R>, defaults: IdmpLimits) -> Result<Producers> {
+    let limits = IdmpLimits { duration_secs: source.length()?, max_size: source.length()? };
+    if !limits.are_valid() {
+        return source.fail(Kind::BadValue("a stream's IDMP duration or size is out of range"));
+    }
+    let (mut producers, mut name, mut iid) = (Producers::new(defaults), Vec::new(), Vec::new());
+    producers.set_limits(limits, defaults);
+    for _ in 0..source.count()? {
+        source.string()?.store(&mut name);
+        for _ in 0..source.count()? {
+            source.string()?.store(&mut iid);
+            if name.is_empty() || iid.is_empty() || producers.find(&name, &iid).is_some() {
+                return source.fail(Kind::BadValue("a stream has an empty or duplicate idempotent ID"));
+            }
+            producers.insert(&name, &iid, id(source)?);
+        }
+    }
+    (producers.added, producers.duplicates) = (source.length()?, source.length()?);
+    Ok(producers)
 }
 
 fn checked<R: Read, T>(source: &Source<R>, result: std::result::Result<T, &'static str>) -> Result<T> {

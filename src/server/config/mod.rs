@@ -17,7 +17,7 @@ use super::Server;
 use super::exec::checks::SlowPathFlags;
 use super::runtime::event_loop::EventLoop;
 use super::startup;
-use crate::config::{Config, Directive, MaxmemoryPolicy};
+use crate::config::{CompatVersion, Config, Directive, MaxmemoryPolicy};
 use crate::keyspace::{Db, Keyspace, SHARED_INTEGERS};
 use crate::server::keys::evict;
 use crate::server::runtime::cron;
@@ -109,6 +109,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
             "lazyfree-lazy-expire",
             "maxmemory",
             "maxmemory-policy",
+            "compat-version",
         ],
         set_keyspace_settings,
     ),
@@ -123,6 +124,8 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
             "list-compress-depth",
             "stream-node-max-bytes",
             "stream-node-max-entries",
+            "stream-idmp-duration",
+            "stream-idmp-maxsize",
             "hll-sparse-max-bytes",
         ],
         set_value_limits,
@@ -350,6 +353,7 @@ fn shrink_to_limit(srv: &mut Server) {
 fn set_keyspace_settings(srv: &mut Server) {
     let (config, settings) = (&srv.config, &mut srv.ks.settings);
     settings.cluster = config.cluster_enabled;
+    settings.always_reports_producers = config.compat_version == CompatVersion::Redis88;
     settings.max_string = config.proto_max_bulk_len;
     settings.lazy_user_del = config.lazyfree_lazy_user_del;
     settings.compress_dumps = config.rdbcompression;
@@ -375,6 +379,8 @@ fn set_value_limits(srv: &mut Server) {
     limits.list_compress_depth = config.list_compress_depth;
     limits.stream_node_max_bytes = config.stream_node_max_bytes as usize;
     limits.stream_node_max_entries = config.stream_node_max_entries as usize;
+    limits.stream_idmp.duration_secs = config.stream_idmp_duration;
+    limits.stream_idmp.max_size = config.stream_idmp_maxsize;
     limits.hll_sparse_max_bytes = config.hll_sparse_max_bytes as usize;
 }
 

@@ -22,7 +22,10 @@ use crate::base::rng::Rng;
 use crate::config::Config;
 use crate::keyspace::{EntryRef, Keyspace};
 use crate::modules::search::Search;
-use crate::rdb::{Access, AuxFields, EXPIRING_VERSION, ReplicationAux, VALKEY_VERSION, VERSION, WriteOptions, Writer};
+use crate::rdb::{
+    Access, AuxFields, EXPIRING_VERSION, PRODUCERS_VERSION, ReplicationAux, VALKEY_VERSION, VERSION, WriteOptions,
+    Writer,
+};
 use crate::repl::RdbReplInfo;
 use crate::repl::master::Filter;
 use crate::script::library::Libraries;
@@ -97,9 +100,13 @@ impl<'a> Snapshot<'a> {
             options: WriteOptions {
                 compress: config.rdbcompression,
                 checksum: config.rdbchecksum,
-                // Use the higher RDB version only if hash fields have TTLs. A server without support for field TTLs
-                // then rejects the file at its header.
-                version: if srv.ks.has_expiring_hashes() { EXPIRING_VERSION } else { VERSION },
+                // Use a higher RDB version only if the data needs it. A server that lacks the feature then rejects the
+                // file at its header.
+                version: match &srv.ks {
+                    ks if ks.has_stream_producers() => PRODUCERS_VERSION,
+                    ks if ks.has_expiring_hashes() => EXPIRING_VERSION,
+                    _ => VERSION,
+                },
             },
             saved_access,
             key_delay: config.rdb_key_save_delay,

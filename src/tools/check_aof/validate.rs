@@ -10,7 +10,7 @@ use super::scan::Command;
 use crate::base::num;
 use crate::server::commands::specs;
 use crate::spec::Table;
-use crate::spec::table::{LookupError, is_ignorable};
+use crate::spec::table::LookupError;
 use crate::tools::printable;
 
 pub struct CommandValidator {
@@ -29,7 +29,6 @@ impl CommandValidator {
         };
         let name = printable(&command.name);
         match self.table.lookup(&command.name, command.first.as_deref()) {
-            Err(LookupError::UnknownCommand) if is_ignorable(&command.name) => None,
             Err(LookupError::UnknownCommand) => Some(format!("unknown command '{name}'")),
             Err(LookupError::UnknownSubcommand) => {
                 let first = command.first.as_deref().unwrap_or_default();
@@ -72,7 +71,6 @@ mod tests {
         };
         assert_eq!(refusal(3, "SET", Some("k")), None);
         assert_eq!(refusal(5, "xgroup", Some("create")), None);
-        assert_eq!(refusal(4, "XCFGSET", Some("s")), None, "this command does not affect the data");
         assert_eq!(refusal(2, "SET", Some("k")).unwrap(), "wrong number of arguments for 'SET': 1");
         assert_eq!(refusal(3, "SEU", Some("k")).unwrap(), "unknown command 'SEU'");
         assert_eq!(refusal(5, "XGROUP", Some("creatf")).unwrap(), "unknown subcommand 'creatf' of 'XGROUP'");

@@ -2,7 +2,7 @@
 //!
 //! The entries ([`Log`]) and the groups ([`Group`]) can be borrowed separately, because a group read iterates over the
 //! former and modifies the latter. Suggested reading order: `id`, `node` (the bytes of a few entries), `log` (all
-//! entries), `walk`, `group`, and `serialize` and `load` (RDB).
+//! entries), `walk`, `group`, `producers` (XADD IDMP), and `serialize` and `load` (RDB).
 //!
 //! A node of about 100 entries has 72 bytes of metadata, and each entry has 4 to 6 bytes of overhead besides its
 //! elements. Redis 7.0 uses at least 7 bytes per entry, plus one per element.
@@ -16,6 +16,7 @@ mod id;
 mod load;
 mod log;
 mod node;
+mod producers;
 mod radix;
 mod refs;
 mod serialize;
@@ -30,9 +31,12 @@ pub use id::{IdArg, IdBuf, StreamId};
 pub use load::{GroupLoader, StreamLoader, StreamMeta};
 pub use log::{Log, TrimThreshold, Trimmed};
 pub use node::{Entry, Item, Node};
+pub use producers::{IdmpLimits, Producers};
 pub use refs::{Deletion, DeletionSteps, RefPolicy};
 pub use serialize::Reason;
 pub use walk::{Backward, Forward, Nodes};
+
+use crate::base::millis::Millis;
 
 pub type Groups = BTreeMap<Box<[u8]>, Group>;
 
@@ -46,6 +50,8 @@ pub struct Stream {
 struct Body {
     log: Log,
     groups: Groups,
+    /// `None` until the stream is used with idempotent producers.
+    producers: Option<Box<Producers>>,
 }
 
 impl Stream {
@@ -77,6 +83,25 @@ impl Stream {
         (&self.body.log, &mut self.body.groups)
     }
 
+    pub fn producers(&self) -> Option<&Producers> {
+        self.body.producers.as_deref()
+    }
+
+    /// Returns the producer state if snapshots and AOF rewrites must include it.
+    pub fn persistent_producers(&self) -> Option<&Producers> {
+        self.producers().filter(|producers| producers.must_persist())
+    }
+
+    /// Returns the producer state, creating it with the limits `defaults` if needed.
+    pub fn producers_or_create(&mut self, defaults: IdmpLimits) -> &mut Producers {
+        self.body.producers.get_or_insert_with(|| Box::new(Producers::new(defaults)))
+    }
+
+    /// See [`Producers::expire`].
+    pub fn expire_producer_records(&mut self, now: Millis, budget: usize) -> usize {
+        self.body.producers.as_mut().map_or(0, |producers| producers.expire(now, budget))
+    }
+
     /// Returns the number of entries that `group` has yet to read, or `None` if that cannot be determined.
     pub fn lag(&self, group: &Group) -> Option<i64> {
         self.log().entries_after(group.last_id, Some(group.entries_read).filter(|read| *read != UNKNOWN))
@@ -91,7 +116,7 @@ impl Stream {
         const SAMPLES: usize = 16;
         let sampled = self.groups().iter().take(SAMPLES).map(|(name, group)| name.len() + group.memory());
         let groups = sampled.sum::<usize>() * self.groups().len() / self.groups().len().clamp(1, SAMPLES);
-        size_of::<Body>() + self.log().memory() + groups
+        size_of::<Body>() + self.log().memory() + groups + self.producers().map_or(0, Producers::memory)
     }
 
     /// Returns the approximate number of `free` calls needed to drop the stream.
@@ -101,6 +126,7 @@ impl Stream {
         const MAX_COUNTED_GROUPS: usize = 1024;
         let effort = |group: &Group| 1 + group.pending().len() + group.consumer_count();
         let counted: usize = self.groups().values().take(MAX_COUNTED_GROUPS).map(effort).sum();
-        self.log().node_count() + counted + self.groups().len().saturating_sub(MAX_COUNTED_GROUPS)
+        let records = self.producers().map_or(0, Producers::record_count);
+        self.log().node_count() + records + counted + self.groups().len().saturating_sub(MAX_COUNTED_GROUPS)
     }
 }

@@ -17,7 +17,6 @@ use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::server::Server;
 use crate::server::exec::prefetch::Prefetcher;
 use crate::server::exec::registry::CommandId;
-use crate::spec::table::is_ignorable;
 
 pub(super) struct Replay {
     db: DbId,
@@ -73,9 +72,6 @@ impl Replay {
             let args = Args::new(commands.buf(), commands.spans(i));
             let start = commands.start(i);
             let known = self.prefetcher.get(i).command_id(&srv.registry, args);
-            if known.is_err() && is_ignorable(args.get(0)) {
-                continue;
-            }
             let (command_id, args) = known.map_err(|_| {
                 LoadAbort::Unloadable(format!(
                     "Unknown command '{}' reading the append only file {} at offset {start}",

@@ -205,14 +205,20 @@ impl Server {
                 .for_each(|id| self.replication.master.close_replica_with_error(&mut self.clients, id, text));
             return;
         }
-        let has_field_ttls = self.ks.has_expiring_hashes();
+        let (has_field_ttls, has_producers) = (self.ks.has_expiring_hashes(), self.ks.has_stream_producers());
         if has_field_ttls && !replication.master.warned_about_old_replicas {
             log::warn!(
                 "The dataset contains hashes with field expiration. Replicas older than Redis 7.4 or Valkey 9 \
                  cannot load it and will keep requesting a full sync."
             );
         }
-        replication.master.warned_about_old_replicas = has_field_ttls;
+        if has_producers && !replication.master.warned_about_old_replicas {
+            log::warn!(
+                "The dataset contains streams with idempotent producers. Valkey replicas and replicas older than \
+                 Redis 8.6 cannot load it and will keep requesting a full sync."
+            );
+        }
+        replication.master.warned_about_old_replicas = has_field_ttls || has_producers;
         // Mark the RDB file as written for replicas. `remove_sync_file` deletes only such a file, and only without save
         // points.
         replication.master.file_for_replicas = job.target == Target::Disk;

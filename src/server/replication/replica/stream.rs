@@ -29,7 +29,6 @@ use crate::server::exec::prefetch::Prefetcher;
 use crate::server::exec::registry::{CommandId, Unknown};
 use crate::server::replication::Replication;
 use crate::server::runtime::links::Released;
-use crate::spec::table::is_ignorable;
 
 /// The protocol limits for commands from the master. They are permissive, because the master may forward anything that
 /// its own limits allowed.
@@ -264,7 +263,6 @@ impl Server {
         }
         let (command_id, args) = match known {
             Ok(known) => known,
-            Err(_) if is_ignorable(args.get(0)) => return,
             Err(unknown) => {
                 let error = dispatch::unknown_command(self, unknown, args);
                 return self.reject_master_command(slot, "<unknown>", &error);
