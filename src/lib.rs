@@ -16,6 +16,7 @@ pub mod command;
 pub mod config;
 pub mod ds;
 pub mod keyspace;
+pub(crate) mod metrics;
 pub mod modules;
 pub mod net;
 pub(crate) mod pubsub;

@@ -128,9 +128,7 @@ impl Histogram {
     pub(crate) fn cumulative_counts(&self) -> Vec<(u64, u64)> {
         let mut counted = self.nonempty_buckets().peekable();
         let (mut found, mut upto) = (Vec::new(), 0);
-        for power in (10..=30).map(|log2| 1u64 << log2) {
-            // 2^30 is outside the reported range, so use the last bucket below it.
-            let last = bucket_of(power).min(PAGES_NS * PAGE - 1);
+        for last in (0..DOUBLINGS).map(last_bucket_of_doubling) {
             let previous = upto;
             while let Some((_, count)) = counted.next_if(|(bucket, _)| *bucket <= last) {
                 upto += count;
@@ -140,6 +138,49 @@ impl Histogram {
             }
         }
         found
+    }
+
+    /// Returns the counts of [`Histogram::cumulative_counts`] for every power of two, from a histogram in ticks. It
+    /// only adds up ranges of buckets, which is much cheaper than converting the histogram.
+    pub(crate) fn counts_up_to(&self, doublings: &Doublings) -> [u64; DOUBLINGS] {
+        let (mut from, mut upto) = (0, 0);
+        doublings.0.map(|end| {
+            while from < end {
+                let (offset, len) = (from % PAGE, (end - from).min(PAGE - from % PAGE));
+                upto += self.pages[from / PAGE].as_ref().map_or(0, |page| page[offset..offset + len].iter().sum());
+                from += len;
+            }
+            upto
+        })
+    }
+}
+
+/// The number of powers of two at which cumulative counts are reported: 2^10 to 2^30 nanoseconds.
+const DOUBLINGS: usize = 21;
+
+/// Returns the bucket that contains 2^(10 + `doubling`). 2^30 is outside the reported range, so it gets the last bucket
+/// below it.
+fn last_bucket_of_doubling(doubling: usize) -> usize {
+    bucket_of(1024 << doubling).min(PAGES_NS * PAGE - 1)
+}
+
+/// For each reported power of two, the first bucket of a histogram in ticks that lies above it.
+pub(crate) struct Doublings([usize; DOUBLINGS]);
+
+impl Doublings {
+    pub(crate) fn new(to_ns: impl Fn(u64) -> u64) -> Doublings {
+        Doublings(std::array::from_fn(|doubling| {
+            let (mut low, mut high) = (0, PAGES * PAGE);
+            while low < high {
+                let middle = low.midpoint(high);
+                if bucket_of(middle_in_ns(middle, &to_ns)) <= last_bucket_of_doubling(doubling) {
+                    low = middle + 1;
+                } else {
+                    high = middle;
+                }
+            }
+            low
+        }))
     }
 }
 
@@ -221,6 +262,15 @@ mod tests {
         assert_eq!(of([43_000]).percentile(99.0), 43_007);
         assert_eq!(of([]).percentile(50.0), 0);
         assert_eq!(of([u64::MAX]).percentile(50.0), of([1_000_000_000]).percentile(50.0));
+    }
+
+    #[test]
+    fn counts_up_to_match_converted_histogram() {
+        let (mut rng, mut ticks) = (crate::base::rng::Rng::new(9), Histogram::default());
+        (0..50_000).for_each(|_| ticks.record(rng.next_u64() >> (28 + rng.below(36))));
+        let to_ns = |ticks| ticks * 3 / 7;
+        let expected: Vec<u64> = ticks.in_ns(to_ns).cumulative_counts().iter().map(|(_, count)| *count).collect();
+        assert_eq!(ticks.counts_up_to(&Doublings::new(to_ns)), expected[..]);
     }
 
     #[test]

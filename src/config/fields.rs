@@ -70,6 +70,9 @@ config! {
     /// The output buffer limit of each client class, indexed by `ClientClass::index`.
     client_output_buffer_limit: [OutputLimit; 3] =
         [output_limit(0, 0, 0), output_limit(256 * MB, 64 * MB, 60), output_limit(32 * MB, 8 * MB, 60)],
+    /// The HTTP port for metrics and probes. 0 disables it.
+    metrics_port: u16 = 0,
+    metrics_bind: Vec<String> = vec!["127.0.0.1".to_owned(), "-::1".to_owned()],
 
     // TLS directives.
     tls_port: u16 = 0,

@@ -265,7 +265,7 @@ fn lines(directive: &Directive, config: &Config, default: &Config) -> Vec<Line> 
         Kind::Special { .. } => match directive.name {
             "save" => save_lines(config),
             "client-output-buffer-limit" => output_limit_lines(config, default),
-            "bind" | "replicaof" if is_default => Vec::new(),
+            "bind" | "metrics-bind" | "replicaof" if is_default => Vec::new(),
             // Write no `replicaof` line in cluster mode: nodes.conf records the master, and startup would reject the
             // line.
             "replicaof" if config.cluster_enabled => Vec::new(),
@@ -292,13 +292,14 @@ fn overriding_line(directive: &Directive, config: &Config) -> Vec<Line> {
 
 /// Returns the arguments of a directive's line. Host names are arbitrary strings, so they are quoted where necessary.
 fn arguments(directive: &Directive, config: &Config) -> Vec<u8> {
-    match (directive.name, &config.replicaof, config.bind.as_slice()) {
+    let hosts = if directive.name == "metrics-bind" { &config.metrics_bind } else { &config.bind };
+    match (directive.name, &config.replicaof, hosts.as_slice()) {
         ("replicaof", Some(master), _) => {
             [quoted_if_needed(master.host.as_bytes()), master.port.to_string().into_bytes()].join(&b' ')
         }
         // Quote a lone address twice, because the parser splits a single `bind` argument a second time.
-        ("bind", _, [host]) => quoted_if_needed(&quoted_if_needed(host.as_bytes())),
-        ("bind", _, hosts @ [_, ..]) => {
+        ("bind" | "metrics-bind", _, [host]) => quoted_if_needed(&quoted_if_needed(host.as_bytes())),
+        ("bind" | "metrics-bind", _, hosts @ [_, ..]) => {
             hosts.iter().map(|host| quoted_if_needed(host.as_bytes())).collect::<Vec<_>>().join(&b' ')
         }
         _ => or_quotes(directive.get(config)),

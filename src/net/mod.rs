@@ -6,6 +6,7 @@
 //! Counterpart in C Redis: `ae.c`, `anet.c`, `connection.c`.
 
 pub(crate) mod connect;
+pub(crate) mod http;
 pub(crate) mod listener;
 pub(crate) mod reactor;
 pub mod stream;

@@ -32,6 +32,9 @@ pub struct Summary {
     pub replicas: usize,
     /// The number of known sentinels, including this one.
     pub sentinels: usize,
+    /// How many of the replicas and sentinels are not down.
+    pub reachable_replicas: usize,
+    pub reachable_sentinels: usize,
 }
 
 impl Sentinel {
@@ -70,6 +73,8 @@ impl Sentinel {
             address: format!("{}:{}", self.display_host(&master.server.address), master.server.address.port),
             replicas: master.replicas.len(),
             sentinels: master.peers.len() + 1,
+            reachable_replicas: master.replicas.values().filter(|replica| replica.server.down_since.is_none()).count(),
+            reachable_sentinels: master.peers.values().filter(|peer| peer.down_since.is_none()).count() + 1,
         };
         self.masters.values().map(summary).collect()
     }

@@ -14,7 +14,6 @@ mod durations;
 mod fleet;
 mod formats;
 mod http;
-mod info;
 mod keys;
 mod lag;
 mod latency;
@@ -50,6 +49,7 @@ use verdicts::{Level, current_problems};
 use super::connection::Server;
 use super::printable;
 use crate::base::errors::reason;
+use crate::metrics::info;
 use crate::sys::clock::wall_us;
 use crate::sys::log::local_offset;
 use crate::sys::terminal;
@@ -150,7 +150,10 @@ fn screen(options: &Options) -> Screen {
 }
 
 fn fleet(options: &Options) -> Fleet {
-    let wants = SampleOptions { slowlog: options.listen.as_ref().is_some_and(|listen| listen.page) };
+    let wants = SampleOptions {
+        slowlog: options.listen.as_ref().is_some_and(|listen| listen.page),
+        details: options.listen.is_some() || options.output == Output::Prometheus,
+    };
     let mut fleet = Fleet::new(options.servers.clone(), options.cluster, wants);
     fleet.discovered = options.sentinels.as_ref().map(Sentinels::follow);
     fleet
@@ -189,7 +192,7 @@ fn watch(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
         Output::Table if is_shown => table.print_summary(&fleet, out)?,
         Output::Csv => out.write_all(formats::csv_header(options.verbose).as_bytes())?,
         Output::Prometheus => {
-            print_text(&prometheus::render(&fleet), out)?;
+            print_text(&prometheus::render_fleet(&fleet), out)?;
             return Ok(if fleet.members.iter().any(|member| member.current().is_some()) { 0 } else { 2 });
         }
         Output::Table | Output::Json => {}

@@ -33,19 +33,32 @@ pub const LAYERS: &[(&str, &[&str])] = &[
     ("repl", &["base", "resp"]),
     ("cluster", &["base"]),
     ("sentinel", &["base", "resp"]),
+    ("metrics", &["base"]),
     ("sys", &["base"]),
     ("net", &["base", "sys"]),
     (
         "server",
         &[
             "base", "ds", "config", "resp", "call", "spec", "value", "rdb", "aof", "keyspace", "command", "acl",
-            "pubsub", "tracking", "script", "repl", "cluster", "sentinel", "sys", "net", "modules",
+            "pubsub", "tracking", "script", "repl", "cluster", "sentinel", "sys", "net", "modules", "metrics",
         ],
     ),
     // The command specifications do not refer to handlers, so a tool that uses them does not link the server.
     (
         "tools",
-        &["base", "resp", "call", "spec", "rdb", "aof", "cluster::slots", "net", "sys", "server::commands::specs"],
+        &[
+            "base",
+            "resp",
+            "call",
+            "spec",
+            "rdb",
+            "aof",
+            "cluster::slots",
+            "metrics",
+            "net",
+            "sys",
+            "server::commands::specs",
+        ],
     ),
     ("bin", &["server", "tools"]),
 ];

@@ -29,6 +29,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         .flags(Flags::DEBUG),
     number!("proto-max-bulk-len", proto_max_bulk_len, 1 << 20, LARGEST_LIMIT, NumberFormat::Memory).flags(Flags::DEBUG),
     special::CLIENT_OUTPUT_BUFFER_LIMIT,
+    number!("metrics-port", metrics_port, 0, 65535),
+    special::METRICS_BIND,
     number!("tls-port", tls_port, 0, 65535),
     text!("tls-cert-file", tls_cert_file).flags(Flags::VOLATILE),
     text!("tls-key-file", tls_key_file).flags(Flags::VOLATILE),

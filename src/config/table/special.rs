@@ -31,14 +31,28 @@ const fn custom(
 pub(super) const BIND: Directive = custom("bind", |config| config.bind.join(" "), set_bind).flags(Flags::MULTI_ARG);
 
 fn set_bind(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
-    if words.len() > BIND_MAX {
-        return Err("Too many bind addresses specified.".into());
-    }
-    config.bind = match words {
-        [only] if only.is_empty() => Vec::new(),
-        words => words.iter().map(|word| utf8(word)).collect::<Result<_, _>>()?,
-    };
+    config.bind = bind_addresses(words)?;
     Ok(())
+}
+
+pub(super) const METRICS_BIND: Directive =
+    custom("metrics-bind", |config| config.metrics_bind.join(" "), set_metrics_bind).flags(Flags::MULTI_ARG);
+
+fn set_metrics_bind(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
+    let addresses = bind_addresses(words)?;
+    if addresses.is_empty() {
+        return Err("at least one address is required; 'metrics-port 0' disables the endpoint".into());
+    }
+    config.metrics_bind = addresses;
+    Ok(())
+}
+
+fn bind_addresses(words: &[Vec<u8>]) -> Result<Vec<String>, ConfigError> {
+    match words {
+        [only] if only.is_empty() => Ok(Vec::new()),
+        _ if words.len() > BIND_MAX => Err("Too many bind addresses specified.".into()),
+        _ => words.iter().map(|word| utf8(word)).collect(),
+    }
 }
 
 fn utf8(word: &[u8]) -> Result<String, ConfigError> {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 /// Parameters that Redis 7.0.15 does not have. The parameters for COMMANDLOG, CLUSTER SLOT-STATS and the availability
 /// zone come from Valkey, and `locale-collate` comes from Redis 7.2.
-const EXTENSIONS: [&str; 23] = [
+const EXTENSIONS: [&str; 25] = [
     "aof-checksum",
     "availability-zone",
     "cluster-announce-client-ipv4",
@@ -30,6 +30,8 @@ const EXTENSIONS: [&str; 23] = [
     "huge-pages",
     "locale-collate",
     "logfile-max-size",
+    "metrics-bind",
+    "metrics-port",
     "stream-idmp-duration",
     "stream-idmp-maxsize",
     "tls-auth-clients-user",
@@ -37,7 +39,7 @@ const EXTENSIONS: [&str; 23] = [
 ];
 
 /// Hidden parameters that come from Valkey.
-const HIDDEN_EXTENSIONS: [&str; 1] = ["cluster-ping-interval"];
+const HIDDEN_EXTENSIONS: [&str; 3] = ["cluster-ping-interval"];
 
 struct RedisDirective {
     name: &'static str,
@@ -149,7 +151,7 @@ fn another_value(directive: &Directive, config: &Config) -> String {
         Kind::Module(ModuleNumber::Limit { .. }) => "12345".to_owned(),
         Kind::Module(ModuleNumber::YesNo { default }) => if default { "no" } else { "yes" }.to_owned(),
         Kind::Special { .. } => match directive.name {
-            "bind" => "127.0.0.1 ::1",
+            "bind" | "metrics-bind" => "127.0.0.1 ::1",
             "cluster-voters" => "021a8e142b5adbac3faf49576fc721cbfff566f3",
             "client-output-buffer-limit" => "normal 1 2 3 slave 4 5 6 pubsub 7 8 9",
             "hz" => "77",

@@ -22,6 +22,14 @@ pub(super) fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
+impl super::ClusterNode {
+    /// Returns true if `cluster_state` is `ok`. As in request routing, the cluster also counts as down while nodes.conf
+    /// cannot be written.
+    pub fn is_state_ok(&self) -> bool {
+        self.core.state().is_ok && !self.waits_for_disk
+    }
+}
+
 impl Server {
     pub(super) fn transport_of(&self, client: &Client) -> ClientTransport {
         // Whether the client uses IPv6 matters only if some node announces separate IPv4 or IPv6 addresses for clients.
@@ -67,10 +75,7 @@ impl Server {
         line("cluster_quorum", quorum as u64);
         line("cluster_voters_reachable", reachable as u64);
         line("cluster_failover_possible", u64::from(core.failover_blocker(&facts).is_none()));
-        // Report the same state that request routing uses: the cluster also counts as down while nodes.conf cannot be
-        // written.
-        let is_ok = core.state().is_ok && !node.waits_for_disk;
-        format!("cluster_state:{}\r\n{text}", if is_ok { "ok" } else { "fail" })
+        format!("cluster_state:{}\r\n{text}", if node.is_state_ok() { "ok" } else { "fail" })
     }
 }
 

@@ -19,6 +19,7 @@ use super::runtime::event_loop::EventLoop;
 use super::startup;
 use crate::config::{CompatVersion, Config, Directive, MaxmemoryPolicy};
 use crate::keyspace::{Db, Keyspace, SHARED_INTEGERS};
+use crate::server::diagnostics::metrics;
 use crate::server::keys::evict;
 use crate::server::runtime::cron;
 use crate::sys::{crash, log as server_log, title};
@@ -74,6 +75,7 @@ const PREPARE_RULES: &[Rule<PrepareFn>] = &[
     ),
     on_change(&["dir"], prepare::working_dir),
     on_change(&["port", "tls-port", "bind"], prepare::sockets),
+    on_change(&["metrics-port", "metrics-bind"], prepare::metrics_sockets),
     on_change(&["logfile-max-size"], prepare::log_file),
     rule(&["oom-score-adj", "oom-score-adj-values"], |srv, new_config| prepare::oom_score(srv, new_config)),
     rule(&["jemalloc-bg-thread"], prepare::allocator_thread),
@@ -191,6 +193,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     on_change(&["appendonly"], stop_aof_if_disabled),
     on_change(&["aof-disable-auto-gc"], |srv| srv.persistence.aof.remove_history(&srv.bio, &srv.config)),
     on_change(&["appendfsync"], Server::refresh_effect_mask),
+    rule(&["metrics-port", "metrics-bind", "maxclients"], metrics::reserve_descriptors),
     rule(&["requirepass"], set_default_password),
     on_change(&["proc-title-template", "port", "tls-port", "bind"], set_title),
 ];

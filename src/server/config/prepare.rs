@@ -18,6 +18,7 @@ use std::path::Path;
 use crate::base::errors::reason;
 use crate::config::{Config, OomScoreAdj};
 use crate::net::{Listener, SuspendedListeners};
+use crate::server::diagnostics::metrics;
 use crate::server::runtime::identity::Identity;
 use crate::server::runtime::tls::Tls;
 use crate::server::{Server, startup};
@@ -151,6 +152,27 @@ pub fn sockets(srv: &Server, new_config: &mut Config) -> Result<PreparedChange, 
         log::warn!("Listening on port {} failed: {error}", new_config.main_port());
         "Unable to listen on this port. Check server logs.".to_owned()
     })?;
+    Ok(switch_listeners(suspended, fresh, install_tcp))
+}
+
+/// Opens new sockets for `metrics-bind` and `metrics-port`, in the same way as `sockets`.
+pub fn metrics_sockets(srv: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
+    let old = srv.diagnostics.metrics.listeners();
+    let conflicting = old.filter(|listener| listener.local_port() == Some(new_config.metrics_port));
+    let suspended = SuspendedListeners::suspend(conflicting, new_config.tcp_backlog).map_err(|error| reason(&error))?;
+    let fresh = metrics::open_listeners(new_config)
+        .map_err(|_| "Unable to listen on this address and port. Check server logs.".to_owned())?;
+    Ok(switch_listeners(suspended, fresh, |srv, fresh| {
+        srv.diagnostics.metrics.replace_listeners(&mut srv.net, &srv.config, fresh);
+    }))
+}
+
+/// Returns a change that gives up the `suspended` listeners and passes the `fresh` ones to `install`.
+fn switch_listeners(
+    suspended: SuspendedListeners,
+    fresh: Vec<Listener>,
+    install: fn(&mut Server, Vec<Listener>),
+) -> PreparedChange {
     let sockets = suspended.descriptors().chain(fresh.iter().map(Listener::fd)).collect();
     // Drop order matters: if the CONFIG SET fails later, the new sockets must close before the old ones resume
     // listening.
@@ -158,9 +180,9 @@ pub fn sockets(srv: &Server, new_config: &mut Config) -> Result<PreparedChange, 
     let commit = move |srv: &mut Server| {
         let (fresh, suspended) = held;
         suspended.retire();
-        install_tcp(srv, fresh);
+        install(srv, fresh);
     };
-    Ok(PreparedChange { commit: Box::new(commit), sockets })
+    PreparedChange { commit: Box::new(commit), sockets }
 }
 
 /// Replaces all TCP listeners with `fresh`. Every listener is re-registered because its index may change.

@@ -14,6 +14,7 @@ mod crash_info;
 pub mod hotkeys;
 pub mod info;
 pub mod latency;
+pub mod metrics;
 mod monitor;
 mod redact;
 mod report;
@@ -42,6 +43,7 @@ pub struct Diagnostics {
     pub latency: Latency,
     /// The current or last session of HOTKEYS.
     pub hotkeys: Option<Box<hotkeys::Session>>,
+    pub metrics: metrics::Endpoint,
     /// Clients in MONITOR mode, in the order in which they attached.
     pub monitors: Vec<ClientRef>,
     /// Minimum duration of a call that the slow log, the latency monitor or MONITOR needs to see. Unlike

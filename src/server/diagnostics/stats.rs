@@ -162,7 +162,8 @@ impl Stats {
     }
 }
 
-fn is_builtin(prefix: &[u8]) -> bool {
+/// Returns true if `prefix` is one of the server's own error codes.
+pub fn is_builtin(prefix: &[u8]) -> bool {
     BUILTIN_ERROR_CODES.binary_search_by(|own| own.as_bytes().cmp(prefix)).is_ok()
 }
 

@@ -64,11 +64,12 @@ impl ExecutionUnits {
 /// Clients are accepted and read: commands that do not touch data (SCRIPT KILL, SHUTDOWN NOSAVE) pass the pre-execution
 /// checks, and the rest get BUSY. A child process's progress reports only update INFO. Signals are only recorded, and
 /// an exited child is left to cron. Links to other servers are only marked ready; `may_deliver` decides when their
-/// events are handled. Everything else transfers data and must wait.
+/// events are handled. Requests to `metrics-port` change nothing. Everything else transfers data and must wait.
 fn may_run_inside(route: Route) -> bool {
     match route {
         Route::Client(_) | Route::Listener(_) | Route::BusListener(_) | Route::Link(_) => true,
         Route::ChildPipe | Route::Wake | Route::Appended => true,
+        Route::MetricsListener | Route::Metrics(_) => true,
         Route::SyncPipe => false,
     }
 }

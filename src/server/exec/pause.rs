@@ -49,6 +49,17 @@ impl PausePurpose {
         PausePurpose::Majority,
         PausePurpose::Lease,
     ];
+
+    /// Returns the value of `paused_reason` in INFO. The first three names are Valkey's.
+    pub fn name(self) -> &'static str {
+        match self {
+            PausePurpose::Command => "client_pause",
+            PausePurpose::Shutdown => "shutdown_in_progress",
+            PausePurpose::Failover => "failover_in_progress",
+            PausePurpose::Majority => "cluster_majority",
+            PausePurpose::Lease => "sentinel_lease",
+        }
+    }
 }
 
 #[derive(Default)]
@@ -73,6 +84,13 @@ impl Pause {
     /// Returns the widest scope of the active pauses.
     fn scope(&self) -> Option<PauseScope> {
         self.current.iter().flatten().map(|(scope, _)| *scope).max()
+    }
+
+    /// Returns the pause that INFO reports: of those with the widest scope, the one that ends last.
+    pub fn dominant(&self) -> Option<(PausePurpose, (PauseScope, Millis))> {
+        let active =
+            PausePurpose::ALL.into_iter().filter_map(|purpose| Some((purpose, self.current[purpose as usize]?)));
+        active.max_by_key(|(_, scope_and_end)| *scope_and_end)
     }
 
     /// Returns the earliest time at which an active pause ends.

@@ -215,7 +215,8 @@ impl Server {
         let listeners = self.event_loop.listeners.iter().map(|(listener, _)| listener.fd());
         let clients = self.clients.iter().map(|(_, client)| client.stream.fd());
         let bus = self.cluster.iter().flat_map(|node| node.descriptors());
-        let connections = clients.chain(self.links.descriptors()).chain(bus);
+        let connections =
+            clients.chain(self.links.descriptors()).chain(bus).chain(self.diagnostics.metrics.descriptors());
         for fd in listeners.chain(connections).chain(self.event_loop.uncommitted_sockets.iter().copied()) {
             // Ignore errors: this inherited descriptor is valid, and the child never uses it again.
             let _ = unistd::close(fd);

@@ -388,6 +388,7 @@ impl Server {
         // A file may create and delete far more keys than remain at the end, so regularly purge deleted keys from the
         // expiry index.
         self.ks.sweep_all_stale_expires();
+        crate::server::diagnostics::metrics::poll(self);
         if serve {
             self.serve_while_loading();
             if self.event_loop.exit.is_some() {

@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::client::clients::Clients;
-use crate::server::diagnostics::{hotkeys, latency};
+use crate::server::diagnostics::{hotkeys, latency, metrics};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::keys::evict::trim_eviction_history;
 use crate::sys::clock::{ns_since, ticks};
@@ -83,6 +83,7 @@ impl Server {
         self.subscribers.search.expire_cursors(self.clock.now());
         hotkeys::stop_if_due(self);
         self.retry_accepts();
+        metrics::poll(self);
         self.reload_changed_certificates();
         if self.config.activerehashing {
             self.ks.rebalance_tables(REBALANCE_STEPS);

@@ -19,6 +19,7 @@ use crate::net::{self, Listener, Stream};
 use crate::server::Server;
 use crate::server::client::acl::AclState;
 use crate::server::client::{Client, Flags};
+use crate::server::diagnostics::metrics;
 use crate::server::exec::execution_unit::may_deliver;
 use crate::sys::clock::{monotonic_ns, ns_since, ticks};
 
@@ -31,6 +32,9 @@ pub enum Route {
     BusListener(u32),
     /// A connection to another server, managed by `links`.
     Link(u32),
+    /// A listener for `metrics-port`, and an HTTP connection accepted from one.
+    MetricsListener,
+    Metrics(u32),
     /// A signal arrived or a child process exited.
     Wake,
     /// The pipe on which a child process reports its progress.
@@ -189,6 +193,8 @@ impl Server {
             Route::Client(slot) => self.client_ready(slot as usize, event),
             Route::Listener(index) => self.accept_clients(index as usize),
             Route::BusListener(index) => self.accept_nodes(index as usize),
+            Route::MetricsListener => metrics::accept(self),
+            Route::Metrics(index) => metrics::serve(self, index as usize),
             Route::Wake => self.on_wake(),
             Route::ChildPipe => self.persistence.on_child_report(&self.clock),
             Route::SyncPipe => self.pump_sync_pipe(),

@@ -279,6 +279,7 @@ impl ScriptHost<'_> {
         if self.srv.script_run.debugged {
             return Verdict::Continue;
         }
+        crate::server::diagnostics::metrics::poll(self.srv);
         let limit = self.srv.config.busy_reply_threshold;
         let Some(running) = &mut self.srv.script_run.running else { return Verdict::Continue };
         let ms = running.elapsed_ms();

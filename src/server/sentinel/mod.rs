@@ -101,7 +101,7 @@ impl SentinelNode {
 }
 
 impl Server {
-    fn sentinel_facts(&self) -> Facts {
+    pub(super) fn sentinel_facts(&self) -> Facts {
         Facts { now: self.clock.mono_ms(), wall: self.clock.now(), is_executable }
     }
 

@@ -82,8 +82,9 @@ fn dry_run_error(argv: &[OsString], source: &StartupConfig, file: &str) -> Optio
     let prepared = prepared.and_then(|srv| srv.check_cluster_config().map(|()| srv));
     let tried = prepared.and_then(|srv| {
         open::check_has_endpoint(&srv.config)?;
-        open::open_on_each_address(&srv.config, srv.config.port, listener::try_address)?;
-        open::open_on_each_address(&srv.config, srv.config.tls_port, listener::try_address)
+        open::open_on_each_address(&srv.config.bind, srv.config.port, listener::try_address)?;
+        open::open_on_each_address(&srv.config.bind, srv.config.tls_port, listener::try_address)?;
+        open::open_on_each_address(&srv.config.metrics_bind, srv.config.metrics_port, listener::try_address)
     });
     let origin = Origin { source: file.to_owned(), ..Origin::default() };
     let reason = [server_log::take_captured_warnings(), vec![tried.err()?]].concat().join(" ");

@@ -227,11 +227,15 @@ impl ConflictCheck<'_> {
 
 fn busy_endpoints(config: &Config) -> Vec<BusyEndpoint> {
     let bus_port = if config.cluster_enabled { cluster::bus_port(config).unwrap_or(0) } else { 0 };
-    let ports =
-        [("port", "Port", config.port), ("tls-port", "Port", config.tls_port), ("cluster-port", "Bus port", bus_port)];
+    let ports = [
+        ("port", "Port", &config.bind, config.port),
+        ("tls-port", "Port", &config.bind, config.tls_port),
+        ("cluster-port", "Bus port", &config.bind, bus_port),
+        ("metrics-port", "Port", &config.metrics_bind, config.metrics_port),
+    ];
     let mut endpoints: Vec<BusyEndpoint> = Vec::new();
-    for (directive, label, port) in ports.into_iter().filter(|(.., port)| *port != 0) {
-        let names = config.bind.iter().map(|name| name.strip_prefix('-').unwrap_or(name));
+    for (directive, label, bind, port) in ports.into_iter().filter(|(.., port)| *port != 0) {
+        let names = bind.iter().map(|name| name.strip_prefix('-').unwrap_or(name));
         let addresses = names.flat_map(|name| listener::addresses(name, port).unwrap_or_default());
         for address in addresses.filter(|address| listener::is_address_in_use(*address)) {
             let (pid, address) = procfs::tcp_listener(address).unzip();

@@ -35,7 +35,7 @@ pub use arguments::StartupMode;
 pub use files::lock_data;
 #[cfg(test)]
 pub(crate) use open::build;
-pub use open::open_tcp;
+pub use open::{mark_listener, open_on_each_address, open_tcp};
 pub use supervisor::notify_supervisor;
 
 /// Runs the server according to the command line and returns the exit code.

@@ -18,6 +18,7 @@ use crate::keyspace::Keyspace;
 use crate::net::Listener;
 use crate::net::listener::{addresses, remove_socket};
 use crate::server::Server;
+use crate::server::diagnostics::metrics;
 use crate::server::exec::registry::Registry;
 use crate::server::replication::Replication;
 use crate::server::runtime::event_loop::{Reactor, Route};
@@ -161,6 +162,8 @@ impl Server {
             self.identity.unix_socket = std::path::absolute(&path).ok();
             self.add_listener(listener)?;
         }
+        let listeners = metrics::open_listeners(&self.config)?;
+        self.diagnostics.metrics.replace_listeners(&mut self.net, &self.config, listeners);
         Ok(())
     }
 
@@ -170,6 +173,7 @@ impl Server {
             log::info!("Removing the pid file.");
         }
         self.event_loop.listeners.clear();
+        self.diagnostics.metrics.replace_listeners(&mut self.net, &self.config, Vec::new());
         if let Some(path) = self.identity.unix_socket.take() {
             log::info!("Removing the unix socket file.");
             remove_socket(&path);
@@ -191,17 +195,22 @@ impl Server {
 
     /// Registers a listening socket with the event loop.
     pub fn add_listener(&mut self, mut listener: Listener) -> Result<(), StartupError> {
-        let mark = self.config.socket_mark_id;
-        if mark != 0
-            && let Err(error) = listener.mark(mark)
-        {
-            log::warn!("Failed to set socket-mark-id {mark} on a listening socket: {}", reason(&error));
-        }
+        mark_listener(&listener, &self.config);
         let index = self.event_loop.listeners.len() as u32;
         let token = self.net.add(&mut listener, Route::Listener(index));
         let token = token.map_err(|e| format!("Can't watch a listening socket: {}", reason(&e)))?;
         self.event_loop.listeners.push((listener, token));
         Ok(())
+    }
+}
+
+/// Applies `socket-mark-id` to a listening socket.
+pub fn mark_listener(listener: &Listener, config: &Config) {
+    let mark = config.socket_mark_id;
+    if mark != 0
+        && let Err(error) = listener.mark(mark)
+    {
+        log::warn!("Failed to set socket-mark-id {mark} on a listening socket: {}", reason(&error));
     }
 }
 
@@ -225,15 +234,15 @@ pub fn unix_socket_error(path: &str, error: &io::Error) -> StartupError {
 
 /// Opens the listening sockets for `port` and `tls-port` on every `bind` address.
 pub fn open_tcp(config: &Config) -> Result<Vec<Listener>, StartupError> {
-    let open = |port| open_on_each_address(config, port, |address| Listener::tcp(address, config.tcp_backlog));
+    let open = |port| open_on_each_address(&config.bind, port, |address| Listener::tcp(address, config.tcp_backlog));
     let mut listeners = open(config.port)?;
     listeners.extend(open(config.tls_port)?.into_iter().map(Listener::for_tls));
     Ok(listeners)
 }
 
-/// Calls `open` for `port` on each `bind` address and returns the results.
+/// Calls `open` for `port` on each address in `bind` and returns the results.
 pub fn open_on_each_address<T>(
-    config: &Config,
+    bind: &[String],
     port: u16,
     open: impl Fn(SocketAddr) -> io::Result<T>,
 ) -> Result<Vec<T>, StartupError> {
@@ -242,7 +251,7 @@ pub fn open_on_each_address<T>(
         return Ok(Vec::new());
     }
     let mut sockets = Vec::new();
-    for word in &config.bind {
+    for word in bind {
         // A leading dash makes the address optional: it is skipped if this machine does not have it.
         let (optional, name) = match word.strip_prefix('-') {
             Some(name) => (true, name),
@@ -255,7 +264,7 @@ pub fn open_on_each_address<T>(
             }
         }
     }
-    if sockets.is_empty() && !config.bind.is_empty() {
+    if sockets.is_empty() && !bind.is_empty() {
         return Err(listen_error());
     }
     Ok(sockets.into_iter().map(|(_, socket)| socket).collect())

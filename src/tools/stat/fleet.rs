@@ -51,7 +51,7 @@ impl Member {
                 if let Some(before) = self.before.as_mut().filter(|b| b.info.text("role") == sample.info.text("role")) {
                     sample.pending = std::mem::take(&mut before.pending);
                 }
-                sample.pending.record(sample.at, &sample.info);
+                sample.pending.record(sample.at, super::lag::offsets(&sample.info));
                 if let Some(own) = sample.cluster.as_ref().and_then(Cluster::myself) {
                     self.id = Some(own.id.clone());
                 }

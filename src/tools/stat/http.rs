@@ -1,8 +1,6 @@
-//! A minimal HTTP/1 implementation for the web page and the Prometheus endpoint.
+//! The HTTP resources of redis-stat: the page, its event stream and the metrics.
 //!
-//! Parses a request head with `httparse`, authorizes it and builds the response; the caller performs the I/O. No
-//! framework is needed: each connection carries one GET without a body, nothing is negotiated, and the only resources
-//! are the page, the metrics and an event stream.
+//! Routes and authorizes a request and builds the response; the caller performs the I/O.
 //!
 //! Invariants: a request with an unknown name in `Host` is rejected, which prevents DNS rebinding. An IP address is
 //! accepted because it cannot be rebound, and so is any request with the token, which a foreign page does not have. The
@@ -13,14 +11,18 @@ use std::net::IpAddr;
 
 use sha2::{Digest, Sha256};
 
+use crate::net::http::{Request, head, response, text_response};
+
 const PAGE: &str = include_str!("page.html");
 
 /// The resource that a request asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resource {
     Page,
     Events,
     Metrics,
+    /// The metrics of the one server that the parameter `target` names.
+    Scrape(String),
 }
 
 /// The access rules for requests.
@@ -33,40 +35,23 @@ pub struct AccessPolicy {
     pub has_page: bool,
 }
 
-/// The size at which an incomplete request head is rejected.
-pub const MAX_HEAD_LEN: usize = 8192;
-
 /// Parses and authorizes a request. Returns `None` if the head is incomplete. An `Err` holds the complete error
 /// response.
 pub fn parse_request(bytes: &[u8], policy: &AccessPolicy) -> Option<Result<Resource, Vec<u8>>> {
-    // A header line has at least three bytes, so the length of the head limits the number of headers.
-    let mut headers = vec![httparse::EMPTY_HEADER; bytes.len() / 3 + 1];
-    let mut request = httparse::Request::new(&mut headers);
-    let result = match request.parse(bytes) {
-        Ok(httparse::Status::Complete(_)) => route(&request, policy),
-        Ok(httparse::Status::Partial) if bytes.len() < MAX_HEAD_LEN => return None,
-        Ok(httparse::Status::Partial) => Err(("431 Request Header Fields Too Large", "too long")),
-        Err(httparse::Error::Version) => Err(("400 Bad Request", "not an HTTP/1 request")),
-        Err(_) => Err(("400 Bad Request", "not an HTTP request")),
-    };
-    Some(result.map_err(|(status, why)| error_response(status, why)))
+    let parsed = Request::parse(bytes)?;
+    Some(parsed.and_then(|request| route(&request, policy).map_err(|(status, why)| error_response(status, why))))
 }
 
 /// Returns the resource that a complete request asks for, or the status and the reason for rejecting the request.
-fn route(request: &httparse::Request<'_, '_>, policy: &AccessPolicy) -> Result<Resource, (&'static str, &'static str)> {
-    let (method, target) = (request.method.unwrap_or_default(), request.path.unwrap_or_default());
-    let header_values = |name: &str| {
-        let headers = request.headers.iter().filter(|header| header.name.eq_ignore_ascii_case(name));
-        headers.map(|header| String::from_utf8_lossy(header.value)).collect::<Vec<_>>()
-    };
+fn route(request: &Request<'_>, policy: &AccessPolicy) -> Result<Resource, (&'static str, &'static str)> {
     let has_token = policy.token.as_ref().is_some_and(|token| {
-        header_values("authorization").iter().any(|value| {
+        request.header_values("authorization").iter().any(|value| {
             value
                 .split_once(' ')
                 .is_some_and(|(kind, own)| kind.eq_ignore_ascii_case("bearer") && constant_time_eq(own.trim(), token))
         })
     });
-    match &header_values("host")[..] {
+    match &request.header_values("host")[..] {
         [host] if has_token || is_allowed_host(host, policy.name.as_deref()) => {}
         _ => {
             return Err((
@@ -75,14 +60,17 @@ fn route(request: &httparse::Request<'_, '_>, policy: &AccessPolicy) -> Result<R
             ));
         }
     }
-    if method != "GET" {
+    if request.method != "GET" {
         return Err(("405 Method Not Allowed", "only GET is supported"));
     }
-    let resource = match target.split('?').next().unwrap_or(target) {
+    let resource = match request.path {
         "/" if policy.has_page => return Ok(Resource::Page),
         "/events" if policy.has_page => Resource::Events,
         "/metrics" => Resource::Metrics,
-        _ => return Err(("404 Not Found", "the only paths are /metrics and, with --server, the web page at /")),
+        "/scrape" => Resource::Scrape(request.parameter("target").unwrap_or_default()),
+        _ => {
+            return Err(("404 Not Found", "the only paths are /metrics, /scrape and, with --server, the web page at /"));
+        }
     };
     if has_token || policy.token.is_none() {
         Ok(resource)
@@ -110,11 +98,7 @@ fn constant_time_eq(a: &str, b: &str) -> bool {
 
 fn error_response(status: &str, why: &str) -> Vec<u8> {
     let extra_headers = if status.starts_with("401") { "WWW-Authenticate: Bearer\r\n" } else { "" };
-    response(status, "text/plain; charset=utf-8", extra_headers, format!("{why}\n").as_bytes())
-}
-
-pub fn metrics(text: &str) -> Vec<u8> {
-    response("200 OK", "text/plain; version=0.0.4; charset=utf-8", "", text.as_bytes())
+    text_response(status, extra_headers, why)
 }
 
 pub fn page() -> Vec<u8> {
@@ -136,20 +120,6 @@ pub fn events() -> Vec<u8> {
     head("200 OK", "text/event-stream", "X-Accel-Buffering: no\r\n")
 }
 
-fn response(status: &str, kind: &str, extra_headers: &str, body: &[u8]) -> Vec<u8> {
-    let mut bytes = head(status, kind, &format!("Content-Length: {}\r\n{extra_headers}", body.len()));
-    bytes.extend_from_slice(body);
-    bytes
-}
-
-fn head(status: &str, kind: &str, extra_headers: &str) -> Vec<u8> {
-    format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\n{extra_headers}Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
-         Referrer-Policy: no-referrer\r\nConnection: close\r\n\r\n"
-    )
-    .into_bytes()
-}
-
 fn base64(bytes: &[u8]) -> String {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let group = |three: &[u8]| {
@@ -163,6 +133,7 @@ fn base64(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::http::MAX_HEAD_LEN;
 
     fn status(head: &str, policy: &AccessPolicy) -> String {
         match parse_request(format!("{head}\r\n\r\n").as_bytes(), policy).unwrap() {

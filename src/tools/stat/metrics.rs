@@ -293,6 +293,7 @@ pub mod tests {
             cluster: None,
             slow: Vec::new(),
             probes: Default::default(),
+            details: Default::default(),
             pending: Default::default(),
         })
     }

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use super::durations::Durations;
 use super::info::Info;
 use super::lag::{self, PendingOffsets};
+use super::prometheus::details;
+use crate::metrics::Details;
 use crate::resp::reader::Element;
 use crate::tools::connection::{Endpoint, Server, Session, elements, reason};
 
@@ -24,6 +26,8 @@ const PAUSE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct SampleOptions {
     /// Whether to fetch the latest slow log entries.
     pub slowlog: bool,
+    /// Whether to query what only the Prometheus metrics need.
+    pub details: bool,
 }
 
 #[derive(Clone)]
@@ -35,6 +39,7 @@ pub struct Sample {
     pub cluster: Option<Cluster>,
     pub slow: Vec<SlowlogEntry>,
     pub probes: Probes,
+    pub details: Details,
     /// The replication offsets that a replica has not applied yet. `Fleet` fills this in from this sample and earlier
     /// ones.
     pub pending: PendingOffsets,
@@ -108,11 +113,12 @@ pub struct Connection {
     session: Option<Session>,
     /// The error that this server returned for LATENCY HISTOGRAM, cached so that the command is not sent again.
     durations_error: Option<String>,
+    pub rejected: details::Rejected,
 }
 
 impl Connection {
     pub fn new(server: Server) -> Connection {
-        Connection { server, session: None, durations_error: None }
+        Connection { server, session: None, durations_error: None, rejected: details::Rejected::new() }
     }
 
     /// Takes a sample. After any error the connection is closed, and the next call opens a new one.
@@ -143,7 +149,8 @@ impl Connection {
         let cluster = if info.is("cluster_enabled", "1") { self.cluster()? } else { None };
         let slow = if options.slowlog { slow_entries(&self.call(&[b"SLOWLOG", b"GET", b"8"])?) } else { Vec::new() };
         let probes = self.probes(&info)?;
-        Ok(Sample { at, info, durations, cluster, slow, probes, pending: PendingOffsets::default() })
+        let details = if options.details { details::query(self, &info)? } else { Details::default() };
+        Ok(Sample { at, info, durations, cluster, slow, probes, details, pending: PendingOffsets::default() })
     }
 
     fn probes(&mut self, info: &Info) -> Result<Probes, String> {
@@ -179,6 +186,7 @@ impl Connection {
             none => {
                 // Clear the cached LATENCY HISTOGRAM error, because the new connection may reach a different server.
                 self.durations_error = None;
+                self.rejected.clear();
                 none.insert(connect(&self.server, IO_TIMEOUT)?)
             }
         };

@@ -40,7 +40,7 @@ pub fn publish(web: &mut Option<Web>, fleet: &Fleet) -> Result<(), ExitError> {
     let Some(web) = web else { return Ok(()) };
     let seconds = wall_us() as f64 / 1e6;
     let all: Vec<String> = fleet.members.iter().map(|member| formats::json(member, seconds)).collect();
-    let update = Update { event: format!("[{}]", all.join(",")), metrics: prometheus::render(fleet) };
+    let update = Update { event: format!("[{}]", all.join(",")), metrics: prometheus::Latest::of(fleet) };
     if web.publish(update) {
         Ok(())
     } else {

@@ -20,6 +20,8 @@ use slab::Slab;
 
 use super::http::{self, AccessPolicy, Resource};
 use super::options::Listen;
+use super::prometheus::Latest;
+use crate::net::http::metrics_response;
 use crate::net::stream::IoStatus;
 use crate::net::{Listener, Reactor, Stream};
 use crate::sys::pipe;
@@ -36,7 +38,7 @@ const BYTES_MAX: usize = 1 << 20;
 pub struct Update {
     /// The data of the server-sent event for browsers: a JSON array without newlines.
     pub event: String,
-    pub metrics: String,
+    pub metrics: Latest,
 }
 
 pub struct Web {
@@ -62,7 +64,7 @@ impl Web {
             policy,
             clients: Slab::new(),
             events: Events::default(),
-            metrics: String::new(),
+            metrics: Latest::default(),
         };
         thread::spawn(move || server.run());
         Ok(Web { updates, wake, port })
@@ -137,7 +139,7 @@ struct HttpServer {
     policy: AccessPolicy,
     clients: Slab<HttpClient>,
     events: Events,
-    metrics: String,
+    metrics: Latest,
 }
 
 impl HttpServer {
@@ -213,7 +215,7 @@ impl HttpServer {
 impl HttpClient {
     /// Reads the available input and prepares the response once the request is complete. Returns false if the
     /// connection must be closed.
-    fn read_request(&mut self, policy: &AccessPolicy, metrics: &str) -> bool {
+    fn read_request(&mut self, policy: &AccessPolicy, metrics: &Latest) -> bool {
         let mut piece = [0; 4096];
         loop {
             let len = match self.stream.read(&mut piece) {
@@ -229,7 +231,8 @@ impl HttpClient {
             let Some(request) = http::parse_request(head, policy) else { continue };
             let (response, is_stream) = match request {
                 Ok(Resource::Page) => (http::page(), false),
-                Ok(Resource::Metrics) => (http::metrics(metrics), false),
+                Ok(Resource::Metrics) => (metrics_response(&metrics.render_all()), false),
+                Ok(Resource::Scrape(target)) => (metrics.scrape_response(&target), false),
                 Ok(Resource::Events) => (http::events(), true),
                 Err(refusal) => (refusal, false),
             };

@@ -7,6 +7,7 @@ use super::writer::InfoValue;
 use crate::base::crc64;
 use crate::config::Supervised;
 use crate::server::Server;
+use crate::server::exec::pause::PauseScope;
 use crate::server::runtime::version::REDSTART_VERSION;
 use crate::sys::process::{CpuScope, CpuTime, cpu_time};
 use crate::sys::{kernel, notify};
@@ -109,6 +110,11 @@ pub fn clients(srv: &Server, out: &mut InfoWriter) {
         ("total_blocking_keys", srv.blocking.key_count() as u64),
         ("total_blocking_keys_on_nokey", 0),
     ]);
+    let (reason, actions, left_ms) = srv.pause.dominant().map_or(("none", "none", 0), |(purpose, (scope, until))| {
+        let actions = if scope == PauseScope::Everything { "all" } else { "write" };
+        (purpose.name(), actions, until.since(srv.clock.steady()).max(0))
+    });
+    out.lines(&[("paused_reason", &reason), ("paused_actions", &actions), ("paused_timeout_milliseconds", &left_ms)]);
 }
 
 pub fn cpu(_: &Server, out: &mut InfoWriter) {

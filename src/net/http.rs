@@ -1,0 +1,116 @@
+//! A minimal HTTP/1 implementation, for the server's `metrics-port` and for redis-stat.
+//!
+//! Parses a request head with `httparse` and builds responses; the caller performs the I/O. No framework is needed,
+//! because each connection carries one request without a body, and nothing is negotiated.
+//!
+//! Invariants: every response closes the connection and forbids caching.
+
+use std::borrow::Cow;
+
+/// The size at which an incomplete request head is rejected.
+pub const MAX_HEAD_LEN: usize = 8192;
+
+/// A complete request head.
+pub struct Request<'a> {
+    pub method: &'a str,
+    /// The request target without its query string.
+    pub path: &'a str,
+    query: &'a str,
+    headers: Vec<httparse::Header<'a>>,
+}
+
+impl<'a> Request<'a> {
+    /// Parses a request head. Returns `None` if it is incomplete. An `Err` holds the complete error response.
+    pub fn parse(bytes: &'a [u8]) -> Option<Result<Request<'a>, Vec<u8>>> {
+        let mut headers = vec![httparse::EMPTY_HEADER; memchr::memchr_iter(b'\n', bytes).count()];
+        let mut request = httparse::Request::new(&mut headers);
+        let (status, why) = match request.parse(bytes) {
+            Ok(httparse::Status::Complete(_)) => {
+                let (method, target) = (request.method.unwrap_or_default(), request.path.unwrap_or_default());
+                let (path, query) = target.split_once('?').unwrap_or((target, ""));
+                return Some(Ok(Request { method, path, query, headers: request.headers.to_vec() }));
+            }
+            Ok(httparse::Status::Partial) if bytes.len() < MAX_HEAD_LEN => return None,
+            Ok(httparse::Status::Partial) => ("431 Request Header Fields Too Large", "too long"),
+            Err(httparse::Error::Version) => ("400 Bad Request", "not an HTTP/1 request"),
+            Err(_) => ("400 Bad Request", "not an HTTP request"),
+        };
+        Some(Err(text_response(status, "", why)))
+    }
+
+    /// Returns the values of all headers with this name.
+    pub fn header_values(&self, name: &str) -> Vec<Cow<'a, str>> {
+        let headers = self.headers.iter().filter(|header| header.name.eq_ignore_ascii_case(name));
+        headers.map(|header| String::from_utf8_lossy(header.value)).collect()
+    }
+
+    /// Returns the percent-decoded value of a query parameter, or `None` if it is missing or malformed.
+    pub fn parameter(&self, name: &str) -> Option<String> {
+        let encoded = self.query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
+        let (mut rest, mut decoded) = (encoded.bytes(), Vec::new());
+        while let Some(byte) = rest.next() {
+            let mut digit = || char::from(rest.next()?).to_digit(16);
+            decoded.push(match byte {
+                b'%' => (digit()? * 16 + digit()?) as u8,
+                b'+' => b' ',
+                _ => byte,
+            });
+        }
+        String::from_utf8(decoded).ok()
+    }
+}
+
+/// Returns a response whose body is one line of plain text.
+pub fn text_response(status: &str, extra_headers: &str, line: &str) -> Vec<u8> {
+    response(status, "text/plain; charset=utf-8", extra_headers, format!("{line}\n").as_bytes())
+}
+
+/// Returns a response whose body is in the Prometheus text format.
+pub fn metrics_response(text: &[u8]) -> Vec<u8> {
+    response("200 OK", "text/plain; version=0.0.4; charset=utf-8", "", text)
+}
+
+pub fn response(status: &str, kind: &str, extra_headers: &str, body: &[u8]) -> Vec<u8> {
+    let mut bytes = head(status, kind, &format!("Content-Length: {}\r\n{extra_headers}", body.len()));
+    bytes.extend_from_slice(body);
+    bytes
+}
+
+pub fn head(status: &str, kind: &str, extra_headers: &str) -> Vec<u8> {
+    format!(
+        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\n{extra_headers}Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
+         Referrer-Policy: no-referrer\r\nConnection: close\r\n\r\n"
+    )
+    .into_bytes()
+}
+
+/// Removes the body of a response, as the method HEAD requires.
+pub fn remove_body(response: &mut Vec<u8>) {
+    if let Some(at) = memchr::memmem::find(response, b"\r\n\r\n") {
+        response.truncate(at + 4);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn http_request_is_incomplete_until_its_last_byte() {
+        let head = b"GET /a?b HTTP/1.1\r\nHost: x\r\nAccept: y\r\n\r\n";
+        assert!((0..head.len()).all(|len| Request::parse(&head[..len]).is_none()));
+        let request = Request::parse(head).unwrap().unwrap();
+        assert_eq!((request.method, request.path), ("GET", "/a"));
+        assert_eq!(request.header_values("accept"), ["y"]);
+    }
+
+    #[test]
+    fn http_query_parameters_are_decoded() {
+        let target = |query: &str| {
+            let head = format!("GET /?{query} HTTP/1.1\r\n\r\n");
+            Request::parse(head.as_bytes()).unwrap().unwrap().parameter("target")
+        };
+        assert_eq!(target("targets=x&target=%5B%3a%3A1%5D:7+").as_deref(), Some("[::1]:7 "));
+        assert_eq!(["", "target", "target=%4", "target=%zz", "target=%ff"].map(target), [const { None }; 5]);
+    }
+}

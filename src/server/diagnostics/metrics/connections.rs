@@ -1,0 +1,129 @@
+//! `Connections`: the HTTP connections of `metrics-port`. Each carries one request and one response.
+//!
+//! Invariants: the number of connections, the size of a request and the lifetime of a connection are limited. A new
+//! connection replaces the oldest one if the table is full, so idle or slow connections cannot lock a probe out. An
+//! index may be stale, because events are delivered in batches; every method tolerates that.
+
+use std::os::fd::RawFd;
+
+use slab::Slab;
+
+use crate::net::Stream;
+use crate::net::http::MAX_HEAD_LEN;
+use crate::net::stream::IoStatus;
+use crate::server::runtime::event_loop::{Reactor, Route};
+
+pub const MAX_CONNECTIONS: usize = 32;
+/// The time limit for receiving a request and sending its response.
+const TIMEOUT_NS: u64 = 10_000_000_000;
+
+struct Connection {
+    stream: Stream,
+    token: mio::Token,
+    accepted_ns: u64,
+    state: State,
+}
+
+enum State {
+    Reading(Vec<u8>),
+    Writing { response: Vec<u8>, sent: usize },
+}
+
+#[derive(Default)]
+pub struct Connections(Slab<Connection>);
+
+impl Connections {
+    pub fn descriptors(&self) -> impl Iterator<Item = RawFd> {
+        self.0.iter().map(|(_, connection)| connection.stream.fd())
+    }
+
+    /// Adds a connection and returns its index, which is below `MAX_CONNECTIONS`. Returns `None` if the event loop
+    /// cannot watch the socket.
+    pub fn add(&mut self, net: &mut Reactor, mut stream: Stream, now_ns: u64) -> Option<usize> {
+        if self.0.len() == MAX_CONNECTIONS {
+            let (oldest, _) = self.0.iter().min_by_key(|(_, connection)| connection.accepted_ns)?;
+            self.close(net, oldest);
+        }
+        let token = net.add(&mut stream, Route::Metrics(self.0.vacant_key() as u32)).ok()?;
+        Some(self.0.insert(Connection { stream, token, accepted_ns: now_ns, state: State::Reading(Vec::new()) }))
+    }
+
+    /// Reads more of a request. Returns all of its bytes so far, or `None` if nothing new has arrived.
+    pub fn read(&mut self, net: &mut Reactor, index: usize) -> Option<Vec<u8>> {
+        let Connection { stream, state: State::Reading(head), .. } = self.0.get_mut(index)? else { return None };
+        let (before, room) = (head.len(), MAX_HEAD_LEN - head.len());
+        head.reserve_exact(room);
+        let status = stream.read_more(head, room);
+        // A peer that has shut down its write side after the request may still be waiting for the response.
+        if head.len() > before {
+            return Some(head.clone());
+        }
+        if !matches!(status, Ok(IoStatus::WouldBlock)) {
+            self.close(net, index);
+        }
+        None
+    }
+
+    pub fn set_response(&mut self, index: usize, response: Vec<u8>) {
+        if let Some(connection) = self.0.get_mut(index) {
+            connection.state = State::Writing { response, sent: 0 };
+        }
+    }
+
+    /// Writes as much of the response as the socket accepts, and closes the connection after the last byte.
+    pub fn write(&mut self, net: &mut Reactor, index: usize) {
+        let Some(Connection { stream, state: State::Writing { response, sent }, .. }) = self.0.get_mut(index) else {
+            return;
+        };
+        while *sent < response.len() {
+            match stream.write(&response[*sent..]) {
+                Ok(IoStatus::Bytes(len)) => *sent += len,
+                Ok(IoStatus::WouldBlock) => return,
+                Ok(IoStatus::Closed) | Err(_) => break,
+            }
+        }
+        self.close(net, index);
+    }
+
+    pub fn close_expired(&mut self, net: &mut Reactor, now_ns: u64) {
+        self.close_where(net, |connection| now_ns.saturating_sub(connection.accepted_ns) > TIMEOUT_NS);
+    }
+
+    pub fn close_all(&mut self, net: &mut Reactor) {
+        self.close_where(net, |_| true);
+    }
+
+    fn close_where(&mut self, net: &mut Reactor, condition: impl Fn(&Connection) -> bool) {
+        for index in 0..MAX_CONNECTIONS {
+            if self.0.get(index).is_some_and(&condition) {
+                self.close(net, index);
+            }
+        }
+    }
+
+    fn close(&mut self, net: &mut Reactor, index: usize) {
+        if let Some(mut connection) = self.0.try_remove(index) {
+            net.remove(&mut connection.stream, connection.token);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metrics_connection_is_closed_after_the_time_limit() {
+        let (mut net, mut connections) = (Reactor::new().unwrap(), Connections::default());
+        let _peers = [0, 5].map(|accepted_ns| {
+            let (ours, theirs) = mio::net::UnixStream::pair().unwrap();
+            connections.add(&mut net, Stream::from(ours), accepted_ns).unwrap();
+            theirs
+        });
+        let open = [0, 1, 6].map(|late_ns| {
+            connections.close_expired(&mut net, TIMEOUT_NS + late_ns);
+            connections.descriptors().count()
+        });
+        assert_eq!(open, [2, 1, 0]);
+    }
+}

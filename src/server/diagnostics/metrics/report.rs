@@ -1,0 +1,129 @@
+//! The contents of `/metrics` and `/readyz`.
+//!
+//! The metrics are derived from the server's own INFO text, so they always agree with INFO and with redis-stat.
+//!
+//! Invariants: the endpoint has no authentication, so nothing here may come from a key, a value or a secret.
+
+use crate::base::histogram::Doublings;
+use crate::metrics::info::Info;
+use crate::metrics::{self, CommandHistogram, Details, LatencySpike, MonitoredMaster, SlowlogSummary, Source, lag};
+use crate::repl::master::PeerState;
+use crate::server::Server;
+use crate::server::diagnostics::info::{self, InfoWriter};
+use crate::server::diagnostics::stats::is_builtin;
+use crate::server::replication::Replication;
+use crate::sys::clock::ticks_to_ns;
+
+/// The INFO sections that have metrics. `error_counts` replaces the section `errorstats`.
+const SECTIONS: [&str; 13] = [
+    "server",
+    "clients",
+    "memory",
+    "persistence",
+    "stats",
+    "replication",
+    "cpu",
+    "commandstats",
+    "latencystats",
+    "cluster",
+    "keyspace",
+    "sentinel",
+    "tls",
+];
+
+/// Returns the reason why clients should not be sent to this server, or `None` if the server is ready.
+pub fn unready_reason(srv: &Server) -> Option<&'static str> {
+    if srv.persistence.loading.is_some() && !srv.persistence.async_loading {
+        return Some("the dataset is loading");
+    }
+    if srv.replication.is_replica() {
+        let link = srv.replication.replica_state.as_deref();
+        if link.and_then(|link| link.data_age(srv.clock.steady())).is_none() {
+            return Some("the replica has not synchronized with its master yet");
+        }
+        if !srv.config.replica_serve_stale_data && !link.is_some_and(|link| link.is_up()) {
+            return Some("the link to the master is down, and replica-serve-stale-data is no");
+        }
+    }
+    srv.cluster.as_ref().is_some_and(|node| !node.is_state_ok()).then_some("the cluster is down")
+}
+
+/// Returns the latest replication offset that this server knows, and the offset that the slowest replica has applied.
+pub fn replication_offsets(replication: &Replication) -> Option<(u64, u64)> {
+    if let Some(replica) = &replication.replica_state {
+        return replica.link.read_offset().zip(replica.link.offset());
+    }
+    let online = replication.replicas.iter().filter(|peer| peer.state == PeerState::Online);
+    Some((replication.backlog.offset(), online.map(|peer| peer.ack_offset).min()?))
+}
+
+/// Returns the server's metrics in the Prometheus text format. `pending_s` is the age of the oldest replication offset
+/// that is not applied yet.
+pub fn render(srv: &Server, pending_s: f64) -> Vec<u8> {
+    let mut text = info::generate(srv, SECTIONS.iter().map(|name| name.as_bytes()));
+    text.extend(error_counts(srv));
+    let info = Info::parse(&text);
+    let cluster = srv.cluster.is_some().then(|| Info::parse(srv.cluster_info().as_bytes()));
+    let source = Source {
+        name: None,
+        info: &info,
+        cluster: cluster.as_ref(),
+        details: &details(srv),
+        histograms: histograms(srv),
+        lag_seconds: lag::seconds(&info, pending_s, f64::from(srv.config.repl_ping_replica_period)),
+    };
+    metrics::render(&[source], &[])
+}
+
+/// Returns the fields of INFO errorstats with all custom error codes combined into one. A script chooses its own error
+/// code, which may be a key name or a value.
+fn error_counts(srv: &Server) -> Vec<u8> {
+    let (mut out, mut custom) = (InfoWriter::default(), 0);
+    for (code, count) in &srv.stats.errors {
+        if is_builtin(code) {
+            out.sanitized_line("errorstat_", code, format_args!("count={count}"));
+        } else {
+            custom += count;
+        }
+    }
+    if custom > 0 {
+        out.line("errorstat_other", format_args!("count={custom}"));
+    }
+    out.finish()
+}
+
+fn histograms(srv: &Server) -> Vec<CommandHistogram<'static>> {
+    let doublings = Doublings::new(ticks_to_ns);
+    let of_commands = srv.registry.entries().filter_map(|(_, entry)| {
+        let cumulative = entry.durations.as_ref()?.counts_up_to(&doublings);
+        Some(CommandHistogram { command: entry.spec.name, cumulative, calls: *cumulative.last()? })
+    });
+    of_commands.collect()
+}
+
+fn details(srv: &Server) -> Details {
+    if let Some(node) = &srv.sentinel {
+        let (core, facts) = (&node.core, srv.sentinel_facts());
+        let masters = core.summaries().into_iter().map(|summary| MonitoredMaster {
+            ok_sentinels: summary.reachable_sentinels,
+            ok_replicas: summary.reachable_replicas,
+            quorum: core.check_quorum(&summary.name).map_err(|refusal| refusal.0),
+            failover_possible: core.doctor(&facts, &summary.name).ok().map(|diagnosis| diagnosis.would_succeed),
+            name: summary.name,
+            address: summary.address,
+        });
+        return Details { masters: masters.collect(), ..Details::default() };
+    }
+    let slowlog = &srv.diagnostics.slowlog;
+    let (last_id, last_us) = slowlog.iter().next().map_or((0, 0), |entry| (entry.id, entry.call.cost));
+    let spikes = srv.diagnostics.latency.iter().filter_map(|(event, series)| {
+        series.last().map(|sample| LatencySpike { event: event.to_owned(), unix_s: sample.unix_s, ms: sample.ms })
+    });
+    Details {
+        io_threads: Some(srv.config.io_threads),
+        databases: Some(srv.config.databases),
+        slowlog: Some(SlowlogSummary { len: slowlog.len() as u64, last_id, last_us }),
+        spikes: spikes.collect(),
+        masters: Vec::new(),
+    }
+}
