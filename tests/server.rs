@@ -159,6 +159,9 @@ mod diagnostics;
 #[path = "server/memory_pressure.rs"]
 mod memory_pressure;
 
+#[path = "server/metrics.rs"]
+mod metrics;
+
 #[path = "server/older_replicas.rs"]
 mod older_replicas;
 

@@ -15,6 +15,9 @@ mod man_pages;
 mod modes;
 #[path = "stat/program.rs"]
 mod program;
+#[path = "stat/scrape.rs"]
+mod scrape;
+
 #[path = "stat/table.rs"]
 mod table;
 #[path = "stat/web.rs"]

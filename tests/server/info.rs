@@ -236,7 +236,8 @@ fn pubsub_and_watching_clients_are_reported_as_in_redis_8() {
     let text = client.call(&["INFO", "clients"]).text();
     let names: Vec<&str> = text.lines().filter_map(|line| Some(line.split_once(':')?.0)).skip(6).collect();
     let wanted = "tracking_clients pubsub_clients watching_clients clients_in_timeout_table total_watched_keys \
-                  total_blocking_keys total_blocking_keys_on_nokey";
+                  total_blocking_keys total_blocking_keys_on_nokey paused_reason paused_actions \
+                  paused_timeout_milliseconds";
     assert_eq!(names, wanted.split(' ').collect::<Vec<_>>());
     listener.call(&["UNSUBSCRIBE", "a"]);
     assert_eq!(client.info("pubsub_clients"), "1");

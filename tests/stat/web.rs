@@ -10,7 +10,7 @@ use std::time::Duration;
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tools/stat/page.html");
 
 /// Returns the listening port, which redis-stat prints to standard error.
-fn port(running: &RunningProcess) -> u16 {
+pub fn port(running: &RunningProcess) -> u16 {
     let mut port = None;
     wait_until("the address", || {
         let stderr = running.error();
@@ -31,7 +31,7 @@ fn open(port: u16, path: &str, extra_headers: &str) -> TcpStream {
     stream
 }
 
-fn get(port: u16, path: &str, extra_headers: &str) -> String {
+pub fn get(port: u16, path: &str, extra_headers: &str) -> String {
     let mut text = String::new();
     open(port, path, extra_headers).read_to_string(&mut text).unwrap();
     text

@@ -69,7 +69,10 @@ fn route(request: &Request<'_>, policy: &AccessPolicy) -> Result<Resource, (&'st
         "/metrics" => Resource::Metrics,
         "/scrape" => Resource::Scrape(request.parameter("target").unwrap_or_default()),
         _ => {
-            return Err(("404 Not Found", "the only paths are /metrics, /scrape and, with --server, the web page at /"));
+            return Err((
+                "404 Not Found",
+                "the only paths are /metrics, /scrape and, with --server, the web page at /",
+            ));
         }
     };
     if has_token || policy.token.is_none() {

@@ -159,7 +159,12 @@ fn write_pause(pair: &SamplePair<'_>) -> Option<Verdict> {
         let remedy = "wait for the replicas, or run SHUTDOWN ABORT";
         return Some(Verdict::critical("writes are paused by a shutdown", remedy));
     }
-    // Valkey reports pauses in INFO.
+    // CLIENT UNPAUSE does not end these pauses.
+    if info.is("paused_reason", "cluster_majority") || info.is("paused_reason", "sentinel_lease") {
+        let remedy = "check its connections to the other nodes or to the sentinels";
+        return Some(Verdict::critical("writes are paused until this master's role is confirmed", remedy));
+    }
+    // Redstart and Valkey report pauses in INFO.
     let is_paused = pair.now.probes.writes_paused || info.text("paused_actions").is_some_and(|paused| paused != "none");
     is_paused.then(|| Verdict::critical("writes are paused", "wait for the pause to end, or run CLIENT UNPAUSE"))
 }

@@ -11,7 +11,7 @@ use crate::repl::master::PeerState;
 use crate::server::Server;
 use crate::server::diagnostics::info::{self, InfoWriter};
 use crate::server::diagnostics::stats::is_builtin;
-use crate::server::replication::Replication;
+use crate::server::replication::{ReplicaState, Replication};
 use crate::sys::clock::ticks_to_ns;
 
 /// The INFO sections that have metrics. `error_counts` replaces the section `errorstats`.
@@ -37,11 +37,12 @@ pub fn unready_reason(srv: &Server) -> Option<&'static str> {
         return Some("the dataset is loading");
     }
     if srv.replication.is_replica() {
-        let link = srv.replication.replica_state.as_deref();
-        if link.and_then(|link| link.data_age(srv.clock.steady())).is_none() {
+        // The link forgets its offset when the dataset is discarded, for example by a full sync that fails.
+        let has_data = |own: &&ReplicaState| own.data_age(srv.clock.steady()).is_some() && own.link.offset().is_some();
+        let Some(replica) = srv.replication.replica_state.as_deref().filter(has_data) else {
             return Some("the replica has not synchronized with its master yet");
-        }
-        if !srv.config.replica_serve_stale_data && !link.is_some_and(|link| link.is_up()) {
+        };
+        if !srv.config.replica_serve_stale_data && !replica.is_up() {
             return Some("the link to the master is down, and replica-serve-stale-data is no");
         }
     }
