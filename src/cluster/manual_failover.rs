@@ -17,7 +17,8 @@ use super::nodes::{MYSELF, Peer};
 use super::wire::{Body, Message};
 use crate::base::millis::Millis;
 
-const TIMEOUT_MS: i64 = 5_000;
+/// How long a manual failover may take.
+pub const TIMEOUT_MS: i64 = 5_000;
 
 /// The option of CLUSTER FAILOVER.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,7 +130,15 @@ impl Cluster {
         if !self.nodes.me().is_master() || self.nodes[from].master != Some(MYSELF) {
             return;
         }
-        self.manual_failover = ManualFailover::Paused { ends: facts.now.plus(TIMEOUT_MS), to: from };
+        self.yield_to_replica(facts, from);
+        let text = format!("Manual failover requested by replica {}.", self.nodes[from].display_name());
+        self.log(Level::Notice, text);
+        // The replica gets this master's replication offset at the next tick, when it includes all accepted writes.
+    }
+
+    /// Pauses writes and gives up this master's write lease, so that `replica` can take over.
+    pub fn yield_to_replica(&mut self, facts: &Facts, replica: Peer) {
+        self.manual_failover = ManualFailover::Paused { ends: facts.now.plus(TIMEOUT_MS), to: replica };
         self.push_action(Action::PauseWrites { until: facts.now.plus(2 * TIMEOUT_MS) });
         self.release_lease(facts);
         // Announce that this master has given up its write lease, so that the voters need not wait for it to expire.
@@ -138,9 +147,6 @@ impl Cluster {
                 self.ping(facts, peer);
             }
         }
-        let text = format!("Manual failover requested by replica {}.", self.nodes[from].display_name());
-        self.log(Level::Notice, text);
-        // The replica gets this master's replication offset at the next tick, when it includes all accepted writes.
     }
 
     /// Records the offset at which this replica's master has paused writes.

@@ -1,4 +1,4 @@
-//! Shared code of SCAN, SSCAN, HSCAN and ZSCAN: cursor and option parsing, the work limit per call, and the reply.
+//! Shared code of the SCAN family: cursor and option parsing, the work limit per call, and the reply.
 //!
 //! Invariants: each step visits a whole bucket, so a cursor never points into the middle of a bucket.
 //!
@@ -8,13 +8,16 @@ use crate::base::glob::{self, Case};
 use crate::base::num;
 use crate::call::{Call, CmdError};
 use crate::ds::element::Elem;
+use crate::keyspace::EntryRef;
 use crate::resp::ReplyBuf;
 
 /// The options of the SCAN family.
 pub struct Filter<'a> {
     pattern: Option<&'a [u8]>,
-    /// The TYPE option, which only SCAN accepts.
+    /// The TYPE option, which only SCAN and CLUSTERSCAN accept.
     pub type_name: Option<&'a [u8]>,
+    /// The SLOT option of CLUSTERSCAN.
+    pub slot: Option<&'a [u8]>,
     count: u64,
     /// Whether to return only names: NOVALUES of HSCAN, or NOSCORES of ZSCAN.
     pub names_only: bool,
@@ -23,17 +26,23 @@ pub struct Filter<'a> {
 impl<'a> Filter<'a> {
     /// Parses the options of SCAN, which follow the cursor.
     pub(crate) fn parse_for_keyspace(call: &Call<'a>) -> Result<Filter<'a>, CmdError> {
-        Filter::parse(call, 2, true, None)
+        Filter::parse(call, 2, &["TYPE"], None)
+    }
+
+    /// Parses the options of CLUSTERSCAN, which follow the cursor.
+    pub(crate) fn parse_for_cluster(call: &Call<'a>) -> Result<Filter<'a>, CmdError> {
+        Filter::parse(call, 2, &["TYPE", "SLOT"], None)
     }
 
     /// Parses the options of SSCAN, HSCAN and ZSCAN, which follow the key and the cursor. `names_only` is the keyword
     /// that omits values or scores (NOVALUES or NOSCORES), if the command has one.
     pub(crate) fn parse_for_collection(call: &Call<'a>, names_only: Option<&str>) -> Result<Filter<'a>, CmdError> {
-        Filter::parse(call, 3, false, names_only)
+        Filter::parse(call, 3, &[], names_only)
     }
 
-    fn parse(call: &Call<'a>, from: usize, allow_type: bool, names_only: Option<&str>) -> Result<Filter<'a>, CmdError> {
-        let mut filter = Filter { pattern: None, type_name: None, count: 10, names_only: false };
+    /// Parses the options from argument `from` on. `extra` names those that the command has besides COUNT and MATCH.
+    fn parse(call: &Call<'a>, from: usize, extra: &[&str], names_only: Option<&str>) -> Result<Filter<'a>, CmdError> {
+        let mut filter = Filter { pattern: None, type_name: None, slot: None, count: 10, names_only: false };
         let mut i = from;
         while i < call.args.len() {
             if names_only.is_some_and(|word| call.args.is(i, word)) {
@@ -49,8 +58,12 @@ impl<'a> Filter<'a> {
                 };
             } else if call.args.is(i, "MATCH") {
                 filter.pattern = Some(value);
-            } else if allow_type && call.args.is(i, "TYPE") {
+            } else if extra.contains(&"TYPE") && call.args.is(i, "TYPE") {
                 filter.type_name = Some(value);
+            } else if extra.contains(&"SLOT") && call.args.is(i, "SLOT") {
+                if filter.slot.replace(value).is_some() {
+                    return Err(CmdError::Fixed("ERR SLOT option can only be specified once"));
+                }
             } else {
                 return Err(CmdError::Syntax);
             }
@@ -67,6 +80,20 @@ impl<'a> Filter<'a> {
     #[inline]
     pub fn matches(&self, name: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| name_matches(pattern, name))
+    }
+
+    /// Returns true if the entry passes the TYPE filter. An unknown type name matches nothing.
+    pub(crate) fn matches_type(&self, entry: EntryRef<'_>) -> bool {
+        self.type_name.is_none_or(|name| name.eq_ignore_ascii_case(entry.type_name().as_bytes()))
+    }
+
+    /// Returns the start of the MATCH pattern if it puts all matching keys into one slot.
+    pub(crate) fn tagged_prefix(&self) -> Option<&'a [u8]> {
+        self.pattern.and_then(tagged_prefix)
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.count
     }
 
     pub(crate) fn matches_elem(&self, name: Elem<'_>) -> bool {
@@ -94,6 +121,14 @@ impl<'a> Filter<'a> {
 #[inline]
 pub(crate) fn name_matches(pattern: &[u8], name: &[u8]) -> bool {
     pattern == b"*" || glob::matches(pattern, name, Case::Sensitive)
+}
+
+/// Returns the literal prefix of `pattern` up to the end of its hash tag, if there is one. In cluster mode, all
+/// matching keys are in that tag's slot.
+pub(crate) fn tagged_prefix(pattern: &[u8]) -> Option<&[u8]> {
+    let open = pattern.iter().position(|byte| *byte == b'{')?;
+    let close = open + pattern[open..].iter().position(|byte| *byte == b'}')?;
+    Some(&pattern[..=close]).filter(|prefix| close > open + 1 && glob::is_literal(prefix))
 }
 
 /// Writes the next cursor and the header of an array of `len` items. The caller writes the items.

@@ -142,10 +142,6 @@ static UNSUPPORTED_VALUES: &[UnsupportedValue] = &[
     value("maxmemory-policy", "volatile-lrm", REDIS_8, "volatile-lru"),
     value("repl-diskless-load", "flush-before-load", VALKEY, "on-empty-db"),
     value("repl-diskless-load", "flushdb", REDIS_8, "on-empty-db"),
-    value("shutdown-on-sigint", "failover", VALKEY, "default"),
-    value("shutdown-on-sigint", "safe", VALKEY, "default"),
-    value("shutdown-on-sigterm", "failover", VALKEY, "default"),
-    value("shutdown-on-sigterm", "safe", VALKEY, "default"),
     value(EVENTS, "a", REDIS_8, ""),
     value(EVENTS, "c", REDIS_8, ""),
     value(EVENTS, "o", REDIS_8, ""),
@@ -229,7 +225,6 @@ mod tests {
             assert!(directive.set(&mut config, &fallback).is_ok(), "{warning}");
         }
         assert_eq!(fallback_value("cluster-slot-stats-enabled", &words("cpu net")).unwrap().0, words("yes"));
-        assert_eq!(fallback_value("shutdown-on-sigterm", &words("safe now")).unwrap().0, words("default now"));
         assert_eq!(fallback_value(EVENTS, &words("KEAoS")).unwrap().0, words("KEA"));
         assert!(fallback_value("maxmemory-policy", &words("lru")).is_none());
     }

@@ -392,11 +392,13 @@ pub struct ShutdownFlags {
     pub nosave: bool,
     pub now: bool,
     pub force: bool,
+    pub safe: bool,
+    pub failover: bool,
 }
 
 impl ShutdownFlags {
     /// The accepted flag names, in the order in which CONFIG GET prints them.
-    pub const NAMES: [&'static str; 5] = ["default", "save", "nosave", "now", "force"];
+    pub const NAMES: [&'static str; 7] = ["default", "save", "nosave", "now", "force", "safe", "failover"];
 
     /// Parses and combines the flags in `words`. Returns `None` if `words` is empty or contains an unknown flag.
     pub fn parse<W: AsRef<[u8]>>(words: &[W]) -> Option<ShutdownFlags> {
@@ -408,6 +410,8 @@ impl ShutdownFlags {
                 "nosave" => flags.nosave = true,
                 "now" => flags.now = true,
                 "force" => flags.force = true,
+                "safe" => flags.safe = true,
+                "failover" => flags.failover = true,
                 _ => {}
             }
         }
@@ -416,7 +420,7 @@ impl ShutdownFlags {
 
     /// Returns the flags as CONFIG GET prints them.
     pub fn text(self) -> String {
-        let set = [self.save, self.nosave, self.now, self.force];
+        let set = [self.save, self.nosave, self.now, self.force, self.safe, self.failover];
         let words: Vec<&str> =
             ShutdownFlags::NAMES[1..].iter().zip(set).filter(|(_, on)| *on).map(|(n, _)| *n).collect();
         if words.is_empty() { ShutdownFlags::NAMES[0].to_owned() } else { words.join(" ") }

@@ -10,6 +10,8 @@
 //!
 //! Counterpart in C Redis: `slots_to_keys`, which links the entries of a slot at 16 bytes per key.
 
+use std::ops::Range;
+
 /// A function that returns the hash slot of a key, a number below [`SLOTS`].
 pub type SlotOf = fn(&[u8]) -> usize;
 
@@ -33,6 +35,12 @@ fn fingerprint_of(hash: u64) -> Fingerprint {
 /// Converts a fingerprint to an integer.
 fn bits_of([a, b, c]: Fingerprint) -> u32 {
     u32::from_le_bytes([a, b, c, 0])
+}
+
+/// Returns the position of a fingerprint in a traversal of its slot: the fingerprint's bits in reverse order. Each node
+/// of a trie covers one range of positions, so a position stays valid when leaves are split or merged.
+pub(crate) fn position_of(fingerprint: u32) -> u64 {
+    (fingerprint.reverse_bits() >> (u32::BITS - FINGERPRINT_BITS)).into()
 }
 
 #[derive(Default)]
@@ -73,10 +81,11 @@ impl KeysBySlot {
         self.slots.get(slot).map_or(0, FingerprintTrie::len)
     }
 
-    /// Calls `visit` once for each distinct key fingerprint in `slot`, until `visit` returns false.
-    pub(crate) fn fingerprints(&self, slot: usize, mut visit: impl FnMut(u32) -> bool) {
+    /// Calls `visit` once for each distinct key fingerprint in `slot`, until `visit` returns false. Starts at the
+    /// position `from` and proceeds in the order of [`position_of`].
+    pub(crate) fn fingerprints_from(&self, slot: usize, from: u64, mut visit: impl FnMut(u32) -> bool) {
         if let Some(fingerprints) = self.slots.get(slot) {
-            fingerprints.each(&mut visit);
+            fingerprints.each(0..1 << FINGERPRINT_BITS, from, &mut visit);
         }
     }
 
@@ -159,16 +168,26 @@ impl FingerprintTrie {
         }
     }
 
-    /// Visits each distinct fingerprint. Returns false if `visit` stopped the traversal.
-    fn each(&self, visit: &mut impl FnMut(u32) -> bool) -> bool {
+    /// Visits each distinct fingerprint from the position `from` on. This node covers the positions in `covered`.
+    /// Returns false if `visit` stopped the traversal.
+    fn each(&self, covered: Range<u64>, from: u64, visit: &mut impl FnMut(u32) -> bool) -> bool {
         match self {
+            _ if covered.end <= from => true,
             FingerprintTrie::Leaf(fingerprints) => {
-                let mut fingerprints: Vec<u32> = fingerprints.iter().copied().map(bits_of).collect();
-                fingerprints.sort_unstable();
+                let ahead = fingerprints.iter().copied().map(bits_of).filter(|bits| position_of(*bits) >= from);
+                let mut fingerprints: Vec<u32> = ahead.collect();
+                fingerprints.sort_unstable_by_key(|bits| position_of(*bits));
                 fingerprints.dedup();
                 fingerprints.into_iter().all(visit)
             }
-            FingerprintTrie::Branch(node) => node.children.iter().all(|child| child.each(visit)),
+            FingerprintTrie::Branch(node) => {
+                let span = (covered.end - covered.start) >> LEVEL_BITS;
+                (0..1 << LEVEL_BITS).all(|nth: u32| {
+                    let start = covered.start + u64::from(nth) * span;
+                    let child = nth.reverse_bits() >> (u32::BITS - LEVEL_BITS);
+                    node.children[child as usize].each(start..start + span, from, visit)
+                })
+            }
         }
     }
 }
@@ -188,7 +207,7 @@ mod tests {
 
     fn fingerprints_of(keys: &KeysBySlot, slot: usize) -> Vec<u32> {
         let mut found = Vec::new();
-        keys.fingerprints(slot, |fingerprint| {
+        keys.fingerprints_from(slot, 0, |fingerprint| {
             found.push(fingerprint);
             true
         });

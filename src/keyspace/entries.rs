@@ -13,7 +13,7 @@
 use std::collections::VecDeque;
 use std::ptr::NonNull;
 
-use super::by_slot::{FINGERPRINT_BITS, KeysBySlot, SlotOf};
+use super::by_slot::{FINGERPRINT_BITS, KeysBySlot, SlotOf, position_of};
 use super::entry::{self, EntryCell, EntryRef, ExpireMeta, NewValue, RemovedValue, View};
 use crate::base::bytes::is_same;
 use crate::base::hash::HashSeed;
@@ -95,20 +95,40 @@ impl Entries {
     /// Returns up to `count` entries from a cluster hash slot.
     pub(crate) fn entries_in_slot(&self, slot: usize, count: usize) -> Vec<EntryRef<'_>> {
         let mut found = Vec::new();
-        let Some((slot_of, keys)) = self.by_slot.as_deref().filter(|_| count > 0) else { return found };
-        keys.fingerprints(slot, |fingerprint| {
-            self.table.for_each_candidate(fingerprint, FINGERPRINT_BITS, |handle| {
-                // SAFETY: the handle comes from this table, which is borrowed with `self`.
-                let entry: EntryRef<'_> = unsafe { entry_of(handle) };
-                let has_fingerprint = self.seed.hash(entry.key()) as u32 & ((1 << FINGERPRINT_BITS) - 1) == fingerprint;
-                if has_fingerprint && slot_of(entry.key()) == slot {
-                    found.push(entry);
-                }
-            });
-            found.len() < count
-        });
+        self.scan_slot(slot, 0, &mut (count as u64), |entry| found.push(entry));
         found.truncate(count);
         found
+    }
+
+    /// Visits the entries of a cluster hash slot from the position `from` on, and subtracts them from `budget`. Returns
+    /// the position of the next entry once the budget is used up, or `None` at the end of the slot. A key keeps its
+    /// position, so a scan in several steps visits each key that exists throughout exactly once.
+    pub(crate) fn scan_slot<'a>(
+        &'a self,
+        slot: usize,
+        from: u64,
+        budget: &mut u64,
+        mut visit: impl FnMut(EntryRef<'a>),
+    ) -> Option<u64> {
+        let (slot_of, keys) = self.by_slot.as_deref().filter(|(_, keys)| keys.count(slot) > 0)?;
+        let mut next = None;
+        keys.fingerprints_from(slot, from, |fingerprint| {
+            if *budget == 0 {
+                next = Some(position_of(fingerprint));
+                return false;
+            }
+            self.table.for_each_candidate(fingerprint, FINGERPRINT_BITS, |handle| {
+                // SAFETY: the handle comes from this table, which is borrowed with `self`.
+                let entry: EntryRef<'a> = unsafe { entry_of(handle) };
+                let has_fingerprint = self.seed.hash(entry.key()) as u32 & ((1 << FINGERPRINT_BITS) - 1) == fingerprint;
+                if has_fingerprint && slot_of(entry.key()) == slot {
+                    *budget = budget.saturating_sub(1);
+                    visit(entry);
+                }
+            });
+            true
+        });
+        next
     }
 
     /// Returns all entries in the hash slot of `key`. Returns `None` outside cluster mode, or if scanning the whole

@@ -93,6 +93,8 @@ pub struct MasterNode {
     pub id: RunId,
     /// The cluster bus has found a different node at the master's address (the flag `noaddr`).
     pub address_lost: bool,
+    /// The id of this replica's own node, by which the master names it in SHUTDOWN FAILOVER.
+    pub replica_id: RunId,
 }
 
 /// The point from which a partial resync is possible: the dataset is the one that the replication id `id` had at

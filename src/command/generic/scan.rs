@@ -7,7 +7,7 @@
 
 use crate::base::glob;
 use crate::call::{Call, CmdResult};
-use crate::command::scanning::{self, Filter, name_matches};
+use crate::command::scanning::{self, Filter, name_matches, tagged_prefix};
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, Keyspace, event};
 
@@ -47,14 +47,6 @@ fn keys(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Returns the literal prefix of `pattern` up to the end of its hash tag, if there is one. In cluster mode, all
-/// matching keys are in that tag's slot.
-pub(super) fn tagged_prefix(pattern: &[u8]) -> Option<&[u8]> {
-    let open = pattern.iter().position(|byte| *byte == b'{')?;
-    let close = open + pattern[open..].iter().position(|byte| *byte == b'}')?;
-    Some(&pattern[..=close]).filter(|prefix| close > open + 1 && glob::is_literal(prefix))
-}
-
 fn reply_matching<'a>(call: &mut Call<'_>, pattern: &[u8], entries: impl Iterator<Item = EntryRef<'a>>) {
     let (mark, now) = (call.reply.defer(), call.now);
     let mut count = 0;
@@ -88,11 +80,6 @@ pub(crate) const SCAN: DataCommand = Command::new(
     },
 );
 
-/// Returns true if the entry passes the TYPE filter. An unknown type name is not an error and matches nothing.
-fn type_matches(filter: &Filter<'_>, entry: EntryRef<'_>) -> bool {
-    filter.type_name.is_none_or(|name| name.eq_ignore_ascii_case(entry.type_name().as_bytes()))
-}
-
 fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let cursor = scanning::parse_cursor(call.arg(1))?;
     let filter = Filter::parse_for_keyspace(call)?;
@@ -110,7 +97,7 @@ fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             }
             // With a TYPE filter, each key whose type SCAN checks counts in `keyspace_hits`.
             call.fx.counts.hits += filter.type_name.is_some() as u64;
-            if type_matches(&filter, entry) {
+            if filter.matches_type(entry) {
                 kept.push(entry);
             }
         })

@@ -14,10 +14,10 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use super::scan::tagged_prefix;
 use crate::base::{float, glob};
 use crate::call::{Args, Call, Class, CmdError, CmdResult, Event, Origin};
 use crate::command::hash::expire_field_if_needed;
+use crate::command::scanning::tagged_prefix;
 use crate::command::spec::*;
 use crate::ds::element::Elem;
 use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, View, event};

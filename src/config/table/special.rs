@@ -348,7 +348,8 @@ mod tests {
         assert_eq!(set(&SHUTDOWN_ON_SIGINT, "default"), "default");
         let expected_error = "shutdown options SAVE and NOSAVE can't be used simultaneously";
         assert_eq!(set(&SHUTDOWN_ON_SIGTERM, "save nosave"), expected_error);
-        let expected_error = "argument(s) must be one of the following: default, save, nosave, now, force";
+        let expected_error =
+            "argument(s) must be one of the following: default, save, nosave, now, force, safe, failover";
         assert_eq!(set(&SHUTDOWN_ON_SIGTERM, "later"), expected_error);
     }
 

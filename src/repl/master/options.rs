@@ -4,6 +4,7 @@
 //!
 //! Counterpart in C Redis: `replconfCommand`, `slave_capa`, `slave_req`.
 
+use crate::base::ids::RunId;
 use crate::base::num;
 use crate::base::quote::split_args;
 use crate::repl::replica::ANNOUNCED_VALKEY_VERSION;
@@ -43,6 +44,8 @@ pub struct Options {
     pub filter: Filter,
     /// The replica is a Valkey server that reads hashes with field TTLs only in Valkey's encoding.
     pub valkey: bool,
+    /// The replica's cluster node id. A replica that sends it understands `CLUSTER FAILOVER REPLICAID`.
+    pub node_id: Option<RunId>,
 }
 
 /// The offsets reported by REPLCONF ACK.
@@ -87,6 +90,7 @@ impl Options {
                 b"version" => {
                     self.valkey = value != ANNOUNCED_VALKEY_VERSION && major(value) >= FIRST_VALKEY_WITH_FIELD_TTLS
                 }
+                b"set-cluster-node-id" => self.node_id = Some(RunId::parse(value).ok_or("Invalid node id")?),
                 b"ack" => return Ok(Replconf::Ack(acked(args))),
                 b"getack" => return Ok(Replconf::GetAck),
                 b"rdb-only" => match integer(value)? {

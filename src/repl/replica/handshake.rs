@@ -104,7 +104,13 @@ impl MasterLink {
             self.send(&[b"REPLCONF", b"ip-address", &ip]);
         }
         self.send(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]);
-        self.send(&[b"REPLCONF", b"version", ANNOUNCED_VALKEY_VERSION]);
+        // The node id comes last, because a master applies the options before the first one that it rejects.
+        match self.node.map(|node| node.replica_id) {
+            Some(id) => {
+                self.send(&[b"REPLCONF", b"version", ANNOUNCED_VALKEY_VERSION, b"set-cluster-node-id", id.as_bytes()])
+            }
+            None => self.send(&[b"REPLCONF", b"version", ANNOUNCED_VALKEY_VERSION]),
+        }
         self.sent_myid = self.node.is_some();
         if self.sent_myid {
             self.send(&[b"CLUSTER", b"MYID"]);

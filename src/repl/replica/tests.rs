@@ -289,7 +289,7 @@ fn fallback_password_is_sent_only_after_noauth_without_masterauth() {
 
 impl Probe {
     fn expect(&mut self, seed: u64, address_lost: bool) -> &mut Probe {
-        self.link.expect_node(MasterNode { id: id(seed), address_lost }, self.now);
+        self.link.expect_node(MasterNode { id: id(seed), address_lost, replica_id: id(9) }, self.now);
         self
     }
 

@@ -206,6 +206,10 @@ fn bump_epoch(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 fn failover(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+    let len = call.args.len();
+    if call.caller.origin == Origin::Master && len >= 4 && call.args.is(len - 2, "replicaid") {
+        return failover_for_master(srv, call);
+    }
     let mode = match call.args.len() {
         2 => FailoverMode::Default,
         3 if call.args.is(2, "force") => FailoverMode::Force,
@@ -214,6 +218,24 @@ fn failover(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         _ => return Err(CmdError::Syntax),
     };
     run_admin_command(srv, call, |core, facts| core.fail_over(facts, mode).map_err(str::to_owned))
+}
+
+/// Handles `CLUSTER FAILOVER [FORCE] REPLICAID id`, which a master that is shutting down sends to all its replicas. A
+/// refusal is only logged, because an error in the replication stream would mean that the data has diverged.
+fn failover_for_master(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+    let facts = srv.cluster_facts();
+    let core = &mut srv.cluster.as_mut().ok_or(DISABLED)?.core;
+    if call.arg(call.args.len() - 1) == core.nodes().me().id.as_bytes() {
+        let is_forced = call.args.is(2, "force");
+        let (mode, kind) = if is_forced { (FailoverMode::Force, "Forced") } else { (FailoverMode::Default, "Manual") };
+        match core.fail_over(&facts, mode) {
+            Ok(()) => log::info!("{kind} failover primary request accepted: the master is shutting down."),
+            Err(reason) => log::warn!("The master is shutting down, but this replica can't take over: {reason}"),
+        }
+        srv.run_cluster_actions();
+    }
+    call.reply.ok();
+    Ok(())
 }
 
 fn flush_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {

@@ -17,9 +17,12 @@ mod info;
 mod keys;
 mod pubsub;
 mod route;
+pub(crate) mod scan;
+pub(crate) mod shutdown_failover;
 mod slot_stats;
 mod voters;
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 pub use bus::BusLink;
@@ -73,6 +76,8 @@ pub struct ClusterNode {
     dropping: Option<keys::Dropping>,
     /// Per-slot statistics, if `cluster-slot-stats-enabled` is set.
     costs: Option<slot_stats::Costs>,
+    /// The hash tags for CLUSTERSCAN cursors, computed on first use.
+    slot_tags: OnceCell<scan::SlotTags>,
     /// For tests: incoming bus messages of this type are dropped (DEBUG DROP-CLUSTER-PACKET-FILTER).
     dropped_kind: Option<usize>,
     /// True if the dataset is loaded from an existing AOF. An empty dataset then does not mean that the restart lost
@@ -221,6 +226,7 @@ impl Server {
             admin_clients: Vec::new(),
             dropping: None,
             costs: None,
+            slot_tags: OnceCell::new(),
             dropped_kind: None,
             loads_aof: self.has_aof_to_load(),
             writers: Vec::new(),

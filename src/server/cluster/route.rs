@@ -18,7 +18,7 @@ use crate::keyspace::Keyspace;
 use crate::resp::Argv;
 use crate::server::Server;
 use crate::server::client::Flags;
-use crate::server::cluster::ClusterNode;
+use crate::server::cluster::{ClusterNode, scan};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::pause::PausePurpose;
 use crate::server::exec::registry::{CommandId, Registry};
@@ -122,6 +122,9 @@ impl Registry {
             let end = if spec.name == "spublish" { 2 } else { args.len() };
             return (1..end).filter_map(|at| args.opt(at)).collect();
         }
+        if spec.name == "clusterscan" {
+            return scan::routed_cursor(args).into_iter().collect();
+        }
         extract_keys(spec, args).into_iter().filter_map(|(at, _)| args.opt(at)).collect()
     }
 }
@@ -218,10 +221,12 @@ impl Server {
         mut route: RouteFlags,
     ) -> Result<Option<Slot>, Redirect> {
         let Some(node) = &self.cluster else { return Ok(None) };
-        let (mut keys, mut channels): (Vec<KeyInDb<'_>>, Vec<KeyInDb<'_>>) = Default::default();
+        // `others` holds the shard channels and CLUSTERSCAN cursors, which have a slot but are not stored.
+        let (mut keys, mut others): (Vec<KeyInDb<'_>>, Vec<KeyInDb<'_>>) = Default::default();
         for (at, (command_id, args)) in requests.enumerate() {
             let name = self.registry.entry(command_id).spec.name;
-            let names = if is_about_channels(name) { &mut channels } else { &mut keys };
+            route.is_channel |= is_about_channels(name);
+            let names = if is_about_channels(name) || name == "clusterscan" { &mut others } else { &mut keys };
             names.extend(self.registry.keys_of(command_id, args).into_iter().map(|key| (db, key)));
             if !self.ks.is_single_database_cluster() {
                 route.crosses_databases |= crosses_databases(name, args, db);
@@ -235,11 +240,11 @@ impl Server {
                 route.migrates = name == "migrate";
             }
         }
-        route.is_channel = keys.is_empty();
-        let Some((_, first)) = keys.first().or(channels.first()) else { return Ok(None) };
+        route.is_channel &= keys.is_empty();
+        let Some((_, first)) = keys.first().or(others.first()) else { return Ok(None) };
         let slot = Slot::of(first);
         let owner = node.core.owners().of(slot).ok_or(Redirect::NotServed)?;
-        if keys.iter().chain(&channels).any(|(_, name)| Slot::of(name) != slot) {
+        if keys.iter().chain(&others).any(|(_, name)| Slot::of(name) != slot) {
             return Err(Redirect::CrossSlot);
         }
         self.check_cluster_state(node, owner, route)?;

@@ -13,13 +13,14 @@ use crate::command::help;
 use crate::command::spec::*;
 use crate::server::Server;
 use crate::server::client::Flags as ClientFlags;
-use crate::server::cluster::{atomic_migration, commands as node};
+use crate::server::cluster::{atomic_migration, commands as node, scan};
 
 pub const COMMANDS: &[ServerCommand] = &[
     ASKING,
     READONLY_MODE,
     READWRITE_MODE,
     CLUSTER,
+    CLUSTERSCAN,
     ADDSLOTS,
     ADDSLOTSRANGE,
     BUMPEPOCH,
@@ -96,6 +97,24 @@ pub const READWRITE_MODE: ServerCommand = command(
         name: "readwrite",
         flags: LOADING.or(STALE).or(FAST),
         summary: "Cancels READONLY for the connection.",
+        ..Spec::BASE
+    },
+);
+
+pub const CLUSTERSCAN: ServerCommand = Command::new(
+    scan::cluster_scan,
+    Spec {
+        name: "clusterscan",
+        arity: -2,
+        flags: READONLY.or(TOUCHES_ARBITRARY_KEYS),
+        keys: &[KeySpec::one(1, KeyFlags::NOT_KEY)],
+        acl: Categories::KEYSPACE,
+        group: Group::Cluster,
+        since: "9.1.0",
+        complexity: "O(1) per call; O(N) for a full iteration over N keys.",
+        summary: "Iterates incrementally over the keys of the whole cluster, using a cursor.",
+        syntax: "cursor:string [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]",
+        tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
         ..Spec::BASE
     },
 );

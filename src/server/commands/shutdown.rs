@@ -23,14 +23,17 @@ pub const SHUTDOWN: ServerCommand = Command::new(
         since: "1.0.0",
         complexity: "O(N) when saving, where N is the total number of keys in all databases when saving data, otherwise O(1)",
         summary: "Saves the dataset if requested or configured, then shuts the server down.",
-        syntax: "[<NOSAVE|SAVE>] [NOW]@7.0.0 [FORCE]@7.0.0 [ABORT]@7.0.0",
-        history: &[("7.0.0", "Added the `NOW`, `FORCE` and `ABORT` modifiers.")],
+        syntax: "[<NOSAVE|SAVE>] [NOW]@7.0.0 [FORCE]@7.0.0 [ABORT]@7.0.0 [SAFE]@9.0.0 [FAILOVER]@9.0.0",
+        history: &[
+            ("7.0.0", "Added the `NOW`, `FORCE` and `ABORT` modifiers."),
+            ("9.0.0", "Added the `SAFE` and `FAILOVER` modifiers."),
+        ],
         ..Spec::BASE
     },
 );
 
 fn shutdown(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let mut how = ShutdownOptions { saving: ShutdownSave::ByConfig, force: false, now: false };
+    let mut how = ShutdownOptions::default();
     let mut abort = false;
     for word in call.args.from(1) {
         match word.to_ascii_lowercase().as_slice() {
@@ -38,12 +41,14 @@ fn shutdown(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             b"save" if how.saving != ShutdownSave::No => how.saving = ShutdownSave::Yes,
             b"now" => how.now = true,
             b"force" => how.force = true,
+            b"safe" => how.safe = true,
+            b"failover" => how.failover = true,
             b"abort" => abort = true,
             _ => return Err(CmdError::Syntax),
         }
     }
     if abort {
-        if how.now || how.force || how.saving != ShutdownSave::ByConfig {
+        if how != ShutdownOptions::default() {
             return Err(CmdError::Syntax);
         }
         if !srv.abort_shutdown() {
@@ -51,6 +56,9 @@ fn shutdown(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         }
         call.reply.ok();
         return Ok(());
+    }
+    if how.failover && srv.cluster.is_none() {
+        return Err(CmdError::Fixed("ERR SHUTDOWN FAILOVER is only supported in cluster mode."));
     }
     // A running script may have made only part of its writes, which must not be saved. Allow only SHUTDOWN NOSAVE.
     if let Some(error) = srv.busy_with_script().filter(|_| how.saving != ShutdownSave::No) {

@@ -319,7 +319,8 @@ impl Server {
         let (Some(cluster), Some(replica)) = (&self.cluster, &mut self.replication.replica_state) else { return };
         let nodes = cluster.core.nodes();
         if let Some(master) = nodes.me().master.and_then(|master| nodes.get(master)) {
-            let node = MasterNode { id: master.id, address_lost: master.flags.has(NodeFlags::NO_ADDRESS) };
+            let address_lost = master.flags.has(NodeFlags::NO_ADDRESS);
+            let node = MasterNode { id: master.id, address_lost, replica_id: nodes.me().id };
             replica.link.expect_node(node, self.clock.steady());
         }
     }

@@ -1,8 +1,9 @@
 //! Shutdown by SHUTDOWN, SIGTERM or SIGINT.
 //!
-//! The server first waits up to `shutdown-timeout`, with writes paused, for replicas to catch up. It then kills any
-//! child, saves if save points or the caller require it, removes the pid file and Unix socket, and exits the event
-//! loop. A failed save keeps the server running unless the shutdown is forced; a failed final AOF write does not.
+//! The server first waits up to `shutdown-timeout`, with writes paused, for replicas to catch up or, with FAILOVER,
+//! for one of them to take over. It then kills any child, saves if save points or the caller require it, removes the
+//! pid file and Unix socket, and exits the event loop. A failed save keeps the server running unless the shutdown is
+//! forced; a failed final AOF write does not.
 //!
 //! A signal only requests the shutdown, and the timers of the same event loop iteration perform it. SHUTDOWN ABORT
 //! cancels it until then and during the wait for replicas.
@@ -19,6 +20,7 @@ use crate::base::millis::Millis;
 use crate::call::ClientRef;
 use crate::config::ShutdownFlags;
 use crate::server::Server;
+use crate::server::cluster::shutdown_failover::{self, ShutdownFailover};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
 use crate::server::persistence::Persistence;
@@ -31,21 +33,26 @@ use crate::sys::{crash, fork, notify, process, signals};
 use nix::sys::signal::Signal;
 
 /// Whether the dataset is saved at shutdown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ShutdownSave {
     /// Save if save points are configured.
+    #[default]
     ByConfig,
     Yes,
     No,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShutdownOptions {
     pub saving: ShutdownSave,
     /// Exit even if saving fails.
     pub force: bool,
     /// Do not wait for replicas.
     pub now: bool,
+    /// Keep running while this server is a cluster master with slots.
+    pub safe: bool,
+    /// Hand the slots of this cluster master over to a replica.
+    pub failover: bool,
 }
 
 /// A shutdown that is waiting for replicas to catch up.
@@ -56,6 +63,8 @@ pub struct PendingShutdown {
     requesters: Vec<ClientRef>,
     /// True if a signal also requested the shutdown. Unlike a client, the sender of a signal cannot be sent an error.
     by_signal: bool,
+    /// The failover that the shutdown waits for instead of the replicas' offsets.
+    failover: Option<ShutdownFailover>,
 }
 
 const FAILED: &[u8] = b"ERR Errors trying to SHUTDOWN. Check logs.";
@@ -71,6 +80,20 @@ fn fail_shutdown_unless_forced(error: String, options: ShutdownOptions) -> Resul
     signals::set_stopping(false);
     crate::server::startup::notify_supervisor("STATUS=Error trying to save the data, can't exit\n");
     Err(error)
+}
+
+/// Returns an error if a SAFE shutdown would leave slots without a master, unless the shutdown is forced.
+fn check_safe(srv: &Server, options: ShutdownOptions) -> Result<(), String> {
+    if !options.safe || !shutdown_failover::owns_slots(srv) {
+        return Ok(());
+    }
+    if options.force {
+        log::warn!("This master still has slots. Exiting anyway, as requested.");
+        return Ok(());
+    }
+    log::warn!("This master still has slots, can't exit safely. Let a replica take over or move the slots first.");
+    signals::set_stopping(false);
+    Err("this master still has slots".to_owned())
 }
 
 impl Persistence {
@@ -110,11 +133,15 @@ impl Server {
             signals::set_stopping(true);
             log::warn!("User requested shutdown...");
             let wait_secs = i64::from(self.config.shutdown_timeout);
+            let failover = options.failover.then(|| ShutdownFailover::start(self)).flatten();
+            if failover.is_none() && !options.force {
+                check_safe(self, options)?;
+            }
             // Do not wait during a slow script, because the timers that end the wait do not run then.
             if options.now
                 || wait_secs == 0
                 || self.exec.has_flag(SlowPathFlags::BUSY)
-                || self.replication.replicas_caught_up()
+                || failover.is_none() && self.replication.replicas_caught_up()
             {
                 return self.finish_shutdown(options, requester.is_some());
             }
@@ -125,7 +152,7 @@ impl Server {
             log::info!("Waiting for replicas before shutting down.");
             let deadline = self.clock.steady().plus(wait_secs * 1000);
             self.event_loop.pending_shutdown =
-                Some(PendingShutdown { options, deadline, requesters: Vec::new(), by_signal: false });
+                Some(PendingShutdown { options, deadline, requesters: Vec::new(), by_signal: false, failover });
         }
         let Some(pending) = &mut self.event_loop.pending_shutdown else { return Ok(()) };
         pending.by_signal |= requester.is_none();
@@ -136,13 +163,17 @@ impl Server {
         Ok(())
     }
 
-    /// Finishes a pending shutdown once the replicas have caught up or `shutdown-timeout` has elapsed. Called from cron
-    /// and on each replica ACK.
+    /// Finishes a pending shutdown once the replicas have caught up, the failover has ended or `shutdown-timeout` has
+    /// elapsed. Called from cron and on each replica ACK.
     pub fn continue_shutdown(&mut self) {
         let Some(pending) = &self.event_loop.pending_shutdown else { return };
-        if self.event_loop.exit.is_some()
-            || (pending.deadline > self.clock.steady() && !self.replication.replicas_caught_up())
-        {
+        let (may_wait, failover) = (pending.deadline > self.clock.steady(), pending.failover);
+        let next =
+            failover.filter(|_| may_wait && self.event_loop.exit.is_none()).and_then(|state| state.advance(self));
+        let Some(pending) = &mut self.event_loop.pending_shutdown else { return };
+        pending.failover = next;
+        let waits = if failover.is_some() { next.is_some() } else { !self.replication.replicas_caught_up() };
+        if self.event_loop.exit.is_some() || may_wait && waits {
             // The wait for replicas is bounded by `shutdown-timeout`, so ask the service manager not to kill the
             // process meanwhile.
             notify::extend_timeout();
@@ -204,6 +235,7 @@ impl Server {
             .lag_report(replication.backlog.offset(), self.clock.steady())
             .into_iter()
             .for_each(log_line);
+        check_safe(self, options)?;
         if by_client {
             self.persistence.reject_during_initial_aof(options)?;
         }
@@ -244,6 +276,9 @@ impl Server {
             saved = false;
         }
         self.stop_sentinel();
+        if options.failover {
+            shutdown_failover::force_at_exit(self);
+        }
         self.serve_replicas();
         self.write_replies();
         // Close the listeners first, so that a client that sees its connection close cannot reconnect.
@@ -272,9 +307,7 @@ impl Server {
                 let reason = String::from_utf8_lossy(&error.message()).into_owned();
                 return format!("configuration rewrite process failed: {reason}");
             }
-            if let Err(reason) =
-                self.shutdown(ShutdownOptions { saving: ShutdownSave::ByConfig, force: false, now: true }, None)
-            {
+            if let Err(reason) = self.shutdown(ShutdownOptions { now: true, ..ShutdownOptions::default() }, None) {
                 return format!("error preparing for shutdown: {reason}");
             }
         } else {
@@ -340,5 +373,5 @@ fn by_signal(flags: ShutdownFlags) -> ShutdownOptions {
         (_, true) => ShutdownSave::No,
         _ => ShutdownSave::ByConfig,
     };
-    ShutdownOptions { saving, force: flags.force, now: flags.now }
+    ShutdownOptions { saving, force: flags.force, now: flags.now, safe: flags.safe, failover: flags.failover }
 }

@@ -4,9 +4,12 @@
 //! loaded machine causes no failover and a server that waits for the timeout fails the test.
 
 mod addresses;
+mod databases;
 mod failover;
 mod fixture;
 mod resharding;
 mod restarts;
+mod scan;
+mod shutdown;
 mod topology;
 mod voters;

@@ -1,0 +1,128 @@
+//! SHUTDOWN FAILOVER and SHUTDOWN SAFE: a master hands its slots over to a replica before it exits.
+//!
+//! With writes paused, the master picks a replica that has acknowledged all writes, and sends it `CLUSTER FAILOVER
+//! REPLICAID <id>` in the replication stream. That starts an ordinary manual failover, in which the master still votes.
+//! A master that exits with its slots, because it may not wait or the failover did not finish, requests a forced
+//! failover as the last command of the stream.
+//!
+//! Invariant: a forced failover is requested only when the exit is certain, so no write follows it.
+//!
+//! Counterpart in Valkey: `clusterAutoFailoverOnShutdown`, which has only the forced failover.
+
+use crate::base::millis::Millis;
+use crate::cluster::manual_failover::TIMEOUT_MS;
+use crate::cluster::nodes::Flags as NodeFlags;
+use crate::cluster::{MYSELF, NodeId, Peer};
+use crate::repl::master::PeerState;
+use crate::server::Server;
+use crate::server::exec::pause::PausePurpose;
+
+/// How long the master waits for other replicas to catch up before it accepts one with `cluster-replica-no-failover`.
+const PREFERENCE_MS: i64 = 1_000;
+/// How long the former master keeps running to redirect its clients.
+const REDIRECT_MS: i64 = 100;
+
+/// The progress of the manual failover that a pending shutdown waits for.
+#[derive(Clone, Copy, Debug)]
+pub enum ShutdownFailover {
+    /// The master waits for a replica to acknowledge all writes.
+    Choosing { since: Millis },
+    /// The master has asked a replica to take over.
+    Requested { at: Millis },
+    /// A replica has taken over, and the paused clients are being redirected to it.
+    Done { at: Millis },
+}
+
+/// A replica that can be asked to take over.
+struct Candidate {
+    peer: Peer,
+    id: NodeId,
+    ack_offset: u64,
+    ack_time: Millis,
+    /// False if the replica has `cluster-replica-no-failover`.
+    is_preferred: bool,
+}
+
+/// Returns true if this server is a cluster master with slots, so that the cluster would be down after its exit.
+pub fn owns_slots(srv: &Server) -> bool {
+    srv.cluster.as_ref().is_some_and(|node| node.core.nodes().me().owns_slots())
+}
+
+/// Returns the replicas that can take over, or the reason why there are none.
+fn candidates(srv: &Server) -> Result<Vec<Candidate>, &'static str> {
+    let nodes = srv.cluster.as_ref().map(|node| node.core.nodes()).ok_or("cluster mode is off")?;
+    let mut found = Vec::new();
+    for (replica, ..) in srv.replication.connected_replicas(&srv.clients).filter(|(peer, ..)| !peer.options.rdb_only) {
+        // All replicas receive the request, and only those that have sent their node id understand it.
+        let id = replica.options.node_id.ok_or("a replica runs Redis or an older release, or is not a cluster node")?;
+        let is_ready = |peer: &Peer| nodes[*peer].master == Some(MYSELF) && replica.state == PeerState::Online;
+        if let Some(peer) = nodes.find(id).filter(is_ready) {
+            let is_preferred = !nodes[peer].flags.has(NodeFlags::NO_FAILOVER);
+            found.push(Candidate {
+                peer,
+                id,
+                ack_offset: replica.ack_offset,
+                ack_time: replica.ack_time,
+                is_preferred,
+            });
+        }
+    }
+    if found.is_empty() { Err("no replica is online") } else { Ok(found) }
+}
+
+impl ShutdownFailover {
+    /// Returns the first state, or `None` if this server has no slots or no replica that can take them.
+    pub fn start(srv: &Server) -> Option<ShutdownFailover> {
+        let is_possible = owns_slots(srv) && candidates(srv).is_ok();
+        is_possible.then_some(ShutdownFailover::Choosing { since: srv.clock.steady() })
+    }
+
+    /// Returns the next state, or `None` if the shutdown need not wait any longer.
+    pub fn advance(self, srv: &mut Server) -> Option<ShutdownFailover> {
+        let now = srv.clock.steady();
+        match self {
+            ShutdownFailover::Done { at } => (now.since(at) < REDIRECT_MS).then_some(self),
+            _ if !owns_slots(srv) => {
+                log::info!("A replica has taken over this master's slots.");
+                srv.unpause_clients(PausePurpose::Shutdown);
+                Some(ShutdownFailover::Done { at: now })
+            }
+            ShutdownFailover::Requested { at } => (now.since(at) < TIMEOUT_MS).then_some(self),
+            // Another manual failover is running, and its replica waits for exactly the current offset.
+            ShutdownFailover::Choosing { .. } if srv.pause.is_on_for(PausePurpose::Failover) => Some(self),
+            ShutdownFailover::Choosing { since } => {
+                let candidates = candidates(srv).ok()?;
+                let accepts_any = now.since(since) > PREFERENCE_MS || !candidates.iter().any(|it| it.is_preferred);
+                // Require a new ACK, because a replica that has stalled may have acknowledged the last write earlier.
+                let offset = srv.replication.last_write_offset();
+                let is_ready = |it: &&Candidate| it.ack_offset >= offset && it.ack_time >= since;
+                let Some(chosen) = candidates.iter().filter(is_ready).find(|it| it.is_preferred || accepts_any) else {
+                    return Some(self);
+                };
+                log::info!("Asking replica {} to take over before shutting down.", chosen.id);
+                srv.feed_control_command(&[b"CLUSTER", b"FAILOVER", b"REPLICAID", chosen.id.as_bytes()]);
+                Some(ShutdownFailover::Requested { at: now })
+            }
+        }
+    }
+}
+
+/// Asks the most up-to-date replica for a forced failover, if this exiting master still has slots. The replica reads
+/// the request after all writes, so it takes over only if it has them all.
+pub fn force_at_exit(srv: &mut Server) {
+    if !owns_slots(srv) {
+        return;
+    }
+    let candidates = candidates(srv).unwrap_or_else(|reason| {
+        log::warn!("Unable to find a replica to perform the auto failover on shutdown: {reason}.");
+        Vec::new()
+    });
+    let Some(chosen) = candidates.iter().max_by_key(|it| (it.ack_offset, it.is_preferred, it.ack_time)) else { return };
+    log::info!("Asking replica {} for a forced failover, and exiting without waiting for it.", chosen.id);
+    let facts = srv.cluster_facts();
+    if let Some(node) = &mut srv.cluster {
+        node.core.yield_to_replica(&facts, chosen.peer);
+    }
+    srv.run_cluster_actions();
+    srv.feed_control_command(&[b"CLUSTER", b"FAILOVER", b"FORCE", b"REPLICAID", chosen.id.as_bytes()]);
+}

@@ -1,0 +1,78 @@
+//! SHUTDOWN FAILOVER and SHUTDOWN SAFE. The node timeout is long, so only the handover can promote a replica in time.
+
+use super::fixture::{LONG_TIMEOUT, PROMPTLY, form, form_from, form_with, is_error, node};
+use crate::harness::prerequisites::redis7_binary;
+use crate::harness::{Reply, bulk, error, status};
+use crate::nodes::{Cluster, Node};
+use nix::sys::signal::Signal;
+use std::thread;
+
+const REFUSED: &str = "ERR Errors trying to SHUTDOWN. Check logs.";
+
+/// Increments `b` at node 0 while `stop` shuts that node down. Asserts that one of `replicas` then serves the last
+/// acknowledged value, and returns the reply that ended the increments.
+#[track_caller]
+fn stop_during_writes(cluster: &mut Cluster, replicas: &[usize], stop: impl FnOnce(&Node)) -> Option<Reply> {
+    let mut client = cluster[0].client();
+    let writer = thread::spawn(move || {
+        let mut acknowledged = 0;
+        loop {
+            match client.try_call(&[&["INCR", "b"]]) {
+                Some(Reply::Int(value)) => acknowledged = value,
+                last => return (acknowledged, last),
+            }
+        }
+    });
+    cluster.wait("the writes have started", || cluster[0].run("GET b") != Reply::Nil);
+    stop(&cluster[0]);
+    cluster[0].wait_for_exit();
+    let (acknowledged, last) = writer.join().unwrap();
+    let successor = || replicas.iter().find(|replica| cluster[**replica].run("SET {b}probe v") == status("OK"));
+    cluster.wait_at_most(PROMPTLY, "a replica accepts writes", || successor().is_some());
+    assert_eq!(cluster.routed("GET b"), bulk(&acknowledged.to_string()));
+    last
+}
+
+#[test]
+fn shutdown_failover_hands_over_in_a_cluster_of_one_master_and_redirects_its_clients() {
+    let mut cluster = form(1, 1, LONG_TIMEOUT);
+    let last = stop_during_writes(&mut cluster, &[1], |master| master.client().send(&["SHUTDOWN", "FAILOVER", "SAFE"]));
+    assert!(last.as_ref().is_some_and(|reply| is_error(reply, "MOVED")), "{last:?}");
+}
+
+#[test]
+fn shutdown_failover_on_sigterm_works_with_voters_with_and_without_waiting() {
+    for timeout in [30, 0] {
+        let options = format!("--shutdown-on-sigterm failover --shutdown-timeout {timeout}");
+        let mut cluster = form_with(1, 2, LONG_TIMEOUT, &options);
+        cluster.wait_for_voters(&[0, 1, 2]);
+        stop_during_writes(&mut cluster, &[1, 2], |master| master.signal(Signal::SIGTERM));
+    }
+}
+
+#[test]
+fn shutdown_safe_keeps_a_master_running_until_it_has_no_slots() {
+    let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--shutdown-timeout 1");
+    assert_eq!(cluster[0].run("SHUTDOWN SAFE"), error(REFUSED));
+    cluster[1].signal(Signal::SIGSTOP);
+    assert_eq!(cluster[0].run("SHUTDOWN FAILOVER SAFE"), error(REFUSED));
+    cluster[0].ok("SET b v");
+    cluster[1].signal(Signal::SIGCONT);
+    cluster.wait_replicated(0, 1);
+    assert!(cluster[0].is_master());
+    for (index, options) in [(1, "NOW"), (0, "FORCE")] {
+        cluster[index].client().send(&["SHUTDOWN", "SAFE", options]);
+        cluster[index].wait_for_exit();
+    }
+}
+
+#[test]
+fn shutdown_failover_sends_nothing_to_a_redis_replica() {
+    let Some(redis) = redis7_binary("redis-server") else { return };
+    let replica = Node::new(redis).with("--cluster-node-timeout 30000");
+    let mut cluster = form_from(vec![node(LONG_TIMEOUT), replica], 1);
+    cluster[0].client().send(&["SHUTDOWN", "FAILOVER"]);
+    cluster[0].wait_for_exit();
+    cluster.wait("the link is down", || cluster[1].client().info("master_link_status") == "down");
+    assert_eq!(cluster[1].client().info("unexpected_error_replies"), "0");
+}
