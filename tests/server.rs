@@ -27,6 +27,9 @@ mod aof_durability;
 #[path = "server/aof.rs"]
 mod aof;
 
+#[path = "server/arrays.rs"]
+mod arrays;
+
 #[path = "server/atomic_migration.rs"]
 mod atomic_migration;
 

@@ -30,7 +30,7 @@ use crate::base::num;
 use crate::rdb;
 use crate::value::module::{CommandWriter, ModuleRef};
 use crate::value::stream::{Consumer, Group, Producers, StreamId};
-use crate::value::{HashRef, ListRef, SetRef, Stream, ValueRef, View, ZsetRef};
+use crate::value::{ArrayRef, HashRef, ListRef, SetRef, Stream, ValueRef, View, ZsetRef};
 
 /// Maximum number of elements per command.
 const BATCH: usize = 64;
@@ -94,6 +94,7 @@ impl<W: Write> Writer<W> {
             View::Object(ValueRef::Hash(hash)) => self.out.hash(key, hash)?,
             View::Object(ValueRef::Zset(zset)) => self.out.zset(key, zset)?,
             View::Object(ValueRef::Stream(stream)) => self.out.stream(key, stream)?,
+            View::Object(ValueRef::Array(array)) => self.out.array(key, array)?,
             View::Object(ValueRef::Module(value)) => self.out.module_value(key, value)?,
         }
         if let Some(at) = expire {
@@ -256,6 +257,17 @@ impl<W: Write> Output<W> {
             self.bulk(b"1")?;
             self.bulk(field.to_bytes(&mut Default::default()))
         })
+    }
+
+    fn array(&mut self, key: &[u8], array: ArrayRef<'_>) -> io::Result<()> {
+        let mut batches = Batches::new(b"ARMSET", key, array.count(), 2, array.memory());
+        array.iter().try_for_each(|(index, element)| {
+            batches.next(self)?;
+            self.bulk(num::format_u64(index, &mut Default::default()))?;
+            self.bulk(element.to_bytes(&mut Default::default()))
+        })?;
+        let Some(cursor) = array.cursor() else { return Ok(()) };
+        self.words(&[b"ARSEEK", key, num::format_u64(cursor + 1, &mut Default::default())])
     }
 
     fn stream(&mut self, key: &[u8], stream: &Stream) -> io::Result<()> {

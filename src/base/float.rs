@@ -174,7 +174,13 @@ pub(crate) fn write_f64(out: &mut Vec<u8>, value: f64) {
     if value < 0.0 {
         out.push(b'-');
     }
-    let (mut digits, exponent) = seventeen_digits(value.abs());
+    let (digits, exponent) = seventeen_digits(value.abs());
+    write_general(out, digits, exponent);
+}
+
+/// Appends the nonzero `digits` as `%.17g` does. The first digit has the place value `10^exponent`.
+#[inline]
+pub(super) fn write_general(out: &mut Vec<u8>, mut digits: u64, exponent: i32) {
     if digits % 10 == 0 {
         for power in [100_000_000, 100_000_000, 10_000, 100, 10] {
             if digits % power == 0 {

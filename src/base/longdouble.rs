@@ -1,4 +1,4 @@
-//! [`LongDouble`]: a software x87 80-bit float, for INCRBYFLOAT and HINCRBYFLOAT.
+//! [`LongDouble`]: a software x87 80-bit float, for INCRBYFLOAT, HINCRBYFLOAT and AROP.
 //!
 //! Redis on x86-64 adds in `long double`, so `0.1 + 0.2` gives `0.3` rather than `0.30000000000000004`, and that output
 //! ends up in replicas and AOF files. Rust has no such type, so this one produces the same digits with exact integer
@@ -11,6 +11,7 @@
 
 mod big;
 
+use super::float;
 use super::float_text::{Magnitude as TextMagnitude, scan};
 use super::num::{shift_right_half_even, write_u64, write_u64_padded};
 use big::Big;
@@ -131,6 +132,36 @@ impl LongDouble {
     pub(crate) fn is_below(self, other: LongDouble) -> bool {
         let difference = self.minus(other);
         difference.negative && !matches!(difference.magnitude, Magnitude::Nan | Magnitude::Finite { mantissa: 0, .. })
+    }
+
+    /// Returns the integer part, or `None` if the number is outside the range of an `i64`.
+    pub(crate) fn truncated(self) -> Option<i64> {
+        let Magnitude::Finite { mantissa, exponent: exponent @ ..=0 } = self.magnitude else { return None };
+        let whole = i128::from(mantissa.checked_shr(exponent.unsigned_abs()).unwrap_or(0));
+        let whole = i64::try_from(if self.negative { -whole } else { whole }).ok()?;
+        (!LongDouble::from_i64(i64::MAX).is_below(self)).then_some(whole)
+    }
+
+    /// Appends the number in the format `%.17Lg`.
+    pub(crate) fn write_general(self, out: &mut Vec<u8>) {
+        const DIGITS: usize = 17;
+        let Magnitude::Finite { mantissa, exponent } = self.magnitude else { return self.write_human(out) };
+        if self.negative {
+            out.push(b'-');
+        }
+        if mantissa == 0 {
+            return out.push(b'0');
+        }
+        let (mut exact, shift) = (Vec::new(), exponent.unsigned_abs());
+        let big = Big::from(mantissa);
+        if exponent < 0 { big.times_power_of_five(shift) } else { big.shifted_left(shift) }.write_decimal(&mut exact);
+        // A 64-bit mantissa has at least 19 digits.
+        let (kept, dropped) = exact.split_at(DIGITS);
+        let digits = short_value(kept);
+        let is_tie = dropped[0] == b'5' && dropped[1..].iter().all(|&digit| digit == b'0');
+        let digits = digits + if is_tie { digits % 2 } else { u64::from(dropped[0] >= b'5') };
+        let carry = i32::from(digits == 10u64.pow(DIGITS as u32));
+        float::write_general(out, digits, exact.len() as i32 - 1 + exponent.min(0) + carry);
     }
 
     /// Appends the number as INCRBYFLOAT formats it: positional notation with at most 17 decimal places and no trailing

@@ -47,6 +47,7 @@ bitflags::bitflags! {
         const KEY_MISS = 1 << 9;
         const NEW = 1 << 10;
         const MODULE = 1 << 11;
+        const ARRAY = 1 << 12;
     }
 }
 

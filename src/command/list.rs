@@ -51,7 +51,7 @@ fn end_arg(call: &Call<'_>, i: usize) -> Result<End, CmdError> {
 }
 
 #[inline]
-fn write_element(reply: &mut ReplyBuf, elem: Elem<'_>) {
+pub(super) fn write_element(reply: &mut ReplyBuf, elem: Elem<'_>) {
     match elem {
         Elem::Str(bytes) => reply.bulk(bytes),
         Elem::Int(value) => reply.bulk_int(value),

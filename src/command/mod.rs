@@ -7,6 +7,7 @@
 //!
 //! Counterpart in C Redis: `t_string.c`, `db.c` and similar files.
 
+pub(crate) mod array;
 pub(crate) mod bitmap;
 pub(crate) mod generic;
 pub(crate) mod geo;
@@ -26,6 +27,7 @@ use spec::DataCommand;
 /// All data commands, grouped by family.
 #[rustfmt::skip]
 pub const FAMILIES: &[&[DataCommand]] = &[
+    array::COMMANDS,
     bitmap::COMMANDS,
     generic::COMMANDS,
     geo::COMMANDS,

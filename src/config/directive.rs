@@ -222,6 +222,7 @@ impl Directive {
             Kind::Number { put, min, max, format, .. } => {
                 let value = format.parse(word)?;
                 format.check_range(value, min, max)?;
+                self.validate(word)?;
                 put(config, value);
             }
             Kind::Choice { put, names, .. } => {

@@ -201,6 +201,8 @@ config! {
     zset_max_listpack_entries: u64 = 128,
     zset_max_listpack_value: u64 = 64,
     hll_sparse_max_bytes: u64 = 3000,
+    array_slice_size: u64 = 4096,
+    array_sparse_kmax: u64 = 10,
     stream_node_max_bytes: u64 = 4 * KB,
     stream_node_max_entries: u64 = 100,
     stream_idmp_duration: u64 = 100,

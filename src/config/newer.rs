@@ -82,8 +82,6 @@ static UNSUPPORTED_DIRECTIVES: &[UnsupportedDirective] = &[
     entry("Redis 8.4", "cluster-slot-migration-write-pause-timeout", "10000"),
     entry("Redis 8.4", "lookahead", "16"),
     entry("Redis 8.6", "key-memory-histograms", "no"),
-    entry("Redis 8.8", "array-slice-size", "4096"),
-    entry("Redis 8.8", "array-sparse-kmax", "10"),
     entry("Redis 8.8", "array-sparse-kmin", "5"),
     entry("Redis 8.8", "slowlog-entry-max-argc", "32"),
     entry("Redis 8.8", "slowlog-entry-max-string-len", "128"),

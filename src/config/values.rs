@@ -326,11 +326,12 @@ bitflags::bitflags! {
         const STREAM = 1 << 10;
         /// The `keymiss` event, for a read of a missing key. Not part of [`NotifyFlags::ALL`].
         const KEY_MISS = 1 << 11;
+        const ARRAY = 1 << 12;
         const MODULE = 1 << 13;
         /// The `new` event, for the creation of a key. Not part of [`NotifyFlags::ALL`].
         const NEW = 1 << 14;
         /// The event classes selected by the letter `A`.
-        const ALL = 0b0010_0111_1111_1100;
+        const ALL = 0b0011_0111_1111_1100;
     }
 }
 
@@ -339,7 +340,7 @@ impl NotifyFlags {
 
     /// The letters of the event classes, in the order in which CONFIG GET prints them. They are omitted when it prints
     /// `A`.
-    const MEMBERS: [(u8, NotifyFlags); 11] = [
+    const MEMBERS: [(u8, NotifyFlags); 12] = [
         (b'g', NotifyFlags::GENERIC),
         (b'$', NotifyFlags::STRING),
         (b'l', NotifyFlags::LIST),
@@ -350,6 +351,7 @@ impl NotifyFlags {
         (b'e', NotifyFlags::EVICTED),
         (b't', NotifyFlags::STREAM),
         (b'd', NotifyFlags::MODULE),
+        (b'a', NotifyFlags::ARRAY),
         (b'n', NotifyFlags::NEW),
     ];
     const OTHERS: [(u8, NotifyFlags); 3] =

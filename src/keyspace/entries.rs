@@ -28,6 +28,8 @@ pub struct Entries {
     blocks: Blocks,
     seed: HashSeed,
     external_count: usize,
+    /// The number of arrays, which need a newer RDB version.
+    arrays: usize,
     /// The allocated but unused bytes in all values: the sum of [`Value::spare_bytes`].
     spare_in_values: usize,
     /// The index of keys by hash slot. Present only in cluster mode.
@@ -62,6 +64,7 @@ impl Entries {
             blocks: Blocks::new(),
             seed,
             external_count: 0,
+            arrays: 0,
             spare_in_values: 0,
             by_slot: None,
         }
@@ -216,6 +219,7 @@ impl Entries {
     /// Inserts a key, which must not exist yet.
     pub fn insert(&mut self, hash: u64, key: &[u8], meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) {
         self.external_count += value.owns_external() as usize;
+        self.arrays += usize::from(value.is_array());
         self.spare_in_values += value.spare_bytes();
         let at = self.blocks.alloc(entry::encoded_len(key, meta.is_some(), &value));
         // SAFETY: the block is newly allocated with the required size, so it overlaps nothing.
@@ -382,6 +386,10 @@ impl Entries {
         &self.table
     }
 
+    pub(crate) fn has_arrays(&self) -> bool {
+        self.arrays > 0
+    }
+
     /// Returns true if some entries own memory outside the arena, so that dropping must visit every entry.
     pub(crate) fn needs_walk(&self) -> bool {
         self.external_count > 0 || self.blocks.large_blocks() > 0
@@ -481,6 +489,11 @@ impl<'a> EntryMut<'a> {
 
     /// Replaces the entry's value, TTL and LRU/LFU bits. Returns the old value's heap allocations.
     pub fn replace(&mut self, meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) -> RemovedValue {
+        match (self.entry().is_array(), value.is_array()) {
+            (false, true) => self.entries.arrays += 1,
+            (true, false) => self.entries.arrays -= 1,
+            _ => {}
+        }
         let capacity = Blocks::class_size(self.entry().block_len());
         if self.entry().expire_meta().is_some() == meta.is_some() {
             // SAFETY: we have exclusive access to the entry. The new value cannot point into an entry, because that
@@ -522,6 +535,7 @@ impl<'a> EntryMut<'a> {
 
     /// Like [`EntryMut::remove`], but also returns the borrow of the `Entries`.
     pub(super) fn remove_and_release(mut self) -> (RemovedValue, &'a mut Entries) {
+        self.entries.arrays -= usize::from(self.entry().is_array());
         let removed = self.take_external();
         let len = self.entry().block_len();
         let entries = self.entries;

@@ -13,8 +13,8 @@
 //!             Raw:    24 bytes, the parts of a Vec<u8>: a string that is large or was edited in place (bit 6)
 //!             Object: 8 bytes, a Box<Value>
 //!             Small:  1 | 4 bytes of length, the bytes of a small list, set, hash or sorted set (InlineEncoding);
-//!                     bit 6 marks a set that is an intset, a hash with field TTLs, or (with the kind of a list) a
-//!                     value of a module type
+//!                     bit 6 marks a set that is an intset, a hash with field TTLs, an array (with the kind of a
+//!                     sorted set), or a value of a module type (with the kind of a list)
 //! ```
 //!
 //! A 16-byte key takes 29 bytes with an integer value and 86 with a 64-byte string (96 with a TTL). Block sizes are
@@ -58,6 +58,8 @@ const INTS: u8 = GROWN;
 const FIELD_TTLS: u8 = GROWN;
 /// Entry flag that turns the kind `LIST` into an inline value of a module type.
 const MODULE: u8 = GROWN;
+/// Entry flag that turns the kind `ZSET` into an inline array.
+const ARRAY: u8 = GROWN;
 
 const HEAD: usize = 4;
 const EXPIRE_META_LEN: usize = 10;
@@ -107,6 +109,15 @@ impl NewValue<'_> {
         }
     }
 
+    #[inline]
+    pub(super) fn is_array(&self) -> bool {
+        match self {
+            NewValue::Small(encoding, _) => *encoding == InlineEncoding::Array,
+            NewValue::Object(value) => matches!(**value, Value::Array(_)),
+            _ => false,
+        }
+    }
+
     /// Returns the value's allocated but unused bytes. See [`Value::spare_bytes`].
     #[inline]
     pub(super) fn spare_bytes(&self) -> usize {
@@ -122,6 +133,7 @@ fn small_kind(encoding: InlineEncoding) -> u8 {
         InlineEncoding::Hash => HASH,
         InlineEncoding::ListpackEx => HASH | FIELD_TTLS,
         InlineEncoding::Zset => ZSET,
+        InlineEncoding::Array => ZSET | ARRAY,
         InlineEncoding::Module => LIST | MODULE,
     }
 }
@@ -266,6 +278,7 @@ impl<'a> EntryRef<'a> {
             SET => InlineEncoding::Set,
             HASH if flags & FIELD_TTLS != 0 => InlineEncoding::ListpackEx,
             HASH => InlineEncoding::Hash,
+            ZSET if flags & ARRAY != 0 => InlineEncoding::Array,
             ZSET => InlineEncoding::Zset,
             _ => return None,
         };
@@ -314,6 +327,11 @@ impl<'a> EntryRef<'a> {
 
     pub(crate) fn is_string(self) -> bool {
         self.kind() < OBJECT
+    }
+
+    #[inline]
+    pub(super) fn is_array(self) -> bool {
+        self.flags() & (KIND | ARRAY) == ZSET | ARRAY || matches!(self.object(), Some(Value::Array(_)))
     }
 
     /// Returns the name reported by OBJECT ENCODING.

@@ -575,6 +575,10 @@ impl Keyspace {
         self.dbs.iter().any(|db| db.expiring_hashes() > 0)
     }
 
+    pub(crate) fn has_arrays(&self) -> bool {
+        self.dbs.iter().any(|db| db.entries.has_arrays())
+    }
+
     pub(crate) fn total_keys(&self) -> usize {
         self.dbs.iter().map(Db::len).sum()
     }

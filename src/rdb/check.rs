@@ -214,6 +214,7 @@ fn type_and_len(value: &Loaded<'_>) -> (&'static str, u64) {
         ValueRef::Hash(hash) => hash.len() as u64,
         ValueRef::Zset(zset) => zset.len() as u64,
         ValueRef::Stream(stream) => stream.log().len(),
+        ValueRef::Array(array) => array.count() as u64,
         ValueRef::Module(_) => 1,
     };
     (object.type_name(), elements)

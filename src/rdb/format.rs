@@ -10,6 +10,8 @@ pub const VERSION: u32 = 10;
 pub const EXPIRING_VERSION: u32 = 12;
 /// The version used for files and payloads with idempotent stream producers, which Redis 8.6 introduced.
 pub const PRODUCERS_VERSION: u32 = 13;
+/// The version used for files and payloads with arrays, which Redis 8.8 introduced.
+pub const ARRAY_VERSION: u32 = 14;
 /// The newest supported Redis RDB version, written by Redis 8.10. The hash template records of that version are not
 /// supported.
 pub const MAX_VERSION: u32 = 15;
@@ -85,6 +87,15 @@ pub(super) mod kind {
     pub(crate) const HASH_EXPIRING_LISTPACK: u8 = 25;
     pub(crate) const STREAM_4: u8 = 26;
     pub(crate) const STREAM_5: u8 = 27;
+    pub(crate) const ARRAY: u8 = 28;
+}
+
+/// The ways in which an array element is stored.
+pub(super) mod array_tag {
+    pub(crate) const STRING: u64 = 0;
+    pub(crate) const INT: u64 = 1;
+    pub(crate) const DOUBLE: u64 = 2;
+    pub(crate) const SHORT_STRING: u64 = 3;
 }
 
 /// Length encodings. The top two bits of the first byte of a length or string select the encoding.

@@ -34,6 +34,7 @@
 //!           5  length (string f64)...             sorted set
 //!           12, 17 string                         sorted set, as a ziplist or listpack
 //!           15, 19, 21, 26, 27                    stream (`object::stream`)
+//!           28                                    array (`object::array`)
 //!           7                                     value of a module type (`module`)
 //!
 //! length    00nnnnnn                              6 bits
@@ -71,8 +72,8 @@ mod writer;
 pub use check::{CheckEvent, CheckFailure, CheckNote, CheckStats, KeyInfo, check};
 pub use error::{RdbError, RdbErrorKind};
 pub use format::{
-    EXPIRING_VERSION, MAX_VERSION, PRODUCERS_VERSION, ReadPhase, VALKEY_VERSION, VERSION, is_redis7_compatible,
-    is_snapshot, type_name,
+    ARRAY_VERSION, EXPIRING_VERSION, MAX_VERSION, PRODUCERS_VERSION, ReadPhase, VALKEY_VERSION, VERSION,
+    is_redis7_compatible, is_snapshot, type_name,
 };
 pub use payload::{
     DowngradedPayload, FunctionsError, PayloadError, downgrade_functions, downgrade_payload, dump_for_valkey,

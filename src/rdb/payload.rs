@@ -10,7 +10,9 @@
 use std::fmt;
 use std::io::{self, Write};
 
-use super::format::{Dialect, EXPIRING_VERSION, MAX_VERSION, PRODUCERS_VERSION, VALKEY_VERSION, VERSION, kind, op};
+use super::format::{
+    ARRAY_VERSION, Dialect, EXPIRING_VERSION, MAX_VERSION, PRODUCERS_VERSION, VALKEY_VERSION, VERSION, kind, op,
+};
 use super::object::{self, Decoded};
 use super::output::Output;
 use super::source::Source;
@@ -102,6 +104,7 @@ fn dump_in(dialect: Dialect, value: View<'_>, compress: bool) -> Vec<u8> {
     out.value(value).expect(NEVER_FAILS);
     let version = match dialect {
         _ if has_producers(value) => PRODUCERS_VERSION,
+        _ if matches!(value, View::Object(ValueRef::Array(_))) => ARRAY_VERSION,
         _ if !has_field_ttls(value) => VERSION,
         Dialect::Redis => EXPIRING_VERSION,
         Dialect::Valkey => VALKEY_VERSION,

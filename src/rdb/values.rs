@@ -1,18 +1,20 @@
 //! Serialization of values: the RDB type and the bytes for each in-memory encoding.
 //!
 //! Values are written as Redis 7.0 would write them, so that it can read them. Hashes with field TTLs, which Redis 7.0
-//! lacks, use the format of Redis 7.4 or Valkey 9. Streams with idempotent producers use that of Redis 8.6.
+//! lacks, use the format of Redis 7.4 or Valkey 9. Streams with idempotent producers use that of Redis 8.6, and
+//! arrays that of Redis 8.8.
 //!
 //! Counterpart in C Redis: `rdbSaveObjectType`, `rdbSaveObject`.
 
 use std::io::{self, Write};
 
 use super::View;
-use super::format::{Dialect, kind, node};
+use super::format::{Dialect, array_tag, kind, node};
 use super::output::Output;
 use crate::ds::element::Elem;
 use crate::ds::listpack::{AMBIGUOUS_LENGTHS, Listpack, has_ambiguous_element};
 use crate::ds::quicklist::PackRun;
+use crate::value::array::{self, ArrayRef};
 use crate::value::stream::{Group, Producers, StreamId};
 use crate::value::zset::write_listpack;
 use crate::value::{HashRef, ListRef, SetRef, Stream, ValueRef, ZsetRef};
@@ -40,6 +42,7 @@ impl<W: Write> Output<W> {
             View::Object(ValueRef::Zset(_)) => kind::ZSET_2,
             View::Object(ValueRef::Stream(stream)) if stream.persistent_producers().is_some() => kind::STREAM_4,
             View::Object(ValueRef::Stream(_)) => kind::STREAM_2,
+            View::Object(ValueRef::Array(_)) => kind::ARRAY,
             View::Object(ValueRef::Module(_)) => kind::MODULE_2,
         })
     }
@@ -54,6 +57,7 @@ impl<W: Write> Output<W> {
             View::Object(ValueRef::Hash(hash)) => self.hash(hash),
             View::Object(ValueRef::Zset(zset)) => self.zset(zset),
             View::Object(ValueRef::Stream(stream)) => self.stream(stream),
+            View::Object(ValueRef::Array(array)) => self.array(array),
             View::Object(ValueRef::Module(value)) => self.module_value(value),
         }
     }
@@ -145,6 +149,32 @@ impl<W: Write> Output<W> {
         zset.range(0..zset.len(), true).try_for_each(|(member, score)| {
             self.element(member)?;
             self.put(&score.to_le_bytes())
+        })
+    }
+
+    /// Writes an array in the layout documented in `object::array`, with the tags that Redis chooses.
+    fn array(&mut self, array: ArrayRef<'_>) -> io::Result<()> {
+        const TAGGED_INTS: std::ops::Range<i64> = -(1 << 61)..1 << 61;
+        const MAX_SHORT_STRING: usize = 7;
+        self.length(array.count() as u64)?;
+        self.length(array.cursor().is_some().into())?;
+        array.cursor().into_iter().try_for_each(|cursor| self.length(cursor))?;
+        array.iter().try_for_each(|(index, element)| {
+            self.length(index)?;
+            let number = match element {
+                Elem::Int(value) => TAGGED_INTS.contains(&value).then_some((array_tag::INT, value.to_le_bytes())),
+                Elem::Str(text) => array::as_double(text).map(|value| (array_tag::DOUBLE, value.to_le_bytes())),
+            };
+            if let Some((tag, bytes)) = number {
+                self.length(tag)?;
+                return self.put(&bytes);
+            }
+            self.length(if element.str_len() <= MAX_SHORT_STRING {
+                array_tag::SHORT_STRING
+            } else {
+                array_tag::STRING
+            })?;
+            self.element(element)
         })
     }
 

@@ -154,6 +154,15 @@ impl ReplyBuf {
         }
     }
 
+    /// Appends an integer, or a big number if the value exceeds `i64::MAX`.
+    #[inline]
+    pub(crate) fn unsigned(&mut self, value: u64) {
+        match i64::try_from(value) {
+            Ok(value) => self.int(value),
+            Err(_) => self.big_number(num::format_u64(value, &mut Default::default())),
+        }
+    }
+
     pub(crate) fn len_of(&mut self, count: usize) {
         self.int(count as i64);
     }

@@ -100,6 +100,7 @@ pub enum Group {
     Geo,
     Stream,
     Bitmap,
+    Array,
     /// The commands of all families in `src/modules/`.
     Module,
 }
@@ -124,6 +125,7 @@ impl Group {
             Group::Geo => "geo",
             Group::Stream => "stream",
             Group::Bitmap => "bitmap",
+            Group::Array => "array",
             Group::Module => "module",
         }
     }
@@ -164,6 +166,7 @@ bitflags::bitflags! {
         const TDIGEST = 1 << 26;
         const SEARCH = 1 << 27;
         const TIMESERIES = 1 << 28;
+        const ARRAY = 1 << 29;
     }
 }
 
@@ -172,7 +175,7 @@ impl Categories {
 
     /// The category names, indexed by bit number. No command is in `timeseries`; it exists so that ACL rules
     /// written for Redis 8 are valid.
-    pub const NAMES: [&'static str; 29] = [
+    pub const NAMES: [&'static str; 30] = [
         "keyspace",
         "read",
         "write",
@@ -202,6 +205,7 @@ impl Categories {
         "tdigest",
         "search",
         "timeseries",
+        "array",
     ];
 
     pub const fn or(self, other: Categories) -> Categories {

@@ -31,6 +31,9 @@ pub struct Limits {
     pub stream_node_max_entries: usize,
     pub stream_idmp: IdmpLimits,
     pub hll_sparse_max_bytes: usize,
+    /// The two array directives change only what ARINFO reports.
+    pub array_slice_size: u64,
+    pub array_sparse_kmax: u64,
     /// The seed for the hash tables of large collections.
     pub seed: HashSeed,
 }
@@ -53,6 +56,8 @@ impl Limits {
             stream_node_max_entries: 100,
             stream_idmp: IdmpLimits::DEFAULT,
             hll_sparse_max_bytes: 3000,
+            array_slice_size: 4096,
+            array_sparse_kmax: 10,
             seed,
         }
     }

@@ -9,6 +9,7 @@
 //!
 //! Counterpart in C Redis: `robj` and the data structure code in `t_*.c`.
 
+pub mod array;
 mod dup_filter;
 pub mod hash;
 pub(crate) mod hll;
@@ -19,6 +20,7 @@ pub(crate) mod set;
 pub mod stream;
 pub(crate) mod zset;
 
+pub use array::{Array, ArrayRef};
 pub use dup_filter::DupFilter;
 pub use hash::{Hash, HashRef};
 pub use limits::Limits;
@@ -38,12 +40,14 @@ pub enum Value {
     Hash(Hash),
     Zset(Zset),
     Stream(Stream),
+    Array(Array),
     /// A value of a type in `src/modules/`.
     Module(ModuleBox),
 }
 
-// The module variants must not enlarge `Value`, which every large collection pays for, or `ValueRef`.
+// The array and module variants must not enlarge `Value`, which every large collection pays for, or `ValueRef`.
 const _: () = assert!(size_of::<ModuleBox>() <= 16 && size_of::<ModuleRef<'_>>() <= 16);
+const _: () = assert!(size_of::<Array>() <= size_of::<List>() && size_of::<ArrayRef<'_>>() <= 16);
 
 /// A borrowed collection, stored either inline or on the heap.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +57,7 @@ pub enum ValueRef<'a> {
     Hash(HashRef<'a>),
     Zset(ZsetRef<'a>),
     Stream(&'a Stream),
+    Array(ArrayRef<'a>),
     Module(ModuleRef<'a>),
 }
 
@@ -79,6 +84,8 @@ pub enum InlineEncoding {
     ListpackEx,
     /// A `ForwardListpack` of alternating members and scores.
     Zset,
+    /// The single node of a small array.
+    Array,
     /// A value of a module type, in that type's own encoding. The first byte identifies the type.
     Module,
 }
@@ -91,6 +98,7 @@ impl Value {
             Value::Hash(hash) => ValueRef::Hash(hash.as_ref()),
             Value::Zset(zset) => ValueRef::Zset(zset.as_ref()),
             Value::Stream(stream) => ValueRef::Stream(stream),
+            Value::Array(array) => ValueRef::Array(array.as_ref()),
             Value::Module(value) => ValueRef::Module(ModuleRef::Heap(value)),
         }
     }
@@ -103,6 +111,7 @@ impl Value {
             Value::Hash(hash) => hash.as_inline(),
             Value::Zset(zset) => zset.as_inline(),
             Value::Stream(_) => None,
+            Value::Array(array) => array.as_bytes().map(|bytes| (InlineEncoding::Array, bytes)),
             Value::Module(value) => value.0.as_inline().map(|bytes| (InlineEncoding::Module, bytes)),
         }
     }
@@ -114,6 +123,7 @@ impl Value {
             InlineEncoding::Ints | InlineEncoding::Set => Value::Set(Set::from_inline(encoding, bytes)),
             InlineEncoding::Hash | InlineEncoding::ListpackEx => Value::Hash(Hash::from_inline(encoding, bytes)),
             InlineEncoding::Zset => Value::Zset(Zset::from_inline(bytes)),
+            InlineEncoding::Array => Value::Array(Array::from_bytes(bytes)),
             InlineEncoding::Module => Value::Module(ModuleBox::from_inline(bytes)),
         }
     }
@@ -126,6 +136,7 @@ impl Value {
             Value::Hash(hash) => hash.into_buffer(),
             Value::Zset(zset) => zset.into_buffer(),
             Value::Stream(_) => Vec::new(),
+            Value::Array(array) => array.into_buffer(),
             Value::Module(value) => value.0.into_buffer(),
         }
     }
@@ -138,6 +149,7 @@ impl Value {
             Value::Set(set) => set.is_empty(),
             Value::Hash(hash) => hash.is_empty(),
             Value::Zset(zset) => zset.is_empty(),
+            Value::Array(array) => array.is_empty(),
             Value::Stream(_) | Value::Module(_) => false,
         }
     }
@@ -185,6 +197,7 @@ impl<'a> ValueRef<'a> {
             InlineEncoding::Ints | InlineEncoding::Set => ValueRef::Set(SetRef::from_inline(encoding, bytes)),
             InlineEncoding::Hash | InlineEncoding::ListpackEx => ValueRef::Hash(HashRef::from_inline(encoding, bytes)),
             InlineEncoding::Zset => ValueRef::Zset(ZsetRef::from_inline(bytes)),
+            InlineEncoding::Array => ValueRef::Array(ArrayRef::from_bytes(bytes)),
             InlineEncoding::Module => ValueRef::Module(ModuleRef::Inline(bytes)),
         }
     }
@@ -196,6 +209,7 @@ impl<'a> ValueRef<'a> {
             ValueRef::Hash(_) => "hash",
             ValueRef::Zset(_) => "zset",
             ValueRef::Stream(_) => "stream",
+            ValueRef::Array(_) => "array",
             ValueRef::Module(value) => value.type_name(),
         }
     }
@@ -208,6 +222,7 @@ impl<'a> ValueRef<'a> {
             ValueRef::Hash(hash) => hash.encoding(),
             ValueRef::Zset(zset) => zset.encoding(),
             ValueRef::Stream(_) => "stream",
+            ValueRef::Array(_) => "sliced-array",
             ValueRef::Module(_) => "raw",
         }
     }
@@ -220,6 +235,7 @@ impl<'a> ValueRef<'a> {
             ValueRef::Hash(hash) => hash.memory(),
             ValueRef::Zset(zset) => zset.memory(),
             ValueRef::Stream(stream) => stream.memory(),
+            ValueRef::Array(array) => array.memory(),
             ValueRef::Module(value) => value.memory(),
         }
     }
@@ -231,6 +247,7 @@ impl<'a> ValueRef<'a> {
             ValueRef::Hash(hash) => hash.free_effort(),
             ValueRef::Zset(zset) => zset.free_effort(),
             ValueRef::Stream(stream) => stream.free_effort(),
+            ValueRef::Array(array) => array.free_effort(),
             ValueRef::Module(value) => value.free_effort(),
         }
     }
@@ -286,3 +303,4 @@ typed!(Set, SetRef<'a>);
 typed!(Hash, HashRef<'a>);
 typed!(Zset, ZsetRef<'a>);
 typed!(Stream, &'a Stream);
+typed!(Array, ArrayRef<'a>);

@@ -230,10 +230,12 @@ fn every_write_command_that_the_replica_lacks_has_a_case() {
     let covered: BTreeSet<String> =
         commands.map(|command| command.split(' ').next().unwrap().to_ascii_lowercase()).collect();
     for name in names(&mut pair.master).difference(&names(&mut pair.replica)) {
-        // The commands of the built-in modules have no equivalent in Redis 7.0.
+        // The commands of the built-in modules and of arrays have no equivalent in Redis 7.0.
         let is_of_module = name.contains('.') || ["vadd", "vrem", "vsetattr"].contains(&name.as_str());
+        let is_of_array =
+            ["ardel", "ardelrange", "arinsert", "armset", "arring", "arseek", "arset"].contains(&name.as_str());
         assert!(
-            is_of_module || covered.contains(name) || NOT_FROM_CLIENTS.contains(&name.as_str()),
+            is_of_module || is_of_array || covered.contains(name) || NOT_FROM_CLIENTS.contains(&name.as_str()),
             "{name} has no case"
         );
     }

@@ -158,3 +158,23 @@ fn doubles_and_integers_convert_exactly() {
         assert_eq!(LongDouble::from_i64(value), LongDouble::parse(value.to_string().as_bytes()).unwrap());
     }
 }
+
+/// The expected strings are the replies of Redis 8.8 to AROP SUM.
+#[test]
+fn general_format_rounds_to_seventeen_digits() {
+    for (text, expected) in [
+        ("0.1", "0.1"),
+        ("-0", "-0"),
+        ("1e-7", "1e-07"),
+        ("-inf", "-inf"),
+        ("1e4000", "1e+4000"),
+        ("123456789012345678", "1.2345678901234568e+17"),
+        ("100000000000000005", "1e+17"),
+        ("100000000000000015", "1.0000000000000002e+17"),
+        ("99999999999999999.5", "1e+17"),
+    ] {
+        let mut out = Vec::new();
+        LongDouble::parse(text.as_bytes()).unwrap().write_general(&mut out);
+        assert_eq!(String::from_utf8(out).unwrap(), expected);
+    }
+}

@@ -5,6 +5,7 @@
 //!
 //! Counterpart in C Redis: the `isValid…` functions of `config.c`.
 
+use crate::base::num;
 use crate::config::directive::ConfigResult;
 
 /// The maximum host name length plus one.
@@ -30,6 +31,10 @@ pub(super) fn appendfilename(name: &[u8]) -> ConfigResult {
 pub(super) fn appenddirname(name: &[u8]) -> ConfigResult {
     reject_if(name.is_empty(), "appenddirname can't be empty")?;
     reject_if(is_path(name), "appenddirname can't be a path, just a dirname")
+}
+
+pub(super) fn array_slice_size(size: &[u8]) -> ConfigResult {
+    reject_if(!num::parse_u64(size).is_some_and(u64::is_power_of_two), "array-slice-size must be a power of two")
 }
 
 pub(super) fn announced_hostname(name: &[u8]) -> ConfigResult {

@@ -4,6 +4,7 @@
 //!
 //! Counterpart in C Redis: the same entries of `static_configs[]`.
 
+use super::checks;
 use crate::config::directive::{Directive, Flags, Kind};
 use crate::config::number::NumberFormat;
 use crate::config::values::Choice;
@@ -40,6 +41,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     number!("zset-max-listpack-value", zset_max_listpack_value, 0, i64::MAX, NumberFormat::Memory)
         .alias("zset-max-ziplist-value"),
     number!("hll-sparse-max-bytes", hll_sparse_max_bytes, 0, i64::MAX, NumberFormat::Memory),
+    number!("array-slice-size", array_slice_size, 256, 65536).check(checks::array_slice_size),
+    number!("array-sparse-kmax", array_sparse_kmax, 0, 256),
     number!("stream-node-max-bytes", stream_node_max_bytes, 0, i64::MAX, NumberFormat::Memory),
     number!("stream-node-max-entries", stream_node_max_entries, 0, i64::MAX),
     number!("stream-idmp-duration", stream_idmp_duration, 1, 86_400),

@@ -328,7 +328,7 @@ mod tests {
     #[test]
     fn notify_flag_n_is_not_printed_with_flag_a() {
         assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "KEA"), "AKE");
-        assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "g$lshzxetdK"), "AK");
+        assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "g$lshzxetdaK"), "AK");
         assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "AnmK"), "AKm");
         assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "nxE"), "xnE");
         assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "Q"), "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");

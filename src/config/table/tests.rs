@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 /// zone come from Valkey, and `locale-collate` comes from Redis 7.2.
 const EXTENSIONS: [&str; 25] = [
     "aof-checksum",
+    "array-slice-size",
+    "array-sparse-kmax",
     "availability-zone",
     "cluster-announce-client-ipv4",
     "cluster-announce-client-ipv6",

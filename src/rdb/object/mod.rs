@@ -8,6 +8,7 @@
 //!
 //! Counterpart in C Redis: `rdbLoadObject`.
 
+mod array;
 mod hash;
 mod list;
 mod set;
@@ -70,6 +71,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, dialect: Dialect
             let (stream, is_repaired) = stream::decode(source, code, limits.stream_idmp)?;
             if is_repaired { Decoded::Repaired(stream.into_value()) } else { Decoded::of(stream) }
         }
+        kind::ARRAY => Decoded::of(array::decode(source)?),
         kind::MODULE_2 => super::module::decode(source)?,
         _ => return Ok(Decoded::Unsupported),
     })

@@ -129,6 +129,8 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
             "stream-idmp-duration",
             "stream-idmp-maxsize",
             "hll-sparse-max-bytes",
+            "array-slice-size",
+            "array-sparse-kmax",
         ],
         set_value_limits,
     ),
@@ -385,6 +387,8 @@ fn set_value_limits(srv: &mut Server) {
     limits.stream_idmp.duration_secs = config.stream_idmp_duration;
     limits.stream_idmp.max_size = config.stream_idmp_maxsize;
     limits.hll_sparse_max_bytes = config.hll_sparse_max_bytes as usize;
+    limits.array_slice_size = config.array_slice_size;
+    limits.array_sparse_kmax = config.array_sparse_kmax;
 }
 
 fn keeps_access_bits(policy: MaxmemoryPolicy) -> bool {

@@ -10,7 +10,7 @@ use crate::server::Server;
 use crate::server::client::Client;
 
 /// Maps the `notify-keyspace-events` flags to event classes.
-const CLASSES: [(NotifyFlags, Class); 12] = [
+const CLASSES: [(NotifyFlags, Class); 13] = [
     (NotifyFlags::GENERIC, Class::GENERIC),
     (NotifyFlags::STRING, Class::STRING),
     (NotifyFlags::LIST, Class::LIST),
@@ -20,6 +20,7 @@ const CLASSES: [(NotifyFlags, Class); 12] = [
     (NotifyFlags::EXPIRED, Class::EXPIRED),
     (NotifyFlags::EVICTED, Class::EVICTED),
     (NotifyFlags::STREAM, Class::STREAM),
+    (NotifyFlags::ARRAY, Class::ARRAY),
     (NotifyFlags::KEY_MISS, Class::KEY_MISS),
     (NotifyFlags::NEW, Class::NEW),
     (NotifyFlags::MODULE, Class::MODULE),

@@ -23,8 +23,8 @@ use crate::config::Config;
 use crate::keyspace::{EntryRef, Keyspace};
 use crate::modules::search::Search;
 use crate::rdb::{
-    Access, AuxFields, EXPIRING_VERSION, PRODUCERS_VERSION, ReplicationAux, VALKEY_VERSION, VERSION, WriteOptions,
-    Writer,
+    ARRAY_VERSION, Access, AuxFields, EXPIRING_VERSION, PRODUCERS_VERSION, ReplicationAux, VALKEY_VERSION, VERSION,
+    WriteOptions, Writer,
 };
 use crate::repl::RdbReplInfo;
 use crate::repl::master::Filter;
@@ -103,6 +103,7 @@ impl<'a> Snapshot<'a> {
                 // Use a higher RDB version only if the data needs it. A server that lacks the feature then rejects the
                 // file at its header.
                 version: match &srv.ks {
+                    ks if ks.has_arrays() => ARRAY_VERSION,
                     ks if ks.has_stream_producers() => PRODUCERS_VERSION,
                     ks if ks.has_expiring_hashes() => EXPIRING_VERSION,
                     _ => VERSION,

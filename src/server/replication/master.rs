@@ -58,7 +58,7 @@ pub struct Master {
     next_cron_us: u64,
     /// The buffer for reading chunks of the RDB file.
     chunk: Vec<u8>,
-    /// True once the server has logged that older replicas cannot load a dataset with hash field TTLs.
+    /// True once the server has logged that older replicas cannot load the dataset.
     warned_about_old_replicas: bool,
     /// True if the RDB file on disk was created only for replicas (`rdb-del-sync-files`).
     file_for_replicas: bool,

@@ -13,7 +13,7 @@ use std::io::{self, Write};
 use crate::base::millis::Millis;
 use crate::rdb::KeyInfo;
 
-const TYPES: [&str; 7] = ["string", "list", "set", "zset", "hash", "module", "stream"];
+const TYPES: [&str; 8] = ["string", "list", "set", "zset", "hash", "module", "stream", "array"];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
@@ -144,10 +144,10 @@ mod tests {
         assert!(table.starts_with("db.3.type.name                  string      list        set "), "{table}");
         assert!(table.contains("\ndb.3.expire_keys.total          0           2 "), "{table}");
         let csv = render(Format::Csv);
-        assert!(
-            csv.starts_with("db.3.type.name,string,list,set,zset,hash,module,stream\ndb.3.keys.total,1,2,0,0,0,0,0\n")
-        );
-        assert!(csv.contains("\ndb.3.elements.num.avg,1,3,0,0,0,0,0\n"), "{csv}");
+        assert!(csv.starts_with(
+            "db.3.type.name,string,list,set,zset,hash,module,stream,array\ndb.3.keys.total,1,2,0,0,0,0,0,0\n"
+        ));
+        assert!(csv.contains("\ndb.3.elements.num.avg,1,3,0,0,0,0,0,0\n"), "{csv}");
         let info = render(Format::Info);
         for line in ["already_expired.total:1", "keys.size:3", "elements.total:7", "elements.num.max:5"] {
             assert!(info.contains(&format!("\ndb.3.type.list.{line}\n")), "{line}: {info}");

@@ -58,7 +58,9 @@ impl<'a> KeyScan<'a> {
         let mut type_index = |reply: &Reply| {
             let name = String::from_utf8_lossy(reply.text().filter(|name| *name != b"none")?);
             Some(kinds.iter().position(|kind| kind.name == name).unwrap_or_else(|| {
-                kinds.push(KeyType::new(&name, "bytes", &[b"MEMORY", b"USAGE"]));
+                kinds.push(
+                    KeyType::countable(&name).unwrap_or_else(|| KeyType::new(&name, "bytes", &[b"MEMORY", b"USAGE"])),
+                );
                 kinds.len() - 1
             }))
         };
@@ -140,6 +142,13 @@ pub struct KeyType {
 impl KeyType {
     fn new(name: &str, unit: &'static str, size_command: CommandWords) -> KeyType {
         KeyType { name: name.to_owned(), unit, size_command, count: 0, total: 0, biggest: None }
+    }
+
+    /// Returns the type with this name, if a command counts its contents. Arrays are not among the `builtin_types`,
+    /// which a summary lists even if the server has no such keys.
+    pub fn countable(name: &str) -> Option<KeyType> {
+        let array = KeyType::new("array", "elements", &[b"ARCOUNT"]);
+        builtin_types().into_iter().chain([array]).find(|known| known.name == name)
     }
 }
 

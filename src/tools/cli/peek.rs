@@ -6,7 +6,7 @@
 
 use super::client::{Client, ConnectionError};
 use super::format::{self, Delimiters, Output};
-use super::keys::builtin_types;
+use super::keys::KeyType;
 use super::pretty;
 use super::reply::Reply;
 use crate::base::quote::repr;
@@ -25,6 +25,7 @@ fn preview_command(kind: &str) -> (&'static [u8], &'static [&'static [u8]]) {
         "set" => (b"SSCAN", &[b"0", b"COUNT", b"10"]),
         "hash" => (b"HSCAN", &[b"0", b"COUNT", b"10"]),
         "zset" => (b"ZRANGE", &[b"0", b"9", b"WITHSCORES"]),
+        "array" => (b"ARSCAN", &[b"0", b"18446744073709551614", b"LIMIT", b"10"]),
         _ => (b"XRANGE", &[b"-", b"+", b"COUNT", b"10"]),
     }
 }
@@ -43,7 +44,7 @@ pub fn describe_key(
         client.open().map_err(ConnectionError)?;
         return describe_key(client, key, false, delimiters);
     }
-    let Some(known) = builtin_types().into_iter().find(|known| kind.text() == Some(known.name.as_bytes())) else {
+    let Some(known) = kind.text().and_then(|name| KeyType::countable(&String::from_utf8_lossy(name))) else {
         return match &kind {
             Reply::Status(name) if name == b"none" => Ok(show(&Reply::Nil)),
             Reply::Status(name) => describe_module_key(client, key, name),

@@ -17,7 +17,7 @@ use crate::keyspace::EntryRef;
 use crate::server::Server;
 use crate::value::module::ItemWriter;
 use crate::value::stream::StreamId;
-use crate::value::{Stream, ValueRef, View};
+use crate::value::{ArrayRef, Stream, ValueRef, View};
 
 use super::inspect::find;
 
@@ -83,6 +83,7 @@ fn add_content(digest: &mut Digest, entry: EntryRef<'_>) {
         View::Object(ValueRef::Hash(_)) => 4,
         View::Object(ValueRef::Module(_)) => 5,
         View::Object(ValueRef::Stream(_)) => 6,
+        View::Object(ValueRef::Array(_)) => 7,
     };
     digest.append(&kind.to_be_bytes());
     match entry.view() {
@@ -90,6 +91,7 @@ fn add_content(digest: &mut Digest, entry: EntryRef<'_>) {
         View::Str(bytes) => digest.append(bytes),
         View::Object(ValueRef::List(list)) => list.for_each(|element| digest.append(element.to_bytes(&mut [0; 24]))),
         View::Object(ValueRef::Stream(stream)) => add_stream(digest, stream),
+        View::Object(ValueRef::Array(array)) => add_array(digest, array),
         View::Object(ValueRef::Module(value)) => {
             digest.append(value.type_name().as_bytes());
             value.with(|value| value.digest(digest));
@@ -111,8 +113,8 @@ fn add_content(digest: &mut Digest, entry: EntryRef<'_>) {
     }
 }
 
-/// Returns a digest of a value that also covers what DEBUG DIGEST leaves out: hash field TTLs and consumer groups. It
-/// does not cover the key's TTL.
+/// Returns a digest of a value that also covers what DEBUG DIGEST leaves out: hash field TTLs, consumer groups and
+/// array cursors. It does not cover the key's TTL.
 pub(super) fn of_whole_value(entry: EntryRef<'_>) -> Digest {
     let mut digest = Digest::default();
     add_content(&mut digest, entry);
@@ -124,10 +126,27 @@ pub(super) fn of_whole_value(entry: EntryRef<'_>) -> Digest {
                 digest.add(&[field, &at.0.to_le_bytes()].concat());
             }
         }),
+        View::Object(ValueRef::Array(array)) => digest.append(&array.cursor().unwrap_or(u64::MAX).to_le_bytes()),
         stream @ View::Object(ValueRef::Stream(_)) => digest.append(&crate::rdb::dump_payload(stream, false)),
         _ => {}
     }
     digest
+}
+
+/// Mixes in a marker for each unused index, as Redis does. A wide gap is represented by the index that follows it
+/// instead, so that the time does not depend on the array's length.
+fn add_array(digest: &mut Digest, array: ArrayRef<'_>) {
+    const MAX_MARKERS: u64 = 256;
+    let mut next = 0;
+    for (index, element) in array.iter() {
+        if index - next > MAX_MARKERS {
+            digest.add(&index.to_le_bytes());
+        } else {
+            (next..index).for_each(|_| digest.append(b"(null)"));
+        }
+        digest.element(element);
+        next = index + 1;
+    }
 }
 
 fn add_stream(digest: &mut Digest, stream: &Stream) {

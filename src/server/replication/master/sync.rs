@@ -218,7 +218,14 @@ impl Server {
                  Redis 8.6 cannot load it and will keep requesting a full sync."
             );
         }
-        replication.master.warned_about_old_replicas = has_field_ttls || has_producers;
+        let has_arrays = self.ks.has_arrays();
+        if has_arrays && !replication.master.warned_about_old_replicas {
+            log::warn!(
+                "The dataset contains arrays. Valkey replicas and replicas older than Redis 8.8 cannot load it and \
+                 will keep requesting a full sync."
+            );
+        }
+        replication.master.warned_about_old_replicas = has_field_ttls || has_producers || has_arrays;
         // Mark the RDB file as written for replicas. `remove_sync_file` deletes only such a file, and only without save
         // points.
         replication.master.file_for_replicas = job.target == Target::Disk;

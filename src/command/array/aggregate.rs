@@ -1,0 +1,176 @@
+//! AROP: aggregating the elements in a range.
+//!
+//! Redis computes in `long double`, so the order of the elements can change a sum. Integers take a faster path for as
+//! long as that gives the same result.
+//!
+//! Counterpart in C Redis: `aropCommand`.
+
+use std::ops::ControlFlow;
+
+use super::{IndexRange, READ};
+use crate::base::longdouble::LongDouble;
+use crate::call::{Call, CmdError, CmdResult};
+use crate::command::spec::*;
+use crate::ds::element::{Elem, Needle};
+use crate::keyspace::Keyspace;
+use crate::resp::ReplyBuf;
+use crate::value::array::{self, Array, ArrayRef};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Operation {
+    Sum,
+    Min,
+    Max,
+    And,
+    Or,
+    Xor,
+    Match,
+    Used,
+}
+
+const OPERATIONS: [(&str, Operation); 8] = [
+    ("SUM", Operation::Sum),
+    ("MIN", Operation::Min),
+    ("MAX", Operation::Max),
+    ("AND", Operation::And),
+    ("OR", Operation::Or),
+    ("XOR", Operation::Xor),
+    ("MATCH", Operation::Match),
+    ("USED", Operation::Used),
+];
+
+pub(super) const AROP: DataCommand = Command::new(
+    arop,
+    Spec {
+        name: "arop",
+        arity: -5,
+        complexity: "O(N) for N elements in the range.",
+        summary: "Aggregates the elements in a range of an array.",
+        syntax: "key start end <SUM|MIN|MAX|AND|OR|XOR|MATCH value|USED>:operation",
+        ..READ
+    },
+);
+
+fn arop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
+    let range = IndexRange::parse(call, 2)?;
+    let found = OPERATIONS.iter().find(|(name, _)| call.args.is(4, name));
+    let &(_, operation) = found.ok_or(CmdError::Fixed("ERR unknown operation"))?;
+    match (operation, call.args.len()) {
+        (Operation::Match, 6) => {}
+        (Operation::Match, _) => return Err(CmdError::Fixed("ERR MATCH requires a value argument")),
+        (_, 5) => {}
+        _ => return Err(CmdError::Arity("arop".into())),
+    }
+    let array = ks.read_typed::<Array>(call.arg(1), call)?;
+    let (args, reply) = (call.args, &mut *call.reply);
+    match operation {
+        Operation::Sum => write_number(reply, reduce(array, range, Number::of, Number::plus)),
+        Operation::Min => {
+            write_number(reply, reduce(array, range, Number::of, |a, b| if b.is_below(a) { b } else { a }))
+        }
+        Operation::Max => {
+            write_number(reply, reduce(array, range, Number::of, |a, b| if a.is_below(b) { b } else { a }))
+        }
+        Operation::And => write_bits(reply, reduce(array, range, integer_part, |a, b| a & b)),
+        Operation::Or => write_bits(reply, reduce(array, range, integer_part, |a, b| a | b)),
+        Operation::Xor => write_bits(reply, reduce(array, range, integer_part, |a, b| a ^ b)),
+        Operation::Match => {
+            let needle = Needle::new(args.get(5));
+            let count = reduce(array, range, |elem| needle.matches(elem).then_some(1), |a, b| a + b);
+            reply.len_of(count.unwrap_or(0));
+        }
+        Operation::Used => reply.len_of(array.map_or(0, |array| array.count_range(range.low, range.high))),
+    }
+    Ok(())
+}
+
+/// Combines the elements that `convert` accepts. Returns `None` if there are none.
+fn reduce<T: Copy>(
+    array: Option<ArrayRef<'_>>,
+    range: IndexRange,
+    convert: impl Fn(Elem<'_>) -> Option<T>,
+    combine: impl Fn(T, T) -> T,
+) -> Option<T> {
+    let mut result = None;
+    range.scan(array?, |_, elem| {
+        if let Some(value) = convert(elem) {
+            result = Some(result.map_or(value, |result| combine(result, value)));
+        }
+        ControlFlow::Continue(())
+    });
+    result
+}
+
+#[derive(Clone, Copy)]
+enum Number {
+    Int(i64),
+    Float(LongDouble),
+}
+
+impl Number {
+    #[inline]
+    fn of(elem: Elem<'_>) -> Option<Number> {
+        match elem {
+            Elem::Int(value) => Some(Number::Int(value)),
+            Elem::Str(text) => parse_float(text).map(Number::Float),
+        }
+    }
+
+    fn to_float(self) -> LongDouble {
+        match self {
+            Number::Int(value) => LongDouble::from_i64(value),
+            Number::Float(value) => value,
+        }
+    }
+
+    #[inline]
+    fn plus(self, other: Number) -> Number {
+        if let (Number::Int(a), Number::Int(b)) = (self, other)
+            && let Some(sum) = a.checked_add(b)
+        {
+            return Number::Int(sum);
+        }
+        Number::Float(self.to_float().add(other.to_float()))
+    }
+
+    #[inline]
+    fn is_below(self, other: Number) -> bool {
+        match (self, other) {
+            (Number::Int(a), Number::Int(b)) => a < b,
+            _ => self.to_float().is_below(other.to_float()),
+        }
+    }
+}
+
+fn parse_float(text: &[u8]) -> Option<LongDouble> {
+    array::as_double(text).map(LongDouble::from_f64).or_else(|| LongDouble::parse(text))
+}
+
+#[inline]
+fn integer_part(elem: Elem<'_>) -> Option<i64> {
+    match elem {
+        Elem::Int(value) => Some(value),
+        Elem::Str(text) => parse_float(text)?.truncated(),
+    }
+}
+
+fn write_number(reply: &mut ReplyBuf, number: Option<Number>) {
+    /// `%.17Lg` prints smaller integers in full.
+    const SCIENTIFIC_FROM: u64 = 10u64.pow(17);
+    match number {
+        None => reply.null(),
+        Some(Number::Int(value)) if value.unsigned_abs() < SCIENTIFIC_FROM => reply.bulk_int(value),
+        Some(number) => {
+            let mut text = Vec::new();
+            number.to_float().write_general(&mut text);
+            reply.bulk(&text);
+        }
+    }
+}
+
+fn write_bits(reply: &mut ReplyBuf, bits: Option<i64>) {
+    match bits {
+        Some(bits) => reply.int(bits),
+        None => reply.null(),
+    }
+}
