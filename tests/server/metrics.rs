@@ -155,8 +155,8 @@ fn metrics_port_reports_a_loading_server_as_alive_but_not_ready() {
     let (server, http) = start("");
     ["DEBUG POPULATE 20000", "SAVE"].iter().for_each(|command| call_ok(&mut server.client(), command));
     assert!(http.is_ready());
-    // The file is smaller than `loading-process-events-interval-bytes`, so the event loop does not run during the load.
-    let _server = Server::start_loading(server.into_dir(), &config(http, "key-load-delay 5000\n"));
+    let slow_load = "key-load-delay 5000\nloading-process-events-interval-bytes 1024\n";
+    let _server = Server::start_loading(server.into_dir(), &config(http, slow_load));
     wait_until("the port", || listens("127.0.0.1", http));
     assert_eq!(http.get("/readyz"), (503, "the dataset is loading\n".to_owned()));
     assert_eq!((http.get("/healthz").0, http.metric("redis_loading_dump_file ")), (200, Some(1.0)));
@@ -250,10 +250,10 @@ fn metrics_port_in_use_is_reported_by_check_config_and_at_startup() {
     let ((_server, http), dir) = (start(""), TempDir::new());
     let file =
         dir.write("redis.conf", &format!("port {}\ndir {}\n{}", free_port(), dir.path().display(), config(http, "")));
-    for args in [["--check-config", &file].as_slice(), &[&file]] {
-        let exit = run(&dir, args);
-        assert!(exit.code == Some(1) && exit.output.contains("'metrics-port'"), "{}", exit.output);
-    }
+    let checked = run(&dir, &["--check-config", &file]).output;
+    assert!(checked.contains(&format!("Port {} is already in use", http.0)), "{checked}");
+    let exit = run(&dir, &[&file]);
+    assert!(exit.code == Some(1) && exit.output.contains("'metrics-port'"), "{}", exit.output);
 }
 
 #[test]

@@ -70,7 +70,8 @@ pub fn render(srv: &Server, pending_s: f64) -> Vec<u8> {
         info: &info,
         cluster: cluster.as_ref(),
         details: &details(srv),
-        histograms: histograms(srv),
+        // A sentinel has no INFO commandstats, which holds the sums of the histograms.
+        histograms: if srv.sentinel.is_some() { Vec::new() } else { histograms(srv) },
         lag_seconds: lag::seconds(&info, pending_s, f64::from(srv.config.repl_ping_replica_period)),
     };
     metrics::render(&[source], &[])

@@ -1,0 +1,44 @@
+# Prometheus alert rules for Redstart. They expect the job "redis" of docs/monitoring.md.
+groups:
+  - name: redis
+    rules:
+      # "up" covers metrics-port. "redis_up" covers a server that redis-stat cannot reach.
+      - alert: RedisDown
+        expr: up{job="redis"} == 0 or redis_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer"
+
+      - alert: RedisPersistenceFailing
+        expr: >-
+          redis_rdb_last_bgsave_status == 0 or redis_aof_last_write_status == 0
+          or redis_aof_last_bgrewrite_status == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its snapshot or AOF; its log names the error"
+
+      # A cache with an eviction policy is meant to be full.
+      - alert: RedisMemoryAlmostFull
+        expr: >-
+          redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9
+          and on (instance, server) redis_instance_info{maxmemory_policy="noeviction"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory and rejects writes at 100%"
+
+      - alert: RedisReplicaBehind
+        expr: redis_master_link_up == 0 or on (instance, server) redis_replication_lag_seconds > 10
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replication to or from {{ $labels.instance }} is disconnected or more than 10 seconds behind"
+
+      - alert: RedisFailoverImpossible
+        expr: redis_cluster_failover_possible == 0 or redis_sentinel_master_failover_possible == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports that a failed master could not be replaced"
