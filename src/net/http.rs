@@ -65,9 +65,11 @@ pub fn text_response(status: &str, extra_headers: &str, line: &str) -> Vec<u8> {
     response(status, "text/plain; charset=utf-8", extra_headers, format!("{line}\n").as_bytes())
 }
 
-/// Returns a response whose body is in the Prometheus text format.
-pub fn metrics_response(text: &[u8]) -> Vec<u8> {
-    response("200 OK", "text/plain; version=0.0.4; charset=utf-8", "", text)
+/// Turns metrics in the Prometheus text format into a response. The text is large, so its buffer is reused.
+pub fn metrics_response(mut text: Vec<u8>) -> Vec<u8> {
+    let length = format!("Content-Length: {}\r\n", text.len());
+    text.splice(..0, head("200 OK", "text/plain; version=0.0.4; charset=utf-8", &length));
+    text
 }
 
 pub fn response(status: &str, kind: &str, extra_headers: &str, body: &[u8]) -> Vec<u8> {
@@ -84,11 +86,9 @@ pub fn head(status: &str, kind: &str, extra_headers: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-/// Removes the body of a response, as the method HEAD requires.
-pub fn remove_body(response: &mut Vec<u8>) {
-    if let Some(at) = memchr::memmem::find(response, b"\r\n\r\n") {
-        response.truncate(at + 4);
-    }
+/// Returns a response without its body, as the method HEAD requires.
+pub fn without_body(response: &[u8]) -> &[u8] {
+    memchr::memmem::find(response, b"\r\n\r\n").map_or(response, |at| &response[..at + 4])
 }
 
 #[cfg(test)]

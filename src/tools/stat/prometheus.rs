@@ -33,7 +33,7 @@ impl Latest {
     pub fn scrape_response(&self, target: &str) -> Vec<u8> {
         let name = target.split_once("://").map_or(target, |(_, name)| name);
         match self.0.iter().find(|(own, _)| own == name) {
-            Some((_, sample)) => metrics_response(&render([(None, sample.as_ref())].into_iter())),
+            Some((_, sample)) => metrics_response(render([(None, sample.as_ref())].into_iter())),
             None if self.0.is_empty() => text_response("503 Service Unavailable", "", "no server has been sampled yet"),
             None => {
                 let names: Vec<&str> = self.0.iter().map(|(name, _)| name.as_str()).collect();

@@ -231,7 +231,7 @@ impl HttpClient {
             let Some(request) = http::parse_request(head, policy) else { continue };
             let (response, is_stream) = match request {
                 Ok(Resource::Page) => (http::page(), false),
-                Ok(Resource::Metrics) => (metrics_response(&metrics.render_all()), false),
+                Ok(Resource::Metrics) => (metrics_response(metrics.render_all()), false),
                 Ok(Resource::Scrape(target)) => (metrics.scrape_response(&target), false),
                 Ok(Resource::Events) => (http::events(), true),
                 Err(refusal) => (refusal, false),

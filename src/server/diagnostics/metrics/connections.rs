@@ -64,25 +64,24 @@ impl Connections {
         None
     }
 
-    pub fn set_response(&mut self, index: usize, response: Vec<u8>) {
-        if let Some(connection) = self.0.get_mut(index) {
-            connection.state = State::Writing { response, sent: 0 };
+    /// Starts to send a response. Only the part that the socket does not accept at once is copied.
+    pub fn respond(&mut self, net: &mut Reactor, index: usize, response: &[u8]) {
+        let Some(connection) = self.0.get_mut(index) else { return };
+        match send(&mut connection.stream, response) {
+            Some(sent) => connection.state = State::Writing { response: response[sent..].to_vec(), sent: 0 },
+            None => self.close(net, index),
         }
     }
 
-    /// Writes as much of the response as the socket accepts, and closes the connection after the last byte.
+    /// Continues to send a response, if one has been started.
     pub fn write(&mut self, net: &mut Reactor, index: usize) {
         let Some(Connection { stream, state: State::Writing { response, sent }, .. }) = self.0.get_mut(index) else {
             return;
         };
-        while *sent < response.len() {
-            match stream.write(&response[*sent..]) {
-                Ok(IoStatus::Bytes(len)) => *sent += len,
-                Ok(IoStatus::WouldBlock) => return,
-                Ok(IoStatus::Closed) | Err(_) => break,
-            }
+        match send(stream, &response[*sent..]) {
+            Some(len) => *sent += len,
+            None => self.close(net, index),
         }
-        self.close(net, index);
     }
 
     pub fn close_expired(&mut self, net: &mut Reactor, now_ns: u64) {
@@ -108,9 +107,41 @@ impl Connections {
     }
 }
 
+/// Writes until the socket is full, and returns the number of bytes written. Returns `None` if the connection is
+/// finished, because everything was written or the write failed.
+fn send(stream: &mut Stream, bytes: &[u8]) -> Option<usize> {
+    let mut sent = 0;
+    while sent < bytes.len() {
+        match stream.write(&bytes[sent..]).ok()? {
+            IoStatus::Bytes(len) => sent += len,
+            IoStatus::WouldBlock => return Some(sent),
+            IoStatus::Closed => break,
+        }
+    }
+    None
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn metrics_response_reaches_a_slow_reader_without_blocking() {
+        use std::io::Read;
+
+        let (mut net, mut connections) = (Reactor::new().unwrap(), Connections::default());
+        let (ours, mut theirs) = mio::net::UnixStream::pair().unwrap();
+        let index = connections.add(&mut net, Stream::from(ours), 0).unwrap();
+        let response: Vec<u8> = (0..1 << 20).flat_map(u32::to_le_bytes).collect();
+        connections.respond(&mut net, index, &response);
+        assert_eq!(connections.descriptors().count(), 1, "the socket cannot hold the whole response");
+        let mut received = Vec::new();
+        // The read fails with `WouldBlock` until the connection is closed.
+        while theirs.read_to_end(&mut received).is_err() {
+            connections.write(&mut net, index);
+        }
+        assert!(received == response);
+    }
 
     #[test]
     fn metrics_connection_is_closed_after_the_time_limit() {

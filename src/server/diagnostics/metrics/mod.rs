@@ -36,7 +36,8 @@ pub struct Endpoint {
     connections: Connections,
     next_poll_ns: u64,
     /// The latest response to `/metrics`, and the event loop iteration that rendered it. `poll` frees it.
-    rendered: Option<(u64, Vec<u8>)>,
+    rendered: Vec<u8>,
+    rendered_in: u64,
     /// The replication offsets that are not applied yet, with monotonic times in nanoseconds.
     pending: PendingOffsets<u64>,
 }
@@ -96,7 +97,7 @@ fn poll_now(srv: &mut Server) {
     let (now_ns, offsets) = (monotonic_ns(), report::replication_offsets(&srv.replication));
     let endpoint = &mut srv.diagnostics.metrics;
     endpoint.next_poll_ns = now_ns + POLL_INTERVAL_NS;
-    endpoint.rendered = None;
+    endpoint.rendered = Vec::new();
     endpoint.pending.record(now_ns, offsets);
     accept(srv);
     (0..MAX_CONNECTIONS).for_each(|index| serve(srv, index));
@@ -117,52 +118,46 @@ pub fn accept(srv: &mut Server) {
     }
 }
 
-/// Reads from and writes to a connection as far as its socket allows.
+/// Reads from or writes to a connection as far as its socket allows.
 pub fn serve(srv: &mut Server, index: usize) {
-    if let Some(head) = srv.diagnostics.metrics.connections.read(&mut srv.net, index)
-        && let Some(parsed) = Request::parse(&head)
-    {
-        let response = parsed.map_or_else(|refusal| refusal, |request| respond(srv, &request));
-        srv.diagnostics.metrics.connections.set_response(index, response);
+    let connections = &mut srv.diagnostics.metrics.connections;
+    let Some(head) = connections.read(&mut srv.net, index) else { return connections.write(&mut srv.net, index) };
+    match Request::parse(&head) {
+        Some(Ok(request)) => respond(srv, index, &request),
+        Some(Err(refusal)) => connections.respond(&mut srv.net, index, &refusal),
+        None => {}
     }
-    srv.diagnostics.metrics.connections.write(&mut srv.net, index);
 }
 
-fn respond(srv: &mut Server, request: &Request<'_>) -> Vec<u8> {
-    if !matches!(request.method, "GET" | "HEAD") {
-        return http::text_response(
-            "405 Method Not Allowed",
-            "Allow: GET, HEAD\r\n",
-            "only GET and HEAD are supported",
-        );
-    }
-    let mut response = match request.path {
-        "/metrics" => metrics_response(srv),
-        "/healthz" => http::text_response("200 OK", "", "ok"),
-        "/readyz" => match report::unready_reason(srv) {
+fn respond(srv: &mut Server, index: usize, request: &Request<'_>) {
+    let response = match request.path {
+        _ if !matches!(request.method, "GET" | "HEAD") => {
+            &http::text_response("405 Method Not Allowed", "Allow: GET, HEAD\r\n", "only GET and HEAD are supported")
+        }
+        "/metrics" => {
+            render_if_outdated(srv);
+            &srv.diagnostics.metrics.rendered
+        }
+        "/healthz" => &http::text_response("200 OK", "", "ok"),
+        "/readyz" => &match report::unready_reason(srv) {
             None => http::text_response("200 OK", "", "ok"),
             Some(why) => http::text_response("503 Service Unavailable", "", why),
         },
-        _ => http::text_response("404 Not Found", "", "the only paths are /metrics, /healthz and /readyz"),
+        _ => &http::text_response("404 Not Found", "", "the only paths are /metrics, /healthz and /readyz"),
     };
-    if request.method == "HEAD" {
-        http::remove_body(&mut response);
-    }
-    response
+    let response = if request.method == "HEAD" { http::without_body(response) } else { response };
+    srv.diagnostics.metrics.connections.respond(&mut srv.net, index, response);
 }
 
-fn metrics_response(srv: &mut Server) -> Vec<u8> {
-    let iteration = srv.event_loop.iterations;
-    let response = match srv.diagnostics.metrics.rendered.take() {
-        Some((rendered_in, response)) if rendered_in == iteration => response,
-        _ => {
-            let (now_ns, offsets) = (monotonic_ns(), report::replication_offsets(&srv.replication));
-            let pending = &mut srv.diagnostics.metrics.pending;
-            pending.record(now_ns, offsets);
-            let pending_s = pending.oldest().map_or(0.0, |at| (now_ns - at) as f64 / 1e9);
-            http::metrics_response(&report::render(srv, pending_s))
-        }
-    };
-    srv.diagnostics.metrics.rendered = Some((iteration, response.clone()));
-    response
+fn render_if_outdated(srv: &mut Server) {
+    let (endpoint, iteration) = (&mut srv.diagnostics.metrics, srv.event_loop.iterations);
+    if endpoint.rendered_in == iteration && !endpoint.rendered.is_empty() {
+        return;
+    }
+    // Free the old response first, so that the memory metrics do not include it.
+    (endpoint.rendered, endpoint.rendered_in) = (Vec::new(), iteration);
+    let now_ns = monotonic_ns();
+    endpoint.pending.record(now_ns, report::replication_offsets(&srv.replication));
+    let pending_s = endpoint.pending.oldest().map_or(0.0, |at| (now_ns - at) as f64 / 1e9);
+    srv.diagnostics.metrics.rendered = http::metrics_response(report::render(srv, pending_s));
 }
