@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 /// Parameters that Redis 7.0.15 does not have. The parameters for COMMANDLOG, CLUSTER SLOT-STATS and the availability
 /// zone come from Valkey, and `locale-collate` comes from Redis 7.2.
-const EXTENSIONS: [&str; 25] = [
+const EXTENSIONS: [&str; 29] = [
     "aof-checksum",
     "array-slice-size",
     "array-sparse-kmax",
@@ -41,7 +41,7 @@ const EXTENSIONS: [&str; 25] = [
 ];
 
 /// Hidden parameters that come from Valkey.
-const HIDDEN_EXTENSIONS: [&str; 3] = ["cluster-ping-interval"];
+const HIDDEN_EXTENSIONS: [&str; 1] = ["cluster-ping-interval"];
 
 struct RedisDirective {
     name: &'static str,
