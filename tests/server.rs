@@ -235,6 +235,8 @@ mod start;
 #[path = "server/start_cluster.rs"]
 mod start_cluster;
 
+#[path = "server/time_series.rs"]
+mod time_series;
 #[path = "server/tls.rs"]
 mod tls;
 #[path = "server/tls_setups.rs"]

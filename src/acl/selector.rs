@@ -389,6 +389,11 @@ impl Selector {
         self.all_keys || self.keys.iter().any(|known| known.access.covers(needed) && covers_prefix(&known.pattern))
     }
 
+    /// Returns true if the selector grants read access to the key `name`.
+    pub fn reads_key(&self, name: &[u8]) -> bool {
+        self.all_keys || self.allows_key(&KeyArg { at: 0, name, flags: KeyFlags::ACCESS })
+    }
+
     /// Returns true if the selector grants read access to every key.
     pub fn reads_all_keys(&self) -> bool {
         self.all_keys || self.keys.iter().any(|known| known.access.read && &*known.pattern == b"*")

@@ -164,6 +164,11 @@ impl User {
         self.selectors.iter().any(|selector| selector.allows_prefix(prefix, needed))
     }
 
+    /// Returns true if a selector grants read access to `key`. Queries over several time series need this.
+    pub fn reads_key(&self, key: &[u8]) -> bool {
+        self.selectors.iter().any(|selector| selector.reads_key(key))
+    }
+
     /// Compares a user before and after a change. If the user may have lost access to a channel, returns the channel
     /// patterns that are still allowed. Otherwise returns `None`.
     pub fn channels_after_revocation(before: &User, after: &User) -> Option<Vec<Box<[u8]>>> {

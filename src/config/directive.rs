@@ -9,7 +9,7 @@
 //! Counterpart in C Redis: `standardConfig`, `typeInterface` and the per-type functions in `config.c`.
 
 use super::fields::Config;
-use super::module::ModuleNumber;
+use super::module::{ModuleNumber, ModuleText};
 use super::number::NumberFormat;
 use std::borrow::Cow;
 
@@ -121,6 +121,8 @@ pub enum Kind {
     },
     /// A number that belongs to a built-in module and is stored in `Config::module_values`.
     Module(ModuleNumber),
+    /// Any other value of a built-in module, stored in `Config::module_texts`.
+    ModuleText(ModuleText),
 }
 
 /// One parameter of the server.
@@ -180,6 +182,7 @@ impl Directive {
             Kind::Bytes { get, .. } => get(config).to_vec(),
             Kind::Special { get, .. } => get(config).into_bytes(),
             Kind::Module(number) => number.format(self.module_value(&config.module_values)).into_bytes(),
+            Kind::ModuleText(_) => self.module_text_value(&config.module_texts).into(),
         }
     }
 
@@ -237,6 +240,7 @@ impl Directive {
             }
             Kind::Bytes { put, .. } => put(config, word.to_vec()),
             Kind::Module(number) => number.set(self.name, &mut config.module_values, word)?,
+            Kind::ModuleText(text) => text.set(self.name, &mut config.module_texts, word)?,
             Kind::Special { .. } => unreachable!("a config directive with its own parser reached the generic parser"),
         }
         Ok(())

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use super::module::ModuleValues;
+use super::module::{ModuleTexts, ModuleValues};
 use super::values::*;
 
 /// Generates the struct and its `Default` impl from one list, so that every field has a default.
@@ -158,6 +158,7 @@ config! {
     module_parameters: Vec<RawDirective> = Vec::new(),
     /// The values of the directives of built-in modules that differ from their defaults.
     module_values: ModuleValues = ModuleValues::new(),
+    module_texts: ModuleTexts = ModuleTexts::new(),
     /// The values of directives from newer Redis or Valkey releases that have no effect in Redstart, keyed by name.
     unsupported: BTreeMap<&'static str, Vec<u8>> = BTreeMap::new(),
     /// Values set by included files, keyed by directive name. CONFIG REWRITE needs them because it does not modify

@@ -1,7 +1,7 @@
 //! The directives of built-in modules, such as `bf-initial-size`.
 //!
 //! A module declares its directives in `src/modules/`, so they have no fields in `Config`. Their values are stored by
-//! name in `Config::module_values`.
+//! name in `Config::module_values` and `Config::module_texts`.
 //!
 //! Invariants: only values that differ from the default are stored.
 //!
@@ -16,6 +16,32 @@ use crate::modules::loading::parse_load_request;
 
 /// The values of module directives that differ from their defaults, by directive name.
 pub type ModuleValues = BTreeMap<&'static str, f64>;
+
+/// Like [`ModuleValues`], for directives whose values are text.
+pub type ModuleTexts = BTreeMap<&'static str, String>;
+
+/// Validates the value of a directive. Returns the form that CONFIG GET shows, or the reason for rejecting it.
+pub type Normalize = fn(&str) -> Result<String, &'static str>;
+
+/// The default and the parser of a module directive whose value is text.
+#[derive(Clone, Copy, Debug)]
+pub struct ModuleText {
+    default: &'static str,
+    normalize: Normalize,
+}
+
+impl ModuleText {
+    /// Validates `word` and stores it as the value of the directive `name`.
+    pub(super) fn set(self, name: &'static str, texts: &mut ModuleTexts, word: &[u8]) -> ConfigResult {
+        let text = (self.normalize)(&String::from_utf8_lossy(word))?;
+        if text == self.default {
+            texts.remove(name);
+        } else {
+            texts.insert(name, text);
+        }
+        Ok(())
+    }
+}
 
 /// The default and the bounds of a module directive.
 #[derive(Clone, Copy, Debug)]
@@ -107,6 +133,16 @@ impl Directive {
 
     pub(crate) const fn module_yes_no(name: &'static str, default: bool) -> Directive {
         Directive::new(name, Kind::Module(ModuleNumber::YesNo { default }))
+    }
+
+    pub(crate) const fn module_text(name: &'static str, default: &'static str, normalize: Normalize) -> Directive {
+        Directive::new(name, Kind::ModuleText(ModuleText { default, normalize }))
+    }
+
+    /// Returns the value of a directive that was declared with `module_text`. Panics for any other directive.
+    pub(crate) fn module_text_value<'a>(&self, texts: &'a ModuleTexts) -> &'a str {
+        let Kind::ModuleText(text) = self.kind else { unreachable!("{} is not a module's text", self.name) };
+        texts.get(self.name).map_or(text.default, String::as_str)
     }
 
     /// Returns the value of a module directive. Panics for any other directive.

@@ -77,6 +77,8 @@ static UNSUPPORTED_DIRECTIVES: &[UnsupportedDirective] = &[
     entry("Redis 8.0", "search-vss-max-resize", "0"),
     entry("Redis 8.0", "search-workers", "0"),
     entry("Redis 8.0", "search-workers-priority-bias-threshold", "1"),
+    entry("Redis 8.0", "ts-num-threads", "3"),
+    entry("Redis 8.8", "ts-libmr-protocol", "INTERNAL"),
     entry("Redis 8.4", "aof-load-corrupt-tail-max-size", "0"),
     entry("Redis 8.4", "cluster-slot-migration-handoff-max-lag-bytes", "1048576"),
     entry("Redis 8.4", "cluster-slot-migration-write-pause-timeout", "10000"),

@@ -254,7 +254,7 @@ fn lines(directive: &Directive, config: &Config, default: &Config) -> Vec<Line> 
     match directive.kind {
         Kind::YesNo { .. } | Kind::Choice { .. } | Kind::Module(_) => one(&directive.get(config)),
         Kind::Number { get, format, .. } => one(number_text(get(config), format).as_bytes()),
-        Kind::Text { .. } | Kind::Bytes { .. } => {
+        Kind::Text { .. } | Kind::Bytes { .. } | Kind::ModuleText(_) => {
             let value = directive.get(config);
             if value.is_empty() && is_default && !MAY_BE_EMPTY.contains(&directive.name) {
                 return Vec::new();

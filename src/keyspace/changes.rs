@@ -163,8 +163,21 @@ impl Keyspace {
         }
     }
 
+    /// Enables the stream if a load has stored values that belong in an index, and reports their databases as loaded.
+    pub(super) fn enable_changes_for_loaded_values(&mut self) {
+        if !self.changes.enabled {
+            for (db, _) in (0..).zip(&self.dbs).filter(|(_, db)| db.has_indexed_values) {
+                self.changes.enabled = true;
+                self.changes.record_database(DbChange::Loaded(DbId(db)));
+            }
+        }
+    }
+
     /// Suspends delivery while an RDB file is loaded into the databases, or resumes it.
     pub(crate) fn set_loading(&mut self, loading: bool) {
+        if self.changes.loading && !loading {
+            self.enable_changes_for_loaded_values();
+        }
         let log = &mut self.changes;
         log.loading = loading;
         log.pending = !(loading || log.databases.is_empty() && log.keys.is_empty());

@@ -28,6 +28,9 @@ impl Keyspace {
         access: u32,
         now: Millis,
     ) -> Option<RemovedValue> {
+        if value.is_indexed() {
+            self.set_changes_enabled(true);
+        }
         self.changes.record(db, key, KeyChange::Write);
         self.dbs[db.0 as usize].put(key, value, expire, access, now)
     }
@@ -60,6 +63,7 @@ impl Keyspace {
             }
             *db = new;
         }
+        self.enable_changes_for_loaded_values();
     }
 
     /// Presizes the table of a database for `expected` keys.

@@ -42,6 +42,8 @@ pub struct Db {
     fired: Vec<Fired>,
     hashes: HashWheel,
     producer_streams: ProducerStreams,
+    /// True if [`Db::set`] has stored a value that belongs in an index. If not, no scan is needed after a load.
+    pub(crate) has_indexed_values: bool,
 }
 
 /// The set of keys to sample from.
@@ -85,6 +87,7 @@ impl Db {
             fired: Vec::new(),
             hashes: HashWheel::default(),
             producer_streams: ProducerStreams::default(),
+            has_indexed_values: false,
         }
     }
 
@@ -166,6 +169,9 @@ impl Db {
         access: impl FnOnce(Option<u32>) -> u32,
         now: Millis,
     ) -> Replaced {
+        if value.is_indexed() {
+            self.has_indexed_values = true;
+        }
         let Db { entries, wheel, volatile, expire_sum, hashes, producer_streams, .. } = self;
         hashes.adopt(&mut value, hash, now);
         producer_streams.adopt(&value, hash);

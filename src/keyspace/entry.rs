@@ -118,6 +118,12 @@ impl NewValue<'_> {
         }
     }
 
+    /// See [`ModuleValue::is_indexed`](crate::value::module::ModuleValue::is_indexed).
+    #[inline]
+    pub(super) fn is_indexed(&self) -> bool {
+        matches!(self, NewValue::Object(value) if matches!(&**value, Value::Module(value) if value.0.is_indexed()))
+    }
+
     /// Returns the value's allocated but unused bytes. See [`Value::spare_bytes`].
     #[inline]
     pub(super) fn spare_bytes(&self) -> usize {

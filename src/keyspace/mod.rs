@@ -21,6 +21,7 @@ pub(crate) mod db;
 pub(crate) mod entries;
 pub(crate) mod entry;
 pub(crate) mod evict;
+mod links;
 pub(crate) mod value_guard;
 
 pub use access::AccessClock;
@@ -80,6 +81,8 @@ pub struct Settings {
     pub memory_limit: MemoryLimit,
     /// The values of the module directives that differ from their defaults, by name.
     pub module_values: BTreeMap<&'static str, f64>,
+    /// The same for the module directives whose values are text.
+    pub module_texts: BTreeMap<&'static str, String>,
 }
 
 /// The number of small integers that Redis 7.0 shares.
@@ -104,6 +107,7 @@ impl Settings {
             limits: Limits::new(seed),
             memory_limit: MemoryLimit::NONE,
             module_values: BTreeMap::new(),
+            module_texts: BTreeMap::new(),
         }
     }
 }

@@ -12,6 +12,7 @@ pub mod json;
 pub(crate) mod loading;
 mod probabilistic;
 pub mod search;
+pub mod timeseries;
 pub mod vectorset;
 
 use crate::command::spec::DataCommand;
@@ -29,6 +30,7 @@ const FAMILIES: &[Family] = &[
     probabilistic::top_k::FAMILY,
     probabilistic::tdigest::FAMILY,
     search::FAMILY,
+    timeseries::FAMILY,
     vectorset::FAMILY,
 ];
 
@@ -85,6 +87,9 @@ pub(crate) fn of_command(name: &str) -> Option<&'static Module> {
     if search::commands::FAMILIES.iter().copied().flatten().any(|command| command.spec.name == name) {
         return Some(search::FAMILY.module);
     }
+    if timeseries::multi::SPECS.iter().any(|spec| spec.name == name) {
+        return Some(timeseries::FAMILY.module);
+    }
     let family = COMMANDS.iter().position(|commands| commands.iter().any(|command| command.spec.name == name))?;
     Some(MODULES[family])
 }
@@ -102,4 +107,9 @@ pub(crate) fn integer(ks: &Keyspace, directive: &Directive) -> u32 {
 /// Returns the current value of a directive that was declared with `Directive::module_fraction`.
 pub(crate) fn fraction(ks: &Keyspace, directive: &Directive) -> f64 {
     directive.module_value(&ks.settings.module_values)
+}
+
+/// Returns the current value of a directive that was declared with `Directive::module_text`.
+pub(crate) fn text<'a>(ks: &'a Keyspace, directive: &Directive) -> &'a str {
+    directive.module_text_value(&ks.settings.module_texts)
 }

@@ -120,8 +120,8 @@ impl<R: Read> ItemReader for Items<'_, R> {
 }
 
 impl<W: Write> Output<W> {
-    pub(super) fn module_value(&mut self, value: ModuleRef<'_>) -> io::Result<()> {
-        value.with(|value| self.module_items(value.name(), value.version(), |items| value.save(items)))
+    pub(super) fn module_value(&mut self, key: &[u8], value: ModuleRef<'_>) -> io::Result<()> {
+        value.with(|value| self.items_of_key(key, value.name(), value.version(), |items| value.save(items)))
     }
 
     /// Writes a type id, the items that `save` supplies, and the end marker.
@@ -131,8 +131,18 @@ impl<W: Write> Output<W> {
         version: u16,
         save: impl FnOnce(&mut dyn ItemWriter),
     ) -> io::Result<()> {
+        self.items_of_key(b"", name, version, save)
+    }
+
+    fn items_of_key(
+        &mut self,
+        key: &[u8],
+        name: &str,
+        version: u16,
+        save: impl FnOnce(&mut dyn ItemWriter),
+    ) -> io::Result<()> {
         self.length(type_id(name, version))?;
-        let mut items = ItemOutput { out: self, result: Ok(()) };
+        let mut items = ItemOutput { out: self, key, result: Ok(()) };
         save(&mut items);
         items.result?;
         self.length(module::EOF)
@@ -142,6 +152,7 @@ impl<W: Write> Output<W> {
 /// Writes the items of a value until the first error.
 struct ItemOutput<'a, W> {
     out: &'a mut Output<W>,
+    key: &'a [u8],
     result: io::Result<()>,
 }
 
@@ -168,6 +179,10 @@ impl<W: Write> ItemWriter for ItemOutput<'_, W> {
 
     fn string(&mut self, bytes: &[u8]) {
         self.item(module::STRING, |out| out.string(bytes));
+    }
+
+    fn key_name(&mut self) {
+        self.string(self.key);
     }
 }
 

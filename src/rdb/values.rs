@@ -58,7 +58,7 @@ impl<W: Write> Output<W> {
             View::Object(ValueRef::Zset(zset)) => self.zset(zset),
             View::Object(ValueRef::Stream(stream)) => self.stream(stream),
             View::Object(ValueRef::Array(array)) => self.array(array),
-            View::Object(ValueRef::Module(value)) => self.module_value(value),
+            View::Object(ValueRef::Module(value)) => self.module_value(b"", value),
         }
     }
 

@@ -15,6 +15,7 @@ use super::output::Output;
 use super::{View, WriteOptions};
 use crate::base::buffered::{BUFFER_BYTES, Progress};
 use crate::base::millis::Millis;
+use crate::value::ValueRef;
 use crate::value::module::{AuxPosition, ItemWriter};
 
 pub struct Writer<W> {
@@ -149,7 +150,10 @@ impl<W: Write> Writer<W> {
         }
         self.out.kind(value)?;
         self.out.string(key)?;
-        self.out.value(value)?;
+        match value {
+            View::Object(ValueRef::Module(value)) => self.out.module_value(key, value)?,
+            _ => self.out.value(value)?,
+        }
         self.keys += 1;
         Ok(())
     }

@@ -173,8 +173,7 @@ bitflags::bitflags! {
 impl Categories {
     pub const NONE: Categories = Categories::empty();
 
-    /// The category names, indexed by bit number. No command is in `timeseries`; it exists so that ACL rules
-    /// written for Redis 8 are valid.
+    /// The category names, indexed by bit number.
     pub const NAMES: [&'static str; 30] = [
         "keyspace",
         "read",

@@ -24,7 +24,7 @@ const BYTES_PER_FREE: usize = 4096;
 pub trait ModuleValue: Clone + Debug + Send + 'static {
     /// The nine-character name that TYPE reports and that identifies the type in RDB files.
     const NAME: &'static str;
-    /// The encoding version that `save` writes, at most 1023.
+    /// The encoding version that `save` normally writes, at most 1023.
     const VERSION: u16;
     /// The first byte of every inline value of this type, or `None` if the type has no inline encoding. No two types
     /// may use the same tag.
@@ -37,7 +37,12 @@ pub trait ModuleValue: Clone + Debug + Send + 'static {
     /// commands rely on, and never reserve memory based only on a number in the input.
     fn load(input: &mut dyn ItemReader, version: u16) -> Result<Self, LoadError>;
 
-    /// Writes the value in the encoding `VERSION`.
+    /// Returns the encoding version that `save` writes for this value.
+    fn version(&self) -> u16 {
+        Self::VERSION
+    }
+
+    /// Writes the value in the encoding that `version` returns.
     fn save(&self, out: &mut dyn ItemWriter);
 
     /// Returns the heap bytes that the value owns, excluding `size_of::<Self>()`. Deleting a large value calls this on
@@ -72,6 +77,20 @@ pub trait ModuleValue: Clone + Debug + Send + 'static {
     fn compact(&mut self, _percent: usize, _moves: &mut DefragContext) -> bool {
         false
     }
+
+    /// Returns true if the value belongs in an index that the stream of key changes maintains. Loading or restoring
+    /// such a value enables the stream.
+    fn is_indexed(&self) -> bool {
+        false
+    }
+
+    /// Returns the keys that the value refers to by name. RENAME updates the links that both sides have.
+    fn linked_keys(&self) -> Vec<&[u8]> {
+        Vec::new()
+    }
+
+    /// Changes the links to the key `old` into links to `new`, or removes them if `new` is `None`.
+    fn relink(&mut self, _old: &[u8], _new: Option<&[u8]>) {}
 
     /// Returns the value as one byte string that begins with `INLINE_TAG`, if it is currently encoded that way. The
     /// keyspace stores a short string inside the key's entry and drops the value.
@@ -176,6 +195,9 @@ pub(crate) trait DynValue: Any + Debug + Send {
     fn rewrite(&self, key: &[u8], out: &mut dyn CommandWriter);
     fn spare_bytes(&self) -> usize;
     fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool;
+    fn is_indexed(&self) -> bool;
+    fn linked_keys(&self) -> Vec<&[u8]>;
+    fn relink(&mut self, old: &[u8], new: Option<&[u8]>);
     fn as_inline(&self) -> Option<&[u8]>;
     fn into_buffer(self: Box<Self>) -> Vec<u8>;
     fn duplicate(&self) -> ModuleBox;
@@ -191,7 +213,7 @@ impl<T: ModuleValue> DynValue for Erased<T> {
     }
 
     fn version(&self) -> u16 {
-        T::VERSION
+        self.0.version()
     }
 
     fn save(&self, out: &mut dyn ItemWriter) {
@@ -222,6 +244,18 @@ impl<T: ModuleValue> DynValue for Erased<T> {
         self.0.compact(percent, moves)
     }
 
+    fn is_indexed(&self) -> bool {
+        self.0.is_indexed()
+    }
+
+    fn linked_keys(&self) -> Vec<&[u8]> {
+        self.0.linked_keys()
+    }
+
+    fn relink(&mut self, old: &[u8], new: Option<&[u8]>) {
+        self.0.relink(old, new);
+    }
+
     fn as_inline(&self) -> Option<&[u8]> {
         let bytes = self.0.as_inline()?;
         debug_assert!(T::INLINE_TAG.is_some() && bytes.first() == T::INLINE_TAG.as_ref());
@@ -239,7 +273,7 @@ impl<T: ModuleValue> DynValue for Erased<T> {
 
 /// An owned value of any module type.
 #[derive(Debug)]
-pub struct ModuleBox(pub(super) Box<dyn DynValue>);
+pub struct ModuleBox(pub(crate) Box<dyn DynValue>);
 
 impl ModuleBox {
     fn new<T: ModuleValue>(value: T) -> ModuleBox {

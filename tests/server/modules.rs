@@ -72,6 +72,14 @@ const CASES: &[Case] = &[
         read: "TOPK.LIST @ WITHCOUNT",
     },
     Case {
+        key: "series",
+        type_name: "TSDB-TYPE",
+        category: "timeseries",
+        create: "TS.ADD @ 10 1.5 CHUNK_SIZE 48 DUPLICATE_POLICY SUM LABELS room hall; TS.MADD @ 30 0.1 @ 20 nan",
+        write: "TS.ADD @ 10 1",
+        read: "TS.RANGE @ - +",
+    },
+    Case {
         key: "tdigest",
         type_name: "TDIS-TYPE",
         category: "tdigest",
@@ -426,9 +434,12 @@ fn modules_are_named_by_module_list_info_and_command() {
     let server = Server::start();
     let mut client = server.client();
     let (list, info) = (call(&mut client, "MODULE LIST", ""), call(&mut client, "INFO", "").text());
-    for (name, version, command) in
-        [("ReJSON", 20808, "json.set"), ("bf", 20805, "cms.incrby"), ("vectorset", 1, "vadd")]
-    {
+    for (name, version, command) in [
+        ("ReJSON", 20808, "json.set"),
+        ("bf", 20805, "cms.incrby"),
+        ("timeseries", 11205, "ts.add"),
+        ("vectorset", 1, "vadd"),
+    ] {
         let fields = [bulk("name"), bulk(name), bulk("ver"), Reply::Int(version), bulk("path"), bulk(""), bulk("args")];
         assert!(list.list().iter().any(|module| module.list()[..7] == fields), "{list:?}");
         assert!(info.contains(&format!("\r\nmodule:name={name},ver={version},api=1,")), "{info}");
@@ -438,7 +449,7 @@ fn modules_are_named_by_module_list_info_and_command() {
         assert_eq!(flags.list(), ["write", "denyoom", "module"].map(status));
         assert!(call(&mut client, "COMMAND DOCS @", command).list()[1].list().contains(&bulk(name)));
     }
-    assert_eq!(list.list().len(), 4);
+    assert_eq!(list.list().len(), 5);
 }
 
 #[test]
@@ -470,7 +481,7 @@ fn loadmodule_accepts_built_in_files_and_applies_their_arguments() {
         |port: u16| ["--port", &port.to_string(), "--loadmodule", "/x/rejson.so", "a"].map(String::from).to_vec();
     Server::with_args(TempDir::new(), args);
     for (line, reason) in
-        [("redistimeseries.so", "'redistimeseries.so' is not built in"), ("redisbloom.so ERROR_RATE 1", "below 1")]
+        [("redisgraph.so", "'redisgraph.so' is not built in"), ("redisbloom.so ERROR_RATE 1", "below 1")]
     {
         let dir = TempDir::new();
         let ended = run(&dir, &["--check-config", &dir.write("redis.conf", &format!("loadmodule {line}\n"))]);

@@ -82,6 +82,7 @@ fn renamenx(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 fn rename_key(ks: &mut Keyspace, call: &mut Call<'_>) {
     let (db, key, newkey) = (call.db(), call.arg(1), call.arg(2));
     move_entry(ks, (db, key), (db, newkey), call);
+    ks.rename_links(db, key, newkey);
     call.notify(newkey, event::NEW);
     call.modified(key, RENAME_FROM, 1);
     call.modified(newkey, RENAME_TO, 0);

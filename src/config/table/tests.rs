@@ -152,6 +152,13 @@ fn another_value(directive: &Directive, config: &Config) -> String {
         Kind::Module(ModuleNumber::Fraction { .. }) => "0.125".to_owned(),
         Kind::Module(ModuleNumber::Limit { .. }) => "12345".to_owned(),
         Kind::Module(ModuleNumber::YesNo { default }) => if default { "no" } else { "yes" }.to_owned(),
+        Kind::ModuleText(_) => match directive.name {
+            "ts-compaction-policy" => "avg:1M:7d",
+            "ts-duplicate-policy" => "last",
+            "ts-encoding" => "uncompressed",
+            _ => "128",
+        }
+        .to_owned(),
         Kind::Special { .. } => match directive.name {
             "bind" | "metrics-bind" => "127.0.0.1 ::1",
             "cluster-voters" => "021a8e142b5adbac3faf49576fc721cbfff566f3",

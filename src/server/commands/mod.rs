@@ -72,4 +72,5 @@ pub const SERVER_FAMILIES: &[&[ServerCommand]] = &[
     commandlog::COMMANDS,
     transaction::COMMANDS,
     crate::server::keys::search::COMMANDS,
+    crate::server::keys::timeseries::COMMANDS,
 ];

@@ -254,7 +254,8 @@ impl Server {
     /// Updates the server after changes to the `changed` directives have been committed.
     pub(crate) fn apply_config_changes(&mut self, changed: &[&'static Directive]) {
         APPLY_RULES.iter().filter(|rule| rule.trigger(changed).is_some()).for_each(|rule| (rule.run)(self));
-        if self.ks.settings.module_values != self.config.module_values {
+        let (settings, config) = (&self.ks.settings, &self.config);
+        if settings.module_values != config.module_values || settings.module_texts != config.module_texts {
             set_keyspace_settings(self);
         }
     }
@@ -371,6 +372,7 @@ fn set_keyspace_settings(srv: &mut Server) {
     settings.memory_limit.evictable = evict::policy(config.maxmemory_policy).map(|policy| policy.scope);
     settings.memory_limit.allocated = crate::sys::alloc::used_memory;
     settings.module_values.clone_from(&config.module_values);
+    settings.module_texts.clone_from(&config.module_texts);
 }
 
 fn set_value_limits(srv: &mut Server) {

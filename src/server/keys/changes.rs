@@ -10,6 +10,7 @@
 
 use crate::keyspace::Keyspace;
 use crate::modules::search::Search;
+use crate::modules::timeseries::LabelIndex;
 use crate::server::commands::debug::mirror::Mirror;
 
 #[derive(Default)]
@@ -17,14 +18,16 @@ pub struct ChangeSubscribers {
     /// The state of DEBUG KEY-MIRROR.
     pub mirror: Option<Box<Mirror>>,
     pub search: Search,
+    /// The labels of all time series.
+    pub labels: LabelIndex,
 }
 
 impl ChangeSubscribers {
     /// Enables the stream if there is a subscriber, and disables it otherwise. Must be called after a subscriber is
     /// added or removed. A new subscriber scans the existing keys itself.
     pub fn refresh(&self, ks: &mut Keyspace) {
-        let ChangeSubscribers { mirror, search } = self;
-        ks.set_changes_enabled(mirror.is_some() || !search.is_empty());
+        let ChangeSubscribers { mirror, search, labels } = self;
+        ks.set_changes_enabled(mirror.is_some() || !search.is_empty() || !labels.is_empty());
     }
 
     /// Delivers the recorded changes, if there are any.
@@ -38,12 +41,13 @@ impl ChangeSubscribers {
     #[cold]
     #[inline(never)]
     fn deliver_pending(&mut self, ks: &mut Keyspace) {
-        let ChangeSubscribers { mirror, search } = self;
+        let ChangeSubscribers { mirror, search, labels } = self;
         ks.deliver_changes(|ks, change| {
             if let Some(mirror) = mirror {
                 mirror.apply(ks, change);
             }
             search.apply(change);
+            labels.apply(ks, change);
         });
         // A flush drops all search indexes.
         self.refresh(ks);

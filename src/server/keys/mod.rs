@@ -8,4 +8,5 @@ pub mod expire;
 pub mod memory;
 pub mod notify;
 pub mod search;
+pub mod timeseries;
 pub mod watch;

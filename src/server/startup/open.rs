@@ -186,6 +186,7 @@ impl Server {
         let (pidfile, clients) = (self.identity.pidfile.take(), std::mem::take(&mut self.clients));
         self.ks.leak();
         self.subscribers.search.leak();
+        std::mem::forget(std::mem::take(&mut self.subscribers.labels));
         drop(self);
         if let Some(pidfile) = pidfile {
             pidfile.remove();

@@ -16,6 +16,11 @@ pub trait ItemWriter {
     fn float(&mut self, value: f32);
     fn double(&mut self, value: f64);
     fn string(&mut self, bytes: &[u8]);
+
+    /// Writes the name of the value's key as a string. The name is empty except in an RDB file.
+    fn key_name(&mut self) {
+        self.string(b"");
+    }
 }
 
 /// Supplies the items of one value. Each method fails if the next item is of another kind or if there is none.

@@ -1,0 +1,139 @@
+//! A chunk: a run of consecutive samples in one buffer, which grows on demand up to the series' chunk size.
+//!
+//! Invariants: a chunk has at least one sample, and its timestamps increase strictly.
+//!
+//! Counterpart in C Redis: `chunk.c` and `compressed_chunk.c`.
+
+use super::Sample;
+use super::gorilla::{BitReader, Field, State};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Encoding {
+    /// Two words per sample.
+    Uncompressed = 1,
+    /// The buffer holds the samples after the first, in the Gorilla encoding.
+    Compressed = 2,
+}
+
+impl Encoding {
+    pub(super) const ALL: [(&str, Encoding); 2] =
+        [("uncompressed", Encoding::Uncompressed), ("compressed", Encoding::Compressed)];
+
+    pub(super) fn name(self) -> &'static str {
+        Encoding::ALL[self as usize - 1].0
+    }
+}
+
+/// How a series stores new samples.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Layout {
+    pub encoding: Encoding,
+    /// The most bytes in a chunk's buffer: a multiple of 8 from `MIN_CHUNK_SIZE` to `MAX_CHUNK_SIZE`.
+    pub chunk_size: u32,
+}
+
+pub(super) const MIN_CHUNK_SIZE: u32 = 48;
+pub(super) const MAX_CHUNK_SIZE: u32 = 1 << 20;
+
+#[derive(Clone, Debug)]
+pub(super) struct Chunk {
+    pub words: Vec<u64>,
+    /// The number of used bits in `words`.
+    pub bits: u32,
+    pub len: u32,
+    pub first: Sample,
+    pub state: State,
+}
+
+impl Chunk {
+    pub(super) fn new(first: Sample, layout: Layout) -> Chunk {
+        let mut chunk = Chunk { words: Vec::new(), bits: 0, len: 1, first, state: State::new(first) };
+        if layout.encoding == Encoding::Uncompressed {
+            chunk.append(&[(first.time, 64), (first.value.to_bits(), 64)], layout.chunk_size);
+        }
+        chunk
+    }
+
+    pub(super) fn last(&self) -> Sample {
+        self.state.last
+    }
+
+    /// Appends a sample that is newer than all others. Returns false if it does not fit.
+    pub(super) fn push(&mut self, sample: Sample, layout: Layout) -> bool {
+        let mut state = self.state;
+        let fits = match layout.encoding {
+            Encoding::Compressed => self.append(&state.encode(sample), layout.chunk_size),
+            Encoding::Uncompressed => {
+                state.last = sample;
+                self.append(&[(sample.time, 64), (sample.value.to_bits(), 64)], layout.chunk_size)
+            }
+        };
+        if fits {
+            state.has_nan |= sample.value.is_nan();
+            (self.state, self.len) = (state, self.len + 1);
+        }
+        fits
+    }
+
+    fn append(&mut self, fields: &[Field], chunk_size: u32) -> bool {
+        let end = self.bits + fields.iter().map(|(_, width)| width).sum::<u32>();
+        let (needed, max) = (end.div_ceil(64) as usize, chunk_size as usize / 8);
+        if needed > max {
+            return false;
+        }
+        if needed > self.words.capacity() {
+            self.words.reserve_exact(needed.next_power_of_two().min(max) - self.words.len());
+        }
+        self.words.resize(needed, 0);
+        for &(value, width) in fields.iter().filter(|(_, width)| *width > 0) {
+            let (index, offset) = (self.bits as usize / 64, self.bits % 64);
+            self.words[index] |= value << offset;
+            if offset + width > 64 {
+                self.words[index + 1] = value >> (64 - offset);
+            }
+            self.bits += width;
+        }
+        true
+    }
+
+    /// Returns the size of the buffer in bytes.
+    pub(super) fn memory(&self) -> usize {
+        self.words.capacity() * 8
+    }
+
+    pub(super) fn samples(&self, encoding: Encoding) -> Decoder<'_> {
+        Decoder::new(encoding, self.first, self.len.into(), &self.words)
+    }
+}
+
+/// Iterates over the samples of a buffer. Ends early if the buffer is invalid.
+#[derive(Clone, Debug)]
+pub(super) struct Decoder<'a> {
+    encoding: Encoding,
+    input: BitReader<'a>,
+    state: State,
+    is_at_first: bool,
+    remaining: u64,
+}
+
+impl<'a> Decoder<'a> {
+    pub(super) fn new(encoding: Encoding, first: Sample, len: u64, words: &'a [u64]) -> Decoder<'a> {
+        Decoder { encoding, input: BitReader::new(words), state: State::new(first), is_at_first: true, remaining: len }
+    }
+}
+
+impl Iterator for Decoder<'_> {
+    type Item = Sample;
+
+    #[inline]
+    fn next(&mut self) -> Option<Sample> {
+        self.remaining = self.remaining.checked_sub(1)?;
+        match self.encoding {
+            Encoding::Uncompressed => {
+                Some(Sample { time: self.input.read(64)?, value: f64::from_bits(self.input.read(64)?) })
+            }
+            Encoding::Compressed if std::mem::take(&mut self.is_at_first) => Some(self.state.last),
+            Encoding::Compressed => self.state.decode(&mut self.input),
+        }
+    }
+}

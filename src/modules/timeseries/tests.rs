@@ -1,0 +1,216 @@
+//! Seeded model tests of the storage, the compaction rules and the queries, and tests of the RDB encodings.
+
+use std::collections::BTreeMap;
+
+use super::aggregator::{Aggregator, Buckets};
+use super::chunk::{Encoding, Layout};
+use super::query::{Aggregation, Query, Rows, SeriesRows};
+use super::rule::Rule;
+use super::series::{DuplicatePolicy, Series};
+use super::{Direction, MAX_TIME, Sample};
+use crate::base::rng::Rng;
+use crate::keyspace::MemoryBudget;
+use crate::value::module::{Item, ItemBuffer, ModuleValue};
+
+fn new_series(encoding: Encoding) -> Series {
+    Series::new(Layout { encoding, chunk_size: 64 })
+}
+
+fn saved(series: &Series) -> ItemBuffer {
+    let mut items = ItemBuffer::default();
+    series.save(&mut items);
+    items
+}
+
+fn reloaded(series: &Series) -> Series {
+    let mut items = saved(series);
+    let copy = Series::load(&mut items, series.version()).unwrap();
+    assert!(items.0.is_empty());
+    // The debug form makes NaN equal to itself.
+    assert_eq!(format!("{:?}", saved(&copy)), format!("{:?}", saved(series)));
+    copy
+}
+
+fn query(series: &Series, (from, to): (u64, u64), direction: Direction, by: Option<Aggregation>) -> Vec<(u64, f64)> {
+    let query = Query { from, to, direction, times: None, values: None, count: 1000, aggregation: by };
+    let mut budget = MemoryBudget::UNLIMITED;
+    let mut rows = SeriesRows::new(series, None, &query, &mut budget).unwrap();
+    std::iter::from_fn(|| rows.next_row().map(|(time, values)| (time, values[0]))).take(1000).collect()
+}
+
+fn all(series: &Series) -> Vec<(u64, f64)> {
+    query(series, (0, MAX_TIME), Direction::Forward, None)
+}
+
+fn by(aggregator: Aggregator, buckets: Buckets, reports_empty: bool) -> Option<Aggregation> {
+    Some(Aggregation { aggregators: vec![aggregator], buckets, offset: 0, reports_empty })
+}
+
+#[track_caller]
+fn assert_close(left: &[(u64, f64)], right: &[(u64, f64)], context: Aggregator) {
+    let is_close =
+        |(a, b): (&(u64, f64), &(u64, f64))| a.0 == b.0 && ((a.1 - b.1).abs() < 1e-6 || a.1.is_nan() && b.1.is_nan());
+    assert!(left.len() == right.len() && left.iter().zip(right).all(is_close), "{context:?}\n{left:?}\n{right:?}");
+}
+
+/// Returns a small whole number, or sometimes NaN.
+fn small_value(rng: &mut Rng) -> f64 {
+    if rng.below(8) == 0 { f64::NAN } else { rng.below(20) as f64 - 5.0 }
+}
+
+#[test]
+fn timeseries_samples_match_a_sorted_map() {
+    for seed in 0..24 {
+        let (mut rng, mut model) = (Rng::new(seed), BTreeMap::<u64, u64>::new());
+        let mut series = new_series(Encoding::ALL[usize::from(seed % 4 != 0)].1);
+        for step in 0..300 {
+            let newest = model.last_key_value().map_or(0, |(time, _)| *time);
+            // Steps and values of every width.
+            let time = match rng.below(4) {
+                0 => model.keys().nth(rng.index(model.len() + 1)).map_or(0, |time| time.saturating_sub(rng.below(2))),
+                _ => newest.saturating_add(rng.next_u64() >> (63 - rng.below(3 + seed * 5 / 2))).min(MAX_TIME),
+            };
+            let end = time.saturating_add(rng.below(newest / 8 + 1)).min(MAX_TIME);
+            if rng.below(25) == 0 {
+                let before = model.len();
+                model.retain(|old, _| !(time..=end).contains(old));
+                assert_eq!(series.delete(time, end).0 as usize, before - model.len());
+            } else {
+                let bits = (rng.next_u64() >> rng.below(64) << rng.below(64)) & !(1 << 52);
+                series.add(Sample { time, value: f64::from_bits(bits) }, DuplicatePolicy::Last).unwrap();
+                model.insert(time, bits);
+            }
+            if step % 50 == 0 {
+                series = reloaded(&series);
+            }
+            let scan = |direction| series.samples.scan(time / 2, end, direction).map(|s| (s.time, s.value.to_bits()));
+            let expected = model.range(time / 2..=end).map(|(time, bits)| (*time, *bits));
+            assert!(scan(Direction::Forward).eq(expected.clone()) && scan(Direction::Reverse).eq(expected.rev()));
+            assert_eq!(series.samples.count_before(time) as usize, model.range(..time).count());
+            assert_eq!(series.samples.len() as usize, model.len());
+        }
+    }
+}
+
+#[test]
+fn timeseries_compactions_equal_a_query_after_late_writes_deletions_and_reloads() {
+    for (seed, (_, aggregator)) in (0..).zip(Aggregator::ALL) {
+        let (mut rng, buckets) = (Rng::new(seed), Buckets { duration: 10, alignment: seed });
+        let [mut source, mut destination] = [Encoding::Compressed; 2].map(new_series);
+        source.rules.push(Rule::new(b"destination", aggregator, buckets));
+        // A late sample does not update the `twa` of neighboring buckets.
+        let is_twa = aggregator == Aggregator::Twa;
+        for _ in 0..400 {
+            let newest = source.samples.last().unwrap_or_default().time;
+            let earlier = newest.saturating_sub(rng.below(60));
+            let value = if is_twa { rng.below(9) as f64 } else { small_value(&mut rng) };
+            let edits = match rng.below(10) {
+                0 if !is_twa => source.delete(earlier, earlier + rng.below(25)).1,
+                1..=3 if !is_twa => source.add(Sample { time: earlier, value }, DuplicatePolicy::Last).unwrap(),
+                _ => source.add(Sample { time: newest + 1 + rng.below(14), value }, DuplicatePolicy::Last).unwrap(),
+            };
+            edits.into_iter().for_each(|(_, edit)| destination.apply(edit));
+            if rng.below(10) == 0 {
+                source = reloaded(&source);
+            }
+            let mut compacted = all(&destination);
+            compacted.extend(source.rules[0].latest().map(|latest| (latest.time, latest.value)));
+            let expected = query(&source, (0, MAX_TIME), Direction::Forward, by(aggregator, buckets, false));
+            assert_close(&compacted, &expected, aggregator);
+        }
+    }
+}
+
+#[test]
+fn timeseries_reverse_aggregation_mirrors_the_forward_one() {
+    let (mut rng, mut series) = (Rng::new(1), new_series(Encoding::Compressed));
+    for _ in 0..60 {
+        series.add(Sample { time: 20 + rng.below(500), value: small_value(&mut rng) }, DuplicatePolicy::Last).unwrap();
+    }
+    for (_, aggregator) in Aggregator::ALL.repeat(60) {
+        let buckets = Buckets { duration: 1 + rng.below(30), alignment: rng.below(50) };
+        let (range, reports_empty) = ((rng.below(400), rng.below(600)), rng.below(2) == 0);
+        let mut reverse = query(&series, range, Direction::Reverse, by(aggregator, buckets, reports_empty));
+        reverse.reverse();
+        let forward = query(&series, range, Direction::Forward, by(aggregator, buckets, reports_empty));
+        assert_close(&reverse, &forward, aggregator);
+    }
+}
+
+#[test]
+fn timeseries_retention_frees_old_chunks() {
+    let mut series = Series { retention: 100, ..new_series(Encoding::Uncompressed) };
+    (0..10_000).for_each(|time| _ = series.add(Sample { time, value: 1.0 }, DuplicatePolicy::Block).unwrap());
+    assert_eq!(all(&series).len(), 101);
+    assert!(series.samples.len() < 110 && series.memory() < 5000, "{}", series.memory());
+}
+
+/// Builds items from words: `u` and a number, `d` and a number, or `s` and a string.
+fn items(text: &str) -> ItemBuffer {
+    let item = |word: &str| match word.split_at(1) {
+        ("u", number) => Item::Unsigned(number.parse().unwrap()),
+        ("d", number) => Item::Double(number.parse().unwrap()),
+        (_, text) => Item::String(text.into()),
+    };
+    ItemBuffer(text.split_whitespace().map(item).collect())
+}
+
+#[test]
+fn timeseries_loads_every_encoding_version() {
+    for version in 0..=9 {
+        let since = |first: u16, text| if version >= first { text } else { "" };
+        let before = |end: u16, text| if version < end { text } else { "" };
+        let rule = |code| format!("sdestination u10 {} u{code} u0 {}", since(6, "u0"), since(9, "u1"));
+        let (max, sum, avg, first) = (rule(2), rule(3), rule(4), rule(6));
+        let parts = [
+            ["skey u0 u64", since(1, "u2"), since(2, "u7 d2.5 u1"), since(3, "u2"), since(2, "u1 ssource")].join(" "),
+            [since(8, "u0 d0"), "u1 sroom shall u4"].join(" "),
+            [&max, "d2.5 d2.5", before(6, "s\0"), &sum, "d2.5", since(3, before(7, "u0"))].join(" "),
+            [&avg, "d2.5 d1", since(4, "u0"), &first, "d2.5", since(3, "u0")].join(" "),
+            before(2, "u2 u7 d1 u7 d2.5").to_owned(),
+            since(2, "u1 u8 u1 u0 u4612811918334230528 u7 u7 u0 u0 u32 u32 s\0\0\0\0\0\0\0\0").to_owned(),
+        ];
+        let mut input = items(&parts.join(" "));
+        let series = Series::load(&mut input, version).unwrap();
+        assert!(input.0.is_empty(), "version {version}");
+        assert_eq!((all(&series), series.labels.get(b"room")), (vec![(7, 2.5)], Some(&b"hall"[..])));
+        let latest: Vec<_> = series.rules.iter().map(Rule::latest).collect();
+        assert_eq!(latest, [Some(Sample { time: 0, value: 2.5 }); 4], "version {version}");
+        assert_eq!(series.version(), 8);
+    }
+    assert!(Series::load(&mut saved(&new_series(Encoding::Compressed)), 10).is_err());
+}
+
+#[test]
+fn timeseries_corrupt_items_are_rejected_or_give_a_usable_series() {
+    const INTEGERS: [u64; 10] = [0, 1, 2, 13, 64, 65_536, 1 << 32, MAX_TIME, 1 << 63, u64::MAX];
+    const DOUBLES: [f64; 5] = [0.0, -1.0, f64::MAX, f64::INFINITY, f64::NAN];
+    let mut rng = Rng::new(1);
+    for (_, encoding) in Encoding::ALL {
+        let (mut series, buckets) = (new_series(encoding), Buckets { duration: 10, alignment: 3 });
+        series.rules.extend(Aggregator::ALL.map(|(name, aggregator)| Rule::new(name.as_bytes(), aggregator, buckets)));
+        for time in 0..40 {
+            series.add(Sample { time: time * time, value: small_value(&mut rng) }, DuplicatePolicy::Block).unwrap();
+        }
+        let (original, mut accepted) = (saved(&series), 0);
+        for _ in 0..2000 {
+            let mut input = original.clone();
+            match &mut input.0[rng.index(original.0.len())] {
+                Item::Unsigned(number) => *number = INTEGERS[rng.index(INTEGERS.len())],
+                Item::Double(number) => *number = DOUBLES[rng.index(DOUBLES.len())],
+                Item::String(bytes) if rng.below(2) == 0 => bytes.truncate(rng.index(bytes.len() + 1)),
+                Item::String(bytes) => rng.fill(bytes),
+                Item::Float(_) => unreachable!("a series has no floats"),
+            }
+            let Ok(mut loaded) = Series::load(&mut input, series.version()) else { continue };
+            assert!(all(&loaded).is_sorted_by(|a, b| a.0 < b.0));
+            for time in [1525, MAX_TIME, 700] {
+                _ = loaded.add(Sample { time, value: 1.0 }, DuplicatePolicy::Sum);
+            }
+            loaded.delete(100, MAX_TIME);
+            reloaded(&loaded);
+            accepted += 1;
+        }
+        assert!((1..2000).contains(&accepted), "{accepted}");
+    }
+}
