@@ -70,6 +70,11 @@ impl Owners {
         self.own.has(slot)
     }
 
+    /// Returns true if the slot's owner no longer advertises it.
+    pub(crate) fn is_released(&self, slot: Slot) -> bool {
+        self.released.has(slot)
+    }
+
     pub(crate) fn unowned(&self) -> usize {
         self.unowned
     }

@@ -17,6 +17,7 @@ use super::failure::{StallDetector, State};
 use super::gossip::PingState;
 use super::manual_failover::ManualFailover;
 use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Nodes, Peer};
+use super::slot_migration::Migrations;
 use super::slots::SlotSet;
 use super::voters::{Policy, Voters};
 use super::wire::{Body, Message};
@@ -133,6 +134,7 @@ pub enum Level {
 
 pub struct Cluster {
     pub settings: Settings,
+    pub migrations: Migrations,
     pub(super) nodes: Nodes,
     pub(super) owners: Owners,
     pub(super) current_epoch: u64,
@@ -161,6 +163,7 @@ impl Cluster {
         me.shard = Some(NodeId::random(&mut Rng::new(seed ^ 1)));
         Cluster {
             settings,
+            migrations: Migrations::default(),
             nodes: Nodes::new(me),
             owners: Owners::default(),
             current_epoch: 0,
@@ -251,6 +254,7 @@ impl Cluster {
             if !self.predates_promotion(facts, sender, message) {
                 self.learn_role(facts, sender, message);
                 self.learn_claims(facts, via, sender, message);
+                self.confirm_handovers(facts, via, message);
             }
             // A PONG on an incoming link is a broadcast, and broadcasts omit the extension with the sender's client
             // address. Keep the known client address in that case.

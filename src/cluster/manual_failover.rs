@@ -130,6 +130,10 @@ impl Cluster {
         if !self.nodes.me().is_master() || self.nodes[from].master != Some(MYSELF) {
             return;
         }
+        if self.migrations.has_granted() {
+            // The replica would accept writes for slots that the target of the migration may own by now.
+            return self.log(Level::Warning, "Ignoring a manual failover request during the handover of slots.");
+        }
         self.yield_to_replica(facts, from);
         let text = format!("Manual failover requested by replica {}.", self.nodes[from].display_name());
         self.log(Level::Notice, text);

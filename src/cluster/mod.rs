@@ -24,6 +24,7 @@ pub(crate) mod nodes;
 pub(crate) mod publish;
 pub(crate) mod quorum;
 pub(crate) mod replica_migration;
+pub mod slot_migration;
 pub mod slots;
 pub mod voters;
 pub mod wire;

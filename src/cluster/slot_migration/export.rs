@@ -1,0 +1,144 @@
+//! The source's side of an atomic slot migration.
+//!
+//! Invariant: after its grant, the source resumes writes only if the target has not claimed the slots and no longer
+//! can, or after the source has taken a config epoch that overrides such a claim.
+//!
+//! Counterpart in Valkey: the `SLOT_EXPORT_*` states of `proceedWithSlotMigration`.
+
+use super::{GRANT_MS, Job, JobName, Outcome, Progress, Signal, State, Step};
+use crate::base::millis::Millis;
+use crate::cluster::core::{Cluster, Facts, Level, Via};
+use crate::cluster::wire::{Body, Message};
+use crate::cluster::{MYSELF, NodeId, Peer, SlotSet};
+
+/// How long the source pauses writes while it waits for the target's request to take over.
+const PAUSE_MS: i64 = 5_000;
+/// By how much the source raises the epoch to override a claim that it has not seen. That claim's epoch is unknown too.
+const EPOCH_MARGIN: u64 = 10;
+
+impl Cluster {
+    /// Returns an error unless this node can export `slots`.
+    pub fn check_export(&self, slots: &SlotSet) -> Result<(), String> {
+        self.check_may_migrate()?;
+        if self.sole_owner(slots)? != MYSELF {
+            return Err("Slots are not served by this node.".to_owned());
+        }
+        let exports = || self.migrations.active.iter().filter(|job| job.is_export);
+        match slots.iter().find(|slot| exports().any(|job| job.slots.has(*slot))) {
+            Some(slot) => Err(format!("I am already migrating slot {slot}.")),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the node with this id, if it can be the target of an export.
+    pub fn export_target(&self, id: NodeId) -> Result<Peer, String> {
+        match self.find_member(id, "Unknown node name:")? {
+            MYSELF => Err("Target node can not be this node.".to_owned()),
+            peer => Ok(peer),
+        }
+    }
+
+    pub fn start_export(&mut self, facts: &Facts, name: JobName, target: NodeId, slots: SlotSet) -> Result<(), String> {
+        self.check_export(&slots)?;
+        let peer = self.export_target(target)?;
+        if self.migrations.position(name).is_some() {
+            return Err(format!("A migration with the name {name} is already running"));
+        }
+        self.add_job(Job::new(facts, name, Some(target), slots, State::Connecting));
+        self.migrations.steps.push_back((name, Step::Connect(peer)));
+        Ok(())
+    }
+
+    /// Returns false if the job's state does not allow the signal.
+    pub(super) fn on_export_signal(&mut self, facts: &Facts, at: usize, signal: Signal) -> bool {
+        let may_grant = self.may_write(facts.now) && !self.manual_failover.is_paused();
+        let job = &mut self.migrations.active[at];
+        match (job.state, signal) {
+            (_, Signal::Ack) => {}
+            (State::Streaming, Signal::RequestPause) => {
+                job.enter(facts, State::WaitingToPause);
+                job.best_progress = u64::MAX;
+            }
+            (State::Paused, Signal::RequestFailover) if may_grant => {
+                self.migrations.advance(facts, at, State::Granted, Step::Send(Signal::FailoverGranted));
+            }
+            (State::Paused, Signal::RequestFailover) => {
+                self.finish_job(facts, at, Outcome::Failed, "A replica may be taking over from this node");
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    pub(super) fn poll_export(&mut self, facts: &Facts, at: usize, progress: Progress) {
+        let jobs = &mut self.migrations;
+        let (settings, job) = (jobs.settings, &mut jobs.active[at]);
+        let has_caught_up = progress.unsent <= settings.max_unsent;
+        let waited = facts.now.since(job.since);
+        match job.state {
+            State::WaitingToSnapshot if progress.can_fork => jobs.advance(facts, at, State::Snapshotting, Step::Snapshot),
+            State::Snapshotting if progress.is_snapshot_sent => {
+                job.enter(facts, State::CatchingUp);
+                job.best_progress = u64::MAX;
+                self.poll_export(facts, at, progress);
+            }
+            // SNAPSHOT-EOF follows the buffered writes. When the target answers it, the socket buffers hold only the
+            // writes of one round trip, which keeps the pause short.
+            State::CatchingUp if has_caught_up => {
+                jobs.advance(facts, at, State::Streaming, Step::Send(Signal::SnapshotEof));
+            }
+            State::WaitingToPause if settings.prevent_pause => job.since = facts.now,
+            State::WaitingToPause if has_caught_up => {
+                let text = format!(
+                    "Pausing writes (remaining_repl_size is {}) to allow slot migration {} to hand over its slots.",
+                    progress.unsent, job.name
+                );
+                jobs.advance(facts, at, State::Paused, Step::Send(Signal::Paused));
+                self.log(Level::Notice, text);
+            }
+            State::CatchingUp | State::WaitingToPause if progress.unsent < job.best_progress => {
+                (job.best_progress, job.since) = (progress.unsent, facts.now);
+            }
+            State::CatchingUp | State::WaitingToPause if waited > settings.timeout_ms => {
+                self.finish_job(facts, at, Outcome::Failed, "The target does not keep up with the writes to the slots");
+            }
+            State::Paused if waited > PAUSE_MS => {
+                self.finish_job(facts, at, Outcome::Failed, "Timed out before streaming completed");
+            }
+            State::Granted if waited >= GRANT_MS => self.resolve_grant(facts, at),
+            _ => {}
+        }
+    }
+
+    /// Finds out what became of a grant that the target has not answered with a claim.
+    fn resolve_grant(&mut self, facts: &Facts, at: usize) {
+        let job = &self.migrations.active[at];
+        // A write lease at this time rests on pings sent after the target's deadline. A voting node that knew of a
+        // claim would have reported it before its PONG. Without a lease this node accepts no writes anyway.
+        if facts.now.since(job.since) < GRANT_MS + self.settings.node_timeout || !self.may_write(facts.now) {
+            return self.ping_other_node(facts, at);
+        }
+        self.take_epoch_above_all(EPOCH_MARGIN);
+        self.broadcast_pong(facts, |_| true);
+        self.withdraw_grant(facts, at, "the target is unreachable");
+    }
+
+    /// Ends the job if the target, asked after its deadline, does not claim the slots.
+    pub(super) fn on_target_message(&mut self, facts: &Facts, at: usize, via: Via, message: &Message) {
+        let job = &self.migrations.active[at];
+        let is_reply = matches!((via, &message.body), (Via::Outgoing(_), Body::Pong(_)));
+        let asked_at = message.lease_header.map(|header| Millis(header.request_time as i64));
+        let is_final = asked_at.is_some_and(|at| (job.since.plus(GRANT_MS)..=facts.now).contains(&at));
+        if is_reply && is_final && !message.slots.intersects(&job.slots) {
+            self.withdraw_grant(facts, at, "the target did not take over");
+        }
+    }
+
+    fn withdraw_grant(&mut self, facts: &Facts, at: usize, why: &str) {
+        if self.migrations.active[at].is_cancelled {
+            self.finish_job(facts, at, Outcome::Cancelled, "");
+        } else {
+            self.finish_job(facts, at, Outcome::Failed, &format!("Unpaused before migration completed: {why}"));
+        }
+    }
+}
