@@ -7,12 +7,18 @@ mod harness;
 #[path = "server/running.rs"]
 mod running;
 
+#[path = "stat/browser.rs"]
+mod browser;
 #[path = "stat/checks.rs"]
 mod checks;
+#[path = "stat/dashboard.rs"]
+mod dashboard;
 #[path = "stat/man_pages.rs"]
 mod man_pages;
 #[path = "stat/modes.rs"]
 mod modes;
+#[path = "stat/page.rs"]
+mod page;
 #[path = "stat/program.rs"]
 mod program;
 #[path = "stat/scrape.rs"]

@@ -9,6 +9,12 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default)]
 pub struct Info(BTreeMap<String, String>);
 
+impl FromIterator<(String, String)> for Info {
+    fn from_iter<I: IntoIterator<Item = (String, String)>>(fields: I) -> Info {
+        Info(fields.into_iter().collect())
+    }
+}
+
 impl Info {
     pub fn parse(text: &[u8]) -> Info {
         let text = String::from_utf8_lossy(text);

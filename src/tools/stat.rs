@@ -2,13 +2,15 @@
 //!
 //! This file selects the mode from the arguments and determines the exit code. Each mode has its own module in `stat/`.
 //!
-//! Invariants: the program never modifies a server, and it keeps running when a server goes down, hangs or restarts.
-//! The exit codes are those of `Status`, and 3 for a usage error. No message contains a password.
+//! Invariants: the program never modifies the data or configuration of a server, and it keeps running when a server
+//! goes down, hangs or restarts. The exit codes are those of `Status`, and 3 for a usage error. No message
+//! contains a password.
 //!
 //! Counterpart in C Redis: none. Two earlier programs had this name, and their command lines work here.
 
 mod bars;
 mod check;
+mod dashboard;
 mod doctor;
 mod durations;
 mod fleet;
@@ -38,6 +40,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use check::{Check, Limit, Status};
+use dashboard::Dashboard;
 use fleet::{Fleet, Member};
 use metrics::{METRICS, SamplePair, Value, format_short};
 use options::{EarlyExit, Mode, Options, Output, USAGE};
@@ -151,7 +154,7 @@ fn screen(options: &Options) -> Screen {
 
 fn fleet(options: &Options) -> Fleet {
     let wants = SampleOptions {
-        slowlog: options.listen.as_ref().is_some_and(|listen| listen.page),
+        for_page: options.has_page(),
         details: options.listen.is_some() || options.output == Output::Prometheus,
     };
     let mut fleet = Fleet::new(options.servers.clone(), options.cluster, wants);
@@ -182,9 +185,10 @@ fn watch(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     let mut file = options.csv.as_deref().map(|path| csv_file(path, options.verbose)).transpose()?;
     let (mut fleet, mut has_answered) = (fleet(options), false);
     fleet.poll(POLL_TIMEOUT);
+    let mut dashboard = options.has_page().then(|| Dashboard::new(options, interval));
     let mut web =
         options.listen.as_ref().map(|listen| serve::start(listen, options.token_file.as_deref())).transpose()?;
-    serve::publish(&mut web, &fleet)?;
+    serve::publish(&mut web, &mut dashboard, &fleet)?;
     let mut table = Table::new(screen(options), options.verbose, options.mode == Mode::Overview);
     // When serving HTTP without a terminal, the program runs as a service and the table is not printed.
     let is_shown = options.output == Output::Table && (web.is_none() || io::stdout().is_terminal());
@@ -204,7 +208,7 @@ fn watch(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
         next = (next + interval).max(Instant::now());
         thread::sleep(next.saturating_duration_since(Instant::now()));
         fleet.poll(POLL_TIMEOUT);
-        serve::publish(&mut web, &fleet)?;
+        serve::publish(&mut web, &mut dashboard, &fleet)?;
         has_answered |= fleet.members.iter().any(|member| member.current().is_some());
         let (time, seconds) = (time_of_day(), wall_us() as f64 / 1e6);
         if is_shown {

@@ -9,11 +9,11 @@ use crate::harness::{Client, Reply, Server, TempDir, binary, free_port, status, 
 use crate::program::{run, run_ok};
 use crate::table::column_value;
 
-fn server_with(config: &str) -> Server {
+pub fn server_with(config: &str) -> Server {
     Server::with_config(&format!("save \"\"\nrepl-diskless-sync-delay 0\n{config}\n"))
 }
 
-fn replica_of(master: &Server, config: &str) -> Server {
+pub fn replica_of(master: &Server, config: &str) -> Server {
     let replica = server_with(&format!("replicaof 127.0.0.1 {}\n{config}", master.port));
     wait_until("the link", || replica.client().info("master_link_status") == "up");
     wait_until("the replica", || master.client().info("slave0").contains("state=online"));

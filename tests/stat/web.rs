@@ -4,10 +4,7 @@ use crate::harness::{Server, TempDir, poll_until, wait_until};
 use crate::program::{RunningProcess, start};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
 use std::time::Duration;
-
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tools/stat/page.html");
 
 /// Returns the listening port, which redis-stat prints to standard error.
 pub fn port(running: &RunningProcess) -> u16 {
@@ -59,7 +56,7 @@ fn page_events_and_metrics_are_served_only_for_allowed_hosts() {
     let page = get(port, "/", "");
     assert!(page.starts_with("HTTP/1.1 200 OK\r\n") && page.ends_with("</html>\n"), "{page}");
     assert!(page.contains("Content-Security-Policy: default-src 'none'; "), "{page}");
-    for path in ["/", "/events", "/metrics"] {
+    for path in ["/", "/main.js", "/state", "/events", "/metrics"] {
         let refused = get(port, path, "Host: evil.example\r\n");
         assert!(refused.starts_with("HTTP/1.1 421 "), "{path}: {refused}");
     }
@@ -120,68 +117,4 @@ fn slow_browsers_do_not_block_others_and_connections_are_limited() {
         // A rejected connection is closed, with or without an error.
         stream.read_to_string(&mut text).is_ok() && text.ends_with("</html>\n")
     }));
-}
-
-/// Runs the web page's JavaScript against `answers`, which has one HTTP response per line. Returns what the page shows
-/// after each response, or `None` if Node.js is not installed.
-fn render_page(answers: &str, hash: &str) -> Option<String> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stat/page.js");
-    let node = Command::new("node").args([script, PAGE, hash]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-    let Ok(mut node) = node else {
-        crate::harness::skip_missing("Node.js");
-        return None;
-    };
-    node.stdin.take().unwrap().write_all(answers.as_bytes()).unwrap();
-    let output = node.wait_with_output().unwrap();
-    assert!(output.status.success());
-    Some(String::from_utf8(output.stdout).unwrap())
-}
-
-#[test]
-fn page_escapes_names_and_lists_problems_first() {
-    // Capture real events that contain names which an unsafe page would interpret as markup.
-    let server = Server::with_config("save \"\"\nslowlog-log-slower-than 0\n");
-    let mut client = server.client();
-    client.call(&["CLIENT", "SETNAME", "<img/src=x/onerror=alert(1)>"]);
-    client.call(&["SET", "</script><b>key", "\n\n\"quoted\\"]);
-    client.call(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"]);
-    let gone = crate::harness::free_port();
-    let running = start(&format!("127.0.0.1:{} 127.0.0.1:{gone} 0.1 --server=127.0.0.1:0", server.port), &[]);
-    let mut events = open(port(&running), "/events", "");
-    let text = read_until(&mut events, "\"commands_per_second\":");
-    let text = text + &read_until(&mut events, "\n\n");
-    let body = text.split_once("\r\n\r\n").unwrap().1;
-    let body = &body[..body.rfind("\n\n").unwrap() + 2];
-    // Split the event stream in the middle, as a network may. The page's next connection attempt then fails.
-    let (first, second) = body.split_at(body.len() / 2);
-    let quoted = |text: &str| {
-        let mut out = Vec::new();
-        redstart::base::quote::json(&mut out, text.as_bytes());
-        String::from_utf8(out).unwrap()
-    };
-    let answers = format!("{{\"status\":200,\"pieces\":[{},{}]}}\n{{\"status\":0}}\n", quoted(first), quoted(second));
-    let Some(seen) = render_page(&answers, "") else { return };
-    for words in [
-        "WRONG 127.0.0.1:",
-        "no answer: Connection refused",
-        "<img/src=x/onerror=alert(1)>",
-        "</script><b>key",
-        "What you see is old",
-    ] {
-        assert!(seen.contains(words), "no {words} in {seen}");
-    }
-    // The page lists the unreachable server first. It created only its own element types, so no name was parsed as
-    // markup.
-    let servers = seen.split("\"servers\": ").nth(1).unwrap();
-    assert!(servers.find(&gone.to_string()) < servers.find(&format!(":{}", server.port)), "{servers}");
-    let made = seen.split("\"made\": ").nth(1).unwrap().replace(['\n', ' '], "");
-    let own = "[\"b\",\"canvas\",\"code\",\"div\",\"h2\",\"h3\",\"header\",\"li\",\"section\",\"span\",\"strong\",\"td\",\"tr\"]}";
-    assert_eq!(made, own);
-}
-
-#[test]
-fn page_asks_for_token_after_401() {
-    let Some(seen) = render_page("{\"status\":401,\"pieces\":[]}\n", "#s3cret") else { return };
-    assert!(seen.contains("\"login\": true") && seen.contains("This token is wrong."), "{seen}");
-    assert!(seen.contains("\"asked\": \"Bearer s3cret\""), "{seen}");
 }

@@ -450,7 +450,7 @@ mod tests {
     fn cluster(masters: &[(bool, bool)], info: &str) -> Cluster {
         let node = |id: String, flags: &str, master, slots| {
             let address = Endpoint::Tcp { host: id.clone(), port: 1 };
-            Node { id, address, flags: flags.to_owned(), master, slots }
+            Node { id, address, flags: flags.to_owned(), master, epoch: 0, slots, ranges: Vec::new() }
         };
         let mut nodes = Vec::new();
         for (at, (runs, has_replica)) in masters.iter().enumerate() {

@@ -18,7 +18,7 @@ pub struct Durations(BTreeMap<String, BTreeMap<u64, u64>>);
 /// statistics, because they are slower than most client commands.
 pub fn is_monitoring_command(command: &str) -> bool {
     let command = command.split('|').next().unwrap_or(command);
-    ["info", "latency", "cluster", "slowlog", "config"].contains(&command)
+    ["info", "latency", "cluster", "slowlog", "config", "hotkeys"].contains(&command)
 }
 
 impl Durations {

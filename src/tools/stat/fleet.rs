@@ -19,7 +19,7 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(100);
 pub struct Member {
     pub name: String,
     /// The cluster node id, if known.
-    id: Option<String>,
+    pub id: Option<String>,
     pub server: Server,
     requests: Sender<SampleOptions>,
     /// The time at which the pending sample was requested, or `None` if no request is pending.
@@ -35,6 +35,15 @@ impl Member {
     /// Returns the latest sample, or `None` if the server does not answer.
     pub fn current(&self) -> Option<&Sample> {
         self.now.as_ref().filter(|_| self.error.is_none())
+    }
+
+    /// Returns true if the server was a master when it last answered.
+    pub fn is_master(&self) -> bool {
+        self.now.as_ref().is_some_and(|sample| sample.info.is("role", "master"))
+    }
+
+    pub fn is_sentinel(&self) -> bool {
+        self.now.as_ref().is_some_and(|sample| sample.info.text("sentinel_masters").is_some())
     }
 
     /// Returns a separate connection for additional commands.
@@ -284,7 +293,9 @@ mod tests {
             address: Endpoint::Tcp { host: "h".to_owned(), port: *port },
             flags: "master".to_owned(),
             master: None,
+            epoch: 0,
             slots: 0,
+            ranges: Vec::new(),
         };
         member.now = nodes.map(|nodes| {
             let [mut sample, _] = super::super::metrics::tests::two_samples("", "");

@@ -1,24 +1,22 @@
-//! The HTTP resources of redis-stat: the page, its event stream and the metrics.
+//! The HTTP resources of redis-stat: the page, its state, the event stream and the metrics.
 //!
 //! Routes and authorizes a request and builds the response; the caller performs the I/O.
 //!
 //! Invariants: a request with an unknown name in `Host` is rejected, which prevents DNS rebinding. An IP address is
 //! accepted because it cannot be rebound, and so is any request with the token, which a foreign page does not have. The
-//! page contains no data; data requires the token if there is one. The browser may run only the script embedded in the
-//! page.
+//! page contains no data; data requires the token if there is one.
 
 use std::net::IpAddr;
 
-use sha2::{Digest, Sha256};
-
+use super::dashboard::assets::{Asset, SECURITY_HEADER};
 use crate::net::http::{Request, head, response, text_response};
-
-const PAGE: &str = include_str!("page.html");
 
 /// The resource that a request asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resource {
-    Page,
+    Asset(&'static Asset),
+    /// The state of the page, with the history after this Unix time in milliseconds.
+    State(u64),
     Events,
     Metrics,
     /// The metrics of the one server that the parameter `target` names.
@@ -31,7 +29,7 @@ pub struct AccessPolicy {
     /// A host name to accept in addition to `localhost`.
     pub name: Option<String>,
     pub token: Option<String>,
-    /// Whether the page and its event stream are served in addition to the metrics.
+    /// Whether the page, its state and the event stream are served in addition to the metrics.
     pub has_page: bool,
 }
 
@@ -63,8 +61,13 @@ fn route(request: &Request<'_>, policy: &AccessPolicy) -> Result<Resource, (&'st
     if request.method != "GET" {
         return Err(("405 Method Not Allowed", "only GET is supported"));
     }
+    if let Some(asset) = Asset::find(request.path).filter(|_| policy.has_page) {
+        return Ok(Resource::Asset(asset));
+    }
     let resource = match request.path {
-        "/" if policy.has_page => return Ok(Resource::Page),
+        "/state" if policy.has_page => {
+            Resource::State(request.parameter("after").and_then(|ms| ms.parse().ok()).unwrap_or(0))
+        }
         "/events" if policy.has_page => Resource::Events,
         "/metrics" => Resource::Metrics,
         "/scrape" => Resource::Scrape(request.parameter("target").unwrap_or_default()),
@@ -104,33 +107,17 @@ fn error_response(status: &str, why: &str) -> Vec<u8> {
     text_response(status, extra_headers, why)
 }
 
-pub fn page() -> Vec<u8> {
-    let hash = |from: &str, to: &str| {
-        let part = PAGE.split_once(from).and_then(|(_, rest)| rest.split_once(to)).map_or("", |(part, _)| part);
-        base64(&Sha256::digest(part.as_bytes()))
-    };
-    let policy = format!(
-        "Content-Security-Policy: default-src 'none'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
-         frame-ancestors 'none'; script-src 'sha256-{}'; style-src 'sha256-{}'\r\n",
-        hash("<script>", "</script>"),
-        hash("<style>", "</style>")
-    );
-    response("200 OK", "text/html; charset=utf-8", &policy, PAGE.as_bytes())
+pub fn asset(asset: &Asset) -> Vec<u8> {
+    response("200 OK", asset.content_type(), SECURITY_HEADER, asset.body.as_bytes())
+}
+
+pub fn json(text: &str) -> Vec<u8> {
+    response("200 OK", "application/json", "", text.as_bytes())
 }
 
 /// Returns the response head of the server-sent event stream, which has no length.
 pub fn events() -> Vec<u8> {
     head("200 OK", "text/event-stream", "X-Accel-Buffering: no\r\n")
-}
-
-fn base64(bytes: &[u8]) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let group = |three: &[u8]| {
-        let bits = (0..3).fold(0u32, |bits, at| bits << 8 | u32::from(*three.get(at).unwrap_or(&0)));
-        let letter = |at: usize| if at <= three.len() { LETTERS[(bits >> (18 - 6 * at)) as usize & 63] } else { b'=' };
-        (0..4).map(letter).map(char::from).collect::<String>()
-    };
-    bytes.chunks(3).map(group).collect()
 }
 
 #[cfg(test)]
@@ -140,6 +127,7 @@ mod tests {
 
     fn status(head: &str, policy: &AccessPolicy) -> String {
         match parse_request(format!("{head}\r\n\r\n").as_bytes(), policy).unwrap() {
+            Ok(Resource::Asset(_)) => "Page".to_owned(),
             Ok(wanted) => format!("{wanted:?}"),
             Err(answer) => String::from_utf8(answer).unwrap()[9..12].to_owned(),
         }
@@ -172,6 +160,7 @@ mod tests {
         ] {
             assert_eq!(get("/events", more), expected, "{more}");
         }
+        assert_eq!([get("/state", ""), get("/state?after=7", "\r\nAuthorization: Bearer s3cret")], ["401", "State(7)"]);
         assert_eq!(get("/metrics?x=1", "\r\nAuthorization: Bearer s3cret"), "Metrics");
         assert_eq!(get("/metrics?token=s3cret", ""), "401");
         // Prometheus may use any host name for this machine, so an unknown `Host` is accepted with the correct access
@@ -194,18 +183,5 @@ mod tests {
         assert!(parse_request(&[b'x'; MAX_HEAD_LEN], &policy).unwrap().unwrap_err().starts_with(b"HTTP/1.1 431 "));
         assert_eq!(request("GET /metrics HTTP/1.1\r\nno colon"), "400");
         assert_eq!(request(&format!("GET /metrics HTTP/1.1{}", "\r\na:".repeat(2000))), "Metrics");
-    }
-
-    #[test]
-    fn page_complies_with_content_security_policy() {
-        assert_eq!([&b""[..], b"f", b"fo", b"foo", b"foob"].map(base64), ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg=="]);
-        assert_eq!((PAGE.matches("<script").count(), PAGE.matches("<style").count()), (1, 1));
-        // The page must never interpret server data as markup or load anything from another origin.
-        for word in
-            ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "://", " style=", "onclick="]
-        {
-            let allowed = if word == "://" { PAGE.matches("http://www.w3.org/2000/svg").count() } else { 0 };
-            assert_eq!(PAGE.matches(word).count(), allowed, "{word}");
-        }
     }
 }

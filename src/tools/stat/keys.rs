@@ -69,7 +69,7 @@ fn sample(server: &Server, options: &Options) -> Result<(u64, Vec<Key>), String>
     let is_lfu = now.info.text("maxmemory_policy").is_some_and(|policy| policy.contains("lfu"));
     let (mut found, on_disk) = (Vec::new(), options.mode == Mode::SizesOnDisk);
     for (number, keys) in databases {
-        check_error(&conn.call(&[b"SELECT", number.as_bytes()])?)?;
+        conn.call_checked(&[b"SELECT", number.as_bytes()])?;
         for _ in 0..(u128::from(options.samples) * u128::from(keys)).div_ceil(u128::from(total.max(1))) {
             found.extend(sample_key(&mut conn, on_disk, is_lfu)?);
         }
@@ -79,8 +79,7 @@ fn sample(server: &Server, options: &Options) -> Result<(u64, Vec<Key>), String>
 
 /// Samples one random key. Returns `None` if the key was deleted in the meantime or the database is empty.
 fn sample_key(conn: &mut Connection, on_disk: bool, is_lfu: bool) -> Result<Option<Key>, String> {
-    let reply = conn.call(&[b"RANDOMKEY"])?;
-    check_error(&reply)?;
+    let reply = conn.call_checked(&[b"RANDOMKEY"])?;
     let Some(Element::Bulk(name)) = elements(&reply).first().copied() else { return Ok(None) };
     let mut number = |command: &[&[u8]]| -> Result<Option<i64>, String> {
         let reply = conn.call(&[command, &[name]].concat())?;
@@ -101,8 +100,7 @@ fn sample_key(conn: &mut Connection, on_disk: bool, is_lfu: bool) -> Result<Opti
     });
     let is_serialized = (on_disk || memory.is_none()) && memory.is_none_or(|bytes| bytes <= SERIALIZED_MAX);
     let size = if is_serialized {
-        let reply = conn.call(&[b"DUMP", name])?;
-        check_error(&reply)?;
+        let reply = conn.call_checked(&[b"DUMP", name])?;
         match elements(&reply).first() {
             Some(Element::Bulk(payload)) => Some((payload.len() as u64).saturating_sub(DUMP_FOOTER_LEN)),
             _ => None,
@@ -112,13 +110,6 @@ fn sample_key(conn: &mut Connection, on_disk: bool, is_lfu: bool) -> Result<Opti
     };
     let (Some(size), Some(kind)) = (size, kind.filter(|kind| kind != "none")) else { return Ok(None) };
     Ok(Some(Key { name: name.to_vec(), kind, size, frequency, idle, is_serialized }))
-}
-
-fn check_error(reply: &[u8]) -> Result<(), String> {
-    match elements(reply).first() {
-        Some(Element::Error(text)) => Err(String::from_utf8_lossy(text).into_owned()),
-        _ => Ok(()),
-    }
 }
 
 fn print_report(

@@ -63,7 +63,7 @@ impl SamplePair<'_> {
         (passed > 0.0).then_some(passed)
     }
 
-    fn rate(&self, field: &str) -> Option<f64> {
+    pub fn rate(&self, field: &str) -> Option<f64> {
         Some(self.delta(field)? / self.seconds()?)
     }
 
@@ -73,7 +73,7 @@ impl SamplePair<'_> {
         Some(now.since(before))
     }
 
-    fn percentile(&self, percent: f64) -> Value {
+    pub fn percentile(&self, percent: f64) -> Value {
         match self.durations() {
             None => Value::Unknown,
             Some(durations) => durations.percentile(percent).map_or(Value::Idle, |us| Value::Known(us as f64 / 1e6)),
@@ -113,7 +113,7 @@ impl SamplePair<'_> {
     }
 
     /// Returns the bytes that the slowest replica of a master has not acknowledged.
-    fn behind(&self) -> Option<f64> {
+    pub fn behind(&self) -> Option<f64> {
         let end = self.info().number("master_repl_offset")?;
         let offsets = self.info().replicas().filter_map(|parts| part_number(parts, "offset"));
         offsets.map(|offset| (end - offset).max(0.0)).reduce(f64::max)

@@ -79,6 +79,10 @@ pub struct Options {
     pub checks: Vec<Check>,
     pub listen: Option<Listen>,
     pub token_file: Option<PathBuf>,
+    /// Whether to run HOTKEYS sessions for the web page (`--hotkeys`).
+    pub hot_keys: bool,
+    /// Whether to scan for the largest keys for the web page (`--bigkeys`).
+    pub big_keys: bool,
     pub samples: u64,
     pub logscale: bool,
     /// Whether to measure stalls of the local machine (`--intrinsic`).
@@ -118,6 +122,8 @@ impl Options {
             checks: Vec::new(),
             listen: None,
             token_file: None,
+            hot_keys: false,
+            big_keys: false,
             samples: 1000,
             logscale: false,
             intrinsic: false,
@@ -216,6 +222,8 @@ impl Options {
             ("--no-color" | "--no-colour", None) => self.colour = false,
             ("--cluster", None) => self.cluster = true,
             ("--intrinsic", None) => self.intrinsic = true,
+            ("--hotkeys", None) => self.hot_keys = true,
+            ("--bigkeys", None) => self.big_keys = true,
             ("--json", None) => self.output = Output::Json,
             ("--prometheus", None) => self.output = Output::Prometheus,
             ("--csv", None) => self.output = Output::Csv,
@@ -270,6 +278,11 @@ impl Options {
         Ok(())
     }
 
+    /// Returns true if the web page is served.
+    pub fn has_page(&self) -> bool {
+        self.listen.as_ref().is_some_and(|listen| listen.page)
+    }
+
     fn check(self) -> Result<Options, EarlyExit> {
         let with_tls = self.servers.iter().filter(|server| server.tls.enabled).count();
         let is_table = self.mode == Mode::Table;
@@ -284,6 +297,7 @@ impl Options {
             (self.cluster && self.sentinels.is_some(), "--cluster and --sentinel are mutually exclusive"),
             (self.intrinsic && self.mode != Mode::Latency, "--intrinsic requires the TYPE 'latency'"),
             (self.listen.is_some() && !is_table, "--server and --listen cannot be combined with a TYPE such as doctor"),
+            ((self.hot_keys || self.big_keys) && !self.has_page(), "--hotkeys and --bigkeys require --server"),
         ];
         match conflicts.iter().find(|(wrong, _)| *wrong) {
             Some((_, words)) => Err((*words).to_owned().into()),
@@ -454,6 +468,7 @@ mod tests {
             ("--sentinel", "--sentinel needs a value"),
             ("--sentinel main --cluster", "--cluster and --sentinel are mutually exclusive"),
             ("--intrinsic", "--intrinsic requires the TYPE 'latency'"),
+            ("--bigkeys --listen 1", "--hotkeys and --bigkeys require --server"),
             ("vmstat", "vmstat: Redis has no virtual memory"),
             ("--es=x", "--es is not supported"),
         ] {

@@ -12,6 +12,7 @@ use super::durations::Durations;
 use super::info::Info;
 use super::lag::{self, PendingOffsets};
 use super::prometheus::details;
+use crate::cluster::slots::SLOTS;
 use crate::metrics::Details;
 use crate::resp::reader::Element;
 use crate::tools::connection::{Endpoint, Server, Session, elements, reason};
@@ -24,8 +25,8 @@ const PAUSE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Optional data to include in a sample.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SampleOptions {
-    /// Whether to fetch the latest slow log entries.
-    pub slowlog: bool,
+    /// Whether to fetch what only the web page shows: the latest slow log entries and the voters of a cluster.
+    pub for_page: bool,
     /// Whether to query what only the Prometheus metrics need.
     pub details: bool,
 }
@@ -57,6 +58,8 @@ pub struct Probes {
     pub ping_period: Option<f64>,
     /// Whether a test write showed that the server has paused writes. See [`writes_are_paused`].
     pub writes_paused: bool,
+    /// The ids of the nodes that vote in a failover, from CLUSTER VOTERS (Redstart).
+    pub voters: Option<Vec<String>>,
 }
 
 /// A slow log entry. Its strings come from clients and are untrusted.
@@ -83,7 +86,11 @@ pub struct Node {
     pub flags: String,
     /// For a replica, the id of its master.
     pub master: Option<String>,
+    /// The config epoch.
+    pub epoch: u64,
     pub slots: u32,
+    /// The first and last slot of each range.
+    pub ranges: Vec<(u32, u32)>,
 }
 
 impl Node {
@@ -123,7 +130,13 @@ impl Connection {
 
     /// Takes a sample. After any error the connection is closed, and the next call opens a new one.
     pub fn sample(&mut self, options: SampleOptions) -> Result<Sample, String> {
-        let result = self.try_sample(options);
+        let was_connected = self.session.is_some();
+        let mut result = self.try_sample(options);
+        // A closed connection does not mean that the server is down. A sentinel closes all client connections of a
+        // server when it changes the server's role.
+        if was_connected && self.session.is_none() {
+            result = self.try_sample(options);
+        }
         if result.is_err() {
             self.session = None;
         }
@@ -147,8 +160,11 @@ impl Connection {
         self.durations_error =
             durations.as_ref().err().filter(|why| why.starts_with("ERR") || why.starts_with("NOPERM")).cloned();
         let cluster = if info.is("cluster_enabled", "1") { self.cluster()? } else { None };
-        let slow = if options.slowlog { slow_entries(&self.call(&[b"SLOWLOG", b"GET", b"8"])?) } else { Vec::new() };
-        let probes = self.probes(&info)?;
+        let slow = if options.for_page { slow_entries(&self.call(&[b"SLOWLOG", b"GET", b"8"])?) } else { Vec::new() };
+        let mut probes = self.probes(&info)?;
+        if options.for_page && cluster.as_ref().is_some_and(|cluster| cluster.info.text("cluster_voters").is_some()) {
+            probes.voters = self.voters()?;
+        }
         let details = if options.details { details::query(self, &info)? } else { Details::default() };
         Ok(Sample { at, info, durations, cluster, slow, probes, details, pending: PendingOffsets::default() })
     }
@@ -170,6 +186,13 @@ impl Connection {
         Ok(probes)
     }
 
+    /// Returns the ids of a cluster's voters, or `None` if CLUSTER VOTERS is not available.
+    fn voters(&mut self) -> Result<Option<Vec<String>>, String> {
+        let reply = details::call(self, ["CLUSTER", "VOTERS"], None)?;
+        let reply = elements(&reply);
+        Ok(list_field(&reply, "voters").map(|ids| ids.iter().filter_map(bulk_text).collect()))
+    }
+
     /// Returns the value of a numeric directive, or `None` if CONFIG GET is not available.
     fn config_number(&mut self, name: &str) -> Result<Option<f64>, String> {
         let reply = self.call(&[b"CONFIG", b"GET", name.as_bytes()])?;
@@ -184,13 +207,30 @@ impl Connection {
         let session = match &mut self.session {
             Some(session) => session,
             none => {
-                // Clear the cached LATENCY HISTOGRAM error, because the new connection may reach a different server.
+                // Clear the cached errors, because the new connection may reach a different server.
                 self.durations_error = None;
                 self.rejected.clear();
                 none.insert(connect(&self.server, IO_TIMEOUT)?)
             }
         };
-        session.call(command).map_err(|error| describe_io_error(&error))
+        session.call(command).map_err(|error| {
+            if matches!(
+                error.kind(),
+                io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
+            ) {
+                self.session = None;
+            }
+            describe_io_error(&error)
+        })
+    }
+
+    /// Like [`Connection::call`], but returns an error reply as `Err`.
+    pub fn call_checked(&mut self, command: &[&[u8]]) -> Result<Vec<u8>, String> {
+        let reply = self.call(command)?;
+        match elements(&reply).first() {
+            Some(Element::Error(text)) => Err(String::from_utf8_lossy(text).into_owned()),
+            _ => Ok(reply),
+        }
     }
 
     /// Closes the connection. The next command opens a new one.
@@ -274,20 +314,47 @@ pub fn string_reply(reply: &[u8]) -> Result<Vec<u8>, String> {
     }
 }
 
+/// Returns the elements of the flat list that follows the name `field` in a reply.
+pub fn list_field<'a, 'b>(reply: &'a [Element<'b>], field: &str) -> Option<&'a [Element<'b>]> {
+    reply.windows(2).enumerate().find_map(|(at, pair)| match pair {
+        [Element::Bulk(name), Element::Array(len)] if *name == field.as_bytes() => reply[at + 2..].get(..*len),
+        _ => None,
+    })
+}
+
+/// Returns the text of a bulk string.
+pub fn bulk_text(element: &Element<'_>) -> Option<String> {
+    match element {
+        Element::Bulk(bytes) => Some(String::from_utf8_lossy(bytes).into_owned()),
+        _ => None,
+    }
+}
+
 /// Parses a line of CLUSTER NODES. A node that reports no IP address gets the host of `queried`.
 fn parse_node(line: &str, queried: &Server) -> Option<Node> {
     let fields: Vec<&str> = line.split(' ').collect();
-    let [id, address, flags, master, _, _, _, _, ranges @ ..] = &fields[..] else { return None };
+    let [id, address, flags, master, _, _, epoch, _, ranges @ ..] = &fields[..] else { return None };
     let (host, port) = address.split(['@', ',']).next()?.rsplit_once(':')?;
     let host = if host.is_empty() { &queried.host } else { host };
     let address = Endpoint::Tcp { host: host.to_owned(), port: port.parse().ok()? };
-    let count = |range: &&&str| {
+    // Slots that are being migrated have the form `[slot->-id]`, which does not parse as a range.
+    let range = |range: &&str| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
-        Some(last.parse::<u32>().ok()?.checked_sub(first.parse().ok()?)? + 1)
+        let (first, last) = (first.parse::<u16>().ok()?, last.parse::<u16>().ok()?);
+        (first <= last).then_some((u32::from(first), u32::from(last)))
     };
-    let slots = ranges.iter().filter(|range| !range.starts_with('[')).filter_map(|range| count(&range)).sum();
+    let ranges: Vec<(u32, u32)> = ranges.iter().filter_map(range).take(SLOTS).collect();
+    let slots = ranges.iter().map(|(first, last)| last - first + 1).sum();
     let master = (*master != "-").then(|| (*master).to_owned());
-    Some(Node { id: (*id).to_owned(), address, flags: (*flags).to_owned(), master, slots })
+    Some(Node {
+        id: (*id).to_owned(),
+        address,
+        flags: (*flags).to_owned(),
+        master,
+        epoch: epoch.parse().unwrap_or(0),
+        slots,
+        ranges,
+    })
 }
 
 /// Parses the reply of SLOWLOG GET. Before Redis 4.0 the entries have no client.
@@ -304,10 +371,7 @@ fn slow_entries(reply: &[u8]) -> Vec<SlowlogEntry> {
     ] = *rest
     {
         let Some((words, remaining)) = rest[5..].split_at_checked(args) else { break };
-        let shown = |element: &Element<'_>| match element {
-            Element::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-            _ => String::new(),
-        };
+        let shown = |element| bulk_text(element).unwrap_or_default();
         let Some((client, remaining)) = remaining.split_at_checked(parts.saturating_sub(4)) else { break };
         let command = words.iter().map(shown).collect::<Vec<_>>().join(" ");
         let client = client.iter().map(shown).filter(|text| !text.is_empty()).collect::<Vec<_>>().join(" ");

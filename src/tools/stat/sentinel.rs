@@ -9,7 +9,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
-use super::sample::Connection;
+use super::info::Info;
+use super::sample::{Connection, bulk_text};
 use crate::resp::reader::Element;
 use crate::tools::connection::{Login, Server, elements};
 
@@ -62,20 +63,44 @@ impl Sentinels {
     }
 }
 
-fn query_addresses(sentinel: &Server, name: &[u8]) -> Result<Vec<(String, u16)>, String> {
-    let mut conn = Connection::new(Server { login: Login::default(), ..sentinel.clone() });
-    let mut call = |subcommand: &[u8]| {
-        let command = [b"SENTINEL".as_slice(), subcommand, name];
-        let reply = conn.call(&command)?;
-        match elements(&reply).first() {
-            Some(Element::Error(text)) if text.starts_with(b"NOAUTH") && sentinel.login.password.is_some() => {
-                conn = Connection::new(sentinel.clone());
-                conn.call(&command)
-            }
-            _ => Ok(reply),
+/// A connection to a sentinel, which authenticates only after the sentinel has asked for it.
+pub struct SentinelConnection {
+    sentinel: Server,
+    conn: Connection,
+}
+
+impl SentinelConnection {
+    pub fn new(sentinel: &Server) -> SentinelConnection {
+        let conn = Connection::new(Server { login: Login::default(), ..sentinel.clone() });
+        SentinelConnection { sentinel: sentinel.clone(), conn }
+    }
+
+    /// Sends SENTINEL with `args` and returns the raw reply. After an I/O error, the next call reconnects.
+    pub fn call(&mut self, args: &[&[u8]]) -> Result<Vec<u8>, String> {
+        let command = [&[b"SENTINEL".as_slice()], args].concat();
+        let mut reply = self.conn.call(&command);
+        if reply.as_ref().is_ok_and(|reply| reply.starts_with(b"-NOAUTH")) && self.sentinel.login.password.is_some() {
+            self.conn = Connection::new(self.sentinel.clone());
+            reply = self.conn.call(&command);
         }
-    };
-    let master = call(b"GET-MASTER-ADDR-BY-NAME")?;
+        if reply.is_err() {
+            *self = SentinelConnection::new(&self.sentinel);
+        }
+        reply
+    }
+}
+
+/// Parses a reply that describes one or more instances, each as a list of field names and values.
+pub fn records(reply: &[u8]) -> Vec<Info> {
+    let elements = elements(reply);
+    let lists = elements.split(|element| matches!(element, Element::Array(_))).filter(|fields| fields.len() > 1);
+    let field = |pair: &[Element<'_>]| bulk_text(&pair[0]).zip(bulk_text(&pair[1]));
+    lists.map(|fields| fields.chunks_exact(2).filter_map(field).collect()).collect()
+}
+
+fn query_addresses(sentinel: &Server, name: &[u8]) -> Result<Vec<(String, u16)>, String> {
+    let mut conn = SentinelConnection::new(sentinel);
+    let master = conn.call(&[b"GET-MASTER-ADDR-BY-NAME", name])?;
     let address = match elements(&master)[..] {
         [Element::Array(2), Element::Bulk(host), Element::Bulk(port)] => parse_address(host, port),
         [Element::Error(text)] => return Err(String::from_utf8_lossy(text).into_owned()),
@@ -86,15 +111,9 @@ fn query_addresses(sentinel: &Server, name: &[u8]) -> Result<Vec<(String, u16)>,
     };
     let mut found = vec![address.ok_or("unexpected reply")?];
     // Use SENTINEL SLAVES, the old name of SENTINEL REPLICAS, because all versions support it.
-    let replicas = call(b"SLAVES")?;
-    for fields in elements(&replicas).split(|element| matches!(element, Element::Array(_))) {
-        let field = |name: &[u8]| {
-            fields.chunks(2).find_map(|pair| match pair {
-                [Element::Bulk(key), Element::Bulk(value)] if *key == name => Some(*value),
-                _ => None,
-            })
-        };
-        found.extend(field(b"ip").zip(field(b"port")).and_then(|(host, port)| self::parse_address(host, port)));
+    for replica in records(&conn.call(&[b"SLAVES", name])?) {
+        let address = replica.text("ip").zip(replica.text("port"));
+        found.extend(address.and_then(|(host, port)| parse_address(host.as_bytes(), port.as_bytes())));
     }
     Ok(found)
 }

@@ -10,6 +10,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use super::dashboard::Dashboard;
 use super::fleet::Fleet;
 use super::http::AccessPolicy;
 use super::options::Listen;
@@ -36,11 +37,12 @@ pub fn start(listen: &Listen, token_file: Option<&Path>) -> Result<Web, ExitErro
     Ok(web)
 }
 
-pub fn publish(web: &mut Option<Web>, fleet: &Fleet) -> Result<(), ExitError> {
+pub fn publish(web: &mut Option<Web>, dashboard: &mut Option<Dashboard>, fleet: &Fleet) -> Result<(), ExitError> {
     let Some(web) = web else { return Ok(()) };
     let seconds = wall_us() as f64 / 1e6;
     let all: Vec<String> = fleet.members.iter().map(|member| formats::json(member, seconds)).collect();
-    let update = Update { event: format!("[{}]", all.join(",")), metrics: prometheus::Latest::of(fleet) };
+    let page = dashboard.as_mut().map(|dashboard| dashboard.update(fleet, (seconds * 1e3) as u64));
+    let update = Update { page, event: format!("[{}]", all.join(",")), metrics: prometheus::Latest::of(fleet) };
     if web.publish(update) {
         Ok(())
     } else {

@@ -79,7 +79,8 @@ pub fn current_problems(member: &Member) -> Vec<Verdict> {
     if let Some((why, since)) = &member.error {
         let seconds = since.elapsed().as_secs_f64();
         let since = if seconds < 1.0 { String::new() } else { format!(", for {}", format_span(seconds)) };
-        let verdict = Verdict::new(Level::Error, format!("no answer: {why}{since}"), connection_remedy(why));
+        let prefix = if why.starts_with("no answer") { "" } else { "no answer: " };
+        let verdict = Verdict::new(Level::Error, format!("{prefix}{why}{since}"), connection_remedy(why));
         // If redis-stat's own login is rejected, that is not critical, because other clients may still be served.
         return vec![Verdict { is_critical: !is_login_error(why), ..verdict }];
     }

@@ -1,4 +1,4 @@
-//! `Web`: the HTTP server for the page, its event stream and the metrics.
+//! `Web`: the HTTP server for the page, the event stream and the metrics.
 //!
 //! One thread runs an event loop over all connections and receives updates through a channel. The `http` module parses
 //! and authorizes requests.
@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use mio::Token;
 use slab::Slab;
 
+use super::dashboard::{PageState, Snapshot};
 use super::http::{self, AccessPolicy, Resource};
 use super::options::Listen;
 use super::prometheus::Latest;
@@ -39,6 +40,8 @@ pub struct Update {
     /// The data of the server-sent event for browsers: a JSON array without newlines.
     pub event: String,
     pub metrics: Latest,
+    /// The data of the page, if it is served.
+    pub page: Option<Snapshot>,
 }
 
 pub struct Web {
@@ -65,6 +68,7 @@ impl Web {
             clients: Slab::new(),
             events: Events::default(),
             metrics: Latest::default(),
+            page: PageState::default(),
         };
         thread::spawn(move || server.run());
         Ok(Web { updates, wake, port })
@@ -140,6 +144,7 @@ struct HttpServer {
     clients: Slab<HttpClient>,
     events: Events,
     metrics: Latest,
+    page: PageState,
 }
 
 impl HttpServer {
@@ -159,6 +164,9 @@ impl HttpServer {
                     Ok(update) => {
                         self.events.push(&update.event);
                         self.metrics = update.metrics;
+                        if let Some(snapshot) = update.page {
+                            self.page.update(snapshot, update.event);
+                        }
                     }
                     Err(TryRecvError::Empty) => break,
                     Err(TryRecvError::Disconnected) => return,
@@ -206,7 +214,7 @@ impl HttpServer {
 
     fn serve(&mut self, number: usize) {
         let Some(client) = self.clients.get_mut(number) else { return };
-        if !(client.read_request(&self.policy, &self.metrics) && client.write_output(&self.events)) {
+        if !(client.read_request(&self.policy, &self.metrics, &self.page) && client.write_output(&self.events)) {
             self.close(number);
         }
     }
@@ -215,7 +223,7 @@ impl HttpServer {
 impl HttpClient {
     /// Reads the available input and prepares the response once the request is complete. Returns false if the
     /// connection must be closed.
-    fn read_request(&mut self, policy: &AccessPolicy, metrics: &Latest) -> bool {
+    fn read_request(&mut self, policy: &AccessPolicy, metrics: &Latest, page: &PageState) -> bool {
         let mut piece = [0; 4096];
         loop {
             let len = match self.stream.read(&mut piece) {
@@ -230,7 +238,8 @@ impl HttpClient {
             head.extend_from_slice(&piece[..len]);
             let Some(request) = http::parse_request(head, policy) else { continue };
             let (response, is_stream) = match request {
-                Ok(Resource::Page) => (http::page(), false),
+                Ok(Resource::Asset(asset)) => (http::asset(asset), false),
+                Ok(Resource::State(after_ms)) => (http::json(&page.json(after_ms)), false),
                 Ok(Resource::Metrics) => (metrics_response(metrics.render_all()), false),
                 Ok(Resource::Scrape(target)) => (metrics.scrape_response(&target), false),
                 Ok(Resource::Events) => (http::events(), true),

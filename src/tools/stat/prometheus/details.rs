@@ -31,7 +31,7 @@ pub fn query(conn: &mut Connection, info: &Info) -> Result<Details, String> {
 }
 
 /// Returns the raw reply to a command, or an empty reply if the server does not know or permit the command.
-fn call(conn: &mut Connection, command: [&'static str; 2], argument: Option<&str>) -> Result<Vec<u8>, String> {
+pub fn call(conn: &mut Connection, command: [&'static str; 2], argument: Option<&str>) -> Result<Vec<u8>, String> {
     if conn.rejected.contains(&command) {
         return Ok(Vec::new());
     }

@@ -1,0 +1,162 @@
+//! `Dashboard`: the data of the web page.
+//!
+//! After each round of sampling, derives the topology, the events and the problems of the deployment, and collects the
+//! results of the key inspections. The files in `dashboard/assets/` render this data in the browser.
+//!
+//! Invariants: an update performs no I/O, so a hanging server cannot delay it. No key is inspected unless the command
+//! line asks for it.
+
+pub mod assets;
+mod big_keys;
+mod history;
+mod hot_keys;
+mod problems;
+mod sentinels;
+mod timeline;
+mod topology;
+mod workers;
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::fleet::{Fleet, Member};
+use super::options::Options;
+use super::sentinel::Sentinels;
+use crate::base::quote;
+use big_keys::BigKeys;
+use history::{History, Round, SERIES};
+use hot_keys::HotKeys;
+use sentinels::SentinelWatch;
+use timeline::Timeline;
+use topology::Group;
+use workers::Workers;
+
+/// The number of bytes of a key name that the page shows.
+const KEY_NAME_MAX: usize = 200;
+
+pub struct Dashboard {
+    interval: Duration,
+    /// The Unix time of the last update, in milliseconds.
+    updated_ms: u64,
+    /// The sentinels that `--sentinel` names.
+    named_sentinels: Option<Sentinels>,
+    sentinels: Workers<SentinelWatch>,
+    hot_keys: Option<Workers<HotKeys>>,
+    big_keys: Option<Workers<BigKeys>>,
+    timeline: Timeline,
+}
+
+/// The data of the page after one round of sampling.
+pub struct Snapshot {
+    /// A JSON object with the current state and the events.
+    overview: String,
+    round: Round,
+}
+
+/// What the HTTP server keeps to answer requests for `/state`.
+#[derive(Default)]
+pub struct PageState {
+    /// The JSON texts of the latest overview and the latest samples.
+    latest: Option<(String, String)>,
+    history: History,
+}
+
+impl PageState {
+    /// Stores a round. `servers` is the JSON array of its samples, as in `--json`.
+    pub fn update(&mut self, snapshot: Snapshot, servers: String) {
+        self.latest = Some((snapshot.overview, servers));
+        self.history.push(snapshot.round);
+    }
+
+    /// Returns the latest state with the history after the Unix time `after_ms`, or `null` before the first round.
+    pub fn json(&self, after_ms: u64) -> String {
+        let Some((overview, servers)) = &self.latest else { return "null".to_owned() };
+        format!("{{\"overview\":{overview},\"servers\":{servers},\"history\":{}}}", self.history.json_after(after_ms))
+    }
+}
+
+impl Dashboard {
+    pub fn new(options: &Options, interval: Duration) -> Dashboard {
+        Dashboard {
+            interval,
+            updated_ms: 0,
+            named_sentinels: options.sentinels.clone(),
+            sentinels: Workers::new(),
+            hot_keys: options.hot_keys.then(Workers::new),
+            big_keys: options.big_keys.then(Workers::new),
+            timeline: Timeline::default(),
+        }
+    }
+
+    /// Processes the latest samples, which were taken at the Unix time `now_ms`.
+    pub fn update(&mut self, fleet: &Fleet, now_ms: u64) -> Snapshot {
+        // The charts need increasing times, even if the clock is set back.
+        self.updated_ms = now_ms.max(self.updated_ms + 1);
+        let time = self.updated_ms as f64 / 1e3;
+        self.update_workers(&fleet.members);
+        let sentinels: Vec<_> = self.sentinels.reports().collect();
+        let groups = topology::groups(&fleet.members, &sentinels);
+        self.timeline.observe(time, &fleet.members, &groups);
+        let overview = json!({
+            "time": time,
+            "interval": self.interval.as_secs_f64(),
+            "series": SERIES.iter().map(|(name, _)| *name).collect::<Vec<_>>(),
+            "status": problems::status(&fleet.members, &groups),
+            "groups": groups.iter().map(Group::json).collect::<Vec<_>>(),
+            "events": self.timeline.json(),
+            "hot_keys": self.hot_keys.as_ref().map(|workers| by_server(workers.reports())),
+            "big_keys": self.big_keys.as_ref().map(|workers| by_server(workers.reports())),
+        });
+        Snapshot { overview: overview.to_string(), round: Round::new(self.updated_ms, &fleet.members) }
+    }
+
+    /// Starts and stops the background queries so that they match the servers and their roles.
+    fn update_workers(&mut self, members: &[Member]) {
+        let named = self.named_sentinels.iter().flat_map(|sentinels| &sentinels.servers);
+        let monitored = members.iter().filter(|member| member.is_sentinel()).map(|member| &member.server);
+        let name = self.named_sentinels.as_ref().map(|sentinels| &sentinels.name);
+        self.sentinels.update(named.chain(monitored), |server| SentinelWatch::new(server, name.cloned()));
+
+        let with_data = || members.iter().filter(|member| member.current().is_some() && !member.is_sentinel());
+        if let Some(workers) = &mut self.hot_keys {
+            workers.update(with_data().map(|member| &member.server), HotKeys::new);
+        }
+        if let Some(workers) = &mut self.big_keys {
+            // Replicas have the keys of their masters, so they are scanned only if no master is monitored.
+            let has_master = members.iter().any(Member::is_master);
+            let scanned = with_data().filter(|member| member.is_master() || !has_master);
+            workers.update(scanned.map(|member| &member.server), BigKeys::new);
+        }
+    }
+}
+
+fn by_server<'a>(reports: impl Iterator<Item = (&'a str, &'a Value)>) -> Value {
+    reports.map(|(server, report)| (server, report.clone())).collect()
+}
+
+/// Returns a key name for display. A name that is not printable UTF-8 is quoted as in redis-cli.
+fn key_name(name: &[u8]) -> String {
+    match str::from_utf8(name) {
+        Ok(text) if !text.is_empty() && !text.contains(char::is_control) => {
+            let end = (0..=KEY_NAME_MAX).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+            if end < text.len() { format!("{}…", &text[..end]) } else { text.to_owned() }
+        }
+        _ => {
+            let mut quoted = Vec::new();
+            quote::repr(&mut quoted, &name[..name.len().min(KEY_NAME_MAX)]);
+            String::from_utf8_lossy(&quoted).into_owned() + if name.len() > KEY_NAME_MAX { "…" } else { "" }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_names_are_printable_and_short() {
+        assert_eq!([&b"<b>"[..], b"", b"a\n", b"\xff"].map(key_name), ["<b>", "\"\"", "\"a\\n\"", "\"\\xff\""]);
+        assert_eq!(key_name("€".repeat(100).as_bytes()), "€".repeat(66) + "…");
+    }
+}

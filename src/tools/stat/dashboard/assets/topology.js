@@ -1,0 +1,141 @@
+// The topology: one card per cluster, Sentinel group or set of standalone servers.
+
+import { byId, el, meter, patch } from "./dom.js";
+import * as format from "./format.js";
+
+const SLOTS = 16384;
+// The numbers of the series colours, without the one that looks like a warning.
+const SHARD_COLOURS = [0, 1, 3, 4, 5];
+const RANGES_MAX = 3;
+const FAILOVER = {
+  ready: ["healthy", "Failover ready"],
+  pending: ["warning", "Failover pending"],
+  blocked: ["critical", "Failover not possible"],
+  manual: ["routine", "No automatic failover"],
+};
+const OTHERS = { cluster: "Nodes without slots", sentinel: "Sentinels", standalone: "Role unknown" };
+
+export function renderTopology({ overview, servers }, history, selected) {
+  const versions = new Map(servers.map(server => [server.server, server.version]));
+  const context = { values: history.latest, versions, selected };
+  patch(
+    byId("topology"),
+    overview.groups.map(group => groupCard(group, context)),
+  );
+}
+
+function groupCard(group, context) {
+  const { kind, name, shards, others, quorum } = group;
+  const voters = kind === "sentinel" ? "sentinels" : "voters";
+  return el(
+    "section.card",
+    el(
+      "header",
+      el("h2", name ? `Topology of ${name}` : "Topology"),
+      quorum &&
+        el("span.muted.quorum", `${quorum.reachable} of ${quorum.total} ${voters} reachable, ${quorum.needed} needed`),
+    ),
+    kind === "cluster" && slotMap(shards),
+    el(
+      "div.shards",
+      shards.map((shard, index) => shardCard(shard, index, kind, context)),
+    ),
+    others.length > 0 &&
+      el(
+        "div.others",
+        el("h3", OTHERS[kind]),
+        el(
+          "ul",
+          others.map(server => node(server, null, kind, context)),
+        ),
+      ),
+  );
+}
+
+const shardColour = index => `var(--series-${SHARD_COLOURS[index % SHARD_COLOURS.length]})`;
+const slotRange = ([first, last]) => (first === last ? `${first}` : `${first}–${last}`);
+const slotCount = ranges => ranges.reduce((sum, [first, last]) => sum + last - first + 1, 0);
+
+function slotMap(shards) {
+  const segment = (shard, index) =>
+    shard.slots.map(range =>
+      el(shard.master.is_up ? "span" : "span.down", {
+        title: `Slots ${slotRange(range)}: ${shard.master.name}`,
+        style: {
+          left: `${(100 * range[0]) / SLOTS}%`,
+          width: `${(100 * slotCount([range])) / SLOTS}%`,
+          "--colour": shardColour(index),
+        },
+      }),
+    );
+  const assigned = slotCount(shards.flatMap(shard => shard.slots));
+  return el(
+    "div.slots",
+    el("div.slot-map", shards.map(segment)),
+    el(
+      "div.scale.muted",
+      el("span", "0"),
+      el(
+        "span",
+        assigned === SLOTS ? "All slots are assigned" : `${format.plural(SLOTS - assigned, "slot")} unassigned`,
+      ),
+      el("span", `${SLOTS - 1}`),
+    ),
+  );
+}
+
+function shardCard({ slots, master, replicas, failover }, index, kind, context) {
+  const [tone, title] = FAILOVER[failover.state];
+  const more = slots.length > RANGES_MAX ? ` and ${slots.length - RANGES_MAX} more` : "";
+  return el(
+    "article.shard",
+    slots.length > 0 &&
+      el(
+        "header",
+        el("span.swatch", { style: { "--colour": shardColour(index) } }),
+        el("h3", `Slots ${slots.slice(0, RANGES_MAX).map(slotRange).join(", ")}${more}`),
+        el("span.muted", format.percent((100 * slotCount(slots)) / SLOTS)),
+      ),
+    el("ul.master", node(master, "master", kind, context)),
+    el(
+      "ul.replicas",
+      replicas.map(replica => node(replica, "replica", kind, context)),
+    ),
+    el(`footer.${tone}`, el("strong", title), el("p.muted", format.sentence(failover.reason))),
+  );
+}
+
+function node(server, role, kind, { values, versions, selected }) {
+  const own = values.get(server.name);
+  const tone = !server.is_up ? "critical" : server.obstacle ? "warning" : "healthy";
+  const content = [
+    el(
+      "span.title",
+      el(`span.dot.${tone}`),
+      el("span.name", server.name),
+      role && el(`span.tag.${role}`, role),
+      server.is_voter && kind === "cluster" && el("span.tag", "voter"),
+    ),
+    server.obstacle && el(`span.facts.obstacle.${tone}`, format.sentence(server.obstacle)),
+    el("span.facts", facts(server, role, own).filter(Boolean).join(" · ")),
+    role === "master" && own?.maxmemory && meter(own.memory / own.maxmemory),
+  ];
+  const attributes = {
+    "data-server": server.name,
+    "aria-pressed": server.name === selected,
+    title: `${format.version(versions.get(server.name) ?? "")}. Click to show only this server below.`,
+  };
+  return el("li", own ? el("button.node", attributes, content) : el("div.node", content));
+}
+
+function facts(server, role, own) {
+  const follows = server.follows && `follows ${server.follows}`;
+  if (!own) return [follows, role && !server.is_monitored && "not monitored"];
+  const limit = role === "master" && own.maxmemory ? ` of ${format.bytes(own.maxmemory)}` : "";
+  return [
+    follows,
+    own.commands !== null && `${format.count(own.commands)} cmd/s`,
+    format.bytes(own.memory) + limit,
+    role === "replica" && own.lag !== null && `lag ${format.duration(own.lag)}`,
+  ];
+}
