@@ -181,8 +181,10 @@ impl<W: Write> Output<W> {
     /// Writes a stream in the layout documented in `object::stream`.
     fn stream(&mut self, stream: &Stream) -> io::Result<()> {
         let log = stream.log();
-        self.length(log.node_count() as u64)?;
-        for node in log.nodes() {
+        // Trimming by MINID can leave a node with only deleted entries. Redis 8.8 refuses to load such a node.
+        let nodes = || log.nodes().filter(|node| !node.is_empty());
+        self.length(nodes().count() as u64)?;
+        for node in nodes() {
             self.string(&node.first().to_bytes())?;
             self.listpack(|listpack| node.write_listpack(listpack))?;
         }

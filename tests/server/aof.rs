@@ -68,6 +68,17 @@ fn idempotent_xadd_in_an_aof_is_loaded_once() {
     assert_eq!(entries.len(), 2, "{entries:?}");
 }
 
+/// Redis 8.8 keeps a deleted entry pending after XNACK, and writes the command unchanged to its AOF and its replicas.
+#[test]
+fn xnack_of_a_deleted_entry_from_redis_keeps_it_pending() {
+    let dir = TempDir::new();
+    let lines =
+        ["XADD s 1-0 a b", "XGROUP CREATE s g 0", "XCLAIM s g c 0 1-0 FORCE", "XDEL s 1-0", "XNACK s g FAIL IDS 1 1-0"];
+    let requests = lines.map(|line| encode_request(&line.split(' ').collect::<Vec<_>>())).concat();
+    fs::write(dir.join("appendonly.aof"), requests).unwrap();
+    assert_eq!(start(dir, ON).client().call(&["XPENDING", "s", "g"]).list()[0], Reply::Int(1));
+}
+
 /// A rewrite after CONFIG SET dir moves the AOF. A complete AOF must exist at every moment of the move.
 #[test]
 fn bgrewriteaof_moves_the_aof_to_a_new_dir() {

@@ -153,3 +153,16 @@ fn a_wrong_stream_length_is_repaired_with_a_warning() {
         assert_eq!(server.log().contains("stored length of the stream 's' is wrong"), stored_length != 1);
     }
 }
+
+/// Redis 8.8 exits when it loads a stream node without entries.
+#[test]
+fn a_stream_node_with_only_deleted_entries_is_not_saved() {
+    let server = Server::start();
+    let mut client = server.client();
+    for line in ["XADD s 1-0 f v", "XADD s 2-0 f v", "XDEL s 2-0", "XTRIM s MINID 2-0"] {
+        client.call(&line.split(' ').collect::<Vec<_>>());
+    }
+    assert_eq!(client.call(&["XINFO", "STREAM", "s"]).list()[3], Reply::Int(1), "the node is still in memory");
+    let Reply::Bulk(payload) = client.call(&["DUMP", "s"]) else { panic!("the stream exists") };
+    assert_eq!(payload[..2], [19, 0], "the type and the number of nodes");
+}

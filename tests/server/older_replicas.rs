@@ -280,3 +280,12 @@ fn hash_field_expiry_reaches_a_replica_that_supports_it() {
 fn idempotent_producers_reach_a_replica_that_supports_them() {
     Pair::new(&binary()).check(PRODUCER_CASES);
 }
+
+/// Redis 8.8 rejects an empty string as a weight.
+#[test]
+fn sort_store_with_an_empty_weight_is_propagated_as_its_result() {
+    let Some(mut pair) = Pair::with_older_replica() else { return };
+    pair.run(&[], "RPUSH numbers 2 1; SORT numbers STORE a; RPUSH with-empty 2  1; SORT with-empty STORE b");
+    pair.assert_same_data("SORT");
+    assert!(["cmdstat_sort", "cmdstat_restore"].iter().all(|name| pair.replica.info(name).starts_with("calls=1,")));
+}

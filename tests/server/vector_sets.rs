@@ -134,3 +134,22 @@ fn vector_set_projection_is_checked_against_maxmemory() {
     assert!(matches!(&reply, Reply::Error(text) if text.starts_with("OOM")), "{reply:?}");
     assert_eq!(run(&mut client, "EXISTS k"), Reply::Int(0));
 }
+
+/// Redis cannot COPY a vector set.
+#[test]
+fn copy_of_a_vector_set_is_propagated_as_restore() {
+    let master = Server::with_config(CONFIG);
+    let replica = Server::with_config(&format!("{CONFIG}replicaof 127.0.0.1 {}\n", master.port));
+    let (mut master, mut replica) = (master.client(), replica.client());
+    wait_until("the full sync", || replica.info("master_link_status") == "up");
+    for line in ["VADD k VALUES 2 1 0 east", "EXPIRE k 9000", "COPY k copy DB 1", "COPY k k2", "SET s v", "COPY s s2"] {
+        assert!(!matches!(run(&mut master, line), Reply::Error(_)), "{line}");
+    }
+    assert_eq!(run(&mut master, "WAIT 1 0"), Reply::Int(1));
+    assert!(
+        replica.info("cmdstat_restore").starts_with("calls=2,") && replica.info("cmdstat_copy").starts_with("calls=1,")
+    );
+    for line in ["DEBUG DIGEST", "PEXPIRETIME k2"] {
+        assert_eq!(run(&mut replica, line), run(&mut master, line), "{line}");
+    }
+}

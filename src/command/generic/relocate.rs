@@ -9,9 +9,11 @@
 
 use crate::base::millis::Millis;
 use crate::base::num;
+use crate::call::effects::Replicate;
 use crate::call::{Call, Class, CmdError, CmdResult, DbId, Event, Origin};
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, Removal, RemovedValue, View, discard, event};
+use crate::rdb;
 use crate::value::{InlineEncoding, Value, ValueRef};
 
 const RENAME_FROM: Event = Event::new(Class::GENERIC, "rename_from");
@@ -195,8 +197,30 @@ fn copy(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     ks.put_in(to, newkey, value, expire, call);
     call.fx.notify(to, event::NEW, newkey);
     call.modified_in(to, newkey, COPY_TO, 1);
+    if call.needs_propagation() {
+        propagate_copy_of_vector_set(ks, to, call);
+    }
     call.reply.int(1);
     Ok(())
+}
+
+/// The size of the largest vector set whose copy is propagated as RESTORE. A larger payload could exceed the output
+/// buffer limit of the replicas.
+const MAX_RESTORED_COPY_BYTES: usize = 16 << 20;
+
+/// Propagates the new key as RESTORE if it is a vector set, because Redis cannot COPY that type.
+fn propagate_copy_of_vector_set(ks: &mut Keyspace, to: DbId, call: &mut Call<'_>) {
+    let (key, compress) = (call.arg(2), ks.settings.compress_dumps);
+    let Some(entry) = ks.inspect_in(to, key, call) else { return };
+    if let View::Object(value @ ValueRef::Module(module)) = entry.view()
+        && module.type_name() == "vectorset"
+        && value.memory() <= MAX_RESTORED_COPY_BYTES
+    {
+        let payload = rdb::dump_payload(entry.view(), compress);
+        let expire_at = entry.expires_at().map_or(0, |at| at.0).to_string();
+        call.fx.replicate = Replicate::Rewritten;
+        call.fx.also_propagate(to, &[b"RESTORE", key, expire_at.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
+    }
 }
 
 /// Returns true if the entry is a hash whose fields have all expired but have not been deleted yet.

@@ -19,6 +19,7 @@ use crate::call::{Args, Call, Class, CmdError, CmdResult, Event, Origin};
 use crate::command::hash::expire_field_if_needed;
 use crate::command::scanning::tagged_prefix;
 use crate::command::spec::*;
+use crate::command::zset::store::propagate_result;
 use crate::ds::element::Elem;
 use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, View, event};
 use crate::value::list::End;
@@ -201,6 +202,8 @@ struct Elements {
     items: Vec<Item>,
     /// The ALPHA sort keys, stored contiguously: values of the BY pattern, or locale collation keys.
     by: Vec<u8>,
+    /// True if a weight is a number only by the rules of Redis 7.0; see `is_lenient`.
+    has_lenient_weight: bool,
 }
 
 struct Item {
@@ -256,6 +259,7 @@ impl Elements {
             } else {
                 let weight = weight(bytes);
                 all_are_numbers &= weight.is_some();
+                self.has_lenient_weight |= store && is_lenient(bytes);
                 self.items[i].weight = weight.unwrap_or(0.0);
             }
         }
@@ -312,6 +316,11 @@ fn weight(bytes: &[u8]) -> Option<f64> {
     float::parse_f64(&bytes[blanks..]).map(|weight| weight + 0.0)
 }
 
+/// Returns true for the forms of a weight that Redis 8.8 rejects: empty, with leading whitespace, or with a NUL byte.
+fn is_lenient(bytes: &[u8]) -> bool {
+    bytes.first().is_none_or(|first| *first <= b' ') || bytes.contains(&0)
+}
+
 fn cross_slot_pattern(option: &str) -> CmdError {
     CmdError::text(format!(
         "ERR {option} option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots."
@@ -359,6 +368,9 @@ fn sort(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResult {
     }
     if let Some(target) = options.store {
         store(ks, call, target, stored);
+        if elements.has_lenient_weight {
+            propagate_result(ks, target, call);
+        }
     }
     Ok(())
 }

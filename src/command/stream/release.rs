@@ -103,9 +103,9 @@ impl Release {
         let (key, name, id_bytes) = (call.arg(1), call.arg(2), id.to_formatted());
         let exists = log.contains(id);
         let deliveries = match group.pending().get(&id).copied() {
-            Some(before) if !exists => {
+            Some(before) if !exists && !call.caller.must_obey() => {
                 // The entry is gone from the stream, so on a replica the XCLAIM drops it from the pending entries. Do
-                // the same here.
+                // the same here, unless the XNACK comes from Redis, which keeps the entry pending.
                 replicate_pending(call, key, name, group, &id_bytes, before);
                 return group.acknowledge(id).is_some();
             }

@@ -28,8 +28,8 @@ pub(in crate::command) fn store(
     call.modified(key, store_event, changes);
 }
 
-/// Propagates the sorted set stored at `key` instead of the STORE command itself. Used if the command has options that
-/// Redis 7.0 does not support.
+/// Propagates the value stored at `key` instead of the STORE command itself. Used if some Redis release would reject
+/// the command.
 pub(in crate::command) fn propagate_result(ks: &mut Keyspace, key: &[u8], call: &mut Call<'_>) {
     if !call.needs_propagation() {
         return;
