@@ -145,28 +145,28 @@ bitflags::bitflags! {
         const LIST = 1 << 5;
         const HASH = 1 << 6;
         const STRING = 1 << 7;
-        const BITMAP = 1 << 8;
-        const HYPERLOGLOG = 1 << 9;
-        const GEO = 1 << 10;
-        const STREAM = 1 << 11;
-        const PUBSUB = 1 << 12;
-        const ADMIN = 1 << 13;
-        const FAST = 1 << 14;
-        const SLOW = 1 << 15;
-        const BLOCKING = 1 << 16;
-        const DANGEROUS = 1 << 17;
-        const CONNECTION = 1 << 18;
-        const TRANSACTION = 1 << 19;
-        const SCRIPTING = 1 << 20;
-        const JSON = 1 << 21;
-        const BLOOM = 1 << 22;
-        const CUCKOO = 1 << 23;
-        const CMS = 1 << 24;
-        const TOPK = 1 << 25;
-        const TDIGEST = 1 << 26;
-        const SEARCH = 1 << 27;
-        const TIMESERIES = 1 << 28;
-        const ARRAY = 1 << 29;
+        const ARRAY = 1 << 8;
+        const BITMAP = 1 << 9;
+        const HYPERLOGLOG = 1 << 10;
+        const GEO = 1 << 11;
+        const STREAM = 1 << 12;
+        const PUBSUB = 1 << 13;
+        const ADMIN = 1 << 14;
+        const FAST = 1 << 15;
+        const SLOW = 1 << 16;
+        const BLOCKING = 1 << 17;
+        const DANGEROUS = 1 << 18;
+        const CONNECTION = 1 << 19;
+        const TRANSACTION = 1 << 20;
+        const SCRIPTING = 1 << 21;
+        const JSON = 1 << 22;
+        const BLOOM = 1 << 23;
+        const CUCKOO = 1 << 24;
+        const CMS = 1 << 25;
+        const TOPK = 1 << 26;
+        const TDIGEST = 1 << 27;
+        const SEARCH = 1 << 28;
+        const TIMESERIES = 1 << 29;
     }
 }
 
@@ -183,6 +183,7 @@ impl Categories {
         "list",
         "hash",
         "string",
+        "array",
         "bitmap",
         "hyperloglog",
         "geo",
@@ -204,7 +205,6 @@ impl Categories {
         "tdigest",
         "search",
         "timeseries",
-        "array",
     ];
 
     pub const fn or(self, other: Categories) -> Categories {
