@@ -142,7 +142,6 @@ static UNSUPPORTED_VALUES: &[UnsupportedValue] = &[
     value("maxmemory-policy", "volatile-lrm", REDIS_8, "volatile-lru"),
     value("repl-diskless-load", "flush-before-load", VALKEY, "on-empty-db"),
     value("repl-diskless-load", "flushdb", REDIS_8, "on-empty-db"),
-    value(EVENTS, "a", REDIS_8, ""),
     value(EVENTS, "c", REDIS_8, ""),
     value(EVENTS, "o", REDIS_8, ""),
     value(EVENTS, "I", REDIS_8, ""),

@@ -104,7 +104,8 @@ mod tests {
     }
 
     /// Commands whose documented syntax does not match their arity. The mismatch is copied from Redis.
-    const AS_DOCUMENTED: [&str; 11] = [
+    const AS_DOCUMENTED: [&str; 12] = [
+        "arop",
         "hotkeys|start",
         "pfmerge",
         "client|kill",
