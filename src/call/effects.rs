@@ -213,6 +213,12 @@ impl PropagationBuffer {
         self.marks.push(Mark { db, to, end: self.bytes.len() });
     }
 
+    /// Appends commands that are already encoded and independent of each other. They count as one command.
+    pub(crate) fn push_encoded(&mut self, db: DbId, commands: &[u8]) {
+        self.bytes.extend_from_slice(commands);
+        self.marks.push(Mark { db, to: Targets::ALL, end: self.bytes.len() });
+    }
+
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.marks.is_empty()

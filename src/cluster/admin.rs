@@ -111,7 +111,7 @@ impl Cluster {
         if !self.nodes.me().is_master() {
             return Err("Please use SETSLOT only with masters.".to_owned());
         }
-        self.migrations.check_idle()?;
+        self.migrations.check_setslot(slot, action)?;
         let owner = self.owners.of(slot);
         let master = |cluster: &Cluster, id, error_prefix| match cluster.find_member(id, error_prefix)? {
             peer if cluster.nodes[peer].is_master() => Ok(peer),
@@ -232,20 +232,15 @@ impl Cluster {
 
     /// Gives this node the highest config epoch, without consensus. Returns `None` if it already has the highest.
     pub fn bump_epoch(&mut self) -> Option<u64> {
+        let newest = self.nodes.iter().map(|(_, node)| node.config_epoch).max().unwrap_or(0).max(self.current_epoch);
         let own = self.nodes.me().config_epoch;
-        (own == 0 || own != self.newest_epoch()).then(|| self.take_epoch_above_all(1))
-    }
-
-    fn newest_epoch(&self) -> u64 {
-        self.nodes.iter().map(|(_, node)| node.config_epoch).max().unwrap_or(0).max(self.current_epoch)
-    }
-
-    /// Gives this node a config epoch that exceeds every known epoch by `margin`, and returns it.
-    pub(super) fn take_epoch_above_all(&mut self, margin: u64) -> u64 {
-        self.current_epoch = self.newest_epoch() + margin;
+        if own != 0 && own == newest {
+            return None;
+        }
+        self.current_epoch = newest + 1;
         self.nodes.me_mut().config_epoch = self.current_epoch;
         self.save_now();
-        self.current_epoch
+        Some(self.current_epoch)
     }
 
     pub fn set_config_epoch(&mut self, epoch: u64) -> Result<(), &'static str> {

@@ -71,7 +71,7 @@ impl Owners {
     }
 
     /// Returns true if the slot's owner no longer advertises it.
-    pub(crate) fn is_released(&self, slot: Slot) -> bool {
+    pub fn is_released(&self, slot: Slot) -> bool {
         self.released.has(slot)
     }
 

@@ -9,16 +9,18 @@
 //!
 //! Counterpart in Valkey: the state machines of `cluster_migrateslots.c`.
 
+mod epoch;
 mod export;
 mod import;
 
 use std::collections::VecDeque;
 
+use super::NodeId;
+use super::admin::SetSlotAction;
 use super::core::{Cluster, Facts, Level, Via};
 use super::nodes::{MYSELF, Peer};
-use super::slots::SlotSet;
+use super::slots::{Slot, SlotSet};
 use super::wire::Message;
-use super::NodeId;
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 
@@ -228,7 +230,8 @@ impl Job {
 
     /// Returns true if this node is receiving the slots and does not own them yet.
     pub fn is_importing(&self) -> bool {
-        !self.is_export && !matches!(self.state, State::Requested | State::Claimed | State::OnMaster | State::Finished(_))
+        !self.is_export
+            && !matches!(self.state, State::Requested | State::Claimed | State::OnMaster | State::Finished(_))
     }
 
     /// Returns true if this node alone can still end the job without moving the slots.
@@ -272,6 +275,7 @@ pub struct Migrations {
     /// The finished jobs, latest first.
     finished: VecDeque<Job>,
     steps: VecDeque<(JobName, Step)>,
+    reservation: Option<epoch::Reservation>,
 }
 
 impl Migrations {
@@ -309,9 +313,11 @@ impl Migrations {
         self.finished.truncate(self.settings.max_jobs.saturating_sub(self.active.len()));
     }
 
-    /// Returns an error if a job is running, because CLUSTER SETSLOT would interfere with it.
-    pub(super) fn check_idle(&self) -> Result<(), String> {
-        match self.active.iter().find(|job| job.state != State::Claimed) {
+    /// Returns an error if CLUSTER SETSLOT would interfere with a job. Tools send SETSLOT NODE to every master, so that
+    /// stays allowed for unrelated slots.
+    pub(super) fn check_setslot(&self, slot: Slot, action: SetSlotAction) -> Result<(), String> {
+        let opens_slot = matches!(action, SetSlotAction::Migrating(_) | SetSlotAction::Importing(_));
+        match self.active.iter().find(|job| job.state != State::Claimed && (opens_slot || job.slots.has(slot))) {
             Some(job) if job.is_export => Err("Slot export in progress.".to_owned()),
             Some(_) => Err("Slot import in progress.".to_owned()),
             None => Ok(()),
@@ -319,7 +325,7 @@ impl Migrations {
     }
 
     /// Returns true if another node may have claimed slots of this node without its knowledge.
-    pub(super) fn has_granted(&self) -> bool {
+    pub(crate) fn has_granted(&self) -> bool {
         self.active.iter().any(|job| job.state == State::Granted)
     }
 
@@ -374,8 +380,11 @@ impl Cluster {
         if signal == Signal::Ack {
             job.acked = facts.wall;
         }
-        let is_expected =
-            if job.is_export { self.on_export_signal(facts, at, signal) } else { self.on_import_signal(facts, at, signal) };
+        let is_expected = if job.is_export {
+            self.on_export_signal(facts, at, signal)
+        } else {
+            self.on_import_signal(facts, at, signal)
+        };
         if !is_expected {
             self.on_migration_error(facts, name, "Unexpected state machine transition");
         }
@@ -473,6 +482,7 @@ impl Cluster {
 
     /// Ends the handovers whose outcome this bus message shows. Called after the message's claims have been applied.
     pub(super) fn confirm_handovers(&mut self, facts: &Facts, via: Via, message: &Message) {
+        self.record_echo(message);
         for at in (0..self.migrations.active.len()).rev() {
             let job = &self.migrations.active[at];
             match job.state {
@@ -514,5 +524,6 @@ impl Cluster {
             Outcome::Failed => self.log(Level::Warning, format!("{what} failed: {message}")),
         }
         self.migrations.finished.push_front(job);
+        self.migrations.reservation = None;
     }
 }

@@ -315,6 +315,8 @@ config! {
     cluster_allow_pubsubshard_when_down: bool = true,
     cluster_link_sendbuf_limit: u64 = 0,
     cluster_slot_stats_enabled: bool = false,
+    cluster_slot_migration_log_max_len: u64 = 1000,
+    slot_migration_max_failover_repl_bytes: i64 = 0,
 }
 
 impl Config {

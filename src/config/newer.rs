@@ -105,10 +105,8 @@ static UNSUPPORTED_DIRECTIVES: &[UnsupportedDirective] = &[
     entry("Valkey", "rdma-rx-size", "1048576"),
     entry("Valkey", "unixsocketgroup", ""),
     entry("Valkey", "cluster-config-save-behavior", "sync"),
-    entry("Valkey", "cluster-slot-migration-log-max-len", "1000"),
     entry("Valkey", "mptcp", "no"),
     entry("Valkey", "repl-mptcp", "no"),
-    entry("Valkey", "slot-migration-max-failover-repl-bytes", "0"),
 ];
 
 /// A value that only newer Redis or Valkey releases accept, for a directive that Redstart supports.

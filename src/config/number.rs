@@ -19,6 +19,8 @@ pub enum NumberFormat {
     Memory,
     /// Bytes, or a percentage, which is stored as a negative number.
     MemoryOrPercent,
+    /// Bytes, or a negative integer.
+    SignedMemory,
     /// Permission bits.
     Octal,
 }
@@ -31,6 +33,9 @@ impl NumberFormat {
                 (num::parse_i64(word).map(i128::from), "argument couldn't be parsed into an integer")
             }
             NumberFormat::Memory => (parse_memory(word), "argument must be a memory value"),
+            NumberFormat::SignedMemory => {
+                (num::parse_i64(word).map(i128::from).or_else(|| parse_memory(word)), "argument must be a memory value")
+            }
             NumberFormat::MemoryOrPercent => {
                 (parse_memory(word).or_else(|| parse_percent(word)), "argument must be a memory or percent value")
             }

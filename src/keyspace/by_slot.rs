@@ -48,6 +48,9 @@ pub struct KeysBySlot {
     /// One trie of key fingerprints per cluster slot. Empty until the first key is inserted.
     slots: Vec<FingerprintTrie>,
     len: usize,
+    /// For each slot, whether its keys are hidden. Empty if no slot is hidden.
+    hidden: Vec<bool>,
+    hidden_len: usize,
 }
 
 enum FingerprintTrie {
@@ -67,6 +70,7 @@ impl KeysBySlot {
         }
         self.slots[slot].insert(fingerprint_of(hash), 0);
         self.len += 1;
+        self.hidden_len += usize::from(self.is_hidden(slot));
     }
 
     /// Removes a key that was previously inserted.
@@ -75,6 +79,33 @@ impl KeysBySlot {
             self.slots.get_mut(slot).is_some_and(|fingerprints| fingerprints.remove(fingerprint_of(hash), 0));
         debug_assert!(was_there, "every key in the table has a fingerprint");
         self.len -= usize::from(was_there);
+        self.hidden_len -= usize::from(was_there && self.is_hidden(slot));
+    }
+
+    /// Hides exactly these slots.
+    pub(crate) fn hide(&mut self, slots: &[usize]) {
+        self.hidden = if slots.is_empty() { Vec::new() } else { vec![false; SLOTS] };
+        self.hidden_len = 0;
+        for &slot in slots {
+            if !std::mem::replace(&mut self.hidden[slot], true) {
+                self.hidden_len += self.count(slot);
+            }
+        }
+    }
+
+    pub(crate) fn hidden_slots(&self) -> Vec<usize> {
+        (0..self.hidden.len()).filter(|slot| self.hidden[*slot]).collect()
+    }
+
+    #[inline]
+    pub(crate) fn is_hidden(&self, slot: usize) -> bool {
+        self.hidden.get(slot) == Some(&true)
+    }
+
+    /// Returns the number of keys in hidden slots.
+    #[inline]
+    pub(crate) fn hidden_len(&self) -> usize {
+        self.hidden_len
     }
 
     pub fn count(&self, slot: usize) -> usize {

@@ -57,13 +57,20 @@ impl Keyspace {
 
     /// Replaces the databases, which the caller has flushed, with those that an async load has filled.
     pub(crate) fn install_loaded(&mut self, loaded: Vec<Db>) {
-        for (index, (db, new)) in self.dbs.iter_mut().zip(loaded).enumerate() {
+        for (index, (db, mut new)) in self.dbs.iter_mut().zip(loaded).enumerate() {
             if !(db.is_empty() && new.is_empty()) {
                 self.changes.record_database(DbChange::Loaded(DbId(index as u32)));
             }
+            new.entries.hide_slots(&db.entries.hidden_slots());
             *db = new;
         }
         self.enable_changes_for_loaded_values();
+    }
+
+    /// Hides the keys of exactly these hash slots in all databases, because another node serves them. Hidden keys are
+    /// not listed, counted, evicted or actively expired. Commands that name such a key still find it.
+    pub(crate) fn hide_slots(&mut self, slots: &[usize]) {
+        self.dbs.iter_mut().for_each(|db| db.entries.hide_slots(slots));
     }
 
     /// Presizes the table of a database for `expected` keys.
@@ -80,7 +87,7 @@ impl Keyspace {
 
     /// Returns a random entry of a database. The key may have expired.
     pub(crate) fn random_entry(&mut self, db: DbId) -> Option<EntryRef<'_>> {
-        self.dbs[db.0 as usize].entries.random(|| self.rng.next_u64())
+        self.dbs[db.0 as usize].entries.random_visible(&mut self.rng)
     }
 
     /// Removes all databases without freeing them. At exit, the kernel reclaims that memory much faster.

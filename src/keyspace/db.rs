@@ -282,8 +282,9 @@ impl Db {
             return;
         };
         let meta = entry.entry().expire_meta().expect("an entry found by its wheel record has a TTL");
-        if meta.expire_at > now {
-            let record = wheel.schedule(now, fired.hash40, meta.expire_at).0;
+        if meta.expire_at > now || entry.is_hidden() {
+            let due = if meta.expire_at > now { meta.expire_at } else { now.plus(HIDDEN_RETRY_MS) };
+            let record = wheel.schedule(now, fired.hash40, due).0;
             entry.set_expire_meta(Some(ExpireMeta { record, ..meta }));
             return;
         }
@@ -381,6 +382,8 @@ fn sweep(wheel: &mut Wheel, budget: usize, is_live: impl FnMut(u64, SlotId) -> b
 }
 
 const PREFETCH: usize = 16;
+/// Active expiry leaves a hidden key to the node that serves its slot, and examines the key again after this time.
+const HIDDEN_RETRY_MS: i64 = 1000;
 
 /// What the callback of active expiry receives for an expired key: first the key's name, then its removed value.
 pub enum ExpireStep<'a> {

@@ -13,7 +13,7 @@
 use std::collections::VecDeque;
 use std::ptr::NonNull;
 
-use super::by_slot::{FINGERPRINT_BITS, KeysBySlot, SlotOf, position_of};
+use super::by_slot::{FINGERPRINT_BITS, KeysBySlot, SLOTS, SlotOf, position_of};
 use super::entry::{self, EntryCell, EntryRef, ExpireMeta, NewValue, RemovedValue, View};
 use crate::base::bytes::is_same;
 use crate::base::hash::HashSeed;
@@ -75,6 +75,7 @@ impl Entries {
         let mut fresh = Entries::new(self.seed);
         if let Some(by_slot) = &self.by_slot {
             fresh.enable_slot_index(by_slot.0);
+            fresh.hide_slots(&self.hidden_slots());
         }
         fresh
     }
@@ -137,10 +138,62 @@ impl Entries {
     /// Returns all entries in the hash slot of `key`. Returns `None` outside cluster mode, or if scanning the whole
     /// database would be faster.
     pub(crate) fn entries_in_slot_if_few(&self, key: &[u8]) -> Option<Vec<EntryRef<'_>>> {
+        let slot = self.by_slot.as_ref()?.0(key);
+        self.is_index_faster(self.count_in_slot(slot)).then(|| self.entries_in_slot(slot, usize::MAX))
+    }
+
+    /// Returns true if finding `count` keys through the slot index is faster than a scan of all keys.
+    pub(crate) fn is_index_faster(&self, count: usize) -> bool {
         /// Finding one key through the slot index takes about as long as visiting this many keys in a full scan.
         const LOOKUP_COST: usize = 32;
-        let slot = self.by_slot.as_ref()?.0(key);
-        (LOOKUP_COST * self.count_in_slot(slot) <= self.len()).then(|| self.entries_in_slot(slot, usize::MAX))
+        LOOKUP_COST * count <= self.len()
+    }
+
+    /// Hides the keys of exactly these hash slots. See [`Keyspace::hide_slots`](super::Keyspace::hide_slots).
+    pub(super) fn hide_slots(&mut self, slots: &[usize]) {
+        if let Some(by_slot) = &mut self.by_slot {
+            by_slot.1.hide(slots);
+        }
+    }
+
+    pub(super) fn hidden_slots(&self) -> Vec<usize> {
+        self.by_slot.as_ref().map(|by_slot| by_slot.1.hidden_slots()).unwrap_or_default()
+    }
+
+    pub(crate) fn is_slot_hidden(&self, slot: usize) -> bool {
+        self.by_slot.as_ref().is_some_and(|by_slot| by_slot.1.is_hidden(slot))
+    }
+
+    #[inline]
+    pub(crate) fn is_hidden(&self, key: &[u8]) -> bool {
+        self.by_slot.as_deref().is_some_and(|(slot_of, keys)| keys.hidden_len() > 0 && keys.is_hidden(slot_of(key)))
+    }
+
+    #[inline]
+    pub(crate) fn hidden_len(&self) -> usize {
+        self.by_slot.as_ref().map_or(0, |by_slot| by_slot.1.hidden_len())
+    }
+
+    pub(crate) fn visible_len(&self) -> usize {
+        self.len() - self.hidden_len()
+    }
+
+    /// Returns a random entry that is not hidden.
+    pub(crate) fn random_visible(&self, rng: &mut Rng) -> Option<EntryRef<'_>> {
+        /// The number of random entries to try, and of entries of one slot to choose from if all of those are hidden.
+        const DRAWS: usize = 64;
+        let visible = Some(self.visible_len()).filter(|count| *count > 0)?;
+        let drawn =
+            (0..DRAWS).filter_map(|_| self.random(|| rng.next_u64())).find(|entry| !self.is_hidden(entry.key()));
+        drawn.or_else(|| {
+            let (rank, mut passed) = (rng.index(visible), 0);
+            let slot = (0..SLOTS).filter(|slot| !self.is_slot_hidden(*slot)).find(|slot| {
+                passed += self.count_in_slot(*slot);
+                passed > rank
+            })?;
+            let entries = self.entries_in_slot(slot, DRAWS);
+            entries.get(rng.index(entries.len())).copied()
+        })
     }
 
     #[inline]
@@ -424,6 +477,11 @@ pub struct EntryMut<'a> {
 }
 
 impl<'a> EntryMut<'a> {
+    #[inline]
+    pub(super) fn is_hidden(&self) -> bool {
+        self.entries.is_hidden(self.entry().key())
+    }
+
     #[inline]
     fn cell(&mut self) -> EntryCell {
         // SAFETY: `entries` is mutably borrowed, so there is no other reference to the entry.

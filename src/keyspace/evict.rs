@@ -84,7 +84,7 @@ impl Eviction {
         if policy.scope == KeyScope::Volatile {
             dbs.iter_mut().for_each(Db::prepare_sampling);
         }
-        let evictable: usize = dbs.iter().map(|db| db.count(policy.scope)).sum();
+        let evictable: usize = dbs.iter().map(|db| db.count(policy.scope).min(db.entries.visible_len())).sum();
         if evictable == 0 {
             return None;
         }
@@ -94,6 +94,9 @@ impl Eviction {
             for (i, db) in dbs.iter().enumerate().filter(|(_, db)| db.count(policy.scope) > 0) {
                 let weight = db.count(policy.scope) as f64 / evictable as f64 / SHARE_WINDOW;
                 db.sample(policy.scope, samples, &mut self.draws, rng, |entry| {
+                    if db.entries.is_hidden(entry.key()) {
+                        return;
+                    }
                     let (segment, score) = rank(entry, policy.rank, access);
                     self.probation_share += weight * (f64::from(segment == Segment::Probation) - self.probation_share);
                     self.pools[segment as usize].offer(score, DbId(i as u32), || db.entries.hash(entry.key()));
@@ -102,7 +105,10 @@ impl Eviction {
             let is_probation_due = policy.rank != Rank::Lfu || self.probation_share >= history.probation_target();
             let due = if is_probation_due { Segment::Probation } else { Segment::Protected };
             while let Some((segment, Candidate { score, db, hash })) = self.pop(due, round >= SEGMENT_ROUNDS) {
-                let Some(entry) = dbs[db.0 as usize].entries.with_hash(hash) else { continue };
+                let entries = &dbs[db.0 as usize].entries;
+                let Some(entry) = entries.with_hash(hash).filter(|entry| !entries.is_hidden(entry.key())) else {
+                    continue;
+                };
                 let (segment_now, score_now) = rank(entry, policy.rank, access);
                 if policy.scope.contains(entry) && segment_now == segment && score_now >= score {
                     if policy.rank == Rank::Lfu {
@@ -132,12 +138,27 @@ impl Eviction {
 
     /// Returns a random key, rotating through the databases.
     fn random_victim<'a>(&mut self, dbs: &'a [Db], scope: KeyScope, rng: &mut Rng) -> Option<(DbId, EntryRef<'a>)> {
-        let mut rotation = (1..=dbs.len()).map(|step| (self.last_db + step) % dbs.len());
-        self.last_db = rotation.find(|i| dbs[*i].count(scope) > 0)?;
-        let db = &dbs[self.last_db];
+        let rotation = (1..=dbs.len()).map(|step| (self.last_db + step) % dbs.len());
+        let (db, entry) =
+            rotation.filter(|i| dbs[*i].count(scope) > 0).find_map(|i| Some((i, random_in(&dbs[i], scope, rng)?)))?;
+        self.last_db = db;
+        Some((DbId(db as u32), entry))
+    }
+}
+
+/// Returns a random key in `scope` that is not hidden.
+fn random_in<'a>(db: &'a Db, scope: KeyScope, rng: &mut Rng) -> Option<EntryRef<'a>> {
+    /// Keys with a TTL count as absent if this many draws find only hidden ones. A scan would repeat for every command.
+    const DRAWS: usize = 1000;
+    match scope {
         // A random draw practically never fails. The scan guarantees that eviction makes progress if it does.
-        let entry = db.random(scope, rng).or_else(|| db.entries.iter().find(|entry| scope.contains(*entry)))?;
-        Some((DbId(self.last_db as u32), entry))
+        _ if db.entries.hidden_len() == 0 => {
+            db.random(scope, rng).or_else(|| db.entries.iter().find(|entry| scope.contains(*entry)))
+        }
+        KeyScope::All => db.entries.random_visible(rng),
+        KeyScope::Volatile => {
+            (0..DRAWS).filter_map(|_| db.random(scope, rng)).find(|entry| !db.entries.is_hidden(entry.key()))
+        }
     }
 }
 

@@ -110,6 +110,15 @@ pub enum ValueOwned {
 }
 
 impl Loaded<'_> {
+    pub fn as_ref(&self) -> View<'_> {
+        match self {
+            Loaded::Int(value) => View::Int(*value),
+            Loaded::Bytes(bytes) => View::Str(bytes),
+            Loaded::Owned(bytes) => View::Str(bytes),
+            Loaded::Object(value) => View::Object((**value).as_ref()),
+        }
+    }
+
     pub fn into_owned(self) -> ValueOwned {
         match self {
             Loaded::Int(value) => ValueOwned::Int(value),

@@ -18,6 +18,11 @@ pub(crate) fn from_child() -> io::Result<(File, File)> {
     Ok((reader, File::from(writer)))
 }
 
+/// Sets the capacity of a pipe. The pipe keeps its capacity if the system's limits do not allow this one.
+pub(crate) fn try_resize(pipe: &File, bytes: usize) {
+    let _ = fcntl(pipe, FcntlArg::F_SETPIPE_SZ(bytes as i32));
+}
+
 /// Creates a pipe on which a child blocks until the server closes its end. Returns the child's end and the server's
 /// end.
 pub(crate) fn to_child() -> io::Result<(File, File)> {

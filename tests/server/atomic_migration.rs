@@ -217,7 +217,9 @@ fn clients_cannot_trim_served_slots_or_start_an_import() {
     for (line, refusal) in refusals {
         assert_eq!(client.call(&line.split(' ').collect::<Vec<_>>()), error(refusal));
     }
-    assert!(client.call(&["CLUSTER", "SYNCSLOTS", "ACK"]).text().contains("does not support atomic slot migration"));
+    assert!(
+        client.call(&["CLUSTER", "SYNCSLOTS", "ACK"]).text().contains("should only be used by slot migration clients")
+    );
     assert_eq!(client.call(&["CLUSTER", "FLUSHSLOT", "3300"]), status("OK"));
     assert_eq!((client.call(&["DBSIZE"]), client.call(&["GET", "{a}"])), (Reply::Int(1), bulk("v")));
     assert!(server.log().contains("CLUSTER FLUSHSLOT deleted 2 keys of slots 3300"));

@@ -76,7 +76,9 @@ impl Cluster {
         let has_caught_up = progress.unsent <= settings.max_unsent;
         let waited = facts.now.since(job.since);
         match job.state {
-            State::WaitingToSnapshot if progress.can_fork => jobs.advance(facts, at, State::Snapshotting, Step::Snapshot),
+            State::WaitingToSnapshot if progress.can_fork => {
+                jobs.advance(facts, at, State::Snapshotting, Step::Snapshot)
+            }
             State::Snapshotting if progress.is_snapshot_sent => {
                 job.enter(facts, State::CatchingUp);
                 job.best_progress = u64::MAX;
@@ -113,14 +115,14 @@ impl Cluster {
     /// Finds out what became of a grant that the target has not answered with a claim.
     fn resolve_grant(&mut self, facts: &Facts, at: usize) {
         let job = &self.migrations.active[at];
-        // A write lease at this time rests on pings sent after the target's deadline. A voting node that knew of a
-        // claim would have reported it before its PONG. Without a lease this node accepts no writes anyway.
-        if facts.now.since(job.since) < GRANT_MS + self.settings.node_timeout || !self.may_write(facts.now) {
-            return self.ping_other_node(facts, at);
+        // A new epoch needs a write lease, which by then rests on pings sent after the target's deadline. A voting node
+        // that knew of a claim would have reported it before its PONG. Without a lease this node accepts no writes.
+        let is_overdue = facts.now.since(job.since) >= GRANT_MS + self.settings.node_timeout;
+        if is_overdue && self.try_to_take_epoch(facts, EPOCH_MARGIN) {
+            self.withdraw_grant(facts, at, "the target is unreachable");
+        } else {
+            self.ping_other_node(facts, at);
         }
-        self.take_epoch_above_all(EPOCH_MARGIN);
-        self.broadcast_pong(facts, |_| true);
-        self.withdraw_grant(facts, at, "the target is unreachable");
     }
 
     /// Ends the job if the target, asked after its deadline, does not claim the slots.

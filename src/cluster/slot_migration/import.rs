@@ -79,19 +79,24 @@ impl Cluster {
     }
 
     pub(super) fn poll_import(&mut self, facts: &Facts, at: usize, progress: Progress) {
-        let may_claim = self.may_take_epoch(facts) && !progress.is_frozen;
-        let jobs = &mut self.migrations;
-        let (state, waited) = (jobs.active[at].state, facts.now.since(jobs.active[at].since));
+        let Job { state, since, other, .. } = self.migrations.active[at];
+        // A new epoch needs a round trip and an fsync. Take it early, so that it does not prolong the source's pause.
+        let outranks_source = match state {
+            State::PersistingSnapshot | State::PersistingWrites => self.try_to_outrank(facts, other),
+            _ => self.outranks(facts, other),
+        };
+        let (jobs, waited) = (&mut self.migrations, facts.now.since(since));
         match state {
             State::Preparing if progress.is_prepared => jobs.advance(facts, at, State::WaitingForAck, Step::Accept),
+            State::PersistingSnapshot | State::PersistingWrites if !outranks_source => {
+                if waited > PERSIST_SNAPSHOT_MS {
+                    self.finish_job(facts, at, Outcome::Failed, "Too few voting nodes are reachable to take over");
+                }
+            }
             State::PersistingSnapshot if progress.is_persisted || waited > PERSIST_SNAPSHOT_MS => {
                 jobs.advance(facts, at, State::WaitingForPaused, Step::Send(Signal::RequestPause));
                 if !progress.is_persisted {
                     self.log(Level::Warning, "The imported keys are on no replica and not on disk yet. Continuing.");
-                }
-                // A new epoch needs an fsync of nodes.conf, which would otherwise prolong the source's pause.
-                if may_claim {
-                    self.ensure_highest_epoch();
                 }
             }
             State::PersistingWrites if progress.is_persisted || waited > PERSIST_WRITES_MS => {
@@ -101,7 +106,7 @@ impl Cluster {
             State::FailoverRequested | State::FailoverGranted if waited >= CLAIM_MS => {
                 self.finish_job(facts, at, Outcome::Failed, "Timed out before the slots could be taken over");
             }
-            State::FailoverGranted if may_claim => self.claim_slots(facts, at),
+            State::FailoverGranted if outranks_source && !progress.is_frozen => self.claim_slots(facts, at),
             // A source that missed the claim has overridden it a node timeout ago. This node has learned that since,
             // unless it has lost its write lease.
             State::Claimed if waited > 2 * (GRANT_MS + self.settings.node_timeout) => {
@@ -113,7 +118,6 @@ impl Cluster {
     }
 
     fn claim_slots(&mut self, facts: &Facts, at: usize) {
-        self.ensure_highest_epoch();
         let job = &mut self.migrations.active[at];
         for slot in job.slots.iter() {
             self.owners.assign(&mut self.nodes, slot, Some(MYSELF));
@@ -140,16 +144,8 @@ impl Cluster {
         }
     }
 
-    fn ensure_highest_epoch(&mut self) {
-        let own = self.nodes.me().config_epoch;
-        let is_rival = |peer| peer != MYSELF && self.nodes[peer].is_master() && self.nodes[peer].config_epoch >= own;
-        if own < self.current_epoch || self.nodes.iter().any(|(peer, _)| is_rival(peer)) {
-            self.take_epoch_above_all(1);
-        }
-    }
-
     /// Updates the list of imports that this node's master runs, according to the replication stream or a loaded file.
-    pub fn follow_imports(&mut self, facts: &Facts, imports: &[(JobName, &SlotSet)]) {
+    pub fn follow_imports(&mut self, facts: &Facts, imports: &[(JobName, SlotSet)]) {
         let is_gone = |job: &Job| job.state == State::OnMaster && imports.iter().all(|(name, _)| *name != job.name);
         while let Some(at) = self.migrations.active.iter().position(is_gone) {
             self.finish_job(facts, at, Outcome::Failed, "Full resynchronization occurred");
@@ -157,7 +153,7 @@ impl Cluster {
         for (name, slots) in imports {
             if self.migrations.position(*name).is_none() {
                 self.migrations.finished.retain(|job| job.name != *name);
-                self.add_job(Job::new(facts, *name, None, (*slots).clone(), State::OnMaster));
+                self.add_job(Job::new(facts, *name, None, slots.clone(), State::OnMaster));
             }
         }
     }

@@ -176,6 +176,6 @@ pub(crate) const DBSIZE: DataCommand = Command::new(
 
 /// Handles DBSIZE. As in Redis 7.0, the count includes expired keys that have not been deleted yet.
 fn db_size(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    call.reply.len_of(ks.db(call.db()).len());
+    call.reply.len_of(ks.db(call.db()).entries.visible_len());
     Ok(())
 }

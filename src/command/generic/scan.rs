@@ -33,16 +33,18 @@ fn keys(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (pattern, now) = (call.arg(1), call.now);
     let entries = &ks.db(call.db()).entries;
     if glob::is_literal(pattern) {
-        let found = entries.get(entries.hash(pattern), pattern).filter(|e| !e.is_expired(now));
+        let found =
+            entries.get(entries.hash(pattern), pattern).filter(|e| !e.is_expired(now) && !entries.is_hidden(pattern));
         call.reply.array(found.is_some() as usize);
         if found.is_some() {
             call.reply.bulk(pattern);
         }
         return Ok(());
     }
+    let is_visible = |entry: &EntryRef<'_>| !entries.is_hidden(entry.key());
     match tagged_prefix(pattern).and_then(|prefix| entries.entries_in_slot_if_few(prefix)) {
-        Some(few) => reply_matching(call, pattern, few.into_iter()),
-        None => reply_matching(call, pattern, entries.iter()),
+        Some(few) => reply_matching(call, pattern, few.into_iter().filter(is_visible)),
+        None => reply_matching(call, pattern, entries.iter().filter(is_visible)),
     }
     Ok(())
 }
@@ -88,7 +90,7 @@ fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let next = filter.walk(cursor, 1, |cursor, visited| {
         entries.scan(cursor, |entry| {
             *visited += 1;
-            if !filter.matches(entry.key()) {
+            if entries.is_hidden(entry.key()) || !filter.matches(entry.key()) {
                 return;
             }
             if entry.is_expired(call.now) {

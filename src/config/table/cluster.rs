@@ -38,4 +38,12 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     yes_no!("cluster-allow-pubsubshard-when-down", cluster_allow_pubsubshard_when_down),
     number!("cluster-link-sendbuf-limit", cluster_link_sendbuf_limit, 0, u64::MAX, NumberFormat::Memory),
     yes_no!("cluster-slot-stats-enabled", cluster_slot_stats_enabled),
+    number!("cluster-slot-migration-log-max-len", cluster_slot_migration_log_max_len, 0, i64::MAX),
+    number!(
+        "slot-migration-max-failover-repl-bytes",
+        slot_migration_max_failover_repl_bytes,
+        -1,
+        i64::MAX,
+        NumberFormat::SignedMemory
+    ),
 ];

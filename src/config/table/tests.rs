@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 /// Parameters that Redis 7.0.15 does not have. The parameters for COMMANDLOG, CLUSTER SLOT-STATS and the availability
 /// zone come from Valkey, and `locale-collate` comes from Redis 7.2.
-const EXTENSIONS: [&str; 29] = [
+const EXTENSIONS: [&str; 31] = [
     "aof-checksum",
     "array-slice-size",
     "array-sparse-kmax",
@@ -18,6 +18,7 @@ const EXTENSIONS: [&str; 29] = [
     "cluster-announce-client-port",
     "cluster-announce-client-tls-port",
     "cluster-databases",
+    "cluster-slot-migration-log-max-len",
     "cluster-slot-stats-enabled",
     "cluster-voters",
     "commandlog-execution-slower-than",
@@ -34,6 +35,7 @@ const EXTENSIONS: [&str; 29] = [
     "logfile-max-size",
     "metrics-bind",
     "metrics-port",
+    "slot-migration-max-failover-repl-bytes",
     "stream-idmp-duration",
     "stream-idmp-maxsize",
     "tls-auth-clients-user",

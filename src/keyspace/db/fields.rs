@@ -10,7 +10,7 @@
 //!
 //! Counterpart in C Redis: `db->hexpires` of 7.4, `hashTypeDbActiveExpireFields`.
 
-use super::{Db, Entries, ExpireIndex, sweep};
+use super::{Db, Entries, ExpireIndex, HIDDEN_RETRY_MS, sweep};
 use crate::base::millis::Millis;
 use crate::ds::wheel::{Fired, SlotId, Wheel};
 use crate::keyspace::entry::{EntryRef, NewValue, RemovedValue, View};
@@ -146,19 +146,24 @@ impl Db {
             hashes.wheel.on_stale_fired();
             return;
         };
-        let key = entry.entry().key().to_vec();
+        let (key, is_hidden) = (entry.entry().key().to_vec(), entry.is_hidden());
         let (meta, access, before) = (entry.entry().expire_meta(), entry.entry().access(), *budget);
         let spare = entry.entry().object().map_or(0, Value::spare_bytes);
         // A small hash stored inside its entry is modified in a copy and then written back.
         let mut copy = entry.entry().small().map(|(encoding, bytes)| Value::from_inline(encoding, bytes.to_vec()));
         let value = copy.as_mut().or_else(|| entry.object_mut());
         let hash = value.and_then(Hash::of_mut).expect("only hashes have a record in this wheel");
-        hash.expire(now, budget, |field| report(FieldExpireStep::Field(&key, field)));
+        if !is_hidden {
+            hash.expire(now, budget, |field| report(FieldExpireStep::Field(&key, field)));
+        }
         if *budget < before {
             report(FieldExpireStep::Hash(&key));
         }
         let is_empty = hash.is_empty();
-        if !is_empty {
+        if is_hidden {
+            let due = now.plus(HIDDEN_RETRY_MS);
+            hash.set_wheel_record(Some((due, hashes.wheel.schedule(now, fired.hash40, due).0)));
+        } else if !is_empty {
             hash.drop_empty_expires();
             hash.set_wheel_record(None);
             hashes.schedule(hash, fired.hash40, now);

@@ -54,6 +54,9 @@ impl Server {
         self.stop_monitor(slot);
         self.drop_replica(slot);
         self.unwatch(slot);
+        if self.clients[slot].flags.contains(Flags::IMPORT) {
+            crate::server::cluster::slot_migration::import::on_disconnect(self, slot);
+        }
     }
 
     /// Frees the clients that are scheduled for closing, except those with a request in progress.

@@ -69,6 +69,8 @@ bitflags::bitflags! {
         const NO_TOUCH = 1 << 30;
         const NO_EVICT = 1 << 31;
         const UNIX_SOCKET = 1 << 32;
+        /// The source of an atomic slot migration to this node. See `cluster::slot_migration::import`.
+        const IMPORT = 1 << 40;
     }
 }
 
@@ -81,6 +83,7 @@ impl Flags {
         .union(Flags::REPLY_SKIP)
         .union(Flags::MONITOR)
         .union(Flags::REPLICA)
+        .union(Flags::IMPORT)
         .union(Flags::RESTRICTED)
         .union(Flags::TRACKING)
         .union(Flags::CAPA_REDIRECT)

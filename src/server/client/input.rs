@@ -17,6 +17,7 @@ use crate::resp::request::{self, End, TRAILING_CAPACITY};
 use crate::resp::{Argv, Batch, BigArgs, ProtocolError, ReplyBuf};
 use crate::server::Server;
 use crate::server::client::clients::Clients;
+use crate::server::cluster::slot_migration::import;
 use crate::server::exec::dispatch;
 use crate::server::exec::prefetch::{Prefetched, Prefetcher};
 use crate::server::runtime::event_loop::Ready;
@@ -175,10 +176,11 @@ impl Server {
 
     /// Performs one read. Returns true if it read part of a big argument and the caller should read again.
     fn read_once(&mut self, slot: usize) -> bool {
-        let client = &self.clients[slot];
-        if client.flags.intersects(Flags::CLOSE_ASAP | Flags::CLOSE_AFTER_REPLY) {
+        let (flags, closing) = (self.clients[slot].flags, Flags::CLOSE_ASAP | Flags::CLOSE_AFTER_REPLY);
+        if flags.intersects(closing | Flags::IMPORT) && (flags.intersects(closing) || import::defer_read(self)) {
             return false;
         }
+        let client = &self.clients[slot];
         // Defer the read while an earlier request of this client is running. Also defer it if this is the master link,
         // its query buffer is over the limit, and a running command or script keeps that input from being applied.
         let is_full =

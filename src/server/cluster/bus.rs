@@ -17,8 +17,8 @@ use crate::cluster::{Action, Address, Cluster, Host, Message, Peer, To, Via, wir
 use crate::config::{Config, MasterAddr};
 use crate::net::Listener;
 use crate::server::Server;
-use crate::server::cluster::keys::filled_slots;
-use crate::server::cluster::{ClusterNode, Incoming};
+use crate::server::cluster::keys::slots_to_keep;
+use crate::server::cluster::{ClusterNode, Incoming, slot_migration};
 use crate::server::exec::execution_unit::Deferred;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
 use crate::server::runtime::event_loop::{Reactor, Route};
@@ -232,7 +232,7 @@ impl Server {
         }
         loop {
             let Some(node) = &mut self.cluster else { return };
-            let Some(action) = node.core.take_action() else { return };
+            let Some(action) = node.core.take_action() else { return slot_migration::run_steps(self) };
             // Flush queued messages before a link is opened or closed, so that they go out on the intended link.
             if matches!(action, Action::Connect(..) | Action::ConnectByName(_) | Action::Disconnect(_)) {
                 self.flush_cluster_config();
@@ -258,7 +258,8 @@ impl Server {
                 Action::Promote => {
                     // This node may still have keys of slots that its old master had lost but not finished deleting.
                     // Mark such a slot as importing if another node owns it, and take ownership of it if no node does.
-                    node.core.claim_slots_with_keys(&filled_slots(&self.ks));
+                    let filled = slots_to_keep(self);
+                    self.cluster.iter_mut().for_each(|node| node.core.claim_slots_with_keys(&filled));
                     self.run_or_defer_cluster_action(Deferred::Promote);
                 }
                 Action::PauseWrites { until } => {

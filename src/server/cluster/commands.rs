@@ -150,9 +150,9 @@ fn ensure_persisted(srv: &mut Server, call: &Call<'_>) -> CmdResult {
     }
 }
 
-/// Parses the slot arguments of ADDSLOTS, DELSLOTS and their RANGE variants.
-fn slots_of(args: Args<'_>, are_ranges: bool) -> Result<SlotSet, CmdError> {
-    let (mut slots, numbers) = (SlotSet::default(), args.from(2).map(slot_of).collect::<Result<Vec<_>, _>>()?);
+/// Parses the arguments from `first` on as distinct slots, or as ranges of slots.
+pub(super) fn slots_from(args: Args<'_>, first: usize, are_ranges: bool) -> Result<SlotSet, CmdError> {
+    let (mut slots, numbers) = (SlotSet::default(), args.from(first).map(slot_of).collect::<Result<Vec<_>, _>>()?);
     let pairs: Vec<(Slot, Slot)> = match are_ranges {
         true => numbers.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect(),
         false => numbers.into_iter().map(|slot| (slot, slot)).collect(),
@@ -183,7 +183,7 @@ fn run_slots_command(
         let name = if call.args.is(1, "addslotsrange") { "cluster|addslotsrange" } else { "cluster|delslotsrange" };
         return Err(CmdError::Arity(name.into()));
     }
-    let slots = slots_of(call.args, are_ranges)?;
+    let slots = slots_from(call.args, 2, are_ranges)?;
     run_admin_command(srv, call, |core, facts| run(core, facts, &slots))
 }
 
@@ -434,6 +434,8 @@ fn help_text(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             "    Assigns ranges of slots to this node.",
             "BUMPEPOCH",
             "    Gives this node the highest config epoch.",
+            "CANCELSLOTMIGRATIONS",
+            "    Cancels the atomic slot migrations from this node.",
             "COUNT-FAILURE-REPORTS <node-id>",
             "    Returns the number of failure reports for a node.",
             "COUNTKEYSINSLOT <slot>",
@@ -448,6 +450,8 @@ fn help_text(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             "    Removes a node from the cluster.",
             "GETKEYSINSLOT <slot> <count>",
             "    Returns the names of keys that this node has in a slot of the selected database.",
+            "GETSLOTMIGRATIONS",
+            "    Lists the running and recent atomic slot migrations.",
             "FLUSHSLOT <slot> [ASYNC|SYNC]",
             "    Deletes all keys of a slot.",
             "FLUSHSLOTS",
@@ -458,6 +462,10 @@ fn help_text(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             "    Returns the hash slot of a key.",
             "MEET <ip or host name> <port> [<bus-port>]",
             "    Connects this node to another node, joining their clusters.",
+            "MIGRATESLOTS SLOTSRANGE <start slot> <end slot> [...] NODE <node-id> [SLOTSRANGE ...]",
+            "    Moves slots atomically from this node to other masters.",
+            "MIGRATION (IMPORT <start slot> <end slot> [...]|STATUS (ID <id>|ALL)|CANCEL (ID <id>|ALL))",
+            "    Moves slots atomically to this node, or lists or cancels such migrations.",
             "MYID",
             "    Returns the id of this node.",
             "MYSHARDID",

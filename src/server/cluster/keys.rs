@@ -6,6 +6,7 @@
 //! Counterpart in C Redis: `countKeysInSlot`, `getKeysInSlot`, `delKeysInSlot`, `clusterRedirectBlockedClientIfNeeded`.
 
 use super::route::Redirect;
+use super::slot_records;
 use crate::call::{ClientRef, CmdError, DbId, Effects};
 use crate::cluster::{MYSELF, Slot, SlotSet};
 use crate::command::spec::WRITE;
@@ -25,6 +26,13 @@ pub(super) fn filled_slots(ks: &Keyspace) -> SlotSet {
     Slot::all().filter(|slot| ks.count_in_slot(*slot) > 0).collect()
 }
 
+/// Returns the slots that have keys, except those whose keys are only left from an atomic slot migration.
+pub(super) fn slots_to_keep(srv: &Server) -> SlotSet {
+    let mut slots = filled_slots(&srv.ks);
+    slots.subtract(&slot_records::outdated_slots(srv));
+    slots
+}
+
 /// Returns an error if the loaded data has keys in a database that the clients of this cluster cannot select.
 pub(super) fn check_databases(ks: &Keyspace) -> Result<(), String> {
     let last_used = ks.dbs().iter().rposition(|db| !db.is_empty());
@@ -42,7 +50,9 @@ pub(super) fn check_databases(ks: &Keyspace) -> Result<(), String> {
 
 /// The hash slots that this node no longer owns and whose keys are being deleted incrementally.
 pub(super) struct Dropping {
-    slots: SlotSet,
+    pub(super) slots: SlotSet,
+    /// True if the replicas and the AOF have been told about all of `slots`.
+    pub(super) is_published: bool,
     /// True if more keys can be deleted right away, so the event loop must not sleep. False while deletion is paused.
     pub(super) can_continue: bool,
 }
@@ -84,8 +94,10 @@ impl Server {
     }
 
     fn is_dropped(&self, slot: Slot) -> bool {
-        let dropping = self.cluster.as_ref().and_then(|node| node.dropping.as_ref());
-        dropping.is_some_and(|dropping| dropping.slots.has(slot))
+        let Some(node) = &self.cluster else { return false };
+        let is_lost_by_master = self.replication.is_replica() && self.replication.slot_records.is_lost(slot);
+        node.dropping.as_ref().is_some_and(|dropping| dropping.slots.has(slot))
+            || is_lost_by_master && self.ks.dbs()[0].entries.is_slot_hidden(slot.index())
     }
 
     /// Schedules the keys of these slots for deletion in later event loop iterations.
@@ -95,20 +107,22 @@ impl Server {
         let Some(node) = self.cluster.as_mut().filter(|_| !filled.is_empty()) else { return };
         let keys: usize = filled.iter().map(count).sum();
         log::warn!("Deleting {keys} keys of slots that another node now owns: {filled}");
-        for slot in filled.iter() {
-            let nothing = || Dropping { slots: SlotSet::default(), can_continue: true };
-            node.dropping.get_or_insert_with(nothing).slots.insert(slot);
-        }
+        let nothing = || Dropping { slots: SlotSet::default(), is_published: false, can_continue: true };
+        let dropping = node.dropping.get_or_insert_with(nothing);
+        dropping.slots.add_all(&filled);
+        dropping.is_published = false;
+        slot_records::hide_foreign_keys(self);
     }
 
     /// Deletes keys of slots that this node no longer owns, for a bounded time.
     pub(super) fn continue_dropping_keys(&mut self) {
         // Delete nothing while writes are paused, because the replication offset must not advance then. A replica
         // deletes nothing either: it receives the deletions from its master.
-        let may_change = self.between_units().is_some() && !self.pause.is_on();
+        let may_change = self.between_units().is_some() && !self.pause.freezes_dataset();
         let Some(node) = &mut self.cluster else { return };
         if !node.core.nodes().me().is_master() {
             node.dropping = None;
+            return slot_records::hide_foreign_keys(self);
         }
         let Some(dropping) = &mut node.dropping else { return };
         dropping.can_continue = may_change;
@@ -128,7 +142,9 @@ impl Server {
         if let Some(dropping) = &mut node.dropping {
             dropping.slots.remove(slot);
         }
-        node.dropping.take_if(|dropping| dropping.slots.is_empty());
+        if node.dropping.take_if(|dropping| dropping.slots.is_empty()).is_some() {
+            slot_records::hide_foreign_keys(self);
+        }
     }
 
     /// Deletes up to `count` keys of a slot, from the first database that has any. Returns the number of keys deleted.
@@ -151,8 +167,8 @@ impl Server {
     /// Handles a change of slot ownership or of the cluster state.
     pub(in crate::server) fn owners_changed(&mut self) {
         self.leave_lost_channels();
-        self.abort_atomic_migrations();
         self.purge_reacquired_slots();
+        slot_records::hide_foreign_keys(self);
         self.reset_costs_of_lost_slots();
         let waiting = self.blocking.clients();
         for client_ref in waiting {

@@ -7,7 +7,6 @@
 //!
 //! Counterpart in C Redis: `clusterInit`.
 
-pub(crate) mod atomic_migration;
 mod bus;
 mod bus_stats;
 mod bus_while_blocked;
@@ -19,6 +18,8 @@ mod pubsub;
 mod route;
 pub(crate) mod scan;
 pub(crate) mod shutdown_failover;
+pub(crate) mod slot_migration;
+pub(crate) mod slot_records;
 mod slot_stats;
 mod voters;
 
@@ -74,6 +75,7 @@ pub struct ClusterNode {
     /// write of nodes.conf.
     admin_clients: Vec<ClientRef>,
     dropping: Option<keys::Dropping>,
+    transfers: slot_migration::Transfers,
     /// Per-slot statistics, if `cluster-slot-stats-enabled` is set.
     costs: Option<slot_stats::Costs>,
     /// The hash tags for CLUSTERSCAN cursors, computed on first use.
@@ -225,6 +227,7 @@ impl Server {
             save_error: None,
             admin_clients: Vec::new(),
             dropping: None,
+            transfers: slot_migration::Transfers::default(),
             costs: None,
             slot_tags: OnceCell::new(),
             dropped_kind: None,
@@ -250,7 +253,7 @@ impl Server {
     /// Notifies the cluster state machine that the dataset has been loaded at startup. Also called if there was nothing
     /// to load.
     pub(crate) fn cluster_loaded(&mut self) -> Result<(), String> {
-        let mut facts = self.cluster_facts();
+        let (mut facts, filled) = (self.cluster_facts(), keys::slots_to_keep(self));
         let Some(node) = &mut self.cluster else { return Ok(()) };
         if node.core.nodes().me().is_master() {
             keys::check_databases(&self.ks)?;
@@ -258,7 +261,6 @@ impl Server {
         // An empty dataset does not mean that the data was lost if it was loaded from an AOF, or if its keys had
         // expired.
         facts.has_keys |= node.loads_aof || self.persistence.rdb_last_load_keys_expired > 0;
-        let filled = keys::filled_slots(&self.ks);
         node.core.loaded(&facts, &filled);
         self.run_cluster_actions();
         Ok(())
@@ -452,9 +454,10 @@ impl Server {
 }
 
 impl ClusterNode {
-    /// Returns the time of the next cluster timer tick, or 0 if keys of lost slots can be deleted right away.
-    pub(crate) fn due_us(&self) -> u64 {
-        if self.dropping.as_ref().is_some_and(|dropping| dropping.can_continue) { 0 } else { self.next_tick_us }
+    /// Returns the time of the next cluster timer tick, or an earlier time if keys can be deleted or migrated by then.
+    pub(crate) fn due_us(&self, now_us: u64) -> u64 {
+        let can_drop = self.dropping.as_ref().is_some_and(|dropping| dropping.can_continue);
+        if can_drop { 0 } else { self.next_tick_us.min(self.transfers.due_us(now_us)) }
     }
 
     /// Returns true if replies may be sent in the middle of an event loop iteration, because no reply has to wait for a

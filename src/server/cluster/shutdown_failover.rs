@@ -90,6 +90,10 @@ impl ShutdownFailover {
             ShutdownFailover::Requested { at } => (now.since(at) < TIMEOUT_MS).then_some(self),
             // Another manual failover is running, and its replica waits for exactly the current offset.
             ShutdownFailover::Choosing { .. } if srv.pause.is_on_for(PausePurpose::Failover) => Some(self),
+            // The replica would accept writes for slots that the target of a migration may own by now.
+            ShutdownFailover::Choosing { .. } if srv.cluster.iter().any(|node| node.core.migrations.has_granted()) => {
+                Some(self)
+            }
             ShutdownFailover::Choosing { since } => {
                 let candidates = candidates(srv).ok()?;
                 let accepts_any = now.since(since) > PREFERENCE_MS || !candidates.iter().any(|it| it.is_preferred);

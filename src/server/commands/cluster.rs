@@ -13,7 +13,8 @@ use crate::command::help;
 use crate::command::spec::*;
 use crate::server::Server;
 use crate::server::client::Flags as ClientFlags;
-use crate::server::cluster::{atomic_migration, commands as node, scan};
+use crate::server::cluster::slot_migration::commands as migration;
+use crate::server::cluster::{commands as node, scan, slot_records};
 
 pub const COMMANDS: &[ServerCommand] = &[
     ASKING,
@@ -24,6 +25,7 @@ pub const COMMANDS: &[ServerCommand] = &[
     ADDSLOTS,
     ADDSLOTSRANGE,
     BUMPEPOCH,
+    CANCELSLOTMIGRATIONS,
     COUNT_FAILURE_REPORTS,
     COUNTKEYSINSLOT,
     DELSLOTS,
@@ -33,11 +35,14 @@ pub const COMMANDS: &[ServerCommand] = &[
     FLUSHSLOTS,
     FORGET,
     GETKEYSINSLOT,
+    GETSLOTMIGRATIONS,
     CLUSTER_HELP,
     CLUSTER_INFO,
     KEYSLOT,
     LINKS,
     MEET,
+    MIGRATESLOTS,
+    MIGRATION,
     MYID,
     MYSHARDID,
     NODES,
@@ -411,10 +416,61 @@ pub const SLOTS: ServerCommand = subcommand(Spec {
     ..QUERY_SPEC
 });
 
+pub const MIGRATESLOTS: ServerCommand = Command::new(
+    migration::migrate_slots,
+    Spec {
+        name: "cluster|migrateslots",
+        arity: -4,
+        complexity: "O(N) where N is the number of slots",
+        summary: "Starts to move hash slots atomically from this node to other masters.",
+        syntax: "SLOTSRANGE (start-slot end-slot [start-slot end-slot ...]):ranges NODE node-id [more-ranges ...]",
+        since: "9.0.0",
+        ..CHANGE_SPEC
+    },
+);
+
+pub const GETSLOTMIGRATIONS: ServerCommand = Command::new(
+    migration::list_jobs,
+    Spec {
+        name: "cluster|getslotmigrations",
+        arity: 2,
+        complexity: "O(N) where N is the number of migrations",
+        summary: "Lists the running and recent atomic slot migrations.",
+        tips: NONDETERMINISTIC,
+        since: "9.0.0",
+        ..CHANGE_SPEC
+    },
+);
+
+pub const CANCELSLOTMIGRATIONS: ServerCommand = Command::new(
+    migration::cancel_exports,
+    Spec {
+        name: "cluster|cancelslotmigrations",
+        arity: 2,
+        complexity: "O(N) where N is the number of migrations",
+        summary: "Cancels the atomic slot migrations from this node.",
+        since: "9.0.0",
+        ..CHANGE_SPEC
+    },
+);
+
+pub const MIGRATION: ServerCommand = Command::new(
+    migration::migration,
+    Spec {
+        name: "cluster|migration",
+        arity: -4,
+        complexity: "O(N) where N is the number of slots or of migrations",
+        summary: "Starts to move hash slots atomically to this node, or lists or cancels such migrations.",
+        syntax: "<IMPORT|STATUS|CANCEL>:subcommand argument [argument ...]",
+        since: "8.4.0",
+        ..CHANGE_SPEC
+    },
+);
+
 // A standalone server also runs the next three commands when they come from its master or its AOF.
 
 pub const FLUSHSLOT: ServerCommand = Command::new(
-    atomic_migration::flush_slot,
+    slot_records::flush_slot,
     Spec {
         name: "cluster|flushslot",
         arity: -3,
@@ -429,12 +485,12 @@ pub const FLUSHSLOT: ServerCommand = Command::new(
 );
 
 pub const SYNCSLOTS: ServerCommand = Command::new(
-    atomic_migration::sync_slots,
+    migration::sync_slots,
     Spec {
         name: "cluster|syncslots",
         arity: -3,
         complexity: "O(1)",
-        summary: "Internal: reports the progress of a master's atomic slot migration to its replicas.",
+        summary: "Internal: coordinates an atomic slot migration between the nodes.",
         syntax: "subcommand [argument [argument ...]]",
         since: "8.4.0",
         ..CHANGE_SPEC
@@ -442,7 +498,7 @@ pub const SYNCSLOTS: ServerCommand = Command::new(
 );
 
 pub const TRIMSLOTS: ServerCommand = Command::new(
-    atomic_migration::trim_slots,
+    slot_records::trim_slots,
     Spec {
         name: "trimslots",
         arity: -5,

@@ -29,6 +29,7 @@ use crate::keyspace::{Expire, NewValue, event};
 use crate::resp::Proto;
 use crate::server::Server;
 use crate::server::cluster::commands::{drop_messages, kill_link};
+use crate::server::cluster::slot_migration::commands::debug_switch;
 use crate::sys::crash;
 
 pub const COMMANDS: &[ServerCommand] = &[DEBUG];
@@ -226,6 +227,10 @@ const SUBCOMMANDS: &[Subcommand] = &[
     sub("SLEEP", 3..=3, sleep, &[
         "SLEEP <seconds>",
         "    Block the server for <seconds>.",
+    ]),
+    sub("SLOTMIGRATION", 4..=4, debug_switch, &[
+        "SLOTMIGRATION <PREVENT-PAUSE|PREVENT-FAILOVER> <0|1>",
+        "    Keep atomic slot migrations from pausing writes on the source, or from taking over on the target.",
     ]),
     sub("STRUCTSIZE", 2..=2, knobs::sizes, &[
         "STRUCTSIZE",

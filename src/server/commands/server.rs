@@ -108,6 +108,7 @@ impl Server {
             self.touch_watchers(db, &key);
         }
         self.invalidate_everything();
+        crate::server::cluster::slot_migration::on_flush(self);
         removed
     }
 }

@@ -13,6 +13,7 @@ use crate::server::Server;
 use crate::server::client::acl::context_of;
 use crate::server::client::{Flags, Transaction};
 use crate::server::cluster::is_redirect_error;
+use crate::server::cluster::slot_migration::import;
 use crate::server::exec::checks::{self, SlowPathFlags};
 use crate::server::exec::prefetch::Prefetched;
 use crate::server::exec::registry::{CommandId, Unknown};
@@ -58,6 +59,9 @@ fn reject_unknown(srv: &mut Server, slot: usize, unknown: Unknown, args: Args<'_
         return srv.close_http_client(slot);
     }
     let error = unknown_command(srv, unknown, args);
+    if srv.clients[slot].flags.contains(Flags::IMPORT) {
+        return import::reject(srv, slot, args, &error);
+    }
     let before = reply.len();
     begin_reply_mode(srv, slot);
     let is_replica = srv.clients[slot].flags.contains(Flags::REPLICA);
@@ -94,6 +98,9 @@ fn dispatch_slow_path(
     if srv.exec.has_flag(SlowPathFlags::EXITING) {
         // The server is exiting. Drop the command without a reply; the connection closes with the process.
         return;
+    }
+    if srv.clients[slot].flags.contains(Flags::IMPORT) {
+        return import::dispatch(srv, slot, command_id, args, reply, fx);
     }
     begin_reply_mode(srv, slot);
     if !srv.exec.units.is_open() {

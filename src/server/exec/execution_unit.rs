@@ -68,7 +68,7 @@ impl ExecutionUnits {
 fn may_run_inside(route: Route) -> bool {
     match route {
         Route::Client(_) | Route::Listener(_) | Route::BusListener(_) | Route::Link(_) => true,
-        Route::ChildPipe | Route::Wake | Route::Appended => true,
+        Route::ChildPipe | Route::SlotPipe | Route::Wake | Route::Appended => true,
         Route::MetricsListener | Route::Metrics(_) => true,
         Route::SyncPipe => false,
     }
@@ -78,7 +78,7 @@ fn may_run_inside(route: Route) -> bool {
 /// if no transaction or script is running. Events that change data are delivered only then.
 pub fn may_deliver(owner: Owner, between: bool) -> bool {
     match owner {
-        Owner::Master => between,
+        Owner::Master | Owner::Migration(_) => between,
         // The cluster bus must be served, or other nodes would mark this one as failing. Messages that would change
         // data are deferred; see `cluster::bus`.
         Owner::Bus(_) => true,

@@ -18,6 +18,7 @@ use crate::command::spec::{MAY_REPLICATE, WRITE};
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::client::clients::Clients;
+use crate::server::cluster::slot_migration::may_change_paused_slot;
 
 /// Which commands a client pause postpones. Each variant covers all commands of the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,18 +40,21 @@ pub enum PausePurpose {
     /// This master is waiting for its sentinels to renew its write lease or, failing that, for its replicas to confirm
     /// that they still replicate from it.
     Lease,
+    /// An atomic slot migration is handing over slots. Only commands that could change these slots are postponed.
+    Handover,
 }
 
 impl PausePurpose {
-    const ALL: [PausePurpose; 5] = [
+    const ALL: [PausePurpose; 6] = [
         PausePurpose::Command,
         PausePurpose::Shutdown,
         PausePurpose::Failover,
         PausePurpose::Majority,
         PausePurpose::Lease,
+        PausePurpose::Handover,
     ];
 
-    /// Returns the value of `paused_reason` in INFO. The first three names are Valkey's.
+    /// Returns the value of `paused_reason` in INFO. The names are Valkey's, except those for write leases.
     pub fn name(self) -> &'static str {
         match self {
             PausePurpose::Command => "client_pause",
@@ -58,6 +62,7 @@ impl PausePurpose {
             PausePurpose::Failover => "failover_in_progress",
             PausePurpose::Majority => "cluster_majority",
             PausePurpose::Lease => "sentinel_lease",
+            PausePurpose::Handover => "slot_migration_in_progress",
         }
     }
 }
@@ -79,6 +84,16 @@ impl Pause {
 
     pub fn is_on_for(&self, purpose: PausePurpose) -> bool {
         self.current[purpose as usize].is_some()
+    }
+
+    /// Returns true if a pause forbids all changes of the dataset.
+    pub fn freezes_dataset(&self) -> bool {
+        PausePurpose::ALL.into_iter().any(|purpose| purpose != PausePurpose::Handover && self.is_on_for(purpose))
+    }
+
+    /// Dispatches all postponed commands again. A remaining pause postpones them once more if needed.
+    pub fn release_postponed(&mut self) {
+        self.released.append(&mut self.parked);
     }
 
     /// Returns the widest scope of the active pauses.
@@ -159,13 +174,10 @@ impl Server {
     }
 
     pub fn unpause_clients(&mut self, purpose: PausePurpose) {
-        let before = self.pause.scope();
+        let before = (self.pause.scope(), self.pause.freezes_dataset());
         self.pause.current[purpose as usize] = None;
-        // If the pause scope changed, release all postponed clients. A remaining pause postpones their commands again
-        // if needed.
-        if self.pause.scope() != before {
-            let parked = std::mem::take(&mut self.pause.parked);
-            self.pause.released.extend(parked);
+        if (self.pause.scope(), self.pause.freezes_dataset()) != before {
+            self.pause.release_postponed();
             self.pause_changed();
         }
     }
@@ -211,6 +223,9 @@ impl Server {
         }
         match scope {
             PauseScope::Everything => true,
+            PauseScope::Writes if !self.pause.freezes_dataset() && !may_change_paused_slot(self, command_id, args) => {
+                false
+            }
             PauseScope::Writes if spec.name == "exec" => self.queued_flags(slot).has(changes),
             PauseScope::Writes => self.effective_flags(command_id, args).has(changes),
         }

@@ -13,6 +13,7 @@ use crate::call::DbId;
 use crate::call::effects::{PropagationBuffer, Targets};
 use crate::resp::encode;
 use crate::server::Server;
+use crate::server::cluster::slot_migration::export;
 
 /// Whether to wrap multiple propagated commands in MULTI/EXEC so that they are replayed atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,11 +76,14 @@ impl Server {
     /// Returns true if commands must be recorded for propagation. A master that uses a write lease from its sentinels
     /// records them even without replicas, because that is how it recognizes the replies that acknowledge writes.
     pub fn propagates(&self) -> bool {
-        self.persistence.aof.is_open() || self.replication.is_propagating() || self.replication.lease.is_on()
+        self.persistence.aof.is_open()
+            || self.replication.is_propagating()
+            || self.replication.lease.is_on()
+            || export::needs_writes(self)
     }
 
-    /// Sends the commands in `ops` to the AOF and to replicas, and clears `ops`. The commands are dropped if the server
-    /// is exiting, because a script ended by SHUTDOWN NOSAVE has made only part of its writes.
+    /// Sends the commands in `ops` to the AOF, replicas and slot exports, and clears `ops`. The commands are dropped if
+    /// the server is exiting, because a script ended by SHUTDOWN NOSAVE has made only part of its writes.
     pub fn propagate(&mut self, ops: &mut PropagationBuffer, wrap: Wrap) {
         if ops.is_empty() {
             return;
@@ -93,6 +97,9 @@ impl Server {
         }
         if self.replication.is_propagating() {
             self.feed_replicas(ops, wrap);
+        }
+        if export::needs_writes(self) {
+            export::feed(self, ops);
         }
         ops.clear();
     }

@@ -104,7 +104,9 @@ impl Server {
 
     /// Returns the part of used memory that does not count toward `maxmemory`: replica and AOF buffers.
     pub fn mem_not_counted_for_evict(&self) -> usize {
-        self.persistence.aof.buffer_memory() + self.replication.backlog.memory().not_counted as usize
+        self.persistence.aof.buffer_memory()
+            + self.replication.backlog.memory().not_counted as usize
+            + crate::server::cluster::slot_migration::export::buffer_memory(self)
     }
 
     pub fn memory_report(&self) -> MemoryReport {

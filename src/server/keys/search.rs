@@ -49,12 +49,15 @@ fn run(number: usize, srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         let needed = Access { read: true, write: access == KeyAccess::Delete };
         user.is_none_or(|id| srv.acl.users.get(id).is_some_and(|user| user.allows_prefix(prefix, needed)))
     };
+    // The indexes also cover the hidden keys of a slot import, so the node counts as one of several shards meanwhile.
+    let is_sharded = srv.cluster.as_ref().is_some_and(|node| node.core.nodes().slot_owners().nth(1).is_some())
+        || srv.ks.db(INDEXED_DB).entries.hidden_len() > 0;
     let mut context = Context {
         ks: &mut srv.ks,
         search: &mut srv.subscribers.search,
         clock: monotonic_ns,
         allows_prefix: &allows_prefix,
-        is_sharded: srv.cluster.as_ref().is_some_and(|node| node.core.nodes().slot_owners().nth(1).is_some()),
+        is_sharded,
     };
     let result = HANDLERS[number](&mut context, call);
     srv.subscribers.refresh(&mut srv.ks);

@@ -19,9 +19,11 @@ use nix::unistd::{self, Pid};
 use super::aof::{PreviousRdb, RewriteChild};
 use crate::base::errors::reason;
 use crate::base::progress::{Amount, ProgressLog};
+use crate::cluster::slot_migration::JobName;
 use crate::config::Config;
 use crate::config::values::OomScoreAdj;
 use crate::server::Server;
+use crate::server::cluster::slot_migration::export;
 use crate::server::config::OOM_CHILD;
 use crate::server::diagnostics::latency;
 use crate::server::exec::execution_unit::NoOpenUnit;
@@ -55,6 +57,8 @@ pub enum ChildPurpose {
     Replicas,
     /// BGREWRITEAOF.
     Rewrite(RewriteChild),
+    /// The snapshot of the atomic slot migration `name`. `cow_bytes` is set by the child's final report.
+    Slots { name: JobName, cow_bytes: u64 },
 }
 
 /// The names under which a child appears in the process list and the log.
@@ -142,7 +146,8 @@ impl Persistence {
         self.current_cow_peak = self.current_cow_peak.max(report.cow_bytes);
         self.current_save_keys_processed = report.keys_processed;
         if report.finished {
-            match self.child.as_ref().map(|child| &child.purpose) {
+            match self.child.as_mut().map(|child| &mut child.purpose) {
+                Some(ChildPurpose::Slots { cow_bytes, .. }) => *cow_bytes = self.current_cow_peak,
                 Some(ChildPurpose::Rewrite(_)) => self.aof.rewrites.last_cow_bytes = self.current_cow_peak,
                 _ => self.rdb_last_cow_size = self.current_cow_peak,
             }
@@ -283,6 +288,9 @@ impl Server {
             }
             ChildPurpose::Replicas => self.transfer_ended(status, started),
             ChildPurpose::Rewrite(rewrite) => self.rewrite_ended(status, rewrite, started),
+            ChildPurpose::Slots { name, cow_bytes } => {
+                export::on_snapshot_exit(self, name, status == ExitStatus::Code(0), cow_bytes)
+            }
         }
         if self.persistence.child.is_none() {
             self.ks.set_fork_child_active(false);
@@ -299,6 +307,7 @@ impl Server {
                 log::warn!("There is a child saving an .rdb. Killing it!")
             }
             ChildPurpose::Rewrite(_) => log::info!("Killing running AOF rewrite child: {}", child.pid),
+            ChildPurpose::Slots { .. } => log::info!("Killing running slot migration child: {}", child.pid),
         }
         let pid = child.pid;
         self.persistence.stop_child(&self.bio);

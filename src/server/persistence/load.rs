@@ -8,7 +8,7 @@
 //!
 //! Counterpart in C Redis: `loadDataFromDisk`, `rdbLoadRioWithLoadingCtx`, `rdbLoadProgressCallback`.
 
-mod batch;
+pub(in crate::server) mod batch;
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -33,7 +33,7 @@ use crate::rdb::{
 };
 use crate::repl::RdbReplInfo;
 use crate::server::Server;
-use crate::server::cluster::atomic_migration::AtomicMigrations;
+use crate::server::cluster::slot_records::{self, SlotRecords};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::propagate::Wrap;
 use crate::server::keys::search;
@@ -503,7 +503,7 @@ impl Loader {
 
     fn read_items<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), LoadAbort> {
         reader.header()?;
-        let mut migrations = AtomicMigrations::default();
+        let mut migrations = SlotRecords::default();
         let mut batch = Batch::default();
         loop {
             let item = reader.next_item()?;
@@ -548,7 +548,7 @@ impl Loader {
                     if checksum == Checksum::NotWritten {
                         log::warn!("RDB file was saved with checksum disabled: no check performed.");
                     }
-                    srv.replication.atomic_migrations = migrations;
+                    slot_records::install(srv, migrations);
                     return Ok(());
                 }
                 Item::ModuleAux { module, is_empty: true } => {
@@ -609,11 +609,7 @@ impl Loader {
         if !self.mode.keep_expired && entry.expire.is_some_and(|at| at < self.now) {
             return self.on_expired_key(srv, entry.key);
         }
-        let access = match (entry.frequency, entry.idle) {
-            (Some(frequency), _) if srv.ks.access.lfu => srv.ks.access.bits_for_frequency(frequency),
-            (_, Some(idle)) if !srv.ks.access.lfu => srv.ks.access.bits_for_idle(idle),
-            _ => srv.ks.access.initial_bits(),
-        };
+        let access = batch::access_bits(&srv.ks.access, &entry);
         self.loaded += 1;
         batch.push(&self.temp_dbs.as_deref().unwrap_or(srv.ks.dbs())[self.db], entry, access);
     }

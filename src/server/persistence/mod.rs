@@ -14,6 +14,7 @@ mod bgsave;
 mod child;
 pub(super) mod load;
 mod rdb;
+pub(in crate::server) mod slot_snapshot;
 pub(in crate::server) mod sync;
 
 pub use child::{ChildPurpose, SavingChild};
@@ -120,7 +121,12 @@ impl Persistence {
     }
 
     pub fn rdb_bgsave_in_progress(&self) -> bool {
-        matches!(&self.child, Some(child) if !matches!(child.purpose, ChildPurpose::Rewrite(_)))
+        matches!(&self.child, Some(child) if matches!(child.purpose, ChildPurpose::Snapshot { .. } | ChildPurpose::Replicas))
+    }
+
+    /// Returns the name of the slot migration for which the child works, if it does.
+    pub fn slot_snapshot_job(&self) -> Option<crate::cluster::slot_migration::JobName> {
+        if let ChildPurpose::Slots { name, .. } = self.child.as_ref()?.purpose { Some(name) } else { None }
     }
 
     pub fn aof_rewrite_in_progress(&self) -> bool {

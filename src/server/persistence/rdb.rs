@@ -55,6 +55,8 @@ pub(super) struct Snapshot<'a> {
     pub ks: &'a Keyspace,
     pub libraries: &'a Libraries,
     pub search: &'a Search,
+    /// The unfinished slot migrations, as values of the aux field `slot-import`.
+    pub slot_records: Vec<String>,
     pub dir: PathBuf,
     name: String,
     options: WriteOptions,
@@ -95,6 +97,7 @@ impl<'a> Snapshot<'a> {
             ks: &srv.ks,
             libraries: srv.functions.libraries(),
             search: &srv.subscribers.search,
+            slot_records: if config.cluster_enabled { srv.replication.slot_records.aux_values() } else { Vec::new() },
             dir: srv.config.data_dir(),
             name: config.dbfilename.clone(),
             options: WriteOptions {
@@ -219,6 +222,7 @@ impl<'a> Snapshot<'a> {
             replication,
             aof_base,
         })?;
+        self.slot_records.iter().try_for_each(|record| writer.aux(crate::rdb::SLOT_IMPORT_FIELD, record.as_bytes()))?;
         if !filter.exclude_functions {
             self.libraries.iter().try_for_each(|library| writer.function(&library.code))?;
         }
@@ -242,7 +246,7 @@ impl<'a> Snapshot<'a> {
         Ok(writer.finish()?.0)
     }
 
-    fn access_of(&self, entry: EntryRef<'_>) -> Option<Access> {
+    pub fn access_of(&self, entry: EntryRef<'_>) -> Option<Access> {
         let bits = entry.access();
         match self.saved_access {
             SavedAccess::Nothing => None,

@@ -13,7 +13,7 @@ use crate::base::millis::Millis;
 use crate::call::effects::{PropagationBuffer, Targets};
 use crate::repl::{Backlog, Failover, Ids, Replicas, Resume, command};
 use crate::server::Server;
-use crate::server::cluster::atomic_migration::AtomicMigrations;
+use crate::server::cluster::slot_records::SlotRecords;
 use crate::server::exec::propagate::{Feed, Wrap};
 use crate::server::sentinel::lease::LeaseState;
 
@@ -45,7 +45,7 @@ pub struct Replication {
     pub local_expires: LocalExpires,
     /// The atomic slot migrations that this replica's Redis or Valkey master has in progress, as of the applied
     /// replication offset.
-    pub atomic_migrations: AtomicMigrations,
+    pub slot_records: SlotRecords,
     /// True if this server is a replica, or will be one once loading has finished.
     replica: bool,
     feed: Feed,
@@ -68,7 +68,7 @@ impl Replication {
             replica_state: None,
             resume_at_start: None,
             local_expires: LocalExpires::default(),
-            atomic_migrations: AtomicMigrations::default(),
+            slot_records: SlotRecords::default(),
             replica: false,
             feed: Feed::default(),
             scratch: Vec::new(),

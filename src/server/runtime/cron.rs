@@ -122,7 +122,7 @@ impl Server {
         }
         self.event_loop.next_idle_check_ms = now_ms + 1000;
         let waits = Flags::BLOCKED | Flags::SUBSCRIBED | Flags::MONITOR | Flags::TRACKING;
-        let exempt = waits | Flags::REPLICA | Flags::MASTER | Flags::READ_PENDING | Flags::CLOSE_ASAP;
+        let exempt = waits | Flags::REPLICA | Flags::MASTER | Flags::IMPORT | Flags::READ_PENDING | Flags::CLOSE_ASAP;
         let idle = |ms: u64| now_ms.saturating_sub(ms) > timeout_ms;
         let idle_slots: Vec<usize> = self
             .clients

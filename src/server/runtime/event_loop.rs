@@ -19,6 +19,7 @@ use crate::net::{self, Listener, Stream};
 use crate::server::Server;
 use crate::server::client::acl::AclState;
 use crate::server::client::{Client, Flags};
+use crate::server::cluster::slot_migration;
 use crate::server::diagnostics::metrics;
 use crate::server::exec::execution_unit::may_deliver;
 use crate::sys::clock::{monotonic_ns, ns_since, ticks};
@@ -41,6 +42,8 @@ pub enum Route {
     ChildPipe,
     /// The pipe on which a child process writes the RDB for replicas.
     SyncPipe,
+    /// The pipe on which a child process writes the keys of migrating slots.
+    SlotPipe,
     /// The AOF writer thread completed a write.
     Appended,
 }
@@ -199,8 +202,8 @@ impl Server {
             Route::ChildPipe => self.persistence.on_child_report(&self.clock),
             Route::SyncPipe => self.pump_sync_pipe(),
             Route::Link(_) => self.links.on_ready(&mut self.net, &event, self.clock.mono_us()),
-            // This event only wakes the loop. The result of the AOF write is collected at the end of the iteration.
-            Route::Appended => {}
+            // These events only wake the loop. Their results are collected at the end of the iteration.
+            Route::Appended | Route::SlotPipe => {}
         }
     }
 
@@ -240,6 +243,7 @@ impl Server {
             match owner {
                 Owner::Master => self.on_master_link(id, event),
                 Owner::Bus(end) => self.on_bus_link(id, end, event),
+                Owner::Migration(name) => slot_migration::export::on_link_event(self, name, event),
                 Owner::Watched(link) => self.on_sentinel_link(id, link, event),
             }
         }
@@ -259,7 +263,10 @@ impl Server {
         let until = |at: crate::base::millis::Millis| (at.since(now).max(0) as u64).saturating_mul(1000);
         let cron = self.event_loop.next_cron_us.saturating_sub(self.clock.mono_us());
         let links = self.links.due_us().saturating_sub(self.clock.mono_us());
-        let node = self.cluster.as_ref().map_or(u64::MAX, |node| node.due_us().saturating_sub(self.clock.mono_us()));
+        let node = self
+            .cluster
+            .as_ref()
+            .map_or(u64::MAX, |node| node.due_us(self.clock.mono_us()).saturating_sub(self.clock.mono_us()));
         let watch = self.sentinel.as_ref().map_or(u64::MAX, |node| node.due_us().saturating_sub(self.clock.mono_us()));
         let defrag = self.defrag.due_us.saturating_sub(self.clock.mono_us());
         let mut sleep = cron.min(links).min(node).min(watch).min(defrag).min(SLEEP_MAX_US);
@@ -284,6 +291,7 @@ impl Server {
     /// Does the work required before the process waits for events. The order matters.
     fn before_sleep(&mut self) {
         self.run_deferred();
+        slot_migration::drive(self);
         self.record_first_cluster_key();
         self.flush_cluster_config();
         // Expire keys before writing replies, so that replies and keyspace events are consistent.

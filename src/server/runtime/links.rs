@@ -33,6 +33,8 @@ pub enum Owner {
     Master,
     /// `cluster::bus`: a cluster bus link.
     Bus(crate::server::cluster::BusLink),
+    /// `cluster::slot_migration::export`: the link to the other node of the job with this name.
+    Migration(crate::cluster::slot_migration::JobName),
     /// `sentinel::driver`: a link to a monitored instance or to another sentinel.
     Watched(crate::sentinel::LinkId),
 }

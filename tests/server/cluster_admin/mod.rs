@@ -11,5 +11,6 @@ mod resharding;
 mod restarts;
 mod scan;
 mod shutdown;
+mod slot_migration;
 mod topology;
 mod voters;

@@ -127,6 +127,7 @@ pub(super) fn flag_letters(client: &Client) -> String {
         (ClientFlags::READONLY, 'r'),
         (ClientFlags::NO_EVICT, 'e'),
         (ClientFlags::NO_TOUCH, 'T'),
+        (ClientFlags::IMPORT, 'i'),
     ];
     let set = letters.iter().filter(|(flag, _)| client.flags.intersects(*flag));
     let text: String = set.map(|(_, letter)| *letter).collect();

@@ -101,6 +101,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
     ]);
     append_only_file(srv, out);
     out.numbers(&[("module_fork_in_progress", 0), ("module_fork_last_cow_size", 0)]);
+    out.numbers(&[("slot_migration_fork_in_progress", srv.persistence.slot_snapshot_job().is_some() as u64)]);
     append_only_growth(srv, out);
     if let Some(loading) = &status.loading {
         progress(loading, srv.clock.now().secs(), out);

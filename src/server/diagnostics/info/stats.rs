@@ -122,7 +122,8 @@ fn errors_and_event_loop(srv: &Server, out: &mut InfoWriter) {
 pub fn keyspace(srv: &Server, out: &mut InfoWriter) {
     let now = srv.clock.now();
     for (id, db) in srv.ks.dbs().iter().enumerate().filter(|(_, db)| !db.is_empty()) {
-        let (keys, expires, ttl, hashes) = (db.len(), db.volatile(), db.average_ttl(now), db.expiring_hashes());
+        let (keys, expires, ttl, hashes) =
+            (db.entries.visible_len(), db.volatile(), db.average_ttl(now), db.expiring_hashes());
         // Omit `subexpiry` when it is zero: some exporters know only the first three fields and drop a line that has a
         // fourth.
         let hashes = if hashes > 0 { format!(",subexpiry={hashes}") } else { String::new() };

@@ -12,6 +12,7 @@ use super::super::rdb::{KeyDelay, REPORT_BYTES, REPORT_KEYS, Sink, Snapshot, cre
 use super::incr_file::checksum_path;
 use crate::aof::ChecksumWriter;
 use crate::aof::rewrite::Writer;
+use crate::server::cluster::slot_records::start_marker;
 
 /// Number of bytes of the base file that are written between two checksum records.
 const CHECKSUM_INTERVAL: u64 = 1 << 20;
@@ -43,6 +44,9 @@ impl Snapshot<'_> {
         self.libraries.iter().try_for_each(|library| writer.function(&library.code))?;
         for command in self.search.to_commands() {
             writer.command(&command.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        }
+        for record in &self.slot_records {
+            writer.command(&[b"EXISTS", start_marker(record).as_bytes()])?;
         }
         let mut delay = KeyDelay::new(self.key_delay);
         for (id, db) in self.ks.dbs().iter().enumerate() {

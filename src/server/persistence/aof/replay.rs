@@ -15,6 +15,7 @@ use crate::base::num;
 use crate::call::{Args, Caller, DbId, Effects, Origin};
 use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::server::Server;
+use crate::server::cluster::slot_records;
 use crate::server::exec::prefetch::Prefetcher;
 use crate::server::exec::registry::CommandId;
 
@@ -108,6 +109,7 @@ impl Replay {
             ("exec", Some(_)) => self.exec(srv)?,
             ("discard", Some(_)) => self.transaction = None,
             ("exec" | "discard", None) => return Err("no transaction is open".to_owned()),
+            ("exists", None) if slot_records::is_marker(args) => slot_records::apply_marker(srv, args.get(1)),
             (_, Some(transaction)) => transaction.queue.push((command_id, args.to_argv())),
             _ => self.call(srv, command_id, args)?,
         }

@@ -9,13 +9,14 @@
 use std::ops::Range;
 
 use crate::base::millis::Millis;
-use crate::keyspace::{Db, Expire, NewValue, Replaced};
+use crate::call::DbId;
+use crate::keyspace::{AccessClock, Db, Expire, Keyspace, NewValue, RemovedValue, Replaced};
 use crate::rdb::{Entry, Loaded};
 
 const KEYS: usize = 32;
 
 #[derive(Default)]
-pub(super) struct Batch {
+pub(in crate::server) struct Batch {
     keys: Vec<PendingKey>,
     /// The names and short string values of the keys.
     bytes: Vec<u8>,
@@ -35,6 +36,26 @@ enum PendingValue {
     /// A range of [`Batch::bytes`].
     Copied(Range<usize>),
     Owned(NewValue<'static>),
+}
+
+/// Returns the LRU/LFU bits for a loaded entry. Its saved data is used only if it matches the eviction policy.
+#[inline]
+pub(in crate::server) fn access_bits(clock: &AccessClock, entry: &Entry<'_>) -> u32 {
+    match (entry.frequency, entry.idle) {
+        (Some(frequency), _) if clock.lfu => clock.bits_for_frequency(frequency),
+        (_, Some(idle)) if !clock.lfu => clock.bits_for_idle(idle),
+        _ => clock.initial_bits(),
+    }
+}
+
+impl PendingValue {
+    #[inline]
+    fn resolve(self, bytes: &[u8]) -> NewValue<'_> {
+        match self {
+            PendingValue::Copied(range) => NewValue::Bytes(&bytes[range]),
+            PendingValue::Owned(value) => value,
+        }
+    }
 }
 
 impl Batch {
@@ -89,15 +110,22 @@ impl Batch {
         let mut duplicate = None;
         for PendingKey { hash, name, value, expire, access, offset } in self.keys.drain(..) {
             let name = &self.bytes[name];
-            let value = match value {
-                PendingValue::Copied(range) => NewValue::Bytes(&self.bytes[range]),
-                PendingValue::Owned(value) => value,
-            };
-            if !matches!(db.set(hash, name, value, expire, |_| access, now), Replaced::Nothing) {
+            if !matches!(db.set(hash, name, value.resolve(&self.bytes), expire, |_| access, now), Replaced::Nothing) {
                 duplicate.get_or_insert_with(|| (name.to_vec(), offset));
             }
         }
         self.bytes.clear();
         duplicate
+    }
+
+    /// Moves the keys into a database that is in use, so that the stream of key changes reports each of them. Passes
+    /// every value that is replaced to `discard`.
+    pub fn store(&mut self, ks: &mut Keyspace, db: DbId, now: Millis, mut discard: impl FnMut(RemovedValue)) {
+        self.keys.iter().for_each(|key| ks.db(db).entries.prefetch_entry(key.hash));
+        for PendingKey { name, value, expire, access, .. } in self.keys.drain(..) {
+            let replaced = ks.insert(db, &self.bytes[name], value.resolve(&self.bytes), expire, access, now);
+            replaced.into_iter().for_each(&mut discard);
+        }
+        self.bytes.clear();
     }
 }

@@ -196,7 +196,7 @@ impl Server {
     /// Sends REPLCONF GETACK if a client in WAIT or WAITAOF needs it, and unblocks the clients whose condition is met.
     /// Called from `before_sleep`.
     pub(super) fn process_replica_acks(&mut self) {
-        if self.replication.master.wants_acks && !self.pause.is_on() {
+        if self.replication.master.wants_acks && !self.pause.freezes_dataset() {
             self.replication.master.wants_acks = false;
             self.request_replica_acks();
         }

@@ -33,7 +33,7 @@ impl Persistence {
             None => Child::None,
             Some(ChildPurpose::Snapshot { .. }) => Child::Disk,
             Some(ChildPurpose::Replicas) => Child::Sockets,
-            Some(ChildPurpose::Rewrite(_)) => Child::Other,
+            Some(ChildPurpose::Rewrite(_) | ChildPurpose::Slots { .. }) => Child::Other,
         }
     }
 }

@@ -23,6 +23,7 @@ use crate::resp::{Batch, Limits, Proto, ReplyBuf};
 use crate::server::Server;
 use crate::server::client::clients::Clients;
 use crate::server::client::{BatchScratch, Flags};
+use crate::server::cluster::slot_records;
 use crate::server::exec::checks::{self, SlowPathFlags};
 use crate::server::exec::dispatch;
 use crate::server::exec::prefetch::Prefetcher;
@@ -282,6 +283,9 @@ impl Server {
         client.requests += 1;
         if client.flags.contains(Flags::MULTI) && !dispatch::runs_inside_multi(name) {
             return dispatch::queue(self, slot, command_id, args);
+        }
+        if name == "exists" && slot_records::is_marker(args) {
+            return slot_records::propagate_marker(self, args.get(1));
         }
         if self.exec.has_flag(SlowPathFlags::DISK_ERROR) {
             self.warn_replica_disk_error();

@@ -1,0 +1,317 @@
+//! The incoming connection of an import: applies the source's snapshot and writes.
+//!
+//! The source is a client with `Flags::IMPORT`. Its commands skip the usual checks, get no reply, and are propagated
+//! like this node's own writes.
+//!
+//! Invariants: the source can change only keys of the job's slots. Any error fails the job. The connection is not read
+//! while its input could not be applied at once.
+//!
+//! Counterpart in Valkey: the `slot_migration_job` cases of `processCommand`.
+
+use super::{fail, update};
+use crate::aof::rewrite;
+use crate::base::millis::Millis;
+use crate::call::{Args, Caller, ClientRef, CmdError, Effects, Origin};
+use crate::cluster::slot_migration::{JobName, Progress, Signal, State};
+use crate::cluster::{Slot, SlotSet};
+use crate::command::spec::{DENYOOM, MOVABLEKEYS, WRITE};
+use crate::config::AppendFsync;
+use crate::keyspace::discard as discard_value;
+use crate::rdb::{Item, Reader};
+use crate::resp::ReplyBuf;
+use crate::server::Server;
+use crate::server::client::Flags;
+use crate::server::cluster::keys::filled_slots;
+use crate::server::exec::checks::{SlowPathFlags, check_disk_error};
+use crate::server::exec::registry::CommandId;
+use crate::server::persistence::aof::AofOffset;
+use crate::server::persistence::load::batch::{self, Batch};
+
+/// The reply to ESTABLISH with which a target offers to accept `CLUSTER SYNCSLOTS KEYS`.
+pub(super) const BATCHES_ACCEPTED: &str = "+OK KEYS";
+/// An import waits while the replicas have more than this many bytes outstanding beyond the backlog. Otherwise it could
+/// overflow their output buffers and cause a full sync.
+const REPLICA_LAG_MAX: u64 = 16 << 20;
+/// An import stops waiting for replicas that have not caught up within this time.
+const REPLICA_WAIT_MS: i64 = 10_000;
+
+pub(super) struct Incoming {
+    name: JobName,
+    client: ClientRef,
+    slots: SlotSet,
+    is_accepted: bool,
+    /// The position that the last `Step::Persist` waits for.
+    persist: Option<Position>,
+    /// Since when the replicas have been lagging.
+    lagging_since: Option<Millis>,
+}
+
+#[derive(Clone, Copy)]
+struct Position {
+    stream: u64,
+    /// The AOF offset to wait for if there is no replica.
+    aof: Option<AofOffset>,
+}
+
+fn all(srv: &Server) -> impl Iterator<Item = &Incoming> {
+    srv.cluster.iter().flat_map(|node| &node.transfers.incoming)
+}
+
+fn find(srv: &mut Server, name: JobName) -> Option<&mut Incoming> {
+    srv.cluster.as_mut()?.transfers.incoming.iter_mut().find(|incoming| incoming.name == name)
+}
+
+fn of_client(srv: &Server, slot: usize) -> Option<&Incoming> {
+    all(srv).find(|incoming| incoming.client.slot as usize == slot)
+}
+
+/// Makes the client that sent ESTABLISH the job's connection.
+pub(super) fn attach(srv: &mut Server, name: JobName, client: ClientRef, slots: SlotSet) {
+    // The snapshot's commands would add to any keys that are left from earlier.
+    srv.drop_keys_of(&slots);
+    srv.clients[client.slot as usize].flags.insert(Flags::IMPORT | Flags::NO_EVICT);
+    if let Some(node) = &mut srv.cluster {
+        let incoming = Incoming { name, client, slots, is_accepted: false, persist: None, lagging_since: None };
+        node.transfers.incoming.push(incoming);
+    }
+}
+
+pub(super) fn accept(srv: &mut Server, name: JobName) {
+    find(srv, name).into_iter().for_each(|incoming| incoming.is_accepted = true);
+    let Some(core) = srv.cluster.as_ref().map(|node| &node.core) else { return };
+    let source = core.migrations.find(name).and_then(|job| core.nodes().find(job.other?));
+    let is_redstart = source.is_some_and(|source| core.nodes()[source].is_revision_2());
+    send(srv, name, format!("{}\r\n", if is_redstart { BATCHES_ACCEPTED } else { "+OK" }).as_bytes());
+}
+
+/// Sends bytes to the source, if the job has an incoming connection.
+pub(super) fn send(srv: &mut Server, name: JobName, bytes: &[u8]) {
+    let Some(client) = find(srv, name).map(|incoming| incoming.client) else { return };
+    if let Some(out) = srv.clients.find(client).and_then(|client| client.push_buffer()) {
+        out.raw(bytes);
+        srv.clients.schedule_write(client.slot as usize);
+    }
+}
+
+pub(super) fn close(srv: &mut Server, name: JobName) {
+    let Some(transfers) = srv.cluster.as_mut().map(|node| &mut node.transfers) else { return };
+    let Some(at) = transfers.incoming.iter().position(|incoming| incoming.name == name) else { return };
+    let client = transfers.incoming.remove(at).client;
+    transfers.has_deferred_read &= !transfers.incoming.is_empty();
+    if srv.clients.find(client).is_some() {
+        srv.clients.close_asap(client.slot as usize);
+    }
+}
+
+/// Handles the end of a connection that has `Flags::IMPORT`.
+pub(in crate::server) fn on_disconnect(srv: &mut Server, slot: usize) {
+    if let Some(name) = of_client(srv, slot).map(|incoming| incoming.name) {
+        let message =
+            "Connection lost to source. Check CLUSTER GETSLOTMIGRATIONS on the source node for more information.";
+        fail(srv, name, message);
+    }
+}
+
+pub(super) fn discard(srv: &mut Server, name: JobName) {
+    let Some(core) = srv.cluster.as_ref().map(|node| &node.core) else { return };
+    let slots = core.migrations.find(name).into_iter().flat_map(|job| job.slots.iter());
+    let foreign: SlotSet = slots.filter(|slot| !core.owners().is_own(*slot)).collect();
+    srv.drop_keys_of(&foreign);
+}
+
+pub(super) fn persist(srv: &mut Server, name: JobName, fsync: bool) {
+    srv.flush_aof(true);
+    let has_keys = |incoming: &Incoming| incoming.name == name && filled_slots(&srv.ks).intersects(&incoming.slots);
+    let syncs =
+        fsync && srv.persistence.aof.is_on() && srv.config.appendfsync != AppendFsync::No && all(srv).any(has_keys);
+    let position =
+        Position { stream: srv.replication.last_write_offset(), aof: syncs.then(|| srv.persistence.aof.end_offset()) };
+    find(srv, name).into_iter().for_each(|incoming| incoming.persist = Some(position));
+    srv.request_replica_acks();
+}
+
+pub(super) fn report(srv: &mut Server, name: JobName, progress: &mut Progress) {
+    if find(srv, name).and_then(|incoming| incoming.persist?.aof).is_some() && srv.persistence.aof.is_on() {
+        srv.poll_background_fsyncs();
+    }
+    let Some(incoming) = all(srv).find(|incoming| incoming.name == name) else { return };
+    progress.received = srv.clients.get(incoming.client.slot as usize).map_or(0, |client| client.received);
+    progress.is_frozen = srv.pause.freezes_dataset() || srv.cluster.iter().any(|node| node.waits_for_disk);
+    let is_dropping =
+        srv.cluster.iter().flat_map(|node| &node.dropping).any(|lost| lost.slots.intersects(&incoming.slots));
+    progress.is_prepared = !is_dropping && srv.replication.slot_records.has(name.as_bytes());
+    // A failover chooses the replica with the most data, so one replica suffices.
+    let replicas = &srv.replication.replicas;
+    progress.is_persisted = incoming.persist.is_some_and(|position| match replicas.count_acks(0) {
+        0 => position.aof.is_none_or(|offset| srv.persistence.aof.is_durable(offset)),
+        _ => replicas.count_acks(position.stream) > 0,
+    });
+}
+
+fn must_wait(srv: &Server) -> bool {
+    let now = srv.clock.mono_ms();
+    let waits_for_replicas =
+        |incoming: &Incoming| incoming.lagging_since.is_some_and(|at| now.since(at) < REPLICA_WAIT_MS);
+    srv.between_units().is_none() || srv.pause.freezes_dataset() || all(srv).any(waits_for_replicas)
+}
+
+/// Returns true if an import's connection must not be read now. [`resume_reading`] then schedules the read.
+pub(in crate::server) fn defer_read(srv: &mut Server) -> bool {
+    let waits = must_wait(srv);
+    if let Some(node) = &mut srv.cluster {
+        node.transfers.has_deferred_read |= waits;
+    }
+    waits
+}
+
+pub(super) fn resume_reading(srv: &mut Server) {
+    let Some(node) = &mut srv.cluster else { return };
+    let (is_lagging, now) = (srv.replication.backlog.memory().not_counted > REPLICA_LAG_MAX, srv.clock.mono_ms());
+    for incoming in &mut node.transfers.incoming {
+        let is_snapshot = node.core.migrations.find(incoming.name).is_some_and(|job| job.state == State::Receiving);
+        incoming.lagging_since = (is_lagging && is_snapshot).then(|| incoming.lagging_since.unwrap_or(now));
+    }
+    if node.transfers.has_deferred_read
+        && !must_wait(srv)
+        && let Some(node) = &mut srv.cluster
+    {
+        node.transfers.has_deferred_read = false;
+        node.transfers.incoming.iter().for_each(|incoming| srv.clients.schedule_read(incoming.client.slot as usize));
+    }
+}
+
+/// Runs a command from the source.
+pub(in crate::server) fn dispatch(
+    srv: &mut Server,
+    slot: usize,
+    command_id: CommandId,
+    args: Args<'_>,
+    reply: &mut ReplyBuf,
+    fx: &mut Effects,
+) {
+    let spec = srv.registry.entry(command_id).spec;
+    let result = match spec.name {
+        _ if !spec.arity_fits(args.len()) => Err(CmdError::Arity(spec.name.into())),
+        "cluster|syncslots" => sync_slots(srv, slot, args, fx),
+        // No client can see the slots yet, so a transaction need not be atomic.
+        "multi" | "exec" | "ping" | "publish" | "spublish" => Ok(()),
+        _ => run_write(srv, slot, command_id, args, reply, fx),
+    };
+    if let Err(error) = result {
+        reject(srv, slot, args, &error);
+    }
+}
+
+/// Fails the import because a command from the source cannot be run.
+pub(in crate::server) fn reject(srv: &mut Server, slot: usize, args: Args<'_>, error: &CmdError) {
+    let Some(name) = of_client(srv, slot).map(|incoming| incoming.name) else { return };
+    if matches!(error, CmdError::Oom) {
+        return fail(srv, name, "Ran out of memory (OOM) during slot import");
+    }
+    let (command, why) = (args.get(0), error.message());
+    let (command, why) = (command[..command.len().min(64)].escape_ascii(), String::from_utf8_lossy(&why));
+    fail(srv, name, &format!("Failed to process command '{command}' during slot import: {why}"));
+}
+
+fn sync_slots(srv: &mut Server, slot: usize, args: Args<'_>, fx: &mut Effects) -> Result<(), CmdError> {
+    let Some(name) = of_client(srv, slot).map(|incoming| incoming.name) else { return Ok(()) };
+    match Signal::parse(args.get(2)) {
+        Some(signal) => _ = update(srv, |core, facts| core.on_migration_signal(facts, name, signal)),
+        None if args.is(2, "KEYS") && args.len() == 4 => {
+            check_may_write(srv, slot, true)?;
+            fx.mask = srv.exec.effect_mask;
+            let loaded = load_batch(srv, slot, args.get(3), fx);
+            srv.drain_server_side(fx);
+            loaded?;
+        }
+        None if args.is(2, "CAPA") => {}
+        None => return Err(CmdError::Fixed("ERR Unknown SYNCSLOTS subcommand used")),
+    }
+    Ok(())
+}
+
+fn check_may_write(srv: &mut Server, slot: usize, needs_memory: bool) -> Result<(), CmdError> {
+    if !of_client(srv, slot).is_some_and(|incoming| incoming.is_accepted) || srv.replication.is_replica() {
+        return Err(CmdError::Fixed("ERR this node is not ready to receive keys"));
+    }
+    srv.perform_evictions();
+    if needs_memory && srv.exec.has_flag(SlowPathFlags::MEMORY) && srv.evict.out_of_memory {
+        return Err(CmdError::Oom);
+    }
+    check_disk_error(srv)
+}
+
+const FOREIGN_KEY: CmdError = CmdError::Fixed("ERR only keys of the imported slots may be written");
+
+fn run_write(
+    srv: &mut Server,
+    slot: usize,
+    command_id: CommandId,
+    args: Args<'_>,
+    reply: &mut ReplyBuf,
+    fx: &mut Effects,
+) -> Result<(), CmdError> {
+    let command = srv.registry.entry(command_id);
+    let (spec, (first, last, _)) = (command.spec, command.key_range);
+    if spec.name != "select" {
+        let is_imported = |key: &&[u8]| of_client(srv, slot).is_some_and(|incoming| incoming.slots.has(Slot::of(key)));
+        let has_valid_keys = if first == 1 && last == 1 && !spec.flags.has(MOVABLEKEYS) {
+            is_imported(&args.get(1))
+        } else {
+            let keys = srv.registry.keys_of(command_id, args);
+            !keys.is_empty() && keys.iter().all(is_imported)
+        };
+        if !has_valid_keys || !spec.flags.has(WRITE) || spec.name == "migrate" {
+            return Err(FOREIGN_KEY);
+        }
+        check_may_write(srv, slot, spec.flags.has(DENYOOM))?;
+    }
+    srv.recheck_permissions(slot, command_id, args)?;
+    // As inside EXEC, the command cannot block. As from a master, it sees expired keys, which the source deletes.
+    let caller = Caller { origin: Origin::Exec, replayed: true, ..srv.clients[slot].caller(slot) };
+    let start = reply.len();
+    fx.bulk_refs.enabled = false;
+    srv.call(command_id, args, &caller, reply, fx);
+    fx.events.clear();
+    srv.finish_unit(command_id, args, &caller, fx);
+    let error = reply.since(start).strip_prefix(b"-").map(|text| CmdError::text(text.trim_ascii_end().to_vec()));
+    reply.truncate(start);
+    error.map_or(Ok(()), Err)
+}
+
+/// Stores the keys of an RDB batch in the client's database, and records them for propagation as ordinary commands.
+fn load_batch(srv: &mut Server, slot: usize, payload: &[u8], fx: &mut Effects) -> Result<(), CmdError> {
+    let slots = of_client(srv, slot).map(|incoming| incoming.slots.clone()).unwrap_or_default();
+    let (db, now, ks) = (srv.clients[slot].db, srv.clock.now(), &mut srv.ks);
+    let mut reader = Reader::new(payload, ks.read_options(&srv.config, Some(payload.len() as u64)));
+    let mut commands = fx.mask.ops.then(|| rewrite::Writer::new(Vec::new()));
+    let mut batch = Batch::default();
+    let result = loop {
+        let end = match reader.next_item() {
+            Ok(Item::Entry(entry)) if slots.has(Slot::of(entry.key)) => {
+                if let Some(commands) = &mut commands {
+                    commands
+                        .entry(entry.key, entry.value.as_ref(), entry.expire)
+                        .expect("writing to a Vec cannot fail");
+                }
+                let access = batch::access_bits(&ks.access, &entry);
+                batch.push(ks.db(db), entry, access);
+                fx.dirty += 1;
+                None
+            }
+            Ok(Item::Eof(_)) => Some(Ok(())),
+            Ok(_) => Some(Err(FOREIGN_KEY)),
+            Err(error) => Some(Err(CmdError::text(format!("ERR Bad data format: {error}")))),
+        };
+        if batch.is_full() || end.is_some() {
+            batch.store(ks, db, now, |replaced| discard_value(replaced, true, fx));
+        }
+        if let Some(result) = end {
+            break result;
+        }
+    };
+    if let Some((bytes, 1..)) = commands.and_then(|commands| commands.finish().ok()) {
+        fx.ops.push_encoded(db, &bytes);
+    }
+    result
+}

@@ -1,0 +1,395 @@
+//! [`SlotRecords`]: the slots whose keys are in the dataset only because of an unfinished atomic slot migration.
+//!
+//! The records are part of the dataset: snapshots store them, and a master propagates their changes. Every node hides
+//! the keys of a recorded slot that its shard does not own. A node that becomes a master, or restarts as one, deletes
+//! these keys, because they are an outdated copy.
+//!
+//! | | Redstart | Redis | Valkey |
+//! |---|---|---|---|
+//! | start and end | a marker, see [`MARKER`] | `CLUSTER SYNCSLOTS CONF ASM-TASK` | `CLUSTER SYNCSLOTS ESTABLISH` and `FINISH` |
+//! | cleanup | DEL | TRIMSLOTS | UNLINK |
+//! | in a snapshot | the aux field `slot-import` | the aux field `cluster-asm-task` | an opcode, read as `slot-import` |
+//!
+//! Invariant: this node propagates only commands that every server can replay.
+//!
+//! Counterpart in C Redis: the replica's part of `cluster_asm.c`; in Valkey, of `cluster_migrateslots.c`.
+
+use std::collections::BTreeMap;
+
+use super::commands::{core, slot_of};
+use super::keys::filled_slots;
+use super::slot_migration::update;
+use crate::call::effects::{PropagationBuffer, Replicate, Targets};
+use crate::call::{Args, Call, CmdError, CmdResult, DbId};
+use crate::cluster::slot_migration::{JobName, Outcome, State};
+use crate::cluster::{MYSELF, Slot, SlotSet};
+use crate::keyspace::{Removal, discard, event};
+use crate::rdb::SLOT_IMPORT_FIELD;
+use crate::server::Server;
+use crate::server::exec::propagate::Wrap;
+
+/// A marker is the command `EXISTS "<MARKER>start <name> <ranges>"` or `EXISTS "<MARKER>finish <name> <outcome>
+/// <message>"`. Older servers reject CLUSTER SYNCSLOTS from a master or an AOF, but run EXISTS without any effect. No
+/// client can forge a marker, because EXISTS is never propagated otherwise.
+const MARKER: &str = "redstart:slot-migration ";
+/// The name of the record for the slots that the master has lost and whose keys it is deleting.
+const LOST: &[u8] = b"lost";
+
+/// The records, by the name of their migration.
+#[derive(Debug, Default)]
+pub struct SlotRecords(BTreeMap<Vec<u8>, Record>);
+
+#[derive(Debug)]
+struct Record {
+    slots: SlotSet,
+    /// True if the migration has ended, but the master's TRIMSLOTS, which deletes the leftover keys, has not arrived
+    /// yet.
+    awaits_trim: bool,
+    /// True if this node made the record and has been a master since. It then deletes the keys without the record.
+    is_own: bool,
+}
+
+impl SlotRecords {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn has(&self, name: &[u8]) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// Returns true if the master has lost this slot and is deleting its keys.
+    pub(super) fn is_lost(&self, slot: Slot) -> bool {
+        self.0.get(LOST).is_some_and(|record| record.slots.has(slot))
+    }
+
+    /// Returns each record as the value of the aux field `slot-import`.
+    pub fn aux_values(&self) -> Vec<String> {
+        self.0.iter().map(|(name, record)| format!("{} {}", name.escape_ascii(), record.slots)).collect()
+    }
+
+    /// Records the atomic slot migration that an RDB aux field describes, if any.
+    pub fn read_aux_field(&mut self, name: &[u8], value: &[u8]) {
+        if name == b"cluster-asm-task" {
+            self.update_redis_task(value, None);
+        } else if name == SLOT_IMPORT_FIELD
+            && let Some(record) = self.start_from_text(value)
+            && !value.starts_with(LOST)
+        {
+            log::warn!(
+                "This snapshot was saved during an atomic slot migration to this node. It may hold only some keys \
+                     of slots {}.",
+                record.slots
+            );
+        }
+    }
+
+    /// Adds the record that is given as `name ranges`.
+    fn start_from_text(&mut self, text: &[u8]) -> Option<&Record> {
+        let words: Vec<&[u8]> = text.split(|byte| *byte == b' ').collect();
+        let (name, ranges) = words.split_first().filter(|(name, _)| name.is_ascii())?;
+        self.start(name, SlotSet::parse(ranges)?);
+        self.0.get(*name)
+    }
+
+    fn start(&mut self, name: &[u8], slots: SlotSet) {
+        self.0.insert(name.to_vec(), Record { slots, awaits_trim: false, is_own: false });
+    }
+
+    /// Applies a Redis migration task, given as `id:source:target:operation:state:ranges`. `filled` holds the slots
+    /// that have keys, if that is known.
+    fn update_redis_task(&mut self, task: &[u8], filled: Option<&SlotSet>) {
+        let fields: Vec<&[u8]> = task.split(|byte| *byte == b':').collect();
+        let [id, _, _, operation, state, ranges, ..] = fields[..] else { return };
+        let ranges: Vec<&[u8]> = ranges.split(|byte| *byte == b' ').collect();
+        let Some(slots) = SlotSet::parse(&ranges).filter(|_| id.iter().all(u8::is_ascii_graphic)) else { return };
+        let keeps_slots = match state {
+            b"completed" => operation == b"import",
+            b"failed" | b"canceled" => operation != b"import",
+            _ => return self.start(id, slots),
+        };
+        self.0.remove(id);
+        // Wait for TRIMSLOTS only for slots that have keys, because the master may send none for empty slots.
+        let slots: SlotSet = slots.iter().filter(|slot| filled.is_some_and(|filled| filled.has(*slot))).collect();
+        if !keeps_slots && !slots.is_empty() {
+            self.0.insert(id.to_vec(), Record { slots, awaits_trim: true, is_own: false });
+        }
+    }
+
+    fn on_trim(&mut self, trimmed: &SlotSet) {
+        self.0.retain(|_, record| {
+            if record.awaits_trim {
+                record.slots.subtract(trimmed);
+            }
+            !record.slots.is_empty()
+        });
+    }
+}
+
+/// Parses the arguments from `first` up to `end` as pairs of a first and a last slot.
+fn parse_ranges(args: Args<'_>, first: usize, end: usize) -> Result<SlotSet, CmdError> {
+    let mut slots = SlotSet::default();
+    for at in (first..end - 1).step_by(2) {
+        let (from, to) = (slot_of(args.get(at))?, slot_of(args.get(at + 1))?);
+        if from > to {
+            return Err(CmdError::text(format!("ERR start slot number {from} is greater than end slot number {to}")));
+        }
+        slots.insert_range(from, to);
+    }
+    Ok(slots)
+}
+
+/// Handles CLUSTER SYNCSLOTS from a master or an AOF. Most of its subcommands are exchanged between the source and the
+/// target of a migration, and Valkey propagates them to replicas unfiltered.
+pub(super) fn sync_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+    let args = call.args;
+    let after = |word: &str| (3..args.len() - 1).find(|at| args.is(*at, word)).map(|at| at + 1);
+    let text = |word: &str| after(word).map(|at| String::from_utf8_lossy(args.get(at))).unwrap_or_default();
+    let mut change = None;
+    if let (true, Some(task)) = (args.is(2, "CONF"), after("ASM-TASK")) {
+        srv.replication.slot_records.update_redis_task(args.get(task), Some(&filled_slots(&srv.ks)));
+        on_change(srv);
+    } else if let (true, Some(first)) = (args.is(2, "ESTABLISH"), after("SLOTSRANGE")) {
+        let end = (first..args.len()).find(|at| args.int(*at).is_err()).unwrap_or(args.len());
+        change = Some(format!("start {} {}", text("NAME"), parse_ranges(args, first, end)?));
+    } else if args.is(2, "FINISH") {
+        change = Some(format!("finish {} {} {}", text("NAME"), text("STATE"), text("MESSAGE")));
+    }
+    if let Some(marker) = change.map(|change| format!("{MARKER}{change}")) {
+        apply_marker(srv, marker.as_bytes());
+        call.fx.also_propagate(call.db(), &[b"EXISTS", marker.as_bytes()]);
+    }
+    call.reply.ok();
+    Ok(())
+}
+
+/// Returns the argument of the marker that starts the record with this aux value.
+pub(in crate::server) fn start_marker(aux_value: &str) -> String {
+    format!("{MARKER}start {aux_value}")
+}
+
+/// Returns true if the arguments of EXISTS from a master or an AOF make it a marker.
+pub(in crate::server) fn is_marker(args: Args<'_>) -> bool {
+    args.len() == 2 && args.get(1).starts_with(MARKER.as_bytes())
+}
+
+/// Changes the records as the argument of a marker says.
+pub(in crate::server) fn apply_marker(srv: &mut Server, marker: &[u8]) {
+    let change = &marker[MARKER.len()..];
+    if let Some(record) = change.strip_prefix(b"start ") {
+        srv.replication.slot_records.start_from_text(record);
+    } else if let [b"finish", name, outcome, message] = change.splitn(4, |byte| *byte == b' ').collect::<Vec<_>>()[..] {
+        srv.replication.slot_records.0.remove(name);
+        let outcome = if outcome.eq_ignore_ascii_case(b"success") { Outcome::Success } else { Outcome::Failed };
+        if let Some(name) = JobName::parse(name) {
+            let message = String::from_utf8_lossy(message);
+            update(srv, |core, facts| core.finish_followed_import(facts, name, outcome, &message));
+        }
+    }
+    on_change(srv);
+}
+
+/// Applies a marker, and passes it to the AOF and, on a master, to the replicas.
+pub(in crate::server) fn propagate_marker(srv: &mut Server, marker: &[u8]) {
+    apply_marker(srv, marker);
+    let mut ops = PropagationBuffer::default();
+    ops.push(DbId(0), Targets::ALL, [b"EXISTS".as_slice(), marker].into_iter());
+    srv.propagate(&mut ops, Wrap::Never);
+}
+
+/// Replaces the records with those of a loaded file.
+pub(in crate::server) fn install(srv: &mut Server, records: SlotRecords) {
+    srv.replication.slot_records = records;
+    on_change(srv);
+}
+
+/// Updates the hidden slots and the list of imports that this node's master runs.
+fn on_change(srv: &mut Server) {
+    hide_foreign_keys(srv);
+    let inherited = srv.replication.slot_records.0.iter().filter(|(_, record)| !record.is_own);
+    let imports: Vec<_> =
+        inherited.filter_map(|(name, record)| Some((JobName::parse(name)?, record.slots.clone()))).collect();
+    update(srv, |core, facts| core.follow_imports(facts, &imports));
+}
+
+/// Hides the keys of the recorded slots and of those that are being emptied, unless this node's shard serves them.
+pub(super) fn hide_foreign_keys(srv: &mut Server) {
+    let Some(node) = &srv.cluster else { return };
+    let (records, owners) = (srv.replication.slot_records.0.values(), node.core.owners());
+    let all = records.map(|record| &record.slots).chain(node.dropping.iter().map(|dropping| &dropping.slots));
+    let is_foreign =
+        |slot: &Slot| owners.of(*slot) != Some(node.core.shard_master()) && !owners.importing.contains_key(slot);
+    let hidden: Vec<usize> = all.flat_map(SlotSet::iter).filter(is_foreign).map(Slot::index).collect();
+    srv.ks.hide_slots(&hidden);
+}
+
+/// Returns the recorded slots whose keys are certainly an outdated copy, because another node advertises the slot.
+pub(super) fn outdated_slots(srv: &Server) -> SlotSet {
+    let Some(owners) = srv.cluster.as_ref().map(|node| node.core.owners()) else { return SlotSet::default() };
+    let is_outdated = |slot: &Slot| {
+        let is_foreign = owners.of(*slot).is_some_and(|owner| owner != MYSELF);
+        is_foreign && !owners.is_released(*slot) && !owners.importing.contains_key(slot)
+    };
+    let inherited = srv.replication.slot_records.0.values().filter(|record| !record.is_own);
+    inherited.flat_map(|record| record.slots.iter()).filter(is_outdated).collect()
+}
+
+/// On a master, brings the records in line with the running imports and the deletion of lost slots.
+pub(super) fn publish(srv: &mut Server) {
+    let Some(node) = &srv.cluster else { return };
+    if srv.replication.is_replica() || !node.core.nodes().me().is_master() {
+        return srv.replication.slot_records.0.values_mut().for_each(|record| record.is_own = false);
+    }
+    // The replication offset must not advance during a pause.
+    if srv.pause.freezes_dataset() {
+        return;
+    }
+    if srv.replication.slot_records.0.values().any(|record| !record.is_own) {
+        srv.drop_keys_of(&outdated_slots(srv));
+    }
+    // The keys of a failed import must be in the record of lost slots before the import's record ends.
+    let dropping = srv.cluster.as_mut().and_then(|node| node.dropping.as_mut());
+    if let Some(dropping) = dropping.filter(|dropping| !dropping.is_published) {
+        dropping.is_published = true;
+        let slots = dropping.slots.clone();
+        start_own_record(srv, LOST, &slots);
+    }
+    for marker in finish_markers(srv) {
+        propagate_marker(srv, marker.as_bytes());
+    }
+    let imports = srv.cluster.iter().flat_map(|node| node.core.migrations.active()).filter(|job| job.is_importing());
+    let unrecorded = imports.filter(|job| !srv.replication.slot_records.has(job.name.as_bytes()));
+    for (name, slots) in unrecorded.map(|job| (job.name, job.slots.clone())).collect::<Vec<_>>() {
+        start_own_record(srv, name.as_bytes(), &slots);
+    }
+}
+
+fn start_own_record(srv: &mut Server, name: &[u8], slots: &SlotSet) {
+    propagate_marker(srv, start_marker(&format!("{} {slots}", name.escape_ascii())).as_bytes());
+    srv.replication.slot_records.0.get_mut(name).into_iter().for_each(|record| record.is_own = true);
+}
+
+/// Returns the markers that end the records which this master no longer needs.
+fn finish_markers(srv: &Server) -> Vec<String> {
+    let Some(node) = &srv.cluster else { return Vec::new() };
+    let ended = srv.replication.slot_records.0.iter().filter_map(|(name, record)| {
+        let job = JobName::parse(name).and_then(|name| node.core.migrations.find(name)).filter(|_| record.is_own);
+        let outcome = match job {
+            _ if name == LOST && record.is_own && node.dropping.is_some() => return None,
+            Some(job) if job.is_importing() => return None,
+            Some(job) if matches!(job.state, State::Claimed | State::Finished(Outcome::Success)) => {
+                "success ".to_owned()
+            }
+            Some(job) => format!("failed {}", job.message),
+            None if record.is_own || name == LOST => "failed ".to_owned(),
+            None => "failed A failover occurred during slot import, or the node restarted".to_owned(),
+        };
+        Some([MARKER, "finish ", &String::from_utf8_lossy(name), " ", &outcome].concat())
+    });
+    ended.collect()
+}
+
+/// Handles `TRIMSLOTS RANGES count first last [first last ...]`.
+pub fn trim_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+    // Skip the ownership check for a command from the master or the AOF. The master's view of who owns a slot may be
+    // newer than this node's.
+    let owners = if call.caller.must_obey() { None } else { Some(core(srv)?.owners()) };
+    if !call.args.is(1, "RANGES") {
+        return Err(CmdError::Fixed("ERR missing ranges argument"));
+    }
+    if call.args.int(2)?.checked_mul(2) != Some(call.args.len() as i64 - 3) {
+        return Err(CmdError::Fixed("ERR invalid number of ranges"));
+    }
+    let slots = parse_ranges(call.args, 3, call.args.len())?;
+    if let Some(slot) = owners.and_then(|owners| slots.iter().find(|slot| owners.is_own(*slot))) {
+        return Err(CmdError::text(format!("ERR the slot {slot} is served by this node")));
+    }
+    // The keys still exist on another node, so no keyspace event is sent.
+    delete_slots(srv, call, &slots, true, false);
+    srv.replication.slot_records.on_trim(&slots);
+    on_change(srv);
+    call.reply.ok();
+    Ok(())
+}
+
+/// Handles `CLUSTER FLUSHSLOT slot [ASYNC|SYNC]`.
+pub fn flush_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+    if !call.caller.must_obey() {
+        core(srv)?;
+    }
+    let slots: SlotSet = std::iter::once(slot_of(call.arg(2))?).collect();
+    let lazy = match call.args.len() {
+        3 => srv.config.lazyfree_lazy_user_flush,
+        4 if call.args.is(3, "ASYNC") => true,
+        4 if call.args.is(3, "SYNC") => false,
+        _ => return Err(CmdError::Syntax),
+    };
+    delete_slots(srv, call, &slots, lazy, true);
+    call.reply.ok();
+    Ok(())
+}
+
+/// Deletes the keys of `slots` in all databases. The deletion is not incremental, because the next command of the
+/// replication stream may add keys to one of these slots.
+fn delete_slots(srv: &mut Server, call: &mut Call<'_>, slots: &SlotSet, lazy: bool, notify: bool) {
+    call.fx.replicate = Replicate::Rewritten;
+    let why = if notify { Removal::Deleted } else { Removal::Migrated };
+    let mut deleted = 0;
+    for db in (0..srv.ks.dbs().len() as u32).map(DbId) {
+        let entries = &srv.ks.db(db).entries;
+        let keys: Vec<Box<[u8]>> = if srv.ks.settings.cluster {
+            let in_slots = slots.iter().flat_map(|slot| entries.entries_in_slot(slot.index(), usize::MAX));
+            in_slots.map(|entry| entry.key().into()).collect()
+        } else {
+            // A standalone replica of a cluster node does not index its keys by slot, so scan all keys.
+            entries.iter().filter(|entry| slots.has(Slot::of(entry.key()))).map(|entry| entry.key().into()).collect()
+        };
+        for key in keys {
+            let Some(removed) = srv.ks.remove(db, &key, why) else { continue };
+            discard(removed, lazy, call.fx);
+            call.fx.also_propagate(db, &[b"DEL", &key]);
+            call.fx.touch(db, &key);
+            if notify {
+                call.fx.notify(db, event::DEL, &key);
+            }
+            deleted += 1;
+        }
+    }
+    call.fx.dirty += deleted;
+    if deleted > 0 {
+        let command = if notify { "CLUSTER FLUSHSLOT" } else { "TRIMSLOTS" };
+        log::info!("{command} deleted {deleted} keys of slots {slots}.");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tracked(migrations: &SlotRecords) -> Vec<usize> {
+        migrations.0.values().flat_map(|migration| migration.slots.iter()).map(Slot::index).collect()
+    }
+
+    #[test]
+    fn redis_task_is_tracked_until_its_keys_are_owned_or_trimmed() {
+        let filled = SlotSet::parse(&[b"7"]).unwrap();
+        let cases: [(&str, &[usize]); 6] = [
+            ("import:completed", &[]),
+            ("import:failed", &[7]),
+            ("import:canceled", &[7]),
+            ("migrate:completed", &[7]),
+            ("migrate:failed", &[]),
+            ("migrate:canceled", &[]),
+        ];
+        for (end, left) in cases {
+            let mut migrations = SlotRecords::default();
+            migrations.read_aux_field(b"cluster-asm-task", b"id:a:b:import:accumulate-buffer:7-8 10-10");
+            migrations.on_trim(&filled);
+            assert_eq!(tracked(&migrations), [7, 8, 10]);
+            migrations.update_redis_task(format!("id:a:b:{end}:7-8 10-10").as_bytes(), Some(&filled));
+            assert_eq!(tracked(&migrations), left, "{end}");
+            migrations.on_trim(&filled);
+            assert!(migrations.0.is_empty(), "{end}");
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! Atomic slot migration between real nodes. Slot 3300 (`{b}`) moves from the first master to the second.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use nix::sys::signal::Signal;
+
+use super::fixture::{LONG_TIMEOUT, SHORT_TIMEOUT, field, form, form_from, form_with, is_error, node};
+use crate::harness::prerequisites::redis7_binary;
+use crate::harness::{Reply, binary, bulk, status};
+use crate::nodes::{Cluster, Node};
+
+const DEBUG: &str = "--enable-debug-command yes";
+
+fn start(source: &Node, target: &Node) {
+    source.ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3000 3999 NODE {}", target.id()));
+}
+
+/// Returns a field of the node's latest job, or an empty string if it has none.
+fn job(node: &Node, name: &str) -> String {
+    node.run("CLUSTER GETSLOTMIGRATIONS").list().first().map(|job| field(job, name).text()).unwrap_or_default()
+}
+
+#[track_caller]
+fn wait_for_state(cluster: &Cluster, index: usize, state: &str) {
+    cluster.wait(&format!("the job of node {index} is {state}"), || job(&cluster[index], "state") == state);
+}
+
+fn keys_in_slot(node: &Node) -> Reply {
+    node.run("CLUSTER COUNTKEYSINSLOT 3300")
+}
+
+/// Sends the slots' keys to the second master, and stops before the handover.
+fn start_and_hold(cluster: &Cluster) {
+    cluster[0].ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    start(&cluster[0], &cluster[1]);
+    wait_for_state(cluster, 0, "waiting-to-pause");
+}
+
+fn fill_start_and_hold(cluster: &Cluster) {
+    cluster[0].set_all(&(0..100).map(|n| format!("{{b}}{n}")).collect::<Vec<_>>());
+    start_and_hold(cluster);
+    assert_eq!(keys_in_slot(&cluster[1]), Reply::Int(100));
+}
+
+/// Waits until the node has no key left, hidden or not, and no open slot.
+#[track_caller]
+fn wait_until_empty(cluster: &Cluster, index: usize) {
+    cluster.wait("the keys are deleted", || cluster[index].text("DEBUG DIGEST").bytes().all(|digit| digit == b'0'));
+    assert!(!cluster[index].myself_line().contains('['), "{}", cluster[index].myself_line());
+}
+
+#[test]
+fn all_types_move_in_all_databases_to_replicas_and_the_aof() {
+    let cluster = form_with(2, 2, LONG_TIMEOUT, &format!("{DEBUG} --cluster-databases 2 --appendonly yes"));
+    let mut client = cluster[0].client();
+    let large = "for i = 1, 3000 do redis.call('rpush', KEYS[1], string.rep('x', 50) .. i) end return 1";
+    let lines = [
+        "SET {b}string v PX 900000",
+        "SET {b}int 7",
+        "HSET {b}hash f v g w",
+        "HPEXPIRE {b}hash 900000 FIELDS 1 f",
+        "SADD {b}set a b",
+        "ZADD {b}zset 1.5 a",
+        "XADD {b}stream 1-1 f v",
+        "XGROUP CREATE {b}stream group 0",
+        "XREADGROUP GROUP group consumer STREAMS {b}stream >",
+        "JSON.SET {b}json $ {\"a\":[1,2]}",
+        "BF.ADD {b}bloom a",
+        "VADD {b}vectors VALUES 2 1 0 a",
+        "ARSET {b}array 5 v",
+        "SELECT 1",
+        "SET {b}string other",
+    ];
+    assert_eq!(client.call(&["EVAL", large, "1", "{b}list"]), Reply::Int(1));
+    for line in lines {
+        assert!(!is_error(&client.call(&line.split(' ').collect::<Vec<_>>()), ""), "{line}");
+    }
+    start_and_hold(&cluster);
+    assert_eq!(client.call(&["APPEND", "{b}string", "!"]), Reply::Int(6));
+    assert_eq!(
+        cluster[0].call(&[
+            "EVAL",
+            "redis.call('del', KEYS[1]) return redis.call('incr', KEYS[2])",
+            "2",
+            "{b}set",
+            "{b}int"
+        ]),
+        Reply::Int(8)
+    );
+    let digest = cluster[0].run("DEBUG DIGEST");
+    cluster[0].ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    [0, 1, 3].into_iter().for_each(|index| wait_for_state(&cluster, index, "success"));
+
+    assert!(is_error(&cluster[0].run("GET {b}int"), "MOVED 3300"));
+    assert_eq!((cluster[1].run("DEBUG DIGEST"), cluster[3].run("DEBUG DIGEST")), (digest.clone(), digest.clone()));
+    assert_eq!(cluster[1].run("XPENDING {b}stream group").list()[0], Reply::Int(1));
+    cluster[1].ok("DEBUG LOADAOF");
+    assert_eq!((cluster[1].run("DEBUG DIGEST"), cluster[1].run("DBSIZE")), (digest, Reply::Int(10)));
+    [0, 2].into_iter().for_each(|index| wait_until_empty(&cluster, index));
+}
+
+#[test]
+fn writers_see_only_moved_and_lose_nothing() {
+    let cluster = form(2, 1, LONG_TIMEOUT);
+    cluster.wait_for_voters(&[0, 1]);
+    let is_done = AtomicBool::new(false);
+    let mut clients = [cluster[0].client(), cluster[1].client()];
+    let script = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let (mut at, mut count) = (0, 0);
+            while count < 10 || !is_done.load(Ordering::Relaxed) {
+                let reply = match count % 2 {
+                    0 => clients[at].call(&["EVAL", script, "2", "{b}other", "{b}count"]),
+                    _ => clients[at].call(&["INCR", "{b}count"]),
+                };
+                if is_error(&reply, "MOVED") {
+                    at = 1 - at;
+                } else {
+                    count += 1;
+                    assert_eq!(reply, Reply::Int(count));
+                }
+            }
+        });
+        let moves = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            for (source, target) in [(0, 1), (1, 0), (0, 1), (1, 0)] {
+                start(&cluster[source], &cluster[target]);
+                [source, target].into_iter().for_each(|index| wait_for_state(&cluster, index, "success"));
+            }
+        }));
+        is_done.store(true, Ordering::Relaxed);
+        assert!(writer.join().is_ok() && moves.is_ok());
+    });
+}
+
+#[test]
+fn imported_keys_are_hidden_and_removed_by_a_cancel() {
+    let cluster = form_with(2, 2, LONG_TIMEOUT, DEBUG);
+    cluster[0].ok("DEBUG SET-ACTIVE-EXPIRE 0");
+    cluster[0].ok("SET {b}expired v PX 1");
+    cluster[0].run("HSETEX {b}hash PX 1 FIELDS 1 f v");
+    start_and_hold(&cluster);
+    // Once this key has expired, active expiry has also passed the imported ones.
+    cluster[1].ok("SET {a}expired v PX 1");
+    cluster.wait("the target's own key expires", || cluster[1].client().info("expired_keys") == "1");
+    cluster[1].ok("SET {a} v");
+    cluster.wait_replicated(1, 3);
+    for node in [&cluster[1], &cluster[3]] {
+        assert_eq!((keys_in_slot(node), node.run("DBSIZE")), (Reply::Int(2), Reply::Int(1)));
+        assert_eq!(node.run("KEYS *").list(), [bulk("{a}")]);
+        assert_eq!(node.run("SCAN 0 COUNT 1000").list()[1].list(), [bulk("{a}")]);
+        (0..20).for_each(|_| assert_eq!(node.run("RANDOMKEY"), bulk("{a}")));
+    }
+    assert_eq!(job(&cluster[3], "state"), "occurring-on-primary");
+    cluster[1].ok("CONFIG SET maxmemory-policy allkeys-lru maxmemory 1");
+    cluster.wait("the target's own key is evicted", || cluster[1].run("DBSIZE") == Reply::Int(0));
+    assert_eq!(keys_in_slot(&cluster[1]), Reply::Int(2));
+    assert!(is_error(&cluster[1].run(&format!("CLUSTER SETSLOT 3300 NODE {}", cluster[1].id())), "ERR Slot import"));
+    cluster[1].ok(&format!("CLUSTER SETSLOT 5 NODE {}", cluster[0].id()));
+
+    cluster[0].ok("CLUSTER CANCELSLOTMIGRATIONS");
+    assert_eq!((job(&cluster[0], "state"), keys_in_slot(&cluster[0])), ("cancelled".to_owned(), Reply::Int(2)));
+    for index in [1, 3] {
+        wait_for_state(&cluster, index, "failed");
+        wait_until_empty(&cluster, index);
+    }
+}
+
+#[test]
+fn full_target_flush_and_restart_leave_the_slots_at_the_source() {
+    let mut cluster = form_with(2, 0, LONG_TIMEOUT, DEBUG);
+    let check = |cluster: &Cluster, message: &str| {
+        wait_for_state(cluster, 0, "failed");
+        wait_for_state(cluster, 1, "failed");
+        assert!(job(&cluster[1], "message").contains(message), "{}", job(&cluster[1], "message"));
+        wait_until_empty(cluster, 1);
+        assert_eq!((keys_in_slot(&cluster[0]), cluster[0].run("GET {b}1")), (Reply::Int(100), bulk("v")));
+    };
+    fill_start_and_hold(&cluster);
+    cluster[1].ok("CONFIG SET maxmemory 1");
+    cluster[0].ok("SET {b}1 v");
+    check(&cluster, "OOM");
+    cluster[1].ok("CONFIG SET maxmemory 0");
+
+    fill_start_and_hold(&cluster);
+    cluster[1].ok("FLUSHALL");
+    check(&cluster, "Data was flushed");
+
+    fill_start_and_hold(&cluster);
+    cluster[1].ok("SAVE");
+    cluster[1].kill();
+    cluster[1].start();
+    check(&cluster, "restarted");
+}
+
+#[test]
+fn promoted_replica_deletes_an_unfinished_import() {
+    let cluster = form_with(2, 2, LONG_TIMEOUT, DEBUG);
+    cluster.wait_replicated(1, 3);
+    fill_start_and_hold(&cluster);
+    cluster.fail_over(1, 3);
+    for index in [3, 1] {
+        wait_for_state(&cluster, index, "failed");
+        wait_until_empty(&cluster, index);
+    }
+    wait_for_state(&cluster, 0, "failed");
+    cluster.assert_key_kept("{b}1");
+}
+
+/// The target is frozen with the grant in hand. It must not use the grant after the source has resumed writes.
+#[test]
+fn source_stays_paused_until_the_target_cannot_take_over() {
+    let cluster = form_with(3, 0, SHORT_TIMEOUT * 2, &format!("{DEBUG} --cluster-require-full-coverage no"));
+    cluster[0].ok("SET {b} old");
+    cluster[1].ok("DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+    start(&cluster[0], &cluster[1]);
+    wait_for_state(&cluster, 1, "failover-granted");
+    cluster[1].signal(Signal::SIGSTOP);
+    cluster[0].ok("CLUSTER CANCELSLOTMIGRATIONS");
+    let mut writer = cluster[0].client();
+    writer.send(&["SET", "{b}", "new"]);
+    writer.wait_until_read();
+    // Reads, and writes to other slots, are not paused.
+    assert_eq!((cluster[0].run("GET {b}"), cluster[0].run("SET {06S} v")), (bulk("old"), status("OK")));
+    assert_eq!(writer.reply(), status("OK"));
+    assert_eq!(job(&cluster[0], "state"), "cancelled");
+
+    cluster[1].signal(Signal::SIGCONT);
+    cluster[1].ok("DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+    wait_for_state(&cluster, 1, "failed");
+    assert_eq!((cluster[1].owner_of(3300), cluster[0].run("GET {b}")), (Some(cluster[0].id()), bulk("new")));
+}
+
+#[test]
+fn redis_syntax_imports_between_nodes_with_a_password() {
+    let cluster = form(2, 0, LONG_TIMEOUT);
+    cluster[0].ok("SET {b} v");
+    let mut clients = [cluster[0].client(), cluster[1].client()];
+    clients
+        .iter_mut()
+        .for_each(|client| assert_eq!(client.call(&["CONFIG", "SET", "requirepass", "pw"]), status("OK")));
+    let id = clients[1].call(&["CLUSTER", "MIGRATION", "IMPORT", "1", "1", "5", "6", "3300", "3300"]).text();
+    for (client, operation) in clients.iter_mut().zip(["migrate", "import"]) {
+        let mut task = || client.call(&["CLUSTER", "MIGRATION", "STATUS", "ID", &id]).list().first().cloned();
+        crate::harness::wait_until("the task is complete", || {
+            task().is_some_and(|it| field(&it, "state").text() == "completed")
+        });
+        let task = task().unwrap();
+        assert_eq!((field(&task, "operation"), field(&task, "slots")), (&bulk(operation), &bulk("1-1 5-6 3300-3300")));
+    }
+    assert_eq!(clients[1].call(&["GET", "{b}"]), bulk("v"));
+    assert_eq!(clients[1].call(&["CLUSTER", "MIGRATION", "CANCEL", "ALL"]), Reply::Int(0));
+    assert!(is_error(&clients[1].call(&["CLUSTER", "MIGRATION", "IMPORT", "5", "6"]), "ERR this node is already"));
+}
+
+#[test]
+fn slots_move_over_tls() {
+    let cluster = Cluster::over_tls(vec![binary(); 2], 2);
+    cluster[0].ok("SET {b} v");
+    start(&cluster[0], &cluster[1]);
+    wait_for_state(&cluster, 1, "success");
+    assert_eq!(cluster[1].run("GET {b}"), bulk("v"));
+}
+
+#[test]
+fn redis_7_replicas_follow_a_migration_without_errors() {
+    let Some(redis) = redis7_binary("redis-server") else { return };
+    let older = || Node::new(redis.clone()).with("--appendonly no --cluster-node-timeout 30000");
+    let cluster = form_from(vec![node(LONG_TIMEOUT), node(LONG_TIMEOUT), older(), older()], 2);
+    cluster[0].set_all(&["{b}1".to_owned(), "{b}2".to_owned()]);
+    [(0, 2), (1, 3)].into_iter().for_each(|(master, replica)| cluster.wait_replicated(master, replica));
+    start(&cluster[0], &cluster[1]);
+    wait_for_state(&cluster, 1, "success");
+    for (replica, keys) in [(2, 0), (3, 2)] {
+        cluster.wait("the replica has its master's keys", || keys_in_slot(&cluster[replica]) == Reply::Int(keys));
+        assert_eq!(cluster[replica].client().info("unexpected_error_replies"), "0");
+    }
+}
+
+#[test]
+fn import_connection_can_write_only_keys_of_its_slots() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, DEBUG);
+    cluster[1].ok("SET {a} v");
+    let requests: [&[&str]; 5] = [
+        &["SET", "{a}", "changed"],
+        &["FLUSHALL"],
+        &["NOSUCHCOMMAND"],
+        &["CLUSTER", "SYNCSLOTS", "KEYS", "REDIS0012\0\u{3}{b}"],
+        &["CLUSTER", "SYNCSLOTS", "FAILOVER-GRANTED"],
+    ];
+    for (number, request) in requests.into_iter().enumerate() {
+        let (mut source, name) = (cluster[1].client(), format!("{number:040}"));
+        let establish =
+            format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {} NAME {name} SLOTSRANGE 3300 3300", cluster[0].id());
+        assert_eq!(source.call(&establish.split(' ').collect::<Vec<_>>()), status("OK KEYS"));
+        source.send(&["SET", "{b}", "v"]);
+        source.send(request);
+        source.read_until_closed();
+        assert_eq!((job(&cluster[1], "name"), job(&cluster[1], "state")), (name, "failed".to_owned()), "{request:?}");
+        assert_eq!((cluster[1].run("GET {a}"), keys_in_slot(&cluster[1])), (bulk("v"), Reply::Int(0)));
+    }
+}
