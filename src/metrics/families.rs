@@ -267,9 +267,16 @@ fn commands(text: &mut Text<'_>) {
     text.family("redis_latency_percentiles_usec", Summary, help, |source, samples| {
         for (command, parts) in source.info.with_prefix("latency_percentiles_usec_") {
             let percentiles = parts.split(',').filter_map(|part| part.strip_prefix('p')?.split_once('='));
-            // `redis_exporter` puts the percentage into this label, such as 99.9, and dashboards select by it.
-            for (percent, us) in percentiles.filter(|(percent, _)| percent.parse::<f64>().is_ok()) {
+            for (percent, us) in percentiles {
+                let Ok(number) = percent.parse::<f64>() else { continue };
+                // `redis_exporter` puts the percentage into this label, such as 99.9, and dashboards select by it.
                 samples.put(&[("cmd", command), ("quantile", percent)], us.parse().ok());
+                // Queries for redis-stat's output with the label `server` may select by the fraction instead. It is
+                // rounded, because 99.9 / 100 is not exactly 0.999.
+                if source.name.is_some() && number > 0.0 {
+                    let fraction = ((number * 1e6).round() / 1e8).to_string();
+                    samples.put(&[("cmd", command), ("quantile", &fraction)], us.parse().ok());
+                }
             }
             let parts = statistics(source.info, command);
             samples.put_suffixed("_sum", &[("cmd", command)], part_number(parts, "usec"));
@@ -321,6 +328,7 @@ mod tests {
             r#"redis_commands_failed_calls_total{server="a",cmd="get"} 2"#,
             r#"redis_commands_duration_seconds_total{server="a",cmd="get"} 0.0001"#,
             r#"redis_latency_percentiles_usec{server="a",cmd="get",quantile="99.9"} 3.007"#,
+            r#"redis_latency_percentiles_usec{server="a",cmd="get",quantile="0.999"} 3.007"#,
             r#"redis_latency_percentiles_usec_count{server="a",cmd="get"} 4"#,
             r#"redis_db_keys{server="a",db="db0"} 0"#,
             r#"redis_db_keys{server="a",db="db1"} 5"#,
