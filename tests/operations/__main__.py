@@ -47,6 +47,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--count", type=int, default=1, metavar="K", help="the number of consecutive seeds (%(default)s)")
     add("--jobs", type=int, default=5, metavar="J", help="seeds that run at once (%(default)s)")
     add("--shape", nargs="+", choices=cluster_plan.SHAPES, help="use only these shapes of a cluster")
+    add("--migrations", action="store_true", help="only move slots, with faults during atomic slot migration")
     add("--lease", action="store_true", help="give our sentinels the line `sentinel lease NAME yes`")
     add("--seconds", type=float, help="planned duration of a seed's actions (cluster: 45, sentinel: 70)")
     add("--dir", type=Path, default=scratch, help="where data and logs go (%(default)s)")
@@ -57,6 +58,8 @@ def parse_arguments() -> argparse.Namespace:
         options.seconds = DEFAULT_SECONDS[options.mode]
     if options.shape and options.mode != "cluster":
         parser.error("--shape needs --mode cluster")
+    if options.migrations and (options.mode != "cluster" or options.upgrade_from):
+        parser.error("--migrations needs --mode cluster and excludes --upgrade-from")
     if options.lease and options.mode != "sentinel":
         parser.error("--lease needs --mode sentinel")
     if min(options.count, options.jobs, options.seconds) <= 0:
@@ -75,7 +78,7 @@ def plan(options: argparse.Namespace, seed: int) -> Scenario[Any]:
     shapes = options.shape or list(cluster_plan.SHAPES)
     if options.upgrade_from:
         return cluster_upgrade.plan(seed, shapes, options.upgrade_from)
-    return cluster_plan.plan(seed, shapes, options.seconds)
+    return cluster_plan.plan(seed, shapes, options.seconds, migrations=options.migrations)
 
 
 def repeat_command(options: argparse.Namespace, seed: int) -> str:
@@ -85,6 +88,8 @@ def repeat_command(options: argparse.Namespace, seed: int) -> str:
         words += ["--shape", *options.shape]
     if options.mode != "cluster":
         words += ["--mode", options.mode]
+    if options.migrations:
+        words += ["--migrations"]
     if options.lease:
         words += ["--lease"]
     if options.seconds != DEFAULT_SECONDS[options.mode]:

@@ -8,6 +8,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from . import slot_migration
 from .cluster_client import SLOTS, ClusterClient, hash_tag
 from .load import Load, Risk
 from .nodes import Fleet, Node
@@ -211,10 +212,22 @@ class Cluster:
 
         require(self.limit, obstacle)
 
-    def move_slot(self, slot: int, source: Shard, target: Shard) -> None:
+    def move_slot(self, slot: int, source: Shard, target: Shard, *, atomic: bool = False) -> None:
+        """With `atomic`, uses atomic slot migration if the servers have it. Redis 7.0.15 does not."""
+        self.load.burst()
+        if atomic and slot_migration.is_supported(source.master):
+            name = slot_migration.start_job(source.master, self.ids[target.master], [slot])
+            job = slot_migration.await_job(source.master, name, self.limit)
+            if job["state"] != "success":
+                raise Stuck(f"the migration of slot {slot} from {source.master} failed: {job['message']}")
+        else:
+            self._move_keys(slot, source, target)
+        source.slots.remove(slot)
+        target.slots.append(slot)
+
+    def _move_keys(self, slot: int, source: Shard, target: Shard) -> None:
         """Sends the commands of `redis-cli --cluster reshard`, slowly enough for clients to meet the open slot."""
         old, new = source.master, target.master
-        self.load.burst()
         new.command("CLUSTER", "SETSLOT", slot, "IMPORTING", self.ids[old])
         old.command("CLUSTER", "SETSLOT", slot, "MIGRATING", self.ids[new])
         while keys := old.query("CLUSTER", "GETKEYSINSLOT", slot, 10):
@@ -224,8 +237,33 @@ class Cluster:
         for master in [new, old, *(shard.master for shard in self.shards if shard not in (source, target))]:
             # A master that has lost its last slot may already be a replica.
             master.command("CLUSTER", "SETSLOT", slot, "NODE", self.ids[new], tolerate="only with masters")
-        source.slots.remove(slot)
-        target.slots.append(slot)
+
+    def settle_on_either(self, slot: int, source: Shard, target: Shard) -> None:
+        """Settles the cluster after a disturbed migration, and records which of the two shards has the slot."""
+
+        def obstacle() -> str | None:
+            for node in filter(slot_migration.is_supported, self.nodes):
+                for job in slot_migration.jobs(node).values():
+                    if job["state"] not in slot_migration.FINAL_STATES:
+                        return f"{node} has a job in the state {job['state']}"
+            has_moved = any(slot in read_view(node)[self.ids[node]].slots for node in target.members)
+            for shard in (source, target):
+                shard.slots = [other for other in shard.slots if other != slot]
+            (target if has_moved else source).slots.append(slot)
+            return self._unsettled()
+
+        require(self.limit, obstacle)
+
+    def await_cleanup(self, slot: int) -> None:
+        """Waits until only the shard that owns the slot has keys in it."""
+
+        def obstacle() -> str | None:
+            for node in (node for shard in self.shards if slot not in shard.slots for node in shard.members):
+                if count := node.query("CLUSTER", "COUNTKEYSINSLOT", slot):
+                    return f"{node} has {count} keys in slot {slot}, which another shard owns"
+            return None
+
+        require(self.limit, obstacle)
 
     def checkpoint(self, shard: Shard) -> Risk:
         """Waits until the replicas have all writes so far. Later writes at this master are not judged."""

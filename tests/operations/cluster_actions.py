@@ -8,12 +8,17 @@ import time
 from collections.abc import Sequence
 from typing import Literal
 
-from .cluster import Cluster, Role, Shard
+from . import slot_migration
+from .cluster import PREFIXES, Cluster, Role, Shard
 from .nodes import Fault, Node
 from .waiting import Stuck
 
 Comeback = Literal["unchanged", "new address", "new disk", "new disk and address"]
 Removal = Literal["del-node", "stop", "kill"]
+Disturbance = Literal["none", "cancel", "failover", "kill", "restart", "freeze"]
+
+# How long one master runs while the other is frozen, in `_advance_migration`.
+TURN_SECONDS = 0.03
 
 
 def detection_time(cluster: Cluster) -> float:
@@ -98,7 +103,7 @@ def remove_node(cluster: Cluster, role: Role, removal: Removal) -> None:
     _hold(cluster)
 
 
-def add_master(cluster: Cluster, source: int, slot: int, replicas: int) -> None:
+def add_master(cluster: Cluster, source: int, slot: int, replicas: int, *, atomic: bool) -> None:
     cluster.load.phase("joining")
     shard = Shard([], [cluster.new_node()])
     cluster.shards.append(shard)
@@ -106,17 +111,17 @@ def add_master(cluster: Cluster, source: int, slot: int, replicas: int) -> None:
     cluster.join(shard.master)
     cluster.settle()
     cluster.load.phase("resharding")
-    cluster.move_slot(slot, cluster.shards[source], shard)
+    cluster.move_slot(slot, cluster.shards[source], shard, atomic=atomic)
     for _ in range(replicas):
         _join_replica(cluster, shard)
     _hold(cluster)
 
 
-def remove_master(cluster: Cluster, shard: int, target: int) -> None:
+def remove_master(cluster: Cluster, shard: int, target: int, *, atomic: bool) -> None:
     cluster.load.phase("resharding")
     leaving = cluster.shards[shard]
     for slot in list(leaving.slots):
-        cluster.move_slot(slot, leaving, cluster.shards[target])
+        cluster.move_slot(slot, leaving, cluster.shards[target], atomic=atomic)
     cluster.load.await_service()
     cluster.load.phase("removing")
     for node in leaving.members[::-1]:
@@ -128,6 +133,70 @@ def remove_master(cluster: Cluster, shard: int, target: int) -> None:
 def reshard(cluster: Cluster, source: int, target: int, slot: int) -> None:
     cluster.load.phase("resharding")
     cluster.move_slot(slot, cluster.shards[source], cluster.shards[target])
+
+
+def _advance_migration(cluster: Cluster, slot: int, source: Node, target: Node, turns: int) -> None:
+    """Starts an atomic migration and lets the two masters run in turn. Each turn advances the protocol by about one
+    message, so the seed chooses the step that a fault meets. One master is left frozen."""
+    running, frozen = source, target
+    frozen.interrupt("freeze")
+    slot_migration.start_job(source, cluster.ids[target], [slot])
+    for _ in range(turns):
+        time.sleep(TURN_SECONDS)
+        running.interrupt("freeze")
+        frozen.resume()
+        running, frozen = frozen, running
+    time.sleep(TURN_SECONDS)
+
+
+def _disturb(cluster: Cluster, shard: Shard, other: Node, disturbance: Disturbance, *, automatic: bool) -> None:
+    """Disturbs the shard's master before the `other` master goes on. Both are running again afterwards."""
+    master = shard.master
+    if disturbance in ("kill", "restart", "freeze"):
+        master.interrupt("freeze" if disturbance == "freeze" else "kill")
+        other.resume()
+        if disturbance != "restart" and shard.replicas:
+            _await_successor(cluster, shard, automatic=automatic)
+        elif disturbance != "restart":
+            time.sleep(detection_time(cluster) + 0.5)
+        master.resume()
+        return
+    master.resume()
+    if disturbance == "cancel" and slot_migration.is_supported(master):
+        master.command("CLUSTER", "CANCELSLOTMIGRATIONS", tolerate="No migrations ongoing")
+    if disturbance == "failover":
+        shard.replicas[0].command("CLUSTER", "FAILOVER")
+        time.sleep(TURN_SECONDS)
+    other.resume()
+    if disturbance == "failover" and not cluster.await_promotion(shard, shard.replicas[:1], cluster.limit):
+        raise Stuck(f"{shard.replicas[0]} answered OK to CLUSTER FAILOVER and is still a replica")
+
+
+def migrate(
+    cluster: Cluster, source: int, target: int, slot: int, disturbance: Disturbance, disturbed: int, turns: int
+) -> None:
+    """An atomic migration meets a disturbance of one of its two shards. If the slot has not moved then, a second
+    migration must succeed. Redis goes through the same disturbance first, and then moves the slot key by key."""
+    old, new, shard = cluster.shards[source], cluster.shards[target], cluster.shards[disturbed]
+    is_fault = disturbance in ("kill", "restart", "freeze")
+    cluster.await_election_backoff(shard)
+    automatic = bool(shard.replicas) and (len(cluster.shards) >= 3 or _promises_failover(shard))
+    if is_fault and shard.replicas:
+        cluster.checkpoint(shard)
+    # On Redis too, a slot that is moving takes no new keys while its target is away. Here its slot is not moving yet.
+    cluster.load.phase("disturbance", ignored=PREFIXES[slot] if is_fault and shard is new else None)
+    cluster.load.burst()
+    if slot_migration.is_supported(old.master):
+        _advance_migration(cluster, slot, old.master, new.master, turns)
+    _disturb(cluster, shard, (new if shard is old else old).master, disturbance, automatic=automatic)
+    cluster.settle_on_either(slot, old, new)
+    cluster.load.await_service()
+    cluster.load.end_risks()
+    cluster.await_cleanup(slot)
+    cluster.load.phase("resharding")
+    if slot in old.slots:
+        cluster.move_slot(slot, old, new, atomic=True)
+        cluster.await_cleanup(slot)
 
 
 def failover(cluster: Cluster, role: Role, option: str = "") -> None:

@@ -8,7 +8,7 @@ from typing import Concatenate, ParamSpec, TypeVar
 
 from . import cluster_actions as actions
 from .cluster import WRITER_SLOTS, Cluster, Layout, Role, ShardLayout
-from .cluster_actions import Comeback, Removal
+from .cluster_actions import Comeback, Disturbance, Removal
 from .nodes import Fault
 from .scenario import Action, Scenario
 
@@ -26,6 +26,10 @@ MAX_NODES = 8
 EXITS: tuple[Fault, ...] = ("stop", "kill")
 REPLACEMENTS: tuple[Comeback, ...] = ("new address", "new disk", "new disk and address")
 REMOVALS: tuple[Removal, ...] = ("del-node", "stop", "kill")
+DISTURBANCES: tuple[Disturbance, ...] = ("none", "cancel", "failover", "kill", "kill", "restart", "freeze")
+# An atomic migration of a small slot has ended after this many turns of its two masters.
+MIGRATION_TURNS = 10
+MIGRATION = "atomic migration"
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -66,6 +70,7 @@ class Planner:
             self._add_master: 3,
             self._remove_master: 2,
             self._reshard: 3,
+            self._migrate: 6,
             self._failover: 7,
             self._failover_of_dead_masters: 5,
             self._lose_master: 8,
@@ -79,6 +84,10 @@ class Planner:
             self._rolling_restart: 3,
             self._full_restart: 5,
         }
+        self._rng.choices(list(weights), list(weights.values()))[0]()
+
+    def extend_with_migration(self) -> None:
+        weights = {self._migrate: 10, self._add_master: 1, self._remove_master: 1}
         self._rng.choices(list(weights), list(weights.values()))[0]()
 
     def _append(
@@ -153,7 +162,8 @@ class Planner:
             source, slot = spare
             replicas = self._rng.choice((0, 1, 1))
             self._layout.shards.append(ShardLayout([slot], replicas))
-            self._append("add master", 6, actions.add_master, source=source, slot=slot, replicas=replicas)
+            play, atomic = actions.add_master, self._rng.random() < 0.5
+            self._append("add master", 6, play, source=source, slot=slot, replicas=replicas, atomic=atomic)
 
     def _remove_master(self) -> None:
         shards = self._layout.shards
@@ -163,7 +173,8 @@ class Planner:
         target = self._rng.choice([index for index in range(len(shards)) if index != shard])
         shards[target].slots += shards[shard].slots
         del shards[shard]
-        self._append("remove master", 4, actions.remove_master, shard=shard, target=target)
+        atomic = self._rng.random() < 0.5
+        self._append("remove master", 4, actions.remove_master, shard=shard, target=target, atomic=atomic)
 
     def _reshard(self) -> None:
         shards = self._layout.shards
@@ -172,6 +183,31 @@ class Planner:
             target = self._rng.choice([index for index in range(len(shards)) if index != source])
             shards[target].slots.append(slot)
             self._append("reshard", 1, actions.reshard, source=source, target=target, slot=slot)
+
+    def _migrate(self) -> None:
+        shards = self._layout.shards
+        if len(shards) < 2 or not (spare := self._take_spare_slot()):
+            return
+        source, slot = spare
+        target = self._rng.choice([index for index in range(len(shards)) if index != source])
+        shards[target].slots.append(slot)
+        disturbance, disturbed = self._rng.choice(DISTURBANCES), self._rng.choice((source, target))
+        if disturbance in ("none", "cancel"):
+            disturbed = source
+        elif not shards[disturbed].replicas:
+            # No replica can take over, and a master that is killed may come back empty.
+            disturbance = "freeze"
+        self._append(
+            f"{MIGRATION}, {disturbance} at the {'source' if disturbed == source else 'target'}",
+            6 if disturbance in ("kill", "freeze") else 3,
+            actions.migrate,
+            source=source,
+            target=target,
+            slot=slot,
+            disturbance=disturbance,
+            disturbed=disturbed,
+            turns=self._rng.randrange(MIGRATION_TURNS),
+        )
 
     def _failover(self) -> None:
         if not self._replicas():
@@ -257,15 +293,20 @@ class Planner:
         self._append("full restart", 8 if late else 4, play, fault=fault, stops=stops, starts=starts, late=late)
 
 
-def plan(seed: int, shapes: list[str], seconds: float) -> Scenario[Cluster]:
-    """Returns actions for about that many seconds. A shorter plan is a prefix of a longer one."""
+def _is_disturbed_migration(action: Action[Cluster]) -> bool:
+    return action.kind.startswith(MIGRATION) and "none" not in action.kind
+
+
+def plan(seed: int, shapes: list[str], seconds: float, *, migrations: bool) -> Scenario[Cluster]:
+    """Returns actions for about that many seconds. A shorter plan is a prefix of a longer one. With `migrations`, all
+    actions move slots, and at least one is a disturbed atomic migration."""
     shape, persistent = choose_shape(seed, shapes)
     rng = random.Random(seed)
     timeout = rng.choice(TIMEOUTS)
     layout = initial_layout(shape)
     planner = Planner(rng, layout, timeout)
-    while planner.seconds < seconds:
-        planner.extend()
+    while planner.seconds < seconds or (migrations and not any(map(_is_disturbed_migration, planner.actions[:-1]))):
+        (planner.extend_with_migration if migrations else planner.extend)()
     deploy = partial(Cluster, layout=layout, timeout=timeout, persistent=persistent)
     # The last action has exceeded the time.
     return Scenario(describe(shape, timeout, persistent=persistent), deploy, planner.actions[:-1] or planner.actions)

@@ -168,7 +168,7 @@ class Load:
         self._log = log
         self._stop = threading.Event()
         self._risks: list[Risk] = []
-        self._marks: list[tuple[float, str, bool]] = []
+        self._marks: list[tuple[float, str, bool, list[Writer]]] = []
 
     def start(self) -> None:
         for writer in self._writers:
@@ -181,10 +181,12 @@ class Load:
         for writer in self._writers:
             require(self._limit, writer.restock)
 
-    def phase(self, name: str, *, outage_accepted: bool = False) -> None:
-        """Starts a phase. Outages are compared per phase, so a long one of Redis hides none of ours elsewhere."""
+    def phase(self, name: str, *, outage_accepted: bool = False, ignored: str | None = None) -> None:
+        """Starts a phase. Outages are compared per phase, so a long one of Redis hides none of ours elsewhere.
+        `ignored` names a writer whose outage is not compared."""
         self._log(f"-- {name}")
-        self._marks.append((time.monotonic(), name, outage_accepted))
+        writers = [writer for writer in self._writers if writer.name != ignored]
+        self._marks.append((time.monotonic(), name, outage_accepted, writers))
 
     def burst(self) -> None:
         """Raises the write rate for a moment, so that a handover meets writes in flight."""
@@ -218,10 +220,10 @@ class Load:
 
     def take_phases(self) -> list[Phase]:
         marks, self._marks = self._marks, []
-        ends = [start for start, _, _ in marks[1:]] + [time.monotonic()]
+        ends = [start for start, *_ in marks[1:]] + [time.monotonic()]
         return [
-            Phase(name, accepted, {writer.name: writer.longest_outage(start, end) for writer in self._writers})
-            for (start, name, accepted), end in zip(marks, ends, strict=False)
+            Phase(name, accepted, {writer.name: writer.longest_outage(start, end) for writer in writers})
+            for (start, name, accepted, writers), end in zip(marks, ends, strict=False)
         ]
 
     def audit(self) -> dict[str, Audit]:

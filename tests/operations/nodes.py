@@ -99,7 +99,7 @@ class Node:
             raise Stuck(f"{self} still runs {STOP_ATTEMPTS * STOP_SECONDS} s after the first signal")
         if fault == "stop" and status != 0:
             self._bad_exit = status
-        self._process = None
+        self._process, self._frozen = None, False
 
     def resume(self) -> None:
         """Thaws a frozen node, or starts one that is down."""
