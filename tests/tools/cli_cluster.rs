@@ -11,6 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::cli::CLI;
+use crate::cli_cluster_faults::KEY_BY_KEY;
 use crate::harness::{ProcessOutput, SERVER, TempDir, redis7_binary};
 
 pub struct Node {
@@ -259,18 +260,23 @@ fn create_reports_failover_ability_of_small_clusters() {
 
 #[test]
 fn reshard_and_rebalance_preserve_keys() {
-    moves_slots(&Nodes::redstart(4, 3));
+    moves_slots(&Nodes::redstart(4, 3), &[]);
+}
+
+#[test]
+fn reshard_and_rebalance_key_by_key_preserve_keys() {
+    moves_slots(&Nodes::redstart(4, 3), &[KEY_BY_KEY]);
 }
 
 #[test]
 fn a_mixed_cluster_moves_slots_both_ways() {
     if let Some(redis) = redis7_binary("redis-server") {
         let ours = Path::new(SERVER);
-        moves_slots(&Nodes::create_cluster(&[ours, &redis, ours, &redis], 3, "0"));
+        moves_slots(&Nodes::create_cluster(&[ours, &redis, ours, &redis], 3, "0"), &[]);
     }
 }
 
-fn moves_slots(nodes: &Nodes) {
+fn moves_slots(nodes: &Nodes, method: &[&str]) {
     let (first, ids) = (nodes.0[0].address(), nodes.0[..3].iter().map(Node::id).collect::<Vec<_>>());
     let (source, from) = standalone_source();
     let import = ["import", &first, "--cluster-from", &from, "--cluster-from-pass", "secret"];
@@ -284,7 +290,10 @@ fn moves_slots(nodes: &Nodes) {
 
     let result = nodes.run(&["reshard", &first], &format!("60\n{}\nall\nno\n", ids[0]));
     assert!(result.code == Some(1) && result.out.contains("Resharding plan:\n    Moving slot "), "{result:?}");
-    let result = nodes.run(&["reshard", &first], &format!("120\n{}\n{}\n{}\ndone\nyes\n", ids[0], ids[1], ids[2]));
+    let result = nodes.run(
+        &[&["reshard", &first], method].concat(),
+        &format!("120\n{}\n{}\n{}\ndone\nyes\n", ids[0], ids[1], ids[2]),
+    );
     assert!(result.code == Some(0) && result.out.contains("What is the receiving node ID? "), "{result:?}");
     assert!(nodes.run_ok(&["info", &first]).contains(" 5581 slots"));
     nodes.assert_fails(
@@ -302,22 +311,13 @@ fn moves_slots(nodes: &Nodes) {
         result.contains("Rebalancing across 3 nodes") && result.contains(&format!("{first} balance is 120 slots\n"))
     );
     let weight = format!("{}=.01", &new[..9]);
-    nodes.run_ok(&[&rebalance[..], &["--cluster-use-empty-primaries", "--cluster-weight", &weight]].concat());
+    nodes.run_ok(&[&rebalance[..], &["--cluster-use-empty-primaries", "--cluster-weight", &weight], method].concat());
     nodes.wait_until_agreed();
     assert!(nodes.run_ok(&["info", &first]).contains(" 54 slots"));
     assert_eq!(summary(nodes), EXPECTED);
     // A master that loses all its slots becomes a replica of their new owner and can be removed.
-    nodes.run_ok(&[
-        "reshard",
-        &first,
-        "--cluster-from",
-        &new,
-        "--cluster-to",
-        &ids[1],
-        "--cluster-slots",
-        "54",
-        "--cluster-yes",
-    ]);
+    let pair = ["reshard", &first, "--cluster-from", &new, "--cluster-to", &ids[1]];
+    nodes.run_ok(&[&pair[..], &["--cluster-slots", "54", "--cluster-yes"], method].concat());
     nodes.wait_until_agreed();
     assert_eq!(summary(nodes)[..8], EXPECTED[..8]);
     nodes.run_ok(&["del-node", &first, &new]);
@@ -440,7 +440,7 @@ fn target_crash_during_reshard_loses_no_key() {
     let count = nodes.keys();
     let mut command = Command::new(CLI);
     command.args(["-a", "pw", "--cluster", "reshard", &first, "--cluster-from", &ids[0], "--cluster-to", &ids[2]]);
-    command.args(["--cluster-slots", "5000", "--cluster-yes"]).stdout(Stdio::null()).stderr(Stdio::piped());
+    command.args(["--cluster-slots", "5000", "--cluster-yes", KEY_BY_KEY]).stdout(Stdio::null()).stderr(Stdio::piped());
     let reshard = command.spawn().unwrap();
     wait_until("some keys to be migrated", || nodes.0[0].call(&["cluster", "countkeysinslot", "20"]) == "0");
     nodes.0[2].kill();

@@ -1,4 +1,4 @@
-//! Slot migration while a node returns errors, disappears or hangs.
+//! Key-by-key slot migration while a node returns errors, disappears or hangs.
 //!
 //! No key may be lost at any step, and `fix` must be able to continue. A proxy between redis-cli and a node injects the
 //! faults. `cli_cluster` tests migration without faults.
@@ -14,8 +14,10 @@ use redstart::cluster::slots::Slot;
 
 use crate::cli_cluster::{Nodes, wait_until};
 
+pub const KEY_BY_KEY: &str = "--cluster-key-by-key";
+
 /// What the proxy does with a batch of requests.
-enum ProxyAction {
+pub enum ProxyAction {
     Forward,
     /// Delays the requests until the next batch of requests is forwarded.
     Hold,
@@ -28,7 +30,7 @@ enum ProxyAction {
 type Interceptor = Arc<Mutex<dyn FnMut(&str) -> ProxyAction + Send>>;
 
 /// Starts a proxy for `node` and returns its address. `interceptor` decides the action for each batch of requests.
-fn start_proxy(node: &str, interceptor: impl FnMut(&str) -> ProxyAction + Send + 'static) -> String {
+pub fn start_proxy(node: &str, interceptor: impl FnMut(&str) -> ProxyAction + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (node, interceptor): (String, Interceptor) = (node.to_owned(), Arc::new(Mutex::new(interceptor)));
@@ -86,7 +88,7 @@ fn proxy_connection(mut client: TcpStream, node: &str, interceptor: &Interceptor
 }
 
 /// Creates one key in each of the first `slots` slots and returns the key names.
-fn fill(nodes: &Nodes, slots: usize) -> Vec<String> {
+pub fn fill(nodes: &Nodes, slots: usize) -> Vec<String> {
     let of_slot = |slot| {
         let mut keys = (0..).map(|number| format!("key:{number}"));
         keys.find(|key| Slot::of(key.as_bytes()).index() == slot).unwrap()
@@ -97,8 +99,8 @@ fn fill(nodes: &Nodes, slots: usize) -> Vec<String> {
 }
 
 /// Returns the arguments of a reshard that moves the first slot of `from`.
-fn reshard<'a>(first: &'a str, from: &'a str, to: &'a str) -> [&'a str; 9] {
-    ["reshard", first, "--cluster-from", from, "--cluster-to", to, "--cluster-slots", "1", "--cluster-yes"]
+fn reshard<'a>(first: &'a str, from: &'a str, to: &'a str) -> [&'a str; 10] {
+    ["reshard", first, "--cluster-from", from, "--cluster-to", to, "--cluster-slots", "1", "--cluster-yes", KEY_BY_KEY]
 }
 
 #[test]
@@ -135,58 +137,6 @@ fn reshard_unblocks_node_that_stalls_pipelined_requests() {
     let (from, to) = (nodes.0[0].id(), nodes.0[1].id());
     nodes.run_ok(&[&reshard(&address, &from, &to)[..], &["--cluster-slots", "9"]].concat());
     nodes.wait_until_agreed();
-}
-
-/// Two proxies emulate Valkey 9 nodes, so Valkey does not need to be installed.
-#[test]
-fn reshard_uses_atomic_slot_migration_if_supported() {
-    let nodes = Nodes::redstart(3, 3);
-    let (from, to) = (nodes.0[0].id(), nodes.0[1].id());
-    let atomic = "--cluster-use-atomic-slot-migration";
-    // Redstart does not support atomic slot migration, so the keys are migrated in the usual way.
-    let result = nodes.run_ok(&[&reshard(&nodes.0[0].address(), &from, &to)[..], &[atomic]].concat());
-    assert!(result.contains("does not support atomic slot migration"), "{result}");
-    nodes.wait_until_agreed();
-
-    let reply = |text: String| -> &'static str { format!("${}\r\n{text}\r\n", text.len()).leak() };
-    let job = |state: &str| -> &'static str {
-        let words = ["name", "a job", "state", state, "message", "as told"];
-        let words: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-        format!("*1\r\n*6\r\n{words}").leak()
-    };
-    for (last, is_good) in [("success", true), ("failed", false)] {
-        let target = start_proxy(&nodes.0[1].address(), |requests| match requests.contains("GETSLOTMIGRATIONS") {
-            true => ProxyAction::Reply("*0\r\n"),
-            false => ProxyAction::Forward,
-        });
-        let known = reply(nodes.0[0].call(&["cluster", "nodes"]).replace(&nodes.0[1].address(), &target) + "\n");
-        let (mut states, expected_args) =
-            (Vec::new(), format!("SLOTSRANGE\r\n$1\r\n1\r\n$1\r\n9\r\n$4\r\nNODE\r\n$40\r\n{to}"));
-        let states_after = [job(last), job("snapshotting")];
-        let source = start_proxy(&nodes.0[0].address(), move |requests| {
-            if requests.contains("\r\nNODES\r\n") {
-                return ProxyAction::Reply(known);
-            }
-            if requests.contains("MIGRATESLOTS") {
-                states = states_after.to_vec();
-                return ProxyAction::Reply(if requests.contains(&expected_args) {
-                    "+OK\r\n"
-                } else {
-                    "-ERR other slots\r\n"
-                });
-            }
-            match requests.contains("GETSLOTMIGRATIONS") {
-                true => ProxyAction::Reply(states.pop().unwrap_or("*0\r\n")),
-                false => ProxyAction::Forward,
-            }
-        });
-        let args = [&reshard(&source, &from, &to)[..], &["--cluster-slots", "9", atomic]].concat();
-        if is_good {
-            assert!(nodes.run_ok(&args).contains("Moving slots 1-9 from"));
-        } else {
-            nodes.assert_fails(&args, "Atomic slot migration failed: failed (as told)");
-        }
-    }
 }
 
 #[test]

@@ -13,8 +13,10 @@ mod databases;
 mod doctor;
 mod fix;
 mod import_backup;
+mod interrupt;
 mod members;
 mod migration;
+mod migration_job;
 mod nodes;
 mod options;
 mod output;
@@ -49,6 +51,7 @@ Cluster Manager Commands:
                  --cluster-timeout <arg>
                  --cluster-pipeline <arg>
                  --cluster-replace
+                 --cluster-key-by-key
                  --cluster-use-atomic-slot-migration
   rebalance      <host:port> or <host> <port> - separated by either colon or space
                  --cluster-weight <node1=w1...nodeN=wN>
@@ -58,6 +61,7 @@ Cluster Manager Commands:
                  --cluster-pipeline <arg>
                  --cluster-threshold <arg>
                  --cluster-replace
+                 --cluster-key-by-key
                  --cluster-use-atomic-slot-migration
   add-node       new_host:new_port existing_host:existing_port
                  --cluster-slave
@@ -79,6 +83,7 @@ Cluster Manager Commands:
 
 The host and port may be those of any working node. The -a and --user credentials are used for all nodes.
 --cluster-yes, or REDISCLI_CLUSTER_YES=1 in the environment, skips the confirmation of create and reshard.
+reshard and rebalance move slots atomically if the nodes can, and otherwise key by key with MIGRATE.
 Valkey's option names also work: primary for master, replica for slave.
 ";
 

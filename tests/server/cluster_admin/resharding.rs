@@ -115,7 +115,8 @@ fn replicas_show_no_open_slots_and_check_passes_right_after_reshard() {
     cluster.0[..2].iter().for_each(|master| master.ok("CLUSTER SETSLOT 0 STABLE"));
 
     let (from, to) = (cluster[0].id(), cluster[1].id());
-    cli(&format!("--cluster reshard {entry} --cluster-from {from} --cluster-to {to} --cluster-slots 5 --cluster-yes"));
+    let options = "--cluster-slots 5 --cluster-yes --cluster-key-by-key";
+    cli(&format!("--cluster reshard {entry} --cluster-from {from} --cluster-to {to} {options}"));
     assert!(!cluster.running().any(has_open_slot));
     wait_for_owner(&cluster, 4, 1);
     cli(&format!("--cluster check {entry}"));

@@ -4,6 +4,16 @@
 
 use crate::tools::cli::options::{parse_float, parse_int};
 
+/// How `reshard` and `rebalance` move slots.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum MigrationMethod {
+    /// Atomically where the nodes support it. Key by key otherwise, and after a failed job.
+    Auto,
+    /// Like `Auto`, but a failed job is an error.
+    Atomic,
+    KeyByKey,
+}
+
 pub struct ClusterOptions {
     pub replicas: usize,
     pub yes: bool,
@@ -14,7 +24,7 @@ pub struct ClusterOptions {
     pub to: Option<String>,
     /// The number of slots to move. If it is 0, the user is prompted for the number.
     pub slots: i64,
-    /// The timeout argument of MIGRATE, which applies to each I/O step.
+    /// The timeout argument of MIGRATE, which applies to each I/O step. An atomic migration may stall as long.
     pub timeout_ms: i64,
     /// The number of keys per MIGRATE.
     pub pipeline: i64,
@@ -26,8 +36,7 @@ pub struct ClusterOptions {
     /// The imbalance that `rebalance` tolerates, in percent of a master's slots.
     pub threshold: f32,
     pub simulate: bool,
-    /// Whether to use atomic slot migration on servers that support it.
-    pub use_atomic_migration: bool,
+    pub method: MigrationMethod,
     pub search_multiple_owners: bool,
     pub fix_with_unreachable_masters: bool,
     pub add_as_replica: bool,
@@ -55,7 +64,7 @@ impl Default for ClusterOptions {
             use_empty_masters: false,
             threshold: 2.0,
             simulate: false,
-            use_atomic_migration: false,
+            method: MigrationMethod::Auto,
             search_multiple_owners: false,
             fix_with_unreachable_masters: false,
             add_as_replica: false,
@@ -78,16 +87,24 @@ impl ClusterOptions {
             "--cluster-copy" => &mut self.copy,
             "--cluster-use-empty-masters" | "--cluster-use-empty-primaries" => &mut self.use_empty_masters,
             "--cluster-simulate" => &mut self.simulate,
-            "--cluster-use-atomic-slot-migration" => &mut self.use_atomic_migration,
             "--cluster-search-multiple-owners" => &mut self.search_multiple_owners,
             "--cluster-fix-with-unreachable-masters" | "--cluster-fix-with-unreachable-primaries" => {
                 &mut self.fix_with_unreachable_masters
             }
             "--cluster-slave" | "--cluster-replica" => &mut self.add_as_replica,
             "--cluster-from-askpass" => &mut self.asks_from_password,
-            _ => return false,
+            _ => return self.parse_method(name),
         };
         *flag = true;
+        true
+    }
+
+    fn parse_method(&mut self, name: &str) -> bool {
+        self.method = match name {
+            "--cluster-use-atomic-slot-migration" => MigrationMethod::Atomic,
+            "--cluster-key-by-key" => MigrationMethod::KeyByKey,
+            _ => return false,
+        };
         true
     }
 

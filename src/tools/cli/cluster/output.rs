@@ -81,3 +81,38 @@ fn read_answer() -> Result<Option<String>, CliError> {
     let len = len.map_err(|error| CliError::new(format!("Error reading from stdin: {}", reason(&error))))?;
     Ok((len > 0).then(|| text.trim_start_matches('\u{feff}').trim().to_owned()))
 }
+
+/// A line on the terminal that shows how many keys have moved. Dropping the bar erases the line.
+pub struct ProgressBar {
+    text: String,
+}
+
+impl ProgressBar {
+    const WIDTH: i64 = 24;
+
+    /// Returns `None` if standard output is not a terminal.
+    pub fn on_terminal() -> Option<ProgressBar> {
+        io::stdout().is_terminal().then(|| ProgressBar { text: String::new() })
+    }
+
+    pub fn draw(&mut self, keys: i64, total: i64, state: &str) {
+        // Clients add and delete keys meanwhile, so `keys` can exceed `total`.
+        let share = |whole: i64| whole.saturating_mul(keys.clamp(0, total.max(0))) / total.max(1);
+        let (bar, width) = ("#".repeat(share(Self::WIDTH) as usize), Self::WIDTH as usize);
+        self.replace(format!("[{bar:.<width$}] {:3}% of {total} keys, {state}", share(100)));
+    }
+
+    fn replace(&mut self, text: String) {
+        if text != self.text {
+            // Spaces overwrite the old text, because not every terminal has escape sequences.
+            write(&format!("\r{:width$}\r{text}", "", width = self.text.len()));
+            self.text = text;
+        }
+    }
+}
+
+impl Drop for ProgressBar {
+    fn drop(&mut self) {
+        self.replace(String::new());
+    }
+}

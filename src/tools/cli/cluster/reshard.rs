@@ -6,8 +6,11 @@
 //!
 //! Counterpart in C Redis: `clusterManagerCommandReshard`, `clusterManagerCommandRebalance`.
 
+use super::atomic_migration::AtomicMigration;
+use super::interrupt::StopRequest;
 use super::migration::Progress;
 use super::nodes::Node;
+use super::options::MigrationMethod;
 use super::output;
 use super::topology::Cluster;
 use crate::cluster::slots::{SLOTS, Slot, SlotSet};
@@ -32,33 +35,38 @@ fn plan(cluster: &Cluster<'_>, sources: &[usize], count: usize) -> Vec<(usize, S
 }
 
 impl Cluster<'_> {
-    /// Moves `slots` from `source` to `target`, with atomic slot migration if it is requested and supported.
+    /// Moves `slots` from `source` to `target`, with atomic slot migration if possible.
     fn transfer_slots(
         &mut self,
         source: usize,
         target: usize,
         slots: &[Slot],
         progress: Progress,
+        stop: &StopRequest,
     ) -> Result<(), CliError> {
-        if self.options.cluster.use_atomic_migration && self.migrate_atomically(source, target, slots, progress)? {
-            return Ok(());
+        if self.options.cluster.method != MigrationMethod::KeyByKey
+            && (AtomicMigration { cluster: self, source, target, slots, stop }).run(progress)?
+        {
+            return stop.exit_if_pending();
         }
-        let moved = self.move_in_batches(source, target, slots, progress);
+        let moved = self.move_in_batches(source, target, slots, progress, stop);
         // Send the new slot owners to all masters even after a failure, because some slots may have moved.
         let broadcast = self.broadcast_owners().map_err(CliError::new);
-        moved.and(broadcast)
+        moved.and(broadcast)?;
+        stop.exit_if_pending()
     }
 
-    /// Moves `slots` in batches. A failure leaves slots in the migrating or importing state, which `--cluster fix` can
-    /// repair.
+    /// Moves `slots` in batches, until the user asks to stop. A failure leaves slots in the migrating or importing
+    /// state, which `--cluster fix` can repair.
     fn move_in_batches(
         &mut self,
         source: usize,
         target: usize,
         mut slots: &[Slot],
         progress: Progress,
+        stop: &StopRequest,
     ) -> Result<(), CliError> {
-        while !slots.is_empty() {
+        while !slots.is_empty() && !stop.is_pending() {
             let (some, rest) = slots.split_at(self.next_batch_len(source, slots)?);
             if let Err(text) = self.move_slots(source, target, some, progress) {
                 output::error(match progress {
@@ -113,9 +121,10 @@ impl Cluster<'_> {
             return Ok(1);
         }
         self.wait_for_new_nodes()?;
+        let stop = StopRequest::watch()?;
         for same_source in plan.chunk_by(|(a, _), (b, _)| a == b) {
             let slots: Vec<Slot> = same_source.iter().map(|(_, slot)| *slot).collect();
-            self.transfer_slots(same_source[0].0, target, &slots, Progress::Keys)?;
+            self.transfer_slots(same_source[0].0, target, &slots, Progress::Keys, &stop)?;
         }
         Ok(0)
     }
@@ -231,6 +240,7 @@ impl Cluster<'_> {
     /// by ascending surplus.
     fn even_out(&mut self, nodes: &mut [(usize, i64)]) -> Result<i32, CliError> {
         let (mut taker, mut giver) = (0, nodes.len().saturating_sub(1));
+        let stop = StopRequest::watch()?;
         while taker < giver {
             let ((target, deficit), (source, surplus)) = (nodes[taker], nodes[giver]);
             let count = deficit.abs().min(surplus.abs());
@@ -241,7 +251,7 @@ impl Cluster<'_> {
                     plan(self, &[source], count as usize).into_iter().map(|(_, slot)| slot).collect();
                 match self.options.cluster.simulate {
                     true => output::partial_line("#".repeat(slots.len())),
-                    false => self.transfer_slots(source, target, &slots, Progress::Slots)?,
+                    false => self.transfer_slots(source, target, &slots, Progress::Slots, &stop)?,
                 }
                 output::line("");
             }
