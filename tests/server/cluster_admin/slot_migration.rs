@@ -278,6 +278,23 @@ fn redis_7_replicas_follow_a_migration_without_errors() {
 }
 
 #[test]
+fn import_connection_cannot_write_after_paused() {
+    let cluster = form(2, 0, LONG_TIMEOUT);
+    let mut source = cluster[1].client();
+    let establish =
+        format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {} NAME {:040} SLOTSRANGE 3300 3300", cluster[0].id(), 1);
+    assert_eq!(source.call(&establish.split(' ').collect::<Vec<_>>()), status("OK KEYS"));
+    source.send(&["CLUSTER", "SYNCSLOTS", "ACK"]);
+    for (signal, answer) in [("SNAPSHOT-EOF", "REQUEST-PAUSE"), ("PAUSED", "REQUEST-FAILOVER")] {
+        source.send(&["CLUSTER", "SYNCSLOTS", signal]);
+        while source.reply().list()[2] != bulk(answer) {}
+    }
+    source.send(&["DEL", "{b}"]);
+    source.read_until_closed();
+    assert!(job(&cluster[1], "message").contains("accepts no keys"), "{}", job(&cluster[1], "message"));
+}
+
+#[test]
 fn import_connection_can_write_only_keys_of_its_slots() {
     let cluster = form_with(2, 0, LONG_TIMEOUT, DEBUG);
     cluster[1].ok("SET {a} v");

@@ -304,6 +304,10 @@ pub(in crate::server) fn feed(srv: &mut Server, ops: &PropagationBuffer) {
         let args = Args::new(op.bytes, &spans);
         let Ok(command_id) = srv.registry.lookup(args) else { continue };
         let Some(slot) = srv.registry.keys_of(command_id, args).first().map(|key| Slot::of(key)) else { continue };
+        // The deletion of slots that the target has taken over may begin before the job has ended.
+        if !node.core.owners().is_own(slot) {
+            continue;
+        }
         let mut all = node.transfers.outgoing.iter_mut().filter_map(|outgoing| outgoing.data.as_mut());
         let Some(data) = all.find(|data| data.slots.has(slot)) else { continue };
         if data.selected.replace(op.db) != Some(op.db) {

@@ -39,7 +39,8 @@ pub(super) struct Incoming {
     name: JobName,
     client: ClientRef,
     slots: SlotSet,
-    is_accepted: bool,
+    /// True from the reply to ESTABLISH until PAUSED.
+    accepts_writes: bool,
     /// The position that the last `Step::Persist` waits for.
     persist: Option<Position>,
     /// Since when the replicas have been lagging.
@@ -71,13 +72,13 @@ pub(super) fn attach(srv: &mut Server, name: JobName, client: ClientRef, slots: 
     srv.drop_keys_of(&slots);
     srv.clients[client.slot as usize].flags.insert(Flags::IMPORT | Flags::NO_EVICT);
     if let Some(node) = &mut srv.cluster {
-        let incoming = Incoming { name, client, slots, is_accepted: false, persist: None, lagging_since: None };
+        let incoming = Incoming { name, client, slots, accepts_writes: false, persist: None, lagging_since: None };
         node.transfers.incoming.push(incoming);
     }
 }
 
 pub(super) fn accept(srv: &mut Server, name: JobName) {
-    find(srv, name).into_iter().for_each(|incoming| incoming.is_accepted = true);
+    find(srv, name).into_iter().for_each(|incoming| incoming.accepts_writes = true);
     let Some(core) = srv.cluster.as_ref().map(|node| &node.core) else { return };
     let source = core.migrations.find(name).and_then(|job| core.nodes().find(job.other?));
     let is_redstart = source.is_some_and(|source| core.nodes()[source].is_revision_2());
@@ -215,7 +216,11 @@ pub(in crate::server) fn reject(srv: &mut Server, slot: usize, args: Args<'_>, e
 
 fn sync_slots(srv: &mut Server, slot: usize, args: Args<'_>, fx: &mut Effects) -> Result<(), CmdError> {
     let Some(name) = of_client(srv, slot).map(|incoming| incoming.name) else { return Ok(()) };
-    match Signal::parse(args.get(2)) {
+    let signal = Signal::parse(args.get(2));
+    if signal == Some(Signal::Paused) {
+        find(srv, name).into_iter().for_each(|incoming| incoming.accepts_writes = false);
+    }
+    match signal {
         Some(signal) => _ = update(srv, |core, facts| core.on_migration_signal(facts, name, signal)),
         None if args.is(2, "KEYS") && args.len() == 4 => {
             check_may_write(srv, slot, true)?;
@@ -231,8 +236,8 @@ fn sync_slots(srv: &mut Server, slot: usize, args: Args<'_>, fx: &mut Effects) -
 }
 
 fn check_may_write(srv: &mut Server, slot: usize, needs_memory: bool) -> Result<(), CmdError> {
-    if !of_client(srv, slot).is_some_and(|incoming| incoming.is_accepted) || srv.replication.is_replica() {
-        return Err(CmdError::Fixed("ERR this node is not ready to receive keys"));
+    if !of_client(srv, slot).is_some_and(|incoming| incoming.accepts_writes) || srv.replication.is_replica() {
+        return Err(CmdError::Fixed("ERR this node accepts no keys at this stage of the import"));
     }
     srv.perform_evictions();
     if needs_memory && srv.exec.has_flag(SlowPathFlags::MEMORY) && srv.evict.out_of_memory {
