@@ -130,6 +130,14 @@ fn keys_are_not_inspected_without_the_options() {
 }
 
 #[test]
+fn denied_slow_log_is_requested_only_once() {
+    let server = server_with("user default on nopass ~* &* +@all -slowlog|get");
+    let dashboard = Dashboard::start(&address(&server));
+    dashboard.wait_for_rounds(3);
+    assert_eq!(server.client().info("errorstat_NOPERM"), "count=1");
+}
+
+#[test]
 fn bigkeys_finds_the_largest_keys_of_all_databases() {
     let server = server_with("");
     let mut client = server.client();

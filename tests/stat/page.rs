@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 
 use crate::browser::Browser;
-use crate::harness::{Server, TempDir, wait_until};
+use crate::harness::{Client, Server, TempDir, wait_until};
 use crate::program::start;
 use crate::web::port;
 
@@ -33,6 +33,11 @@ fn set_node_timeout(nodes: &[Server], ms: &str) {
     }
 }
 
+fn read_hostile_key(client: &mut Client, times: usize) {
+    (0..times).for_each(|_| client.send(&["GET", HOSTILE]));
+    (0..times).for_each(|_| assert_eq!(client.reply().text(), "value"));
+}
+
 fn log_in(browser: &mut Browser, url: &str) {
     browser.open(&format!("{url}#wrong"));
     browser.wait_for("#login", "This token is wrong");
@@ -53,7 +58,7 @@ fn check_hostile_names_stay_text(browser: &mut Browser, master: &Server) {
     browser.wait_for("#slow-log .detail", HOSTILE);
     browser.wait_for("#big-keys", HOSTILE);
     wait_until("the hot key", || {
-        (0..20).for_each(|_| drop(client.call(&["GET", HOSTILE])));
+        read_hostile_key(&mut client, 20);
         browser.text("#hot-keys").contains(HOSTILE)
     });
     assert_eq!(browser.eval("document.querySelectorAll('#injected, main img').length"), 0);
@@ -83,6 +88,11 @@ fn page_shows_a_cluster_failover() {
     let options = format!("--server=127.0.0.1:0 --hotkeys --bigkeys --token-file={}", dir.join("token").display());
     let stat = start(&format!("--cluster {old} 0.5 {options}"), &[]);
     let url = format!("http://127.0.0.1:{}/", port(&stat));
+    // The first HOTKEYS session may end before the page has loaded, and the next one begins only 25 seconds later.
+    wait_until("a HOTKEYS session", || {
+        nodes[0].client().call(&["INFO", "commandstats"]).text().contains("hotkeys|start")
+    });
+    read_hostile_key(&mut nodes[0].client(), 200);
     log_in(&mut browser, &url);
     browser.wait_for("#deployment", "Cluster of 3 nodes");
     check_hostile_names_stay_text(&mut browser, &nodes[0]);

@@ -160,7 +160,11 @@ impl Connection {
         self.durations_error =
             durations.as_ref().err().filter(|why| why.starts_with("ERR") || why.starts_with("NOPERM")).cloned();
         let cluster = if info.is("cluster_enabled", "1") { self.cluster()? } else { None };
-        let slow = if options.for_page { slow_entries(&self.call(&[b"SLOWLOG", b"GET", b"8"])?) } else { Vec::new() };
+        let slow = if options.for_page {
+            slow_entries(&details::call(self, ["SLOWLOG", "GET"], Some("8"))?)
+        } else {
+            Vec::new()
+        };
         let mut probes = self.probes(&info)?;
         if options.for_page && cluster.as_ref().is_some_and(|cluster| cluster.info.text("cluster_voters").is_some()) {
             probes.voters = self.voters()?;

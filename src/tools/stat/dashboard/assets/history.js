@@ -37,10 +37,10 @@ const combine = (name, operation) => servers => {
 export const total = name => combine(name, (a, b) => a + b);
 export const highest = name => combine(name, Math.max);
 
-// Replicas hold copies, so sizes count only the masters, unless there are none.
+// Replicas hold copies, so sizes count only the masters. If no master answers, the largest replica counts instead.
 export function originals(servers) {
   const masters = servers.filter(server => server.master);
-  return masters.length ? masters : servers;
+  return masters.length ? masters : [...servers].sort((a, b) => b.memory - a.memory).slice(0, 1);
 }
 
 export const memory = servers => total("memory")(originals(servers));

@@ -70,7 +70,12 @@ function explanation({ groups, events, time }, servers) {
 function figures(values, servers) {
   const limit = maxmemory(values);
   const answering = servers.filter(server => server.answers);
-  const keys = total("keys")(originals(answering.map(({ keys, role }) => ({ keys, master: role === "master" }))));
+  const sizes = answering.map(({ keys, role, memory_bytes }) => ({
+    keys,
+    master: role === "master",
+    memory: memory_bytes ?? 0,
+  }));
+  const keys = total("keys")(originals(sizes));
   const figure = (label, value, note) => el("div", el("dt", label), el("dd", value, note && el("small", note)));
   return [
     figure("Commands", format.rate(total("commands")(values))),

@@ -87,12 +87,14 @@ fn shard(root: &str, servers: &[&Known<'_>], members: &[&Member]) -> Shard {
         let unmonitored = unmonitored_replicas(server.member, &replicas_of(name));
         replicas.extend(unmonitored.into_iter().map(|replica| Instance { follows: follows.clone(), ..replica }));
     }
-    let reason = match replicas.iter().find(|replica| replica.obstacle.is_none()) {
-        Some(replica) => format!("no sentinel is known; {} can be promoted by hand", replica.name),
-        None if replicas.is_empty() => "no replica follows this master".to_owned(),
-        None => "no replica is in sync".to_owned(),
+    let reason = if replicas.is_empty() {
+        "no replica follows this master"
+    } else if replicas.iter().all(|replica| replica.obstacle.is_some()) {
+        "no replica is in sync"
+    } else {
+        "no sentinel is known, so an administrator would have to promote a replica"
     };
-    Shard { slots: Vec::new(), master, replicas, failover: Failover::Manual(reason) }
+    Shard { slots: Vec::new(), master, replicas, failover: Failover::Manual(reason.to_owned()) }
 }
 
 /// Returns the replicas that `master` lists, except those in `monitored`.
