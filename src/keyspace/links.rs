@@ -14,8 +14,9 @@ use crate::value::module::DynValue;
 impl Keyspace {
     /// Updates the values that are linked with the key `old`, which has just been renamed to `new`.
     pub(crate) fn rename_links(&mut self, db: DbId, old: &[u8], new: &[u8]) {
-        let peers = self.with_module_value(db, new, |value| value.linked_keys().into_iter().map(Vec::from).collect());
-        for peer in peers.unwrap_or_else(Vec::new) {
+        let peers: Option<Vec<Vec<u8>>> =
+            self.with_module_value(db, new, |value| value.linked_keys().into_iter().map(Vec::from).collect());
+        for peer in peers.unwrap_or_default() {
             let follow = |value: &mut dyn DynValue| {
                 let is_mutual = value.linked_keys().contains(&old);
                 if is_mutual {

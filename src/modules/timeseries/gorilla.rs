@@ -1,7 +1,7 @@
 //! The Gorilla compression of samples: the change of the time step, and the XOR with the previous value.
 //!
-//! The bit layout is that of RedisTimeSeries, so a chunk is saved as it is stored. Unlike in the paper (Pelkonen et al.,
-//! VLDB 2015), numbers are written with their lowest bit first.
+//! The bit layout is that of RedisTimeSeries, so a chunk is saved as it is stored. Unlike in the paper (Pelkonen et
+//! al., VLDB 2015), numbers are written with their lowest bit first.
 //!
 //! Counterpart in C Redis: `gorilla.c`.
 

@@ -102,8 +102,13 @@ impl ModuleValue for Series {
         if self.has_source(old) {
             self.source = new.map(Box::from);
         }
-        self.rules
-            .retain_mut(|rule| *rule.destination != *old || new.map(|new| rule.destination = new.into()).is_some());
+        let is_old = |rule: &Rule| *rule.destination == *old;
+        match new {
+            Some(new) => {
+                self.rules.iter_mut().filter(|rule| is_old(rule)).for_each(|rule| rule.destination = new.into())
+            }
+            None => self.rules.retain(|rule| !is_old(rule)),
+        }
     }
 }
 

@@ -60,9 +60,9 @@ fn small_value(rng: &mut Rng) -> f64 {
 
 #[test]
 fn timeseries_samples_match_a_sorted_map() {
-    for seed in 0..24 {
+    for seed in 0..24u64 {
         let (mut rng, mut model) = (Rng::new(seed), BTreeMap::<u64, u64>::new());
-        let mut series = new_series(Encoding::ALL[usize::from(seed % 4 != 0)].1);
+        let mut series = new_series(Encoding::ALL[usize::from(!seed.is_multiple_of(4))].1);
         for step in 0..300 {
             let newest = model.last_key_value().map_or(0, |(time, _)| *time);
             // Steps and values of every width.

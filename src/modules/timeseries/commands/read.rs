@@ -50,7 +50,7 @@ fn get(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 
 const RANGE_SPEC: Spec = Spec {
     arity: -4,
-    complexity: "O(log(C)+N), where C is the number of chunks and N is the number of samples in the chunks of the range",
+    complexity: "O(log(C)+N), for C chunks and N samples in the chunks of the range",
     syntax: "key from-timestamp:string to-timestamp:string [LATEST] [FILTER_BY_TS timestamp:integer [timestamp ...]] \
              [FILTER_BY_VALUE min:double max:double] [COUNT count] [ALIGN align] \
              [AGGREGATION aggregator bucket-duration:integer [BUCKETTIMESTAMP position] [EMPTY]]",

@@ -23,8 +23,8 @@ pub(super) struct Links {
     pub destinations: BTreeSet<Box<[u8]>>,
 }
 
-/// Returns the links of the series `key` for a write command. Linked keys that have expired are deleted first, so that a
-/// replica finds the same links.
+/// Returns the links of the series `key` for a write command. Linked keys that have expired are deleted first, so that
+/// a replica finds the same links.
 pub(super) fn links(ks: &mut Keyspace, key: &[u8], call: &mut Call<'_>) -> Result<Links, CmdError> {
     let series = open(ks, key, call)?;
     let source = series.source.clone();
