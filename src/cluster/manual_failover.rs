@@ -134,15 +134,7 @@ impl Cluster {
             // The replica would accept writes for slots that the target of the migration may own by now.
             return self.log(Level::Warning, "Ignoring a manual failover request during the handover of slots.");
         }
-        self.yield_to_replica(facts, from);
-        let text = format!("Manual failover requested by replica {}.", self.nodes[from].display_name());
-        self.log(Level::Notice, text);
-        // The replica gets this master's replication offset at the next tick, when it includes all accepted writes.
-    }
-
-    /// Pauses writes and gives up this master's write lease, so that `replica` can take over.
-    pub fn yield_to_replica(&mut self, facts: &Facts, replica: Peer) {
-        self.manual_failover = ManualFailover::Paused { ends: facts.now.plus(TIMEOUT_MS), to: replica };
+        self.manual_failover = ManualFailover::Paused { ends: facts.now.plus(TIMEOUT_MS), to: from };
         self.push_action(Action::PauseWrites { until: facts.now.plus(2 * TIMEOUT_MS) });
         self.release_lease(facts);
         // Announce that this master has given up its write lease, so that the voters need not wait for it to expire.
@@ -151,6 +143,9 @@ impl Cluster {
                 self.ping(facts, peer);
             }
         }
+        let text = format!("Manual failover requested by replica {}.", self.nodes[from].display_name());
+        self.log(Level::Notice, text);
+        // The replica gets this master's replication offset at the next tick, when it includes all accepted writes.
     }
 
     /// Records the offset at which this replica's master has paused writes.

@@ -35,7 +35,6 @@ pub enum ShutdownFailover {
 
 /// A replica that can be asked to take over.
 struct Candidate {
-    peer: Peer,
     id: NodeId,
     ack_offset: u64,
     ack_time: Millis,
@@ -58,13 +57,7 @@ fn candidates(srv: &Server) -> Result<Vec<Candidate>, &'static str> {
         let is_ready = |peer: &Peer| nodes[*peer].master == Some(MYSELF) && replica.state == PeerState::Online;
         if let Some(peer) = nodes.find(id).filter(is_ready) {
             let is_preferred = !nodes[peer].flags.has(NodeFlags::NO_FAILOVER);
-            found.push(Candidate {
-                peer,
-                id,
-                ack_offset: replica.ack_offset,
-                ack_time: replica.ack_time,
-                is_preferred,
-            });
+            found.push(Candidate { id, ack_offset: replica.ack_offset, ack_time: replica.ack_time, is_preferred });
         }
     }
     if found.is_empty() { Err("no replica is online") } else { Ok(found) }
@@ -123,10 +116,5 @@ pub fn force_at_exit(srv: &mut Server) {
     });
     let Some(chosen) = candidates.iter().max_by_key(|it| (it.ack_offset, it.is_preferred, it.ack_time)) else { return };
     log::info!("Asking replica {} for a forced failover, and exiting without waiting for it.", chosen.id);
-    let facts = srv.cluster_facts();
-    if let Some(node) = &mut srv.cluster {
-        node.core.yield_to_replica(&facts, chosen.peer);
-    }
-    srv.run_cluster_actions();
     srv.feed_control_command(&[b"CLUSTER", b"FAILOVER", b"FORCE", b"REPLICAID", chosen.id.as_bytes()]);
 }

@@ -2,7 +2,7 @@
 
 use super::fixture::{LONG_TIMEOUT, PROMPTLY, form, form_from, form_with, is_error, node};
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{Reply, bulk, error, status};
+use crate::harness::{Reply, error, status};
 use crate::nodes::{Cluster, Node};
 use nix::sys::signal::Signal;
 use std::thread;
@@ -29,7 +29,9 @@ fn stop_during_writes(cluster: &mut Cluster, replicas: &[usize], stop: impl FnOn
     let (acknowledged, last) = writer.join().unwrap();
     let successor = || replicas.iter().find(|replica| cluster[**replica].run("SET {b}probe v") == status("OK"));
     cluster.wait_at_most(PROMPTLY, "a replica accepts writes", || successor().is_some());
-    assert_eq!(cluster.routed("GET b"), bulk(&acknowledged.to_string()));
+    // The reply to the last increment may be lost when the connection closes.
+    let kept: i64 = cluster[*successor().unwrap()].text("GET b").parse().unwrap();
+    assert!((acknowledged..=acknowledged + 1).contains(&kept), "{acknowledged} acknowledged, {kept} kept");
     last
 }
 
