@@ -289,11 +289,14 @@ impl Server {
         let me = core.nodes().me();
         // A replica answers reads as its master would, also while a slot migrates.
         let acts_for_shard = me.is_master() || (route.is_readonly || route.is_channel) && !route.writes;
+        // While the slot migrates, the key may exist in the other database on either node.
+        let is_open = || core.owners().migrating.contains_key(&slot) || core.owners().importing.contains_key(&slot);
+        if route.crosses_databases && acts_for_shard && is_open() {
+            return Err(Redirect::Unstable);
+        }
         if owner == MYSELF || acts_for_shard && me.master == Some(owner) {
             let to = core.owners().migrating.get(&slot).filter(|_| !route.migrates && !route.is_channel);
             return match to.map(|to| (to, count_here())) {
-                // The key may exist in the other database on either node.
-                Some(_) if route.crosses_databases => Err(Redirect::Unstable),
                 Some((_, here)) if here == keys.len() => Ok(()),
                 Some((to, 0)) => Err(Redirect::Ask(slot, *to)),
                 Some(_) => Err(Redirect::Unstable),
@@ -304,8 +307,7 @@ impl Server {
             // The slot is being imported. A request for a single key is served even if the key is missing. With several
             // keys, all must be here, because a missing one may still be on the source node.
             let is_one = route.migrates || route.is_channel || keys.iter().all(|key| *key == keys[0]);
-            let is_served = !route.crosses_databases && (is_one || count_here() == keys.len());
-            return if is_served { Ok(()) } else { Err(Redirect::Unstable) };
+            return if is_one || count_here() == keys.len() { Ok(()) } else { Err(Redirect::Unstable) };
         }
         Err(Redirect::Moved(slot, owner))
     }

@@ -62,6 +62,7 @@ fn cluster_databases_are_routed_separately_while_a_slot_migrates() {
     assert_eq!(run(&mut client, "GET b"), bulk("v"));
     assert!(is_error(&cluster[0].run("GET b"), "ASK"));
     assert!(is_error(&run(&mut client, "MOVE b 1"), "TRYAGAIN"));
+    assert!(is_error(&cluster[1].run("MOVE b 1"), "TRYAGAIN"));
     assert!(is_error(&run(&mut client, "COPY b b DB 1"), "TRYAGAIN"));
     assert!(is_error(&transaction(&mut client, &["GET b", "SELECT 1", "GET b"]), "TRYAGAIN"));
     assert!(is_error(&transaction(&mut client, &["SELECT 1", "SET b w"]), "ASK"));
