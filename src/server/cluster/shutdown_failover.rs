@@ -47,6 +47,12 @@ pub fn owns_slots(srv: &Server) -> bool {
     srv.cluster.as_ref().is_some_and(|node| node.core.nodes().me().owns_slots())
 }
 
+/// Returns true if the target of a slot migration may own some of this master's slots by now. A replica that took over
+/// would accept writes for those slots too.
+fn is_handing_over_slots(srv: &Server) -> bool {
+    srv.cluster.as_ref().is_some_and(|node| node.core.migrations.has_granted())
+}
+
 /// Returns the replicas that can take over, or the reason why there are none.
 fn candidates(srv: &Server) -> Result<Vec<Candidate>, &'static str> {
     let nodes = srv.cluster.as_ref().map(|node| node.core.nodes()).ok_or("cluster mode is off")?;
@@ -83,10 +89,7 @@ impl ShutdownFailover {
             ShutdownFailover::Requested { at } => (now.since(at) < TIMEOUT_MS).then_some(self),
             // Another manual failover is running, and its replica waits for exactly the current offset.
             ShutdownFailover::Choosing { .. } if srv.pause.is_on_for(PausePurpose::Failover) => Some(self),
-            // The replica would accept writes for slots that the target of a migration may own by now.
-            ShutdownFailover::Choosing { .. } if srv.cluster.iter().any(|node| node.core.migrations.has_granted()) => {
-                Some(self)
-            }
+            ShutdownFailover::Choosing { .. } if is_handing_over_slots(srv) => Some(self),
             ShutdownFailover::Choosing { since } => {
                 let candidates = candidates(srv).ok()?;
                 let accepts_any = now.since(since) > PREFERENCE_MS || !candidates.iter().any(|it| it.is_preferred);
@@ -108,6 +111,10 @@ impl ShutdownFailover {
 /// the request after all writes, so it takes over only if it has them all.
 pub fn force_at_exit(srv: &mut Server) {
     if !owns_slots(srv) {
+        return;
+    }
+    if is_handing_over_slots(srv) {
+        log::warn!("Not asking a replica for a forced failover, because a slot migration is in its last step.");
         return;
     }
     let candidates = candidates(srv).unwrap_or_else(|reason| {
