@@ -6,7 +6,6 @@
 //! references, while this module queries each group.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use super::id::StreamId;
 use super::log::{TrimThreshold, Trimmed};
@@ -61,11 +60,7 @@ impl Stream {
     /// longer exists.
     pub fn delete(&mut self, id: StreamId, refs: RefPolicy, steps: &mut DeletionSteps) -> Deletion {
         if refs == RefPolicy::Drop {
-            for (name, group) in self.groups_mut() {
-                if group.acknowledge(id).is_some() {
-                    steps.acknowledge(name, id);
-                }
-            }
+            self.drop_references(id, steps);
         }
         if !self.log().contains(id) {
             return Deletion::Missing;
@@ -84,12 +79,18 @@ impl Stream {
     pub fn trim(&mut self, refs: RefPolicy, threshold: TrimThreshold, approx: bool, limit: u64) -> Trimmed {
         match refs {
             RefPolicy::Keep => self.log_mut().trim(threshold, approx, limit),
+            RefPolicy::Drop if self.groups().values().all(|group| group.pending().is_empty()) => {
+                self.log_mut().trim(threshold, approx, limit)
+            }
             RefPolicy::Drop => {
-                let first = self.log().first_id();
+                // Only the references to entries that this trim removes are dropped, not those to earlier deletions.
+                let is_pending = |id: &StreamId| self.groups().values().any(|group| group.pending().contains_key(id));
+                let candidates = self.ids_below(threshold).take(self.most_to_trim(threshold, limit));
+                let mut pending: Vec<StreamId> = candidates.filter(is_pending).collect();
                 let mut trimmed = self.log_mut().trim(threshold, approx, limit);
-                let kept_from = if self.log().is_empty() { StreamId::MAX } else { self.log().first_id() };
-                if trimmed.removed > 0 {
-                    self.drop_references(first..kept_from, &mut trimmed.steps);
+                pending.retain(|id| self.log().is_empty() || *id < self.log().first_id());
+                for id in pending {
+                    self.drop_references(id, &mut trimmed.steps);
                 }
                 trimmed
             }
@@ -97,26 +98,32 @@ impl Stream {
         }
     }
 
-    fn drop_references(&mut self, ids: Range<StreamId>, steps: &mut DeletionSteps) {
+    fn drop_references(&mut self, id: StreamId, steps: &mut DeletionSteps) {
         for (name, group) in self.groups_mut() {
-            let pending: Vec<StreamId> = group.pending().range(ids.clone()).map(|(id, _)| *id).collect();
-            for id in pending {
-                group.acknowledge(id);
+            if group.acknowledge(id).is_some() {
                 steps.acknowledge(name, id);
             }
         }
     }
 
-    fn trim_acknowledged(&mut self, threshold: TrimThreshold, limit: u64) -> Trimmed {
-        let log = self.log();
+    /// Iterates over the ids of the entries, oldest first, and stops at a MINID threshold.
+    fn ids_below(&self, threshold: TrimThreshold) -> impl Iterator<Item = StreamId> {
+        let ids = self.log().range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id);
+        ids.take_while(move |id| !matches!(threshold, TrimThreshold::MinId(min) if *id >= min))
+    }
+
+    /// Returns the maximum number of entries that a MAXLEN threshold and a non-zero `limit` allow a trim to remove.
+    fn most_to_trim(&self, threshold: TrimThreshold, limit: u64) -> usize {
         let surplus = match threshold {
-            TrimThreshold::MaxLen(max) => log.len().saturating_sub(max),
+            TrimThreshold::MaxLen(max) => self.log().len().saturating_sub(max),
             TrimThreshold::MinId(_) => u64::MAX,
         };
-        let most = if limit == 0 { surplus } else { surplus.min(limit) };
-        let ids = log.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id);
-        let old = ids.take_while(|id| !matches!(threshold, TrimThreshold::MinId(min) if *id >= min));
-        let to_delete: Vec<StreamId> = old.filter(|id| !self.is_referenced(*id)).take(most as usize).collect();
+        (if limit == 0 { surplus } else { surplus.min(limit) }) as usize
+    }
+
+    fn trim_acknowledged(&mut self, threshold: TrimThreshold, limit: u64) -> Trimmed {
+        let unreferenced = self.ids_below(threshold).filter(|id| !self.is_referenced(*id));
+        let to_delete: Vec<StreamId> = unreferenced.take(self.most_to_trim(threshold, limit)).collect();
         self.log_mut().delete_all(&to_delete);
         let steps = DeletionSteps { deleted: to_delete, ..DeletionSteps::default() };
         Trimmed { removed: steps.deleted.len() as u64, steps, ..Trimmed::default() }
