@@ -191,6 +191,9 @@ const EXCLUDED_COMMANDS: &[&str] = &[
     "restore-asking",
     // Changes only the encoding of a value, not its content.
     "pfdebug",
+    // Redis 7.0 has no equivalent. The server tests replicate these commands.
+    "xcfgset",
+    "xidmprecord",
 ];
 
 const NAMES: [(char, &[&str]); 6] = [
