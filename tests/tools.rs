@@ -18,6 +18,8 @@ mod checksums;
 mod cli;
 #[path = "tools/cli_cluster.rs"]
 mod cli_cluster;
+#[path = "tools/cli_cluster_atomic.rs"]
+mod cli_cluster_atomic;
 #[path = "tools/cli_cluster_faults.rs"]
 mod cli_cluster_faults;
 #[path = "tools/cli_commands.rs"]
