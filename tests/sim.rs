@@ -5,6 +5,8 @@
 
 #[path = "sim/cases.rs"]
 mod cases;
+#[path = "sim/migrations.rs"]
+mod migrations;
 #[path = "sim/operations.rs"]
 mod operations;
 #[path = "sim/rule_mutations.rs"]
@@ -17,3 +19,5 @@ mod sentinel;
 mod sentinel_votes;
 #[path = "sim/world.rs"]
 mod world;
+#[path = "sim/write_ledger.rs"]
+mod write_ledger;

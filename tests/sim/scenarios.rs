@@ -338,7 +338,7 @@ pub fn seeds(usual: u64) -> std::ops::Range<u64> {
 
 /// Which admin commands a randomized run issues along with the faults. Each variant includes the previous ones.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
-enum AdminCommands {
+pub enum AdminCommands {
     None,
     /// Changes of the voters with CLUSTER VOTERS.
     VoterChanges,
@@ -401,7 +401,7 @@ fn run_random_faults(name: &str, masters: usize, replicas: usize, commands: Admi
 
 /// Injects one random fault or admin command. Often targets `decided`, the node that has just voted, become a master or
 /// persisted a voter configuration.
-fn inject_fault(world: &mut World, decided: Option<usize>, commands: AdminCommands) {
+pub fn inject_fault(world: &mut World, decided: Option<usize>, commands: AdminCommands) {
     let any = world.rng.index(world.nodes.len());
     let node = decided.filter(|_| world.rng.below(2) == 0).unwrap_or(any);
     let other = world.rng.index(world.nodes.len());

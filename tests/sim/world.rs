@@ -19,6 +19,7 @@ use redstart::cluster::{
 };
 
 mod checks;
+pub mod migration_driver;
 
 pub const TIMEOUT: i64 = 1_000;
 const TICK: i64 = 100;
@@ -89,6 +90,8 @@ pub struct Node {
     first_slot: (u64, Option<Slot>),
     /// The outgoing connection to each peer.
     conns: BTreeMap<Peer, usize>,
+    /// The slots whose keys the node must delete. Only the migration driver models keys.
+    dropped: SlotSet,
     pub log: Vec<String>,
 }
 
@@ -252,6 +255,7 @@ impl World {
             loads_until: None,
             first_slot: (u64::MAX, None),
             conns: BTreeMap::new(),
+            dropped: SlotSet::default(),
             log: Vec::new(),
         });
         let delay = self.rng.below(TICK as u64) as i64;
@@ -382,7 +386,8 @@ impl World {
                 Action::PauseWrites { until } => self.nodes[number].writes_paused_until = until.0,
                 Action::ResumeWrites => self.nodes[number].writes_paused_until = 0,
                 Action::Log(Level::Debug, _) if std::env::var_os("REDSTART_SIM_DEBUG").is_none() => {}
-                Action::DropKeys(_) | Action::OwnersChanged | Action::Deliver { .. } => {}
+                Action::DropKeys(slots) => slots.iter().for_each(|slot| self.nodes[number].dropped.insert(slot)),
+                Action::OwnersChanged | Action::Deliver { .. } => {}
                 Action::Log(_, text) => {
                     // Once the cluster falls back to letting only masters vote, it guarantees no more than Redis, so
                     // disable the stricter checks.

@@ -1,0 +1,212 @@
+//! Atomic slot migration under random faults, with and without voters.
+//!
+//! Most faults hit the source or the target right after a step of the protocol. `Driver` checks every write. At the
+//! end of a run, each slot must be whole at exactly one owner, without any repair by an administrator.
+
+use redstart::base::ids::RunId;
+use redstart::cluster::SlotSet;
+use redstart::cluster::manual_failover::FailoverMode;
+use redstart::cluster::slot_migration::{Outcome, State};
+
+use crate::scenarios::{AdminCommands, inject_fault, seeds};
+use crate::world::migration_driver::{Driver, TRACKED, tracked_slot};
+use crate::world::{TIMEOUT, World};
+
+/// The two nodes of a job perform about this many steps in all.
+const STEPS_PER_JOB: u64 = 16;
+
+/// Starts to move one or two slots to a random other master. Returns the source and the target.
+fn start_migration(driver: &mut Driver) -> Option<[usize; 2]> {
+    let count = driver.world.nodes.len();
+    let indexes = [(); 2].map(|()| driver.world.rng.index(TRACKED));
+    let source = (0..count).find(|node| driver.is_writable(*node, indexes[0]))?;
+    let slots: SlotSet = indexes.into_iter().filter(|index| driver.owns(source, *index)).map(tracked_slot).collect();
+    let world = &mut driver.world;
+    let is_target = |node: &usize| *node != source && world.nodes[*node].core.nodes().me().is_master();
+    let targets: Vec<usize> = (0..count).filter(is_target).collect();
+    let target = *targets.get(world.rng.index(targets.len().max(1)))?;
+    let (name, id) = (RunId::random(&mut world.rng), world.id(target));
+    // The command fails if an earlier job still moves one of the slots.
+    world.apply(source, |core, facts| core.start_export(facts, name, id, slots)).ok()?;
+    println!("{:>7} migration from node {source} to node {target}", world.elapsed());
+    Some([source, target])
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Cancel,
+    ManualFailover,
+    ConnectionReset,
+    Isolation,
+    Kill,
+    Restart,
+    Freeze,
+    /// One of the faults of the other scenarios, which may also hit another node.
+    Other,
+}
+
+const FAULTS: [Fault; 8] = [
+    Fault::Cancel,
+    Fault::ManualFailover,
+    Fault::ConnectionReset,
+    Fault::Isolation,
+    Fault::Kill,
+    Fault::Restart,
+    Fault::Freeze,
+    Fault::Other,
+];
+
+/// Lets the jobs perform `steps` more steps, and then injects a fault at `node`.
+fn disturb(driver: &mut Driver, steps: u64, fault: Fault, node: usize) {
+    let step = driver.transitions + steps;
+    driver.run_until(TIMEOUT, |driver| driver.transitions > step);
+    let world = &mut driver.world;
+    match fault {
+        Fault::Other => inject_fault(world, Some(node), AdminCommands::VoterChanges),
+        _ if !world.nodes[node].is_up => {}
+        Fault::Cancel => _ = world.apply(node, |core, facts| core.cancel_migrations(facts, |_| true)),
+        Fault::ManualFailover => {
+            let follows = |other: &usize| {
+                let nodes = world.nodes[*other].core.nodes();
+                world.nodes[*other].is_up && nodes.me().master.is_some_and(|master| nodes[master].id == world.id(node))
+            };
+            if let Some(replica) = (0..world.nodes.len()).find(follows) {
+                // The command fails if the master is unreachable.
+                _ = world.apply(replica, |core, facts| core.fail_over(facts, FailoverMode::Default));
+            }
+        }
+        Fault::ConnectionReset => driver.reset_connections(node),
+        Fault::Isolation => world.split(&[node]),
+        Fault::Kill => world.kill(node),
+        Fault::Restart => world.restart(node),
+        Fault::Freeze => {
+            let ms = world.rng.below(5 * TIMEOUT as u64) as i64;
+            world.pause(node, ms);
+        }
+    }
+    let world = &driver.world;
+    let down: Vec<usize> = (0..world.nodes.len()).filter(|node| !world.nodes[*node].is_up).collect();
+    println!("{:>7} {fault:?} at node {node}; down: {down:?}, cuts: {:?}", world.elapsed(), world.cuts);
+}
+
+/// Ends all faults, and checks that every slot becomes writable at exactly one node, which has all its keys.
+fn heal(driver: &mut Driver) {
+    let world = &mut driver.world;
+    world.cuts.clear();
+    world.delay = 2;
+    let down: Vec<usize> = (0..world.nodes.len()).filter(|node| !world.nodes[*node].is_up).collect();
+    down.into_iter().for_each(|node| world.start(node));
+    println!("{:>7} heal", world.elapsed());
+    let has_one_owner = |driver: &Driver, index| {
+        let owners: Vec<usize> = (0..driver.world.nodes.len()).filter(|node| driver.owns(*node, index)).collect();
+        matches!(owners[..], [owner] if driver.is_writable(owner, index))
+    };
+    let is_healthy = |driver: &Driver| {
+        driver.is_idle() && (0..TRACKED).all(|index| has_one_owner(driver, index)) && driver.world.is_converged()
+    };
+    let begun = driver.world.now;
+    while !is_healthy(driver) {
+        if driver.world.now - begun > 90 * TIMEOUT {
+            driver.world.fail("a slot does not become writable at exactly one owner");
+        }
+        driver.run(TIMEOUT / 4);
+    }
+    for (node, index) in (0..driver.world.nodes.len()).flat_map(|node| (0..TRACKED).map(move |index| (node, index))) {
+        if driver.owns(node, index) {
+            driver.check_complete(node, index);
+        }
+    }
+}
+
+/// Returns a cluster with `masters` shards and, with `has_empty_master`, a master without slots.
+fn cluster(masters: usize, replicas: usize, has_empty_master: bool, seed: u64) -> Driver {
+    let mut world = World::formed(masters, replicas, seed);
+    if has_empty_master {
+        let (new, address) = (world.add_node(None), world.address(0));
+        world.apply(new, |core, facts| core.meet(facts, address));
+        world.until("all nodes know the new one", 10 * TIMEOUT, |w| w.nodes.iter().all(|node| node.known() == new + 1));
+        // A master that loses its last slot stays a master, so that it can be a target again.
+        world.nodes.iter_mut().for_each(|node| node.core.settings.allow_migration = false);
+    }
+    // The target of a migration takes its epoch without an election.
+    (world.has_unelected_epoch, world.loss) = (true, 200);
+    world.disk_ms = [0, 0, 5, 50][world.rng.index(4)];
+    for node in 0..world.nodes.len() {
+        let drift = world.rng.below(21) as i64 - 10;
+        world.set_clock(node, drift);
+    }
+    let mut driver = Driver::new(world);
+    driver.run(TIMEOUT);
+    driver
+}
+
+/// Checks that nothing is left over from earlier jobs that would keep a new one from succeeding promptly.
+fn migrate_without_faults(driver: &mut Driver) {
+    driver.world.loss = 0;
+    driver.run(5 * TIMEOUT);
+    heal(driver);
+    let [source, _] = start_migration(driver).expect("a healthy cluster can start a migration");
+    driver.run_until(TIMEOUT, Driver::is_idle);
+    let job = driver.world.nodes[source].core.migrations.jobs().next().unwrap();
+    if job.state != State::Finished(Outcome::Success) || !driver.is_idle() {
+        driver.world.fail("a migration without faults does not succeed");
+    }
+    heal(driver);
+}
+
+fn migrate_under_faults(name: &str, masters: usize, replicas: usize, has_empty_master: bool) {
+    for seed in seeds(5) {
+        println!("REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim {name} -- --nocapture");
+        let mut driver = cluster(masters, replicas, has_empty_master, seed);
+        for _ in 0..10 {
+            let Some(pair) = start_migration(&mut driver) else { continue };
+            for _ in 0..1 + driver.world.rng.below(2) {
+                let rng = &mut driver.world.rng;
+                let (steps, fault, side) = (rng.below(STEPS_PER_JOB), FAULTS[rng.index(FAULTS.len())], rng.index(2));
+                disturb(&mut driver, steps, fault, pair[side]);
+            }
+            let ms = driver.world.rng.below(6 * TIMEOUT as u64) as i64;
+            driver.run(ms);
+            heal(&mut driver);
+        }
+        migrate_without_faults(&mut driver);
+    }
+}
+
+#[test]
+fn slot_migration_between_three_masters_loses_no_write() {
+    migrate_under_faults("slot_migration_between_three_masters", 3, 1, false);
+}
+
+#[test]
+fn slot_migration_between_two_masters_with_voters_loses_no_write() {
+    migrate_under_faults("slot_migration_between_two_masters", 2, 1, false);
+}
+
+#[test]
+fn slot_migration_between_masters_without_replicas_loses_no_write() {
+    migrate_under_faults("slot_migration_between_masters_without_replicas", 3, 0, false);
+}
+
+#[test]
+fn slot_migration_between_single_master_and_empty_master_loses_no_write() {
+    migrate_under_faults("slot_migration_between_single_master", 1, 2, true);
+}
+
+/// Tries each step of the protocol in turn. The fault lasts long enough for a failover and for the end of a grant.
+#[test]
+fn slot_migration_survives_the_loss_of_a_master_at_each_step() {
+    for seed in seeds(2) {
+        println!("REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim at_each_step -- --nocapture");
+        let mut driver = cluster(2 + seed as usize % 2, 1, false, seed);
+        for steps in 0..STEPS_PER_JOB {
+            for (fault, side) in [Fault::Kill, Fault::Isolation].into_iter().flat_map(|fault| [(fault, 0), (fault, 1)])
+            {
+                let pair = start_migration(&mut driver).expect("a healthy cluster can start a migration");
+                disturb(&mut driver, steps, fault, pair[side]);
+                driver.run(4 * TIMEOUT);
+                heal(&mut driver);
+            }
+        }
+    }
+}
