@@ -78,7 +78,7 @@ fn element_lines(value: ValueRef<'_>) -> Vec<Vec<u8>> {
             zset.iter().map(|(member, score)| pair(format!("{score}").into_bytes(), member.to_vec())).collect()
         }
         ValueRef::Stream(stream) => stream_lines(stream),
-        ValueRef::Module(_) => unreachable!("the sample files have no module values"),
+        ValueRef::Array(_) | ValueRef::Module(_) => unreachable!("the sample files have only the types of Redis 7.0"),
         ValueRef::List(_) => unreachable!("lists are represented as Content::List"),
     }
 }

@@ -181,9 +181,9 @@ pub(crate) fn write_f64(out: &mut Vec<u8>, value: f64) {
 /// Appends the nonzero `digits` as `%.17g` does. The first digit has the place value `10^exponent`.
 #[inline]
 pub(super) fn write_general(out: &mut Vec<u8>, mut digits: u64, exponent: i32) {
-    if digits % 10 == 0 {
+    if digits.is_multiple_of(10) {
         for power in [100_000_000, 100_000_000, 10_000, 100, 10] {
-            if digits % power == 0 {
+            if digits.is_multiple_of(power) {
                 digits /= power;
             }
         }

@@ -20,10 +20,17 @@ use redstart::resp::{Argv, Proto, ReplyBuf};
 use crate::reply;
 
 /// Request templates. A single capital letter is a placeholder: S string key, L list, T set, H hash, Z sorted set, X
-/// stream, K any key, F field, E element, N number, M TTL in milliseconds, A absolute time close to now, I stream entry
-/// ID, C consumer.
+/// stream, Y array, K any key, F field, E element, N number, M TTL in milliseconds, A absolute time close to now, I
+/// stream entry ID, C consumer.
 const REQUESTS: &[&str] = &[
     "append S E",
+    "ardel Y N N",
+    "ardelrange Y N N",
+    "arinsert Y E E",
+    "armset Y N E N E",
+    "arring Y N E E",
+    "arseek Y N",
+    "arset Y N E E",
     "bitfield S SET u8 N N INCRBY u4 N N",
     "bitop XOR S S S",
     "bitop ONE S S S",
@@ -179,8 +186,9 @@ const REQUESTS: &[&str] = &[
     "zunionstore Z 2 Z T WEIGHTS N N",
 ];
 
-/// Commands newer than Redis 7.0 that may still be propagated, because 7.0 has no equivalent for hash field expiry.
-const FIELD_EXPIRY_COMMANDS: &[&str] = &["hpersist", "hpexpireat", "hsetex"];
+/// Commands newer than Redis 7.0 that may still be propagated, because 7.0 has no hash field expiry and no arrays.
+const WITHOUT_OLDER_FORM: &[&str] =
+    &["hpersist", "hpexpireat", "hsetex", "ardel", "ardelrange", "arinsert", "armset", "arring", "arseek", "arset"];
 /// Options newer than Redis 7.0, which must never be propagated.
 const NEWER_OPTIONS: &[&[u8]] = &[b"KEEPREF", b"DELREF", b"ACKED", b"ONE", b"DIFF", b"FNX", b"IFNE"];
 
@@ -196,13 +204,14 @@ const EXCLUDED_COMMANDS: &[&str] = &[
     "xidmprecord",
 ];
 
-const NAMES: [(char, &[&str]); 6] = [
+const NAMES: [(char, &[&str]); 7] = [
     ('S', &["s1", "s2", "s3", "s4"]),
     ('L', &["l1", "l2"]),
     ('T', &["t1", "t2", "t3"]),
     ('H', &["h1", "h2", "h3", "h4"]),
     ('Z', &["z1", "z2"]),
     ('X', &["x1", "x2"]),
+    ('Y', &["y1"]),
 ];
 const ELEMENTS: &[&str] = &["1", "2", "3", "4", "a", "b", "10", "0.5"];
 
@@ -262,6 +271,7 @@ impl Instance {
             "list" => all.extend(query(&["lrange", key, "0", "-1"])),
             "set" => all.extend(sorted(query(&["smembers", key]))),
             "zset" => all.extend(query(&["zrange", key, "0", "-1", "withscores"])),
+            "array" => all.extend([query(&["arscan", key, "0", "1000000"]), query(&["arnext", key])].concat()),
             "hash" => {
                 for field in ELEMENTS {
                     all.extend(query(&["hget", key, field]));
@@ -362,7 +372,7 @@ fn is_known_to_7_0(args: &[&[u8]]) -> bool {
     let is_newer = |since: &str| since.split('.').take(2).map(|part| part.parse::<u32>().unwrap()).gt([7, 0]);
     let mut commands = FAMILIES.iter().copied().flatten();
     let newer = commands.any(|command| command.spec.name == name && is_newer(command.spec.since));
-    (!newer || FIELD_EXPIRY_COMMANDS.contains(&&*name)) && !args.iter().any(|arg| NEWER_OPTIONS.contains(arg))
+    (!newer || WITHOUT_OLDER_FORM.contains(&&*name)) && !args.iter().any(|arg| NEWER_OPTIONS.contains(arg))
 }
 
 #[test]

@@ -6,10 +6,11 @@
 use std::ops::ControlFlow;
 
 use redstart::base::rng::Rng;
+use redstart::ds::element::Elem;
 use redstart::rdb::{ValueOwned, dump_payload, parse_payload};
 use redstart::value::list::End;
 use redstart::value::stream::{StreamId, TrimThreshold};
-use redstart::value::{Limits, Stream, Value, ValueRef};
+use redstart::value::{ArrayRef, Limits, Stream, Value, ValueRef};
 
 /// Panics if the value violates an invariant.
 pub fn check(mut value: ValueOwned, limits: &Limits, rng: &mut Rng) {
@@ -87,9 +88,23 @@ fn elements(value: ValueRef<'_>) -> Vec<Vec<u8>> {
             assert_eq!(items.len(), zset.len());
         }
         ValueRef::Stream(stream) => items = stream_content(stream),
+        ValueRef::Array(array) => items = array_content(array),
         // Module types have fuzz targets of their own, which know their invariants.
         ValueRef::Module(value) => items.push(value.type_name().into()),
     }
+    items
+}
+
+fn array_content(array: ArrayRef<'_>) -> Vec<Vec<u8>> {
+    let (mut items, mut last) = (Vec::new(), None);
+    for (index, element) in array.iter() {
+        assert!(last < Some(index), "indexes ascend");
+        last = Some(index);
+        assert_eq!(array.get(index).map(Elem::to_vec), Some(element.to_vec()));
+        items.push([index.to_le_bytes().to_vec(), element.to_vec()].concat());
+    }
+    assert_eq!((array.iter().rev().count(), items.len()), (items.len(), array.count()));
+    items.push(format!("{:?}", array.cursor()).into_bytes());
     items
 }
 
@@ -154,6 +169,11 @@ fn change(value: &mut Value, limits: &Limits, rng: &mut Rng) {
             zset.remove(&member);
         }
         Value::Stream(stream) => change_stream(stream, limits, rng),
+        Value::Array(array) => {
+            let (first, _) = array.as_ref().iter().next().expect("the array is not empty");
+            assert_eq!(array.remove_range(first, first), 1);
+            array.set(rng.below(10_000), Elem::parse(string));
+        }
         Value::Module(_) => {}
     }
 }

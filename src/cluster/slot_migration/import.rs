@@ -88,11 +88,10 @@ impl Cluster {
         let (jobs, waited) = (&mut self.migrations, facts.now.since(since));
         match state {
             State::Preparing if progress.is_prepared => jobs.advance(facts, at, State::WaitingForAck, Step::Accept),
-            State::PersistingSnapshot | State::PersistingWrites if !outranks_source => {
-                if waited > PERSIST_SNAPSHOT_MS {
-                    self.finish_job(facts, at, Outcome::Failed, "Too few voting nodes are reachable to take over");
-                }
+            State::PersistingSnapshot | State::PersistingWrites if !outranks_source && waited > PERSIST_SNAPSHOT_MS => {
+                self.finish_job(facts, at, Outcome::Failed, "Too few voting nodes are reachable to take over");
             }
+            State::PersistingSnapshot | State::PersistingWrites if !outranks_source => {}
             State::PersistingSnapshot if progress.is_persisted || waited > PERSIST_SNAPSHOT_MS => {
                 jobs.advance(facts, at, State::WaitingForPaused, Step::Send(Signal::RequestPause));
                 if !progress.is_persisted {

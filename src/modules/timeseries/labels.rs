@@ -71,7 +71,7 @@ impl<'a> Matcher<'a> {
         values.sort_unstable();
         values.dedup();
         // Without a value, `name=` asks for the label's absence and `name!=` for its presence.
-        (!name.is_empty()).then(|| Matcher { name, is_required: is_negated == values.is_empty(), values })
+        (!name.is_empty()).then_some(Matcher { name, is_required: is_negated == values.is_empty(), values })
     }
 
     /// Returns true if the matcher lists the values of which a series must have one, so that the index can serve it.
