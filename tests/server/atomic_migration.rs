@@ -183,6 +183,18 @@ fn takeover_deletes_the_keys_of_an_unfinished_import() {
 }
 
 #[test]
+fn time_series_of_an_unfinished_import_are_not_found_by_label() {
+    let (mut master, server) = Master::with_replica(true, "", REDIS_HEADER);
+    let mut replica = server.client();
+    let [own, imported] = ["TS.ADD {b} 1 1 LABELS kind t", "TS.ADD {a} 1 1 LABELS kind t"];
+    master.run(&mut replica, &["SELECT 0", own, &redis_update("import:none", 15495), imported]);
+    assert_eq!(replica.call(&["TS.QUERYINDEX", "kind=t"]).list(), [bulk("{b}")]);
+    assert_eq!(replica.call(&["TS.MRANGE", "-", "+", "FILTER", "kind=t"]).list().len(), 1);
+    master.run(&mut replica, &[&redis_update("import:completed", 15495)]);
+    assert_eq!(replica.call(&["TS.QUERYINDEX", "kind=t"]).list(), [bulk("{a}"), bulk("{b}")]);
+}
+
+#[test]
 fn aof_with_migration_commands_loads() {
     let dir = TempDir::new();
     let lines = [

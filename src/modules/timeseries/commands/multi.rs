@@ -50,6 +50,8 @@ struct Match<'a> {
 impl<'a> Context<'a> {
     fn matching_keys(&self, filter: &Filter<'_>, call: &Call<'_>) -> Vec<&'a [u8]> {
         let (db, mut keys) = (self.ks.db(call.db()), self.index.candidates(call.db(), filter));
+        // Another node serves the hidden keys of a slot migration, and a client merges the replies of both nodes.
+        keys.retain(|key| !db.entries.is_hidden(key));
         keys.retain(|key| Series::peek(db, key, call.now).is_some_and(|series| filter.matches(&series.labels)));
         keys
     }
