@@ -90,6 +90,7 @@ fn time_series_label_index_follows_the_keyspace() {
         ("DEBUG SET-ACTIVE-EXPIRE 0; PEXPIRE e 1; DEBUG SLEEP 0.003", "[]"),
         ("SELECT 1", "[f]"),
         ("FLUSHALL; TS.CREATE g; TS.ALTER g LABELS kind t", "[g]"),
+        ("TS.CREATE h LABELS kind t kind t; DEL g; TS.CREATE i LABELS t kind; TS.ALTER h LABELS a b kind t", "[h]"),
         ("FLUSHALL", "[]"),
     ] {
         assert_eq!(run(&mut client, &format!("{change}; TS.QUERYINDEX kind=t")), expected, "{change}");
@@ -106,6 +107,26 @@ fn time_series_rules_survive_renaming_and_migrating_both_keys() {
     run(&mut client, "TS.CREATE a; TS.CREATE b; TS.CREATERULE a b AGGREGATION sum 10; TS.MADD a 1 1 a 2 2");
     run(&mut client, &format!("RENAME a raw; RENAME b sums; MIGRATE 127.0.0.1 {}  0 5000 KEYS raw sums", second.port));
     assert_eq!(run(&mut second.client(), "TS.MADD raw 3 4 raw 10 8; TS.RANGE sums - + LATEST"), "[[0 7] [10 8]]");
+}
+
+#[test]
+fn time_series_deleting_the_open_bucket_reopens_the_previous_one() {
+    let server = Server::start();
+    let mut client = server.client();
+    run(&mut client, "SELECT 2; TS.CREATE a; TS.CREATE b; TS.CREATERULE a b AGGREGATION sum 10");
+    assert_eq!(run(&mut client, "TS.MADD a 1 1 a 11 2 a 21 4; TS.DEL a 20 29; TS.RANGE b - +"), "[[0 1]]");
+    assert_eq!(run(&mut client, "TS.ADD a 12 8; TS.RANGE b - + LATEST"), "[[0 1] [10 10]]");
+}
+
+#[test]
+fn time_series_policies_first_and_last_prefer_a_number_to_nan() {
+    let server = Server::start();
+    let mut client = server.client();
+    for key in ["first", "last"] {
+        run(&mut client, &format!("TS.CREATE {key} DUPLICATE_POLICY {key}"));
+        run(&mut client, &format!("TS.MADD {key} 1 nan {key} 1 5 {key} 2 6 {key} 2 nan"));
+        assert_eq!(run(&mut client, &format!("TS.RANGE {key} - +")), "[[1 5] [2 6]]");
+    }
 }
 
 /// Sends random commands of every kind. Many of them fail.
