@@ -178,6 +178,11 @@ impl Entries {
         self.len() - self.hidden_len()
     }
 
+    /// Returns the entries that are not hidden, through the slot index. Meant for a database with few such entries.
+    pub(crate) fn iter_visible_slots(&self) -> impl Iterator<Item = EntryRef<'_>> {
+        (0..SLOTS).filter(|slot| !self.is_slot_hidden(*slot)).flat_map(|slot| self.entries_in_slot(slot, usize::MAX))
+    }
+
     /// Returns a random entry that is not hidden.
     pub(crate) fn random_visible(&self, rng: &mut Rng) -> Option<EntryRef<'_>> {
         /// The number of random entries to try, and of entries of one slot to choose from if all of those are hidden.

@@ -117,8 +117,8 @@ impl Cluster {
         let job = &self.migrations.active[at];
         // A new epoch needs a write lease, which by then rests on pings sent after the target's deadline. A voting node
         // that knew of a claim would have reported it before its PONG. Without a lease this node accepts no writes.
-        let is_overdue = facts.now.since(job.since) >= GRANT_MS + self.settings.node_timeout;
-        if is_overdue && self.try_to_take_epoch(facts, EPOCH_MARGIN) {
+        let has_expired = facts.now.since(job.since) >= GRANT_MS + self.settings.node_timeout;
+        if has_expired && self.try_to_take_epoch(facts, EPOCH_MARGIN) {
             self.withdraw_grant(facts, at, "the target is unreachable");
         } else {
             self.ping_other_node(facts, at);

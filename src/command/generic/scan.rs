@@ -87,8 +87,11 @@ fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let filter = Filter::parse_for_keyspace(call)?;
     let (mut kept, mut expired) = (Vec::new(), Vec::new());
     let entries = &ks.db(call.db()).entries;
+    // Do not make the client page through a table of hidden keys for a few visible ones.
+    let is_mostly_hidden = cursor == 0 && entries.hidden_len() > 0 && entries.visible_len() as u64 <= filter.count();
     let next = filter.walk(cursor, 1, |cursor, visited| {
-        entries.scan(cursor, |entry| {
+        let visit = |entry| {
+            let entry: EntryRef<'_> = entry;
             *visited += 1;
             if entries.is_hidden(entry.key()) || !filter.matches(entry.key()) {
                 return;
@@ -102,7 +105,12 @@ fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             if filter.matches_type(entry) {
                 kept.push(entry);
             }
-        })
+        };
+        if is_mostly_hidden {
+            entries.iter_visible_slots().for_each(visit);
+            return 0;
+        }
+        entries.scan(cursor, visit)
     });
     scanning::reply_head(call.reply, next, kept.len());
     kept.iter().for_each(|entry| call.reply.bulk(entry.key()));

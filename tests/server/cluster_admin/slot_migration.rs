@@ -68,6 +68,7 @@ fn all_types_move_in_all_databases_to_replicas_and_the_aof() {
         "BF.ADD {b}bloom a",
         "VADD {b}vectors VALUES 2 1 0 a",
         "ARSET {b}array 5 v",
+        "TS.ADD {b}series 1 1.5",
         "SELECT 1",
         "SET {b}string other",
     ];
@@ -95,7 +96,7 @@ fn all_types_move_in_all_databases_to_replicas_and_the_aof() {
     assert_eq!((cluster[1].run("DEBUG DIGEST"), cluster[3].run("DEBUG DIGEST")), (digest.clone(), digest.clone()));
     assert_eq!(cluster[1].run("XPENDING {b}stream group").list()[0], Reply::Int(1));
     cluster[1].ok("DEBUG LOADAOF");
-    assert_eq!((cluster[1].run("DEBUG DIGEST"), cluster[1].run("DBSIZE")), (digest, Reply::Int(10)));
+    assert_eq!((cluster[1].run("DEBUG DIGEST"), cluster[1].run("DBSIZE")), (digest, Reply::Int(11)));
     [0, 2].into_iter().for_each(|index| wait_until_empty(&cluster, index));
 }
 
@@ -148,7 +149,8 @@ fn imported_keys_are_hidden_and_removed_by_a_cancel() {
     for node in [&cluster[1], &cluster[3]] {
         assert_eq!((keys_in_slot(node), node.run("DBSIZE")), (Reply::Int(2), Reply::Int(1)));
         assert_eq!(node.run("KEYS *").list(), [bulk("{a}")]);
-        assert_eq!(node.run("SCAN 0 COUNT 1000").list()[1].list(), [bulk("{a}")]);
+        assert_eq!(node.run("SCAN 0 COUNT 1").list()[0], bulk("0"));
+        assert_eq!(node.run("SCAN 0 COUNT 1").list()[1].list(), [bulk("{a}")]);
         (0..20).for_each(|_| assert_eq!(node.run("RANDOMKEY"), bulk("{a}")));
     }
     assert_eq!(job(&cluster[3], "state"), "occurring-on-primary");

@@ -149,6 +149,14 @@ pub(super) fn report(srv: &mut Server, name: JobName, progress: &mut Progress) {
     });
 }
 
+/// Returns the size of the input buffers of all imports.
+pub(in crate::server) fn buffer_memory(srv: &Server) -> usize {
+    all(srv)
+        .filter_map(|incoming| srv.clients.get(incoming.client.slot as usize))
+        .map(|client| client.input.capacity())
+        .sum()
+}
+
 fn must_wait(srv: &Server) -> bool {
     let now = srv.clock.mono_ms();
     let waits_for_replicas =

@@ -7,6 +7,7 @@
 use super::InfoWriter;
 use crate::config::Choice;
 use crate::server::Server;
+use crate::server::cluster::slot_migration::{export, import};
 use crate::server::keys::memory::MemoryReport;
 use crate::sys::{alloc, huge_pages, kernel};
 
@@ -37,6 +38,8 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
         ("mem_clients_slaves", stream.replicas),
         ("mem_clients_normal", report.clients),
         ("mem_cluster_links", report.cluster_links),
+        ("mem_cluster_slot_import", import::buffer_memory(srv) as u64),
+        ("mem_cluster_slot_export", export::buffer_memory(srv) as u64),
         ("mem_aof_buffer", srv.persistence.aof.buffer_memory() as u64),
         ("mem_eviction_history", srv.ks.eviction_history.memory() as u64),
     ]);
