@@ -40,6 +40,8 @@ pub enum ManualFailover {
     CatchingUp { ends: Millis, offset: Option<u64> },
     /// This replica may start its election.
     Ready { ends: Millis },
+    /// This master will pause writes for the replica `to` once a slot migration's handover has ended.
+    Deferred { ends: Millis, to: Peer },
     /// This master has paused writes for the replica `to`.
     Paused { ends: Millis, to: Peer },
 }
@@ -132,8 +134,13 @@ impl Cluster {
         }
         if self.migrations.has_granted() {
             // The replica would accept writes for slots that the target of the migration may own by now.
-            return self.log(Level::Warning, "Ignoring a manual failover request during the handover of slots.");
+            self.manual_failover = ManualFailover::Deferred { ends: facts.now.plus(TIMEOUT_MS), to: from };
+            return self.log(Level::Notice, "A manual failover request waits until the handover of slots has ended.");
         }
+        self.pause_for_replica(facts, from);
+    }
+
+    fn pause_for_replica(&mut self, facts: &Facts, from: Peer) {
         self.manual_failover = ManualFailover::Paused { ends: facts.now.plus(TIMEOUT_MS), to: from };
         self.push_action(Action::PauseWrites { until: facts.now.plus(2 * TIMEOUT_MS) });
         self.release_lease(facts);
@@ -165,11 +172,18 @@ impl Cluster {
             ManualFailover::None => {}
             ManualFailover::CatchingUp { ends, .. }
             | ManualFailover::Ready { ends }
+            | ManualFailover::Deferred { ends, .. }
             | ManualFailover::Paused { ends, .. }
                 if facts.now >= ends =>
             {
                 self.log(Level::Warning, "Manual failover timed out.");
                 self.reset_manual_failover(facts);
+            }
+            ManualFailover::Deferred { to, .. }
+                if !self.migrations.has_granted()
+                    && self.nodes.get(to).is_some_and(|node| node.master == Some(MYSELF)) =>
+            {
+                self.pause_for_replica(facts, to);
             }
             // Compare replication offsets only once this replica is in sync. If it started replicating this master a
             // moment ago, its offset still refers to another replication stream.

@@ -209,6 +209,20 @@ fn promoted_replica_deletes_an_unfinished_import() {
     cluster.assert_key_kept("{b}1");
 }
 
+#[test]
+fn manual_failover_of_the_source_waits_for_the_handover() {
+    let cluster = form_with(2, 1, LONG_TIMEOUT, DEBUG);
+    cluster[0].ok("SET {b} v");
+    cluster.wait_for_voters(&[0, 1]);
+    cluster.wait_replicated(0, 2);
+    cluster[1].ok("DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+    start(&cluster[0], &cluster[1]);
+    wait_for_state(&cluster, 0, "failover-granted");
+    cluster.fail_over(0, 2);
+    assert!(job(&cluster[0], "message").contains("the target did not take over"), "{}", job(&cluster[0], "message"));
+    cluster.assert_key_kept("{b}");
+}
+
 /// The target is frozen with the grant in hand. It must not use the grant after the source has resumed writes.
 #[test]
 fn source_stays_paused_until_the_target_cannot_take_over() {
