@@ -1,8 +1,8 @@
 //! [`Histogram`]: a latency histogram with two significant digits, from 1 ns to 1 s.
 //!
 //! Recording a value takes a shift and an addition. Values are recorded in the caller's clock ticks and converted to
-//! nanoseconds only when they are queried ([`Histogram::in_ns`]), so commands do not pay for the conversion. Memory is
-//! allocated in pages of 128 buckets, one page per power of two, and few pages are used in practice.
+//! nanoseconds only when they are queried, so commands do not pay for the conversion. Memory is allocated in pages of
+//! 128 buckets, one page per power of two, and few pages are used in practice.
 //!
 //! Invariants: each value below 256 has its own bucket. Above that, each power of two has 128 buckets, so the values in
 //! a bucket differ by less than 1%. The reported values equal those of an HDR histogram with range 1 to 10^9 and two
@@ -59,17 +59,8 @@ impl Histogram {
         }
     }
 
-    /// Returns the histogram converted to nanoseconds for reporting, with each value clamped to between 1 ns and 1 s.
-    pub(crate) fn in_ns(&self, to_ns: impl Fn(u64) -> u64) -> Histogram {
-        let mut converted = Histogram::default();
-        for (from, count) in self.nonempty_buckets() {
-            converted.add(bucket_of(middle_in_ns(from, &to_ns)), count);
-        }
-        converted
-    }
-
-    /// Returns the given percentiles in nanoseconds. The results equal the percentiles of the converted
-    /// histogram, because the conversion is monotonic.
+    /// Returns the given percentiles in nanoseconds. Converting only the results is enough, because the conversion is
+    /// monotonic.
     pub(crate) fn percentiles_in_ns(&self, percents: &[f64], to_ns: impl Fn(u64) -> u64) -> Vec<u64> {
         let pages = self.page_counts();
         let converted = |from: usize| values_at(bucket_of(middle_in_ns(from, &to_ns)));
@@ -84,13 +75,6 @@ impl Histogram {
     /// Returns the number of recorded values in each page of buckets.
     fn page_counts(&self) -> [u64; PAGES] {
         self.pages.each_ref().map(|page| page.as_ref().map_or(0, |page| page.iter().sum()))
-    }
-
-    /// Returns the index and count of each non-empty bucket, in ascending order.
-    fn nonempty_buckets(&self) -> impl Iterator<Item = (usize, u64)> {
-        let pages = self.pages.iter().enumerate().filter_map(|(i, page)| Some((i, page.as_deref()?)));
-        let counts = pages.flat_map(|(i, page)| page.iter().enumerate().map(move |(j, n)| (i * PAGE + j, *n)));
-        counts.filter(|(_, count)| *count > 0)
     }
 
     /// Returns the value at the given percentile, or 0 if the histogram is empty.
@@ -122,26 +106,17 @@ impl Histogram {
         if percent == 0.0 { least } else { greatest }
     }
 
-    /// Returns the cumulative distribution of a histogram in nanoseconds, with one entry for each power of two from
-    /// 1,024 upwards. An entry holds the upper bound of the bucket that contains the power, and the number of values up
-    /// to that bound. An entry with the same count as the previous one is omitted.
-    pub(crate) fn cumulative_counts(&self) -> Vec<(u64, u64)> {
-        let mut counted = self.nonempty_buckets().peekable();
-        let (mut found, mut upto) = (Vec::new(), 0);
-        for last in (0..DOUBLINGS).map(last_bucket_of_doubling) {
-            let previous = upto;
-            while let Some((_, count)) = counted.next_if(|(bucket, _)| *bucket <= last) {
-                upto += count;
-            }
-            if upto > previous {
-                found.push((values_at(last).1, upto));
-            }
-        }
-        found
+    /// Returns the cumulative distribution, with one entry for each power of two from 1,024 nanoseconds upwards. An
+    /// entry holds the upper bound of the bucket that contains the power, and the number of values up to that bound. An
+    /// entry with the same count as the previous one is omitted.
+    pub(crate) fn cumulative_counts(&self, doublings: &Doublings) -> Vec<(u64, u64)> {
+        let bounds = (0..DOUBLINGS).map(|doubling| values_at(last_bucket_of_doubling(doubling)).1);
+        let mut previous = 0;
+        let grows = |(_, upto): &(u64, u64)| std::mem::replace(&mut previous, *upto) < *upto;
+        bounds.zip(self.counts_up_to(doublings)).filter(grows).collect()
     }
 
-    /// Returns the counts of [`Histogram::cumulative_counts`] for every power of two, from a histogram in ticks. It
-    /// only adds up ranges of buckets, which is much cheaper than converting the histogram.
+    /// Returns the counts of [`Histogram::cumulative_counts`] for every power of two.
     pub(crate) fn counts_up_to(&self, doublings: &Doublings) -> [u64; DOUBLINGS] {
         let (mut from, mut upto) = (0, 0);
         doublings.0.map(|end| {
@@ -198,6 +173,21 @@ fn allocate_page(page: &mut Option<Box<Page>>, at: usize, count: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Histogram {
+        /// Converts the whole histogram to nanoseconds. The queries must give the same results without doing so.
+        fn in_ns(&self, to_ns: impl Fn(u64) -> u64) -> Histogram {
+            let mut converted = Histogram::default();
+            for (bucket, count) in self.buckets().filter(|(_, count)| *count > 0) {
+                converted.add(bucket_of(middle_in_ns(bucket, &to_ns)), count);
+            }
+            converted
+        }
+
+        fn buckets(&self) -> impl Iterator<Item = (usize, u64)> {
+            (0..PAGES * PAGE).filter_map(|bucket| Some((bucket, self.pages[bucket / PAGE].as_ref()?[bucket % PAGE])))
+        }
+    }
 
     fn of(values: impl IntoIterator<Item = u64>) -> Histogram {
         let mut histogram = Histogram::default();
@@ -269,19 +259,22 @@ mod tests {
         let (mut rng, mut ticks) = (crate::base::rng::Rng::new(9), Histogram::default());
         (0..50_000).for_each(|_| ticks.record(rng.next_u64() >> (28 + rng.below(36))));
         let to_ns = |ticks| ticks * 3 / 7;
-        let expected: Vec<u64> = ticks.in_ns(to_ns).cumulative_counts().iter().map(|(_, count)| *count).collect();
+        let converted = ticks.in_ns(to_ns);
+        let up_to = |last| converted.buckets().filter(|(bucket, _)| *bucket <= last).map(|(_, count)| count).sum();
+        let expected: Vec<u64> = (0..DOUBLINGS).map(last_bucket_of_doubling).map(up_to).collect();
         assert_eq!(ticks.counts_up_to(&Doublings::new(to_ns)), expected[..]);
     }
 
     #[test]
     fn cumulative_counts_omit_empty_ranges() {
+        let doublings = Doublings::new(|ns| ns);
         let histogram = of([0, 5_000, 30_000, 30_000, 60_000].map(|us| us * 1000));
         let expected = [(1_031, 1), (8_454_143, 2), (33_816_575, 4), (67_633_151, 5)];
-        assert_eq!(histogram.cumulative_counts(), expected);
+        assert_eq!(histogram.cumulative_counts(&doublings), expected);
         // A value just above a power of two is in the same bucket as that power.
-        assert_eq!(of([1_030]).cumulative_counts(), [(1_031, 1)]);
-        assert_eq!(of([1_032]).cumulative_counts(), [(2_063, 1)]);
-        assert_eq!(of([999_999_999]).cumulative_counts(), [((1 << 30) - 1, 1)]);
-        assert!(of([]).cumulative_counts().is_empty());
+        assert_eq!(of([1_030]).cumulative_counts(&doublings), [(1_031, 1)]);
+        assert_eq!(of([1_032]).cumulative_counts(&doublings), [(2_063, 1)]);
+        assert_eq!(of([999_999_999]).cumulative_counts(&doublings), [((1 << 30) - 1, 1)]);
+        assert!(of([]).cumulative_counts(&doublings).is_empty());
     }
 }

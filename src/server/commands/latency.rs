@@ -5,13 +5,14 @@
 //! Counterpart in C Redis: `latencyCommand`.
 
 use super::{ServerCommand, ServerHandler};
+use crate::base::histogram::Doublings;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::help;
 use crate::command::spec::*;
 use crate::server::Server;
 use crate::server::diagnostics::{doctor, graph};
 use crate::server::exec::registry::{CommandEntry, Registry};
-use crate::sys::clock::wall_us;
+use crate::sys::clock::{ticks_to_ns, wall_us};
 use crate::sys::{kernel, process};
 
 pub const COMMANDS: &[ServerCommand] = &[
@@ -178,18 +179,19 @@ fn histogram(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         let named = call.args.from(2).filter_map(|name| registry.by_full_name(name));
         named.flat_map(|id| with_subcommands(registry, registry.entry(id))).collect()
     };
-    let known = wanted.into_iter().filter_map(|entry| Some((entry, entry.latencies()?)));
+    let known = wanted.into_iter().filter_map(|entry| Some((entry, entry.durations.as_ref()?)));
+    let doublings = Doublings::new(ticks_to_ns);
     let mark = call.reply.defer();
     let mut shown = 0;
     for (entry, latencies) in known {
-        let doublings = latencies.cumulative_counts();
+        let buckets = latencies.cumulative_counts(&doublings);
         call.reply.bulk(entry.spec.name.as_bytes());
         call.reply.map(2);
         call.reply.bulk(b"calls");
         call.reply.int(latencies.count() as i64);
         call.reply.bulk(b"histogram_usec");
-        call.reply.map(doublings.len());
-        for (ns, calls) in doublings {
+        call.reply.map(buckets.len());
+        for (ns, calls) in buckets {
             call.reply.int((ns / 1000) as i64);
             call.reply.int(calls as i64);
         }

@@ -72,11 +72,6 @@ impl CommandEntry {
     pub fn percentiles(&self, percents: &[f64]) -> Option<Vec<u64>> {
         Some(self.durations.as_ref()?.percentiles_in_ns(percents, ticks_to_ns))
     }
-
-    /// Returns the histogram of call durations, converted to nanoseconds.
-    pub fn latencies(&self) -> Option<Histogram> {
-        Some(self.durations.as_ref()?.in_ns(ticks_to_ns))
-    }
 }
 
 /// The INFO commandstats counters of one command. Time is in ticks of the timestamp counter.
