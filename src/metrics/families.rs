@@ -2,7 +2,7 @@
 //!
 //! A metric that is a single field is a row in `names`. This file has the metrics that need labels or a computation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::info::{Info, part, part_number};
 use super::names::{CLUSTER_COUNTERS, CLUSTER_GAUGES, COMMAND_COUNTERS, COUNTERS, GAUGES, REPLICA_GAUGES, STATUSES};
@@ -134,13 +134,25 @@ fn master_link(text: &mut Text<'_>) {
     }
 }
 
+/// Returns a master's replicas by IP address, port and state. Replicas behind one NAT address can agree in all three.
+/// A series must be unique, so the one that is furthest behind represents them.
+fn distinct_replicas(info: &Info) -> BTreeMap<[&str; 3], &str> {
+    let mut distinct = BTreeMap::new();
+    for parts in info.replicas() {
+        let kept = distinct.entry(["ip", "port", "state"].map(|name| part(parts, name).unwrap_or(""))).or_insert(parts);
+        if part_number(parts, "offset") < part_number(kept, "offset") {
+            *kept = parts;
+        }
+    }
+    distinct
+}
+
 /// Writes a master's metrics about its replicas, and the replication lag.
 fn replicas(text: &mut Text<'_>) {
     let mut per_replica = |name: &str, help: &str, value: &dyn Fn(&Info, &str) -> Option<f64>| {
         text.family(name, Gauge, help, |source, samples| {
-            for parts in source.info.replicas() {
-                let of = |name| part(parts, name).unwrap_or("");
-                let labels = [("slave_ip", of("ip")), ("slave_port", of("port")), ("slave_state", of("state"))];
+            for ([ip, port, state], parts) in distinct_replicas(source.info) {
+                let labels = [("slave_ip", ip), ("slave_port", port), ("slave_state", state)];
                 samples.put(&labels, value(source.info, parts));
             }
         });
@@ -180,13 +192,13 @@ fn cluster(text: &mut Text<'_>) {
 
 /// Writes the metrics from a sentinel's INFO about the masters that it monitors.
 fn sentinel_summaries(text: &mut Text<'_>) {
-    fn labels(parts: &str) -> [(&str, &str); 2] {
-        [("master_name", part(parts, "name").unwrap_or("")), ("master_address", part(parts, "address").unwrap_or(""))]
+    fn labels<'a>(master: &'a str, parts: &'a str) -> [(&'a str, &'a str); 2] {
+        [("master_name", master), ("master_address", part(parts, "address").unwrap_or(""))]
     }
     let help = "1 if the sentinel considers the master healthy";
     text.family("redis_sentinel_master_status", Gauge, help, |source, samples| {
-        for parts in source.info.monitored_masters() {
-            let ([name, address], status) = (labels(parts), part(parts, "status").unwrap_or(""));
+        for (master, parts) in source.info.monitored_masters() {
+            let ([name, address], status) = (labels(master, parts), part(parts, "status").unwrap_or(""));
             samples.put(&[name, address, ("master_status", status)], Some(flag(status == "ok")));
         }
     });
@@ -195,7 +207,9 @@ fn sentinel_summaries(text: &mut Text<'_>) {
         ("redis_sentinel_master_sentinels", "sentinels", "sentinels monitoring a master, including this one"),
     ] {
         text.family(name, Gauge, help, |source, samples| {
-            source.info.monitored_masters().for_each(|parts| samples.put(&labels(parts), part_number(parts, field)));
+            for (master, parts) in source.info.monitored_masters() {
+                samples.put(&labels(master, parts), part_number(parts, field));
+            }
         });
     }
 }

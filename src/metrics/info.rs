@@ -57,9 +57,13 @@ impl Info {
         self.numbered("slave")
     }
 
-    /// Returns the masters that a sentinel monitors, each as `name=…,status=…,address=…,slaves=…,sentinels=…`.
-    pub fn monitored_masters(&self) -> impl Iterator<Item = &str> {
-        self.numbered("master")
+    /// Returns the name of each master that a sentinel monitors, and its `status=…,address=…,slaves=…,sentinels=…`.
+    pub fn monitored_masters(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.numbered("master").filter_map(|parts| {
+            // A name may contain commas and equals signs.
+            let (name, rest) = parts.split_at(parts.rfind(",status=")?);
+            Some((name.strip_prefix("name=")?, &rest[1..]))
+        })
     }
 
     /// Returns the values of the fields named `prefix` plus a number: `master0`, `master1` and so on, but not

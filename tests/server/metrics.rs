@@ -2,9 +2,11 @@
 
 use crate::harness::{Client, Reply, Server, TempDir, binary, free_port, run, status, wait_until};
 use crate::nodes::Node;
+use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::Signal;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
@@ -140,6 +142,48 @@ fn metrics_port_replaces_the_oldest_connection_when_it_is_full() {
 }
 
 #[test]
+#[allow(unsafe_code, reason = "the pre_exec hook runs between fork and exec")]
+fn metrics_connections_leave_descriptors_for_files_if_the_file_limit_is_low() {
+    const CAP_SYS_RESOURCE: libc::c_ulong = 24;
+    let (dir, http) = (TempDir::new(), Http(free_port()));
+    let mut command = Command::new(binary());
+    command.arg(dir.write("redis.conf", &config(http, "")));
+    // SAFETY: the closure only makes system calls.
+    unsafe {
+        command.pre_exec(|| {
+            // Root could raise the hard limit again. For other users, this call fails and is not needed.
+            libc::prctl(libc::PR_CAPBSET_DROP, CAP_SYS_RESOURCE);
+            Ok(setrlimit(Resource::RLIMIT_NOFILE, 64, 64)?)
+        })
+    };
+    let server = Server::from_command(dir, &mut command).unwrap_or_else(|(_, exit)| panic!("{}", exit.output));
+    let mut clients: Vec<Client> = (0..30).map(|_| server.client()).collect();
+    assert_eq!(clients[29].info("maxclients"), "32");
+    let _idle: Vec<TcpStream> = (0..40).map(|_| http.connect()).collect();
+    assert!(http.is_ready());
+    call_ok(&mut clients[0], "SAVE");
+    assert_eq!(clients[0].info("rdb_last_bgsave_status"), "ok");
+    assert!(std::fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count() < 56);
+}
+
+#[test]
+fn metrics_list_replicas_with_the_same_address_once() {
+    let (master, http) = start("");
+    let follow = format!("replicaof 127.0.0.1 {}\nreplica-announce-port 6379\n", master.port);
+    let replicas = [start(&follow), start(&follow)];
+    let mut client = master.client();
+    wait_until("both replicas", || client.call(&["INFO", "replication"]).text().matches("state=online").count() == 2);
+    wait_until("the first sync", || replicas[1].1.is_ready());
+    replicas[1].0.signal(Signal::SIGSTOP);
+    call_ok(&mut client, "SET key value");
+    assert_eq!(client.call(&["WAIT", "1", "0"]), Reply::Int(1));
+    let (_, metrics) = http.get("/metrics");
+    replicas[1].0.signal(Signal::SIGCONT);
+    assert_eq!(metrics.matches("redis_connected_slave_lag_bytes{").count(), 1);
+    assert!(value(&metrics, "redis_connected_slave_lag_bytes{") > Some(0.0), "the stopped replica is listed");
+}
+
+#[test]
 fn metrics_port_answers_during_a_script_before_and_after_the_busy_threshold() {
     for threshold_ms in ["1", "600000"] {
         let (server, http) = start(&format!("busy-reply-threshold {threshold_ms}\n"));
@@ -219,6 +263,8 @@ fn metrics_port_of_a_sentinel_shows_whether_a_failover_is_possible() {
     assert!(http.is_ready() && http.metric("redis_sentinel_master_ok_slaves{") == Some(1.0));
     replica.stop();
     wait_until("an impossible failover", || possible() == Some(0.0));
+    call_ok(&mut sentinel.client(), &format!("SENTINEL MONITOR m,status=odown 127.0.0.1 {} 1", master.port));
+    assert_eq!(http.metric("redis_sentinel_master_status{master_name=\"m,status=odown\","), Some(1.0));
     assert!(sentinel.dir().read("sentinel.conf").contains(&format!("metrics-port {}\n", http.0)));
 }
 

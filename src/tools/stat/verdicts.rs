@@ -173,8 +173,8 @@ fn write_pause(pair: &SamplePair<'_>) -> Option<Verdict> {
 /// Returns the problems that a sentinel reports about its masters and itself.
 fn sentinel(info: &Info) -> Vec<Verdict> {
     let mut found = Vec::new();
-    for parts in info.monitored_masters() {
-        let [name, address] = ["name", "address"].map(|field| part(parts, field).unwrap_or("?"));
+    for (name, parts) in info.monitored_masters() {
+        let address = part(parts, "address").unwrap_or("?");
         let (level, what, remedy) = match part(parts, "status") {
             Some("sdown") => (
                 Level::Warning,

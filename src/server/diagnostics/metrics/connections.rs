@@ -14,6 +14,8 @@ use crate::net::stream::IoStatus;
 use crate::server::runtime::event_loop::{Reactor, Route};
 
 pub const MAX_CONNECTIONS: usize = 32;
+/// The limit if the process has no descriptors to spare. These connections use the descriptors reserved for files.
+const MIN_CONNECTIONS: usize = 4;
 /// The time limit for receiving a request and sending its response.
 const TIMEOUT_NS: u64 = 10_000_000_000;
 
@@ -30,27 +32,31 @@ enum State {
 }
 
 #[derive(Default)]
-pub struct Connections(Slab<Connection>);
+pub struct Connections {
+    open: Slab<Connection>,
+    /// The number of descriptors that neither clients nor files need.
+    pub spare_descriptors: usize,
+}
 
 impl Connections {
     pub fn descriptors(&self) -> impl Iterator<Item = RawFd> {
-        self.0.iter().map(|(_, connection)| connection.stream.fd())
+        self.open.iter().map(|(_, connection)| connection.stream.fd())
     }
 
     /// Adds a connection and returns its index, which is below `MAX_CONNECTIONS`. Returns `None` if the event loop
     /// cannot watch the socket.
     pub fn add(&mut self, net: &mut Reactor, mut stream: Stream, now_ns: u64) -> Option<usize> {
-        if self.0.len() == MAX_CONNECTIONS {
-            let (oldest, _) = self.0.iter().min_by_key(|(_, connection)| connection.accepted_ns)?;
+        while self.open.len() >= self.spare_descriptors.clamp(MIN_CONNECTIONS, MAX_CONNECTIONS) {
+            let (oldest, _) = self.open.iter().min_by_key(|(_, connection)| connection.accepted_ns)?;
             self.close(net, oldest);
         }
-        let token = net.add(&mut stream, Route::Metrics(self.0.vacant_key() as u32)).ok()?;
-        Some(self.0.insert(Connection { stream, token, accepted_ns: now_ns, state: State::Reading(Vec::new()) }))
+        let token = net.add(&mut stream, Route::Metrics(self.open.vacant_key() as u32)).ok()?;
+        Some(self.open.insert(Connection { stream, token, accepted_ns: now_ns, state: State::Reading(Vec::new()) }))
     }
 
     /// Reads more of a request. Returns all of its bytes so far, or `None` if nothing new has arrived.
     pub fn read(&mut self, net: &mut Reactor, index: usize) -> Option<Vec<u8>> {
-        let Connection { stream, state: State::Reading(head), .. } = self.0.get_mut(index)? else { return None };
+        let Connection { stream, state: State::Reading(head), .. } = self.open.get_mut(index)? else { return None };
         let (before, room) = (head.len(), MAX_HEAD_LEN - head.len());
         head.reserve_exact(room);
         let status = stream.read_more(head, room);
@@ -66,7 +72,7 @@ impl Connections {
 
     /// Starts to send a response. Only the part that the socket does not accept at once is copied.
     pub fn respond(&mut self, net: &mut Reactor, index: usize, response: &[u8]) {
-        let Some(connection) = self.0.get_mut(index) else { return };
+        let Some(connection) = self.open.get_mut(index) else { return };
         match send(&mut connection.stream, response) {
             Some(sent) => connection.state = State::Writing { response: response[sent..].to_vec(), sent: 0 },
             None => self.close(net, index),
@@ -75,7 +81,7 @@ impl Connections {
 
     /// Continues to send a response, if one has been started.
     pub fn write(&mut self, net: &mut Reactor, index: usize) {
-        let Some(Connection { stream, state: State::Writing { response, sent }, .. }) = self.0.get_mut(index) else {
+        let Some(Connection { stream, state: State::Writing { response, sent }, .. }) = self.open.get_mut(index) else {
             return;
         };
         match send(stream, &response[*sent..]) {
@@ -94,14 +100,14 @@ impl Connections {
 
     fn close_where(&mut self, net: &mut Reactor, condition: impl Fn(&Connection) -> bool) {
         for index in 0..MAX_CONNECTIONS {
-            if self.0.get(index).is_some_and(&condition) {
+            if self.open.get(index).is_some_and(&condition) {
                 self.close(net, index);
             }
         }
     }
 
     fn close(&mut self, net: &mut Reactor, index: usize) {
-        if let Some(mut connection) = self.0.try_remove(index) {
+        if let Some(mut connection) = self.open.try_remove(index) {
             net.remove(&mut connection.stream, connection.token);
         }
     }

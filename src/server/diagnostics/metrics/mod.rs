@@ -49,12 +49,13 @@ pub fn open_listeners(config: &Config) -> Result<Vec<Listener>, String> {
         .map_err(|error| format!("{error} Check 'metrics-port' and 'metrics-bind'."))
 }
 
-/// Raises the open file limit, so that HTTP connections take no descriptors from clients or from persistence.
+/// Raises the open file limit, so that HTTP connections take no descriptors from clients or from persistence. If the
+/// limit cannot be raised far enough, allows fewer connections.
 pub fn reserve_descriptors(srv: &mut Server) {
     if srv.config.metrics_port != 0 {
-        let own = (MAX_CONNECTIONS + srv.config.metrics_bind.len()) as u64;
-        // If the limit cannot be raised, the endpoint shares the reserved descriptors.
-        let _ = process::adjust_nofile_limit(u64::from(srv.config.maxclients) + RESERVED_FDS + own);
+        let taken = u64::from(srv.config.maxclients) + RESERVED_FDS + srv.config.metrics_bind.len() as u64;
+        let limit = process::adjust_nofile_limit(taken + MAX_CONNECTIONS as u64).map_or(0, |limit| limit.got);
+        srv.diagnostics.metrics.connections.spare_descriptors = limit.saturating_sub(taken) as usize;
     }
 }
 
@@ -70,9 +71,9 @@ impl Endpoint {
 
     /// Closes all sockets, and then listens on `listeners`.
     pub fn replace_listeners(&mut self, net: &mut Reactor, config: &Config, listeners: Vec<Listener>) {
-        let mut old = std::mem::take(self);
-        old.connections.close_all(net);
-        old.listeners.iter_mut().for_each(|(listener, token)| net.remove(listener, *token));
+        self.connections.close_all(net);
+        self.listeners.drain(..).for_each(|(mut listener, token)| net.remove(&mut listener, token));
+        (self.rendered, self.pending) = Default::default();
         for mut listener in listeners {
             crate::server::startup::mark_listener(&listener, config);
             match net.add(&mut listener, Route::MetricsListener) {

@@ -17,7 +17,7 @@ pub type Rejected = BTreeSet<[&'static str; 2]>;
 /// Returns the details of the server whose INFO is `info`. Fails only if the connection fails.
 pub fn query(conn: &mut Connection, info: &Info) -> Result<Details, String> {
     if info.text("sentinel_masters").is_some() {
-        let masters = info.monitored_masters().map(|parts| monitored_master(conn, parts));
+        let masters = info.monitored_masters().map(|(name, parts)| monitored_master(conn, name, parts));
         let masters = masters.filter_map(Result::transpose).collect::<Result<_, _>>()?;
         return Ok(Details { masters, ..Details::default() });
     }
@@ -74,10 +74,9 @@ fn spikes(reply: &[u8]) -> Vec<LatencySpike> {
     elements(reply).windows(3).filter_map(spike).collect()
 }
 
-/// Queries a sentinel about the master that its INFO describes as `parts`. Returns `None` if the sentinel does not list
-/// that master's sentinels and replicas.
-fn monitored_master(conn: &mut Connection, parts: &str) -> Result<Option<MonitoredMaster>, String> {
-    let [name, address] = ["name", "address"].map(|field| part(parts, field).unwrap_or(""));
+/// Queries a sentinel about the master `name`, which its INFO describes as `parts`. Returns `None` if the sentinel does
+/// not list that master's sentinels and replicas.
+fn monitored_master(conn: &mut Connection, name: &str, parts: &str) -> Result<Option<MonitoredMaster>, String> {
     let mut ask = |subcommand| call(conn, ["SENTINEL", subcommand], Some(name));
     let (Some(peers), Some(ok_replicas)) = (count_reachable(&ask("SENTINELS")?), count_reachable(&ask("SLAVES")?))
     else {
@@ -86,7 +85,7 @@ fn monitored_master(conn: &mut Connection, parts: &str) -> Result<Option<Monitor
     let text = |reply: Vec<u8>| string_reply(&reply).map(|text| String::from_utf8_lossy(&text).into_owned());
     Ok(Some(MonitoredMaster {
         name: name.to_owned(),
-        address: address.to_owned(),
+        address: part(parts, "address").unwrap_or("").to_owned(),
         ok_sentinels: peers + 1,
         ok_replicas,
         quorum: text(ask("CKQUORUM")?),
