@@ -37,6 +37,8 @@ const BATCH: usize = 64;
 /// Collections larger than this are written one element per command, because a batch might exceed the reader's 4 GiB
 /// command buffer.
 const BATCHED_BYTES: usize = 3 << 30;
+/// The largest stream that is written as one RESTORE. Its payload stays below the default `proto-max-bulk-len`.
+const RESTORED_BYTES: usize = 256 << 20;
 /// Maximum length of a header line: prefix byte, number and CRLF.
 const LINE_BYTES: usize = 1 + num::MAX_DECIMAL_LEN + 2;
 
@@ -97,6 +99,26 @@ impl<W: Write> Writer<W> {
             View::Object(ValueRef::Array(array)) => self.out.array(key, array)?,
             View::Object(ValueRef::Module(value)) => self.out.module_value(key, value)?,
         }
+        self.end_entry(key, expire)
+    }
+
+    /// Writes a key that moves to another server. Unlike [`Writer::entry`], it keeps the pending entries of a stream
+    /// whose messages were deleted or trimmed, which XCLAIM cannot create.
+    #[inline]
+    pub fn moved_entry(&mut self, key: &[u8], value: View<'_>, expire: Option<Millis>) -> io::Result<()> {
+        match value {
+            View::Object(object @ ValueRef::Stream(stream))
+                if object.memory() <= RESTORED_BYTES && has_deleted_pending_entries(stream) =>
+            {
+                self.out.words(&[b"RESTORE", key, b"0", &rdb::dump_payload(value, false)])?;
+                self.end_entry(key, expire)
+            }
+            _ => self.entry(key, value, expire),
+        }
+    }
+
+    #[inline]
+    fn end_entry(&mut self, key: &[u8], expire: Option<Millis>) -> io::Result<()> {
         if let Some(at) = expire {
             self.out.head(3, b"PEXPIREAT", key)?;
             self.out.int(at.0)?;
@@ -121,6 +143,10 @@ impl<W: Write> Writer<W> {
     pub fn finish(self) -> io::Result<(W, u64)> {
         self.out.out.finish()
     }
+}
+
+fn has_deleted_pending_entries(stream: &Stream) -> bool {
+    stream.groups().iter().any(|(_, group)| group.pending().keys().any(|id| !stream.log().contains(*id)))
 }
 
 /// Writes the commands of one module value until the first error.

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use super::commands::{core, slot_of};
 use super::keys::filled_slots;
-use super::slot_migration::update;
+use super::slot_migration::{import, on_flush, update};
 use crate::call::effects::{PropagationBuffer, Replicate, Targets};
 use crate::call::{Args, Call, CmdError, CmdResult, DbId};
 use crate::cluster::slot_migration::{JobName, Outcome, State};
@@ -199,6 +199,9 @@ pub(in crate::server) fn propagate_marker(srv: &mut Server, marker: &[u8]) {
 
 /// Replaces the records with those of a loaded file.
 pub(in crate::server) fn install(srv: &mut Server, records: SlotRecords) {
+    // A job cannot continue on other data. A deletion does continue, so it needs its record again.
+    on_flush(srv);
+    srv.cluster.iter_mut().flat_map(|node| &mut node.dropping).for_each(|dropping| dropping.is_published = false);
     srv.replication.slot_records = records;
     on_change(srv);
 }
@@ -358,6 +361,7 @@ fn delete_slots(srv: &mut Server, call: &mut Call<'_>, slots: &SlotSet, lazy: bo
     call.fx.dirty += deleted;
     if deleted > 0 {
         let command = if notify { "CLUSTER FLUSHSLOT" } else { "TRIMSLOTS" };
+        import::fail_overlapping(srv, slots, &format!("{command} deleted imported keys"));
         log::info!("{command} deleted {deleted} keys of slots {slots}.");
     }
 }

@@ -1,7 +1,7 @@
 //! The child process that writes the keys of some slots for an atomic slot migration.
 //!
 //! The output is a stream of commands, as in an AOF. For a Redstart target, small values are grouped into RDB batches
-//! (`CLUSTER SYNCSLOTS KEYS`), which load faster and keep their encoding and LRU/LFU data. A large value is always sent
+//! (`CLUSTER SYNCSLOTS KEYS`), which load faster and keep their encoding and LRU/LFU data. A large collection is sent
 //! as many commands, so that it does not block the target.
 //!
 //! Counterpart in Valkey: `childSnapshotForSyncSlot`.
@@ -109,7 +109,7 @@ impl<W: Write> Output<W> {
             View::Object(value) => value.memory(),
         };
         if !self.uses_batches || size >= BATCH_BYTES {
-            return self.commands.entry(entry.key(), entry.view(), entry.expires_at());
+            return self.commands.moved_entry(entry.key(), entry.view(), entry.expires_at());
         }
         let options = WriteOptions { compress: false, checksum: false, version: rdb::MAX_VERSION };
         let batch = self.batch.get_or_insert_with(|| rdb::Writer::new(Vec::new(), options));

@@ -196,6 +196,77 @@ fn full_target_flush_and_restart_leave_the_slots_at_the_source() {
 }
 
 #[test]
+fn removing_imported_keys_fails_the_import() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, DEBUG);
+    for command in ["CLUSTER FLUSHSLOT 3300", "TRIMSLOTS RANGES 1 3300 3300", "DEBUG RELOAD NOFLUSH MERGE"] {
+        fill_start_and_hold(&cluster);
+        cluster[1].ok(command);
+        [0, 1].into_iter().for_each(|index| wait_for_state(&cluster, index, "failed"));
+        wait_until_empty(&cluster, 1);
+        assert_eq!(keys_in_slot(&cluster[0]), Reply::Int(100), "{command}");
+    }
+}
+
+#[test]
+fn pending_entries_of_deleted_messages_move() {
+    let cluster = form_with(2, 2, LONG_TIMEOUT, "--appendonly yes --enable-debug-command yes");
+    let streams = [("{b}small", 1), ("{b}large", 100_000)];
+    for (key, size) in streams {
+        for id in ["1-1", "2-1", "3-1", "4-1"] {
+            assert_eq!(cluster[0].call(&["XADD", key, id, "f", &"x".repeat(size)]), bulk(id));
+        }
+        cluster[0].ok(&format!("XGROUP CREATE {key} group 0"));
+        cluster[0].run(&format!("XREADGROUP GROUP group consumer STREAMS {key} >"));
+        for line in [format!("XTRIM {key} MAXLEN 3"), format!("XDEL {key} 3-1"), format!("EXPIRE {key} 900")] {
+            assert_eq!(cluster[0].run(&line), Reply::Int(1));
+        }
+    }
+    let digest = cluster[0].run("DEBUG DIGEST");
+    start(&cluster[0], &cluster[1]);
+    [1, 3].into_iter().for_each(|index| wait_for_state(&cluster, index, "success"));
+    cluster[1].ok("DEBUG LOADAOF");
+    assert_eq!((cluster[1].run("DEBUG DIGEST"), cluster[3].run("DEBUG DIGEST")), (digest.clone(), digest));
+    for (key, _) in streams {
+        assert_eq!(cluster[1].run(&format!("XPENDING {key} group")).list()[0], Reply::Int(4), "{key}");
+    }
+}
+
+#[test]
+fn pfcount_during_a_migration_reaches_the_target() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, DEBUG);
+    cluster[0].run("PFADD {b} a");
+    start_and_hold(&cluster);
+    assert_eq!(cluster[0].run("PFCOUNT {b}"), Reply::Int(1));
+    let digest = cluster[0].run("DEBUG DIGEST");
+    cluster[0].ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    wait_for_state(&cluster, 1, "success");
+    assert_eq!(cluster[1].run("DEBUG DIGEST"), digest);
+}
+
+#[test]
+fn write_that_propagates_as_a_renamed_command_fails_the_export() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, &format!("{DEBUG} --rename-command SREM other"));
+    cluster[0].run("SADD {b} a b");
+    start_and_hold(&cluster);
+    cluster[0].run("SPOP {b}");
+    wait_for_state(&cluster, 0, "failed");
+    assert!(job(&cluster[0], "message").contains("SREM"), "{}", job(&cluster[0], "message"));
+    assert_eq!(cluster[0].run("SCARD {b}"), Reply::Int(1));
+}
+
+#[test]
+fn label_queries_skip_imported_series() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, DEBUG);
+    cluster[0].ok("TS.CREATE {b} LABELS room 1");
+    start_and_hold(&cluster);
+    assert!(cluster[1].run("TS.QUERYINDEX room=1").list().is_empty());
+    cluster[0].ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    wait_for_state(&cluster, 1, "success");
+    assert_eq!(cluster[1].run("TS.QUERYINDEX room=1").list(), [bulk("{b}")]);
+    assert!(cluster[0].run("TS.QUERYINDEX room=1").list().is_empty());
+}
+
+#[test]
 fn promoted_replica_deletes_an_unfinished_import() {
     let cluster = form_with(2, 2, LONG_TIMEOUT, DEBUG);
     cluster.wait_replicated(1, 3);

@@ -74,6 +74,8 @@ struct Data {
     can_send_more: bool,
     /// When `buffered` exceeded the soft output buffer limit.
     over_soft_limit_since: Option<Millis>,
+    /// A propagated command that `rename-command` has hidden. Its slot is unknown, so the export must fail.
+    renamed_command: Option<String>,
 }
 
 impl Outgoing {
@@ -261,6 +263,7 @@ pub(super) fn start_snapshot(srv: &mut Server, name: JobName) {
                 selected: None,
                 can_send_more: false,
                 over_soft_limit_since: None,
+                renamed_command: None,
             });
             srv.refresh_effect_mask();
         }
@@ -302,13 +305,16 @@ pub(in crate::server) fn feed(srv: &mut Server, ops: &PropagationBuffer) {
     for op in ops.iter() {
         split_command(op.bytes, &mut spans);
         let args = Args::new(op.bytes, &spans);
-        let Ok(command_id) = srv.registry.lookup(args) else { continue };
+        let mut all = node.transfers.outgoing.iter_mut().filter_map(|outgoing| outgoing.data.as_mut());
+        let Ok(command_id) = srv.registry.lookup(args) else {
+            all.for_each(|data| data.renamed_command = Some(args.get(0).escape_ascii().to_string()));
+            continue;
+        };
         let Some(slot) = srv.registry.keys_of(command_id, args).first().map(|key| Slot::of(key)) else { continue };
         // The deletion of slots that the target has taken over may begin before the job has ended.
         if !node.core.owners().is_own(slot) {
             continue;
         }
-        let mut all = node.transfers.outgoing.iter_mut().filter_map(|outgoing| outgoing.data.as_mut());
         let Some(data) = all.find(|data| data.slots.has(slot)) else { continue };
         if data.selected.replace(op.db) != Some(op.db) {
             let mut select = Vec::new();
@@ -343,7 +349,7 @@ pub(super) fn send(srv: &mut Server, name: JobName, bytes: &[u8]) {
     }
 }
 
-/// Forwards the data of all exports, and fails those that exceed a replica's output buffer limit.
+/// Forwards the data of all exports, and fails those that miss a write or exceed a replica's output buffer limit.
 pub(super) fn send_data(srv: &mut Server) {
     let Some(node) = &mut srv.cluster else { return };
     let (limit, now) = (srv.config.client_output_buffer_limit[ClientClass::Replica.index()], srv.clock.mono_ms());
@@ -351,6 +357,10 @@ pub(super) fn send_data(srv: &mut Server) {
     let mut failures = Vec::new();
     for Outgoing { name, link, data, .. } in &mut node.transfers.outgoing {
         let Some(data) = data else { continue };
+        if let Some(command) = data.renamed_command.take() {
+            failures.push((*name, format!("A write needs the command {command}, which rename-command has changed")));
+            continue;
+        }
         match data.forward(&mut srv.links, *link) {
             Ok(false) => {}
             Ok(true) => {

@@ -113,6 +113,14 @@ pub(in crate::server) fn on_disconnect(srv: &mut Server, slot: usize) {
     }
 }
 
+/// Fails the imports of any of these slots. The source keeps its copy of the keys.
+pub(in crate::server) fn fail_overlapping(srv: &mut Server, slots: &SlotSet, message: &str) {
+    let overlapping = all(srv).filter(|incoming| incoming.slots.intersects(slots));
+    for name in overlapping.map(|incoming| incoming.name).collect::<Vec<_>>() {
+        fail(srv, name, message);
+    }
+}
+
 pub(super) fn discard(srv: &mut Server, name: JobName) {
     let Some(core) = srv.cluster.as_ref().map(|node| &node.core) else { return };
     let slots = core.migrations.find(name).into_iter().flat_map(|job| job.slots.iter());
@@ -274,7 +282,9 @@ fn run_write(
             let keys = srv.registry.keys_of(command_id, args);
             !keys.is_empty() && keys.iter().all(is_imported)
         };
-        if !has_valid_keys || !spec.flags.has(WRITE) || spec.name == "migrate" {
+        // PFCOUNT is propagated when it updates the cached cardinality.
+        let is_propagated = spec.flags.has(WRITE) && spec.name != "migrate" || spec.name == "pfcount";
+        if !has_valid_keys || !is_propagated {
             return Err(FOREIGN_KEY);
         }
         check_may_write(srv, slot, spec.flags.has(DENYOOM))?;
@@ -304,7 +314,7 @@ fn load_batch(srv: &mut Server, slot: usize, payload: &[u8], fx: &mut Effects) -
             Ok(Item::Entry(entry)) if slots.has(Slot::of(entry.key)) => {
                 if let Some(commands) = &mut commands {
                     commands
-                        .entry(entry.key, entry.value.as_ref(), entry.expire)
+                        .moved_entry(entry.key, entry.value.as_ref(), entry.expire)
                         .expect("writing to a Vec cannot fail");
                 }
                 let access = batch::access_bits(&ks.access, &entry);
