@@ -141,10 +141,10 @@ fn newer_directives_load_and_warn_if_not_default() {
 
 #[test]
 fn newer_values_fall_back_to_the_closest_supported_value() {
-    let loaded = load("maxmemory-policy Allkeys-LRM\nnotify-keyspace-events KEAo\nshutdown-on-sigterm \"safe now\"\n");
+    let loaded = load("maxmemory-policy Allkeys-LRM\nnotify-keyspace-events KEAo\nrepl-diskless-load flushdb\n");
     assert_eq!(loaded.config.maxmemory_policy, crate::config::MaxmemoryPolicy::AllkeysLru);
     assert_eq!(loaded.config.notify_keyspace_events.letters(), "AKE");
-    assert_eq!(loaded.config.shutdown_on_sigterm.text(), "now");
+    assert_eq!(loaded.config.repl_diskless_load, crate::config::ReplDisklessLoad::OnEmptyDb);
     let expected = "redis.conf:1: warning: 'maxmemory-policy allkeys-lrm' was added in Redis 8 and is not \
                     supported: using 'allkeys-lru' instead";
     assert_eq!((loaded.findings.len(), loaded.findings[0].to_string()), (3, expected.to_owned()));

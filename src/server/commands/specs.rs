@@ -103,12 +103,13 @@ mod tests {
         arguments.iter().any(|a| a.key_spec == Some(key_spec) || uses_key_spec(&a.arguments, key_spec))
     }
 
-    /// Commands whose documented syntax does not match their arity. The mismatch is copied from Redis.
-    const AS_DOCUMENTED: [&str; 12] = [
+    /// Commands whose documented syntax does not match their arity. Redis or Valkey has the same mismatch.
+    const AS_DOCUMENTED: [&str; 13] = [
         "arop",
         "hotkeys|start",
         "pfmerge",
         "client|kill",
+        "cluster|migrateslots",
         "cluster|setslot",
         "command|getkeys",
         "command|getkeysandflags",
