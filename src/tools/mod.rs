@@ -29,6 +29,12 @@ use crate::base::errors::reason;
 /// checker's binary passes it in, so that the other tools need not be linked with Lua.
 pub type LibraryCheck = fn(&[Vec<u8>]) -> Result<(), Vec<u8>>;
 
+/// The SAMPLE ratio of the HOTKEYS sessions that redis-stat starts. Sessions have no owner, so this unusual ratio also
+/// identifies those sessions, including one that an earlier process has left behind.
+const STAT_HOTKEYS_RATIO: u64 = 13;
+/// The DURATION of these sessions.
+const STAT_HOTKEYS_SECONDS: u64 = 5;
+
 /// Returns the output of `--version`. Scripts parse the first two words, which have the same form as in Redis.
 fn version_line(program: &str, redis_version: &str) -> String {
     format!("{program} {redis_version} (Redstart {})\n", env!("CARGO_PKG_VERSION"))

@@ -21,6 +21,7 @@ mod lag;
 mod latency;
 mod metrics;
 mod options;
+mod printable;
 mod prometheus;
 mod sample;
 mod sentinel;

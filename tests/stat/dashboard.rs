@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::checks::{replica_of, server_with};
@@ -138,6 +139,19 @@ fn denied_slow_log_is_requested_only_once() {
 }
 
 #[test]
+fn slow_log_quotes_arguments_that_are_not_printable() {
+    let server = server_with("slowlog-log-slower-than -1");
+    let mut client = server.client();
+    let threshold = |us| ["CONFIG", "SET", "slowlog-log-slower-than", us];
+    for command in [&threshold("0")[..], &["MGET", "é", "a\r\n", "", "\u{202e}b"], &threshold("-1")] {
+        client.call(command);
+    }
+    let dashboard = Dashboard::start(&address(&server));
+    wait_until("the slow log", || dashboard.state()["servers"][0]["slow"].is_array());
+    assert_eq!(dashboard.state()["servers"][0]["slow"][0]["command"], r#"MGET é "a\r\n" "" "\xe2\x80\xaeb""#);
+}
+
+#[test]
 fn bigkeys_finds_the_largest_keys_of_all_databases() {
     let server = server_with("");
     let mut client = server.client();
@@ -153,6 +167,18 @@ fn bigkeys_finds_the_largest_keys_of_all_databases() {
     let key = |rank: usize| ["name", "type", "database"].map(|field| report["keys"][rank][field].as_str().unwrap());
     assert_eq!([key(0), key(1)], [["\"first\\n\"", "list", "3"], ["second", "string", "0"]]);
     assert!(report["scanned"].as_u64() >= Some(252) && report["keys"].as_array().unwrap().len() == 10, "{report}");
+}
+
+#[test]
+fn bigkeys_does_not_scan_again_after_a_late_sample() {
+    let server = server_with("");
+    server.client().call(&["SET", "key", "value"]);
+    let dashboard = Dashboard::start(&format!("--bigkeys {}", address(&server)));
+    let scanned = dashboard.wait_for("/big_keys", "\"time\"");
+    server.signal(Signal::SIGSTOP);
+    dashboard.wait_for("/status/severity", "critical");
+    server.signal(Signal::SIGCONT);
+    assert_eq!(dashboard.wait_for("/status/severity", "healthy")["big_keys"], scanned["big_keys"]);
 }
 
 #[test]

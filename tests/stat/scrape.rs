@@ -21,7 +21,7 @@ fn scrape_has_the_same_metrics_as_metrics_port() {
     let running = start(&format!("127.0.0.1:{} --listen=127.0.0.1:0", server.port), &[]);
     let (port, mut scraped) = (port(&running), String::new());
     wait_until("the first sample", || {
-        scraped = get(port, &format!("/scrape?target=redis%3A%2F%2F127.0.0.1%3A{}", server.port), "");
+        scraped = get(port, &format!("/scrape?target=redis%3A%2F%2F127.0.0.1%3A{}%2F0", server.port), "");
         scraped.starts_with("HTTP/1.1 200 ")
     });
     assert!(scraped.contains("\nredis_up 1\n") && !scraped.contains("server=\""), "{scraped}");

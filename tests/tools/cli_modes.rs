@@ -2,8 +2,9 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -86,18 +87,69 @@ fn scan_bigkeys_memkeys_keystats_and_hotkeys_report_keys() {
     assert!(server.call(&["--hotkeys"]).contains("hot key found with counter: "));
 }
 
-#[test]
-fn hotkeys_without_lfu_removes_its_session_after_ctrl_c() {
-    let server = Server::start();
+fn start_hotkeys(server: &Server) -> Child {
     let mut cli = Command::new(CLI);
-    let cli = cli.args(["-s", "s", "--hotkeys"]).current_dir(server.dir.path()).stdout(Stdio::piped()).spawn().unwrap();
-    let started = (0..2000).any(|_| server.call(&["info", "hotkeys"]).contains("active:1"));
-    assert!(started, "redis-cli starts a session");
+    cli.args(["-s", "s", "--hotkeys"]).current_dir(server.dir.path());
+    cli.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+/// Waits until `redis-cli --hotkeys` has started a session and read it back, which is its second HOTKEYS GET.
+fn wait_for_hotkeys_session(server: &Server) {
+    let has_started = |_| {
+        let info = server.call(&["info", "hotkeys", "commandstats"]);
+        info.contains("active:1") && !info.contains("hotkeys|get:calls=1,")
+    };
+    assert!((0..2000).any(has_started), "redis-cli starts a session");
+}
+
+fn interrupt(cli: Child, signal: Signal) -> Output {
+    kill(Pid::from_raw(cli.id() as i32), signal).unwrap();
+    cli.wait_with_output().unwrap()
+}
+
+#[test]
+fn hotkeys_without_lfu_removes_its_session_after_ctrl_c_and_a_closed_connection() {
+    let server = Server::start();
+    let cli = start_hotkeys(&server);
+    wait_for_hotkeys_session(&server);
     server.call(&["get", "wanted"]);
-    kill(Pid::from_raw(cli.id() as i32), Signal::SIGINT).unwrap();
-    let output = cli.wait_with_output().unwrap();
+    server.call(&["client", "kill", "type", "normal"]);
+    let output = interrupt(cli, Signal::SIGINT);
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && text.contains("30 bytes 100.00%  \"wanted\""), "{text}");
+    assert_eq!(server.call(&["hotkeys", "get"]), "\n");
+}
+
+#[test]
+fn hotkeys_without_lfu_removes_its_session_before_sigterm_takes_effect() {
+    let server = Server::start();
+    let cli = start_hotkeys(&server);
+    wait_for_hotkeys_session(&server);
+    assert_eq!(interrupt(cli, Signal::SIGTERM).status.signal(), Some(Signal::SIGTERM as i32));
+    assert_eq!(server.call(&["hotkeys", "get"]), "\n");
+}
+
+#[test]
+fn hotkeys_without_lfu_warns_if_it_may_not_remove_its_session() {
+    let server = Server::start();
+    server.call(&["acl", "setuser", "default", "-hotkeys|reset"]);
+    let cli = start_hotkeys(&server);
+    wait_for_hotkeys_session(&server);
+    let warning = String::from_utf8(interrupt(cli, Signal::SIGINT).stderr).unwrap();
+    assert!(warning.starts_with("Warning: cannot remove the tracking session: NOPERM"), "{warning}");
+}
+
+#[test]
+fn hotkeys_without_lfu_replaces_the_session_of_redis_stat_once_it_has_ended() {
+    let server = Server::start();
+    server.call(&["hotkeys", "start", "metrics", "2", "cpu", "net", "sample", "13"]);
+    let mut cli = start_hotkeys(&server);
+    let mut lines = BufReader::new(cli.stdout.take().unwrap()).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.starts_with("# Waiting")));
+    assert_eq!(server.call(&["hotkeys", "stop"]), "OK\n");
+    assert!(lines.any(|line| line.starts_with("# Tracking")));
+    wait_for_hotkeys_session(&server);
+    assert!(interrupt(cli, Signal::SIGINT).status.success());
     assert_eq!(server.call(&["hotkeys", "get"]), "\n");
 }
 
@@ -110,7 +162,7 @@ fn hotkeys_without_lfu_only_reads_the_session_of_another_client() {
     assert!(text.contains("Another client") && text.contains("\"wanted\"") && !text.contains("\"other\""), "{text}");
     assert_eq!(server.call(&["hotkeys", "stop"]), "OK\n");
     let results = server.call(&["hotkeys", "get"]);
-    assert!(server.call(&["--hotkeys"]).contains("an earlier session"));
+    assert!(server.call(&["--hotkeys"]).contains("an earlier session, which ended "));
     assert_eq!(server.call(&["hotkeys", "get"]), results);
 }
 

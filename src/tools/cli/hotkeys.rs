@@ -1,27 +1,35 @@
 //! `--hotkeys` on a server without an LFU policy: measures the keys with the HOTKEYS command.
 //!
 //! Invariants: a server has one tracking session. If another client has started it, this mode only prints its results.
-//! A session that this mode starts is removed at the end, also after Ctrl-C, and stops by itself if the program is
-//! killed.
+//! The exception is a periodic session of redis-stat, which is replaced once it has ended. A session that this mode
+//! starts is removed at the end, also after Ctrl-C, SIGTERM or SIGHUP, and stops by itself if the program is killed.
 //!
 //! Counterpart in C Redis: none; `findHotKeys` requires an LFU policy.
 
 use std::io::{self, Write};
+use std::thread;
 use std::time::Duration;
+
+use nix::sys::signal::Signal;
 
 use super::client::Client;
 use super::keys::{self, HOTTEST, percentage, quoted};
-use super::keystats::REPLY_TIMEOUT;
 use super::options::Options;
 use super::reply::Reply;
+use super::stdio::eprint_line;
 use super::terminal::Interrupts;
 use super::{CliError, connect};
 use crate::base::glob::{self, Case};
+use crate::sys::clock::wall_us;
+use crate::tools::{STAT_HOTKEYS_RATIO, STAT_HOTKEYS_SECONDS};
 
 const MEASURING_TIME: Duration = Duration::from_secs(3);
 /// The request that starts a session. COUNT is the maximum, so that `--pattern` has keys to select from. DURATION is
 /// longer than `MEASURING_TIME`, so that no other client can start a session before this one is removed.
 const START: &str = "HOTKEYS START METRICS 2 CPU NET COUNT 64 DURATION 10";
+/// The reply timeout during a session. It also limits how long a server that hangs can delay a signal.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A HOTKEYS GET reply. It has no fields if the server has no session.
 struct Report(Reply);
@@ -47,6 +55,17 @@ impl Report {
 
     fn is_active(&self) -> bool {
         self.number("tracking-active") == 1
+    }
+
+    /// Returns true if the session has the sample ratio of redis-stat and has not outlasted the sessions of redis-stat.
+    fn is_from_redis_stat(&self) -> bool {
+        self.number("sample-ratio") == STAT_HOTKEYS_RATIO
+            && self.number("collection-duration-ms") / 1000 <= STAT_HOTKEYS_SECONDS
+    }
+
+    fn seconds_since_end(&self) -> u64 {
+        let end_ms = self.number("collection-start-time-unix-ms").saturating_add(self.number("collection-duration-ms"));
+        ((wall_us() / 1000) as u64).saturating_sub(end_ms) / 1000
     }
 
     fn print(&self, options: &Options, out: &mut impl Write) -> io::Result<()> {
@@ -83,14 +102,23 @@ pub fn run(options: &Options) -> Result<i32, CliError> {
         return keys::find_hot_keys(options);
     }
     let mut out = io::stdout().lock();
-    if report.session().is_none() {
+    if report.is_from_redis_stat() && report.is_active() {
+        writeln!(out, "\n# Waiting up to {STAT_HOTKEYS_SECONDS} seconds for the session of redis-stat to end.")?;
+        while report.is_from_redis_stat() && report.is_active() {
+            thread::sleep(POLL_INTERVAL);
+            report = Report::fetch(&mut client)?;
+        }
+    }
+    if report.session().is_none() || report.is_from_redis_stat() {
         let seconds = MEASURING_TIME.as_secs();
         writeln!(out, "\n# Tracking the keys of all databases for {seconds} seconds. Press Ctrl-C to stop earlier.")?;
         report = measure(&mut client)?;
     } else if report.is_active() {
         writeln!(out, "\n# Another client is tracking hot keys. These are its results so far.")?;
     } else {
-        writeln!(out, "\n# These are the results of an earlier session. To measure again, first run HOTKEYS RESET.")?;
+        let age = report.seconds_since_end();
+        writeln!(out, "\n# These are the results of an earlier session, which ended {age} seconds ago.")?;
+        writeln!(out, "# To measure again, first run HOTKEYS RESET.")?;
     }
     report.print(options, &mut out)?;
     Ok(0)
@@ -105,13 +133,17 @@ fn lacks_lfu_policy(client: &mut Client) -> Result<bool, CliError> {
 /// Runs a tracking session, removes it from the server and returns its results.
 fn measure(client: &mut Client) -> Result<Report, CliError> {
     client.timeout = Some(REPLY_TIMEOUT);
-    let interrupts = Interrupts::watch()?;
+    let interrupts = Interrupts::watch_with(&[Signal::SIGTERM, Signal::SIGHUP])?;
     let start: Vec<&[u8]> = START.split(' ').map(str::as_bytes).collect();
     if let Some(error) = client.call(&start)?.error() {
         return Err(CliError::new(format!("Error: {}", String::from_utf8_lossy(error))));
     }
     let own = Report::fetch(client)?.session();
     interrupts.wait(MEASURING_TIME)?;
+    // The server's `timeout` may have closed the idle connection.
+    if client.is_closed_by_server() {
+        client.open().map_err(CliError::new)?;
+    }
     let report = Report::fetch(client)?;
     if report.session().is_none() || report.session() != own {
         return Err(CliError::new("Error: another client has replaced or removed the tracking session"));
@@ -119,6 +151,8 @@ fn measure(client: &mut Client) -> Result<Report, CliError> {
     if report.is_active() {
         client.call(&[b"HOTKEYS", b"STOP"])?;
     }
-    client.call(&[b"HOTKEYS", b"RESET"])?;
+    if let Some(error) = client.call(&[b"HOTKEYS", b"RESET"])?.error() {
+        eprint_line(format_args!("Warning: cannot remove the tracking session: {}", String::from_utf8_lossy(error)));
+    }
     Ok(report)
 }

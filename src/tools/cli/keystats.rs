@@ -27,7 +27,7 @@ const HEADER: &str = "
 ";
 
 /// The reply timeout, which is needed because Ctrl-C does not interrupt a read.
-pub const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The accumulated statistics of one key type.
 #[derive(Default)]

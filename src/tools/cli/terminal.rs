@@ -75,17 +75,23 @@ impl Drop for EchoGuard<'_> {
 /// A guard that blocks SIGINT and makes it pollable through a signalfd.
 pub struct Interrupts {
     signal_fd: SignalFd,
+    signals: SigSet,
 }
 
 impl Interrupts {
     pub fn watch() -> io::Result<Interrupts> {
-        let signals: SigSet = [Signal::SIGINT].into_iter().collect();
-        signals.thread_block()?;
-        let signal_fd = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-        Ok(Interrupts { signal_fd })
+        Interrupts::watch_with(&[])
     }
 
-    /// Waits until the user presses Ctrl-C or `limit` has passed.
+    /// Also watches the signals in `deferred`. Unlike SIGINT, they take effect when the guard is dropped.
+    pub fn watch_with(deferred: &[Signal]) -> io::Result<Interrupts> {
+        let signals: SigSet = deferred.iter().copied().chain([Signal::SIGINT]).collect();
+        signals.thread_block()?;
+        let signal_fd = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
+        Ok(Interrupts { signal_fd, signals })
+    }
+
+    /// Waits until a watched signal arrives or `limit` has passed.
     pub fn wait(&self, limit: Duration) -> io::Result<()> {
         let timeout = PollTimeout::try_from(limit).unwrap_or(PollTimeout::MAX);
         poll(&mut [PollFd::new(self.as_fd(), PollFlags::POLLIN)], timeout)?;
@@ -101,9 +107,9 @@ impl AsFd for Interrupts {
 
 impl Drop for Interrupts {
     fn drop(&mut self) {
-        // Discard pending signals, so that unblocking SIGINT does not terminate the program.
+        // Discard a pending SIGINT, so that unblocking it does not terminate the program.
+        let _ = self.signal_fd.set_mask(&SigSet::from(Signal::SIGINT));
         while let Ok(Some(_)) = self.signal_fd.read_signal() {}
-        let signals: SigSet = [Signal::SIGINT].into_iter().collect();
-        let _ = signals.thread_unblock();
+        let _ = self.signals.thread_unblock();
     }
 }

@@ -23,7 +23,6 @@ use serde_json::{Value, json};
 use super::fleet::{Fleet, Member};
 use super::options::Options;
 use super::sentinel::Sentinels;
-use crate::base::quote;
 use big_keys::BigKeys;
 use history::{History, Round, SERIES};
 use hot_keys::HotKeys;
@@ -32,8 +31,8 @@ use timeline::Timeline;
 use topology::Group;
 use workers::Workers;
 
-/// The number of bytes of a key name that the page shows.
-const KEY_NAME_MAX: usize = 200;
+/// How long the key inspections of a server outlast an outage. Without this, every slow command would restart the scan.
+const OUTAGE_GRACE: Duration = Duration::from_secs(30);
 
 pub struct Dashboard {
     interval: Duration,
@@ -118,7 +117,10 @@ impl Dashboard {
         let name = self.named_sentinels.as_ref().map(|sentinels| &sentinels.name);
         self.sentinels.update(named.chain(monitored), |server| SentinelWatch::new(server, name.cloned()));
 
-        let with_data = || members.iter().filter(|member| member.current().is_some() && !member.is_sentinel());
+        let is_alive = |member: &Member| {
+            member.now.is_some() && member.error.as_ref().is_none_or(|(_, since)| since.elapsed() < OUTAGE_GRACE)
+        };
+        let with_data = || members.iter().filter(|member| is_alive(member) && !member.is_sentinel());
         if let Some(workers) = &mut self.hot_keys {
             workers.update(with_data().map(|member| &member.server), HotKeys::new);
         }
@@ -133,30 +135,4 @@ impl Dashboard {
 
 fn by_server<'a>(reports: impl Iterator<Item = (&'a str, &'a Value)>) -> Value {
     reports.map(|(server, report)| (server, report.clone())).collect()
-}
-
-/// Returns a key name for display. A name that is not printable UTF-8 is quoted as in redis-cli.
-fn key_name(name: &[u8]) -> String {
-    match str::from_utf8(name) {
-        Ok(text) if !text.is_empty() && !text.contains(char::is_control) => {
-            let end = (0..=KEY_NAME_MAX).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
-            if end < text.len() { format!("{}…", &text[..end]) } else { text.to_owned() }
-        }
-        _ => {
-            let mut quoted = Vec::new();
-            quote::repr(&mut quoted, &name[..name.len().min(KEY_NAME_MAX)]);
-            String::from_utf8_lossy(&quoted).into_owned() + if name.len() > KEY_NAME_MAX { "…" } else { "" }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn key_names_are_printable_and_short() {
-        assert_eq!([&b"<b>"[..], b"", b"a\n", b"\xff"].map(key_name), ["<b>", "\"\"", "\"a\\n\"", "\"\\xff\""]);
-        assert_eq!(key_name("€".repeat(100).as_bytes()), "€".repeat(66) + "…");
-    }
 }

@@ -28,11 +28,11 @@ impl Latest {
         render(self.0.iter().map(|(name, sample)| (Some(name.as_str()), sample.as_ref())))
     }
 
-    /// Returns the HTTP response to `/scrape?target=`. As with `redis_exporter`, the target may have a URL scheme, and
-    /// the metrics have no label `server`.
+    /// Returns the HTTP response to `/scrape?target=`. As with `redis_exporter`, the target may be a URL, and the
+    /// metrics have no label `server`.
     pub fn scrape_response(&self, target: &str) -> Vec<u8> {
-        let name = target.split_once("://").map_or(target, |(_, name)| name);
-        match self.0.iter().find(|(own, _)| own == name) {
+        let name = server_name(target);
+        match self.0.iter().find(|(own, _)| own == target || *own == name) {
             Some((_, sample)) => metrics_response(render([(None, sample.as_ref())].into_iter())),
             None if self.0.is_empty() => text_response("503 Service Unavailable", "", "no server has been sampled yet"),
             None => {
@@ -40,6 +40,16 @@ impl Latest {
                 text_response("404 Not Found", "", &format!("the target must be one of: {}", names.join(" ")))
             }
         }
+    }
+}
+
+/// Returns the name of the server at a URL, whose scheme, port and database number are optional.
+fn server_name(url: &str) -> String {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    match rest.split_once('/').map_or(rest, |(address, _)| address) {
+        _ if url.starts_with("unix://") => rest.to_owned(),
+        host if host.ends_with(']') || !host.contains(':') => format!("{host}:6379"),
+        address => address.to_owned(),
     }
 }
 
@@ -73,4 +83,15 @@ fn source<'a>(name: Option<&'a str>, sample: &'a Sample) -> Source<'a> {
 fn histogram<'a>(command: &'a str, buckets: &BTreeMap<u64, u64>) -> CommandHistogram<'a> {
     let calls_up_to = |bound: u64| buckets.range(..=bound).map(|(_, calls)| calls).sum();
     CommandHistogram { command, cumulative: BUCKETS_USEC.map(calls_up_to), calls: calls_up_to(u64::MAX) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scrape_target_may_omit_the_port_or_name_a_unix_socket() {
+        let targets = ["db1", "rediss://db1/2", "redis://[::1]", "[::1]:7000", "unix:///run/redis.sock"];
+        assert_eq!(targets.map(server_name), ["db1:6379", "db1:6379", "[::1]:6379", "[::1]:7000", "/run/redis.sock"]);
+    }
 }

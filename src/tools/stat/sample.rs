@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use super::durations::Durations;
 use super::info::Info;
 use super::lag::{self, PendingOffsets};
+use super::printable::printable;
 use super::prometheus::details;
 use crate::cluster::slots::SLOTS;
 use crate::metrics::Details;
@@ -375,10 +376,10 @@ fn slow_entries(reply: &[u8]) -> Vec<SlowlogEntry> {
     ] = *rest
     {
         let Some((words, remaining)) = rest[5..].split_at_checked(args) else { break };
-        let shown = |element| bulk_text(element).unwrap_or_default();
         let Some((client, remaining)) = remaining.split_at_checked(parts.saturating_sub(4)) else { break };
-        let command = words.iter().map(shown).collect::<Vec<_>>().join(" ");
-        let client = client.iter().map(shown).filter(|text| !text.is_empty()).collect::<Vec<_>>().join(" ");
+        let shown = |word: &Element<'_>| if let Element::Bulk(bytes) = word { Some(printable(bytes)) } else { None };
+        let command = words.iter().filter_map(shown).collect::<Vec<_>>().join(" ");
+        let client = client.iter().filter_map(bulk_text).filter(|text| !text.is_empty()).collect::<Vec<_>>().join(" ");
         found.push(SlowlogEntry { id, unix_s, us, command, client });
         rest = remaining;
     }

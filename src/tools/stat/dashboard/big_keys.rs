@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::key_name;
 use super::workers::Job;
 use crate::resp::reader::Element;
 use crate::sys::clock::wall_us;
 use crate::tools::connection::{Server, elements};
 use crate::tools::stat::info::{Info, part_number};
+use crate::tools::stat::printable::printable;
 use crate::tools::stat::sample::{Connection, string_reply};
 
 /// With `STEP_PAUSE`, this limits the scan to about 500 keys per second.
@@ -92,7 +92,7 @@ impl Scan {
             return Ok(());
         }
         // SCAN may return a key twice.
-        let shown = key_name(name);
+        let shown = printable(name);
         if !self.largest.iter().any(|key| key.name == shown && key.database == database) {
             let kind = string_reply(&conn.call(&[b"TYPE", name])?).unwrap_or_default();
             let kind = String::from_utf8_lossy(&kind).into_owned();

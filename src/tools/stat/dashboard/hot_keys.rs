@@ -9,16 +9,13 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::key_name;
 use super::workers::Job;
 use crate::resp::reader::Element;
 use crate::tools::connection::{Server, elements};
+use crate::tools::stat::printable::printable;
 use crate::tools::stat::sample::{Connection, list_field};
+use crate::tools::{STAT_HOTKEYS_RATIO, STAT_HOTKEYS_SECONDS};
 
-/// The server tracks one command in this many. Sessions have no owner, so this unusual ratio also identifies those of
-/// redis-stat, including one that an earlier process has left behind.
-const SAMPLE_RATIO: i64 = 13;
-const SESSION_SECONDS: &[u8] = b"5";
 /// The time between two sessions, in which other users can start theirs.
 const REST: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,13 +37,13 @@ impl HotKeys {
         let reply = self.conn.call_checked(&[b"HOTKEYS", b"GET"])?;
         let reply = elements(&reply);
         if matches!(reply[..], [Element::Null | Element::NullBulk | Element::NullArray]) {
-            let ratio = SAMPLE_RATIO.to_string();
+            let (ratio, seconds) = (STAT_HOTKEYS_RATIO.to_string(), STAT_HOTKEYS_SECONDS.to_string());
             let start: [&[u8]; 6] = [b"HOTKEYS", b"START", b"METRICS", b"2", b"CPU", b"NET"];
-            let limits: [&[u8]; 4] = [b"DURATION", SESSION_SECONDS, b"SAMPLE", ratio.as_bytes()];
+            let limits: [&[u8]; 4] = [b"DURATION", seconds.as_bytes(), b"SAMPLE", ratio.as_bytes()];
             self.conn.call_checked(&[&start[..], &limits].concat())?;
             return Ok(Duration::ZERO);
         }
-        let is_own = number(&reply, "sample-ratio") == Some(SAMPLE_RATIO);
+        let is_own = number(&reply, "sample-ratio") == Some(STAT_HOTKEYS_RATIO as i64);
         if is_own && number(&reply, "tracking-active") != Some(0) {
             return Ok(Duration::ZERO);
         }
@@ -88,7 +85,7 @@ fn report(reply: &[Element<'_>], is_own: bool) -> Option<Value> {
         let rate = |ranking: &[(&[u8], i64)]| {
             ranking.iter().find(|(other, _)| other == name).map(|(_, total)| *total as f64 * ratio / seconds)
         };
-        json!({ "name": key_name(name), "cpu": rate(&by_cpu).map(|us| us / 1e6), "network": rate(&by_network) })
+        json!({ "name": printable(name), "cpu": rate(&by_cpu).map(|us| us / 1e6), "network": rate(&by_network) })
     };
     Some(json!({
         "is_own": is_own,

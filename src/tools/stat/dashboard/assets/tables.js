@@ -93,6 +93,8 @@ function hotKeys(reports, now, showsServer) {
           ["CPU time", "number", key => [format.timeRate(key.cpu), meter(key.cpu / cpuMax)]],
         )
       : empty(results.length ? "No key was used during the sample." : isWaiting ? "Sampling…" : "Not available."),
+    results.some(report => !report.is_own) &&
+      el("p.note.muted", "redis-stat does not sample a server until the other user has run HOTKEYS RESET."),
     errors(reports),
   ];
 }
