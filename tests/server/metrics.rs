@@ -1,6 +1,6 @@
 //! `metrics-port`: the metrics, the probes, the limits on HTTP connections, and changes at runtime.
 
-use crate::harness::{Client, Reply, Server, TempDir, binary, free_port, run, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, binary, cluster_ports, free_port, run, status, wait_until};
 use crate::nodes::Node;
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::Signal;
@@ -15,6 +15,11 @@ use std::time::Duration;
 struct Http(u16);
 
 impl Http {
+    /// Returns a port below the ephemeral range, which no outgoing connection can take before the server binds it.
+    fn new() -> Http {
+        Http(cluster_ports(1))
+    }
+
     fn connect(self) -> TcpStream {
         let stream = TcpStream::connect(("127.0.0.1", self.0)).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
@@ -62,7 +67,7 @@ fn config(http: Http, more: &str) -> String {
 }
 
 fn start(more: &str) -> (Server, Http) {
-    let http = Http(free_port());
+    let http = Http::new();
     (Server::with_config(&config(http, more)), http)
 }
 
@@ -145,7 +150,7 @@ fn metrics_port_replaces_the_oldest_connection_when_it_is_full() {
 #[allow(unsafe_code, reason = "the pre_exec hook runs between fork and exec")]
 fn metrics_connections_leave_descriptors_for_files_if_the_file_limit_is_low() {
     const CAP_SYS_RESOURCE: libc::c_ulong = 24;
-    let (dir, http) = (TempDir::new(), Http(free_port()));
+    let (dir, http) = (TempDir::new(), Http::new());
     let mut command = Command::new(binary());
     command.arg(dir.write("redis.conf", &config(http, "")));
     // SAFETY: the closure only makes system calls.
@@ -235,7 +240,7 @@ fn metrics_port_follows_a_replica_through_sync_lag_and_disconnection() {
 
 #[test]
 fn metrics_port_reports_a_cluster_node_as_ready_only_while_the_cluster_is_up() {
-    let http = Http(free_port());
+    let http = Http::new();
     let mut node = Node::new(binary()).with(&format!("--metrics-port {}", http.0));
     node.start();
     assert_eq!(http.get("/readyz"), (503, "the cluster is down\n".to_owned()));
@@ -252,7 +257,7 @@ fn metrics_port_of_a_sentinel_shows_whether_a_failover_is_possible() {
     let (master, _) = start("");
     let (mut replica, replica_http) = start(&format!("replicaof 127.0.0.1 {}\n", master.port));
     wait_until("the first sync", || replica_http.is_ready());
-    let (dir, http) = (TempDir::new(), Http(free_port()));
+    let (dir, http) = (TempDir::new(), Http::new());
     let monitor = format!("sentinel monitor m 127.0.0.1 {} 1\nsentinel down-after-milliseconds m 30000\n", master.port);
     let mut command = Command::new(binary());
     command.arg(dir.write("sentinel.conf", &format!("metrics-port {}\n{monitor}", http.0))).arg("--sentinel");
@@ -270,7 +275,7 @@ fn metrics_port_of_a_sentinel_shows_whether_a_failover_is_possible() {
 
 #[test]
 fn metrics_port_can_be_changed_and_rewritten() {
-    let (server, http) = (Server::start(), Http(free_port()));
+    let (server, http) = (Server::start(), Http::new());
     let mut client = server.client();
     call_ok(&mut client, &format!("CONFIG SET metrics-port {}", http.0));
     assert!(http.is_ready() && !listens("127.0.0.2", http));
@@ -294,8 +299,8 @@ fn metrics_port_can_be_changed_and_rewritten() {
 #[test]
 fn metrics_port_in_use_is_reported_by_check_config_and_at_startup() {
     let ((_server, http), dir) = (start(""), TempDir::new());
-    let file =
-        dir.write("redis.conf", &format!("port {}\ndir {}\n{}", free_port(), dir.path().display(), config(http, "")));
+    // Without a TCP port for clients, the only possible conflict is that of `metrics-port`.
+    let file = dir.write("redis.conf", &config(http, "port 0\nunixsocket s\n"));
     let checked = run(&dir, &["--check-config", &file]).output;
     assert!(checked.contains(&format!("Port {} is already in use", http.0)), "{checked}");
     let exit = run(&dir, &[&file]);
