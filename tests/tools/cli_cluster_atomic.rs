@@ -136,7 +136,8 @@ fn reshard_falls_back_to_migrate_if_the_job_is_refused_fails_or_stalls() {
 fn reshard_to_a_full_target_leaves_no_open_slot() {
     let pair = Pair::new();
     pair.nodes.0[1].call(&["config", "set", "maxmemory", "1"]);
-    pair.nodes.assert_fails(&pair.reshard(&pair.address, &[]), "do not fit into the maxmemory limit");
+    let reason = "(OOM) during slot import\nThe keys do not fit into the maxmemory limit";
+    pair.nodes.assert_fails(&pair.reshard(&pair.address, &[]), reason);
     pair.nodes.run_ok(&["check", &pair.address]);
     pair.wait_for_keys(0);
 }

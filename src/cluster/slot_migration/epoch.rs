@@ -27,7 +27,7 @@ pub(super) struct Reservation {
 
 impl Cluster {
     /// Returns true if this master's claim would override that of `other`, and no replica can have replaced it.
-    pub(super) fn outranks(&self, facts: &Facts, other: Option<NodeId>) -> bool {
+    fn outranks(&self, facts: &Facts, other: Option<NodeId>) -> bool {
         let (me, other) = (self.nodes.me(), other.and_then(|id| self.nodes.find(id)));
         let is_current = !me.owns_slots() || self.may_write(facts.now);
         is_current && other.is_some_and(|other| me.config_epoch > self.nodes[other].config_epoch)

@@ -81,9 +81,12 @@ impl Cluster {
     pub(super) fn poll_import(&mut self, facts: &Facts, at: usize, progress: Progress) {
         let Job { state, since, other, .. } = self.migrations.active[at];
         // A new epoch needs a round trip and an fsync. Take it early, so that it does not prolong the source's pause.
+        // Take another one if the source's epoch rises later.
         let outranks_source = match state {
-            State::PersistingSnapshot | State::PersistingWrites => self.try_to_outrank(facts, other),
-            _ => self.outranks(facts, other),
+            State::PersistingSnapshot | State::PersistingWrites | State::FailoverGranted => {
+                self.try_to_outrank(facts, other)
+            }
+            _ => false,
         };
         let (jobs, waited) = (&mut self.migrations, facts.now.since(since));
         match state {

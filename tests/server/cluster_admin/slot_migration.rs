@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 
 use super::fixture::{LONG_TIMEOUT, SHORT_TIMEOUT, field, form, form_from, form_with, is_error, node};
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{Reply, binary, bulk, status};
+use crate::harness::{Client, Reply, binary, bulk, status};
 use crate::nodes::{Cluster, Node};
 
 const DEBUG: &str = "--enable-debug-command yes";
@@ -40,6 +40,20 @@ fn fill_start_and_hold(cluster: &Cluster) {
     cluster[0].set_all(&(0..100).map(|n| format!("{{b}}{n}")).collect::<Vec<_>>());
     start_and_hold(cluster);
     assert_eq!(keys_in_slot(&cluster[1]), Reply::Int(100));
+}
+
+/// Exports slot 3300 in the name of the first master, until the second requests the handover.
+fn mock_paused_source(cluster: &Cluster) -> Client {
+    let mut source = cluster[1].client();
+    let establish =
+        format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {} NAME {:040} SLOTSRANGE 3300 3300", cluster[0].id(), 1);
+    assert_eq!(source.call(&establish.split(' ').collect::<Vec<_>>()), status("OK KEYS"));
+    source.send(&["CLUSTER", "SYNCSLOTS", "ACK"]);
+    for (signal, answer) in [("SNAPSHOT-EOF", "REQUEST-PAUSE"), ("PAUSED", "REQUEST-FAILOVER")] {
+        source.send(&["CLUSTER", "SYNCSLOTS", signal]);
+        while source.reply().list()[2] != bulk(answer) {}
+    }
+    source
 }
 
 /// Waits until the node has no key left, hidden or not, and no open slot.
@@ -193,6 +207,56 @@ fn full_target_flush_and_restart_leave_the_slots_at_the_source() {
     cluster[1].kill();
     cluster[1].start();
     check(&cluster, "restarted");
+}
+
+/// The target evicts slowly. An import that did not wait for it would exceed `maxmemory` several times over, and succeed.
+#[test]
+fn import_into_a_full_cache_waits_for_eviction_and_keeps_half_of_the_keys() {
+    let fill =
+        "for i = 1, ARGV[1] do redis.call('set', KEYS[1] .. i, string.rep('x', ARGV[2]), 'ex', 900) end return 1";
+    for (policy, imported, outcome) in
+        [("allkeys-lru", "100", "success"), ("allkeys-lru", "2000", "failed"), ("volatile-lfu", "2000", "failed")]
+    {
+        let cluster = form(2, 0, LONG_TIMEOUT);
+        assert_eq!(cluster[0].call(&["EVAL", fill, "1", "{b}", imported, "4000"]), Reply::Int(1));
+        assert_eq!(cluster[1].call(&["EVAL", fill, "1", "{a}", "20000", "100"]), Reply::Int(1));
+        let limit = cluster[1].client().info("used_memory");
+        cluster[1].ok(&format!("CONFIG SET maxmemory {limit} maxmemory-policy {policy} maxmemory-eviction-tenacity 0"));
+        start(&cluster[0], &cluster[1]);
+        wait_for_state(&cluster, 1, outcome);
+        assert_eq!(job(&cluster[1], "message").contains("OOM"), outcome == "failed");
+        let kept = cluster[1].run("CLUSTER COUNTKEYSINSLOT 15495");
+        assert!(matches!(kept, Reply::Int(6000..20000)), "{policy}: {kept:?}");
+    }
+}
+
+#[test]
+fn import_needs_permission_for_the_writes_of_the_source() {
+    let cluster = form(2, 0, LONG_TIMEOUT);
+    cluster[0].ok("SET {b} v");
+    cluster[0].ok("CONFIG SET masteruser mover masterauth pw");
+    cluster[1].ok("ACL SETUSER mover on >pw +cluster|syncslots");
+    start(&cluster[0], &cluster[1]);
+    [0, 1].into_iter().for_each(|index| wait_for_state(&cluster, index, "failed"));
+    assert!(job(&cluster[1], "message").contains("user lacks a permission"), "{}", job(&cluster[1], "message"));
+
+    cluster[1].ok("ACL SETUSER mover +select +pfcount +@write ~*");
+    start(&cluster[0], &cluster[1]);
+    wait_for_state(&cluster, 1, "success");
+    assert_eq!(cluster[1].run("GET {b}"), bulk("v"));
+}
+
+/// Otherwise the target could not claim the slots, and the source would stay paused until the grant expires.
+#[test]
+fn target_outranks_a_source_whose_epoch_rises_during_the_handover() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, DEBUG);
+    let epoch = |index: usize| cluster[index].myself_line().split(' ').nth(6).unwrap().parse::<u64>().unwrap();
+    cluster[1].ok("DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+    // A real source would end the job when its grant expires.
+    let mut source = mock_paused_source(&cluster);
+    source.send(&["CLUSTER", "SYNCSLOTS", "FAILOVER-GRANTED"]);
+    cluster.wait("the source has a new epoch", || cluster[0].run("CLUSTER BUMPEPOCH").text().starts_with("BUMPED"));
+    cluster.wait("the target has a higher epoch", || epoch(1) > epoch(0));
 }
 
 #[test]
@@ -367,15 +431,7 @@ fn redis_7_replicas_follow_a_migration_without_errors() {
 #[test]
 fn import_connection_cannot_write_after_paused() {
     let cluster = form(2, 0, LONG_TIMEOUT);
-    let mut source = cluster[1].client();
-    let establish =
-        format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {} NAME {:040} SLOTSRANGE 3300 3300", cluster[0].id(), 1);
-    assert_eq!(source.call(&establish.split(' ').collect::<Vec<_>>()), status("OK KEYS"));
-    source.send(&["CLUSTER", "SYNCSLOTS", "ACK"]);
-    for (signal, answer) in [("SNAPSHOT-EOF", "REQUEST-PAUSE"), ("PAUSED", "REQUEST-FAILOVER")] {
-        source.send(&["CLUSTER", "SYNCSLOTS", signal]);
-        while source.reply().list()[2] != bulk(answer) {}
-    }
+    let mut source = mock_paused_source(&cluster);
     source.send(&["DEL", "{b}"]);
     source.read_until_closed();
     assert!(job(&cluster[1], "message").contains("accepts no keys"), "{}", job(&cluster[1], "message"));

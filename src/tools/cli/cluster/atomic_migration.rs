@@ -237,29 +237,40 @@ impl AtomicMigration<'_, '_> {
     /// Reports a job that has left the slots at the source. Returns `Ok` if key-by-key migration should be tried.
     fn give_up(&mut self, failure: &Failure) -> Result<(), CliError> {
         self.stop.exit_if_pending()?;
-        let is_full = self.is_target_full();
+        let target_error = self.target_error();
+        let is_full = target_error.as_ref().is_some_and(|text| text.contains("OOM")) && self.target_cannot_evict();
+        let reason = match (failure, target_error) {
+            (Failure::Failed(_), Some(text)) => format!("the target node reports: {text}"),
+            _ => failure.to_string(),
+        };
         let may_fall_back = self.cluster.options.cluster.method == MigrationMethod::Auto && !is_full;
         if may_fall_back && matches!(failure, Failure::Failed(_)) {
             output::warn(format!(
-                "*** Atomic slot migration failed: {failure}\n*** Falling back to key-by-key migration."
+                "*** Atomic slot migration failed: {reason}\n*** Falling back to key-by-key migration."
             ));
             return Ok(());
         }
         let cause = if is_full { "\nThe keys do not fit into the maxmemory limit of the target node." } else { "" };
         Err(output::fatal(format!(
-            "\nAtomic slot migration failed: {failure}{cause}\nNo slot is partially migrated, so it is safe to retry."
+            "\nAtomic slot migration failed: {reason}{cause}\nNo slot is partially migrated, so it is safe to retry."
         )))
     }
 
-    /// Returns true if the target ran out of memory and cannot evict. MIGRATE would then stop in the middle of a slot.
-    fn is_target_full(&mut self) -> bool {
-        let (slots, target) = (self.slot_set(), &mut self.cluster.nodes[self.target]);
+    /// Returns why the target ended the source's latest job. The source only sees the connection close.
+    fn target_error(&mut self) -> Option<String> {
         // The newest job is listed first.
-        let job = target.jobs().unwrap_or_default().into_iter().next();
-        job.is_some_and(|job| job.slots == slots && job.message.contains("OOM"))
-            && target
-                .call_for_string(&["INFO", "memory"])
-                .is_ok_and(|info| info.contains("maxmemory_policy:noeviction"))
+        let [export, import] =
+            [self.source, self.target].map(|at| self.cluster.nodes[at].jobs().ok()?.into_iter().next());
+        let (export, import) = export.zip(import)?;
+        let is_disconnect = |job: &Job| job.message.starts_with("Connection lost");
+        let is_cause = import.state == "failed" && is_disconnect(&export) && !is_disconnect(&import);
+        (export.name == import.name && import.slots == self.slot_set() && is_cause).then_some(import.message)
+    }
+
+    /// Returns true if MIGRATE would stop in the middle of a slot once the target is full.
+    fn target_cannot_evict(&mut self) -> bool {
+        let info = self.cluster.nodes[self.target].call_for_string(&["INFO", "memory"]);
+        info.is_ok_and(|info| info.contains("maxmemory_policy:noeviction"))
     }
 
     /// Records the new owner, and makes sure that all masters know it.
