@@ -100,6 +100,11 @@ impl StallDetector {
     pub fn new(now: Millis) -> StallDetector {
         StallDetector { started: now, last_tick: now, resumed_at: now, stall_ms: 0, minority_at: None }
     }
+
+    /// Returns true if a stall longer than `limit_ms` has ended less than `limit_ms` ago.
+    pub fn has_just_stalled(&self, now: Millis, limit_ms: i64) -> bool {
+        now.since(self.last_tick) > limit_ms || self.stall_ms > limit_ms && now.since(self.resumed_at) < limit_ms
+    }
 }
 
 impl Cluster {

@@ -242,6 +242,7 @@ impl Cluster {
         let Some(node) = self.nodes.get_mut(peer) else { return };
         if is_up {
             node.link = Link::Up { since: facts.now };
+            self.cancel_failover_if_master_returned(facts, peer);
             // A new connection does not prove that the node is alive, so this keeps the time of an earlier unanswered
             // ping.
             self.ping(facts, peer);

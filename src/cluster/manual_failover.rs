@@ -19,6 +19,9 @@ use crate::base::millis::Millis;
 
 /// How long a manual failover may take.
 pub const TIMEOUT_MS: i64 = 5_000;
+/// How long a replica may have been unresponsive and still take over from an exiting master. A request that is read
+/// later may find that master running again, with new writes. Replicas send an ACK every second.
+pub const MAX_SILENCE_MS: i64 = 2_000;
 
 /// The option of CLUSTER FAILOVER.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,8 +41,8 @@ pub enum ManualFailover {
     /// This replica waits to learn the replication offset at which its master paused writes, and then to reach that
     /// offset.
     CatchingUp { ends: Millis, offset: Option<u64> },
-    /// This replica may start its election.
-    Ready { ends: Millis },
+    /// This replica may start its election. With `master_has_exited`, it gives up if that master returns.
+    Ready { ends: Millis, master_has_exited: bool },
     /// This master will pause writes for the replica `to` once a slot migration's handover has ended.
     Deferred { ends: Millis, to: Peer },
     /// This master has paused writes for the replica `to`.
@@ -53,7 +56,7 @@ impl ManualFailover {
 
     /// Returns true if this replica was ready for its election but the manual failover has timed out.
     pub(crate) fn has_timed_out(&self, now: Millis) -> bool {
-        matches!(self, ManualFailover::Ready { ends } if now >= *ends)
+        matches!(self, ManualFailover::Ready { ends, .. } if now >= *ends)
     }
 
     pub fn is_paused(&self) -> bool {
@@ -114,8 +117,31 @@ impl Cluster {
         Ok(())
     }
 
+    /// Starts the forced failover that this replica's master requested just before its exit.
+    pub fn replace_exited_master(&mut self, facts: &Facts) -> Result<(), &'static str> {
+        if self.stall_detector.has_just_stalled(facts.now, MAX_SILENCE_MS) {
+            return Err("This replica has stalled, so the master may have restarted since its request");
+        }
+        self.fail_over(facts, FailoverMode::Force)?;
+        if let ManualFailover::Ready { master_has_exited, .. } = &mut self.manual_failover {
+            *master_has_exited = true;
+        }
+        Ok(())
+    }
+
+    /// Handles a new link to `peer`. A master that has restarted accepts writes, which a forced failover would lose.
+    pub(super) fn cancel_failover_if_master_returned(&mut self, facts: &Facts, peer: Peer) {
+        if matches!(self.manual_failover, ManualFailover::Ready { master_has_exited: true, .. })
+            && self.nodes.me().master == Some(peer)
+        {
+            self.log(Level::Notice, "The master is running again. Cancelling the failover that it requested at exit.");
+            self.reset_manual_failover(facts);
+            self.end_election();
+        }
+    }
+
     fn force_failover(&mut self, facts: &Facts, ends: Millis) {
-        self.manual_failover = ManualFailover::Ready { ends };
+        self.manual_failover = ManualFailover::Ready { ends, master_has_exited: false };
         if self.has_voter_config() { self.run_voter_election(facts) } else { self.stand_for_election(facts) }
     }
 
@@ -171,7 +197,7 @@ impl Cluster {
         match self.manual_failover {
             ManualFailover::None => {}
             ManualFailover::CatchingUp { ends, .. }
-            | ManualFailover::Ready { ends }
+            | ManualFailover::Ready { ends, .. }
             | ManualFailover::Deferred { ends, .. }
             | ManualFailover::Paused { ends, .. }
                 if facts.now >= ends =>
@@ -189,7 +215,7 @@ impl Cluster {
             // moment ago, its offset still refers to another replication stream.
             ManualFailover::CatchingUp { ends, offset: Some(offset) } if facts.is_in_sync && facts.offset >= offset => {
                 self.log(Level::Notice, "All master replication stream processed, manual failover can start.");
-                self.manual_failover = ManualFailover::Ready { ends };
+                self.manual_failover = ManualFailover::Ready { ends, master_has_exited: false };
             }
             _ => {}
         }

@@ -226,9 +226,11 @@ fn failover_for_master(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let facts = srv.cluster_facts();
     let core = &mut srv.cluster.as_mut().ok_or(DISABLED)?.core;
     if call.arg(call.args.len() - 1) == core.nodes().me().id.as_bytes() {
-        let is_forced = call.args.is(2, "force");
-        let (mode, kind) = if is_forced { (FailoverMode::Force, "Forced") } else { (FailoverMode::Default, "Manual") };
-        match core.fail_over(&facts, mode) {
+        let (kind, started) = match call.args.is(2, "force") {
+            true => ("Forced", core.replace_exited_master(&facts)),
+            false => ("Manual", core.fail_over(&facts, FailoverMode::Default)),
+        };
+        match started {
             Ok(()) => log::info!("{kind} failover primary request accepted: the master is shutting down."),
             Err(reason) => log::warn!("The master is shutting down, but this replica can't take over: {reason}"),
         }

@@ -5,14 +5,15 @@
 //! A master that exits with its slots, because it may not wait or the failover did not finish, requests a forced
 //! failover as the last command of the stream.
 //!
-//! Invariant: a forced failover is requested only when the exit is certain, so no write follows it.
+//! Invariant: a forced failover is requested only when the exit is certain, so no write follows it. The replica drops
+//! the request if the master may have restarted (`Cluster::replace_exited_master`).
 //!
 //! Counterpart in Valkey: `clusterAutoFailoverOnShutdown`, which has only the forced failover.
 
 use crate::base::millis::Millis;
-use crate::cluster::manual_failover::TIMEOUT_MS;
+use crate::cluster::manual_failover::{MAX_SILENCE_MS, TIMEOUT_MS};
 use crate::cluster::nodes::Flags as NodeFlags;
-use crate::cluster::{MYSELF, NodeId, Peer};
+use crate::cluster::{Cluster, MYSELF, NodeId, Peer};
 use crate::repl::master::PeerState;
 use crate::server::Server;
 use crate::server::exec::pause::PausePurpose;
@@ -27,8 +28,8 @@ const REDIRECT_MS: i64 = 100;
 pub enum ShutdownFailover {
     /// The master waits for a replica to acknowledge all writes.
     Choosing { since: Millis },
-    /// The master has asked a replica to take over.
-    Requested { at: Millis },
+    /// The master has asked `replica` to take over.
+    Requested { at: Millis, replica: NodeId },
     /// A replica has taken over, and the paused clients are being redirected to it.
     Done { at: Millis },
 }
@@ -69,6 +70,14 @@ fn candidates(srv: &Server) -> Result<Vec<Candidate>, &'static str> {
     if found.is_empty() { Err("no replica is online") } else { Ok(found) }
 }
 
+/// Returns false if a replica has exited, for example because the whole cluster is being stopped. A replica that takes
+/// over closes its replication link, but keeps its cluster bus link.
+fn is_connected(srv: &Server, replica: NodeId) -> bool {
+    let Some(nodes) = srv.cluster.as_ref().map(|node| node.core.nodes()) else { return false };
+    nodes.find(replica).is_some_and(|peer| Cluster::is_linked(&nodes[peer]))
+        || candidates(srv).is_ok_and(|found| found.iter().any(|it| it.id == replica))
+}
+
 impl ShutdownFailover {
     /// Returns the first state, or `None` if this server has no slots or no replica that can take them.
     pub fn start(srv: &Server) -> Option<ShutdownFailover> {
@@ -86,7 +95,9 @@ impl ShutdownFailover {
                 srv.unpause_clients(PausePurpose::Shutdown);
                 Some(ShutdownFailover::Done { at: now })
             }
-            ShutdownFailover::Requested { at } => (now.since(at) < TIMEOUT_MS).then_some(self),
+            ShutdownFailover::Requested { at, replica } => {
+                (now.since(at) < TIMEOUT_MS && is_connected(srv, replica)).then_some(self)
+            }
             // Another manual failover is running, and its replica waits for exactly the current offset.
             ShutdownFailover::Choosing { .. } if srv.pause.is_on_for(PausePurpose::Failover) => Some(self),
             ShutdownFailover::Choosing { .. } if is_handing_over_slots(srv) => Some(self),
@@ -101,15 +112,16 @@ impl ShutdownFailover {
                 };
                 log::info!("Asking replica {} to take over before shutting down.", chosen.id);
                 srv.feed_control_command(&[b"CLUSTER", b"FAILOVER", b"REPLICAID", chosen.id.as_bytes()]);
-                Some(ShutdownFailover::Requested { at: now })
+                Some(ShutdownFailover::Requested { at: now, replica: chosen.id })
             }
         }
     }
 }
 
 /// Asks the most up-to-date replica for a forced failover, if this exiting master still has slots. The replica reads
-/// the request after all writes, so it takes over only if it has them all.
-pub fn force_at_exit(srv: &mut Server) {
+/// the request after all writes, so it takes over only if it has them all. `last_served` is when this master last read
+/// from its replicas, before the final save.
+pub fn force_at_exit(srv: &mut Server, last_served: Millis) {
     if !owns_slots(srv) {
         return;
     }
@@ -117,11 +129,16 @@ pub fn force_at_exit(srv: &mut Server) {
         log::warn!("Not asking a replica for a forced failover, because a slot migration is in its last step.");
         return;
     }
-    let candidates = candidates(srv).unwrap_or_else(|reason| {
-        log::warn!("Unable to find a replica to perform the auto failover on shutdown: {reason}.");
-        Vec::new()
+    let chosen = candidates(srv).and_then(|candidates| {
+        let responsive = candidates.into_iter().filter(|it| last_served.since(it.ack_time) <= MAX_SILENCE_MS);
+        responsive.max_by_key(|it| (it.ack_offset, it.is_preferred, it.ack_time)).ok_or("no replica responds")
     });
-    let Some(chosen) = candidates.iter().max_by_key(|it| (it.ack_offset, it.is_preferred, it.ack_time)) else { return };
+    let chosen = match chosen {
+        Ok(chosen) => chosen,
+        Err(reason) => {
+            return log::warn!("Unable to find a replica to perform the auto failover on shutdown: {reason}.");
+        }
+    };
     log::info!("Asking replica {} for a forced failover, and exiting without waiting for it.", chosen.id);
     srv.feed_control_command(&[b"CLUSTER", b"FAILOVER", b"FORCE", b"REPLICAID", chosen.id.as_bytes()]);
 }

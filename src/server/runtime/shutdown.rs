@@ -229,12 +229,8 @@ impl Server {
 
     /// Performs the final saves and sets the event loop's exit code. On error, the server keeps running.
     fn finish_shutdown(&mut self, options: ShutdownOptions, by_client: bool) -> Result<(), String> {
-        let replication = &self.replication;
-        replication
-            .replicas
-            .lag_report(replication.backlog.offset(), self.clock.steady())
-            .into_iter()
-            .for_each(log_line);
+        let (replication, begun) = (&self.replication, self.clock.steady());
+        replication.replicas.lag_report(replication.backlog.offset(), begun).into_iter().for_each(log_line);
         check_safe(self, options)?;
         if by_client {
             self.persistence.reject_during_initial_aof(options)?;
@@ -277,7 +273,7 @@ impl Server {
         }
         self.stop_sentinel();
         if options.failover {
-            shutdown_failover::force_at_exit(self);
+            shutdown_failover::force_at_exit(self, begun);
         }
         self.serve_replicas();
         self.write_replies();

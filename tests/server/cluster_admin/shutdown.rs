@@ -2,10 +2,11 @@
 
 use super::fixture::{LONG_TIMEOUT, PROMPTLY, form, form_from, form_with, is_error, node};
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{Reply, error, status};
+use crate::harness::{Reply, bulk, error, poll_until, status};
 use crate::nodes::{Cluster, Node};
 use nix::sys::signal::Signal;
 use std::thread;
+use std::time::{Duration, Instant};
 
 const REFUSED: &str = "ERR Errors trying to SHUTDOWN. Check logs.";
 
@@ -66,6 +67,70 @@ fn shutdown_safe_keeps_a_master_running_until_it_has_no_slots() {
         cluster[index].client().send(&["SHUTDOWN", "SAFE", options]);
         cluster[index].wait_for_exit();
     }
+}
+
+fn has_received_request(replica: &Node) -> bool {
+    replica.text("INFO commandstats").contains("cluster|failover")
+}
+
+/// Restarts node 0 after `SHUTDOWN FAILOVER`, and waits until it has accepted a write.
+#[track_caller]
+fn restart_and_write(cluster: &mut Cluster, options: &[&str]) {
+    cluster[0].client().send(&[&["SHUTDOWN", "FAILOVER"], options].concat());
+    cluster[0].wait_for_exit();
+    cluster[0].start();
+    assert!(poll_until(PROMPTLY, || cluster[0].run("SET b v") == status("OK")), "the master accepts no writes");
+}
+
+#[test]
+fn shutdown_failover_is_not_forced_by_a_stalled_replica_after_the_master_has_restarted() {
+    // The master notices the stall while it waits. With NOW, only the replica can notice it.
+    for options in [&[][..], &["NOW"]] {
+        let mut cluster = form_with(3, 1, LONG_TIMEOUT, "--appendonly yes --shutdown-timeout 3");
+        cluster[0].ok("SET b old");
+        cluster.wait_replicated(0, 3);
+        cluster[0].run("WAIT 1 0");
+        cluster[3].signal(Signal::SIGSTOP);
+        let resumes = Instant::now() + Duration::from_millis(2100);
+        restart_and_write(&mut cluster, options);
+        thread::sleep(resumes.saturating_duration_since(Instant::now()));
+        cluster[3].signal(Signal::SIGCONT);
+        cluster.wait("the replica has the write", || {
+            let mut client = cluster[3].client();
+            client.call(&["READONLY"]);
+            client.call(&["GET", "b"]) == bulk("v")
+        });
+        assert!(cluster[0].is_master());
+        assert_eq!(has_received_request(&cluster[3]), options == ["NOW"]);
+    }
+}
+
+#[test]
+fn shutdown_failover_is_cancelled_if_the_master_restarts_during_the_election() {
+    // The replica cannot win without the vote of the only master.
+    let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes");
+    cluster[0].ok("SET b old");
+    cluster.wait_replicated(0, 1);
+    cluster[0].run("WAIT 1 0");
+    restart_and_write(&mut cluster, &["NOW"]);
+    assert!(has_received_request(&cluster[1]));
+    cluster.assert_holds_for(Duration::from_secs(1), "the master keeps its write", || {
+        cluster[0].run("GET b") == bulk("v")
+    });
+}
+
+#[test]
+fn shutdown_failover_stops_waiting_for_a_replica_that_has_exited() {
+    let mut cluster = form(1, 1, LONG_TIMEOUT);
+    // The master drops the replica's MFSTART message, so that the failover cannot finish.
+    cluster[0].ok("DEBUG DROP-CLUSTER-PACKET-FILTER 8");
+    let mut client = cluster[0].client();
+    client.send(&["SHUTDOWN", "FAILOVER", "SAFE"]);
+    cluster.wait("the replica is asked to take over", || has_received_request(&cluster[1]));
+    cluster[1].kill();
+    let killed = Instant::now();
+    assert_eq!(client.reply(), error(REFUSED));
+    assert!(killed.elapsed() < Duration::from_secs(4), "the master waited for the failover's timeout");
 }
 
 #[test]
