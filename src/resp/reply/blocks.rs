@@ -158,7 +158,9 @@ impl ReplyBuf {
             return self.bytes.reserve(more + SLACK);
         }
         if len + more <= BLOCK {
-            return self.bytes.reserve_exact((len + more).max(2 * capacity).min(BLOCK) - len);
+            // Without slack, the CRLF after a long string would double the capacity.
+            let needed = len + more + if more > SLACK { SLACK } else { 0 };
+            return self.bytes.reserve_exact(needed.max(2 * capacity).min(BLOCK) - len);
         }
         let block = std::mem::replace(&mut self.bytes, Vec::with_capacity(BLOCK.max(more + SLACK)));
         if !block.is_empty() {
@@ -229,6 +231,15 @@ mod tests {
                     buffers.iter_mut().for_each(|reply| reply.advance(count));
                 }
             }
+        }
+    }
+
+    #[test]
+    fn one_long_string_takes_little_more_than_its_length() {
+        for size in [1_000, 6_000, 17_000, 100_000] {
+            let mut reply = ReplyBuf::in_blocks(Proto::Resp2);
+            reply.bulk(&vec![b'v'; size]);
+            assert!(reply.capacity() < size + 2 * SLACK, "{size}: {}", reply.capacity());
         }
     }
 
