@@ -13,7 +13,8 @@ use crate::config::values::Choice;
 pub(super) const DIRECTIVES: &[Directive] = &[
     yes_no!("cluster-enabled", cluster_enabled).immutable(),
     text!("cluster-config-file", cluster_config_file).immutable(),
-    number!("cluster-databases", cluster_databases, 1, i32::MAX).immutable(),
+    // Hidden, because programs for Redis 7.0 expect to be able to set every unknown name of `CONFIG GET *`.
+    number!("cluster-databases", cluster_databases, 1, i32::MAX).immutable().flags(Flags::HIDDEN),
     number!("cluster-node-timeout", cluster_node_timeout, 0, i64::MAX),
     number!("cluster-ping-interval", cluster_ping_interval, 0, i64::MAX).flags(Flags::HIDDEN),
     number!("cluster-port", cluster_port, 0, 65535).immutable(),

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 /// Parameters that Redis 7.0.15 does not have. The parameters for COMMANDLOG, CLUSTER SLOT-STATS and the availability
 /// zone come from Valkey, and `locale-collate` comes from Redis 7.2.
-const EXTENSIONS: [&str; 31] = [
+const EXTENSIONS: [&str; 30] = [
     "aof-checksum",
     "array-slice-size",
     "array-sparse-kmax",
@@ -17,7 +17,6 @@ const EXTENSIONS: [&str; 31] = [
     "cluster-announce-client-ipv6",
     "cluster-announce-client-port",
     "cluster-announce-client-tls-port",
-    "cluster-databases",
     "cluster-slot-migration-log-max-len",
     "cluster-slot-stats-enabled",
     "cluster-voters",
@@ -43,7 +42,7 @@ const EXTENSIONS: [&str; 31] = [
 ];
 
 /// Hidden parameters that come from Valkey.
-const HIDDEN_EXTENSIONS: [&str; 1] = ["cluster-ping-interval"];
+const HIDDEN_EXTENSIONS: [&str; 2] = ["cluster-databases", "cluster-ping-interval"];
 
 struct RedisDirective {
     name: &'static str,
@@ -91,6 +90,14 @@ fn names_match_redis_7_0_15_plus_extensions() {
     assert_eq!(table().flat_map(Directive::names).count(), known.len(), "names must be unique");
     let shown = table().filter(|directive| !directive.has(Flags::HIDDEN)).flat_map(Directive::names).count();
     assert_eq!(shown, 192 + EXTENSIONS.len() + of_modules().count());
+}
+
+/// A program for Redis 7.0 may copy the reply of `CONFIG GET *` into CONFIG SET, and skip only what is immutable there.
+#[test]
+fn listed_extensions_are_mutable() {
+    for name in EXTENSIONS {
+        assert!(!lookup(name.as_bytes()).unwrap().has(Flags::IMMUTABLE), "{name}");
+    }
 }
 
 #[test]
