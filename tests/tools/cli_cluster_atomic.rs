@@ -140,6 +140,12 @@ fn reshard_to_a_full_target_leaves_no_open_slot() {
     pair.nodes.assert_fails(&pair.reshard(&pair.address, &[]), reason);
     pair.nodes.run_ok(&["check", &pair.address]);
     pair.wait_for_keys(0);
+
+    // The failure of an earlier job for the same slots must not prevent the fallback.
+    pair.nodes.0[1].call(&["config", "set", "maxmemory", "0"]);
+    pair.nodes.0[0].call(&["acl", "setuser", "default", "-cluster|migrateslots"]);
+    assert!(pair.run_ok(&pair.address, &[]).contains(FALLBACK));
+    pair.wait_for_keys(2);
 }
 
 #[test]

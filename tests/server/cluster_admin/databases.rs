@@ -104,6 +104,12 @@ fn cluster_databases_missing_on_another_node_never_receive_keys() {
     let cluster = form_from(nodes, 2);
     run(&mut in_db(&cluster[0], 2), "SET b v");
     cluster.wait("the replica stops replicating", || cluster[2].client().info("master_link_status") == "down");
+    let (entry, from, to) = (cluster[0].address(), cluster[0].id(), cluster[1].id());
+    let (_, output) = tool("redis-cli", &format!("--cluster doctor {entry}"));
+    assert_eq!(output.matches("cluster-databases is 1 on this node, but 4 on another").count(), 2, "{output}");
+    let plan = format!("--cluster-from {from} --cluster-to {to} --cluster-slots 4000 --cluster-yes");
+    let (succeeded, output) = tool("redis-cli", &format!("--cluster reshard {entry} {plan}"));
+    assert!(!succeeded && output.contains("can't select database 2") && !output.contains("--cluster fix"), "{output}");
     open_slot(slot_of("b"), &cluster[0], &cluster[1]);
     let (succeeded, output) = tool("redis-cli", &format!("--cluster fix {}", cluster[0].address()));
     assert!(!succeeded && output.contains("SELECT is not allowed"), "{output}");

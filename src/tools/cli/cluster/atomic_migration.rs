@@ -65,12 +65,13 @@ impl AtomicMigration<'_, '_> {
         if has_heading {
             output::line(format!("Moving slots {} from {from} to {to} via atomic slot migration", self.slot_set()));
         }
-        let result = self.start().and_then(|old_jobs| self.follow(&old_jobs, &mut bar));
+        let old_jobs = self.job_names()?;
+        let result = self.start().and_then(|()| self.follow(&old_jobs, &mut bar));
         drop(bar);
         if let Err(failure) = result
             && !self.has_moved_despite(&failure)?
         {
-            return self.give_up(&failure).map(|()| false);
+            return self.give_up(&failure, &old_jobs).map(|()| false);
         }
         self.announce().map_err(CliError::new)?;
         match progress {
@@ -114,18 +115,26 @@ impl AtomicMigration<'_, '_> {
         Ok(has_stale_keys.then(|| format!("{} already has keys in these slots", self.cluster.nodes[self.target].addr)))
     }
 
-    /// Starts the job, and returns the names of the source's earlier jobs.
-    fn start(&mut self) -> Result<BTreeSet<String>, Failure> {
+    /// Returns the names of the jobs that the source or the target lists.
+    fn job_names(&mut self) -> Result<BTreeSet<String>, CliError> {
+        let mut names = BTreeSet::new();
+        for at in [self.source, self.target] {
+            let node = &mut self.cluster.nodes[at];
+            names.extend(node.jobs().map_err(|text| node.fatal_error(&text))?.into_iter().map(|job| job.name));
+        }
+        Ok(names)
+    }
+
+    fn start(&mut self) -> Result<(), Failure> {
         let mut command: Vec<String> = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"].map(str::to_owned).into();
         let ranges = self.slot_set().ranges();
         command.extend(ranges.into_iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]));
         command.extend(["NODE".to_owned(), self.cluster.nodes[self.target].myself.id.clone()]);
         let source = &mut self.cluster.nodes[self.source];
-        let old_jobs = source.jobs().map_err(Failure::Failed)?.into_iter().map(|job| job.name).collect();
         match source.call_once(&command) {
             Err(text) if source.client.is_open() => Err(Failure::Failed(text)),
             // After a lost connection, the list of jobs shows whether the command has run.
-            _ => Ok(old_jobs),
+            _ => Ok(()),
         }
     }
 
@@ -235,9 +244,9 @@ impl AtomicMigration<'_, '_> {
     }
 
     /// Reports a job that has left the slots at the source. Returns `Ok` if key-by-key migration should be tried.
-    fn give_up(&mut self, failure: &Failure) -> Result<(), CliError> {
+    fn give_up(&mut self, failure: &Failure, old_jobs: &BTreeSet<String>) -> Result<(), CliError> {
         self.stop.exit_if_pending()?;
-        let target_error = self.target_error();
+        let target_error = self.target_error(old_jobs);
         let is_full = target_error.as_ref().is_some_and(|text| text.contains("OOM")) && self.target_cannot_evict();
         let reason = match (failure, target_error) {
             (Failure::Failed(_), Some(text)) => format!("the target node reports: {text}"),
@@ -257,11 +266,11 @@ impl AtomicMigration<'_, '_> {
     }
 
     /// Returns why the target ended the source's latest job. The source only sees the connection close.
-    fn target_error(&mut self) -> Option<String> {
+    fn target_error(&mut self, old_jobs: &BTreeSet<String>) -> Option<String> {
         // The newest job is listed first.
         let [export, import] =
             [self.source, self.target].map(|at| self.cluster.nodes[at].jobs().ok()?.into_iter().next());
-        let (export, import) = export.zip(import)?;
+        let (export, import) = export.zip(import).filter(|(export, _)| !old_jobs.contains(&export.name))?;
         let is_disconnect = |job: &Job| job.message.starts_with("Connection lost");
         let is_cause = import.state == "failed" && is_disconnect(&export) && !is_disconnect(&import);
         (export.name == import.name && import.slots == self.slot_set() && is_cause).then_some(import.message)

@@ -16,7 +16,7 @@ use crate::tools::cli::options::Options;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The INFO, CLUSTER INFO and authentication settings of one node.
+/// The INFO, CLUSTER INFO and settings of one node.
 #[derive(Default)]
 struct Facts {
     info: String,
@@ -25,6 +25,8 @@ struct Facts {
     password: Option<String>,
     master_password: Option<String>,
     master_user: Option<String>,
+    /// The `cluster-databases` value, which is 1 for a server without that directive. `None` if CONFIG GET is denied.
+    databases: Option<u64>,
 }
 
 impl Facts {
@@ -34,9 +36,12 @@ impl Facts {
             Some(String::from_utf8_lossy(reply.elements().get(1)?.text()?).into_owned())
         };
         let [password, master_password, master_user] = ["requirepass", "masterauth", "masteruser"].map(&mut setting);
+        let databases = setting("cluster-databases").and_then(|text| text.parse().ok());
+        let databases = databases.or(password.is_some().then_some(1));
         let info = ["server", "replication", "cluster"].map(|section| node.call_for_string(&["INFO", section]));
         let info = info.into_iter().collect::<Result<String, String>>()?;
-        Ok(Facts { info, state: node.call_for_string(&["CLUSTER", "INFO"])?, password, master_password, master_user })
+        let state = node.call_for_string(&["CLUSTER", "INFO"])?;
+        Ok(Facts { info, state, password, master_password, master_user, databases })
     }
 
     fn info_field(&self, name: &str) -> Option<&str> {
@@ -130,6 +135,7 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
         problems.push(format!("This replica's link to its master is {status}{reason}"));
     }
     problems.extend(masterauth_problem(node_facts, all).map(str::to_owned));
+    problems.extend(databases_problem(node_facts, all));
     let is_this_node = |line: &&NodeInfo| line.id == node.myself.id;
     let disconnected_peers: Vec<&str> = cluster
         .nodes
@@ -161,6 +167,12 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
         }
     }
     problems
+}
+
+/// Checks that the node has as many databases as any other, since it may receive the keys of any of them.
+fn databases_problem(node: &Facts, all: &[Facts]) -> Option<String> {
+    let (own, most) = (node.databases?, all.iter().filter_map(|facts| facts.databases).max()?);
+    (own < most).then(|| format!("cluster-databases is {own} on this node, but {most} on another: use the same value"))
 }
 
 /// Checks the node's `masterauth` against the passwords of all nodes, since it may become the replica of any of them.

@@ -99,7 +99,7 @@ impl Cluster<'_> {
 
     /// Returns an error if `target` lacks a database in which `source` has keys. MIGRATE would store those keys in
     /// another database.
-    fn check_target_databases(&mut self, source: usize, target: usize) -> Result<(), String> {
+    pub fn check_target_databases(&mut self, source: usize, target: usize) -> Result<(), String> {
         let last = self.nodes[source].databases()?.pop().unwrap_or(0);
         let node = &mut self.nodes[target];
         node.select(last).map_err(|text| {

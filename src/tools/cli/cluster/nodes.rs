@@ -105,7 +105,7 @@ pub struct Node {
     /// The node's own line in CLUSTER NODES.
     pub myself: NodeInfo,
     pub others: Vec<NodeInfo>,
-    /// Whether the node was failed over while unresponsive. It then gets no more requests.
+    /// Whether `call_slow` has given up waiting for the node. It then gets no more requests.
     is_abandoned: bool,
 }
 
@@ -166,7 +166,7 @@ impl Node {
             while !node.client.is_readable(limit).map_err(|error| error.0)? {
                 if is_replaced() {
                     node.is_abandoned = true;
-                    return Err(node.abandoned_error());
+                    return Err(format!("{} is unresponsive and has been failed over", node.addr));
                 }
             }
             no_error(node.read_replies(1)?.remove(0))
@@ -177,10 +177,6 @@ impl Node {
         done
     }
 
-    fn abandoned_error(&self) -> String {
-        format!("{} is unresponsive and has been failed over", self.addr)
-    }
-
     /// Calls `request`, retrying for a while after a lost connection or a LOADING error. The request may therefore run
     /// more than once.
     ///
@@ -188,7 +184,7 @@ impl Node {
     /// this can happen repeatedly. A restarted node replies with LOADING until it has loaded its data.
     fn with_retry<T>(&mut self, mut request: impl FnMut(&mut Node) -> Result<T, String>) -> Result<T, String> {
         if self.is_abandoned {
-            return Err(self.abandoned_error());
+            return Err(format!("{} is unresponsive", self.addr));
         }
         let begun = Instant::now();
         if !self.client.is_open() {

@@ -66,6 +66,8 @@ impl Cluster<'_> {
         progress: Progress,
         stop: &StopRequest,
     ) -> Result<(), CliError> {
+        // `move_slots` checks this too, but its errors mean that slots may be open.
+        self.check_target_databases(source, target).map_err(|text| output::fatal(format!("\n*** {text}")))?;
         while !slots.is_empty() && !stop.is_pending() {
             let (some, rest) = slots.split_at(self.next_batch_len(source, slots)?);
             if let Err(text) = self.move_slots(source, target, some, progress) {
