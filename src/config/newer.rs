@@ -107,6 +107,12 @@ static UNSUPPORTED_DIRECTIVES: &[UnsupportedDirective] = &[
     entry("Valkey", "cluster-config-save-behavior", "sync"),
     entry("Valkey", "mptcp", "no"),
     entry("Valkey", "repl-mptcp", "no"),
+    entry("Valkey", "cluster-message-gossip-perc", "10"),
+    entry("Valkey", "debug-context", ""),
+    entry("Valkey", "io-threads-always-active", "no"),
+    entry("Valkey", "min-io-threads-avoid-copy-reply", "7"),
+    entry("Valkey", "min-string-size-avoid-copy-reply", "16384"),
+    entry("Valkey", "min-string-size-avoid-copy-reply-threaded", "65536"),
 ];
 
 /// A value that only newer Redis or Valkey releases accept, for a directive that Redstart supports.

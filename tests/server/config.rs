@@ -249,6 +249,13 @@ fn config_rewrite_follows_a_retargeted_symlink() {
 }
 
 #[test]
+fn hidden_directives_of_valkeys_test_harness_are_accepted_with_a_warning() {
+    let server = Server::with_config("io-threads-always-active yes\nmin-io-threads-avoid-copy-reply 2\n");
+    assert!(server.log().contains("'io-threads-always-active' has no effect"));
+    assert_eq!(server.client().config("min-io-threads-avoid-copy-reply"), "2");
+}
+
+#[test]
 fn directives_of_later_releases_are_accepted_and_survive_config_rewrite() {
     let text = "set-max-listpack-entries  256\nprimaryauth x\nmptcp no\n";
     let server = Server::with_config(text);

@@ -304,13 +304,13 @@ fn swapdb(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Parses a database index argument.
 /// Returns true if `db` is beyond `cluster-databases`. The AOF may use such a database, because the node checks after
 /// loading that it is empty.
 fn is_hidden(ks: &Keyspace, call: &Call<'_>, db: DbId) -> bool {
     db.0 as usize >= ks.selectable_databases && call.caller.origin != Origin::Aof
 }
 
+/// Parses a database index argument.
 fn database(ks: &mut Keyspace, arg: &[u8]) -> Result<DbId, CmdError> {
     database_at(ks, int32(arg)?)
 }

@@ -81,7 +81,7 @@ fn parse_cursor(cursor: &[u8], process: &[u8]) -> Option<(Slot, u64)> {
 }
 
 fn check_type_name(name: &[u8]) -> CmdResult {
-    let basic = ["string", "list", "set", "zset", "hash", "stream"].into_iter();
+    let basic = ["string", "list", "set", "zset", "hash", "stream", "array"].into_iter();
     let mut names = basic.chain(ModuleType::all().map(|known| known.name));
     match names.any(|known| known.as_bytes().eq_ignore_ascii_case(name)) {
         true => Ok(()),

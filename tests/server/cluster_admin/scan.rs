@@ -42,6 +42,8 @@ fn clusterscan_returns_each_key_once_across_shards_and_changes() {
     let strings = [second.clone(), first.clone()].concat();
     assert_eq!(scan(&cluster, "0", "COUNT 50 TYPE string", || ()), strings);
     assert_eq!(scan(&cluster, "0", "TYPE list COUNT 500", || ()), ["c"]);
+    cluster.routed("ARSET d 0 v");
+    assert_eq!(scan(&cluster, "0", "TYPE array COUNT 500", || ()), ["d"]);
     assert_eq!(scan(&cluster, "0", &format!("SLOT {}", slot_of("a")), || ()), second);
     assert_eq!(scan(&cluster, "0", "MATCH {a}k1", || ()), ["{a}k1"]);
     assert!(scan(&cluster, "0", "MATCH {a}* SLOT 0", || ()).is_empty());
