@@ -30,7 +30,10 @@ pub enum ShutdownFailover {
     Choosing { since: Millis },
     /// The master has asked `replica` to take over.
     Requested { at: Millis, replica: NodeId },
-    /// A replica has taken over, and the paused clients are being redirected to it.
+    /// A replica has taken over. The time for redirects starts only in a later event loop iteration, because this one
+    /// writes nodes.conf, and once the cluster's own pauses have ended.
+    TakenOver,
+    /// The paused clients are being redirected to the new master.
     Done { at: Millis },
 }
 
@@ -90,10 +93,15 @@ impl ShutdownFailover {
         let now = srv.clock.steady();
         match self {
             ShutdownFailover::Done { at } => (now.since(at) < REDIRECT_MS).then_some(self),
+            ShutdownFailover::TakenOver => {
+                let is_paused =
+                    [PausePurpose::Failover, PausePurpose::Majority].iter().any(|it| srv.pause.is_on_for(*it));
+                Some(if is_paused { self } else { ShutdownFailover::Done { at: now } })
+            }
             _ if !owns_slots(srv) => {
                 log::info!("A replica has taken over this master's slots.");
                 srv.unpause_clients(PausePurpose::Shutdown);
-                Some(ShutdownFailover::Done { at: now })
+                Some(ShutdownFailover::TakenOver)
             }
             ShutdownFailover::Requested { at, replica } => {
                 (now.since(at) < TIMEOUT_MS && is_connected(srv, replica)).then_some(self)
