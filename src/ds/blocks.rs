@@ -31,6 +31,7 @@
 #![allow(unsafe_code)]
 
 mod compact;
+mod walk;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;

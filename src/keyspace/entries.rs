@@ -4,8 +4,9 @@
 //! pointers.
 //!
 //! Invariants: every pointer in the table refers to an entry that [`entry::write`] initialised in a block from
-//! `blocks`. `external_count` is the number of entries that own memory outside their block. Dropping visits the entries
-//! only if some memory is not part of the arena; otherwise the arena is freed as a whole.
+//! `blocks`, and every live block is in the table. `external_count` is the number of entries that own memory outside
+//! their block. Dropping visits the entries only if some memory is not part of the arena; otherwise the arena is freed as
+//! a whole.
 //!
 //! Counterpart in C Redis: `db->dict`.
 #![allow(unsafe_code)]
@@ -305,13 +306,23 @@ impl Entries {
         self.table.iter().map(|h| unsafe { entry_of(h) })
     }
 
-    /// Like [`Entries::iter`], for a caller that reads each entry in full, such as a snapshot. Prefetches the entries well
-    /// before they are returned, so that the cost per entry is about the same whether or not they fit in the CPU cache.
-    pub(crate) fn iter_prefetching(&self) -> impl Iterator<Item = EntryRef<'_>> {
-        /// The table's iterator prefetches an entry's first cache line, which holds its length. The rest is prefetched
-        /// this many entries later, and the entry is returned as many entries after that.
+    /// Like [`Entries::iter`], for a caller that reads all entries in full, such as a snapshot. The small entries come
+    /// first, in the order of their pages, so that their cost is about the same whether or not they fit in the CPU cache.
+    pub(crate) fn iter_by_address(&self) -> impl Iterator<Item = EntryRef<'_>> {
+        // SAFETY: every live block holds an initialised entry, and the arena is borrowed with `self`.
+        let small = self.blocks.small_blocks().map(|at| unsafe { EntryRef::from_ptr(at) });
+        small.chain(self.large_entries())
+    }
+
+    /// Iterates over the entries that are too large for the arena's pages, and prefetches them.
+    fn large_entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
+        /// An entry's first cache line, which holds its length, is prefetched first. The rest is prefetched this many
+        /// entries later, and the entry is returned as many entries after that.
         const DISTANCE: usize = 8;
-        let mut entries = self.iter();
+        let is_large = self.blocks.large_block_test();
+        let handles = self.table.handles().filter(move |h| is_large(pointer_of(*h))).take(self.blocks.large_blocks());
+        // SAFETY: the handles come from this table, which is borrowed with `self`.
+        let mut entries = handles.inspect(|h| h.prefetch()).map(|h| unsafe { entry_of(h) });
         let mut window: VecDeque<EntryRef<'_>> = entries.by_ref().take(2 * DISTANCE).collect();
         std::iter::from_fn(move || {
             let next = window.pop_front()?;
@@ -651,6 +662,31 @@ mod tests {
     /// Uses the first byte of a key as its slot.
     fn slot_of(key: &[u8]) -> usize {
         key[0].into()
+    }
+
+    #[test]
+    fn iteration_by_address_finds_each_entry_once() {
+        for (seed, longest) in [(1, 40), (2, 600), (3, 5_000)] {
+            let (mut rng, mut entries) = (Rng::new(seed), Entries::new(HashSeed::new(seed)));
+            for step in 0..20_000 {
+                let key = rng.below(4_000).to_le_bytes();
+                let (hash, is_growing) = (entries.hash(&key), step / 5_000 % 2 == 0);
+                match entries.get_mut(hash, &key) {
+                    Some(entry) => drop(entry.remove()),
+                    None if is_growing => {
+                        entries.insert(hash, &key, None, 0, NewValue::Bytes(&vec![b'v'; rng.index(longest)]));
+                    }
+                    None => {}
+                }
+                if step % 500 == 0 {
+                    let mut found: Vec<&[u8]> = entries.iter_by_address().map(|entry| entry.key()).collect();
+                    let mut expected: Vec<&[u8]> = entries.iter().map(|entry| entry.key()).collect();
+                    found.sort_unstable();
+                    expected.sort_unstable();
+                    assert_eq!(found, expected, "seed {seed}, step {step}");
+                }
+            }
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ pub const UNSAFE: &[&str] = &[
     "src/ds/arena.rs",
     "src/ds/blocks.rs",
     "src/ds/blocks/compact.rs",
+    "src/ds/blocks/walk.rs",
     "src/ds/dict.rs",
     "src/ds/zset_tree/records.rs",
     "src/keyspace/entries.rs",

@@ -51,6 +51,13 @@ impl Fixture {
         let used: usize = self.live.iter().map(|live| Blocks::class_size(live.size)).sum();
         assert_eq!(self.blocks.used_bytes(), used);
         assert_eq!(self.blocks.large_blocks(), self.live.iter().filter(|live| live.size > SMALL_MAX).count());
+        let is_large = self.blocks.large_block_test();
+        assert!(self.live.iter().all(|live| is_large(live.block) == (live.size > SMALL_MAX)));
+        let mut small: Vec<_> = self.live.iter().map(|live| live.block).filter(|block| !is_large(*block)).collect();
+        let mut walked: Vec<_> = self.blocks.small_blocks().collect();
+        small.sort_unstable();
+        walked.sort_unstable();
+        assert_eq!(walked, small);
         let mut live_per_page: HashMap<usize, u16> = HashMap::new();
         for live in self.live.iter().filter(|live| live.size <= SMALL_MAX) {
             *live_per_page.entry(live.block.as_ptr().addr() / PAGE).or_default() += 1;

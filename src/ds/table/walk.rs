@@ -14,6 +14,8 @@ use crate::base::rng::Rng;
 const FAIR_CHAIN: u64 = 32;
 /// After this many random draws that hit an empty position, [`Table::random`] falls back to the next non-empty bucket.
 const FAIR_DRAWS: usize = 256;
+/// [`Table::handles`] prefetches the overflow node that is this many buckets ahead.
+const OVERFLOW_DISTANCE: usize = 8;
 
 /// Statistics for `DEBUG HTSTATS` and INFO.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,6 +42,15 @@ impl Table {
     /// Iterates over all handles in arbitrary order, prefetching the entries of each node.
     pub fn iter(&self) -> Iter<'_> {
         Iter { table: self, next_bucket: 0, node: None, lanes: 0 }
+    }
+
+    /// Like [`Table::iter`], for a caller that reads few of the entries. Prefetches none of them.
+    pub(crate) fn handles(&self) -> impl Iterator<Item = Handle> {
+        let nodes = (0..self.buckets as usize).flat_map(|index| {
+            self.prefetch_overflow(index + OVERFLOW_DISTANCE);
+            self.bucket(index).chain()
+        });
+        nodes.flat_map(|node| lanes(node.used_lanes()).map(move |lane| node.handle(lane)))
     }
 
     /// Calls `f` for every entry in the buckets that can hold a hash whose low `bits` bits equal `low`. That is a

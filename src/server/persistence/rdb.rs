@@ -233,7 +233,7 @@ impl<'a> Snapshot<'a> {
         let dbs = if filter.exclude_data { &[] } else { self.ks.dbs() };
         for (id, db) in dbs.iter().enumerate() {
             writer.begin_db(id as u64, db.len() as u64, db.volatile() as u64)?;
-            for entry in db.entries.iter_prefetching() {
+            for entry in db.entries.iter_by_address() {
                 writer.entry(entry.key(), entry.view(), entry.expires_at(), self.access_of(entry))?;
                 delay.pause();
                 if let Some(done) = writer.progress_every(REPORT_KEYS, REPORT_BYTES) {

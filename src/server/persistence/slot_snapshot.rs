@@ -88,7 +88,7 @@ fn write_slots<W: Write>(
         if db.entries.is_index_faster(count) {
             slots.iter().flat_map(|slot| db.entries.entries_in_slot(slot.index(), usize::MAX)).try_for_each(write)?;
         } else {
-            db.entries.iter_prefetching().filter(|entry| slots.has(Slot::of(entry.key()))).try_for_each(write)?;
+            db.entries.iter_by_address().filter(|entry| slots.has(Slot::of(entry.key()))).try_for_each(write)?;
         }
         output.end_batch()?;
     }

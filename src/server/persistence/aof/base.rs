@@ -51,7 +51,7 @@ impl Snapshot<'_> {
         let mut delay = KeyDelay::new(self.key_delay);
         for (id, db) in self.ks.dbs().iter().enumerate() {
             writer.begin_db(id as u64, db.len() as u64)?;
-            for entry in db.entries.iter() {
+            for entry in db.entries.iter_by_address() {
                 writer.entry(entry.key(), entry.view(), entry.expires_at())?;
                 delay.pause();
                 if let Some(done) = writer.progress_every(REPORT_KEYS, REPORT_BYTES) {
