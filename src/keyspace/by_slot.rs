@@ -11,6 +11,9 @@
 //! Counterpart in C Redis: `slots_to_keys`, which links the entries of a slot at 16 bytes per key.
 
 use std::ops::Range;
+use std::ptr;
+
+use crate::ds::table::prefetch;
 
 /// A function that returns the hash slot of a key, a number below [`SLOTS`].
 pub type SlotOf = fn(&[u8]) -> usize;
@@ -71,6 +74,28 @@ impl KeysBySlot {
         self.slots[slot].insert(fingerprint_of(hash), 0);
         self.len += 1;
         self.hidden_len += usize::from(self.is_hidden(slot));
+    }
+
+    /// Prefetches the memory that inserting these slots and hashes will touch. All keys descend one level at a time, so
+    /// that their cache misses overlap.
+    pub(crate) fn prefetch_inserts(&self, keys: impl Iterator<Item = (usize, u64)>) {
+        let roots = keys.filter_map(|(slot, hash)| Some((self.slots.get(slot)?, fingerprint_of(hash))));
+        let (mut nodes, mut level) = (roots.collect::<Vec<_>>(), 0);
+        while !nodes.is_empty() {
+            nodes.iter().for_each(|(node, _)| prefetch(ptr::from_ref(*node) as u64));
+            nodes.retain_mut(|(node, fingerprint)| match *node {
+                FingerprintTrie::Leaf(fingerprints) => {
+                    prefetch(fingerprints.as_ptr_range().end as u64);
+                    false
+                }
+                FingerprintTrie::Branch(parent) => {
+                    prefetch(ptr::from_ref(&parent.len) as u64);
+                    *node = &parent.children[branch(*fingerprint, level)];
+                    true
+                }
+            });
+            level += 1;
+        }
     }
 
     /// Removes a key that was previously inserted.

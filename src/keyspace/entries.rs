@@ -301,6 +301,13 @@ impl Entries {
         self.table.prefetch_candidates(hash);
     }
 
+    /// In cluster mode, prefetches the parts of the slot index that inserting these keys will touch.
+    pub(crate) fn prefetch_slot_index<'a>(&self, keys: impl Iterator<Item = (&'a [u8], u64)>) {
+        if let Some(by_slot) = &self.by_slot {
+            by_slot.1.prefetch_inserts(keys.map(|(key, hash)| (by_slot.0(key), hash)));
+        }
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
         // SAFETY: the handles come from this table, which is borrowed with `self`.
         self.table.iter().map(|h| unsafe { entry_of(h) })

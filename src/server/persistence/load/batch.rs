@@ -104,9 +104,15 @@ impl Batch {
         start..self.bytes.len()
     }
 
+    #[inline]
+    fn prefetch(&self, db: &Db) {
+        self.keys.iter().for_each(|key| db.entries.prefetch_entry(key.hash));
+        db.entries.prefetch_slot_index(self.keys.iter().map(|key| (&self.bytes[key.name.clone()], key.hash)));
+    }
+
     /// Moves the keys into `db`. Returns the name and input offset of the first key that replaced an existing one.
     pub fn insert_into(&mut self, db: &mut Db, now: Millis) -> Option<(Vec<u8>, u64)> {
-        self.keys.iter().for_each(|key| db.entries.prefetch_entry(key.hash));
+        self.prefetch(db);
         let mut duplicate = None;
         for PendingKey { hash, name, value, expire, access, offset } in self.keys.drain(..) {
             let name = &self.bytes[name];
@@ -121,7 +127,7 @@ impl Batch {
     /// Moves the keys into a database that is in use, so that the stream of key changes reports each of them. Passes
     /// every value that is replaced to `discard`.
     pub fn store(&mut self, ks: &mut Keyspace, db: DbId, now: Millis, mut discard: impl FnMut(RemovedValue)) {
-        self.keys.iter().for_each(|key| ks.db(db).entries.prefetch_entry(key.hash));
+        self.prefetch(ks.db(db));
         for PendingKey { name, value, expire, access, .. } in self.keys.drain(..) {
             let replaced = ks.insert(db, &self.bytes[name], value.resolve(&self.bytes), expire, access, now);
             replaced.into_iter().for_each(&mut discard);
