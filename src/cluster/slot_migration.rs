@@ -456,6 +456,10 @@ impl Cluster {
         let version = Some(self.owners.version());
         let job = &mut self.migrations.active[at];
         if !job.is_export && !self.nodes.me().is_master() && job.is_importing() {
+            // The job may have no record yet, so no new master would ever end it.
+            if job.state == State::Preparing {
+                return Some((Outcome::Failed, "This node is no longer a master"));
+            }
             // The new master deletes the imported keys and reports the outcome.
             self.migrations.advance(facts, at, State::OnMaster, Step::Close);
             return None;

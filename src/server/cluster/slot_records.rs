@@ -34,6 +34,9 @@ use crate::server::exec::propagate::Wrap;
 const MARKER: &str = "redstart:slot-migration ";
 /// The name of the record for the slots that the master has lost and whose keys it is deleting.
 const LOST: &[u8] = b"lost";
+/// Precedes a job's name in the name of the record for the slots that the master is handing over. The master may fail
+/// before it learns that it has lost them.
+const HANDOVER: &[u8] = b"handover-";
 
 /// The records, by the name of their migration.
 #[derive(Debug, Default)]
@@ -75,6 +78,7 @@ impl SlotRecords {
         } else if name == SLOT_IMPORT_FIELD
             && let Some(record) = self.start_from_text(value)
             && !value.starts_with(LOST)
+            && !value.starts_with(HANDOVER)
         {
             log::warn!(
                 "This snapshot was saved during an atomic slot migration to this node. It may hold only some keys \
@@ -237,7 +241,7 @@ pub(super) fn outdated_slots(srv: &Server) -> SlotSet {
     inherited.flat_map(|record| record.slots.iter()).filter(is_outdated).collect()
 }
 
-/// On a master, brings the records in line with the running imports and the deletion of lost slots.
+/// On a master, brings the records in line with the running jobs and the deletion of lost slots.
 pub(super) fn publish(srv: &mut Server) {
     let Some(node) = &srv.cluster else { return };
     if srv.replication.is_replica() || !node.core.nodes().me().is_master() {
@@ -250,7 +254,7 @@ pub(super) fn publish(srv: &mut Server) {
     if srv.replication.slot_records.0.values().any(|record| !record.is_own) {
         srv.drop_keys_of(&outdated_slots(srv));
     }
-    // The keys of a failed import must be in the record of lost slots before the import's record ends.
+    // The keys that a job leaves behind must be in the record of lost slots before the job's record ends.
     let dropping = srv.cluster.as_mut().and_then(|node| node.dropping.as_mut());
     if let Some(dropping) = dropping.filter(|dropping| !dropping.is_published) {
         dropping.is_published = true;
@@ -261,10 +265,17 @@ pub(super) fn publish(srv: &mut Server) {
         propagate_marker(srv, marker.as_bytes());
     }
     let imports = srv.cluster.iter().flat_map(|node| node.core.migrations.active()).filter(|job| job.is_importing());
-    let unrecorded = imports.filter(|job| !srv.replication.slot_records.has(job.name.as_bytes()));
-    for (name, slots) in unrecorded.map(|job| (job.name, job.slots.clone())).collect::<Vec<_>>() {
-        start_own_record(srv, name.as_bytes(), &slots);
+    let needed = imports.map(|job| (job.name.as_bytes().to_vec(), &job.slots)).chain(handovers(srv));
+    let unrecorded = needed.filter(|(name, _)| !srv.replication.slot_records.has(name));
+    for (name, slots) in unrecorded.map(|(name, slots)| (name, slots.clone())).collect::<Vec<_>>() {
+        start_own_record(srv, &name, &slots);
     }
+}
+
+/// Returns the record name and the slots of each export that is in its handover.
+fn handovers(srv: &Server) -> impl Iterator<Item = (Vec<u8>, &SlotSet)> {
+    let exports = srv.cluster.iter().flat_map(|node| node.core.migrations.pausing()).filter(|job| job.is_export);
+    exports.map(|job| ([HANDOVER, job.name.as_bytes()].concat(), &job.slots))
 }
 
 fn start_own_record(srv: &mut Server, name: &[u8], slots: &SlotSet) {
@@ -279,6 +290,7 @@ fn finish_markers(srv: &Server) -> Vec<String> {
         let job = JobName::parse(name).and_then(|name| node.core.migrations.find(name)).filter(|_| record.is_own);
         let outcome = match job {
             _ if name == LOST && record.is_own && node.dropping.is_some() => return None,
+            _ if record.is_own && handovers(srv).any(|(handover, _)| handover == *name) => return None,
             Some(job) if job.is_importing() => return None,
             Some(job) if matches!(job.state, State::Claimed | State::Finished(Outcome::Success)) => {
                 "success ".to_owned()

@@ -345,6 +345,49 @@ fn promoted_replica_deletes_an_unfinished_import() {
 }
 
 #[test]
+fn promoted_replica_deletes_the_slots_that_its_master_has_handed_over() {
+    let cluster = form_with(2, 2, LONG_TIMEOUT, DEBUG);
+    cluster[0].ok("SET {b} v");
+    cluster.wait_replicated(0, 2);
+    cluster[1].ok("DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+    start(&cluster[0], &cluster[1]);
+    wait_for_state(&cluster, 0, "failover-granted");
+    cluster[0].signal(Signal::SIGSTOP);
+    cluster[1].ok("DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+    cluster.wait("the replica knows of the claim", || cluster[2].text("CLUSTER NODES").contains("3000-3999"));
+    cluster[2].ok("CLUSTER FAILOVER TAKEOVER");
+    wait_until_empty(&cluster, 2);
+    assert_eq!(cluster[1].run("GET {b}"), bulk("v"));
+}
+
+#[test]
+fn import_without_a_record_fails_when_the_target_becomes_a_replica() {
+    let cluster = form_with(2, 2, LONG_TIMEOUT, DEBUG);
+    cluster.wait_replicated(1, 3);
+    // A master records nothing while writes are paused.
+    cluster[1].ok("CLIENT PAUSE 600000 WRITE");
+    start(&cluster[0], &cluster[1]);
+    cluster.wait("the target has a job", || !job(&cluster[1], "state").is_empty());
+    cluster[3].ok("CLUSTER FAILOVER TAKEOVER");
+    wait_for_state(&cluster, 1, "failed");
+    assert_eq!(job(&cluster[1], "message"), "This node is no longer a master");
+}
+
+/// The argument of a marker has a slot like any key. Among a hundred markers, some have one of the exported slots.
+#[test]
+fn markers_of_other_jobs_do_not_reach_the_target() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, DEBUG);
+    fill_start_and_hold(&cluster);
+    let other = cluster[1].id();
+    for slot in 16_000..16_050 {
+        let establish = format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {other} NAME {slot:040} SLOTSRANGE {slot} {slot}");
+        assert_eq!(cluster[0].client().call(&establish.split(' ').collect::<Vec<_>>()), status("OK KEYS"));
+    }
+    cluster[0].ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    wait_for_state(&cluster, 1, "success");
+}
+
+#[test]
 fn manual_failover_of_the_source_waits_for_the_handover() {
     let cluster = form_with(2, 1, LONG_TIMEOUT, DEBUG);
     cluster[0].ok("SET {b} v");

@@ -27,6 +27,7 @@ use crate::resp::request::{self, End};
 use crate::resp::{Batch, Limits, Span, encode};
 use crate::server::Server;
 use crate::server::cluster::bus::master_address;
+use crate::server::cluster::slot_records::is_marker;
 use crate::server::persistence::slot_snapshot;
 use crate::server::runtime::event_loop::Route;
 use crate::server::runtime::links::{Event, LinkId, Links, Owner, Target};
@@ -305,6 +306,9 @@ pub(in crate::server) fn feed(srv: &mut Server, ops: &PropagationBuffer) {
     for op in ops.iter() {
         split_command(op.bytes, &mut spans);
         let args = Args::new(op.bytes, &spans);
+        if args.is(0, "EXISTS") && is_marker(args) {
+            continue;
+        }
         let mut all = node.transfers.outgoing.iter_mut().filter_map(|outgoing| outgoing.data.as_mut());
         let Ok(command_id) = srv.registry.lookup(args) else {
             all.for_each(|data| data.renamed_command = Some(args.get(0).escape_ascii().to_string()));
