@@ -332,16 +332,26 @@ impl Cluster {
         // replaced this shard's master, or `cluster-allow-replica-migration` must be on.
         let is_successor = taken_over == claim.len() || self.settings.allow_migration;
         if taken_over > 0 && self.nodes[shard].slots == 0 && is_successor {
+            // A master that failed during a slot migration can learn of its successor first, and of the target last.
+            let master = self.successor_of(shard).unwrap_or(claimant);
             let text = format!(
                 "Configuration change detected. Reconfiguring myself as a replica of {}",
-                self.nodes[claimant].display_name()
+                self.nodes[master].display_name()
             );
             self.log(Level::Notice, text);
-            self.become_replica_of(facts, claimant, taken_over == claim.len());
+            self.become_replica_of(facts, master, master == claimant && taken_over == claim.len());
         } else if !lost.is_empty() {
             self.push_action(Action::DropKeys(lost));
         }
         self.update_state(facts);
+    }
+
+    /// Returns the other master with slots that has the shard id of `master`, and a higher config epoch.
+    pub(super) fn successor_of(&self, master: Peer) -> Option<Peer> {
+        let (shard, epoch) = (self.nodes[master].shard?, self.nodes[master].config_epoch);
+        let of_shard = self.nodes.iter().filter(|(peer, node)| *peer != MYSELF && node.shard == Some(shard));
+        let newer = of_shard.filter(|(_, node)| node.owns_slots() && node.config_epoch > epoch);
+        newer.max_by_key(|(_, node)| node.config_epoch).map(|(peer, _)| peer)
     }
 
     /// Sends an UPDATE if the sender advertises a slot whose owner has a higher config epoch. Returns true if an UPDATE

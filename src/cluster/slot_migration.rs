@@ -490,6 +490,7 @@ impl Cluster {
         for at in (0..self.migrations.active.len()).rev() {
             let job = &self.migrations.active[at];
             match job.state {
+                State::Claimed if self.is_from_successor(job, message) => self.on_source_message(facts, at, message),
                 _ if job.other != Some(message.sender) => {}
                 State::Granted => self.on_target_message(facts, at, via, message),
                 State::Claimed => self.on_source_message(facts, at, message),

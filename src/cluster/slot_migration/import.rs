@@ -136,7 +136,13 @@ impl Cluster {
         self.ping_other_node(facts, at);
     }
 
-    /// Ends the job if the source no longer claims the slots.
+    /// Returns true if the sender of `message` has replaced the job's source, which then cannot take the slots back.
+    pub(super) fn is_from_successor(&self, job: &Job, message: &Message) -> bool {
+        let source = job.other.and_then(|id| self.nodes.find(id)).filter(|source| !self.nodes[*source].owns_slots());
+        source.and_then(|source| self.successor_of(source)).is_some_and(|peer| self.nodes[peer].id == message.sender)
+    }
+
+    /// Ends the job if the source, or its successor, no longer claims the slots.
     pub(super) fn on_source_message(&mut self, facts: &Facts, at: usize, message: &Message) {
         // A source that has lost its last slot may have become a replica of this node, whose slots it then advertises.
         let is_own_replica = message.master == Some(self.nodes.me().id);

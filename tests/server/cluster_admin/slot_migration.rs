@@ -357,7 +357,11 @@ fn promoted_replica_deletes_the_slots_that_its_master_has_handed_over() {
     cluster.wait("the replica knows of the claim", || cluster[2].text("CLUSTER NODES").contains("3000-3999"));
     cluster[2].ok("CLUSTER FAILOVER TAKEOVER");
     wait_until_empty(&cluster, 2);
-    assert_eq!(cluster[1].run("GET {b}"), bulk("v"));
+    // The target's pause would otherwise outlast the test.
+    wait_for_state(&cluster, 1, "success");
+    assert_eq!(cluster[1].run("GETSET {b} w"), bulk("v"));
+    cluster[0].signal(Signal::SIGCONT);
+    cluster.wait("the source follows its successor", || cluster[0].myself_line().contains(&cluster[2].id()));
 }
 
 #[test]
