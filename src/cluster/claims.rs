@@ -141,6 +141,9 @@ impl Owners {
                 None => self.unowned = self.unowned.wrapping_add_signed(change as isize),
             }
         }
+        if let Some(peer) = to {
+            nodes[peer].successor = None;
+        }
         // In a cluster that has replicas, a new master becomes a target for replica migration.
         if let Some(peer) = to.filter(|peer| nodes[*peer].slots == 1)
             && nodes.iter().any(|(_, node)| node.master.is_some())
@@ -195,7 +198,7 @@ impl Cluster {
 
     /// Updates the sender's role from its message header.
     pub(super) fn learn_role(&mut self, facts: &Facts, sender: Peer, message: &Message) {
-        let Some(master) = message.master else { return self.set_master_role(sender) };
+        let Some(master) = message.master else { return self.learn_promotion(sender, &message.slots) };
         // Ignore the master that the sender names if the handshake with that master has not completed.
         let is_known = |master: &Peer| *master != sender && !self.nodes[*master].is_in_handshake();
         let master = self.nodes.find(master).filter(is_known);
@@ -221,6 +224,14 @@ impl Cluster {
             self.nodes.set_master(sender, master);
             self.save_later();
         }
+    }
+
+    /// Records that `peer` is a master that claims these slots.
+    fn learn_promotion(&mut self, peer: Peer, claim: &SlotSet) {
+        if let Some(master) = self.nodes[peer].master.filter(|master| self.owners.slots_of(*master).intersects(claim)) {
+            self.nodes[master].successor = Some(self.nodes[peer].id);
+        }
+        self.set_master_role(peer);
     }
 
     pub(super) fn set_master_role(&mut self, peer: Peer) {
@@ -281,7 +292,7 @@ impl Cluster {
         if peer == MYSELF || self.nodes[peer].config_epoch > epoch {
             return;
         }
-        self.set_master_role(peer);
+        self.learn_promotion(peer, slots);
         self.nodes[peer].config_epoch = epoch;
         self.save_later();
         self.apply_claim(facts, peer, epoch, slots);
@@ -328,12 +339,14 @@ impl Cluster {
         moves.filter(|other| changed_owners.contains(other)).for_each(|other| *other = claimant);
         self.save_later();
         self.push_action(Action::OwnersChanged);
-        // If this shard has lost its last slot, become a replica of the master that took it. That master must have
-        // replaced this shard's master, or `cluster-allow-replica-migration` must be on.
-        let is_successor = taken_over == claim.len() || self.settings.allow_migration;
-        if taken_over > 0 && self.nodes[shard].slots == 0 && is_successor {
-            // A master that failed during a slot migration can learn of its successor first, and of the target last.
-            let master = self.successor_of(shard).unwrap_or(claimant);
+        // If this shard has lost its last slot, become a replica of its new master. A master that failed during a slot
+        // migration can learn of that successor first, and of the target's claim last. Without a successor, follow the
+        // claimant if it has only this shard's slots, or if `cluster-allow-replica-migration` is on.
+        let may_follow_claimant = taken_over == claim.len() || self.settings.allow_migration;
+        if taken_over > 0
+            && self.nodes[shard].slots == 0
+            && let Some(master) = self.successor_of(shard).or(may_follow_claimant.then_some(claimant))
+        {
             let text = format!(
                 "Configuration change detected. Reconfiguring myself as a replica of {}",
                 self.nodes[master].display_name()
@@ -346,12 +359,9 @@ impl Cluster {
         self.update_state(facts);
     }
 
-    /// Returns the other master with slots that has the shard id of `master`, and a higher config epoch.
+    /// Returns the former replica that has replaced `master`, if it still owns slots.
     pub(super) fn successor_of(&self, master: Peer) -> Option<Peer> {
-        let (shard, epoch) = (self.nodes[master].shard?, self.nodes[master].config_epoch);
-        let of_shard = self.nodes.iter().filter(|(peer, node)| *peer != MYSELF && node.shard == Some(shard));
-        let newer = of_shard.filter(|(_, node)| node.owns_slots() && node.config_epoch > epoch);
-        newer.max_by_key(|(_, node)| node.config_epoch).map(|(peer, _)| peer)
+        self.nodes.find(self.nodes[master].successor?).filter(|peer| self.nodes[*peer].owns_slots())
     }
 
     /// Sends an UPDATE if the sender advertises a slot whose owner has a higher config epoch. Returns true if an UPDATE

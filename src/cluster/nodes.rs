@@ -206,6 +206,9 @@ pub struct Node {
     pub meet_until: Option<Millis>,
     /// When the local node saw this peer change from replica to master.
     pub promoted_at: Option<Millis>,
+    /// The replica that has replaced this master in a failover. Shard ids cannot show this, because neither nodes.conf
+    /// nor an UPDATE message has those of other nodes.
+    pub successor: Option<NodeId>,
     pub is_valkey: bool,
     /// The node was flagged `noaddr` in nodes.conf.
     pub had_no_address: bool,
@@ -254,6 +257,7 @@ impl Node {
             ping_incarnation: None,
             meet_until: None,
             promoted_at: None,
+            successor: None,
             is_valkey: false,
             had_no_address: flags.has(Flags::NO_ADDRESS),
             round_trip: 0,
