@@ -235,12 +235,14 @@ fn import_needs_permission_for_the_writes_of_the_source() {
     let cluster = form(2, 0, LONG_TIMEOUT);
     cluster[0].ok("SET {b} v");
     cluster[0].ok("CONFIG SET masteruser mover masterauth pw");
-    cluster[1].ok("ACL SETUSER mover on >pw +cluster|syncslots");
-    start(&cluster[0], &cluster[1]);
-    [0, 1].into_iter().for_each(|index| wait_for_state(&cluster, index, "failed"));
-    assert!(job(&cluster[1], "message").contains("user lacks a permission"), "{}", job(&cluster[1], "message"));
+    for rules in ["on >pw +cluster|syncslots", "+select +pfcount +@write ~other:* %R~*"] {
+        cluster[1].ok(&format!("ACL SETUSER mover {rules}"));
+        start(&cluster[0], &cluster[1]);
+        [0, 1].into_iter().for_each(|index| wait_for_state(&cluster, index, "failed"));
+        assert!(job(&cluster[1], "message").contains("user lacks a permission"), "{}", job(&cluster[1], "message"));
+    }
 
-    cluster[1].ok("ACL SETUSER mover +select +pfcount +@write ~*");
+    cluster[1].ok("ACL SETUSER mover ~*");
     start(&cluster[0], &cluster[1]);
     wait_for_state(&cluster, 1, "success");
     assert_eq!(cluster[1].run("GET {b}"), bulk("v"));
@@ -344,24 +346,44 @@ fn promoted_replica_deletes_an_unfinished_import() {
     cluster.assert_key_kept("{b}1");
 }
 
-#[test]
-fn promoted_replica_deletes_the_slots_that_its_master_has_handed_over() {
-    let cluster = form_with(2, 2, LONG_TIMEOUT, DEBUG);
+/// Freezes the source before it sees the target's claim, and promotes its replica, which is node 2.
+fn replace_source_after_claim(cluster: &Cluster) {
     cluster[0].ok("SET {b} v");
     cluster.wait_replicated(0, 2);
     cluster[1].ok("DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
     start(&cluster[0], &cluster[1]);
-    wait_for_state(&cluster, 0, "failover-granted");
+    wait_for_state(cluster, 0, "failover-granted");
     cluster[0].signal(Signal::SIGSTOP);
     cluster[1].ok("DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
     cluster.wait("the replica knows of the claim", || cluster[2].text("CLUSTER NODES").contains("3000-3999"));
     cluster[2].ok("CLUSTER FAILOVER TAKEOVER");
-    wait_until_empty(&cluster, 2);
     // The target's pause would otherwise outlast the test.
-    wait_for_state(&cluster, 1, "success");
+    wait_for_state(cluster, 1, "success");
+}
+
+#[test]
+fn promoted_replica_deletes_the_slots_that_its_master_has_handed_over() {
+    let cluster = form_with(2, 2, LONG_TIMEOUT, DEBUG);
+    replace_source_after_claim(&cluster);
+    wait_until_empty(&cluster, 2);
     assert_eq!(cluster[1].run("GETSET {b} w"), bulk("v"));
     cluster[0].signal(Signal::SIGCONT);
     cluster.wait("the source follows its successor", || cluster[0].myself_line().contains(&cluster[2].id()));
+}
+
+#[test]
+fn restarted_source_follows_its_successor_and_not_the_target() {
+    for allow in ["yes", "no"] {
+        let mut cluster = form_with(2, 1, LONG_TIMEOUT, &format!("{DEBUG} --cluster-allow-replica-migration {allow}"));
+        replace_source_after_claim(&cluster);
+        let successor = cluster[2].id();
+        // Only the target answers the source. It reports the successor's slots first, and then its own.
+        cluster[2].signal(Signal::SIGSTOP);
+        cluster[0].kill();
+        cluster[0].start();
+        cluster.wait("the source is a replica", || !cluster[0].is_master());
+        assert!(cluster[0].myself_line().contains(&successor), "{allow}: {}", cluster[0].myself_line());
+    }
 }
 
 #[test]

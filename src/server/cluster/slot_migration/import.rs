@@ -9,6 +9,7 @@
 //! Counterpart in Valkey: the `slot_migration_job` cases of `processCommand`.
 
 use super::{fail, update};
+use crate::acl::selector::Access;
 use crate::aof::rewrite;
 use crate::base::millis::Millis;
 use crate::call::{Args, Caller, ClientRef, CmdError, Effects, Origin};
@@ -274,6 +275,7 @@ fn sync_slots(srv: &mut Server, slot: usize, args: Args<'_>, fx: &mut Effects) -
     match signal {
         Some(signal) => _ = update(srv, |core, facts| core.on_migration_signal(facts, name, signal)),
         None if args.is(2, "KEYS") && args.len() == 4 => {
+            check_may_write_all_keys(srv, slot)?;
             check_may_write(srv, slot, true)?;
             fx.mask = srv.exec.effect_mask;
             let loaded = load_batch(srv, slot, args.get(3), fx);
@@ -298,6 +300,17 @@ fn check_may_write(srv: &mut Server, slot: usize, needs_memory: bool) -> Result<
         return Err(CmdError::Oom);
     }
     check_disk_error(srv)
+}
+
+/// A batch does not name its keys as arguments, so the ACL check of the command does not cover them.
+fn check_may_write_all_keys(srv: &Server, slot: usize) -> Result<(), CmdError> {
+    let client = &srv.clients[slot];
+    let user = client.user.filter(|_| client.flags.contains(Flags::RESTRICTED));
+    let needed = Access { read: false, write: true };
+    match user.is_none_or(|id| srv.acl.users.get(id).is_some_and(|user| user.allows_prefix(b"", needed))) {
+        true => Ok(()),
+        false => Err(CmdError::Fixed("NOPERM the source's user lacks a permission: it must be able to write all keys")),
+    }
 }
 
 const FOREIGN_KEY: CmdError = CmdError::Fixed("ERR only keys of the imported slots may be written");
