@@ -189,6 +189,12 @@ impl Value {
     }
 }
 
+/// Returns every name that TYPE can report for a key.
+pub fn type_names() -> impl Iterator<Item = &'static str> {
+    let basic = ["string", "list", "set", "hash", "zset", "stream", "array"];
+    basic.into_iter().chain(module::ModuleType::all().map(|known| known.name))
+}
+
 impl<'a> ValueRef<'a> {
     /// Creates a view of a value that is stored inline in its entry.
     pub(crate) fn from_inline(encoding: InlineEncoding, bytes: &'a [u8]) -> ValueRef<'a> {

@@ -15,7 +15,7 @@ use crate::cluster::{Cluster, SLOTS, Slot};
 use crate::command::scanning::Filter;
 use crate::keyspace::EntryRef;
 use crate::server::Server;
-use crate::value::module::ModuleType;
+use crate::value::type_names;
 
 /// The cursor that starts and ends an iteration.
 const START: &[u8] = b"0";
@@ -81,9 +81,7 @@ fn parse_cursor(cursor: &[u8], process: &[u8]) -> Option<(Slot, u64)> {
 }
 
 fn check_type_name(name: &[u8]) -> CmdResult {
-    let basic = ["string", "list", "set", "zset", "hash", "stream", "array"].into_iter();
-    let mut names = basic.chain(ModuleType::all().map(|known| known.name));
-    match names.any(|known| known.as_bytes().eq_ignore_ascii_case(name)) {
+    match type_names().any(|known| known.as_bytes().eq_ignore_ascii_case(name)) {
         true => Ok(()),
         false => Err(CmdError::text([b"ERR unknown type name '", name, b"'"].concat())),
     }
