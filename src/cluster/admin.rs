@@ -277,32 +277,44 @@ impl Cluster {
         Ok(())
     }
 
-    /// Forgets all other nodes and all slots. With `hard`, also resets this node's id and epochs.
-    pub fn reset(&mut self, facts: &Facts, hard: bool) {
-        let was_replica = self.nodes.me().master.is_some();
-        if was_replica {
+    /// Makes this replica a master without slots, in a shard of its own. The caller has deleted its keys.
+    pub fn stop_replicating(&mut self, facts: &Facts) {
+        self.leave_shard(facts);
+        self.save_now();
+        self.push_action(Action::OwnersChanged);
+        self.update_state(facts);
+        self.broadcast_pong(facts, |_| true);
+    }
+
+    /// Drops this node's role as a replica, and everything that it holds for its master.
+    fn leave_shard(&mut self, facts: &Facts) {
+        if self.nodes.me().master.is_some() {
             self.set_master_role(MYSELF);
             self.push_action(Action::Promote);
-        }
-        if was_replica || hard {
             self.nodes.me_mut().shard = Some(RunId::random(&mut self.rng));
         }
         self.end_election();
-        self.voters = Voters::new(self.rng.next_u64());
         self.reset_manual_failover(facts);
-        self.empty_restart = None;
         self.data.is_foreign = false;
+        (self.owners.migrating, self.owners.importing) = Default::default();
+    }
+
+    /// Forgets all other nodes and all slots. With `hard`, also resets this node's id and epochs.
+    pub fn reset(&mut self, facts: &Facts, hard: bool) {
+        self.leave_shard(facts);
+        self.voters = Voters::new(self.rng.next_u64());
+        self.empty_restart = None;
         let all: Vec<Peer> = self.nodes.iter().map(|(peer, _)| peer).filter(|peer| *peer != MYSELF).collect();
         all.into_iter().for_each(|peer| self.drop_node(peer));
         self.nodes.clear_blacklist();
         self.flush_slots(facts);
-        (self.owners.migrating, self.owners.importing) = Default::default();
         if hard {
             (self.current_epoch, self.last_vote_epoch) = (0, 0);
             let id = RunId::random(&mut self.rng);
             self.log(Level::Notice, format!("Node hard reset, now I'm {id}"));
             self.nodes.rename(MYSELF, id);
             let me = self.nodes.me_mut();
+            me.shard = Some(RunId::random(&mut self.rng));
             me.config_epoch = 0;
             me.flags.set(Flags::MIGRATE_TO, false);
         }

@@ -11,7 +11,7 @@ use super::bus::SaveMode;
 use super::{info, keys, slot_stats, voters};
 use crate::base::ids::RunId;
 use crate::base::num;
-use crate::call::{Args, Call, CmdError, CmdResult, Origin};
+use crate::call::{Args, Call, CmdError, CmdResult, Origin, options};
 use crate::cluster::admin::SetSlotAction;
 use crate::cluster::gossip::is_hostname;
 use crate::cluster::manual_failover::FailoverMode;
@@ -301,7 +301,23 @@ fn meet(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 fn replicate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let has_keys = srv.has_keys();
-    run_node_command(srv, call, |core, facts, id| core.replicate(facts, id, has_keys))
+    match call.args.len() {
+        3 => run_node_command(srv, call, |core, facts, id| core.replicate(facts, id, has_keys)),
+        4 if call.args.is(2, "no") && call.args.is(3, "one") => replicate_no_one(srv, call),
+        _ => Err(CmdError::Arity("cluster|replicate".into())),
+    }
+}
+
+fn replicate_no_one(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+    if core(srv)?.nodes().me().is_master() {
+        call.reply.ok();
+        return Ok(());
+    }
+    flush_replica_data(srv, call);
+    run_admin_command(srv, call, |core, facts| {
+        core.stop_replicating(facts);
+        Ok(())
+    })
 }
 
 fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
@@ -353,9 +369,13 @@ fn set_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR Please use SETSLOT only with masters."));
     }
     let slot = slot_of(call.arg(2))?;
-    // Valkey's SETSLOT also accepts a TIMEOUT option, which a Valkey master propagates to its replicas.
-    let has_node = call.args.len() == 5 || is_from_master && call.args.len() == 7;
-    let is_action = |word: &str| has_node && call.args.is(3, word);
+    // Valkey's TIMEOUT limits its wait for the replicas. This command does not wait, so it only validates the value.
+    let mut count = call.args.len();
+    if count >= 6 && call.args.is(count - 2, "timeout") {
+        options::timeout_millis(call.arg(count - 1), call.now)?;
+        count -= 2;
+    }
+    let is_action = |word: &str| count == 5 && call.args.is(3, word);
     // Replace a malformed node id with one that matches no node. The cluster state machine then reports the unknown
     // node, unless one of its earlier checks fails first.
     let named = call.args.opt(4).map(|text| (RunId::parse(text).unwrap_or(RunId::ZERO), String::from_utf8_lossy(text)));
@@ -364,7 +384,7 @@ fn set_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         () if is_action("migrating") => SetSlotAction::Migrating(id),
         () if is_action("importing") => SetSlotAction::Importing(id),
         () if is_action("node") => SetSlotAction::Node(id),
-        () if call.args.len() == 4 && call.args.is(3, "stable") => SetSlotAction::Stable,
+        () if count == 4 && call.args.is(3, "stable") => SetSlotAction::Stable,
         () => {
             return Err(CmdError::Fixed("ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"));
         }
@@ -476,8 +496,8 @@ const HELP: &[&str] = &[
     "    Returns the id of this node's shard.",
     "NODES",
     "    Lists the nodes: <id> <ip:port@bus-port[,hostname]> <flags> <master> <pings> <pongs> <epoch> <link> <slot> ...",
-    "REPLICATE <node-id>",
-    "    Makes this node a replica of a master.",
+    "REPLICATE (<node-id>|NO ONE)",
+    "    Makes this node a replica of a master. NO ONE makes a replica an empty master.",
     "RESET [HARD|SOFT]",
     "    Forgets all other nodes and all slots. HARD also resets the node id and the epochs.",
     "SET-CONFIG-EPOCH <epoch>",

@@ -329,10 +329,10 @@ pub const REPLICAS: ServerCommand = subcommand(Spec {
 
 pub const REPLICATE: ServerCommand = subcommand(Spec {
     name: "cluster|replicate",
-    arity: 3,
+    arity: -3,
     complexity: "O(1)",
-    summary: "Makes this node a replica of the given master.",
-    syntax: "node-id",
+    summary: "Makes this node a replica of the given master, or an empty master.",
+    syntax: "<node-id|NO ONE>",
     ..CHANGE_SPEC
 });
 
@@ -368,7 +368,7 @@ pub const SETSLOT: ServerCommand = subcommand(Spec {
     arity: -4,
     complexity: "O(1)",
     summary: "Assigns a hash slot to a node, or sets its migration state.",
-    syntax: "slot <IMPORTING node-id|MIGRATING node-id|NODE node-id|STABLE>:subcommand",
+    syntax: "slot <IMPORTING node-id|MIGRATING node-id|NODE node-id|STABLE>:subcommand [TIMEOUT timeout:integer]",
     ..CHANGE_SPEC
 });
 

@@ -1,6 +1,6 @@
 //! What CLUSTER SHARDS, LINKS, INFO and MYSHARDID report as the cluster changes.
 
-use super::fixture::{LONG_TIMEOUT, SHORT_TIMEOUT, field, form, slot_of};
+use super::fixture::{LONG_TIMEOUT, SHORT_TIMEOUT, field, form, is_error, slot_of};
 use crate::harness::{Reply, bulk};
 use crate::nodes::Node;
 
@@ -32,6 +32,35 @@ fn cluster_reset_gives_a_former_replica_a_new_shard_id() {
         replica.ok(&format!("CLUSTER RESET {mode}"));
         assert_ne!(replica.text("CLUSTER MYSHARDID"), shard, "CLUSTER RESET {mode}");
     }
+}
+
+#[test]
+fn cluster_replicate_no_one_makes_a_replica_an_empty_master() {
+    let cluster = form(2, 1, LONG_TIMEOUT);
+    cluster[0].ok("SET {b} v");
+    cluster.wait_replicated(0, 2);
+    assert!(is_error(&cluster[2].run("CLUSTER REPLICATE NO TWO"), "ERR wrong number of arguments"));
+    [0, 2].into_iter().for_each(|index| cluster[index].ok("CLUSTER REPLICATE NO ONE"));
+    assert_eq!((cluster[0].run("GET {b}"), cluster[2].run("DBSIZE")), (bulk("v"), Reply::Int(0)));
+    assert!(is_error(&cluster[2].run("GET {b}"), "MOVED"));
+    assert_ne!(cluster[2].text("CLUSTER MYSHARDID"), cluster[0].text("CLUSTER MYSHARDID"));
+    let id = cluster[2].id();
+    cluster.wait("all nodes know the new role", || cluster.running().all(|node| node.column_of(&id, 3) == "-"));
+
+    cluster[2].ok(&format!("CLUSTER REPLICATE {}", cluster[0].id()));
+    cluster.wait("the replica has the key again", || cluster[2].run("DBSIZE") == Reply::Int(1));
+}
+
+#[test]
+fn cluster_setslot_accepts_a_timeout() {
+    let cluster = form(2, 0, LONG_TIMEOUT);
+    let open = format!("CLUSTER SETSLOT 0 MIGRATING {}", cluster[1].id());
+    assert!(is_error(&cluster[0].run(&format!("{open} TIMEOUT -1")), "ERR timeout is negative"));
+    assert!(is_error(&cluster[0].run(&format!("{open} TIMEOUT")), "ERR Invalid CLUSTER SETSLOT"));
+    cluster[0].ok(&format!("{open} TIMEOUT 100"));
+    assert!(cluster[0].myself_line().contains("[0->-"));
+    cluster[0].ok("CLUSTER SETSLOT 0 STABLE TIMEOUT 0");
+    assert!(!cluster[0].myself_line().contains('['));
 }
 
 /// The test suite of redis-py relies on this order.
