@@ -41,6 +41,9 @@ pub enum ManualFailover {
     /// This replica waits to learn the replication offset at which its master paused writes, and then to reach that
     /// offset.
     CatchingUp { ends: Millis, offset: Option<u64> },
+    /// This replica's master has requested a forced failover at its exit. The election waits until an attempt to
+    /// connect to that master has failed, because the master may have restarted since.
+    AwaitingExit { ends: Millis },
     /// This replica may start its election. With `master_has_exited`, it gives up if that master returns.
     Ready { ends: Millis, master_has_exited: bool },
     /// This master will pause writes for the replica `to` once a slot migration's handover has ended.
@@ -117,26 +120,39 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts the forced failover that this replica's master requested just before its exit.
+    /// Accepts the forced failover that this replica's master requested just before its exit.
     pub fn replace_exited_master(&mut self, facts: &Facts) -> Result<(), &'static str> {
         if self.stall_detector.has_just_stalled(facts.now, MAX_SILENCE_MS) {
             return Err("This replica has stalled, so the master may have restarted since its request");
         }
-        self.fail_over(facts, FailoverMode::Force)?;
-        if let ManualFailover::Ready { master_has_exited, .. } = &mut self.manual_failover {
-            *master_has_exited = true;
-        }
+        self.end_election();
+        self.manual_failover = ManualFailover::AwaitingExit { ends: facts.now.plus(TIMEOUT_MS) };
         Ok(())
     }
 
-    /// Handles a new link to `peer`. A master that has restarted accepts writes, which a forced failover would lose.
-    pub(super) fn cancel_failover_if_master_returned(&mut self, facts: &Facts, peer: Peer) {
-        if matches!(self.manual_failover, ManualFailover::Ready { master_has_exited: true, .. })
-            && self.nodes.me().master == Some(peer)
-        {
-            self.log(Level::Notice, "The master is running again. Cancelling the failover that it requested at exit.");
-            self.reset_manual_failover(facts);
-            self.end_election();
+    /// Handles the result of an attempt to connect to this replica's master. A master that has restarted accepts
+    /// writes, which a forced failover would lose.
+    pub(super) fn on_master_connect_result(&mut self, facts: &Facts, is_up: bool) {
+        match (self.manual_failover, is_up) {
+            (ManualFailover::AwaitingExit { .. } | ManualFailover::Ready { master_has_exited: true, .. }, true) => {
+                let text = "The master is running again. Cancelling the failover that it requested at exit.";
+                self.log(Level::Notice, text);
+                self.reset_manual_failover(facts);
+                self.end_election();
+            }
+            (ManualFailover::AwaitingExit { .. }, false) => {
+                self.reset_manual_failover(facts);
+                if let Err(reason) = self.fail_over(facts, FailoverMode::Force) {
+                    self.log(
+                        Level::Warning,
+                        format!("The master has exited, but this replica can't take over: {reason}"),
+                    );
+                }
+                if let ManualFailover::Ready { master_has_exited, .. } = &mut self.manual_failover {
+                    *master_has_exited = true;
+                }
+            }
+            _ => {}
         }
     }
 
@@ -197,6 +213,7 @@ impl Cluster {
         match self.manual_failover {
             ManualFailover::None => {}
             ManualFailover::CatchingUp { ends, .. }
+            | ManualFailover::AwaitingExit { ends }
             | ManualFailover::Ready { ends, .. }
             | ManualFailover::Deferred { ends, .. }
             | ManualFailover::Paused { ends, .. }

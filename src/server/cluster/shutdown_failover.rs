@@ -5,8 +5,8 @@
 //! A master that exits with its slots, because it may not wait or the failover did not finish, requests a forced
 //! failover as the last command of the stream.
 //!
-//! Invariant: a forced failover is requested only when the exit is certain, so no write follows it. The replica drops
-//! the request if the master may have restarted (`Cluster::replace_exited_master`).
+//! Invariant: a forced failover is requested only when the exit is certain, so no write follows it. The replica acts
+//! on the request only after it has failed to connect to the master (`Cluster::replace_exited_master`).
 //!
 //! Counterpart in Valkey: `clusterAutoFailoverOnShutdown`, which has only the forced failover.
 

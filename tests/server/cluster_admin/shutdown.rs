@@ -82,6 +82,16 @@ fn restart_and_write(cluster: &mut Cluster, options: &[&str]) {
     assert!(poll_until(PROMPTLY, || cluster[0].run("SET b v") == status("OK")), "the master accepts no writes");
 }
 
+/// Waits until a replica has the write of `restart_and_write`.
+#[track_caller]
+fn wait_for_new_value(cluster: &Cluster, replica: usize) {
+    cluster.wait("the replica has the write", || {
+        let mut client = cluster[replica].client();
+        client.call(&["READONLY"]);
+        client.call(&["GET", "b"]) == bulk("v")
+    });
+}
+
 #[test]
 fn shutdown_failover_is_not_forced_by_a_stalled_replica_after_the_master_has_restarted() {
     // The master notices the stall while it waits. With NOW, only the replica can notice it.
@@ -95,13 +105,22 @@ fn shutdown_failover_is_not_forced_by_a_stalled_replica_after_the_master_has_res
         restart_and_write(&mut cluster, options);
         thread::sleep(resumes.saturating_duration_since(Instant::now()));
         cluster[3].signal(Signal::SIGCONT);
-        cluster.wait("the replica has the write", || {
-            let mut client = cluster[3].client();
-            client.call(&["READONLY"]);
-            client.call(&["GET", "b"]) == bulk("v")
-        });
+        wait_for_new_value(&cluster, 3);
         assert!(cluster[notices].dir().read("stdout").contains(reason), "node {notices} did not log '{reason}'");
     }
+}
+
+#[test]
+fn shutdown_failover_is_not_forced_after_a_short_stall_and_a_restart_of_the_master() {
+    let mut cluster = form_with(3, 1, LONG_TIMEOUT, "--appendonly yes");
+    cluster[0].ok("SET b old");
+    cluster.wait_replicated(0, 3);
+    cluster[0].run("WAIT 1 0");
+    cluster[3].signal(Signal::SIGSTOP);
+    restart_and_write(&mut cluster, &["NOW"]);
+    cluster[3].signal(Signal::SIGCONT);
+    wait_for_new_value(&cluster, 3);
+    assert!(cluster[0].is_master() && !cluster[3].is_master());
 }
 
 #[test]
