@@ -114,8 +114,11 @@ impl Exec {
     /// Defers an action until the execution unit ends. It runs before any further command.
     pub fn defer(&mut self, action: Deferred) {
         match action {
-            // The last requested role change wins.
-            Deferred::ReplicateFrom(_) | Deferred::Promote => self.cancel_deferred_role_change(),
+            Deferred::Promote => self.cancel_deferred_role_change(),
+            // An earlier promotion must still close the link to the master, because it may have deleted the dataset.
+            Deferred::ReplicateFrom(_) => {
+                self.units.deferred.retain(|other| !matches!(other, Deferred::ReplicateFrom(_)))
+            }
             Deferred::SaveAfterFlush | Deferred::OwnersChanged => self.units.deferred.retain(|other| *other != action),
         }
         self.units.deferred.push(action);

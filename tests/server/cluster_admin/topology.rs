@@ -1,7 +1,7 @@
 //! What CLUSTER SHARDS, LINKS, INFO and MYSHARDID report as the cluster changes.
 
 use super::fixture::{LONG_TIMEOUT, SHORT_TIMEOUT, field, form, is_error, slot_of};
-use crate::harness::{Reply, bulk};
+use crate::harness::{Reply, bulk, status};
 use crate::nodes::Node;
 
 #[test]
@@ -49,6 +49,19 @@ fn cluster_replicate_no_one_makes_a_replica_an_empty_master() {
 
     cluster[2].ok(&format!("CLUSTER REPLICATE {}", cluster[0].id()));
     cluster.wait("the replica has the key again", || cluster[2].run("DBSIZE") == Reply::Int(1));
+}
+
+#[test]
+fn replica_that_leaves_and_rejoins_its_master_in_one_transaction_resynchronizes() {
+    let cluster = form(1, 1, LONG_TIMEOUT);
+    cluster[0].ok("SET {b} v");
+    cluster.wait_replicated(0, 1);
+    let (mut client, master) = (cluster[1].client(), cluster[0].id());
+    client.call(&["MULTI"]);
+    client.call(&["CLUSTER", "REPLICATE", "NO", "ONE"]);
+    client.call(&["CLUSTER", "REPLICATE", &master]);
+    assert_eq!(client.call(&["EXEC"]).list(), [status("OK"), status("OK")]);
+    cluster.wait("the replica has the key again", || cluster[1].run("DBSIZE") == Reply::Int(1));
 }
 
 #[test]
