@@ -257,6 +257,8 @@ impl Cluster {
     /// Processes the slot bitmap in a message header, which lists the slots of the sender or of the sender's master.
     pub(super) fn learn_claims(&mut self, facts: &Facts, via: Via, sender: Peer, message: &Message) {
         let is_master = self.nodes[sender].is_master();
+        // A former replica can also get slots by resharding. Only a master that stays silent counts as replaced.
+        self.nodes[sender].successor = None;
         let (epoch, claim) = (message.config_epoch, message.slots.fingerprint() ^ message.config_epoch.rotate_left(32));
         if self.nodes[sender].processed_claim != Some((claim, self.owners.version())) {
             if is_master {

@@ -387,6 +387,27 @@ fn restarted_source_follows_its_successor_and_not_the_target() {
 }
 
 #[test]
+fn former_replica_that_gets_slots_by_resharding_is_no_successor() {
+    let mut cluster = form(2, 1, LONG_TIMEOUT);
+    let observer = cluster.add_replica(node(LONG_TIMEOUT), 0);
+    let [source, target, former] = [0, 1, 2].map(|index| cluster[index].id());
+    cluster.wait("the observer knows the other replica", || cluster[observer].column_of(&former, 3) == source);
+    cluster[observer].stop();
+    cluster[2].ok("CLUSTER REPLICATE NO ONE");
+    cluster.wait("the source knows the new master", || cluster[0].column_of(&former, 3) == "-");
+    cluster[0].ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {former}"));
+    wait_for_state(&cluster, 0, "success");
+    cluster[observer].start();
+    cluster.wait("the observer knows the new owner", || cluster[observer].owner_of(0).as_ref() == Some(&former));
+    let pong = || cluster[observer].column_of(&source, 5);
+    let earlier = pong();
+    cluster.wait("the observer hears from its master", || pong() != earlier);
+
+    cluster[0].ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 1 8191 NODE {target}"));
+    cluster.wait("the observer follows the target", || cluster[observer].myself_line().contains(&target));
+}
+
+#[test]
 fn import_without_a_record_fails_when_the_target_becomes_a_replica() {
     let cluster = form_with(2, 2, LONG_TIMEOUT, DEBUG);
     cluster.wait_replicated(1, 3);
