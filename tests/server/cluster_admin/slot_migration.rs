@@ -235,11 +235,13 @@ fn import_needs_permission_for_the_writes_of_the_source() {
     let cluster = form(2, 0, LONG_TIMEOUT);
     cluster[0].ok("SET {b} v");
     cluster[0].ok("CONFIG SET masteruser mover masterauth pw");
-    for rules in ["on >pw +cluster|syncslots", "+select +pfcount +@write ~other:* %R~*"] {
+    for rules in ["on >pw +cluster|syncslots", "+select ~*", "+pfcount +@write resetkeys ~other:* %R~*"] {
         cluster[1].ok(&format!("ACL SETUSER mover {rules}"));
         start(&cluster[0], &cluster[1]);
         [0, 1].into_iter().for_each(|index| wait_for_state(&cluster, index, "failed"));
         assert!(job(&cluster[1], "message").contains("user lacks a permission"), "{}", job(&cluster[1], "message"));
+        assert_eq!(cluster[1].run("ACL LOG").list().len(), 1, "{rules}");
+        cluster[1].ok("ACL LOG RESET");
     }
 
     cluster[1].ok("ACL SETUSER mover ~*");

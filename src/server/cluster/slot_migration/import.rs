@@ -20,7 +20,7 @@ use crate::config::AppendFsync;
 use crate::keyspace::db::KeyScope;
 use crate::keyspace::discard as discard_value;
 use crate::rdb::{Item, Reader};
-use crate::resp::ReplyBuf;
+use crate::resp::{Argv, ReplyBuf};
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::cluster::keys::filled_slots;
@@ -275,7 +275,7 @@ fn sync_slots(srv: &mut Server, slot: usize, args: Args<'_>, fx: &mut Effects) -
     match signal {
         Some(signal) => _ = update(srv, |core, facts| core.on_migration_signal(facts, name, signal)),
         None if args.is(2, "KEYS") && args.len() == 4 => {
-            check_may_write_all_keys(srv, slot)?;
+            check_batch_permission(srv, slot)?;
             check_may_write(srv, slot, true)?;
             fx.mask = srv.exec.effect_mask;
             let loaded = load_batch(srv, slot, args.get(3), fx);
@@ -302,15 +302,16 @@ fn check_may_write(srv: &mut Server, slot: usize, needs_memory: bool) -> Result<
     check_disk_error(srv)
 }
 
-/// A batch does not name its keys as arguments, so the ACL check of the command does not cover them.
-fn check_may_write_all_keys(srv: &Server, slot: usize) -> Result<(), CmdError> {
+/// A batch does not name its keys as arguments, so its user must be allowed to RESTORE any key.
+fn check_batch_permission(srv: &mut Server, slot: usize) -> Result<(), CmdError> {
     let client = &srv.clients[slot];
-    let user = client.user.filter(|_| client.flags.contains(Flags::RESTRICTED));
-    let needed = Access { read: false, write: true };
-    match user.is_none_or(|id| srv.acl.users.get(id).is_some_and(|user| user.allows_prefix(b"", needed))) {
-        true => Ok(()),
-        false => Err(CmdError::Fixed("NOPERM the source's user lacks a permission: it must be able to write all keys")),
-    }
+    let Some(user) = client.user.filter(|_| client.flags.contains(Flags::RESTRICTED)) else { return Ok(()) };
+    let restore = srv.registry.by_full_name(b"restore").ok_or(NO_PERMISSION)?;
+    let request = Argv::from_args(&[b"RESTORE", b"*", b"0", b""]);
+    srv.recheck_permissions(slot, restore, Args::of(&request)).map_err(|_| NO_PERMISSION)?;
+    let writes_all =
+        srv.acl.users.get(user).is_some_and(|user| user.allows_prefix(b"", Access { read: false, write: true }));
+    if writes_all { Ok(()) } else { Err(NO_PERMISSION) }
 }
 
 const FOREIGN_KEY: CmdError = CmdError::Fixed("ERR only keys of the imported slots may be written");
