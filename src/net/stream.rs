@@ -266,11 +266,11 @@ impl Stream {
         })
     }
 
-    /// Enables Nagle's algorithm, which sends fewer packets at the cost of latency.
-    pub(crate) fn allow_delay(&self) {
+    /// Enables or disables Nagle's algorithm, which sends fewer packets at the cost of latency.
+    pub(crate) fn allow_delay(&self, is_allowed: bool) {
         if let Some(s) = self.socket.tcp() {
             // This is only an optimization, so errors are ignored.
-            let _ = s.set_nodelay(false);
+            let _ = s.set_nodelay(!is_allowed);
         }
     }
 

@@ -22,7 +22,7 @@ use crate::server::cluster::{ClusterNode, Incoming, slot_migration};
 use crate::server::exec::execution_unit::Deferred;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
 use crate::server::runtime::event_loop::{Reactor, Route};
-use crate::server::runtime::links::{Event, LinkId, Owner, Target};
+use crate::server::runtime::links::{BATCH_BYTES, Event, LinkId, Links, Owner, Target};
 
 /// Identifies a cluster bus connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -301,9 +301,12 @@ impl Server {
             To::Incoming(number) => node.incoming.get(number).map(|from| from.link).into_iter().collect(),
         };
         let (bytes, limit) = (message.to_bytes(), self.config.cluster_link_sendbuf_limit);
+        // Clients can publish many messages per event loop iteration. A batch alone must not exceed the limit.
+        let is_batched = matches!(message.body, Body::Publish { .. }) && !(1..BATCH_BYTES as u64).contains(&limit);
+        let send = if is_batched { Links::send_batched } else { Links::send };
         for link in links {
             node.sent[message.body.kind().index()] += 1;
-            self.links.send(link, &bytes);
+            send(&mut self.links, link, &bytes);
             if limit > 0 && self.links.unsent(link) as u64 > limit {
                 log::warn!("Freeing cluster link: its send buffer exceeds {limit} bytes (cluster-link-sendbuf-limit).");
                 node.over_limit += 1;

@@ -5,7 +5,8 @@
 //! protocols and retries. `blocking` provides blocking connections.
 //!
 //! Invariants: an id is never reused, so a stale id is harmless. After `Failed` or `Closed` the link is gone and need
-//! not be closed. An idle link owns no read buffer.
+//! not be closed. An idle link owns no read buffer. Links use `TCP_NODELAY`, because with Nagle's algorithm a message that
+//! follows an unanswered one waits up to 40 ms for a delayed ACK.
 //!
 //! Counterpart in C Redis: `connectWithMaster`, `clusterLink`, `instanceLink`, each with its own I/O code.
 
@@ -90,6 +91,8 @@ const BUFFER_MAX: usize = 4 * READ_SIZE;
 
 /// The maximum number of bytes that a link writes before other links are served.
 const WRITE_SIZE: usize = 1024 * 1024;
+/// `Links::send_batched` writes at once when this many bytes are unsent.
+pub const BATCH_BYTES: usize = 16 * 1024;
 
 pub struct Links {
     links: Slab<Link>,
@@ -188,6 +191,7 @@ impl Links {
 
     /// Adds a connection that is already established.
     pub fn adopt(&mut self, net: &mut Reactor, owner: Owner, stream: Stream) -> io::Result<LinkId> {
+        stream.allow_delay(false);
         let id = self.insert(owner, State::Up, stream);
         let link = &mut self.links[id.slot as usize];
         match net.add(&mut link.stream, Route::Link(id.slot)) {
@@ -223,6 +227,17 @@ impl Links {
             link.out.extend_from_slice(bytes);
             self.flush(id);
         }
+    }
+
+    /// Like `send`, but shares one write with other data of this event loop iteration.
+    pub fn send_batched(&mut self, id: LinkId, bytes: &[u8]) {
+        let Some(link) = self.find(id) else { return };
+        link.out.extend_from_slice(bytes);
+        if link.out.len() - link.sent >= BATCH_BYTES {
+            return self.flush(id);
+        }
+        link.writable = true;
+        self.enqueue(id);
     }
 
     /// Shuts a link down. Its owner then receives `Event::Closed`.
@@ -396,6 +411,7 @@ impl Links {
         let Some(link) = self.find(id) else { return };
         link.disconnect(net);
         let attempt = connect::connect(addresses, plan.source).and_then(|(mut stream, others)| {
+            stream.allow_delay(false);
             if let Some(connector) = &plan.tls {
                 stream = stream.connect_tls(connector)?;
             }

@@ -306,7 +306,8 @@ fn check_may_write(srv: &mut Server, slot: usize, needs_memory: bool) -> Result<
 fn check_batch_permission(srv: &mut Server, slot: usize) -> Result<(), CmdError> {
     let client = &srv.clients[slot];
     let Some(user) = client.user.filter(|_| client.flags.contains(Flags::RESTRICTED)) else { return Ok(()) };
-    let restore = srv.registry.by_full_name(b"restore").ok_or(NO_PERMISSION)?;
+    // A lookup by name would fail after `rename-command`.
+    let (restore, _) = srv.registry.entries().find(|(_, entry)| entry.spec.name == "restore").ok_or(NO_PERMISSION)?;
     let request = Argv::from_args(&[b"RESTORE", b"*", b"0", b""]);
     srv.recheck_permissions(slot, restore, Args::of(&request)).map_err(|_| NO_PERMISSION)?;
     let writes_all =

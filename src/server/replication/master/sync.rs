@@ -97,7 +97,7 @@ impl Server {
         }
         self.stats.sync_full += 1;
         if self.config.repl_disable_tcp_nodelay {
-            self.clients[slot].stream.allow_delay();
+            self.clients[slot].stream.allow_delay(true);
         }
         self.register_replica_client(slot);
         let (id, now) = (self.clients[slot].id.0, self.clock.steady());

@@ -97,6 +97,34 @@ fn unresponsive_address() -> (SocketAddr, crate::net::Listener, Vec<mio::net::Tc
 }
 
 #[test]
+fn opened_and_adopted_links_have_tcp_nodelay() {
+    let mut harness = Harness::new();
+    let (opened, peer) = harness.pair();
+    peer.set_nonblocking(true).unwrap();
+    let stream = mio::net::TcpStream::from_std(peer).into();
+    let adopted = harness.links.adopt(&mut harness.net, Owner::Master, stream).unwrap();
+    for id in [opened, adopted] {
+        let socket = TcpStream::from(harness.links.get(id).unwrap().stream.duplicate().unwrap());
+        assert!(socket.nodelay().unwrap());
+    }
+}
+
+#[test]
+fn batched_data_is_written_in_order_by_the_next_poll() {
+    let mut harness = Harness::new();
+    let (id, mut peer) = harness.pair();
+    harness.links.send_batched(id, b"a");
+    harness.links.send(id, b"b");
+    harness.links.send_batched(id, b"c");
+    assert_eq!((harness.links.unsent(id), harness.links.has_pending_events()), (1, true));
+    assert!(harness.poll_once().is_none());
+    assert_eq!(harness.links.unsent(id), 0);
+    let mut received = [0; 3];
+    peer.read_exact(&mut received).unwrap();
+    assert_eq!(&received, b"abc");
+}
+
+#[test]
 fn connect_tries_next_address_after_refusal() {
     let (listener, address) = listener();
     let mut harness = Harness::new();
