@@ -251,6 +251,9 @@ impl Cluster {
             }
         }
         if let Some(sender) = self.identify(facts, via, known, message) {
+            if let Via::Outgoing(_) = via {
+                self.on_reply_during_failover(facts, sender);
+            }
             if !self.predates_promotion(facts, sender, message) {
                 self.learn_role(facts, sender, message);
                 self.learn_claims(facts, via, sender, message);

@@ -240,7 +240,6 @@ impl Cluster {
     /// Handles the result of a connection attempt, or the loss of an outgoing link.
     pub fn on_link(&mut self, facts: &Facts, peer: Peer, is_up: bool) {
         let Some(node) = self.nodes.get_mut(peer) else { return };
-        let is_connect_result = is_up || matches!(node.link, Link::Connecting);
         if is_up {
             node.link = Link::Up { since: facts.now };
             // A new connection does not prove that the node is alive, so this keeps the time of an earlier unanswered
@@ -250,9 +249,7 @@ impl Cluster {
             node.link = Link::Down;
             node.ping_sent.get_or_insert(facts.now);
         }
-        if is_connect_result && self.nodes.me().master == Some(peer) {
-            self.on_master_connect_result(facts, is_up);
-        }
+        self.on_link_during_failover(facts, peer, is_up);
     }
 
     pub(super) fn maintain_links(&mut self, facts: &Facts) {

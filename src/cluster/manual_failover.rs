@@ -22,6 +22,9 @@ pub const TIMEOUT_MS: i64 = 5_000;
 /// How long a replica may have been unresponsive and still take over from an exiting master. A request that is read
 /// later may find that master running again, with new writes. Replicas send an ACK every second.
 pub const MAX_SILENCE_MS: i64 = 2_000;
+/// How long a replica waits for the answer of a master that should have exited. The unit is ticks, so that a stall of
+/// the replica does not count as silence of the master.
+const PROBE_TICKS: u8 = 5;
 
 /// The option of CLUSTER FAILOVER.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,9 +44,9 @@ pub enum ManualFailover {
     /// This replica waits to learn the replication offset at which its master paused writes, and then to reach that
     /// offset.
     CatchingUp { ends: Millis, offset: Option<u64> },
-    /// This replica's master has requested a forced failover at its exit. The election waits until an attempt to
-    /// connect to that master has failed, because the master may have restarted since.
-    AwaitingExit { ends: Millis },
+    /// This replica's master has requested a forced failover at its exit, but may have restarted since. The replica
+    /// pings it on a new link, and starts the election if that link fails or stays silent for `ticks_left` ticks.
+    ProbingMaster { ticks_left: u8 },
     /// This replica may start its election. With `master_has_exited`, it gives up if that master returns.
     Ready { ends: Millis, master_has_exited: bool },
     /// This master will pause writes for the replica `to` once a slot migration's handover has ended.
@@ -125,35 +128,46 @@ impl Cluster {
         if self.stall_detector.has_just_stalled(facts.now, MAX_SILENCE_MS) {
             return Err("This replica has stalled, so the master may have restarted since its request");
         }
+        let master = self.nodes.me().master.ok_or("This node is not a replica")?;
         self.end_election();
-        self.manual_failover = ManualFailover::AwaitingExit { ends: facts.now.plus(TIMEOUT_MS) };
+        self.reconnect(facts, master);
+        self.manual_failover = ManualFailover::ProbingMaster { ticks_left: PROBE_TICKS };
         Ok(())
     }
 
-    /// Handles the result of an attempt to connect to this replica's master. A master that has restarted accepts
-    /// writes, which a forced failover would lose.
-    pub(super) fn on_master_connect_result(&mut self, facts: &Facts, is_up: bool) {
-        match (self.manual_failover, is_up) {
-            (ManualFailover::AwaitingExit { .. } | ManualFailover::Ready { master_has_exited: true, .. }, true) => {
-                let text = "The master is running again. Cancelling the failover that it requested at exit.";
-                self.log(Level::Notice, text);
-                self.reset_manual_failover(facts);
-                self.end_election();
-            }
-            (ManualFailover::AwaitingExit { .. }, false) => {
-                self.reset_manual_failover(facts);
-                if let Err(reason) = self.fail_over(facts, FailoverMode::Force) {
-                    self.log(
-                        Level::Warning,
-                        format!("The master has exited, but this replica can't take over: {reason}"),
-                    );
-                }
-                if let ManualFailover::Ready { master_has_exited, .. } = &mut self.manual_failover {
-                    *master_has_exited = true;
-                }
-            }
+    /// Handles a new link to `peer`, or the failure of a link.
+    pub(super) fn on_link_during_failover(&mut self, facts: &Facts, peer: Peer, is_up: bool) {
+        match self.manual_failover {
+            _ if self.nodes.me().master != Some(peer) => {}
+            ManualFailover::ProbingMaster { .. } if !is_up => self.force_failover_after_exit(facts),
+            ManualFailover::Ready { master_has_exited: true, .. } if is_up => self.cancel_failover_after_exit(facts),
             _ => {}
         }
+    }
+
+    /// Handles an answer on the outgoing link to `peer`.
+    pub(super) fn on_reply_during_failover(&mut self, facts: &Facts, peer: Peer) {
+        if matches!(self.manual_failover, ManualFailover::ProbingMaster { .. }) && self.nodes.me().master == Some(peer)
+        {
+            self.cancel_failover_after_exit(facts);
+        }
+    }
+
+    fn force_failover_after_exit(&mut self, facts: &Facts) {
+        self.reset_manual_failover(facts);
+        if let Err(reason) = self.fail_over(facts, FailoverMode::Force) {
+            self.log(Level::Warning, format!("The master has exited, but this replica can't take over: {reason}"));
+        }
+        if let ManualFailover::Ready { master_has_exited, .. } = &mut self.manual_failover {
+            *master_has_exited = true;
+        }
+    }
+
+    /// A master that has restarted accepts writes, which a forced failover would lose.
+    fn cancel_failover_after_exit(&mut self, facts: &Facts) {
+        self.log(Level::Notice, "The master is running again. Cancelling the failover that it requested at exit.");
+        self.reset_manual_failover(facts);
+        self.end_election();
     }
 
     fn force_failover(&mut self, facts: &Facts, ends: Millis) {
@@ -212,8 +226,11 @@ impl Cluster {
     pub(super) fn tick_manual_failover(&mut self, facts: &Facts) {
         match self.manual_failover {
             ManualFailover::None => {}
+            ManualFailover::ProbingMaster { ticks_left: 0 } => self.force_failover_after_exit(facts),
+            ManualFailover::ProbingMaster { ticks_left } => {
+                self.manual_failover = ManualFailover::ProbingMaster { ticks_left: ticks_left - 1 };
+            }
             ManualFailover::CatchingUp { ends, .. }
-            | ManualFailover::AwaitingExit { ends }
             | ManualFailover::Ready { ends, .. }
             | ManualFailover::Deferred { ends, .. }
             | ManualFailover::Paused { ends, .. }

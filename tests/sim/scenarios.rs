@@ -205,6 +205,26 @@ fn frozen_master_is_replaced_within_a_second_after_the_timeout() {
 /// An election is one vote short, and the master returns. The node that voted must then grant the master write leases
 /// again. Otherwise the master would stop accepting writes when the one voting replica fails, although both masters are
 /// running.
+/// A frozen node stands for a master whose address accepts connections after its exit, or drops them.
+#[test]
+fn failover_requested_at_exit_starts_only_if_the_master_is_silent() {
+    for is_silent in [false, true] {
+        let mut world = World::formed(3, 3, 1);
+        let master = world.id(0);
+        let follows_master = |node: &usize| {
+            let nodes = world.nodes[*node].core.nodes();
+            nodes.me().master.is_some_and(|peer| nodes[peer].id == master)
+        };
+        let replica = (0..world.nodes.len()).find(follows_master).unwrap();
+        if is_silent {
+            world.pause(0, 10 * TIMEOUT);
+        }
+        world.apply(replica, |core, facts| core.replace_exited_master(facts)).unwrap();
+        world.run(1000);
+        assert_eq!(world.nodes[replica].core.nodes().me().is_master(), is_silent);
+    }
+}
+
 #[test]
 fn master_regains_a_voter_after_an_election_without_a_winner() {
     let mut world = World::formed(2, 1, 1);

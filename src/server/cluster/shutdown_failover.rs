@@ -6,7 +6,7 @@
 //! failover as the last command of the stream.
 //!
 //! Invariant: a forced failover is requested only when the exit is certain, so no write follows it. The replica acts
-//! on the request only after it has failed to connect to the master (`Cluster::replace_exited_master`).
+//! on the request only if the master does not answer a new ping (`Cluster::replace_exited_master`).
 //!
 //! Counterpart in Valkey: `clusterAutoFailoverOnShutdown`, which has only the forced failover.
 
