@@ -220,7 +220,7 @@ fn failover_requested_at_exit_starts_only_if_the_master_is_silent() {
             world.pause(0, 10 * TIMEOUT);
         }
         world.apply(replica, |core, facts| core.replace_exited_master(facts)).unwrap();
-        world.run(1000);
+        world.run(TIMEOUT * 3 / 4);
         assert_eq!(world.nodes[replica].core.nodes().me().is_master(), is_silent);
     }
 }

@@ -289,13 +289,14 @@ impl Server {
         self.cluster.as_ref().is_some_and(|node| node.core.has_restarted_empty())
     }
 
-    /// Notifies the cluster state machine of a clean shutdown, and writes nodes.conf if needed.
+    /// Notifies the cluster state machine of a clean shutdown, writes nodes.conf if needed, and sends pending messages.
     pub(super) fn shut_down_cluster(&mut self) {
         let facts = self.cluster_facts();
         if let Some(node) = &mut self.cluster {
             node.core.shut_down(&facts);
             self.run_cluster_actions();
             self.flush_cluster_config();
+            self.links.flush_all();
         }
     }
 

@@ -240,6 +240,11 @@ impl Links {
         self.enqueue(id);
     }
 
+    /// Writes what the sockets accept of all buffered data. Called before the process exits.
+    pub fn flush_all(&mut self) {
+        self.links.iter_mut().for_each(|(_, link)| link.flush());
+    }
+
     /// Shuts a link down. Its owner then receives `Event::Closed`.
     pub fn cut(&mut self, id: LinkId) {
         if let Some(link) = self.find(id) {

@@ -69,6 +69,16 @@ fn shutdown_safe_keeps_a_master_running_until_it_has_no_slots() {
     }
 }
 
+#[test]
+fn message_published_just_before_shutdown_reaches_other_nodes() {
+    let mut cluster = form(2, 0, LONG_TIMEOUT);
+    let mut subscriber = cluster[1].client();
+    subscriber.call(&["SUBSCRIBE", "news"]);
+    cluster[0].client().send_raw(b"PUBLISH news last\r\nSHUTDOWN NOSAVE\r\n");
+    cluster[0].wait_for_exit();
+    assert_eq!(subscriber.reply().list(), [bulk("message"), bulk("news"), bulk("last")]);
+}
+
 fn has_received_request(replica: &Node) -> bool {
     replica.text("INFO commandstats").contains("cluster|failover")
 }
