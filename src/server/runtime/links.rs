@@ -5,8 +5,8 @@
 //! protocols and retries. `blocking` provides blocking connections.
 //!
 //! Invariants: an id is never reused, so a stale id is harmless. After `Failed` or `Closed` the link is gone and need
-//! not be closed. An idle link owns no read buffer. Links use `TCP_NODELAY`, because with Nagle's algorithm a message that
-//! follows an unanswered one waits up to 40 ms for a delayed ACK.
+//! not be closed. An idle link owns no read buffer. Links use `TCP_NODELAY`, because with Nagle's algorithm a message
+//! that follows an unanswered one waits up to 40 ms for a delayed ACK.
 //!
 //! Counterpart in C Redis: `connectWithMaster`, `clusterLink`, `instanceLink`, each with its own I/O code.
 
