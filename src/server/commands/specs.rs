@@ -95,7 +95,11 @@ mod tests {
     }
 
     fn varies(arguments: &[Argument]) -> bool {
-        arguments.iter().any(|a| a.optional || a.multiple || varies(&a.arguments))
+        let words = |choice: &Argument| min_words(std::slice::from_ref(choice));
+        let is_uneven = |a: &Argument| {
+            a.kind == ArgumentType::OneOf && a.arguments.windows(2).any(|two| words(&two[0]) != words(&two[1]))
+        };
+        arguments.iter().any(|a| a.optional || a.multiple || is_uneven(a) || varies(&a.arguments))
     }
 
     /// Returns true if one of the arguments, or a nested one, refers to this key spec.
