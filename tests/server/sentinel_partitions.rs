@@ -85,6 +85,10 @@ fn three_machines() -> [Machine; 3] {
     };
     // Sentinels discover replicas through INFO.
     set("info-period", "500");
+    // A sentinel that knows only one other is half of its group, which is enough to renew a lease.
+    wait_until("the sentinels to know each other", || {
+        all.iter().all(|machine| machine.call(SENTINEL_PORT, &["SENTINEL", "SENTINELS", "main"]).list().len() == 2)
+    });
     wait_until("a lease", || all[0].info_has_line("sentinel_lease:held"));
     wait_until("a failover to be possible", || {
         let doctor = |machine: &Machine| machine.call(SENTINEL_PORT, &["SENTINEL", "DOCTOR", "main"]).text();
