@@ -216,7 +216,13 @@ impl Driver {
     fn serve(&mut self, node: usize) {
         for index in tracked_in(&std::mem::take(&mut self.world.nodes[node].dropped)) {
             self.servers[node].data.copies[index] = None;
-            self.ledgers[index].remove_shard(self.servers[node].shard);
+            // A replaced master also drops the slots of its successor, which stay in the shard.
+            let (core, shard) = (&self.world.nodes[node].core, self.servers[node].shard);
+            let owner = core.owners().of(tracked_slot(index)).map(|peer| core.nodes()[peer].id);
+            let is_in_shard = |other: usize| owner == Some(self.world.id(other)) && self.servers[other].shard == shard;
+            if !(0..self.servers.len()).any(is_in_shard) {
+                self.ledgers[index].remove_shard(shard);
+            }
         }
         self.perform_steps(node);
         let names: Vec<JobName> = self.ends.keys().filter(|key| key.1 == node).map(|key| key.0).collect();
