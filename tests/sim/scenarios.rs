@@ -202,9 +202,6 @@ fn frozen_master_is_replaced_within_a_second_after_the_timeout() {
     }
 }
 
-/// An election is one vote short, and the master returns. The node that voted must then grant the master write leases
-/// again. Otherwise the master would stop accepting writes when the one voting replica fails, although both masters are
-/// running.
 /// A frozen node stands for a master whose address accepts connections after its exit, or drops them.
 #[test]
 fn failover_requested_at_exit_starts_only_if_the_master_is_silent() {
@@ -225,6 +222,9 @@ fn failover_requested_at_exit_starts_only_if_the_master_is_silent() {
     }
 }
 
+/// An election is one vote short, and the master returns. The node that voted must then grant the master write leases
+/// again. Otherwise the master would stop accepting writes when the one voting replica fails, although both masters are
+/// running.
 #[test]
 fn master_regains_a_voter_after_an_election_without_a_winner() {
     let mut world = World::formed(2, 1, 1);
