@@ -13,6 +13,8 @@ mod operations;
 mod rule_mutations;
 #[path = "sim/scenarios.rs"]
 mod scenarios;
+#[path = "sim/second_master.rs"]
+mod second_master;
 #[path = "sim/sentinel.rs"]
 mod sentinel;
 #[path = "sim/sentinel_votes.rs"]

@@ -42,6 +42,9 @@ pub struct Voters {
     /// This node was promoted by CLUSTER FAILOVER TAKEOVER, and the voters have not granted it a write lease since.
     is_unconfirmed_takeover: bool,
     takeover_at: Option<Millis>,
+    /// The voters were chosen for a cluster with one master. This stays true after further masters have gained slots,
+    /// until the voters have been changed to fit them.
+    pub(super) is_for_single_master: bool,
     stored_at: Option<Millis>,
     /// When this master last gave up its write lease. Grants that answer a lease request sent up to this time are
     /// ignored.

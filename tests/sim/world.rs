@@ -157,6 +157,8 @@ pub struct World {
     /// Disables the check that no slot is writable on two nodes. After some admin commands, a replaced master may
     /// briefly accept writes.
     pub has_two_writers: bool,
+    /// The masters have fallen back from voters chosen with CLUSTER VOTERS, which may still elect other masters.
+    pub has_dropped_pinned_voters: bool,
     disabled_rule: Option<Rule>,
 }
 
@@ -217,6 +219,7 @@ impl World {
             differed: Cell::new(0),
             has_unelected_epoch: false,
             has_two_writers: false,
+            has_dropped_pinned_voters: false,
             disabled_rule: None,
         };
         (0..count).for_each(|_| _ = world.add_node(None));
@@ -312,6 +315,14 @@ impl World {
         took
     }
 
+    /// Adds a master without slots, and returns its number as soon as all nodes know each other.
+    pub fn join_empty_master(&mut self) -> usize {
+        let (new, address) = (self.add_node(None), self.address(0));
+        self.apply(new, |core, facts| core.meet(facts, address));
+        self.until("all nodes know the new one", 10 * TIMEOUT, |w| w.nodes.iter().all(|node| node.known() == new + 1));
+        new
+    }
+
     fn facts_of(&self, node: Option<&Node>) -> Facts {
         let wall = Millis(self.now);
         let now = node.map_or(wall, |node| node.clock.at(self.now));
@@ -393,6 +404,7 @@ impl World {
                     // disable the stricter checks.
                     if text.contains("A majority of the masters decides until") {
                         (self.has_unelected_epoch, self.has_two_writers, self.max_lost_ms) = (true, true, None);
+                        self.has_dropped_pinned_voters |= self.nodes[number].config.is_pinned;
                     }
                     let line = format!("{:>7} {text}", self.now - EPOCH);
                     self.nodes[number].log.push(line);
@@ -497,6 +509,12 @@ impl World {
     /// Drops all held messages except those that match the filter.
     pub fn retain_held(&mut self, filter: MessageFilter) {
         self.held.retain(|held| filter(&held.2));
+    }
+
+    /// Stops holding messages back, and returns the held ones instead of delivering them.
+    pub fn take_held(&mut self) -> Vec<Rc<Message>> {
+        self.hold_rules.clear();
+        std::mem::take(&mut self.held).into_iter().map(|(.., message)| message).collect()
     }
 
     pub fn held_count(&self) -> usize {

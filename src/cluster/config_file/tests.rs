@@ -70,6 +70,11 @@ fn loads_redis_nodes_conf_and_round_trips() {
     assert_eq!(load(&written).unwrap().config_text(&facts()), written);
 }
 
+#[test]
+fn current_epoch_is_raised_to_the_highest_config_epoch() {
+    assert_eq!(load(&file().replace("currentEpoch 9", "currentEpoch 3")).unwrap().current_epoch(), 7);
+}
+
 /// Redis 7.0 omits nodes in handshake, but may still name such a node as a master.
 #[test]
 fn master_without_a_line_is_created_without_address() {

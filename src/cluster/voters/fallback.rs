@@ -6,7 +6,7 @@
 
 use super::{Policy, VoterConfig, VoterId};
 use crate::cluster::core::{Cluster, Facts, Level};
-use crate::cluster::nodes::{Flags, MYSELF, Node};
+use crate::cluster::nodes::{Flags, MYSELF, Node, Peer};
 
 /// How long after startup this node waits for other nodes to connect and reply, before it may change or end the voter
 /// configuration.
@@ -65,13 +65,32 @@ impl Cluster {
 
     /// Returns true if a majority of the masters may end a voter configuration whose voters have no quorum. By default
     /// this is false in a cluster with one master. That master cannot know whether the other two voters are dead or
-    /// have elected its replacement.
+    /// have elected its replacement. A second master that does not vote yet cannot know that either.
     pub(in crate::cluster) fn masters_override_voters(&self) -> bool {
         match self.settings.voters {
-            Policy::Auto => self.nodes.slot_owners().count() > 1,
+            Policy::Auto => self.nodes.slot_owners().count() > 1 && !self.voters.is_for_single_master,
             Policy::Masters => true,
             Policy::Explicit(_) => false,
         }
+    }
+
+    /// Updates `Voters::is_for_single_master`. Called after each change of the slot owners or of the voters.
+    pub(in crate::cluster) fn track_single_master(&mut self) {
+        if self.nodes.slot_owners().count() <= 1 {
+            self.voters.is_for_single_master = true;
+        } else if self.voters.is_for_single_master && self.voters_fit_several_masters() {
+            self.voters.is_for_single_master = false;
+            self.save_later();
+        }
+    }
+
+    fn voters_fit_several_masters(&self) -> bool {
+        let config = &self.voters.config;
+        if !config.is_active() {
+            return !self.is_awaiting_voter_config();
+        }
+        let voting_masters = self.nodes.slot_owners().filter(|(_, node)| config.has(node.id)).count();
+        config.version.is_committed && (voting_masters > 1 || self.keeps_config())
     }
 
     /// Returns true if there is evidence that this voter will never vote again.
@@ -124,11 +143,14 @@ impl Cluster {
     /// master can then keep serving even if both tie-breakers stop at the same time.
     pub(in crate::cluster) fn resign(&mut self, facts: &Facts) {
         self.check_fallback(facts);
-        let masters: Vec<_> = self.nodes.slot_owners().collect();
-        // Stop being a voter only if the master is up. While it is down, this node's vote is needed to replace it.
-        let has_one_live_master = matches!(masters[..], [(peer, node)]
-            if peer != MYSELF && node.is_revision_2() && Cluster::is_linked(node) && !node.is_failing());
-        if has_one_live_master && self.own_voter_id().is_some() && self.settings.voters == Policy::Auto {
+        self.track_single_master();
+        // Stop being a voter only if the masters are up. While one is down, this node's vote is needed to replace it.
+        let is_live = |(peer, node): (Peer, &Node)| {
+            peer != MYSELF && node.is_revision_2() && Cluster::is_linked(node) && !node.is_failing()
+        };
+        let has_live_masters = self.nodes.slot_owners().next().is_some() && self.nodes.slot_owners().all(is_live);
+        let is_needed_for_writes = self.voters.is_for_single_master && self.own_voter_id().is_some();
+        if is_needed_for_writes && has_live_masters && self.settings.voters == Policy::Auto {
             self.voters.incarnation = self.voters.incarnation.wrapping_add(2);
             self.save_now();
             self.broadcast_pong(facts, |_| true);

@@ -57,7 +57,7 @@ impl Cluster {
 
     /// Restores the voter state from the contents of the file. On any error the whole file is rejected.
     pub fn load_voter_state(&mut self, text: &[u8]) -> Result<(), VoterFileError> {
-        let mut voters = Voters::default();
+        let mut voters = Voters { is_for_single_master: self.voters.is_for_single_master, ..Voters::default() };
         let mut is_complete = false;
         for (at, line) in text.split(|b| *b == b'\n').enumerate() {
             let words: Vec<&[u8]> = line.split(|b| *b == b' ').filter(|word| !word.is_empty()).collect();

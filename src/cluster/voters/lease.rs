@@ -82,6 +82,11 @@ impl Cluster {
 
     /// Extends this master's write lease up to the time that a quorum of the voters has granted.
     pub(in crate::cluster) fn renew_lease_from_grants(&mut self, facts: &Facts) {
+        // A lease from before this node knew the voters must not cover slots that it gains later.
+        if !self.nodes.me().owns_slots() {
+            self.state.writable_until = None;
+            return;
+        }
         let slots = self.owners.cached_slots_of(MYSELF);
         let is_own_good = self.nodes.me().config_epoch >= self.last_vote_epoch_for(&slots);
         let granted = |voter: &super::VoterId| match self.peer_of(voter)? {

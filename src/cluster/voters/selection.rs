@@ -92,7 +92,7 @@ impl Cluster {
     /// Returns true if the voter configuration must stay until a voter fails or leaves. This applies if it was chosen
     /// with CLUSTER VOTERS, or has voters that run Redstart 0.1.0. Those voters refuse manual failovers for a while
     /// after each change, which would disturb a rolling upgrade.
-    fn keeps_config(&self) -> bool {
+    pub(super) fn keeps_config(&self) -> bool {
         let is_present = |voter: &VoterId| self.peer_of(voter).is_some_and(|peer| !self.nodes[peer].is_failing());
         let is_not_seen_yet = |voter: &VoterId| {
             let node = self.nodes.find(voter.node).filter(|peer| *peer != MYSELF).map(|peer| &self.nodes[peer]);
@@ -114,8 +114,7 @@ impl Cluster {
     /// Returns true if the masters with slots should be the voters, as in Redis, and all of them respond. An explicit
     /// voter configuration would be ended at once in that state, so none is needed.
     pub(super) fn needs_no_voter_config(&self, facts: &Facts) -> bool {
-        let has_enough_masters =
-            self.settings.voters == Policy::Auto && self.nodes.slot_owners().count() >= VOTER_COUNT;
+        let has_enough_masters = self.masters_override_voters() && self.nodes.slot_owners().count() >= VOTER_COUNT;
         (has_enough_masters || self.settings.voters == Policy::Masters || self.has_foreign_node())
             && self.nodes.slot_owners().all(|(peer, _)| self.is_responsive(facts, peer))
     }
