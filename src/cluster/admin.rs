@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     /// Marks these slots as unassigned.
-    pub(crate) fn delete_slots(&mut self, facts: &Facts, slots: &SlotSet) -> Result<(), String> {
+    pub fn delete_slots(&mut self, facts: &Facts, slots: &SlotSet) -> Result<(), String> {
         if let Some(free) = slots.iter().find(|slot| self.owners.of(*slot).is_none()) {
             return Err(format!("Slot {free} is already unassigned"));
         }

@@ -92,6 +92,13 @@ impl Owners {
         slots
     }
 
+    /// Like `slots_of`, but without the slots that the node has released.
+    pub(super) fn advertised_slots_of(&self, peer: Peer) -> SlotSet {
+        let mut slots = self.slots_of(peer);
+        slots.subtract(&self.released);
+        slots
+    }
+
     /// Returns the assigned slots as ascending ranges: first slot, last slot and owner.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = (Slot, Slot, Peer)> {
         self.borders.split_ranges().filter_map(|(first, last)| Some((first, last, self.of(first)?)))
@@ -189,9 +196,16 @@ impl Owners {
 }
 
 impl Cluster {
-    /// Returns true if the sender has just been promoted and sent this message while it was still a replica.
-    pub(super) fn predates_promotion(&self, facts: &Facts, sender: Peer, message: &Message) -> bool {
+    /// Returns true if the sender sent this message before it took its config epoch, so that its role and slots may have
+    /// changed since. Such a message can arrive late on another link. Its slots would be ranked by the new epoch, and
+    /// could override their real owner.
+    pub(super) fn is_outdated(&self, facts: &Facts, sender: Peer, message: &Message) -> bool {
         let node = &self.nodes[sender];
+        // A node's current epoch is never below its config epoch.
+        if message.current_epoch.max(message.config_epoch) < node.config_epoch {
+            return true;
+        }
+        // A candidate's current epoch already equals the config epoch that it is about to win.
         let is_recent = node.promoted_at.is_some_and(|at| facts.now.since(at) < REORDER_MS);
         is_recent && node.owns_slots() && message.master.is_some() && message.config_epoch < node.config_epoch
     }
@@ -375,7 +389,7 @@ impl Cluster {
         let is_newer = |owner: &Peer| *owner != sender && self.nodes[*owner].config_epoch > message.config_epoch;
         let mut held = message.slots.iter().filter(|slot| !self.owners.released.has(*slot));
         let Some(owner) = held.find_map(|slot| self.owners.of(slot).filter(is_newer)) else { return false };
-        let slots = self.owners.slots_of(owner).iter().filter(|slot| !self.owners.released.has(*slot)).collect();
+        let slots = self.owners.advertised_slots_of(owner);
         let (node, config_epoch) = (self.nodes[owner].id, self.nodes[owner].config_epoch);
         let to = match via {
             Via::Outgoing(peer) => To::Peers(vec![peer]),

@@ -254,7 +254,7 @@ impl Cluster {
             if let Via::Outgoing(_) = via {
                 self.on_reply_during_failover(facts, sender);
             }
-            if !self.predates_promotion(facts, sender, message) {
+            if !self.is_outdated(facts, sender, message) {
                 self.learn_role(facts, sender, message);
                 self.learn_claims(facts, via, sender, message);
                 self.confirm_handovers(facts, via, message);

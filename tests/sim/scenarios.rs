@@ -4,7 +4,8 @@ use redstart::base::ids::RunId;
 use redstart::cluster::admin::SetSlotAction;
 use redstart::cluster::manual_failover::FailoverMode;
 use redstart::cluster::voters::Policy;
-use redstart::cluster::{MYSELF, Slot};
+use redstart::cluster::wire::Body;
+use redstart::cluster::{MYSELF, SLOTS, Slot, Via};
 
 use crate::world::{TIMEOUT, World};
 
@@ -563,6 +564,31 @@ fn move_slot(world: &mut World, from: usize, to: usize) {
             return;
         }
     }
+}
+
+/// If the late claim were ranked by the sender's new config epoch, the observer would send the slot's real owner an
+/// UPDATE, and that node would delete the keys.
+#[test]
+fn late_message_does_not_claim_a_slot_that_has_moved() {
+    let [source, target, observer] = [0, 1, 2];
+    let mut world = World::formed(3, 0, 1);
+    let slot = Slot::new(SLOTS as u64 / 3 - 1).unwrap();
+    world.hold_rules.push((source, observer, |message| matches!(message.body, Body::Ping(_))));
+    world.until("a message is held", TIMEOUT, |w| w.held_count() > 0);
+    let late = world.take_held().remove(0);
+    move_slot(&mut world, source, target);
+    world.run(2 * TIMEOUT);
+    world.apply(source, |core, _| core.bump_epoch()).unwrap();
+    world.run(2 * TIMEOUT);
+
+    let host = world.address(source).host;
+    world.apply(observer, |core, facts| {
+        core.delete_slots(facts, &[slot].into_iter().collect()).unwrap();
+        core.on_message(facts, Via::Incoming { link: 0, remote: host, local: host }, &late);
+        assert_eq!(core.owners().of(slot), None);
+    });
+    world.until("the cluster converges", 3 * TIMEOUT, World::is_converged);
+    assert_eq!(world.nodes[target].core.owners().of(slot), Some(MYSELF));
 }
 
 /// A Valkey master propagates CLUSTER SETSLOT, so that a promoted replica knows the open migrations.
