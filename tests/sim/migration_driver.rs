@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use redstart::base::ids::RunId;
-use redstart::cluster::slot_migration::{Job, JobName, Progress, Signal, State, Step};
+use redstart::cluster::slot_migration::{Claim, Job, JobName, Progress, Signal, State, Step};
 use redstart::cluster::{MYSELF, SLOTS, Slot, SlotSet};
 
 use super::World;
@@ -44,6 +44,8 @@ struct Server {
     data: Dataset,
     /// The number of the node that was the first master of this node's shard.
     shard: usize,
+    /// The claims in this node's replication stream.
+    claims: Vec<Claim>,
     was_replica: bool,
     /// A replica has replaced this master, which has not noticed that yet.
     is_replaced: bool,
@@ -100,12 +102,17 @@ impl Driver {
     pub fn run_until(&mut self, ms: i64, is_done: impl Fn(&Driver) -> bool) -> bool {
         let end = self.world.now + ms;
         while self.world.now < end && !is_done(self) {
-            self.world.run(if self.is_idle() { IDLE_STEP_MS } else { 1 });
+            // A manual failover can promote a replica a few milliseconds after it has caught up.
+            let is_paused =
+                |node: &super::Node| node.is_up && node.clock.at(self.world.now).0 < node.writes_paused_until;
+            let is_quiet = self.is_idle() && !self.world.nodes.iter().any(is_paused);
+            self.world.run(if is_quiet { IDLE_STEP_MS } else { 1 });
             self.break_connections();
             for (server, node) in self.servers.iter_mut().zip(&self.world.nodes) {
                 server.was_replica |= !node.core.nodes().me().is_master();
             }
             let running: Vec<usize> = (0..self.servers.len()).filter(|node| self.is_running(*node)).collect();
+            running.iter().for_each(|node| self.drop_lost_keys(*node));
             running.iter().for_each(|node| self.follow_role(*node));
             running.iter().for_each(|node| self.serve(*node));
             (0..TRACKED).for_each(|index| self.write(index));
@@ -135,13 +142,29 @@ impl Driver {
 
     /// Checks that the node has all acknowledged writes to the slot.
     pub fn check_complete(&self, node: usize, index: usize) {
-        if let Err(text) = self.ledgers[index].check(self.servers[node].data.copies[index]) {
+        if !self.world.has_dropped_pinned_voters
+            && let Err(text) = self.ledgers[index].check(self.servers[node].data.copies[index])
+        {
             self.world.fail(&format!("node {node} serves slot {} and {text}", tracked_slot(index)));
         }
     }
 
+    /// Returns true if a partition separates the node from at least half of the nodes that vote.
+    fn is_in_minority(&self, node: usize) -> bool {
+        let core = &self.world.nodes[node].core;
+        let voters: Vec<RunId> = match core.has_voter_config() {
+            true => core.voter_config().all().map(|voter| voter.node).collect(),
+            false => core.nodes().slot_owners().map(|(_, master)| master.id).collect(),
+        };
+        let cut = self.world.cuts.iter().filter(|(from, to)| *from == node && voters.contains(&self.world.id(*to)));
+        2 * cut.count() >= voters.len()
+    }
+
     /// Makes one write on each node that accepts writes to the slot.
     fn write(&mut self, index: usize) {
+        if self.world.has_dropped_pinned_voters {
+            return;
+        }
         let mut writer = None;
         for node in 0..self.servers.len() {
             if !self.is_writable(node, index) {
@@ -155,8 +178,9 @@ impl Driver {
                 }
                 self.check_complete(node, index);
             }
+            let is_in_minority = self.is_in_minority(node);
             let copy = &mut self.servers[node].data.copies[index];
-            *copy = self.ledgers[index].append(*copy, node, self.world.elapsed(), shard);
+            *copy = self.ledgers[index].append(*copy, node, self.world.elapsed(), shard, is_in_minority);
             let copy = *copy;
             for job in self.jobs(node).into_iter().filter(|job| job.slots.has(tracked_slot(index))) {
                 if self.ends.get(&(job.name, node)).is_some_and(|end| end.is_streaming) {
@@ -177,7 +201,12 @@ impl Driver {
             for (other, server) in self.servers.iter_mut().enumerate() {
                 server.is_replaced |= other != node && server.shard == shard && !server.was_replica;
             }
-            (0..TRACKED).for_each(|index| self.ledgers[index].fail_over(shard, data.copies[index]));
+            for (index, copy) in data.copies.into_iter().enumerate() {
+                self.ledgers[index].fail_over(shard, copy);
+                if copy.is_some() && self.owns(node, index) {
+                    self.ledgers[index].undo_handover(shard, copy);
+                }
+            }
             self.world.apply(node, |core, facts| core.follow_imports(facts, &[]));
         }
         for index in (0..TRACKED).filter(|index| data.is_importing[*index]) {
@@ -200,8 +229,14 @@ impl Driver {
         let has_advanced = std::mem::replace(&mut self.servers[node].fresh_at, fresh_at) != fresh_at;
         // The replica lags by about the network delay, but its keys keep up with its offset.
         if is_reachable && (has_advanced || world.latency() == 1) {
-            (self.servers[node].data, self.servers[node].shard) =
-                (self.servers[master].data, self.servers[master].shard);
+            let Server { data, shard, claims, .. } = self.servers[master].clone();
+            let server = &mut self.servers[node];
+            // A replica of another shard gets a snapshot, which holds no claims.
+            let received = if server.shard == shard { server.claims.len() } else { claims.len() };
+            for claim in claims.iter().skip(received) {
+                world.apply(node, |core, facts| core.follow_claim(facts, claim));
+            }
+            (server.data, server.shard, server.claims) = (data, shard, claims);
             if !world.nodes[node].core.migrations.active().is_empty() {
                 world.apply(node, |core, facts| core.follow_imports(facts, &[]));
             }
@@ -212,9 +247,12 @@ impl Driver {
         self.world.nodes[node].core.migrations.active().to_vec()
     }
 
-    /// Runs one iteration of a node's event loop.
-    fn serve(&mut self, node: usize) {
-        for index in tracked_in(&std::mem::take(&mut self.world.nodes[node].dropped)) {
+    fn drop_lost_keys(&mut self, node: usize) {
+        let dropped = std::mem::take(&mut self.world.nodes[node].dropped);
+        if !dropped.is_empty() {
+            self.servers[node].claims.extend(self.world.nodes[node].core.claims_on(&dropped));
+        }
+        for index in tracked_in(&dropped) {
             self.servers[node].data.copies[index] = None;
             // A replaced master also drops the slots of its successor, which stay in the shard.
             let (core, shard) = (&self.world.nodes[node].core, self.servers[node].shard);
@@ -224,6 +262,10 @@ impl Driver {
                 self.ledgers[index].remove_shard(shard);
             }
         }
+    }
+
+    /// Runs one iteration of a node's event loop.
+    fn serve(&mut self, node: usize) {
         self.perform_steps(node);
         let names: Vec<JobName> = self.ends.keys().filter(|key| key.1 == node).map(|key| key.0).collect();
         for name in names {

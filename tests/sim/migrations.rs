@@ -38,6 +38,8 @@ enum Fault {
     ManualFailover,
     ConnectionReset,
     Isolation,
+    /// A partition separates the source and the target from all other nodes.
+    PairIsolation,
     Kill,
     Restart,
     Freeze,
@@ -45,20 +47,21 @@ enum Fault {
     Other,
 }
 
-const FAULTS: [Fault; 8] = [
+const FAULTS: [Fault; 9] = [
     Fault::Cancel,
     Fault::ManualFailover,
     Fault::ConnectionReset,
     Fault::Isolation,
+    Fault::PairIsolation,
     Fault::Kill,
     Fault::Restart,
     Fault::Freeze,
     Fault::Other,
 ];
 
-/// Lets the jobs perform `steps` more steps, and then injects a fault at `node`.
-fn disturb(driver: &mut Driver, steps: u64, fault: Fault, node: usize) {
-    let step = driver.transitions + steps;
+/// Lets the jobs perform `steps` more steps, and then injects a fault at `pair[side]`.
+fn disturb(driver: &mut Driver, steps: u64, fault: Fault, pair: [usize; 2], side: usize) {
+    let (step, node) = (driver.transitions + steps, pair[side]);
     driver.run_until(TIMEOUT, |driver| driver.transitions > step);
     let world = &mut driver.world;
     match fault {
@@ -77,6 +80,7 @@ fn disturb(driver: &mut Driver, steps: u64, fault: Fault, node: usize) {
         }
         Fault::ConnectionReset => driver.reset_connections(node),
         Fault::Isolation => world.split(&[node]),
+        Fault::PairIsolation => world.split(&pair),
         Fault::Kill => world.kill(node),
         Fault::Restart => world.restart(node),
         Fault::Freeze => {
@@ -122,9 +126,7 @@ fn heal(driver: &mut Driver) {
 fn cluster(masters: usize, replicas: usize, has_empty_master: bool, seed: u64) -> Driver {
     let mut world = World::formed(masters, replicas, seed);
     if has_empty_master {
-        let (new, address) = (world.add_node(None), world.address(0));
-        world.apply(new, |core, facts| core.meet(facts, address));
-        world.until("all nodes know the new one", 10 * TIMEOUT, |w| w.nodes.iter().all(|node| node.known() == new + 1));
+        world.join_empty_master();
         // A master that loses its last slot stays a master, so that it can be a target again.
         world.nodes.iter_mut().for_each(|node| node.core.settings.allow_migration = false);
     }
@@ -163,7 +165,7 @@ fn migrate_under_faults(name: &str, masters: usize, replicas: usize, has_empty_m
             for _ in 0..1 + driver.world.rng.below(2) {
                 let rng = &mut driver.world.rng;
                 let (steps, fault, side) = (rng.below(STEPS_PER_JOB), FAULTS[rng.index(FAULTS.len())], rng.index(2));
-                disturb(&mut driver, steps, fault, pair[side]);
+                disturb(&mut driver, steps, fault, pair, side);
             }
             let ms = driver.world.rng.below(6 * TIMEOUT as u64) as i64;
             driver.run(ms);
@@ -175,7 +177,7 @@ fn migrate_under_faults(name: &str, masters: usize, replicas: usize, has_empty_m
 
 #[test]
 fn slot_migration_between_three_masters_loses_no_write() {
-    migrate_under_faults("slot_migration_between_three_masters", 3, 1, false);
+    migrate_under_faults("slot_migration_between_three_masters_loses", 3, 1, false);
 }
 
 #[test]
@@ -193,6 +195,38 @@ fn slot_migration_between_single_master_and_empty_master_loses_no_write() {
     migrate_under_faults("slot_migration_between_single_master", 1, 2, true);
 }
 
+#[test]
+fn slot_migration_between_three_masters_and_empty_master_loses_no_write() {
+    migrate_under_faults("slot_migration_between_three_masters_and_empty", 3, 1, true);
+}
+
+/// The source's replica takes over on the other side of the partition, and accepts writes to the slots. The target's
+/// claim must not override that when the partition ends.
+#[test]
+fn slot_migration_to_empty_master_survives_a_partition_at_each_step() {
+    for seed in seeds(1) {
+        println!(
+            "REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim partition_at_each -- --nocapture"
+        );
+        for (masters, replicas) in [(1, 2), (3, 1)] {
+            for steps in 0..STEPS_PER_JOB {
+                let mut world = World::formed(masters, replicas, seed);
+                world.run(3 * TIMEOUT);
+                let target = world.join_empty_master();
+                world.has_unelected_epoch = true;
+                let (source, name, id) = (masters - 1, RunId::random(&mut world.rng), world.id(target));
+                let slots = [tracked_slot(0)].into_iter().collect();
+                let mut driver = Driver::new(world);
+                driver.run(TIMEOUT / 5);
+                driver.world.apply(source, |core, facts| core.start_export(facts, name, id, slots)).unwrap();
+                disturb(&mut driver, steps, Fault::PairIsolation, [source, target], 0);
+                driver.run(12 * TIMEOUT);
+                heal(&mut driver);
+            }
+        }
+    }
+}
+
 /// Tries each step of the protocol in turn. The fault lasts long enough for a failover and for the end of a grant.
 #[test]
 fn slot_migration_survives_the_loss_of_a_master_at_each_step() {
@@ -203,7 +237,7 @@ fn slot_migration_survives_the_loss_of_a_master_at_each_step() {
             for (fault, side) in [Fault::Kill, Fault::Isolation].into_iter().flat_map(|fault| [(fault, 0), (fault, 1)])
             {
                 let pair = start_migration(&mut driver).expect("a healthy cluster can start a migration");
-                disturb(&mut driver, steps, fault, pair[side]);
+                disturb(&mut driver, steps, fault, pair, side);
                 driver.run(4 * TIMEOUT);
                 heal(&mut driver);
             }

@@ -3,6 +3,7 @@
 //! Each write extends the copy on which it was made, so the writes form a tree and a copy is its latest write.
 //!
 //! Invariant: a write may be lost only in a failover of a shard that had it, to a replica that had not received it.
+//! The only exception is a migration that the failover has undone (`WriteLedger::undo_handover`).
 
 use std::collections::BTreeSet;
 
@@ -13,6 +14,9 @@ struct Write {
     parent: Version,
     node: usize,
     at: i64,
+    /// The shard that made this write.
+    origin: Option<usize>,
+    is_in_minority: bool,
     /// The shards whose failover may lose this write.
     shards: BTreeSet<usize>,
     may_be_lost: bool,
@@ -57,10 +61,17 @@ impl WriteLedger {
 
     /// Records a write on `copy` and returns the new copy. `shard` is `None` for a master that has been replaced, whose
     /// writes are lost. Any other caller must have checked `copy`.
-    pub fn append(&mut self, copy: Version, node: usize, at: i64, shard: Option<usize>) -> Version {
+    pub fn append(
+        &mut self,
+        copy: Version,
+        node: usize,
+        at: i64,
+        shard: Option<usize>,
+        is_in_minority: bool,
+    ) -> Version {
         let version = Some(self.writes.len());
         let (shards, may_be_lost) = (shard.into_iter().collect(), shard.is_none());
-        self.writes.push(Write { parent: copy, node, at, shards, may_be_lost });
+        self.writes.push(Write { parent: copy, node, at, origin: shard, is_in_minority, shards, may_be_lost });
         if !may_be_lost {
             self.complete = version;
         }
@@ -89,6 +100,15 @@ impl WriteLedger {
         let contents = self.contents(copy);
         for (write, has) in self.writes.iter_mut().zip(contents) {
             write.may_be_lost |= !has && write.shards.contains(&shard);
+        }
+    }
+
+    /// Records that the promoted replica serves the slot, even if its master has handed it over. The writes that would
+    /// have been lost without the handover may then be lost: those of the shard, and those made in a minority partition.
+    pub fn undo_handover(&mut self, shard: usize, copy: Version) {
+        let contents = self.contents(copy);
+        for (write, has) in self.writes.iter_mut().zip(contents) {
+            write.may_be_lost |= !has && (write.origin == Some(shard) || write.is_in_minority);
         }
     }
 }

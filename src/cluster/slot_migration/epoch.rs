@@ -1,8 +1,9 @@
 //! Taking a higher config epoch for a slot migration, without an election.
 //!
 //! A master that took an epoch unannounced and then failed could be replaced by a replica with the same or a lower
-//! epoch. On its return it would take back all its slots, and the writes since the failover would be lost. The master
-//! therefore first raises only the cluster's current epoch, and waits until a quorum has echoed it.
+//! epoch. On its return it would take back all its slots, and the writes since the failover would be lost. The claim of
+//! a target in a minority partition would likewise override the source's successor. The master therefore first raises
+//! only the cluster's current epoch, and waits until a quorum has echoed it.
 //!
 //! Invariant: every election that succeeds after a master has taken an epoch here has a higher epoch.
 //!
@@ -43,8 +44,7 @@ impl Cluster {
 
     /// Works towards a config epoch that exceeds every known epoch by `margin`. Returns true once this node has it.
     pub(super) fn try_to_take_epoch(&mut self, facts: &Facts, margin: u64) -> bool {
-        let owns_slots = self.nodes.me().owns_slots();
-        if owns_slots && !self.may_write(facts.now) {
+        if self.nodes.me().owns_slots() && !self.may_write(facts.now) {
             self.migrations.reservation = None;
             return false;
         }
@@ -57,9 +57,8 @@ impl Cluster {
             let pinged_at = facts.now.plus(-PING_INTERVAL_MS);
             Reservation { epoch: highest + margin, margin, echoed: Vec::new(), pinged_at }
         });
-        let can_be_replaced = owns_slots && self.nodes.replicas_of(MYSELF).next().is_some();
         let has_echoed = |peer| peer == MYSELF || reservation.echoed.contains(&self.nodes[peer].id);
-        if !can_be_replaced || self.is_majority(has_echoed) {
+        if self.is_majority(has_echoed) {
             self.nodes.me_mut().config_epoch = reservation.epoch;
             self.save_now();
             self.broadcast_pong(facts, |_| true);

@@ -47,6 +47,8 @@ pub(super) enum SaveMode {
 
 /// The maximum accepted size of a cluster bus message. A Pub/Sub message can be as large as a value.
 const MESSAGE_MAX: usize = 1 << 30;
+/// The argument of DEBUG DROP-CLUSTER-PACKET-FILTER that matches every message, as in Valkey.
+const DROP_ALL: i64 = -2;
 
 pub(super) fn register_listener(net: &mut Reactor, listener: &mut Listener, index: usize) -> io::Result<mio::Token> {
     net.add(listener, Route::BusListener(index as u32))
@@ -192,7 +194,7 @@ impl Server {
     fn handle_bus_message(&mut self, link: LinkId, end: BusLink, message: &Message) -> bool {
         let (facts, is_outside_unit) = (self.cluster_facts(), self.between_units().is_some());
         let Some(node) = &mut self.cluster else { return false };
-        if node.waits_for_disk || node.dropped_kind == Some(message.body.kind().index()) {
+        if node.waits_for_disk || [DROP_ALL, message.body.kind().index() as i64].contains(&node.drop_filter) {
             return true;
         }
         if !is_outside_unit && matches!(message.body, Body::ManualFailover) {

@@ -410,7 +410,7 @@ fn set_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 pub fn drop_messages(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let kind = call.args.int(2)?;
     if let Some(node) = &mut srv.cluster {
-        node.dropped_kind = usize::try_from(kind).ok();
+        node.drop_filter = kind;
     }
     call.reply.ok();
     Ok(())

@@ -126,6 +126,10 @@ impl Server {
         }
         let Some(dropping) = &mut node.dropping else { return };
         dropping.can_continue = may_change;
+        if may_change && !dropping.is_published {
+            // The replicas must learn who owns the slots before they delete any key.
+            slot_records::publish(self);
+        }
         let start = ticks();
         while may_change && ns_since(start) < SLICE_NS {
             let dropping = self.cluster.as_ref().and_then(|node| node.dropping.as_ref());

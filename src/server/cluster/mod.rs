@@ -81,7 +81,7 @@ pub struct ClusterNode {
     /// The hash tags for CLUSTERSCAN cursors, computed on first use.
     slot_tags: OnceCell<scan::SlotTags>,
     /// For tests: incoming bus messages of this type are dropped (DEBUG DROP-CLUSTER-PACKET-FILTER).
-    dropped_kind: Option<usize>,
+    drop_filter: i64,
     /// True if the dataset is loaded from an existing AOF. An empty dataset then does not mean that the restart lost
     /// data.
     loads_aof: bool,
@@ -230,7 +230,7 @@ impl Server {
             transfers: slot_migration::Transfers::default(),
             costs: None,
             slot_tags: OnceCell::new(),
-            dropped_kind: None,
+            drop_filter: -1,
             loads_aof: self.has_aof_to_load(),
             writers: Vec::new(),
             writes_leased_until: None,

@@ -101,7 +101,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     ]),
     sub("DROP-CLUSTER-PACKET-FILTER", 3..=3, drop_messages, &[
         "DROP-CLUSTER-PACKET-FILTER <packet-type>",
-        "    Drop incoming cluster bus packets of this type. -1 disables the filter.",
+        "    Drop incoming cluster bus packets of this type. -1 disables the filter, -2 drops all packets.",
     ]),
     sub("ERROR", 3..=3, error, &[
         "ERROR <string>",

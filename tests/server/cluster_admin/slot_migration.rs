@@ -374,6 +374,21 @@ fn promoted_replica_deletes_the_slots_that_its_master_has_handed_over() {
 }
 
 #[test]
+fn replica_learns_the_new_owner_from_the_replication_stream() {
+    let cluster = form_with(2, 1, LONG_TIMEOUT, DEBUG);
+    cluster[0].ok("SET {b} v");
+    cluster.wait_replicated(0, 2);
+    cluster[2].ok("DEBUG DROP-CLUSTER-PACKET-FILTER -2");
+    start(&cluster[0], &cluster[1]);
+    wait_until_empty(&cluster, 2);
+    cluster[2].ok("CLUSTER FAILOVER TAKEOVER");
+    cluster[2].ok("DEBUG DROP-CLUSTER-PACKET-FILTER -1");
+    cluster.wait("the source follows its successor", || cluster[0].myself_line().contains(&cluster[2].id()));
+    assert!(cluster[2].myself_line().contains("0-2999 4000-"), "{}", cluster[2].myself_line());
+    cluster.assert_key_kept("{b}");
+}
+
+#[test]
 fn restarted_source_follows_its_successor_and_not_the_target() {
     for allow in ["yes", "no"] {
         let mut cluster = form_with(2, 1, LONG_TIMEOUT, &format!("{DEBUG} --cluster-allow-replica-migration {allow}"));
