@@ -24,8 +24,6 @@ use super::wire::Message;
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 
-pub use export::Claim;
-
 /// The name of a job, which is the same on both nodes.
 pub type JobName = RunId;
 

@@ -74,6 +74,26 @@ fn second_master_in_a_partition_causes_no_split_brain() {
     }
 }
 
+/// The new master never meets the replicas, and must not conclude that they have left the cluster.
+#[test]
+fn second_master_that_joins_during_a_partition_causes_no_split_brain() {
+    for (seed, has_slot_first) in seeds(3).flat_map(|seed| [(seed, false), (seed, true)]) {
+        let (mut world, []) = cluster(seed);
+        let (new, address) = (world.add_node(None), world.address(MASTER));
+        world.split(&[MASTER, new]);
+        let slots = [Slot::new(16_000).unwrap()].into_iter().collect();
+        world.apply(MASTER, |core, facts| core.delete_slots(facts, &slots)).unwrap();
+        world.apply(new, |core, facts| core.meet(facts, address));
+        if !has_slot_first {
+            world.until("the new master has the voters", TIMEOUT, |w| w.nodes[new].core.has_voter_config());
+        }
+        world.apply(new, |core, facts| core.add_slots(facts, &slots)).unwrap();
+        world.until("a replica takes over", 10 * TIMEOUT, |w| REPLICAS.iter().any(|node| w.writes(*node)));
+        world.run(5 * TIMEOUT);
+        assert!(world.nodes[MASTER].core.has_voter_config() && !world.writes(MASTER));
+    }
+}
+
 #[test]
 fn second_master_keeps_serving_when_the_replicas_shut_down_at_once() {
     for seed in seeds(3) {

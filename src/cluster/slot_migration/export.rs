@@ -5,26 +5,16 @@
 //!
 //! Counterpart in Valkey: the `SLOT_EXPORT_*` states of `proceedWithSlotMigration`.
 
-use std::collections::BTreeSet;
-
 use super::{GRANT_MS, Job, JobName, Outcome, Progress, Signal, State, Step};
 use crate::base::millis::Millis;
 use crate::cluster::core::{Cluster, Facts, Level, Via};
 use crate::cluster::wire::{Body, Message};
-use crate::cluster::{MYSELF, NodeId, Peer, Slot, SlotSet};
+use crate::cluster::{MYSELF, NodeId, Peer, SlotSet};
 
 /// How long the source pauses writes while it waits for the target's request to take over.
 const PAUSE_MS: i64 = 5_000;
 /// By how much the source raises the epoch to override a claim that it has not seen. That claim's epoch is unknown too.
 const EPOCH_MARGIN: u64 = 10;
-
-/// The slots that a master advertises, with its config epoch.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claim {
-    pub node: NodeId,
-    pub config_epoch: u64,
-    pub slots: SlotSet,
-}
 
 impl Cluster {
     /// Returns an error unless this node can export `slots`.
@@ -152,42 +142,5 @@ impl Cluster {
         } else {
             self.finish_job(facts, at, Outcome::Failed, &format!("Unpaused before migration completed: {why}"));
         }
-    }
-
-    /// Returns the claims of the other masters that own any of `lost`. The driver must put them into the replication
-    /// stream before it deletes keys of these slots.
-    pub fn claims_on(&self, lost: &SlotSet) -> Vec<Claim> {
-        let owners: BTreeSet<Peer> = lost.iter().filter_map(|slot| self.owners.of(slot)).collect();
-        let claim_of = |peer: Peer| Claim {
-            node: self.nodes[peer].id,
-            config_epoch: self.nodes[peer].config_epoch,
-            slots: self.owners.advertised_slots_of(peer),
-        };
-        owners.into_iter().filter(|peer| *peer != MYSELF).map(claim_of).collect()
-    }
-
-    /// Applies a claim from the replication stream to the slots of this replica's master. The cluster bus may deliver
-    /// it much later. If promoted meanwhile, this replica would serve the slots without their keys, and its higher
-    /// epoch would make the new owner delete them too.
-    pub fn follow_claim(&mut self, facts: &Facts, claim: &Claim) {
-        let Some(master) = self.nodes.me().master.filter(|_| !facts.is_loading) else { return };
-        let is_usable = |peer: &Peer| {
-            let node = &self.nodes[*peer];
-            ![MYSELF, master].contains(peer) && !node.is_in_handshake() && node.config_epoch <= claim.config_epoch
-        };
-        let Some(claimant) = self.nodes.find(claim.node).filter(is_usable) else { return };
-        let outranks = claim.config_epoch > self.nodes[master].config_epoch;
-        let is_lost =
-            |slot: &Slot| self.owners.of(*slot) == Some(master) && (outranks || self.owners.is_released(*slot));
-        let lost: SlotSet = claim.slots.iter().filter(is_lost).collect();
-        if lost.is_empty() {
-            return;
-        }
-        self.set_master_role(claimant);
-        self.nodes[claimant].config_epoch = claim.config_epoch;
-        for slot in lost.iter() {
-            self.owners.assign(&mut self.nodes, slot, Some(claimant));
-        }
-        self.owners_changed(facts);
     }
 }

@@ -53,7 +53,7 @@ impl Cluster {
         let has_started = facts.now.since(self.stall_detector.started) > STARTUP_GRACE_MS;
         if self.voters.is_unconfirmed_takeover && facts.now.since(takeover_at) > TAKEOVER_GRACE_MS {
             Some("The voters have granted no lease after CLUSTER FAILOVER TAKEOVER")
-        } else if config.has_quorum(responds) {
+        } else if config.has_quorum(responds) || self.defers_to_voting_master(facts) {
             None
         } else if config.has_quorum(|voter| responds(voter) || self.has_left(facts, voter)) {
             has_started.then_some("Too many voters have left the cluster to form a quorum")
@@ -61,6 +61,15 @@ impl Cluster {
             (has_started && self.masters_override_voters())
                 .then_some("A majority of the masters responds, but too few voters do to form a quorum")
         }
+    }
+
+    /// Returns true if this master is not a voter and a responsive master is. That master then decides on a fallback.
+    /// This one may have just joined, and may know neither the other voters nor for how many masters they were chosen.
+    fn defers_to_voting_master(&self, facts: &Facts) -> bool {
+        let votes = |peer: Peer| self.is_current_voter(peer);
+        let decides =
+            |(peer, node): (Peer, &Node)| votes(peer) && node.is_revision_2() && self.is_responsive(facts, peer);
+        self.settings.voters != Policy::Masters && !votes(MYSELF) && self.nodes.slot_owners().any(decides)
     }
 
     /// Returns true if a majority of the masters may end a voter configuration whose voters have no quorum. By default
@@ -74,7 +83,7 @@ impl Cluster {
         }
     }
 
-    /// Updates `Voters::is_for_single_master`. Called after each change of the slot owners or of the voters.
+    /// Updates `Voters::is_for_single_master`.
     pub(in crate::cluster) fn track_single_master(&mut self) {
         if self.nodes.slot_owners().count() <= 1 {
             self.voters.is_for_single_master = true;
@@ -138,7 +147,7 @@ impl Cluster {
         self.send_voter_config(facts, peers);
     }
 
-    /// Stops being a voter at a clean shutdown, if this node is one of the two tie-breaking voters of a cluster with a
+    /// Stops being a voter at a clean shutdown, if this node is one of the two tie-breakers that were chosen for a
     /// single master. The node announces a new incarnation number, so it no longer counts as the configured voter. The
     /// master can then keep serving even if both tie-breakers stop at the same time.
     pub(in crate::cluster) fn resign(&mut self, facts: &Facts) {

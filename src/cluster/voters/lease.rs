@@ -82,7 +82,7 @@ impl Cluster {
 
     /// Extends this master's write lease up to the time that a quorum of the voters has granted.
     pub(in crate::cluster) fn renew_lease_from_grants(&mut self, facts: &Facts) {
-        // A lease from before this node knew the voters must not cover slots that it gains later.
+        // A node without slots holds no lease, so that an earlier one cannot cover the slots that it gains later.
         if !self.nodes.me().owns_slots() {
             self.state.writable_until = None;
             return;

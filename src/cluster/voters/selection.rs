@@ -186,7 +186,7 @@ impl Cluster {
         self.is_responsive(facts, peer) && (peer == MYSELF || knows_this_node || self.is_current_voter(peer))
     }
 
-    fn is_current_voter(&self, peer: Peer) -> bool {
+    pub(super) fn is_current_voter(&self, peer: Peer) -> bool {
         self.voters.config.members.iter().any(|voter| self.peer_of(voter) == Some(peer))
     }
 

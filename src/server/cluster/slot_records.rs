@@ -19,19 +19,18 @@ use std::collections::BTreeMap;
 use super::commands::{core, slot_of};
 use super::keys::filled_slots;
 use super::slot_migration::{import, on_flush, update};
-use crate::base::num;
 use crate::call::effects::{PropagationBuffer, Replicate, Targets};
 use crate::call::{Args, Call, CmdError, CmdResult, DbId};
-use crate::cluster::slot_migration::{Claim, JobName, Outcome, State};
-use crate::cluster::{MYSELF, NodeId, Slot, SlotSet};
+use crate::cluster::slot_migration::{JobName, Outcome, State};
+use crate::cluster::{MYSELF, Slot, SlotSet};
 use crate::keyspace::{Removal, discard, event};
 use crate::rdb::SLOT_IMPORT_FIELD;
 use crate::server::Server;
 use crate::server::exec::propagate::Wrap;
 
-/// A marker is the command `EXISTS "<MARKER><change>"`. The change is `start <name> <ranges>`, `finish <name> <outcome>
-/// <message>` or `claim <node> <config epoch> <ranges>`. Older servers reject CLUSTER SYNCSLOTS from a master or an AOF,
-/// but run EXISTS without any effect. No client can forge a marker, because EXISTS is never propagated otherwise.
+/// A marker is the command `EXISTS "<MARKER>start <name> <ranges>"` or `EXISTS "<MARKER>finish <name> <outcome>
+/// <message>"`. Older servers reject CLUSTER SYNCSLOTS from a master or an AOF, but run EXISTS without any effect. No
+/// client can forge a marker, because EXISTS is never propagated otherwise.
 const MARKER: &str = "redstart:slot-migration ";
 /// The name of the record for the slots that the master has lost and whose keys it is deleting.
 const LOST: &[u8] = b"lost";
@@ -183,8 +182,6 @@ pub(in crate::server) fn apply_marker(srv: &mut Server, marker: &[u8]) {
     let change = &marker[MARKER.len()..];
     if let Some(record) = change.strip_prefix(b"start ") {
         srv.replication.slot_records.start_from_text(record);
-    } else if let Some(claim) = change.strip_prefix(b"claim ").and_then(parse_claim) {
-        update(srv, |core, facts| core.follow_claim(facts, &claim));
     } else if let [b"finish", name, outcome, message] = change.splitn(4, |byte| *byte == b' ').collect::<Vec<_>>()[..] {
         srv.replication.slot_records.0.remove(name);
         let outcome = if outcome.eq_ignore_ascii_case(b"success") { Outcome::Success } else { Outcome::Failed };
@@ -194,12 +191,6 @@ pub(in crate::server) fn apply_marker(srv: &mut Server, marker: &[u8]) {
         }
     }
     on_change(srv);
-}
-
-fn parse_claim(text: &[u8]) -> Option<Claim> {
-    let words: Vec<&[u8]> = text.split(|byte| *byte == b' ').collect();
-    let [node, epoch, ranges @ ..] = &words[..] else { return None };
-    Some(Claim { node: NodeId::parse(node)?, config_epoch: num::parse_u64(epoch)?, slots: SlotSet::parse(ranges)? })
 }
 
 /// Applies a marker, and passes it to the AOF and, on a master, to the replicas.
@@ -268,10 +259,6 @@ pub(super) fn publish(srv: &mut Server) {
     if let Some(dropping) = dropping.filter(|dropping| !dropping.is_published) {
         dropping.is_published = true;
         let slots = dropping.slots.clone();
-        let claims = srv.cluster.as_ref().map(|node| node.core.claims_on(&slots)).unwrap_or_default();
-        for Claim { node, config_epoch, slots } in claims {
-            propagate_marker(srv, format!("{MARKER}claim {node} {config_epoch} {slots}").as_bytes());
-        }
         start_own_record(srv, LOST, &slots);
     }
     for marker in finish_markers(srv) {
