@@ -248,8 +248,8 @@ impl Cluster {
         } else {
             node.link = Link::Down;
             node.ping_sent.get_or_insert(facts.now);
+            self.on_link_lost_during_failover(facts, peer);
         }
-        self.on_link_during_failover(facts, peer, is_up);
     }
 
     pub(super) fn maintain_links(&mut self, facts: &Facts) {

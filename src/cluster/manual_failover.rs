@@ -135,21 +135,25 @@ impl Cluster {
         Ok(())
     }
 
-    /// Handles a new link to `peer`, or the failure of a link.
-    pub(super) fn on_link_during_failover(&mut self, facts: &Facts, peer: Peer, is_up: bool) {
-        match self.manual_failover {
-            _ if self.nodes.me().master != Some(peer) => {}
-            ManualFailover::ProbingMaster { .. } if !is_up => self.force_failover_after_exit(facts),
-            ManualFailover::Ready { master_has_exited: true, .. } if is_up => self.cancel_failover_after_exit(facts),
-            _ => {}
+    /// Handles the failure of the outgoing link to `peer`.
+    pub(super) fn on_link_lost_during_failover(&mut self, facts: &Facts, peer: Peer) {
+        if matches!(self.manual_failover, ManualFailover::ProbingMaster { .. }) && self.nodes.me().master == Some(peer)
+        {
+            self.force_failover_after_exit(facts);
         }
     }
 
-    /// Handles an answer on the outgoing link to `peer`.
+    /// Handles an answer on the outgoing link to `peer`. A master that has restarted accepts writes, which a forced
+    /// failover would lose. A new link alone does not show a restart, because a proxy may accept the connection.
     pub(super) fn on_reply_during_failover(&mut self, facts: &Facts, peer: Peer) {
-        if matches!(self.manual_failover, ManualFailover::ProbingMaster { .. }) && self.nodes.me().master == Some(peer)
-        {
-            self.cancel_failover_after_exit(facts);
+        let follows_exit = matches!(
+            self.manual_failover,
+            ManualFailover::ProbingMaster { .. } | ManualFailover::Ready { master_has_exited: true, .. }
+        );
+        if follows_exit && self.nodes.me().master == Some(peer) {
+            self.log(Level::Notice, "The master is running again. Cancelling the failover that it requested at exit.");
+            self.reset_manual_failover(facts);
+            self.end_election();
         }
     }
 
@@ -161,13 +165,6 @@ impl Cluster {
         if let ManualFailover::Ready { master_has_exited, .. } = &mut self.manual_failover {
             *master_has_exited = true;
         }
-    }
-
-    /// A master that has restarted accepts writes, which a forced failover would lose.
-    fn cancel_failover_after_exit(&mut self, facts: &Facts) {
-        self.log(Level::Notice, "The master is running again. Cancelling the failover that it requested at exit.");
-        self.reset_manual_failover(facts);
-        self.end_election();
     }
 
     fn force_failover(&mut self, facts: &Facts, ends: Millis) {

@@ -7,7 +7,7 @@ use redstart::cluster::voters::Policy;
 use redstart::cluster::wire::Body;
 use redstart::cluster::{MYSELF, SLOTS, Slot, Via};
 
-use crate::world::{TIMEOUT, World};
+use crate::world::{MessageFilter, TIMEOUT, World};
 
 #[test]
 fn meet_with_one_node_spreads_to_all_nodes() {
@@ -220,6 +220,26 @@ fn failover_requested_at_exit_starts_only_if_the_master_is_silent() {
         world.apply(replica, |core, facts| core.replace_exited_master(facts)).unwrap();
         world.run(TIMEOUT * 3 / 4);
         assert_eq!(world.nodes[replica].core.nodes().me().is_master(), is_silent);
+    }
+}
+
+/// The paused master stands for a proxy that accepts connections for a master that has exited.
+#[test]
+fn failover_after_exit_is_cancelled_by_an_answer_and_not_by_a_connection() {
+    for has_restarted in [false, true] {
+        let (mut world, master, replica) = (World::formed(3, 1, 1), 0, 3);
+        world.hold_rules.extend([1, 2].map(|voter| (replica, voter, (|_| true) as MessageFilter)));
+        world.kill(master);
+        world.apply(replica, |core, facts| core.replace_exited_master(facts)).unwrap();
+        world.run(TIMEOUT / 10);
+        world.restart(master);
+        if !has_restarted {
+            world.pause(master, 10 * TIMEOUT);
+        }
+        world.run(TIMEOUT / 4);
+        [1, 2].into_iter().for_each(|voter| world.release_held(voter));
+        world.run(TIMEOUT / 4);
+        assert_eq!(world.nodes[replica].core.nodes().me().is_master(), !has_restarted);
     }
 }
 
