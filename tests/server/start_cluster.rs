@@ -175,7 +175,8 @@ fn symlinked_script_finds_binaries_relative_to_its_real_path() {
         fs::create_dir_all(dir.join(name)).unwrap();
     }
     let script = dir.join("installed/scripts/start-cluster.sh");
-    fs::copy(SCRIPT, &script).unwrap();
+    // A child of another test could inherit this process's open copy, and executing it would then fail with ETXTBSY.
+    assert!(Command::new("cp").arg(SCRIPT).arg(&script).status().unwrap().success());
     symlink(binary().parent().unwrap(), dir.join("installed/bin")).unwrap();
     symlink(&script, dir.join("elsewhere/bin/cluster")).unwrap();
     let mut command = Command::new(dir.join("elsewhere/bin/cluster"));
