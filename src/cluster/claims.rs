@@ -92,13 +92,6 @@ impl Owners {
         slots
     }
 
-    /// Like `slots_of`, but without the slots that the node has released.
-    pub(super) fn advertised_slots_of(&self, peer: Peer) -> SlotSet {
-        let mut slots = self.slots_of(peer);
-        slots.subtract(&self.released);
-        slots
-    }
-
     /// Returns the assigned slots as ascending ranges: first slot, last slot and owner.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = (Slot, Slot, Peer)> {
         self.borders.split_ranges().filter_map(|(first, last)| Some((first, last, self.of(first)?)))
@@ -201,7 +194,7 @@ impl Cluster {
     /// could override their real owner.
     pub(super) fn is_outdated(&self, facts: &Facts, sender: Peer, message: &Message) -> bool {
         let node = &self.nodes[sender];
-        // A node's current epoch is never below its config epoch.
+        // A node's current epoch is at least its config epoch, unless an older release has loaded an edited nodes.conf.
         if message.current_epoch.max(message.config_epoch) < node.config_epoch {
             return true;
         }
@@ -389,7 +382,7 @@ impl Cluster {
         let is_newer = |owner: &Peer| *owner != sender && self.nodes[*owner].config_epoch > message.config_epoch;
         let mut held = message.slots.iter().filter(|slot| !self.owners.released.has(*slot));
         let Some(owner) = held.find_map(|slot| self.owners.of(slot).filter(is_newer)) else { return false };
-        let slots = self.owners.advertised_slots_of(owner);
+        let slots = self.owners.slots_of(owner).iter().filter(|slot| !self.owners.released.has(*slot)).collect();
         let (node, config_epoch) = (self.nodes[owner].id, self.nodes[owner].config_epoch);
         let to = match via {
             Via::Outgoing(peer) => To::Peers(vec![peer]),

@@ -276,6 +276,8 @@ pub struct Migrations {
     finished: VecDeque<Job>,
     steps: VecDeque<(JobName, Step)>,
     reservation: Option<epoch::Reservation>,
+    /// On a replica: when the replication stream last reported slots that the master has lost, and those slots.
+    lost_by_master: Option<(Millis, SlotSet)>,
 }
 
 impl Migrations {

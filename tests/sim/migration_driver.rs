@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use redstart::base::ids::RunId;
-use redstart::cluster::slot_migration::{Claim, Job, JobName, Progress, Signal, State, Step};
+use redstart::cluster::slot_migration::{Job, JobName, Progress, Signal, State, Step};
 use redstart::cluster::{MYSELF, SLOTS, Slot, SlotSet};
 
 use super::World;
@@ -44,8 +44,8 @@ struct Server {
     data: Dataset,
     /// The number of the node that was the first master of this node's shard.
     shard: usize,
-    /// The claims in this node's replication stream.
-    claims: Vec<Claim>,
+    /// The records of lost slots in this node's replication stream.
+    losses: Vec<SlotSet>,
     was_replica: bool,
     /// A replica has replaced this master, which has not noticed that yet.
     is_replaced: bool,
@@ -229,14 +229,14 @@ impl Driver {
         let has_advanced = std::mem::replace(&mut self.servers[node].fresh_at, fresh_at) != fresh_at;
         // The replica lags by about the network delay, but its keys keep up with its offset.
         if is_reachable && (has_advanced || world.latency() == 1) {
-            let Server { data, shard, claims, .. } = self.servers[master].clone();
+            let Server { data, shard, losses, .. } = self.servers[master].clone();
             let server = &mut self.servers[node];
-            // A replica of another shard gets a snapshot, which holds no claims.
-            let received = if server.shard == shard { server.claims.len() } else { claims.len() };
-            for claim in claims.iter().skip(received) {
-                world.apply(node, |core, facts| core.follow_claim(facts, claim));
+            // A replica of another shard gets a snapshot, which holds no finished records.
+            let received = if server.shard == shard { server.losses.len() } else { losses.len() };
+            for slots in losses.iter().skip(received) {
+                world.apply(node, |core, facts| core.record_slots_lost_by_master(facts, slots));
             }
-            (server.data, server.shard, server.claims) = (data, shard, claims);
+            (server.data, server.shard, server.losses) = (data, shard, losses);
             if !world.nodes[node].core.migrations.active().is_empty() {
                 world.apply(node, |core, facts| core.follow_imports(facts, &[]));
             }
@@ -250,7 +250,7 @@ impl Driver {
     fn drop_lost_keys(&mut self, node: usize) {
         let dropped = std::mem::take(&mut self.world.nodes[node].dropped);
         if !dropped.is_empty() {
-            self.servers[node].claims.extend(self.world.nodes[node].core.claims_on(&dropped));
+            self.servers[node].losses.push(dropped.clone());
         }
         for index in tracked_in(&dropped) {
             self.servers[node].data.copies[index] = None;

@@ -1,4 +1,4 @@
-//! The source's side of an atomic slot migration.
+//! The source's side of an atomic slot migration, and its replicas' record of the outcome.
 //!
 //! Invariant: after its grant, the source resumes writes only if the target has not claimed the slots and no longer
 //! can, or after the source has taken a config epoch that overrides such a claim.
@@ -142,5 +142,26 @@ impl Cluster {
         } else {
             self.finish_job(facts, at, Outcome::Failed, &format!("Unpaused before migration completed: {why}"));
         }
+    }
+
+    /// Records that this replica's master is deleting the keys of slots that it has lost. The cluster bus may report
+    /// the new owner much later.
+    pub fn record_slots_lost_by_master(&mut self, facts: &Facts, slots: &SlotSet) {
+        let Some(master) = self.nodes.me().master.filter(|_| !facts.is_loading) else { return };
+        let mut lost: SlotSet = slots.iter().filter(|slot| self.owners.of(*slot) == Some(master)).collect();
+        lost.add_all(&self.slots_lost_by_master());
+        self.migrations.lost_by_master = Some((facts.now, lost));
+    }
+
+    /// Returns the slots that this replica still lists as its master's, although the master has lost them. The replica
+    /// must not take them over: it lacks their keys, and its higher epoch would make the new owner delete them too.
+    pub(in crate::cluster) fn slots_lost_by_master(&self) -> SlotSet {
+        let (Some(master), Some((at, slots))) = (self.nodes.me().master, &self.migrations.lost_by_master) else {
+            return SlotSet::default();
+        };
+        // A later answer of the master shows whether it has got a slot back.
+        let has_answered = self.nodes[master].acked_ping_sent > Some(*at);
+        let is_lost = |slot| self.owners.of(slot) == Some(master) && (!has_answered || self.owners.is_released(slot));
+        slots.iter().filter(|slot| is_lost(*slot)).collect()
     }
 }

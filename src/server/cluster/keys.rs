@@ -127,7 +127,7 @@ impl Server {
         let Some(dropping) = &mut node.dropping else { return };
         dropping.can_continue = may_change;
         if may_change && !dropping.is_published {
-            // The replicas must learn who owns the slots before they delete any key.
+            // The replicas must learn that the slots are lost before they delete any key.
             slot_records::publish(self);
         }
         let start = ticks();

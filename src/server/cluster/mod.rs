@@ -80,7 +80,8 @@ pub struct ClusterNode {
     costs: Option<slot_stats::Costs>,
     /// The hash tags for CLUSTERSCAN cursors, computed on first use.
     slot_tags: OnceCell<scan::SlotTags>,
-    /// For tests: incoming bus messages of this type are dropped (DEBUG DROP-CLUSTER-PACKET-FILTER).
+    /// For tests: the type of the incoming bus messages to drop (DEBUG DROP-CLUSTER-PACKET-FILTER). -1 drops none, and
+    /// -2 all.
     drop_filter: i64,
     /// True if the dataset is loaded from an existing AOF. An empty dataset then does not mean that the restart lost
     /// data.

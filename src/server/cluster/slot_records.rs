@@ -181,7 +181,10 @@ pub(in crate::server) fn is_marker(args: Args<'_>) -> bool {
 pub(in crate::server) fn apply_marker(srv: &mut Server, marker: &[u8]) {
     let change = &marker[MARKER.len()..];
     if let Some(record) = change.strip_prefix(b"start ") {
-        srv.replication.slot_records.start_from_text(record);
+        let started = srv.replication.slot_records.start_from_text(record);
+        if let Some(slots) = started.filter(|_| record.starts_with(LOST)).map(|record| record.slots.clone()) {
+            update(srv, |core, facts| core.record_slots_lost_by_master(facts, &slots));
+        }
     } else if let [b"finish", name, outcome, message] = change.splitn(4, |byte| *byte == b' ').collect::<Vec<_>>()[..] {
         srv.replication.slot_records.0.remove(name);
         let outcome = if outcome.eq_ignore_ascii_case(b"success") { Outcome::Success } else { Outcome::Failed };
@@ -230,12 +233,14 @@ pub(super) fn hide_foreign_keys(srv: &mut Server) {
     srv.ks.hide_slots(&hidden);
 }
 
-/// Returns the recorded slots whose keys are certainly an outdated copy, because another node advertises the slot.
+/// Returns the recorded slots whose keys are certainly an outdated copy, because another node advertises the slot or
+/// because the master had begun to delete them.
 pub(super) fn outdated_slots(srv: &Server) -> SlotSet {
     let Some(owners) = srv.cluster.as_ref().map(|node| node.core.owners()) else { return SlotSet::default() };
     let is_outdated = |slot: &Slot| {
         let is_foreign = owners.of(*slot).is_some_and(|owner| owner != MYSELF);
-        is_foreign && !owners.is_released(*slot) && !owners.importing.contains_key(slot)
+        let is_partial = owners.of(*slot).is_none() && srv.replication.slot_records.is_lost(*slot);
+        (is_foreign && !owners.is_released(*slot) || is_partial) && !owners.importing.contains_key(slot)
     };
     let inherited = srv.replication.slot_records.0.values().filter(|record| !record.is_own);
     inherited.flat_map(|record| record.slots.iter()).filter(is_outdated).collect()

@@ -374,7 +374,7 @@ fn promoted_replica_deletes_the_slots_that_its_master_has_handed_over() {
 }
 
 #[test]
-fn replica_learns_the_new_owner_from_the_replication_stream() {
+fn promoted_replica_that_missed_the_claim_leaves_the_slots_to_the_target() {
     let cluster = form_with(2, 1, LONG_TIMEOUT, DEBUG);
     cluster[0].ok("SET {b} v");
     cluster.wait_replicated(0, 2);
@@ -384,7 +384,7 @@ fn replica_learns_the_new_owner_from_the_replication_stream() {
     cluster[2].ok("CLUSTER FAILOVER TAKEOVER");
     cluster[2].ok("DEBUG DROP-CLUSTER-PACKET-FILTER -1");
     cluster.wait("the source follows its successor", || cluster[0].myself_line().contains(&cluster[2].id()));
-    assert!(cluster[2].myself_line().contains("0-2999 4000-"), "{}", cluster[2].myself_line());
+    assert!(cluster[2].myself_line().contains("0-3299 3301-"), "{}", cluster[2].myself_line());
     cluster.assert_key_kept("{b}");
 }
 
