@@ -387,7 +387,7 @@ impl Cluster {
         }
         if matches!(message.body, Body::Pong(_)) {
             if let Some(header) = &message.lease_header {
-                self.record_grant(peer, header);
+                self.record_grant(peer, header, message.current_epoch);
             }
             self.on_pong(facts, peer);
             self.learn_announced_address(facts, peer, message);

@@ -223,6 +223,32 @@ fn failover_requested_at_exit_starts_only_if_the_master_is_silent() {
     }
 }
 
+/// With a slow disk, such an answer follows every election, so the elections would never end.
+#[test]
+fn late_request_for_a_new_epoch_starts_no_second_election() {
+    let mut world = World::formed(2, 1, 1);
+    world.run(3 * TIMEOUT);
+    let (master, other, candidate) = if voters_of(&world, 0).contains(&world.id(2)) { (1, 0, 3) } else { (0, 1, 2) };
+    let config_epoch = |w: &World| w.nodes[master].core.nodes().me().config_epoch;
+    let before = config_epoch(&world);
+    world.cuts.extend([(master, other), (other, master), (master, candidate), (candidate, master)]);
+    world.until("the other master votes", 3 * TIMEOUT, |w| w.nodes[other].core.voters_text().contains("voted"));
+    world.cuts.clear();
+    world.hold_rules.push((other, master, |message| message.lease_header.is_some_and(|it| it.needs_new_epoch)));
+    world.until("the voter asks for a new epoch", 3 * TIMEOUT, |w| w.held_count() > 0);
+    let late = world.take_held().remove(0);
+    world.until("a new epoch", 5 * TIMEOUT, |w| config_epoch(w) > before);
+    world.run(3 * TIMEOUT);
+
+    let after = config_epoch(&world);
+    world.apply(master, |core, facts| {
+        core.on_message(facts, Via::Outgoing(core.nodes().find(late.sender).unwrap()), &late);
+        core.tick(facts);
+    });
+    world.run(TIMEOUT);
+    assert_eq!(config_epoch(&world), after);
+}
+
 /// The paused master stands for a proxy that accepts connections for a master that has exited.
 #[test]
 fn failover_after_exit_is_cancelled_by_an_answer_and_not_by_a_connection() {
