@@ -228,7 +228,7 @@ impl Driver {
         let fresh_at = world.nodes[node].fresh_at;
         let has_advanced = std::mem::replace(&mut self.servers[node].fresh_at, fresh_at) != fresh_at;
         // The replica lags by about the network delay, but its keys keep up with its offset.
-        if is_reachable && (has_advanced || world.latency() == 1) {
+        if has_advanced || is_reachable && world.latency() == 1 {
             let Server { data, shard, losses, .. } = self.servers[master].clone();
             let server = &mut self.servers[node];
             // A replica of another shard gets a snapshot, which holds no finished records.
