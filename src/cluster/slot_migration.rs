@@ -400,6 +400,10 @@ impl Cluster {
             self.finish_job(facts, at, Outcome::Failed, message);
         } else {
             self.migrations.steps.push_back((name, Step::Close));
+            // A Valkey target closes the connection after its claim, but an idle one announces the claim only at its
+            // next timer event, up to 100 ms later.
+            self.migrations.active[at].sent_at = facts.now.plus(-PING_INTERVAL_MS);
+            self.ping_other_node(facts, at);
         }
     }
 
