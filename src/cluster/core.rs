@@ -432,6 +432,7 @@ impl Cluster {
         self.check_empty_restart(facts);
         self.resume_bus(facts);
         self.fix_replica_chain(facts);
+        self.update_slots_lost_by_master();
         self.expire_handshakes(facts);
         self.check_pending_addresses(facts);
         self.maintain_links(facts);

@@ -201,12 +201,13 @@ impl Cluster {
     /// Promotes this replica and takes over its master's slots.
     pub(super) fn take_over(&mut self, facts: &Facts, epoch: u64) {
         let Some(master) = self.nodes.me().master else { return };
-        let lost = self.slots_lost_by_master();
+        self.update_slots_lost_by_master();
         self.set_master_role(MYSELF);
         let me = self.nodes.me_mut();
         me.config_epoch = me.config_epoch.max(epoch);
         for slot in self.owners.slots_of(master).iter() {
-            self.owners.assign(&mut self.nodes, slot, Some(MYSELF).filter(|_| !lost.has(slot)));
+            let owner = (!self.migrations.lost_by_master.has(slot)).then_some(MYSELF);
+            self.owners.assign(&mut self.nodes, slot, owner);
         }
         self.log(Level::Notice, format!("configEpoch set to {epoch} after successful failover"));
         self.end_election();

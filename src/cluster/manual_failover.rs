@@ -143,8 +143,8 @@ impl Cluster {
         }
     }
 
-    /// Handles an answer on the outgoing link to `peer`. A master that has restarted accepts writes, which a forced
-    /// failover would lose. A new link alone does not show a restart, because a proxy may accept the connection.
+    /// Cancels the failover after the master's exit if that master answers. It has restarted and accepts writes, which
+    /// a forced failover would lose. A new link alone does not show a restart, because a proxy may accept it.
     pub(super) fn on_reply_during_failover(&mut self, facts: &Facts, peer: Peer) {
         let follows_exit = matches!(
             self.manual_failover,

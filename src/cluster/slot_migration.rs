@@ -276,8 +276,11 @@ pub struct Migrations {
     finished: VecDeque<Job>,
     steps: VecDeque<(JobName, Step)>,
     reservation: Option<epoch::Reservation>,
-    /// On a replica: when the replication stream last reported slots that the master has lost, and those slots.
-    lost_by_master: Option<(Millis, SlotSet)>,
+    /// The slots that a replica still lists as its master's, although the replication stream has reported their loss.
+    /// A promotion leaves them unassigned, and does not change this set.
+    pub lost_by_master: SlotSet,
+    /// The replication offset of the latest such report.
+    lost_at_offset: u64,
 }
 
 impl Migrations {
@@ -400,8 +403,8 @@ impl Cluster {
             self.finish_job(facts, at, Outcome::Failed, message);
         } else {
             self.migrations.steps.push_back((name, Step::Close));
-            // A Valkey target closes the connection after its claim, but an idle one announces the claim only at its
-            // next timer event, up to 100 ms later.
+            // Ask for the outcome at once. A Valkey target closes the connection after its claim, but an idle one
+            // announces the claim only at its next timer event, up to 100 ms later.
             self.migrations.active[at].sent_at = facts.now.plus(-PING_INTERVAL_MS);
             self.ping_other_node(facts, at);
         }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use redstart::base::ids::RunId;
 use redstart::cluster::slot_migration::{Job, JobName, Progress, Signal, State, Step};
-use redstart::cluster::{MYSELF, SLOTS, Slot, SlotSet};
+use redstart::cluster::{Facts, MYSELF, SLOTS, Slot, SlotSet};
 
 use super::World;
 use crate::write_ledger::{Version, WriteLedger};
@@ -44,8 +44,8 @@ struct Server {
     data: Dataset,
     /// The number of the node that was the first master of this node's shard.
     shard: usize,
-    /// The records of lost slots in this node's replication stream.
-    losses: Vec<SlotSet>,
+    /// The records of lost slots in this node's replication stream, with their offsets.
+    losses: Vec<(u64, SlotSet)>,
     was_replica: bool,
     /// A replica has replaced this master, which has not noticed that yet.
     is_replaced: bool,
@@ -233,8 +233,10 @@ impl Driver {
             let server = &mut self.servers[node];
             // A replica of another shard gets a snapshot, which holds no finished records.
             let received = if server.shard == shard { server.losses.len() } else { losses.len() };
-            for slots in losses.iter().skip(received) {
-                world.apply(node, |core, facts| core.record_slots_lost_by_master(facts, slots));
+            for (offset, slots) in losses.iter().skip(received) {
+                world.apply(node, |core, facts| {
+                    core.record_slots_lost_by_master(&Facts { offset: *offset, ..*facts }, slots)
+                });
             }
             (server.data, server.shard, server.losses) = (data, shard, losses);
             if !world.nodes[node].core.migrations.active().is_empty() {
@@ -250,7 +252,8 @@ impl Driver {
     fn drop_lost_keys(&mut self, node: usize) {
         let dropped = std::mem::take(&mut self.world.nodes[node].dropped);
         if !dropped.is_empty() {
-            self.servers[node].losses.push(dropped.clone());
+            self.servers[node].losses.push((self.world.nodes[node].offset, dropped.clone()));
+            self.world.nodes[node].offset += 1;
         }
         for index in tracked_in(&dropped) {
             self.servers[node].data.copies[index] = None;

@@ -145,23 +145,23 @@ impl Cluster {
     }
 
     /// Records that this replica's master is deleting the keys of slots that it has lost. The cluster bus may report
-    /// the new owner much later.
+    /// the new owner much later. If this replica took the slots over meanwhile, its higher epoch would make the new
+    /// owner delete the keys too.
     pub fn record_slots_lost_by_master(&mut self, facts: &Facts, slots: &SlotSet) {
-        let Some(master) = self.nodes.me().master.filter(|_| !facts.is_loading) else { return };
-        let mut lost: SlotSet = slots.iter().filter(|slot| self.owners.of(*slot) == Some(master)).collect();
-        lost.add_all(&self.slots_lost_by_master());
-        self.migrations.lost_by_master = Some((facts.now, lost));
+        if self.nodes.me().master.is_some() && !facts.is_loading {
+            self.update_slots_lost_by_master();
+            self.migrations.lost_by_master.add_all(slots);
+            self.migrations.lost_at_offset = facts.offset;
+            self.update_slots_lost_by_master();
+        }
     }
 
-    /// Returns the slots that this replica still lists as its master's, although the master has lost them. The replica
-    /// must not take them over: it lacks their keys, and its higher epoch would make the new owner delete them too.
-    pub(in crate::cluster) fn slots_lost_by_master(&self) -> SlotSet {
-        let (Some(master), Some((at, slots))) = (self.nodes.me().master, &self.migrations.lost_by_master) else {
-            return SlotSet::default();
-        };
-        // A later answer of the master shows whether it has got a slot back.
-        let has_answered = self.nodes[master].acked_ping_sent > Some(*at);
-        let is_lost = |slot| self.owners.of(slot) == Some(master) && (!has_answered || self.owners.is_released(slot));
-        slots.iter().filter(|slot| is_lost(*slot)).collect()
+    /// On a replica, removes the recorded slots whose owner the cluster bus has reported since.
+    pub(in crate::cluster) fn update_slots_lost_by_master(&mut self) {
+        let Some(master) = self.nodes.me().master else { return };
+        // A message that the master sent after the loss shows whether it has got a slot back.
+        let is_current = self.nodes[master].offset > self.migrations.lost_at_offset;
+        let is_lost = |slot| self.owners.of(slot) == Some(master) && (!is_current || self.owners.is_released(slot));
+        self.migrations.lost_by_master = self.migrations.lost_by_master.iter().filter(|slot| is_lost(*slot)).collect();
     }
 }

@@ -170,6 +170,9 @@ impl Cluster {
     pub fn finish_followed_import(&mut self, facts: &Facts, name: JobName, outcome: Outcome, message: &str) {
         let jobs = &self.migrations;
         if let Some(at) = jobs.position(name).filter(|at| jobs.active[*at].state == State::OnMaster) {
+            if outcome == Outcome::Success {
+                self.migrations.lost_by_master.subtract(&self.migrations.active[at].slots);
+            }
             self.finish_job(facts, at, outcome, message);
         }
     }

@@ -63,8 +63,8 @@ impl Cluster {
     /// Records the write lease, if any, that the voter `by` has granted to this master in a PONG.
     pub(in crate::cluster) fn record_grant(&mut self, by: Peer, header: &LeaseHeader, voter_epoch: u64) {
         let request_time = Millis(header.request_time as i64);
-        // The voter may be answering a ping from before this master's last election. Another election would then cause
-        // the next such answer.
+        // Ignore a request for a new epoch unless the voter's epoch is above this master's config epoch. Otherwise each
+        // late answer would start another election.
         self.nodes[by].needs_new_epoch = header.needs_new_epoch && voter_epoch > self.nodes.me().config_epoch;
         let is_released = self.voters.released_at.is_some_and(|at| request_time <= at)
             && !self.rule_disabled(Rule::ReleaseVoidsGrants);

@@ -234,12 +234,15 @@ pub(super) fn hide_foreign_keys(srv: &mut Server) {
 }
 
 /// Returns the recorded slots whose keys are certainly an outdated copy, because another node advertises the slot or
-/// because the master had begun to delete them.
+/// because this node's former master had begun to delete them.
 pub(super) fn outdated_slots(srv: &Server) -> SlotSet {
-    let Some(owners) = srv.cluster.as_ref().map(|node| node.core.owners()) else { return SlotSet::default() };
+    let Some(core) = srv.cluster.as_ref().map(|node| &node.core) else { return SlotSet::default() };
+    let owners = core.owners();
     let is_outdated = |slot: &Slot| {
         let is_foreign = owners.of(*slot).is_some_and(|owner| owner != MYSELF);
-        let is_partial = owners.of(*slot).is_none() && srv.replication.slot_records.is_lost(*slot);
+        let is_partial = owners.of(*slot).is_none()
+            && core.migrations.lost_by_master.has(*slot)
+            && srv.replication.slot_records.is_lost(*slot);
         (is_foreign && !owners.is_released(*slot) || is_partial) && !owners.importing.contains_key(slot)
     };
     let inherited = srv.replication.slot_records.0.values().filter(|record| !record.is_own);

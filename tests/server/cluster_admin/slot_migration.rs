@@ -389,6 +389,22 @@ fn promoted_replica_that_missed_the_claim_leaves_the_slots_to_the_target() {
 }
 
 #[test]
+fn promoted_replica_takes_over_an_empty_slot_that_has_moved_away_and_back() {
+    let cluster = form_with(2, 1, LONG_TIMEOUT, DEBUG);
+    cluster[0].ok("SET {b} v");
+    cluster.wait_replicated(0, 2);
+    cluster[2].ok("DEBUG DROP-CLUSTER-PACKET-FILTER -2");
+    start(&cluster[0], &cluster[1]);
+    wait_for_state(&cluster, 1, "success");
+    wait_until_empty(&cluster, 2);
+    cluster[1].ok("FLUSHALL");
+    start(&cluster[1], &cluster[0]);
+    wait_for_state(&cluster, 2, "success");
+    cluster[2].ok("CLUSTER FAILOVER TAKEOVER");
+    assert!(cluster[2].myself_line().ends_with(" 0-8191"), "{}", cluster[2].myself_line());
+}
+
+#[test]
 fn restarted_source_follows_its_successor_and_not_the_target() {
     for allow in ["yes", "no"] {
         let mut cluster = form_with(2, 1, LONG_TIMEOUT, &format!("{DEBUG} --cluster-allow-replica-migration {allow}"));
