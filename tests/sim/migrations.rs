@@ -227,6 +227,20 @@ fn slot_migration_to_empty_master_survives_a_partition_at_each_step() {
     }
 }
 
+#[test]
+fn slot_migration_source_resumes_at_once_after_a_manual_failover_of_the_target() {
+    let mut driver = cluster(3, 1, false, 1);
+    driver.world.loss = 0;
+    driver.world.nodes.iter_mut().for_each(|node| node.core.migrations.settings.prevent_failover = true);
+    let [source, target] = start_migration(&mut driver).unwrap();
+    let state = |driver: &Driver| driver.world.nodes[source].core.migrations.jobs().next().unwrap().state;
+    assert!(driver.run_until(TIMEOUT, |driver| state(driver) == State::Granted));
+    let replica = target + 3;
+    driver.world.apply(replica, |core, facts| core.fail_over(facts, FailoverMode::Default)).unwrap();
+    assert!(driver.run_until(TIMEOUT, |driver| state(driver) == State::Finished(Outcome::Failed)));
+    heal(&mut driver);
+}
+
 /// Tries each step of the protocol in turn. The fault lasts long enough for a failover and for the end of a grant.
 #[test]
 fn slot_migration_survives_the_loss_of_a_master_at_each_step() {

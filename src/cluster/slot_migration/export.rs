@@ -130,7 +130,9 @@ impl Cluster {
         let job = &self.migrations.active[at];
         let is_reply = matches!((via, &message.body), (Via::Outgoing(_), Body::Pong(_)));
         let asked_at = message.lease_header.map(|header| Millis(header.request_time as i64));
-        let is_final = asked_at.is_some_and(|at| (job.since.plus(GRANT_MS)..=facts.now).contains(&at));
+        // A target that has become a replica can no longer claim the slots.
+        let deadline = if message.master.is_some() { job.since } else { job.since.plus(GRANT_MS) };
+        let is_final = asked_at.is_some_and(|at| (deadline..=facts.now).contains(&at));
         if is_reply && is_final && !message.slots.intersects(&job.slots) {
             self.withdraw_grant(facts, at, "the target did not take over");
         }
