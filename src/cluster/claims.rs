@@ -189,9 +189,9 @@ impl Owners {
 }
 
 impl Cluster {
-    /// Returns true if the sender sent this message before it took its config epoch, so that its role and slots may have
-    /// changed since. Such a message can arrive late on another link. Its slots would be ranked by the new epoch, and
-    /// could override their real owner.
+    /// Returns true if the sender sent this message before it took its config epoch, so that its role and slots may
+    /// have changed since. Such a message can arrive late on another link. Its slots would be ranked by the new epoch,
+    /// and could override their real owner.
     pub(super) fn is_outdated(&self, facts: &Facts, sender: Peer, message: &Message) -> bool {
         let node = &self.nodes[sender];
         // A node's current epoch is at least its config epoch, unless an older release has loaded an edited nodes.conf.

@@ -104,7 +104,7 @@ impl WriteLedger {
     }
 
     /// Records that the promoted replica serves the slot, even if its master has handed it over. The writes that would
-    /// have been lost without the handover may then be lost: those of the shard, and those made in a minority partition.
+    /// have been lost without the handover may then be lost: the shard's own, and those made in a minority partition.
     pub fn undo_handover(&mut self, shard: usize, copy: Version) {
         let contents = self.contents(copy);
         for (write, has) in self.writes.iter_mut().zip(contents) {
