@@ -432,7 +432,7 @@ mod tests {
         std::thread::spawn(move || drop(block)).join().unwrap();
         assert!(used_memory().abs_diff(before) < SIZE / 2);
         reset_peak();
-        assert!(peak() < SIZE);
+        assert!(peak() < before + SIZE);
     }
 
     #[test]
