@@ -404,6 +404,18 @@ fn promoted_replica_takes_over_an_empty_slot_that_has_moved_away_and_back() {
     assert!(cluster[2].myself_line().ends_with(" 0-8191"), "{}", cluster[2].myself_line());
 }
 
+/// The record of lost slots can outlast the return of one of them.
+#[test]
+fn fresh_node_keeps_the_keys_of_a_slot_that_its_file_records_as_lost() {
+    let marker = "redstart:slot-migration start lost 3300";
+    let aof = format!("*2\r\n$6\r\nEXISTS\r\n${}\r\n{marker}\r\n", marker.len())
+        + "*3\r\n$3\r\nSET\r\n$3\r\n{b}\r\n$1\r\nv\r\n";
+    let mut fresh = node(LONG_TIMEOUT).with("--appendonly yes");
+    std::fs::write(fresh.dir().join("appendonly.aof"), aof).unwrap();
+    fresh.start();
+    assert_eq!((fresh.owner_of(3300), keys_in_slot(&fresh)), (Some(fresh.id()), Reply::Int(1)));
+}
+
 #[test]
 fn restarted_source_follows_its_successor_and_not_the_target() {
     for allow in ["yes", "no"] {
