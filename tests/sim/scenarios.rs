@@ -223,7 +223,8 @@ fn failover_requested_at_exit_starts_only_if_the_master_is_silent() {
     }
 }
 
-/// With a slow disk, such an answer follows every election, so the elections would never end.
+/// With a slow disk, a voter's request for a new epoch arrives after every election. If each one started another
+/// election, the elections would never end.
 #[test]
 fn late_request_for_a_new_epoch_starts_no_second_election() {
     let mut world = World::formed(2, 1, 1);
