@@ -1,13 +1,17 @@
-//! The background I/O thread.
+//! The background threads for slow jobs.
 //!
-//! Runs three kinds of potentially slow jobs: fsync, close (the last close of an unlinked file frees its blocks), and
-//! freeing large values. Jobs own their data, so only the queue and the counters are shared.
+//! There is one thread for each kind of job: fsync, close (the last close of an unlinked file frees its blocks), and
+//! freeing large values. A slow job of one kind therefore never delays another kind. Jobs own their data, so only the
+//! queues and the counters are shared.
 //!
-//! Invariants: a single thread runs all jobs in submission order. It blocks all signals except crash signals and never
-//! logs; `Bio::fsync_state` reports failures. It holds no lock that a forked child needs, because children do not use
-//! the queue and jemalloc uses `pthread_atfork`.
+//! The threads run at normal priority. With a lower one, a busy core would delay fsyncs, and the event loop would wait
+//! for allocator locks that the preempted freeing thread holds.
 //!
-//! Counterpart in C Redis: `bio.c`, which has three threads.
+//! Invariants: jobs of one kind run in submission order. The threads block all signals except crash signals and never
+//! log; `Bio::fsync_state` reports failures. They hold no lock that a forked child needs, because children do not use
+//! the queues and jemalloc uses `pthread_atfork`.
+//!
+//! Counterpart in C Redis: `bio.c`.
 
 #![allow(unsafe_code)]
 
@@ -15,14 +19,14 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 
-use crate::sys::{affinity, crash, kernel};
+use crate::sys::{affinity, crash};
 
-/// A job for the background thread.
+/// A job for a background thread.
 pub enum Job {
     /// Fsyncs a file. Pass a duplicate descriptor, because it is closed afterwards. `upto` is a caller-defined offset
     /// that `Bio::fsync_state` reports back.
     Fsync { fd: OwnedFd, upto: u64 },
-    /// Closes a file, optionally after an fsync.
+    /// Closes a file, optionally after an fsync whose result is not reported.
     Close { fd: OwnedFd, fsync: bool },
     /// Frees a value. `objects` and `bytes` (as far as known) feed the lazyfree counters.
     Drop { value: Box<dyn Send>, objects: usize, bytes: usize },
@@ -46,7 +50,7 @@ pub struct FsyncState {
     pub failed_upto: u64,
 }
 
-static PENDING: [AtomicUsize; 3] = [const { AtomicUsize::new(0) }; 3];
+static SUBMITTED: [AtomicU64; 3] = [const { AtomicU64::new(0) }; 3];
 static COMPLETED: [AtomicU64; 3] = [const { AtomicU64::new(0) }; 3];
 static PENDING_OBJECTS: AtomicUsize = AtomicUsize::new(0);
 static PENDING_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -60,62 +64,74 @@ enum Message {
     Barrier(SyncSender<()>),
 }
 
-/// The nice value of the background I/O thread. 19 is the lowest priority.
-const BIO_NICE: libc::c_int = 19;
+/// The names of the threads, indexed by `JobKind`.
+const THREAD_NAMES: [&str; 3] = ["bio-fsync", "bio-close", "bio-free"];
 
-/// Handle for submitting jobs to the background I/O thread. The job counters are global, because there is only one such
-/// thread.
+/// A position in the queue of values to free. See `Bio::has_freed`.
+#[derive(Clone, Copy, Debug)]
+pub struct FreePosition(u64);
+
+/// Handle for submitting jobs to the background threads. The job counters are global, because a process has only one
+/// such handle.
 pub struct Bio {
-    queue: Sender<Message>,
+    /// One queue per thread, indexed by `JobKind`.
+    queues: Vec<Sender<Message>>,
 }
 
 impl Bio {
-    /// Starts the thread and binds it to the CPUs in `cpu_list`. If binding fails, the thread runs unbound and
+    /// Starts the threads and binds them to the CPUs in `cpu_list`. If binding fails, the threads run unbound and
     /// `on_bind_error` is called. Call this after daemonizing, because threads do not survive a fork.
     pub fn start(cpu_list: &str, on_bind_error: impl FnOnce(std::io::Error)) -> std::io::Result<Bio> {
-        let (queue, jobs) = channel();
         let (bind_tx, bind_rx) = channel();
-        let list = cpu_list.to_owned();
         let blocked = SignalsBlocked::now();
-        std::thread::Builder::new().name("bio".to_string()).stack_size(256 << 10).spawn(move || {
-            // Sending may fail, because the caller does not wait for the result if the CPU list is empty.
-            let _ = bind_tx.send(affinity::bind_thread(&list));
-            work(jobs);
-        })?;
+        let mut queues = Vec::new();
+        for name in THREAD_NAMES {
+            let (queue, jobs) = channel();
+            let (list, bind_tx) = (cpu_list.to_owned(), bind_tx.clone());
+            std::thread::Builder::new().name(name.to_string()).stack_size(256 << 10).spawn(move || {
+                // Sending may fail, because the caller waits for at most one result.
+                let _ = bind_tx.send(affinity::bind_thread(&list));
+                work(jobs);
+            })?;
+            queues.push(queue);
+        }
         drop(blocked);
         if !cpu_list.is_empty()
             && let Ok(Err(error)) = bind_rx.recv()
         {
             on_bind_error(error);
         }
-        Ok(Bio { queue })
+        Ok(Bio { queues })
     }
 
-    /// Queues a job, which runs after all earlier ones.
+    /// Queues a job, which runs after all earlier ones of its kind.
     pub(crate) fn submit(&self, job: Job) {
-        let kind = job.kind();
-        PENDING[kind as usize].fetch_add(1, Ordering::Relaxed);
+        let kind = job.kind() as usize;
+        SUBMITTED[kind].fetch_add(1, Ordering::Relaxed);
         if let Job::Drop { objects, bytes, .. } = &job {
             PENDING_OBJECTS.fetch_add(*objects, Ordering::Relaxed);
             PENDING_BYTES.fetch_add(*bytes, Ordering::Relaxed);
         }
-        // Sending fails in a forked child, which has no background thread. The job's resources are freed when the child
-        // exits.
-        if let Err(unsent) = self.queue.send(Message::Job(job)) {
-            PENDING[kind as usize].fetch_sub(1, Ordering::Relaxed);
-            drop(unsent);
+        // Sending fails only if the thread has exited. The job's resources are then freed here.
+        if self.queues[kind].send(Message::Job(job)).is_err() {
+            COMPLETED[kind].fetch_add(1, Ordering::Release);
         }
     }
 
     /// Returns the number of queued or running jobs of this kind.
     pub fn pending(&self, kind: JobKind) -> usize {
-        PENDING[kind as usize].load(Ordering::Acquire)
+        let completed = COMPLETED[kind as usize].load(Ordering::Acquire);
+        (SUBMITTED[kind as usize].load(Ordering::Relaxed) - completed) as usize
     }
 
-    /// Returns the number of jobs of this kind completed since startup.
-    #[cfg(test)]
-    pub fn completed(&self, kind: JobKind) -> u64 {
-        COMPLETED[kind as usize].load(Ordering::Relaxed)
+    /// Returns the position after the last value that has been submitted for freeing.
+    pub(crate) fn free_position(&self) -> FreePosition {
+        FreePosition(SUBMITTED[JobKind::Drop as usize].load(Ordering::Relaxed))
+    }
+
+    /// Returns true if all values before `position` have been freed.
+    pub(crate) fn has_freed(&self, position: FreePosition) -> bool {
+        COMPLETED[JobKind::Drop as usize].load(Ordering::Acquire) >= position.0
     }
 
     /// Returns the number of objects that are waiting to be freed.
@@ -147,10 +163,10 @@ impl Bio {
         FSYNC_ERRNO.store(0, Ordering::Release);
     }
 
-    /// Blocks until all submitted jobs have completed. Used at shutdown and before an AOF file is replaced.
-    pub fn drain(&self) {
+    /// Blocks until all submitted jobs of this kind have completed.
+    pub fn drain(&self, kind: JobKind) {
         let (reached, wait) = sync_channel(1);
-        if self.queue.send(Message::Barrier(reached)).is_ok() {
+        if self.queues[kind as usize].send(Message::Barrier(reached)).is_ok() {
             // An error means that the thread has exited, so there is nothing to wait for.
             let _ = wait.recv();
         }
@@ -179,12 +195,8 @@ impl Job {
                     FSYNC_ERRNO.store(errno, Ordering::Release);
                 }
             }
-            Job::Close { fd, fsync: flush } => {
-                let errno = if flush { fsync(&fd) } else { 0 };
-                if errno != 0 {
-                    FSYNC_ERRNO.store(errno, Ordering::Release);
-                }
-            }
+            Job::Close { fd, fsync: true } => _ = fsync(&fd),
+            Job::Close { fsync: false, .. } => {}
             Job::Drop { value, objects, bytes } => {
                 drop(value);
                 PENDING_BYTES.fetch_sub(bytes, Ordering::Release);
@@ -196,20 +208,13 @@ impl Job {
 }
 
 fn work(jobs: Receiver<Message>) {
-    // Lower the priority, so that this thread does not delay clients by a whole time slice when it shares a core with
-    // the event loop. If the call fails, or is skipped because of seccomp, the thread keeps its normal priority.
-    if !kernel::has_seccomp_filter() {
-        // SAFETY: the call takes only integers. On Linux, a `who` of 0 means the calling thread.
-        unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, BIO_NICE) };
-    }
     crash::use_alternate_stack();
     for message in jobs {
         match message {
             Message::Job(job) => {
                 let kind = job.kind() as usize;
                 job.run();
-                COMPLETED[kind].fetch_add(1, Ordering::Relaxed);
-                PENDING[kind].fetch_sub(1, Ordering::Release);
+                COMPLETED[kind].fetch_add(1, Ordering::Release);
             }
             // Wake the caller of `drain`. It is harmless if that caller is gone.
             Message::Barrier(waiter) => drop(waiter.send(())),
@@ -226,8 +231,9 @@ fn fsync(fd: &OwnedFd) -> i32 {
         }
         match std::io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO) {
             libc::EINTR => {}
-            // The file is a pipe or a device, so there is nothing to fsync.
-            libc::EINVAL | libc::EROFS => return 0,
+            // The file is a pipe or a device, so there is nothing to fsync. EROFS is a failure, because a file system
+            // returns it after a disk error has made it read-only.
+            libc::EINVAL => return 0,
             errno => return errno,
         }
     }
@@ -277,7 +283,7 @@ mod tests {
     fn jobs_run_in_order_and_are_counted() {
         let before = mask_of("thread-self");
         let bio = Bio::start("", |_| {}).unwrap();
-        bio.drain();
+        bio.drain(JobKind::Drop);
         assert_eq!(mask_of("thread-self"), before, "the starting thread's signal mask must be restored");
         // Signals 1 to 31 are blocked, except the five crash signals and the unblockable SIGKILL (9) and SIGSTOP (19).
         let crashes = CRASH_SIGNALS.iter().fold(0u64, |mask, signal| mask | 1 << (signal - 1));
@@ -294,16 +300,26 @@ mod tests {
         for n in 0..3 {
             bio.submit(Job::Drop { value: Box::new(NotifyOnDrop(tx.clone(), n)), objects: 2, bytes: 100 });
         }
-        bio.drain();
+        bio.drain(JobKind::Drop);
         let seen: Vec<_> = rx.try_iter().collect();
-        assert_eq!(seen, [0, 1, 2].map(|n| (n, Some("bio".to_string()))));
-        assert_eq!((bio.pending(JobKind::Drop), bio.completed(JobKind::Drop)), (0, 3));
+        assert_eq!(seen, [0, 1, 2].map(|n| (n, Some("bio-free".to_string()))));
+        assert!(bio.pending(JobKind::Drop) == 0 && bio.has_freed(bio.free_position()));
         assert_eq!((bio.pending_objects(), bio.pending_bytes(), bio.dropped_objects()), (0, 0, 6));
+
+        // The freeing thread stays blocked on this value while the other kinds of job run.
+        struct BlockOnDrop(mpsc::Receiver<()>);
+        impl Drop for BlockOnDrop {
+            fn drop(&mut self) {
+                self.0.recv().unwrap();
+            }
+        }
+        let (release, blocked) = mpsc::channel();
+        bio.submit(Job::Drop { value: Box::new(BlockOnDrop(blocked)), objects: 0, bytes: 0 });
 
         let path = std::env::temp_dir().join(format!("redstart-bio-{}", std::process::id()));
         let file = std::fs::File::create(&path).unwrap();
         bio.submit(Job::Fsync { fd: file.try_clone().unwrap().into(), upto: 77 });
-        bio.drain();
+        bio.drain(JobKind::Fsync);
         assert_eq!(bio.fsync_state(), FsyncState { synced_upto: 77, errno: 0, failed_upto: 0 });
         std::fs::remove_file(&path).unwrap();
 
@@ -311,15 +327,15 @@ mod tests {
         bio.submit(Job::Close { fd: writer, fsync: true });
         // This read returns end of file only once the pipe's last write end has been closed.
         assert_eq!(std::fs::File::from(reader).read(&mut [0]).unwrap(), 0);
-        bio.drain();
-        assert_eq!(bio.completed(JobKind::Close), 1);
-        assert_eq!(bio.fsync_state().errno, 0);
+        assert!(!bio.has_freed(bio.free_position()));
+        release.send(()).unwrap();
     }
 
     fn bio_task() -> String {
         let tasks = std::fs::read_dir("/proc/self/task").unwrap();
         let mut tasks = tasks.map(|task| format!("self/task/{}", task.unwrap().file_name().to_string_lossy()));
-        let named = |task: &String| std::fs::read_to_string(format!("/proc/{task}/comm")).is_ok_and(|n| n == "bio\n");
+        let named =
+            |task: &String| std::fs::read_to_string(format!("/proc/{task}/comm")).is_ok_and(|n| n == "bio-free\n");
         tasks.find(named).unwrap()
     }
 

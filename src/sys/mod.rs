@@ -1,7 +1,7 @@
 //! Interfaces to Linux, except for networking.
 //!
 //! Provides the clock, memory accounting, logging, fork, signals, crash reports, process and file utilities, and the
-//! two background threads. Nothing here depends on the keyspace, clients or configuration; `server` decides what to
+//! background threads. Nothing here depends on the keyspace, clients or configuration; `server` decides what to
 //! write, when to fork and how to handle a signal. `unsafe` is allowed only here and in three files of the I/O-free
 //! modules.
 //!

@@ -68,9 +68,10 @@ fn cpulist_directives_set_thread_affinity() {
         found
     };
     // A new thread sets its name shortly after it starts, so poll.
-    wait_until("both threads to have their CPU affinity", || {
+    wait_until("all threads to have their CPU affinity", || {
         let found = threads();
-        found.len() == 2 && found[0] == ("bio".to_owned(), last.to_owned()) && found[1].1 == first
+        let background = ["bio-close", "bio-free", "bio-fsync"].map(|name| (name.to_owned(), last.to_owned()));
+        found.len() == 4 && found[..3] == background && found[3].1 == first
     });
 }
 

@@ -453,13 +453,16 @@ impl Loader {
         self.run_with_keepalive(srv, reader, |_| {})
     }
 
-    /// Like [`Loader::run`], but calls `keepalive` regularly while search indexes are built and the input is not read.
+    /// Like [`Loader::run`], but calls `keepalive` regularly during the steps that do not read the input.
     pub(super) fn run_with_keepalive<R: Read>(
         &mut self,
         srv: &mut Server,
         reader: &mut Reader<R>,
         keepalive: fn(&mut R),
     ) -> Result<(), LoadAbort> {
+        if self.temp_dbs.is_none() && !(self.mode.from_master && srv.config.replica_lazy_flush) {
+            self.await_flushed_memory(srv, || keepalive(reader.input()))?;
+        }
         srv.ks.set_loading(self.temp_dbs.is_none());
         let result = self.read_items(srv, reader).and_then(|()| self.build_indexes(srv, reader, keepalive));
         srv.ks.set_loading(false);
@@ -468,6 +471,21 @@ impl Loader {
             search::install(srv, std::mem::take(&mut self.search));
         }
         result
+    }
+
+    /// Waits until the background thread has freed the previous dataset, so that the new one can reuse its memory.
+    fn await_flushed_memory(&self, srv: &mut Server, mut keepalive: impl FnMut()) -> Result<(), LoadAbort> {
+        /// Clients are served only after this time, so that replacing a small dataset causes no LOADING errors.
+        const SERVE_AFTER_NS: u64 = 100_000_000;
+        let (position, began) = (srv.bio.free_position(), clock::monotonic_ns());
+        while !srv.bio.has_freed(position) {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+            if clock::monotonic_ns() - began > SERVE_AFTER_NS {
+                keepalive();
+                srv.between_load_steps(self.mode.serve)?;
+            }
+        }
+        Ok(())
     }
 
     /// Indexes the loaded keys for the file's search indexes, and serves clients meanwhile.

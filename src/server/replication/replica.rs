@@ -222,7 +222,7 @@ impl Server {
         // Ignore a failure to set the OOM score: it has been logged and must not prevent the role change.
         let _ = set_oom_score(self);
         if !self.replication.replica {
-            self.replication.local_expires.clear();
+            self.replication.local_expires.clear(&self.bio);
         }
         self.refresh_replica_slow_path_flags();
         self.update_disk_error_flag();

@@ -20,7 +20,7 @@ use crate::rdb;
 use crate::server::Server;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::persistence::aof::Aof;
-use crate::sys::bio::Bio;
+use crate::sys::bio::{Bio, JobKind};
 
 impl Aof {
     /// Returns true if the AOF base file and the RDB snapshot are hard links to one file. Redstart 0.1.0 linked them
@@ -260,7 +260,7 @@ impl Server {
         incr.flush_checksums();
         if !aof.journal.earlier_files_synced() {
             // Wait for the background fsync of the previous INCR file, which is still pending.
-            self.bio.drain();
+            self.bio.drain(JobKind::Fsync);
         }
         self.poll_background_fsyncs();
         if let Err(error) = synced {

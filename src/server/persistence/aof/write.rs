@@ -157,7 +157,7 @@ impl Server {
     fn fsync_aof_now(&mut self) {
         if !self.persistence.aof.journal.earlier_files_synced() {
             // Wait for the background fsync of the previous INCR file, which is still pending.
-            self.bio.drain();
+            self.bio.drain(JobKind::Fsync);
             self.poll_background_fsyncs();
         }
         let began = ticks();

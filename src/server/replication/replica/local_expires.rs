@@ -16,6 +16,7 @@ use crate::call::{DbId, Effects};
 use crate::config::Config;
 use crate::server::Server;
 use crate::server::replication::Replication;
+use crate::sys::bio::{Bio, Job};
 
 type Name = (DbId, Box<[u8]>);
 
@@ -34,8 +35,11 @@ impl LocalExpires {
         self.expiry_of.is_empty()
     }
 
-    pub fn clear(&mut self) {
-        *self = LocalExpires::default();
+    /// Stops tracking all keys. The records are freed on the background thread, because each has its own allocations.
+    pub fn clear(&mut self, bio: &Bio) {
+        if !self.is_empty() {
+            bio.submit(Job::Drop { value: Box::new(std::mem::take(self)), objects: 0, bytes: 0 });
+        }
     }
 
     /// Returns the earliest time at which a key written on this replica counts as expired.

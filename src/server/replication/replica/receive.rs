@@ -270,7 +270,7 @@ impl Server {
             self.stop_aof();
         }
         self.drop_replicas();
-        self.replication.local_expires.clear();
+        self.replication.local_expires.clear(&self.bio);
         self.reset_fsynced_repl_offset();
         self.replication.backlog.deactivate();
     }
