@@ -3,7 +3,7 @@
 //! Computing a digest does not count as a key access.
 //!
 //! Invariants: equal data gives equal digests, regardless of the order of keys and members and of their encodings. The
-//! digests match those of Redis 7.0.15, so hash field TTLs, which that version lacks, are excluded.
+//! digests match those of Redis 7.0.15, and those of Redis 8.8 for hashes with field TTLs.
 //!
 //! Counterpart in C Redis: `computeDatasetDigest`.
 
@@ -101,6 +101,9 @@ fn add_content(digest: &mut Digest, entry: EntryRef<'_>) {
             let mut pair = Digest::default();
             pair.element(field);
             pair.element(value);
+            if hash.expire_at(field.to_bytes(&mut DigitBuf::default())).is_some() {
+                pair.add(b"!!hexpire!!");
+            }
             digest.add(&pair.0);
         }),
         View::Object(ValueRef::Zset(zset)) => zset.iter().for_each(|(member, score)| {
@@ -113,8 +116,8 @@ fn add_content(digest: &mut Digest, entry: EntryRef<'_>) {
     }
 }
 
-/// Returns a digest of a value that also covers what DEBUG DIGEST leaves out: hash field TTLs, consumer groups and
-/// array cursors. It does not cover the key's TTL.
+/// Returns a digest of a value that also covers what DEBUG DIGEST leaves out: the expire times of hash fields,
+/// consumer groups and array cursors. It does not cover the key's TTL.
 pub(super) fn of_whole_value(entry: EntryRef<'_>) -> Digest {
     let mut digest = Digest::default();
     add_content(&mut digest, entry);
