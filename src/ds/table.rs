@@ -55,7 +55,7 @@ const LOAD_EIGHTHS: usize = 62;
 /// grow.
 const SHRINK_EIGHTHS: usize = 5;
 /// While resizing is paused, the table still grows once it has this many times the entries at which it would normally
-/// grow.
+/// grow, and still shrinks once it has this many times fewer entries than those at which it would normally shrink.
 const FORCE_RESIZE_FACTOR: usize = 3;
 /// The number of buckets per segment. The bucket array is allocated in segments, so that growing it does not copy every
 /// bucket.
@@ -263,14 +263,16 @@ impl Table {
             node.clear(slot.lane());
         }
         self.len -= 1;
-        if self.len < merge_point(self.buckets as usize) && !self.resize_paused {
+        // Even a paused table must shrink eventually, or eviction could never free the memory of its buckets.
+        let merge_below = merge_point(self.buckets as usize);
+        if self.len < merge_below && (!self.resize_paused || self.len * FORCE_RESIZE_FACTOR < merge_below) {
             self.rebalance_down(2);
         }
         handle
     }
 
-    /// Pauses or resumes resizing, to limit copy-on-write while a forked child is running. A paused table never
-    /// shrinks, and grows only at three times the normal load.
+    /// Pauses or resumes resizing, to limit copy-on-write while a forked child is running. A paused table is
+    /// resized only when its load is outside the normal range by `FORCE_RESIZE_FACTOR`.
     pub fn set_resize_paused(&mut self, paused: bool) {
         self.resize_paused = paused;
     }
