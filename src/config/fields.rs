@@ -170,6 +170,11 @@ config! {
     // Memory directives.
     /// Memory limit in bytes. 0 means no limit.
     maxmemory: u64 = 0,
+    /// The percentage of `available_memory` that `maxmemory` was given as, if it was not given in bytes.
+    maxmemory_percent: Option<u8> = None,
+    /// The cgroup's memory limit, or else the machine's memory, in bytes. Not a directive: the server fills it in.
+    available_memory: u64 = 0,
+    maxmemory_close_unread_clients: bool = true,
     maxmemory_policy: MaxmemoryPolicy = MaxmemoryPolicy::Noeviction,
     maxmemory_samples: u32 = 5,
     maxmemory_eviction_tenacity: u32 = 10,

@@ -128,6 +128,12 @@ impl Loader {
         Loader { config, findings, origins, obsolete, mode, depth: 0, save_is_included: false }
     }
 
+    /// Sets the number of bytes that a percentage in `maxmemory` refers to.
+    pub(crate) fn with_available_memory(mut self, bytes: u64) -> Loader {
+        self.config.available_memory = bytes;
+        self
+    }
+
     /// Parses one line that is neither blank nor a comment.
     fn parse_line(&mut self, parse_line: &[u8], origin: Origin, read: &mut ReadInclude<'_>) {
         let Some(words) = quote::split_args(parse_line) else {

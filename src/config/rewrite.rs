@@ -302,6 +302,10 @@ fn arguments(directive: &Directive, config: &Config) -> Vec<u8> {
         ("bind" | "metrics-bind", _, hosts @ [_, ..]) => {
             hosts.iter().map(|host| quoted_if_needed(host.as_bytes())).collect::<Vec<_>>().join(&b' ')
         }
+        ("maxmemory", ..) => match config.maxmemory_percent {
+            Some(percent) => format!("{percent}%").into_bytes(),
+            None => memory_text(config.maxmemory).into_bytes(),
+        },
         _ => or_quotes(directive.get(config)),
     }
 }

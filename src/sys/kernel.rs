@@ -80,6 +80,11 @@ pub(crate) fn cgroup_memory_limit() -> Option<u64> {
     memory_limit_of("self")
 }
 
+/// Returns the memory that this process may use: its cgroup's limit, or else the machine's memory.
+pub(crate) fn available_memory() -> u64 {
+    cgroup_memory_limit().unwrap_or_else(total_ram)
+}
+
 /// Like `cgroup_memory_limit`, for the process with the given pid.
 pub(crate) fn memory_limit_of(process: &str) -> Option<u64> {
     let groups = read_to_string(format!("/proc/{process}/cgroup")).ok()?;

@@ -4,17 +4,18 @@
 //!
 //! Counterpart in C Redis: the same entries of `static_configs[]`.
 
-use super::checks;
+use super::{checks, special};
 use crate::config::directive::{Directive, Flags, Kind};
 use crate::config::number::NumberFormat;
 use crate::config::values::Choice;
 
 pub(super) const DIRECTIVES: &[Directive] = &[
-    number!("maxmemory", maxmemory, 0, u64::MAX, NumberFormat::Memory),
+    special::MAXMEMORY,
     choice!("maxmemory-policy", maxmemory_policy),
     number!("maxmemory-samples", maxmemory_samples, 1, i32::MAX),
     number!("maxmemory-eviction-tenacity", maxmemory_eviction_tenacity, 0, 100),
     number!("maxmemory-clients", maxmemory_clients, -100, i64::MAX, NumberFormat::MemoryOrPercent),
+    yes_no!("maxmemory-close-unread-clients", maxmemory_close_unread_clients),
     number!("lfu-log-factor", lfu_log_factor, 0, i32::MAX),
     number!("lfu-decay-time", lfu_decay_time, 0, i32::MAX),
     yes_no!("lazyfree-lazy-eviction", lazyfree_lazy_eviction).flags(Flags::DEBUG),

@@ -8,6 +8,7 @@
 //! Counterpart in C Redis: the `setConfig…Option`/`getConfig…Option` pairs of `config.c`.
 
 use crate::base::ids::RunId;
+use crate::base::num;
 use crate::config::directive::{ConfigError, ConfigResult, Directive, Flags, Kind, one_of_error};
 use crate::config::fields::Config;
 use crate::config::number::{NumberFormat, parse_lenient, parse_memory};
@@ -57,6 +58,25 @@ fn bind_addresses(words: &[Vec<u8>]) -> Result<Vec<String>, ConfigError> {
 
 fn utf8(word: &[u8]) -> Result<String, ConfigError> {
     String::from_utf8(word.to_vec()).map_err(|_| "argument must be UTF-8 text".into())
+}
+
+/// CONFIG SET never skips this directive, because a size can replace a percentage that gives the same number of bytes.
+pub(super) const MAXMEMORY: Directive =
+    custom("maxmemory", |config| config.maxmemory.to_string(), set_maxmemory).flags(Flags::REPEATABLE);
+
+fn set_maxmemory(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
+    let [word] = words else { return Err(WRONG_COUNT.into()) };
+    if let Some(digits) = word.strip_suffix(b"%") {
+        let percent = num::parse_u64(digits).filter(|percent| (1..=100).contains(percent));
+        let percent = percent.ok_or("percentage argument must be a whole number between 1 and 100")?;
+        config.maxmemory = (u128::from(config.available_memory) * u128::from(percent) / 100) as u64;
+        config.maxmemory_percent = Some(percent as u8);
+    } else {
+        let bytes = NumberFormat::Memory.parse(word)?;
+        NumberFormat::Memory.check_range(bytes, 0, u64::MAX.into())?;
+        (config.maxmemory, config.maxmemory_percent) = (bytes as u64, None);
+    }
+    Ok(())
 }
 
 pub(super) const SAVE: Directive = custom("save", save_text, |config, words| {

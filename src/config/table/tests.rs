@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 /// Parameters that Redis 7.0.15 does not have. The parameters for COMMANDLOG, CLUSTER SLOT-STATS and the availability
 /// zone come from Valkey, and `locale-collate` comes from Redis 7.2.
-const EXTENSIONS: [&str; 30] = [
+const EXTENSIONS: [&str; 31] = [
     "aof-checksum",
     "array-slice-size",
     "array-sparse-kmax",
@@ -32,6 +32,7 @@ const EXTENSIONS: [&str; 30] = [
     "huge-pages",
     "locale-collate",
     "logfile-max-size",
+    "maxmemory-close-unread-clients",
     "metrics-bind",
     "metrics-port",
     "slot-migration-max-failover-repl-bytes",
@@ -172,7 +173,7 @@ fn another_value(directive: &Directive, config: &Config) -> String {
             "bind" | "metrics-bind" => "127.0.0.1 ::1",
             "cluster-voters" => "021a8e142b5adbac3faf49576fc721cbfff566f3",
             "client-output-buffer-limit" => "normal 1 2 3 slave 4 5 6 pubsub 7 8 9",
-            "hz" => "77",
+            "hz" | "maxmemory" => "77",
             "latency-tracking-info-percentiles" => "1.5 100",
             "notify-keyspace-events" => "xKE",
             "oom-score-adj-values" => "-1 0 1",

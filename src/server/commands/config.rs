@@ -97,6 +97,10 @@ fn set(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             .allows(|| srv.clients.is_local(call.caller.client.slot as usize)),
     };
     srv.publish_events(call.fx);
+    if pairs.iter().any(|(_, value)| value.ends_with(b"%")) {
+        // Read the limit again, because a container can be resized while it runs.
+        srv.config.available_memory = crate::sys::kernel::available_memory();
+    }
     let to_error = |text: ErrorReplyText| CmdError::text(text.0);
     if let [pair] = pairs[..]
         && let Some(directive) = lookup(pair.0).filter(|directive| !can_fail_to_apply(directive))

@@ -49,7 +49,7 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
     };
     // Resolved before `finish_and_validate` changes the working directory.
     let absolute_path = files::to_absolute(path);
-    let mut loader = Loader::new(mode);
+    let mut loader = Loader::new(mode).with_available_memory(kernel::available_memory());
     parse::parse_lines(&text, file, &mut loader, &mut files::read_include);
     let source = files::finish_and_validate(loader, None, mode);
     let mut findings = source.loaded.findings.clone();

@@ -25,11 +25,11 @@ use crate::server::runtime::version::REDIS_VERSION;
 use crate::server::sentinel;
 use crate::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
 use crate::sys::files::{may_create, may_write};
-use crate::sys::process;
+use crate::sys::{kernel, process};
 
 /// Reads all configuration sources. An error is the text to print to standard error.
 pub fn load(line: &CommandLine, mode: Mode) -> Result<StartupConfig, StartupError> {
-    let mut loader = Loader::new(mode);
+    let mut loader = Loader::new(mode).with_available_memory(kernel::available_memory());
     let mut file = None;
     let mut name = String::new();
     if let Some(path) = &line.file {
