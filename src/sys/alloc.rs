@@ -251,8 +251,8 @@ pub struct AllocatorStats {
     pub retained: usize,
 }
 
-/// Reads jemalloc's statistics; costs some microseconds.
-pub(crate) fn allocator_stats() -> AllocatorStats {
+/// Makes jemalloc update the statistics that it reports.
+fn refresh_stats() {
     let mut epoch: u64 = 1;
     // SAFETY: the name is a C string, the `epoch` control takes a u64, and no old value is requested.
     unsafe {
@@ -264,12 +264,24 @@ pub(crate) fn allocator_stats() -> AllocatorStats {
             size_of::<u64>(),
         )
     };
+}
+
+/// Reads jemalloc's statistics; costs some microseconds.
+pub(crate) fn allocator_stats() -> AllocatorStats {
+    refresh_stats();
     AllocatorStats {
         allocated: control(c"stats.allocated").unwrap_or(0),
         active: control(c"stats.active").unwrap_or(0),
         resident: control(c"stats.resident").unwrap_or(0),
         retained: control(c"stats.retained").unwrap_or(0),
     }
+}
+
+/// Returns the total bytes that jemalloc has returned to the kernel since startup; costs some microseconds.
+pub(crate) fn purged_bytes() -> usize {
+    refresh_stats();
+    // In the `mallctl` name, arena 4096 stands for all arenas.
+    control::<u64>(c"stats.arenas.4096.dirty_purged").unwrap_or(0) as usize * page()
 }
 
 /// Returns all unused pages to the kernel (MEMORY PURGE). Returns false if jemalloc reports an error.

@@ -3,6 +3,10 @@
 //! A short-lived thread makes one pass over the process's anonymous memory. Each 2 MiB range that is almost fully
 //! resident becomes one huge page (`MADV_COLLAPSE`, Linux 6.1), so RSS barely grows.
 //!
+//! If the allocator later returns part of a huge page, the kernel unmaps that part but keeps the whole page allocated,
+//! and RSS does not show it. A pass therefore also splits each huge page of an earlier pass whose range is no longer
+//! almost fully resident.
+//!
 //! Collapsing a range takes about 0.4 ms, during which the process cannot map memory and accesses to the range block.
 //! The thread therefore sleeps twice that long after each range. It runs at normal priority, because being preempted
 //! during a collapse would stall the event loop.
@@ -14,10 +18,12 @@
 //! memory and, before Linux 5.8, copied a whole huge page when one byte changed.
 #![allow(unsafe_code)]
 
+use std::collections::BTreeSet;
 use std::fs::{File, read_to_string};
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::sys::bio::SignalsBlocked;
@@ -30,89 +36,87 @@ const MAX_MISSING_BYTES: usize = 32 << 10;
 const MAX_HUGE_PAGE_BYTES: usize = 2 << 20;
 /// Size of a `/proc/self/pagemap` entry.
 const PAGEMAP_ENTRY_BYTES: usize = 8;
-/// If `MADV_COLLAPSE` returns in less than this time, the range was already a huge page.
-const MIN_COLLAPSE_TIME: Duration = Duration::from_micros(50);
-/// After collapsing a range into a huge page, the thread sleeps this many times as long as the collapse took.
+/// If collapsing or splitting a range takes less than this time, there was nothing to do.
+const MIN_STEP_TIME: Duration = Duration::from_micros(50);
+/// After collapsing or splitting a range, the thread sleeps this many times as long as that took.
 const SLEEP_FACTOR: u32 = 2;
 const MAX_SLEEP: Duration = Duration::from_millis(20);
 
-static RUNNING: AtomicBool = AtomicBool::new(false);
 static STOP: AtomicBool = AtomicBool::new(false);
-static COLLAPSED_BYTES: AtomicUsize = AtomicUsize::new(0);
-static FAILURE_ERRNO: AtomicI32 = AtomicI32::new(0);
 
-/// Returns true if the background thread is currently collapsing memory into huge pages.
-pub(crate) fn is_collapsing() -> bool {
-    RUNNING.load(Relaxed)
+/// The ranges that passes have collapsed into huge pages and not split since.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HugeRanges {
+    starts: BTreeSet<usize>,
+    huge_page_size: usize,
 }
 
-/// Returns the bytes that the last complete scan of memory collapsed into huge pages or found already in huge pages.
-pub(crate) fn collapsed_bytes() -> usize {
-    COLLAPSED_BYTES.load(Relaxed)
+impl HugeRanges {
+    pub(crate) fn bytes(&self) -> usize {
+        self.starts.len() * self.huge_page_size
+    }
 }
 
-/// Returns the error if an earlier attempt found that the kernel cannot collapse memory into huge pages.
-pub(crate) fn last_error() -> Option<io::Error> {
-    Some(FAILURE_ERRNO.load(Relaxed)).filter(|&errno| errno != 0).map(io::Error::from_raw_os_error)
+/// How a pass ended. An error means that the kernel cannot collapse memory into huge pages.
+pub(crate) struct PassResult {
+    pub ranges: HugeRanges,
+    /// `Ok(false)` if the pass was stopped before its end.
+    pub is_complete: io::Result<bool>,
 }
 
-/// Asks the thread that collapses memory into huge pages to stop after its current address range.
+/// Asks the running pass to stop after its current address range.
 pub fn stop() {
     STOP.store(true, Relaxed);
 }
 
-/// Starts a thread that collapses densely used memory into huge pages, unless one is already running.
-pub(crate) fn start_collapse() -> io::Result<()> {
-    if RUNNING.swap(true, Relaxed) {
-        return Ok(());
-    }
+/// Starts a thread that makes one pass. Without `collapses`, the pass splits all of `ranges`.
+pub(crate) fn start_pass(mut ranges: HugeRanges, collapses: bool) -> io::Result<JoinHandle<PassResult>> {
     STOP.store(false, Relaxed);
-    let blocked = SignalsBlocked::now();
-    let started = std::thread::Builder::new().name("huge-pages".to_owned()).stack_size(256 << 10).spawn(|| {
+    let _blocked = SignalsBlocked::now();
+    std::thread::Builder::new().name("huge-pages".to_owned()).stack_size(256 << 10).spawn(move || {
         crash::use_alternate_stack();
-        match pass() {
-            Ok(Some(bytes)) => COLLAPSED_BYTES.store(bytes, Relaxed),
-            Ok(None) => {}
-            Err(error) => FAILURE_ERRNO.store(error.raw_os_error().unwrap_or(libc::EIO), Relaxed),
-        }
-        RUNNING.store(false, Relaxed);
-    });
-    drop(blocked);
-    started.map(drop).inspect_err(|_| RUNNING.store(false, Relaxed))
+        let is_complete = pass(&mut ranges, collapses);
+        PassResult { ranges, is_complete }
+    })
 }
 
-/// Scans all anonymous memory once and collapses the dense ranges into huge pages. Returns the number of bytes in huge
-/// pages, or `None` if the scan was stopped.
-fn pass() -> io::Result<Option<usize>> {
-    if read_to_string("/sys/kernel/mm/transparent_hugepage/enabled")?.contains("[never]") {
+/// Scans all anonymous memory once, and updates `ranges`. Returns false if the scan was stopped.
+fn pass(ranges: &mut HugeRanges, collapses: bool) -> io::Result<bool> {
+    if collapses && read_to_string("/sys/kernel/mm/transparent_hugepage/enabled")?.contains("[never]") {
         return Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP));
     }
     let huge = read_to_string("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size")?;
     let huge = huge.trim().parse().ok().filter(|size| (1..=MAX_HUGE_PAGE_BYTES).contains(size));
     let huge = huge.ok_or_else(|| io::Error::from_raw_os_error(libc::EOPNOTSUPP))?;
+    ranges.huge_page_size = huge;
     let pagemap = File::open("/proc/self/pagemap")?;
     let page = kernel::page_size();
     let mut entries = vec![0; huge / page * PAGEMAP_ENTRY_BYTES];
-    let (mut collapsed, mut last_errno) = (0, 0);
-    for area in anonymous_areas(&read_to_string("/proc/self/maps")?, huge) {
-        for range in area.step_by(huge) {
-            if STOP.load(Relaxed) {
-                return Ok(None);
-            }
-            if !is_mostly_resident(&pagemap, range, page, &mut entries)? {
-                continue;
-            }
-            match collapse(range, huge) {
-                0 => collapsed += huge,
+    let areas = anonymous_areas(&read_to_string("/proc/self/maps")?, huge);
+    ranges.starts.retain(|start| areas.iter().any(|area| area.contains(start)));
+    let mut last_errno = 0;
+    for range in areas.into_iter().flat_map(|area| area.step_by(huge)) {
+        if STOP.load(Relaxed) {
+            return Ok(false);
+        }
+        if collapses && is_mostly_resident(&pagemap, range, page, &mut entries)? {
+            match paced(|| collapse(range, huge)) {
+                0 => {
+                    ranges.starts.insert(range);
+                    continue;
+                }
                 // Go on if one range fails to collapse: it may have been remapped, or no huge page may be free.
                 errno => last_errno = errno,
             }
         }
+        if ranges.starts.remove(&range) {
+            paced(|| split(range, huge, page));
+        }
     }
     // A kernel that is too old or lacks huge page support fails every range with one of these errors.
     match last_errno {
-        libc::EINVAL | libc::ENOSYS if collapsed == 0 => Err(io::Error::from_raw_os_error(last_errno)),
-        _ => Ok(Some(collapsed)),
+        libc::EINVAL | libc::ENOSYS if ranges.starts.is_empty() => Err(io::Error::from_raw_os_error(last_errno)),
+        _ => Ok(true),
     }
 }
 
@@ -147,13 +151,35 @@ fn is_mostly_resident(pagemap: &File, range: usize, page: usize, entries: &mut [
     }
 }
 
-/// Collapses a range into a huge page, then sleeps. Returns the errno, or 0 on success.
-fn collapse(range: usize, huge: usize) -> i32 {
+/// Runs `step`, then sleeps in proportion to the time that it took.
+fn paced<R>(step: impl FnOnce() -> R) -> R {
     let began = Instant::now();
+    let result = step();
+    let took = began.elapsed();
+    if took > MIN_STEP_TIME {
+        std::thread::sleep((took * SLEEP_FACTOR).min(MAX_SLEEP));
+    }
+    result
+}
+
+/// Splits the huge page of a range into ordinary pages, which lets the kernel free those that are no longer mapped.
+///
+/// Linux has no call for just that, but `MADV_COLD` splits a huge page that the advised range covers only partly. Its
+/// other effect is that the pages count as inactive until their next access.
+fn split(range: usize, huge: usize, page: usize) {
+    for (start, len) in [(range, page), (range + page, huge - page)] {
+        // SAFETY: `MADV_COLD` changes neither addresses nor contents. If it fails, the kernel still splits the page
+        // when memory runs short.
+        unsafe { libc::madvise(start as *mut libc::c_void, len, libc::MADV_COLD) };
+    }
+}
+
+/// Collapses a range into a huge page. Returns the errno, or 0 on success.
+fn collapse(range: usize, huge: usize) -> i32 {
     // `disable-thp` turns huge pages off for the whole process, so enable them temporarily.
     // SAFETY: the `prctl` calls take only integers. `MADV_COLLAPSE` changes neither addresses nor contents, whatever is
     // mapped there.
-    let errno = unsafe {
+    unsafe {
         let forbidden = libc::prctl(libc::PR_GET_THP_DISABLE, 0, 0, 0, 0) == 1;
         if forbidden {
             libc::prctl(libc::PR_SET_THP_DISABLE, 0, 0, 0, 0);
@@ -164,12 +190,7 @@ fn collapse(range: usize, huge: usize) -> i32 {
             libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0);
         }
         errno
-    };
-    let took = began.elapsed();
-    if took > MIN_COLLAPSE_TIME {
-        std::thread::sleep((took * SLEEP_FACTOR).min(MAX_SLEEP));
     }
-    errno
 }
 
 #[cfg(test)]
@@ -206,17 +227,14 @@ mod tests {
             crate::sys::kernel::disable_transparent_hugepages().unwrap();
             let data: Vec<u8> = (0..8 * HUGE).map(|at| (at / PAGE) as u8).collect();
             let sparse: Vec<u8> = Vec::with_capacity(8 * HUGE);
-            start_collapse().unwrap();
-            while is_collapsing() {
-                std::thread::yield_now();
-            }
+            let result = start_pass(HugeRanges::default(), true).unwrap().join().unwrap();
             assert!(data.iter().enumerate().all(|(at, byte)| *byte == (at / PAGE) as u8));
             if !kernel_can_collapse() {
-                return i32::from(last_error().is_none() || collapsed_bytes() != 0);
+                return i32::from(result.is_complete.is_ok() || result.ranges.bytes() != 0);
             }
-            assert!(last_error().is_none(), "{:?}", last_error());
+            assert!(result.is_complete.unwrap());
             // Check only a lower bound, because the process may also hold memory from other tests.
-            assert!(collapsed_bytes() >= 7 * HUGE, "{}", collapsed_bytes());
+            assert!(result.ranges.bytes() >= 7 * HUGE, "{}", result.ranges.bytes());
             let rollup = read_to_string("/proc/self/smaps_rollup").unwrap();
             let line = rollup.lines().find(|line| line.starts_with("AnonHugePages:")).unwrap();
             let kilobytes: usize = line.split_ascii_whitespace().nth(1).unwrap().parse().unwrap();

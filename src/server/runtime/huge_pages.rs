@@ -1,19 +1,23 @@
-//! Decides when to collapse memory into huge pages.
+//! Decides when to collapse memory into huge pages, and when to split them again.
 //!
 //! A pass (`crate::sys::huge_pages`) starts when the dataset is large, its size is stable, and it has changed since the
-//! last pass. No pass starts while a child process exists.
+//! last pass. Once huge pages exist, a pass also starts when parts of them may have been unmapped: after a fork, and
+//! after the allocator has returned memory to the kernel. No pass starts while a child process exists.
 //!
 //! Huge pages shorten forks, which copy the page tables: for 256 MB the stall is 8.8 ms with 4 KiB pages and 0.4 ms
 //! with huge pages. Leaving this to the kernel and jemalloc (`thp:always`) grew the process and converted only a fifth
 //! of it.
 //!
-//! Invariants: an idle server does no work here.
+//! Invariants: an idle server starts no pass.
 //!
 //! Counterpart in C Redis: none.
 
+use std::thread::JoinHandle;
+
 use crate::base::errors::reason;
 use crate::server::Server;
-use crate::sys::huge_pages;
+use crate::sys::alloc;
+use crate::sys::huge_pages::{self, HugeRanges, PassResult};
 
 /// Minimum used memory for a huge-page collapse pass. Huge pages speed up forks, and below this size forks are fast
 /// anyway.
@@ -26,6 +30,12 @@ const STABLE_DELTA: usize = 1 << 20;
 const CHANGED_SHARE: usize = 64;
 /// A new huge-page collapse pass requires used memory to have changed by at least this many bytes since the last pass.
 const CHANGED_MIN: usize = 4 << 20;
+/// A pass starts when the allocator has returned `1 / PURGED_SHARE` of the used memory to the kernel, and at least
+/// `PURGED_MIN` bytes. That bounds the memory that partly unmapped huge pages can hold.
+const PURGED_SHARE: usize = 256;
+const PURGED_MIN: usize = 1 << 20;
+/// The minimum time between two readings of the allocator's statistics, in microseconds.
+const PURGE_CHECK_US: u64 = 500_000;
 
 /// The state that decides when to collapse memory into huge pages: memory usage at the last check and at the last
 /// collapse pass.
@@ -34,7 +44,12 @@ pub struct HugePageState {
     used_before: usize,
     used_at_pass: usize,
     forks_at_pass: u64,
+    purged_at_pass: usize,
+    next_purge_check_us: u64,
     given_up: bool,
+    /// The huge pages as of the last pass.
+    ranges: HugeRanges,
+    pass: Option<JoinHandle<PassResult>>,
 }
 
 impl HugePageState {
@@ -46,21 +61,55 @@ impl HugePageState {
         let changed = used.abs_diff(self.used_at_pass) >= CHANGED_MIN.max(self.used_at_pass / CHANGED_SHARE);
         used >= USED_MIN && is_stable && (changed || forks != self.forks_at_pass)
     }
+
+    /// Returns true if existing huge pages may hold memory that the process no longer maps.
+    fn may_hold_unmapped_memory(&mut self, used: usize, forks: u64, now_us: u64) -> bool {
+        if self.bytes() == 0 || now_us < self.next_purge_check_us {
+            return false;
+        }
+        self.next_purge_check_us = now_us + PURGE_CHECK_US;
+        let purged = alloc::purged_bytes().saturating_sub(self.purged_at_pass);
+        forks != self.forks_at_pass || purged >= PURGED_MIN.max(used / PURGED_SHARE)
+    }
+
+    /// Returns the bytes in huge pages.
+    pub fn bytes(&self) -> usize {
+        self.ranges.bytes()
+    }
+
+    /// Takes the result of a pass that has ended.
+    fn collect_pass(&mut self) {
+        let Some(Ok(result)) = self.pass.take_if(|pass| pass.is_finished()).map(JoinHandle::join) else { return };
+        self.ranges = result.ranges;
+        // With huge pages in use, an error is temporary, such as a lack of file descriptors. Later passes must still
+        // split those pages.
+        if let Err(error) = result.is_complete
+            && self.bytes() == 0
+        {
+            log::info!("Cannot collapse memory into huge pages, so regular pages are used: {}", reason(&error));
+            self.given_up = true;
+        }
+    }
 }
 
 impl Server {
-    /// Starts collapsing memory into huge pages if that is due. Called ten times per second.
+    /// Starts a pass that collapses and splits huge pages, if one is due. Called ten times per second.
     pub fn huge_pages_cron(&mut self) {
-        let (used, forks) = (self.used_memory(), self.stats.total_forks);
-        let can_start = self.persistence.child.is_none() && self.persistence.loading.is_none();
-        if self.huge_pages.given_up || !self.config.huge_pages || !self.huge_pages.is_due(used, forks) || !can_start {
+        let (used, forks, is_enabled) = (self.used_memory(), self.stats.total_forks, self.config.huge_pages);
+        let state = &mut self.huge_pages;
+        state.collect_pass();
+        let has_changed = state.is_due(used, forks);
+        let is_busy = state.pass.is_some() || self.persistence.child.is_some() || self.persistence.loading.is_some();
+        if state.given_up || is_busy {
             return;
         }
-        if let Some(error) = huge_pages::last_error() {
-            log::info!("Cannot collapse memory into huge pages, so regular pages are used: {}", reason(&error));
-            self.huge_pages.given_up = true;
-        } else if !huge_pages::is_collapsing() && huge_pages::start_collapse().is_ok() {
-            (self.huge_pages.used_at_pass, self.huge_pages.forks_at_pass) = (used, forks);
+        let is_due = match is_enabled {
+            true => has_changed || state.may_hold_unmapped_memory(used, forks, self.clock.mono_us()),
+            false => state.bytes() > 0,
+        };
+        if is_due {
+            (state.used_at_pass, state.forks_at_pass, state.purged_at_pass) = (used, forks, alloc::purged_bytes());
+            state.pass = huge_pages::start_pass(state.ranges.clone(), is_enabled).ok();
         }
     }
 }

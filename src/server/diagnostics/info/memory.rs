@@ -9,7 +9,7 @@ use crate::config::Choice;
 use crate::server::Server;
 use crate::server::cluster::slot_migration::{export, import};
 use crate::server::keys::memory::MemoryReport;
-use crate::sys::{alloc, huge_pages, kernel};
+use crate::sys::{alloc, kernel};
 
 pub fn write(srv: &Server, out: &mut InfoWriter) {
     let (report, stream) = (srv.memory_report(), srv.replication.backlog.memory());
@@ -44,7 +44,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
         ("mem_eviction_history", srv.ks.eviction_history.memory() as u64),
     ]);
     out.line("mem_allocator", alloc::allocator_name());
-    out.line("mem_huge_pages", huge_pages::collapsed_bytes());
+    out.line("mem_huge_pages", srv.huge_pages.bytes());
     out.numbers(&[
         ("active_defrag_running", srv.defrag.running_percent()),
         ("lazyfree_pending_objects", srv.bio.pending_objects() as u64),
