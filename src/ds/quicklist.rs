@@ -353,6 +353,11 @@ impl Quicklist {
         Ok(())
     }
 
+    /// Calls `visit` with the buffer of each node as it is stored, which may be compressed.
+    pub(crate) fn each_stored_node(&self, visit: impl FnMut(&[u8])) {
+        self.nodes.iter().map(Node::stored).for_each(visit);
+    }
+
     /// Returns true if any node has at least `min_bytes` bytes and `test` returns true for its encoded elements.
     pub(crate) fn any_large_node(&self, min_bytes: usize, test: impl Fn(&[u8]) -> bool) -> bool {
         let mut scratch = Vec::new();

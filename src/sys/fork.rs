@@ -27,8 +27,8 @@ use crate::sys::{crash, file_lock, log, signals};
 
 /// Forks a child that runs `work` and exits with the returned code. Returns the child's pid in the parent.
 pub(crate) fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
-    // SAFETY: the caller is the main thread, and the background I/O thread holds no lock that the child uses. The child
-    // does not touch that thread's job queue, and the allocator handles its own locks at the fork.
+    // SAFETY: the caller is the main thread, and the background threads hold no lock that the child uses. The child
+    // does not touch their job queues, and the allocator handles its own locks at the fork.
     match unsafe { nix::unistd::fork() }? {
         nix::unistd::ForkResult::Parent { child } => Ok(child),
         nix::unistd::ForkResult::Child => {
@@ -44,6 +44,31 @@ pub(crate) fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
             let status = work();
             std::mem::forget(never_unwind);
             exit_now(status)
+        }
+    }
+}
+
+/// Permission to discard memory. Only the child that writes a snapshot has it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PageReleaser {
+    page_size: usize,
+}
+
+impl PageReleaser {
+    /// Creates the permission. The caller must be a forked child that reads each value only once.
+    pub(crate) fn in_child() -> PageReleaser {
+        PageReleaser { page_size: crate::sys::kernel::page_size() }
+    }
+
+    /// Unmaps the pages that lie entirely within `bytes`. They read as zeros afterwards.
+    pub(crate) fn release(self, bytes: &[u8]) {
+        let range = bytes.as_ptr_range();
+        let start = range.start.addr().next_multiple_of(self.page_size);
+        let end = range.end.addr() / self.page_size * self.page_size;
+        if start < end {
+            // SAFETY: the range is part of `bytes`, which the child does not read again. The mapping is private, so the
+            // parent's memory does not change. If the call fails, the pages only stay mapped.
+            unsafe { libc::madvise(start as *mut libc::c_void, end - start, libc::MADV_DONTNEED) };
         }
     }
 }

@@ -310,6 +310,13 @@ impl<'a> ListRef<'a> {
         }
     }
 
+    /// Calls `visit` with the buffer of each quicklist node as it is stored, which may be compressed.
+    pub(crate) fn each_stored_node(self, visit: impl FnMut(&[u8])) {
+        if let ListRef::Quick(list) = self {
+            list.each_stored_node(visit);
+        }
+    }
+
     pub(crate) fn node_count(self) -> usize {
         match self {
             ListRef::Quick(list) => list.node_count(),

@@ -85,6 +85,10 @@ impl Node {
         self.buf.capacity()
     }
 
+    pub(super) fn stored(&self) -> &[u8] {
+        &self.buf
+    }
+
     pub(super) fn is_compressed(&self) -> bool {
         self.raw_len != 0
     }

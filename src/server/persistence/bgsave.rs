@@ -134,7 +134,7 @@ impl Server {
                 // Ignore errors: this inherited descriptor is valid, and the child never uses it again.
                 let _ = unistd::close(fd);
             }
-            let snapshot = Snapshot::of(srv);
+            let snapshot = Snapshot::in_child(srv);
             match snapshot.write_with_eof_mark(&mut out, mark.as_bytes(), filter, |keys| reporter.progress(keys)) {
                 Ok(()) => {
                     reporter.finish();
@@ -175,7 +175,7 @@ impl Server {
 /// Writes the snapshot in the child process. Returns the exit code.
 fn save(srv: &Server, mut reporter: Reporter) -> i32 {
     let temp = srv.identity.temp_file(&srv.config, std::process::id());
-    match Snapshot::of(srv).write(&temp, |keys| reporter.progress(keys)) {
+    match Snapshot::in_child(srv).write(&temp, |keys| reporter.progress(keys)) {
         Ok(()) => {
             log_raw(Level::Notice, "DB saved on disk");
             reporter.finish();

@@ -14,6 +14,7 @@ mod bgsave;
 mod child;
 pub(super) mod load;
 mod rdb;
+mod release;
 pub(in crate::server) mod slot_snapshot;
 pub(in crate::server) mod sync;
 

@@ -32,6 +32,7 @@ use crate::script::library::Libraries;
 use crate::server::Server;
 use crate::server::runtime::identity::Identity;
 use crate::server::runtime::version::REDIS_VERSION;
+use crate::sys::fork::PageReleaser;
 use crate::sys::{clock, files, notify, signals, temp_files};
 use crate::value::module::AuxPosition;
 
@@ -73,6 +74,8 @@ pub(super) struct Snapshot<'a> {
     base_format: BaseFormat,
     /// The replication id and offset that the snapshot corresponds to.
     saved: Option<RdbReplInfo>,
+    /// Present in a child process, which releases each value after writing it.
+    pages: Option<PageReleaser>,
 }
 
 /// The format of an AOF base file.
@@ -118,12 +121,26 @@ impl<'a> Snapshot<'a> {
             created: Millis(clock::wall_us() / 1000),
             used_memory: srv.used_memory() as u64,
             saved: srv.rdb_repl_info(),
+            pages: None,
             sync_base: config.aof_rewrite_incremental_fsync,
             annotate: config.aof_timestamp_enabled,
             base_format: match config.aof_use_rdb_preamble {
                 true => BaseFormat::Snapshot,
                 false => BaseFormat::Commands { with_checksums: config.aof_checksum },
             },
+        }
+    }
+
+    /// Like `Snapshot::of`, for a child process. The dataset is unusable once it has been written.
+    pub fn in_child(srv: &'a Server) -> Snapshot<'a> {
+        Snapshot { pages: Some(PageReleaser::in_child()), ..Snapshot::of(srv) }
+    }
+
+    /// Releases the memory of an entry that has been written, if this is a child process.
+    #[inline]
+    pub fn release(&self, entry: EntryRef<'_>) {
+        if let Some(pages) = self.pages {
+            super::release::release_value(pages, entry);
         }
     }
 
@@ -235,6 +252,7 @@ impl<'a> Snapshot<'a> {
             writer.begin_db(id as u64, db.len() as u64, db.volatile() as u64)?;
             for entry in db.entries.iter_by_address() {
                 writer.entry(entry.key(), entry.view(), entry.expires_at(), self.access_of(entry))?;
+                self.release(entry);
                 delay.pause();
                 if let Some(done) = writer.progress_every(REPORT_KEYS, REPORT_BYTES) {
                     progress(done.keys);

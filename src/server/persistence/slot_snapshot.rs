@@ -43,7 +43,7 @@ pub(in crate::server) fn start(
         // Ignore errors: this inherited descriptor is valid, and the child never uses it.
         let _ = nix::unistd::close(reader_fd);
         let output = Output { commands: rewrite::Writer::new(writer), batch: None, uses_batches };
-        if let Err(error) = write_slots(&Snapshot::of(srv), slots, output, &mut reporter) {
+        if let Err(error) = write_slots(&Snapshot::in_child(srv), slots, output, &mut reporter) {
             log_raw(
                 Level::Warning,
                 &format!("Writing the snapshot of slot migration {name} failed: {}", reason(&error)),
@@ -83,7 +83,7 @@ fn write_slots<W: Write>(
                 reporter.progress(written);
             }
             delay.pause();
-            output.entry(snapshot, entry)
+            output.entry(snapshot, entry).map(|()| snapshot.release(entry))
         };
         if db.entries.is_index_faster(count) {
             slots.iter().flat_map(|slot| db.entries.entries_in_slot(slot.index(), usize::MAX)).try_for_each(write)?;

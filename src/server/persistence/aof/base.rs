@@ -53,6 +53,7 @@ impl Snapshot<'_> {
             writer.begin_db(id as u64, db.len() as u64)?;
             for entry in db.entries.iter_by_address() {
                 writer.entry(entry.key(), entry.view(), entry.expires_at())?;
+                self.release(entry);
                 delay.pause();
                 if let Some(done) = writer.progress_every(REPORT_KEYS, REPORT_BYTES) {
                     progress(done.keys);

@@ -382,7 +382,7 @@ impl Server {
 /// Writes the base file in the child process. Returns the exit code.
 fn write_base(srv: &Server, mut reporter: Reporter) -> i32 {
     let temp = srv.temp_base(std::process::id());
-    match Snapshot::of(srv).write_base(&temp, |keys| reporter.progress(keys)) {
+    match Snapshot::in_child(srv).write_base(&temp, |keys| reporter.progress(keys)) {
         Ok(()) => {
             log_raw(Level::Notice, &format!("Successfully created the temporary AOF base file {}", temp.display()));
             reporter.finish();
