@@ -23,5 +23,6 @@ pub mod num;
 pub(crate) mod progress;
 pub mod quote;
 pub mod rng;
+pub mod shared_bytes;
 pub(crate) mod text_file;
 pub mod units;

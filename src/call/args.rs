@@ -8,7 +8,9 @@
 use std::num::NonZeroU64;
 
 use crate::base::num;
+use crate::base::shared_bytes::SharedBytes;
 use crate::call::CmdError;
+use crate::resp::request::REUSED_BUFFER_MAX;
 use crate::resp::{Argv, Batch, BigArgs, Span};
 
 #[derive(Clone, Copy)]
@@ -26,7 +28,7 @@ impl<'a> Args<'a> {
     }
 
     pub fn of(argv: &'a Argv) -> Args<'a> {
-        Args::new(argv.bytes(), argv.spans())
+        Args { big_args: argv.big_args(), ..Args::new(argv.bytes(), argv.spans()) }
     }
 
     /// Returns the arguments of command `i` of a batch that was parsed from `buf`.
@@ -82,6 +84,13 @@ impl<'a> Args<'a> {
         self.at(self.spans[i])
     }
 
+    /// Returns the buffer of argument `i` if the argument is so large that it should be shared instead of copied.
+    #[inline]
+    pub(crate) fn shared(self, i: usize) -> Option<&'a SharedBytes> {
+        let index = self.spans[i].big_arg_index()?;
+        Some(self.big_args?.get(index)).filter(|arg| arg.len() > REUSED_BUFFER_MAX)
+    }
+
     pub fn opt(self, i: usize) -> Option<&'a [u8]> {
         self.spans.get(i).map(|s| self.at(*s))
     }
@@ -111,8 +120,14 @@ impl<'a> Args<'a> {
     }
 
     pub(crate) fn to_argv(self) -> Argv {
-        let mut argv = Argv::with_capacity(self.len(), self.total_len());
-        self.iter().for_each(|a| argv.push(a));
+        let copied = (0..self.len()).filter(|i| self.shared(*i).is_none());
+        let mut argv = Argv::with_capacity(self.len(), copied.map(|i| self.get(i).len()).sum());
+        for i in 0..self.len() {
+            match self.shared(i) {
+                Some(shared) => argv.push_shared(shared.clone()),
+                None => argv.push(self.get(i)),
+            }
+        }
         argv
     }
 }

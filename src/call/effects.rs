@@ -10,7 +10,7 @@
 
 use crate::base::millis::Millis;
 use crate::base::num;
-use crate::call::{BulkRefs, DbId};
+use crate::call::DbId;
 use crate::resp::{Argv, encode};
 
 /// The kinds of command effects that must be recorded, because the AOF, a replica or another client needs them.
@@ -24,9 +24,6 @@ pub struct EffectMask {
     pub events: Class,
     /// Measure the time to free expired values, for the latency monitor.
     pub time_frees: bool,
-    /// Disable zero-copy replies. The AOF code keeps byte offsets into the reply buffers, and the bytes of a zero-copy
-    /// value are not in those buffers.
-    pub copy_replies: bool,
 }
 
 /// A set of keyspace event classes, one bit each (the letters of `notify-keyspace-events`).
@@ -320,7 +317,6 @@ pub struct Effects {
     pub block: Option<Box<BlockOn>>,
     /// Databases and large values to free.
     pub garbage: Vec<Garbage>,
-    pub bulk_refs: BulkRefs,
     pub counts: Counts,
 }
 

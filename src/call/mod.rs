@@ -5,7 +5,6 @@
 //! Invariants: nothing here depends on the keyspace, the server or a connection.
 
 pub(crate) mod args;
-pub(crate) mod bulk_refs;
 #[expect(clippy::module_inception, reason = "the module is named after its main type")]
 pub mod call;
 pub mod effects;
@@ -13,7 +12,6 @@ pub(crate) mod error;
 pub(crate) mod options;
 
 pub use args::Args;
-pub use bulk_refs::{BulkRef, BulkRefs, ZERO_COPY_MIN};
 pub use call::{Call, Caller, ClientId, ClientRef, CmdResult, DbId, Origin};
 pub use effects::{BlockOn, Class, EffectMask, Effects, Event, Garbage, KeyspaceEvent, Touched, WaitFor};
 pub use error::{CmdError, MissingPermission};

@@ -11,8 +11,9 @@
 
 use super::spec::*;
 use crate::base::num::{self, IntBuf};
-use crate::call::{Call, Class, CmdError, CmdResult, Event, ZERO_COPY_MIN};
-use crate::keyspace::View;
+use crate::base::shared_bytes::SHARED_MIN;
+use crate::call::{Call, Class, CmdError, CmdResult, Event};
+use crate::keyspace::{EntryRef, View};
 use crate::resp::ReplyBuf;
 
 mod compare;
@@ -62,25 +63,25 @@ const STRING_SPEC: Spec = Spec { acl: Categories::STRING, group: Group::String, 
 /// The keyspace event of every command that replaces a string.
 pub(super) const SET_EVENT: Event = Event::new(Class::STRING, "set");
 
-/// Replies with a string value. For another type, returns WRONGTYPE without writing a reply.
-#[inline]
-fn reply_string(reply: &mut ReplyBuf, value: View<'_>) -> CmdResult {
-    match value {
+/// Replies with the string value of an entry. A large string is not copied (a zero-copy reply). For another type,
+/// returns WRONGTYPE without writing a reply.
+#[inline(always)]
+fn reply_string(reply: &mut ReplyBuf, entry: EntryRef<'_>) -> CmdResult {
+    match entry.view() {
         View::Int(i) => reply.bulk_int(i),
+        View::Str(bytes) if bytes.len() >= SHARED_MIN => reply_large_string(reply, entry, bytes),
         View::Str(bytes) => reply.bulk(bytes),
         View::Object(_) => return Err(CmdError::WrongType),
     }
     Ok(())
 }
 
-/// Like `reply_string`, but may send a large string as a zero-copy reply. The command must not modify the string.
-#[inline(always)]
-fn reply_string_zero_copy(call: &mut Call<'_>, key: &[u8], value: View<'_>) -> CmdResult {
-    match value {
-        View::Str(bytes) if bytes.len() >= ZERO_COPY_MIN => call.reply_large(key, bytes),
-        _ => reply_string(call.reply, value)?,
+#[inline(never)]
+fn reply_large_string(reply: &mut ReplyBuf, entry: EntryRef<'_>, bytes: &[u8]) {
+    match entry.shared_string() {
+        Some(shared) => reply.bulk_shared(shared),
+        None => reply.bulk(bytes),
     }
-    Ok(())
 }
 
 /// Returns the bytes of a string value. An integer is formatted into `digits`.

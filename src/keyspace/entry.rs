@@ -10,7 +10,7 @@
 //! n           key
 //! value       Int:    8 bytes, an i64
 //!             Inline: 1 | 4 bytes of length, the bytes
-//!             Raw:    24 bytes, the parts of a Vec<u8>: a string that is large or was edited in place (bit 6)
+//!             Raw:    24 bytes, `BufferParts`: a string that is large or was edited in place (bit 6)
 //!             Object: 8 bytes, a Box<Value>
 //!             Small:  1 | 4 bytes of length, the bytes of a small list, set, hash or sorted set (InlineEncoding);
 //!                     bit 6 marks a set that is an intset, a hash with field TTLs, an array (with the kind of a
@@ -24,11 +24,15 @@
 //! Counterpart in C Redis: `dictEntry` + `sds` key + `robj` + the `expires` dict, which are four allocations.
 #![allow(unsafe_code)]
 
+mod buffer;
+
 use std::marker::PhantomData;
 use std::ptr::NonNull;
 
+use self::buffer::{BufferParts, RAW_PARTS};
 use crate::base::copy;
 use crate::base::millis::Millis;
+use crate::base::shared_bytes::SharedBytes;
 use crate::ds::blocks::{Blocks, SMALL_MAX};
 use crate::ds::table::prefetch;
 use crate::value::{InlineEncoding, Typed, Value, ValueRef};
@@ -63,7 +67,6 @@ const ARRAY: u8 = GROWN;
 
 const HEAD: usize = 4;
 const EXPIRE_META_LEN: usize = 10;
-const RAW_PARTS: usize = 24;
 /// The maximum length of a string stored inside the entry. Longer strings get their own buffer.
 pub(super) const INLINE_MAX: usize = 4096;
 /// The maximum size in bytes of a collection stored inside the entry. Kept small because every modification copies the
@@ -77,6 +80,8 @@ pub enum NewValue<'a> {
     Bytes(&'a [u8]),
     /// A string whose buffer is moved into the entry.
     Owned(Vec<u8>),
+    /// A large string whose buffer no other key holds. The entry takes this reference.
+    Shared(SharedBytes),
     /// The encoded bytes of a collection that is small enough to store inline.
     Small(InlineEncoding, &'a [u8]),
     /// A collection, which is copied into the entry if it is small enough.
@@ -104,7 +109,7 @@ impl NewValue<'_> {
         match self {
             NewValue::Int(_) | NewValue::Small(..) => false,
             NewValue::Bytes(bytes) => bytes.len() > INLINE_MAX,
-            NewValue::Owned(_) => true,
+            NewValue::Owned(_) | NewValue::Shared(_) => true,
             NewValue::Object(value) => small(value).is_none(),
         }
     }
@@ -149,6 +154,7 @@ pub enum RemovedValue {
     /// The value was stored entirely inside the entry's block.
     Plain,
     Buffer(Vec<u8>),
+    Shared(SharedBytes),
     Object(Box<Value>),
 }
 
@@ -252,9 +258,9 @@ impl<'a> EntryRef<'a> {
                 View::Str(self.slice(at, len))
             }
             RAW => {
-                let (ptr, len, _) = self.raw_parts();
-                // SAFETY: the parts are those of a live Vec<u8> that this entry owns.
-                View::Str(unsafe { std::slice::from_raw_parts(ptr, len) })
+                let parts = self.raw_parts();
+                // SAFETY: the parts are those of a live buffer that this entry holds.
+                View::Str(unsafe { std::slice::from_raw_parts(parts.address, parts.len) })
             }
             _ => View::Object(match self.object() {
                 Some(value) => value.as_ref(),
@@ -292,10 +298,17 @@ impl<'a> EntryRef<'a> {
         Some((encoding, self.slice(at, len)))
     }
 
-    fn raw_parts(self) -> (*mut u8, usize, usize) {
+    /// Returns a new reference to the value's buffer if the value is a string in a shared buffer.
+    pub(crate) fn shared_string(self) -> Option<SharedBytes> {
+        let parts = (self.kind() == RAW).then(|| self.raw_parts())?;
+        // SAFETY: the parts belong to this entry, which is not modified while it is borrowed.
+        unsafe { parts.shared() }.map(|shared| SharedBytes::clone(&shared))
+    }
+
+    #[inline]
+    fn raw_parts(self) -> BufferParts {
         let at = self.value_at();
-        let word = |i: usize| u64::from_ne_bytes(self.load(at + 8 * i)) as usize;
-        (word(0) as *mut u8, word(1), word(2))
+        BufferParts::from_words([0, 8, 16].map(|offset| u64::from_ne_bytes(self.load(at + offset))))
     }
 
     fn object_ptr(self) -> *mut Value {
@@ -390,7 +403,8 @@ impl<'a> EntryRef<'a> {
     /// Returns the heap bytes that the entry owns outside its block.
     pub(crate) fn external_len(self) -> usize {
         match self.kind() {
-            RAW => self.raw_parts().2,
+            // SAFETY: the parts belong to this live entry.
+            RAW => unsafe { self.raw_parts().capacity() },
             _ => self.object().map_or(0, Value::memory),
         }
     }
@@ -413,7 +427,7 @@ pub(super) fn encoded_len(key: &[u8], has_ttl: bool, value: &NewValue<'_>) -> us
     head + match value {
         NewValue::Int(_) => 8,
         NewValue::Bytes(b) if b.len() <= INLINE_MAX => len_field(b.len()) + b.len(),
-        NewValue::Bytes(_) | NewValue::Owned(_) => RAW_PARTS,
+        NewValue::Bytes(_) | NewValue::Owned(_) | NewValue::Shared(_) => RAW_PARTS,
         NewValue::Small(_, bytes) => len_field(bytes.len()) + bytes.len(),
         NewValue::Object(value) => small(value).map_or(8, |(_, bytes)| len_field(bytes.len()) + bytes.len()),
     }
@@ -471,7 +485,7 @@ pub(super) unsafe fn write(at: NonNull<u8>, key: &[u8], meta: Option<ExpireMeta>
     let kind = match &value {
         NewValue::Int(_) => INT,
         NewValue::Bytes(b) if b.len() <= INLINE_MAX => INLINE | long(b),
-        NewValue::Bytes(_) => RAW,
+        NewValue::Bytes(_) | NewValue::Shared(_) => RAW,
         NewValue::Owned(_) => RAW | GROWN,
         NewValue::Small(encoding, bytes) => small_kind(*encoding) | long(bytes),
         NewValue::Object(value) => small(value).map_or(OBJECT, |(encoding, bytes)| small_kind(encoding) | long(bytes)),
@@ -489,8 +503,9 @@ pub(super) unsafe fn write(at: NonNull<u8>, key: &[u8], meta: Option<ExpireMeta>
         match value {
             NewValue::Int(i) => writer.put(&i.to_ne_bytes()),
             NewValue::Bytes(b) if b.len() <= INLINE_MAX => writer.put_length_prefixed(b),
-            NewValue::Bytes(b) => put_vec(&mut writer, b.to_vec()),
-            NewValue::Owned(v) => put_vec(&mut writer, v),
+            NewValue::Bytes(b) => put_parts(&mut writer, BufferParts::of_vec(b.to_vec())),
+            NewValue::Owned(v) => put_parts(&mut writer, BufferParts::of_vec(v)),
+            NewValue::Shared(shared) => put_parts(&mut writer, BufferParts::of_shared(shared)),
             NewValue::Small(_, bytes) => writer.put_length_prefixed(bytes),
             NewValue::Object(o) => match small(&o) {
                 Some((_, bytes)) => writer.put_length_prefixed(bytes),
@@ -527,11 +542,10 @@ pub(super) unsafe fn copy_with_expire_meta(at: NonNull<u8>, from: EntryRef<'_>, 
 
 /// # Safety
 /// Same as for `BlockWriter::put`, for 24 bytes.
-unsafe fn put_vec(writer: &mut BlockWriter, vec: Vec<u8>) {
-    let mut vec = std::mem::ManuallyDrop::new(vec);
-    for word in [vec.as_mut_ptr() as usize, vec.len(), vec.capacity()] {
+unsafe fn put_parts(writer: &mut BlockWriter, parts: BufferParts) {
+    for word in parts.to_words() {
         // SAFETY: guaranteed by the caller.
-        unsafe { writer.put(&(word as u64).to_ne_bytes()) };
+        unsafe { writer.put(&word.to_ne_bytes()) };
     }
 }
 
@@ -589,15 +603,13 @@ impl EntryCell {
         if entry.kind() != RAW {
             return None;
         }
-        let (at, (ptr, len, cap)) = (entry.value_at(), entry.raw_parts());
-        let flags = entry.flags() | GROWN;
-        // SAFETY: these are the parts of a `Vec` that this entry owns. The entry keeps the old parts while `edit` runs,
-        // but a panic aborts the process in the release profile, so they are never used twice.
-        let mut vec = unsafe { Vec::from_raw_parts(ptr, len, cap) };
-        let result = edit(&mut vec);
+        let (at, flags) = (entry.value_at(), entry.flags() | GROWN);
+        // SAFETY: the parts belong to this entry. The entry keeps the old parts while `edit` runs, but a panic aborts
+        // the process in the release profile, so they are never used twice.
+        let (parts, result) = unsafe { entry.raw_parts().edit(edit) };
         let mut writer = BlockWriter(self.0.as_ptr().wrapping_add(at));
-        // SAFETY: the vector's pointer, length and capacity overwrite the old ones in place.
-        unsafe { put_vec(&mut writer, vec) };
+        // SAFETY: the new parts overwrite the old ones in place.
+        unsafe { put_parts(&mut writer, parts) };
         self.store(0, &[flags]);
         Some(result)
     }
@@ -613,11 +625,8 @@ impl EntryCell {
     pub(super) fn take_external(&mut self) -> RemovedValue {
         let entry = self.entry();
         match entry.kind() {
-            RAW => {
-                let (ptr, len, cap) = entry.raw_parts();
-                // SAFETY: the entry owned this Vec and is not read again.
-                RemovedValue::Buffer(unsafe { Vec::from_raw_parts(ptr, len, cap) })
-            }
+            // SAFETY: the parts belonged to this entry, which is not read again.
+            RAW => unsafe { entry.raw_parts().into_removed() },
             // SAFETY: the entry owned this `Box` and is not read again.
             OBJECT => RemovedValue::Object(unsafe { Box::from_raw(entry.object_ptr()) }),
             _ => RemovedValue::Plain,

@@ -39,7 +39,7 @@ use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::base::num;
 use crate::base::rng::Rng;
-use crate::call::{Call, Class, CmdError, DbId, Effects, Event, Garbage};
+use crate::call::{Args, Call, Class, CmdError, DbId, Effects, Event, Garbage};
 use crate::value::{Limits, Typed};
 
 /// A function that appends the collation key of a string. Strings sort in the byte order of their collation keys.
@@ -613,6 +613,15 @@ pub fn string(bytes: &[u8]) -> NewValue<'_> {
     }
 }
 
+/// Like [`string`], for argument `i` of a request. A very large argument is stored in the buffer that it arrived in.
+#[inline]
+pub(crate) fn string_arg(args: Args<'_>, i: usize) -> NewValue<'_> {
+    match args.shared(i) {
+        Some(shared) if !shared.is_stored() => NewValue::Shared(shared.clone()),
+        _ => string(args.get(i)),
+    }
+}
+
 /// Returns the hash of a key, reusing the hash precomputed for the request if there is one.
 #[inline(always)]
 fn hash_of(db: &Db, key: &[u8], call: &Call<'_>) -> u64 {
@@ -676,6 +685,7 @@ fn discard_owned(removed: RemovedValue, lazy: bool, timed: bool, fx: &mut Effect
     let quick = match &removed {
         RemovedValue::Plain => true,
         RemovedValue::Buffer(buffer) => buffer.capacity() < bytes,
+        RemovedValue::Shared(shared) => shared.capacity() < bytes || !shared.is_unique(),
         RemovedValue::Object(object) => object.free_effort() <= effort,
     };
     if quick && !timed {
@@ -686,6 +696,9 @@ fn discard_owned(removed: RemovedValue, lazy: bool, timed: bool, fx: &mut Effect
         RemovedValue::Plain => {}
         RemovedValue::Buffer(buffer) => {
             fx.garbage.push(Garbage { objects: 1, bytes: buffer.capacity(), what: Box::new(buffer), timed });
+        }
+        RemovedValue::Shared(shared) => {
+            fx.garbage.push(Garbage { objects: 1, bytes: shared.capacity(), what: Box::new(shared), timed });
         }
         RemovedValue::Object(object) => {
             fx.garbage.push(Garbage { objects: 1, bytes: object.memory(), what: object, timed })

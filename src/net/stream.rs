@@ -291,11 +291,6 @@ impl Stream {
         }
     }
 
-    /// Returns true for an unencrypted TCP or Unix socket.
-    pub fn is_plain(&self) -> bool {
-        matches!(self.socket, Socket::Tcp(_) | Socket::Unix(_))
-    }
-
     pub(crate) fn is_null(&self) -> bool {
         matches!(self.socket, Socket::Null)
     }

@@ -11,6 +11,7 @@
 mod blocks;
 
 use crate::base::float::DoubleFormat;
+use crate::base::shared_bytes::SharedBytes;
 use crate::base::{copy, float, num};
 use blocks::FullBlocks;
 
@@ -31,6 +32,8 @@ pub struct ReplyBuf {
     base: usize,
     full: Option<Box<FullBlocks>>,
     uses_blocks: bool,
+    /// True if each block costs a write of its own, as with TLS. Only very large strings then get their own block.
+    pub writes_blocks_singly: bool,
     pub proto: Proto,
     pub doubles: DoubleFormat,
     /// Number of leading bytes that have already been written to the socket. Stored here so that the count stays with
@@ -66,6 +69,9 @@ static BULK_HEADERS: [[u8; 8]; 100] = {
 /// neither may be split across two blocks of the reply buffer.
 const SHORT_MAX: usize = 48;
 
+/// With `ReplyBuf::writes_blocks_singly`, a shorter string is cheaper to copy than to write separately.
+const SINGLE_WRITE_SHARED_MIN: usize = 256 * 1024;
+
 /// Position of an aggregate header that is written once its length is known.
 #[must_use]
 pub struct Deferred(usize);
@@ -78,6 +84,7 @@ impl ReplyBuf {
             base: 0,
             full: None,
             uses_blocks: false,
+            writes_blocks_singly: false,
             proto,
             doubles,
             sent: 0,
@@ -182,9 +189,14 @@ impl ReplyBuf {
         self.crlf();
     }
 
-    /// Appends the header of a bulk string. The caller must then append `len` bytes and CRLF.
-    pub(crate) fn bulk_header(&mut self, len: usize) {
-        self.header(b'$', len as i64);
+    /// Appends a bulk string. The buffer of a connection keeps a reference to the string instead of a copy.
+    pub(crate) fn bulk_shared(&mut self, string: SharedBytes) {
+        if !self.uses_blocks || self.writes_blocks_singly && string.len() < SINGLE_WRITE_SHARED_MIN {
+            return self.long_bulk(&string);
+        }
+        self.header(b'$', string.len() as i64);
+        self.append_shared(string);
+        self.crlf();
     }
 
     /// Fast path for short bulk strings, which make up most replies. Checks the capacity once instead of separately for

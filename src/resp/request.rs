@@ -18,7 +18,7 @@ mod partial;
 mod strict;
 
 pub use argv::Argv;
-pub use big_args::BigArgs;
+pub use big_args::{BigArgs, REUSED_BUFFER_MAX};
 pub use partial::{Partial, TRAILING_CAPACITY};
 pub use strict::{STRICT_MAX, StrictEnd, parse_strict};
 

@@ -237,19 +237,54 @@ fn zero_copy_reply_does_not_flush_a_write_ack_before_replication() {
     assert_eq!(sent(after), sent(before));
 }
 
-/// The server sends pending zero-copy replies, unlike copied ones, before it runs any command that is not a read. So if
-/// the replies were zero-copy, the second INFO in the pipeline already counts their bytes as sent.
 #[test]
-fn get_and_mget_send_large_values_without_copying() {
+fn string_commands_neither_copy_a_large_argument_nor_a_large_reply() {
+    const SIZE_KB: usize = 32 << 10;
+    let value = "x".repeat(SIZE_KB << 10);
+    let writes: [&[&[&str]]; 6] = [
+        &[&["SET", "k", &value]],
+        &[&["SETEX", "k", "1000", &value]],
+        &[&["MSET", "other", "v", "k", &value]],
+        &[&["APPEND", "k", &value]],
+        &[&["GETSET", "k", &value]],
+        &[&["MULTI"], &["SET", "k", &value, "NX"], &["EXEC"]],
+    ];
+    let reads: [&[&str]; 6] = [
+        &["GET", "k"],
+        &["GETDEL", "k"],
+        &["GETEX", "k", "PX", "100000"],
+        &["GETSET", "k", "v"],
+        &["SET", "k", "v", "GET"],
+        &["MGET", "k", "k"],
+    ];
+    for (write, read) in writes.into_iter().zip(reads) {
+        let server = Server::start();
+        let (mut client, before) = (server.client(), peak_kb(&server));
+        client.try_call(write).unwrap();
+        let expected = if read[0] == "MGET" { Reply::Array(vec![bulk(&value); 2]) } else { bulk(&value) };
+        assert!(client.call(read) == expected, "{read:?}");
+        assert!(peak_kb(&server) < before + SIZE_KB * 3 / 2, "{} and {read:?}", write[0][0]);
+    }
+}
+
+#[test]
+fn unsent_zero_copy_reply_keeps_its_value_when_the_key_changes() {
     let server = Server::start();
-    let (mut client, value) = (server.client(), "x".repeat(150_000));
-    client.call(&["SET", "k", &value]);
-    for reader in ["GET k", "MGET k"] {
-        // Read the value twice, because a single large reply would be copied. Both replies are sent before the second
-        // INFO only if the reads in between have left the first one a zero-copy reply.
-        client.send_raw(format!("INFO\r\n{reader}\r\nTTL k\r\nGET other\r\n{reader}\r\nINFO\r\n").as_bytes());
-        let [before, .., after] = [(); 6].map(|()| client.reply());
-        assert!(field(&after, "total_net_output_bytes") > field(&before, "total_net_output_bytes"), "{reader}");
+    let (mut writer, value) = (server.client(), "x".repeat(16 << 20));
+    let changes: [&[&str]; 5] = [
+        &["SETRANGE", "k", "16000000", "y"],
+        &["APPEND", "k", "y"],
+        &["SET", "k", "y"],
+        &["UNLINK", "k"],
+        &["FLUSHALL"],
+    ];
+    for change in changes {
+        writer.call(&["SET", "k", &value]);
+        let mut reader = server.client();
+        reader.send(&["GET", "k"]);
+        reader.wait_until_read();
+        assert!(!matches!(writer.call(change), Reply::Error(_)));
+        assert!(reader.reply() == bulk(&value), "{change:?}");
     }
 }
 
@@ -324,7 +359,7 @@ fn big_arguments_in_a_transaction_arrive_intact() {
 
 /// A temporary copy of the values would be freed before any command could observe it, so this test checks the peak RSS.
 #[test]
-fn mset_of_large_values_peaks_at_twice_their_size() {
+fn mset_of_large_values_peaks_at_their_size() {
     let value = "x".repeat(20 << 20);
     let mset: &[&str] = &["MSET", "a", &value, "b", &value, "c", &value];
     for commands in [&[mset][..], &[&["MULTI"], mset, &["EXEC"]]] {
@@ -333,7 +368,7 @@ fn mset_of_large_values_peaks_at_twice_their_size() {
         let before = peak_kb(&server);
         commands.iter().for_each(|command| _ = client.call(command));
         assert_eq!(client.call(&["STRLEN", "c"]), Reply::Int(20 << 20));
-        assert!(peak_kb(&server).saturating_sub(before) < 140 << 10, "{before} kB, then {}", peak_kb(&server));
+        assert!(peak_kb(&server).saturating_sub(before) < 80 << 10, "{before} kB, then {}", peak_kb(&server));
     }
 }
 

@@ -20,6 +20,7 @@ pub const UNSAFE: &[&str] = &[
     "src/ds/zset_tree/records.rs",
     "src/keyspace/entries.rs",
     "src/keyspace/entry.rs",
+    "src/keyspace/entry/buffer.rs",
     // These files use `unsafe` for fast copies of short strings.
     "src/base/copy.rs",
     "src/resp/reply.rs",
@@ -56,7 +57,8 @@ pub const UNSAFE: &[&str] = &[
 ];
 
 /// The files that may share state between threads. The AOF appender is not listed because it uses channels.
-pub const SHARING: &[&str] = &["src/sys/bio.rs", "src/net/tls/"];
+pub const SHARING: &[&str] =
+    &["src/sys/bio.rs", "src/net/tls/", "src/base/shared_bytes.rs", "src/keyspace/entry/buffer.rs"];
 
 /// Token sequences that are forbidden in pure (I/O-free) modules, each with the reason.
 const IMPURE: &[(&[&str], &str)] = &[

@@ -142,6 +142,7 @@ fn move_entry(ks: &mut Keyspace, from: (DbId, &[u8]), to: (DbId, &[u8]), call: &
     let value = match ks.remove(from.0, from.1, why).expect("the key was just looked up") {
         RemovedValue::Plain => plain,
         RemovedValue::Buffer(buffer) => NewValue::Owned(buffer),
+        RemovedValue::Shared(shared) => NewValue::Shared(shared),
         RemovedValue::Object(object) => NewValue::Object(object),
     };
     if let Some(old) = ks.insert(to.0, to.1, value, expire, access, call.now) {

@@ -7,7 +7,7 @@
 
 use super::compare::deletion;
 use super::set::ExpireOption;
-use super::{STRING_SPEC, reply_string, reply_string_zero_copy};
+use super::{STRING_SPEC, reply_string};
 use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
@@ -30,7 +30,7 @@ pub(crate) const GET: DataCommand = Command::new(
 fn get(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
     match ks.read(key, call) {
-        Some(entry) => reply_string_zero_copy(call, key, entry.view())?,
+        Some(entry) => reply_string(call.reply, entry)?,
         None => call.reply.null(),
     }
     Ok(())
@@ -56,7 +56,7 @@ fn getdel(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.null();
         return Ok(());
     };
-    reply_string(call.reply, entry.view())?;
+    reply_string(call.reply, entry)?;
     let lazy = ks.settings.lazy_user_del;
     ks.delete_with_lazyfree(call.db(), key, lazy, call);
     call.modified(key, event::DEL, 1);
@@ -96,11 +96,7 @@ fn getex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     }
     let expire_at = expiry.expire_at(call.now, "getex")?;
     let volatile = entry.expires_at().is_some();
-    if expire_at.is_some_and(|expire_at| expire_at <= call.now) {
-        reply_string(call.reply, entry.view())?;
-    } else {
-        reply_string_zero_copy(call, key, entry.view())?;
-    }
+    reply_string(call.reply, entry)?;
     match expire_at {
         Some(expire_at) if expiry.is_absolute() && is_past(expire_at, ks, call) => {
             ks.delete(key, call);

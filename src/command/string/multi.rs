@@ -6,11 +6,11 @@
 //! Counterpart in C Redis: `mgetCommand`, `msetGenericCommand`.
 
 use super::set::ExpireOption;
-use super::{SET_EVENT, STRING_SPEC, reply_string_zero_copy};
+use super::{SET_EVENT, STRING_SPEC, reply_string};
 use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::{Expire, Keyspace, event, string};
+use crate::keyspace::{Expire, Keyspace, event, string_arg};
 
 pub(crate) const MGET: DataCommand = Command::new(
     mget,
@@ -32,7 +32,7 @@ fn mget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     for key in call.args.from(1) {
         let value = ks.read(key, call).filter(|entry| entry.is_string());
         match value {
-            Some(entry) => reply_string_zero_copy(call, key, entry.view())?,
+            Some(entry) => reply_string(call.reply, entry)?,
             None => call.reply.null(),
         }
     }
@@ -138,7 +138,7 @@ fn msetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     for i in pairs {
         let (key, value) = (call.arg(i), call.arg(i + 1));
-        ks.set(key, string(value), expire, call);
+        ks.set(key, string_arg(call.args, i + 1), expire, call);
         call.modified(key, SET_EVENT, 1);
         let mut digits = [0; num::MAX_DECIMAL_LEN];
         match expire_at {
@@ -161,7 +161,7 @@ fn check_pairs(call: &Call<'_>, command: &'static str) -> CmdResult {
 fn set_pairs(ks: &mut Keyspace, call: &mut Call<'_>) {
     for i in (1..call.args.len()).step_by(2) {
         let key = call.arg(i);
-        ks.set(key, string(call.arg(i + 1)), Expire::Clear, call);
+        ks.set(key, string_arg(call.args, i + 1), Expire::Clear, call);
         call.modified(key, SET_EVENT, 1);
     }
 }

@@ -9,7 +9,7 @@ use super::{STRING_SPEC, bytes_of, check_len, len_of};
 use crate::base::num;
 use crate::call::{Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
-use crate::keyspace::{Expire, Keyspace, NewValue, string};
+use crate::keyspace::{Expire, Keyspace, NewValue, string_arg};
 
 const APPENDED: Event = Event::new(Class::STRING, "append");
 const RANGE_SET: Event = Event::new(Class::STRING, "setrange");
@@ -47,7 +47,7 @@ fn append(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             len + tail.len()
         }
         None => {
-            ks.set(key, string(tail), Expire::Clear, call);
+            ks.set(key, string_arg(call.args, 2), Expire::Clear, call);
             tail.len()
         }
     };

@@ -1,36 +1,120 @@
 //! Storage of a `ReplyBuf`: one growing buffer, or a list of blocks for a connection.
 //!
 //! Invariants: offsets count from the first byte written since the buffer was last empty, so freeing sent blocks does
-//! not change them. Only the last block has significant spare capacity, because all capacity counts against
+//! not change them. The string of a zero-copy reply is a block of its own. Only the last block has significant spare capacity, because all capacity counts against
 //! `maxmemory`.
 //!
 //! Counterpart in C Redis: the reply list of a client.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 
 use super::ReplyBuf;
 use crate::base::copy;
+use crate::base::shared_bytes::SharedBytes;
 
 /// Default block size. A longer string gets a block sized to fit it.
 pub const BLOCK: usize = 32 * 1024;
 /// Extra capacity in a block that is allocated for a long string, for the string's CRLF and a few short replies.
 const SLACK: usize = 256;
 
+#[derive(Debug)]
+enum Block {
+    Owned(Vec<u8>),
+    /// The string of a zero-copy reply.
+    Shared(SharedBytes),
+}
+
+impl Block {
+    fn into_vec(self) -> Vec<u8> {
+        match self {
+            Block::Owned(bytes) => bytes,
+            Block::Shared(string) => string.to_vec(),
+        }
+    }
+
+    /// Returns what the block adds to `FullBlocks::capacity` and to `FullBlocks::shared_len`.
+    fn sizes(&self) -> (usize, usize) {
+        match self {
+            Block::Owned(bytes) => (size_of::<Block>() + bytes.capacity(), 0),
+            Block::Shared(string) => (size_of::<Block>(), string.len()),
+        }
+    }
+}
+
+impl Deref for Block {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Block::Owned(bytes) => bytes,
+            Block::Shared(string) => string,
+        }
+    }
+}
+
 /// The full blocks of a reply buffer, which precede the block that is being filled.
 #[derive(Debug, Default)]
 pub(super) struct FullBlocks {
-    blocks: VecDeque<Vec<u8>>,
+    blocks: VecDeque<Block>,
     /// The offset of the first block within the whole output.
     start: usize,
     capacity: usize,
+    shared_len: usize,
+}
+
+impl FullBlocks {
+    fn push(&mut self, block: Block) {
+        let (capacity, shared_len) = block.sizes();
+        self.capacity += capacity;
+        self.shared_len += shared_len;
+        self.blocks.push_back(block);
+    }
+
+    /// Removes the block that `pop` takes from one end of the list.
+    fn pop(&mut self, pop: fn(&mut VecDeque<Block>) -> Option<Block>) -> Option<Block> {
+        let block = pop(&mut self.blocks)?;
+        let (capacity, shared_len) = block.sizes();
+        self.capacity -= capacity;
+        self.shared_len -= shared_len;
+        Some(block)
+    }
 }
 
 impl ReplyBuf {
-    /// Returns the total capacity of all blocks, in bytes.
+    /// Returns the total capacity of all blocks in bytes, without the strings of zero-copy replies.
     pub(crate) fn capacity(&self) -> usize {
         self.bytes.capacity() + self.full.as_ref().map_or(0, |full| full.capacity)
+    }
+
+    /// Returns the total length of the strings of zero-copy replies.
+    pub(crate) fn shared_len(&self) -> usize {
+        self.full.as_ref().map_or(0, |full| full.shared_len)
+    }
+
+    /// Returns the memory that the output keeps allocated: the capacity, and its share of the strings of zero-copy
+    /// replies that no key holds any more. Visits every block if there are such replies.
+    pub(crate) fn retained_bytes(&self) -> usize {
+        let blocks = self.full.iter().filter(|full| full.shared_len > 0).flat_map(|full| &full.blocks);
+        let strings = blocks.map(|block| if let Block::Shared(string) = block { string.retained_bytes() } else { 0 });
+        self.capacity() + strings.sum::<usize>()
+    }
+
+    /// Appends a string as a block of its own.
+    pub(super) fn append_shared(&mut self, string: SharedBytes) {
+        self.base += self.bytes.len() + string.len();
+        let preceding = if self.bytes.len() < self.bytes.capacity() / 2 {
+            // Copy the few bytes, so that the spare capacity stays available for the following replies.
+            let copy = self.bytes.clone();
+            self.bytes.clear();
+            copy
+        } else {
+            std::mem::take(&mut self.bytes)
+        };
+        let full = self.full.get_or_insert_default();
+        full.push(Block::Owned(preceding));
+        full.push(Block::Shared(string));
     }
 
     /// Returns all bytes of a buffer that does not use blocks.
@@ -49,7 +133,7 @@ impl ReplyBuf {
     pub(crate) fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
         // Most ranges are near the end. Skip the full blocks if the range starts in the block being filled.
         let full = self.full.as_deref().filter(|_| range.start < self.base);
-        let blocks = full.into_iter().flat_map(|full| &full.blocks).chain([&self.bytes]);
+        let blocks = full.into_iter().flat_map(|full| &full.blocks).map(Block::deref).chain([self.bytes.as_slice()]);
         let located = blocks.scan(full.map_or(self.base, |full| full.start), |next, block| {
             Some((std::mem::replace(next, *next + block.len()), block))
         });
@@ -78,11 +162,12 @@ impl ReplyBuf {
     pub fn truncate(&mut self, len: usize) {
         while len < self.base
             && let Some(full) = &mut self.full
-            && let Some(block) = full.blocks.pop_back()
+            && let Some(block) = full.pop(VecDeque::pop_back)
         {
-            full.capacity -= block.capacity();
             self.base -= block.len();
-            self.bytes = block;
+            if len >= self.base {
+                self.bytes = block.into_vec();
+            }
         }
         self.bytes.truncate(len - self.base);
     }
@@ -105,8 +190,7 @@ impl ReplyBuf {
         } else if let Some(full) = &mut self.full {
             while let Some(block) = full.blocks.front().filter(|block| full.start + block.len() <= self.sent) {
                 full.start += block.len();
-                full.capacity -= block.capacity();
-                full.blocks.pop_front();
+                full.pop(VecDeque::pop_front);
             }
         }
     }
@@ -127,11 +211,12 @@ impl ReplyBuf {
         }
         let full = self.full.as_mut().expect("an offset before the last block implies that full blocks exist");
         let mut start = self.base;
-        let has_offset = |block: &&mut Vec<u8>| {
+        let has_offset = |block: &&mut Block| {
             start -= block.len();
             start <= at
         };
         let block = full.blocks.iter_mut().rev().find(has_offset).expect("the offset is within the unsent bytes");
+        let Block::Owned(block) = block else { unreachable!("a reply never starts inside a shared string") };
         full.capacity -= block.capacity();
         block.reserve_exact(len);
         block.splice(at - start..at - start, self.bytes.drain(self.bytes.len() - len..));
@@ -164,10 +249,8 @@ impl ReplyBuf {
         }
         let block = std::mem::replace(&mut self.bytes, Vec::with_capacity(BLOCK.max(more + SLACK)));
         if !block.is_empty() {
-            let full = self.full.get_or_insert_default();
             self.base += block.len();
-            full.capacity += block.capacity();
-            full.blocks.push_back(block);
+            self.full.get_or_insert_default().push(Block::Owned(block));
         }
     }
 
@@ -207,6 +290,7 @@ mod tests {
                 write(reply, rng, source, depth + 1);
                 reply.truncate(start);
             }
+            7 => reply.bulk_shared(SharedBytes::new(source[..1 + rng.index(20_000)].to_vec())),
             _ => reply.bulk(&source[..rng.index(100)]),
         }
     }

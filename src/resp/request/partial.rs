@@ -5,7 +5,8 @@
 //!
 //! Invariants: offsets are relative to the command's first byte, so the buffer may move.
 
-use super::{BigArgs, ParseState, Span};
+use super::{BigArgs, ParseState, REUSED_BUFFER_MAX, Span};
+use crate::base::shared_bytes::SharedBytes;
 
 /// Extra capacity for arguments such as `EX 10` after a big argument that stays in the read buffer. Growing the buffer
 /// for them would copy the big argument.
@@ -74,7 +75,11 @@ impl Partial {
         (self.at, self.bulk_len) = (rest.len() as u32, None);
         rest.extend_from_slice(trailing);
         input.truncate(len);
-        self.spans.push(Span::big_arg(self.big_args.push(std::mem::replace(input, rest))));
+        if len > REUSED_BUFFER_MAX {
+            // A key may keep this buffer, so release its spare capacity.
+            input.shrink_to_fit();
+        }
+        self.spans.push(Span::big_arg(self.big_args.push(SharedBytes::new(std::mem::replace(input, rest)))));
         self.args_left -= 1;
     }
 

@@ -44,7 +44,7 @@ const BIG_BATCH_OUTPUT_MAX: usize = 1024;
 const PREALLOC_THRESHOLD: usize = 1 << 20;
 /// A client's input buffer up to this size is kept for its next command with a big argument, until `clients_cron`
 /// shrinks it.
-const KEPT_INPUT_MAX: usize = 1 << 20;
+const KEPT_INPUT_MAX: usize = request::REUSED_BUFFER_MAX;
 pub(super) const KEPT_INPUT_MIN: usize = 32 * 1024;
 
 impl Client {
@@ -440,12 +440,6 @@ impl Server {
                 }
             }
         }
-        if fx.bulk_refs.bytes() > 0 {
-            self.resolve_refs(slot, &mut reply, &mut fx.bulk_refs);
-        }
-        // Disable zero-copy replies. For a command run outside this loop, such as a postponed one, nothing would write
-        // or copy the strings that its reply refers to.
-        fx.bulk_refs.enabled = false;
         self.stats.flush_counts(fx);
         self.exec.buffers.scratch = Some(scratch);
         self.clients[slot].partial = partial;
@@ -465,15 +459,11 @@ impl Server {
         fx: &mut Effects,
     ) -> Option<usize> {
         let (mut requests, mut stopped_at) = (0, None);
-        fx.bulk_refs.enabled = self.clients[slot].supports_zero_copy();
         // Restart the command timer, so that the first command's duration excludes the key prefetch.
         self.exec.start_timing();
         for i in 0..batch.len() {
             let args = Args::in_batch(buf, batch, i);
             requests += 1;
-            if fx.bulk_refs.bytes() > 0 {
-                self.resolve_refs_if_needed(slot, prefetcher.get(i), args, reply, &mut fx.bulk_refs);
-            }
             dispatch::dispatch(self, slot, prefetcher.get(i), args, reply, fx);
             if !batch.big_args.is_empty() {
                 self.clients[slot].reuse_buffer(std::mem::take(&mut batch.big_args));

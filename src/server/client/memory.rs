@@ -86,6 +86,11 @@ impl Server {
     pub fn client_memory(&self, slot: usize) -> Memory {
         let client = &self.clients[slot];
         let mut memory = Memory::of(client);
+        if self.clients.memory_limit != 0 {
+            // The limit covers the strings of zero-copy replies, because a client keeps them alive after their keys
+            // have changed.
+            memory.reply += client.reply.shared_len();
+        }
         if client.flags.contains(Flags::WATCHING) {
             memory.other += self.watch.memory_of(client.reference(slot));
         }

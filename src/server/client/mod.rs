@@ -16,7 +16,6 @@ mod input;
 mod limits;
 mod memory;
 pub mod tracking;
-mod zero_copy;
 
 use std::io::IoSlice;
 use std::net::SocketAddr;
@@ -29,6 +28,7 @@ pub use memory::Memory;
 
 use crate::acl::UserId;
 use crate::base::errors::reason;
+use crate::base::shared_bytes::SHARED_MIN;
 use crate::call::{Caller, ClientId, ClientRef, CmdError, CmdResult, DbId, Origin};
 use crate::net::Stream;
 use crate::net::stream::IoStatus;
@@ -120,6 +120,8 @@ pub struct Client {
 
 impl Client {
     pub fn new(id: ClientId, stream: Stream, token: mio::Token, now_ms: u64) -> Client {
+        let mut reply = ReplyBuf::in_blocks(Proto::Resp2);
+        reply.writes_blocks_singly = stream.is_tls();
         Client {
             id,
             stream,
@@ -129,7 +131,7 @@ impl Client {
             user: None,
             input: Vec::new(),
             partial: None,
-            reply: ReplyBuf::in_blocks(Proto::Resp2),
+            reply,
             executing: false,
             cached_addrs: None,
             transaction: None,
@@ -231,7 +233,7 @@ impl Client {
 /// Maximum bytes written to one connection per event loop iteration.
 const WRITE_MAX: usize = 1 << 20;
 /// Maximum reply blocks per write, enough to cover `WRITE_MAX`.
-const WRITE_BLOCKS_MAX: usize = 64;
+const WRITE_BLOCKS_MAX: usize = 2 * WRITE_MAX / SHARED_MIN + 1;
 
 impl Clients {
     /// Appends to `reply`, the buffer obtained from `take_reply`, any messages that were pushed to the client since

@@ -462,12 +462,6 @@ impl ClusterNode {
         if can_drop { 0 } else { self.next_tick_us.min(self.transfers.due_us(now_us)) }
     }
 
-    /// Returns true if replies may be sent in the middle of an event loop iteration, because no reply has to wait for a
-    /// check of the master's write lease or for a write of nodes.conf.
-    pub(super) fn holds_no_reply(&self) -> bool {
-        self.writers.is_empty() && self.admin_clients.is_empty() && !self.is_config_dirty
-    }
-
     /// Returns the listening sockets, which a forked child must close.
     pub(super) fn descriptors(&self) -> impl Iterator<Item = std::os::fd::RawFd> {
         self.listeners.iter().map(|(listener, _)| listener.fd())

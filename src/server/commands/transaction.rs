@@ -156,7 +156,6 @@ fn exec_queue(srv: &mut Server, call: &mut Call<'_>, flags: ClientFlags) -> CmdR
     call.reply.array(queue.len());
     let began = srv.exec.last_ticks();
     srv.script_run.outer_slot = srv.slot_of_queue(&queue);
-    call.fx.bulk_refs.enabled &= queue.iter().all(|(command_id, _)| srv.registry.entry(*command_id).is_read_only());
     for (command_id, argv) in queue {
         // Rebuild `caller` each time: an earlier queued command may have changed the selected database or the protocol.
         let caller = srv.clients[slot].caller(slot);

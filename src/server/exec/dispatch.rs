@@ -91,10 +91,6 @@ fn dispatch_slow_path(
     reply: &mut ReplyBuf,
     fx: &mut Effects,
 ) {
-    if fx.bulk_refs.bytes() > 0 && !srv.exec.slow_path_flags.difference(SlowPathFlags::READ_ONLY).is_empty() {
-        // The slow path may evict keys, so first resolve the pending zero-copy replies that point into the keyspace.
-        srv.resolve_refs_early(slot, reply, &mut fx.bulk_refs);
-    }
     if srv.exec.has_flag(SlowPathFlags::EXITING) {
         // The server is exiting. Drop the command without a reply; the connection closes with the process.
         return;
@@ -135,9 +131,6 @@ fn dispatch_slow_path(
         reject(srv, slot, Some(command_id), &error, reply);
     } else {
         let caller = srv.clients[slot].caller(slot);
-        // These clients' replies are discarded, so they must not hold zero-copy references to stored values.
-        let reply_discarded = Flags::REPLY_OFF | Flags::REPLY_SKIP | Flags::REPLICA;
-        fx.bulk_refs.enabled &= !srv.clients[slot].flags.intersects(reply_discarded);
         // Restart the timer, so that the command's duration excludes the pre-execution checks.
         srv.exec.start_timing();
         srv.run_unit(command_id, args, &caller, reply, fx);
@@ -246,7 +239,7 @@ pub fn queue(srv: &mut Server, slot: usize, command_id: CommandId, args: Args<'_
     let argv = args.to_argv();
     let transaction = client.transaction.get_or_insert_with(|| Box::new(Transaction::default()));
     transaction.memory += argv.memory();
-    transaction.argument_bytes += argv.bytes().len();
+    transaction.argument_bytes += args.total_len();
     transaction.queue.push((command_id, argv));
 }
 
@@ -359,11 +352,6 @@ impl Server {
         self.call(command_id, args, caller, reply, fx);
         if self.exec.tracks_write_acks && !fx.ops.is_empty() {
             self.register_write_ack(PendingAck { client: caller.client, start, end: reply.len() });
-        }
-        if !fx.touched.is_empty() && fx.bulk_refs.bytes() > 0 {
-            // Copy the values that zero-copy replies point to now, because unblocked clients run next and may delete
-            // expired keys.
-            self.copy_refs(caller.db, reply, &mut fx.bulk_refs);
         }
         self.finish_unit(command_id, args, caller, fx);
     }

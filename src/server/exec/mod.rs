@@ -183,7 +183,6 @@ impl Server {
         fx: &mut Effects,
     ) {
         let (start, dirty, began) = (reply.len(), fx.dirty, self.exec.last_ticks);
-        let ref_bytes = fx.bulk_refs.bytes();
         let first_run = woken_by.is_none();
         debug_assert!(!self.ks.has_changes(), "key changes are delivered before the next command");
         fx.mask = self.exec.effect_mask;
@@ -230,7 +229,7 @@ impl Server {
         self.exec.refresh_clock_if_stale(&mut self.clock);
         // `input_len` covers the whole pipelined batch. It is only a first filter: `observe` checks this request's
         // size.
-        let reply_bytes = (reply.len() + fx.bulk_refs.bytes()).saturating_sub(start + ref_bytes);
+        let reply_bytes = reply.len().saturating_sub(start);
         if spent >= self.exec.slow_ticks || self.exec.input_len.max(reply_bytes) >= self.exec.large_bytes {
             self.observe(&CompletedCall {
                 command_id,
@@ -317,7 +316,6 @@ impl Server {
             events,
             block,
             garbage,
-            bulk_refs: _,
             counts: _,
             swapped,
         } = fx;
@@ -367,7 +365,6 @@ impl Server {
                 || self.replication.is_writable_replica(&self.config),
             events: self.wanted_events(),
             time_frees: self.config.latency_monitor_threshold > 0,
-            copy_replies: self.persistence.aof.replies_need_fsync(&self.config),
         };
     }
 }

@@ -11,7 +11,7 @@ use crate::base::histogram::Histogram;
 use crate::call::Args;
 use crate::call::args::word_of;
 use crate::command::spec::names::{NameIndex, lower_case, lowercase_word, tails_match};
-use crate::command::spec::{DataCommand, DataHandler, MAY_REPLICATE, Spec, WRITE};
+use crate::command::spec::{DataCommand, DataHandler, Spec};
 use crate::config::Mode;
 use crate::resp::{Proto, ReplyBuf};
 use crate::server::commands::specs;
@@ -50,14 +50,6 @@ pub struct CommandEntry {
 }
 
 impl CommandEntry {
-    /// Returns true if the command changes neither the connection's state nor any stored value, apart from lazy expiry.
-    pub fn is_read_only(&self) -> bool {
-        match self.run {
-            Handler::Data(_) => !self.spec.flags.has(WRITE.or(MAY_REPLICATE)),
-            Handler::Server(_) => matches!(self.spec.name, "ping" | "echo"),
-        }
-    }
-
     /// Returns true if the command may appear in an AOF.
     pub fn belongs_in_aof(&self) -> bool {
         self.spec.belongs_in_aof(self.is_data)

@@ -150,14 +150,6 @@ impl Replication {
             }
         }
     }
-
-    /// Returns true if the stream has grown since the last attempt to write it to the replicas.
-    pub(in crate::server) fn has_pending_replica_writes(&self, clients: &Clients) -> bool {
-        let master = &self.master;
-        let is_listed = |slot| clients.get(slot).is_some_and(|client| client.flags.contains(Flags::WRITE_PENDING));
-        let has_grown = master.scheduled_offset != self.backlog.offset();
-        master.peers.iter().any(|peer| has_grown || is_listed(peer.slot as usize))
-    }
 }
 
 impl Server {

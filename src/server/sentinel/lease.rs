@@ -98,12 +98,6 @@ impl LeaseState {
         self.core.is_on()
     }
 
-    /// Returns true if replies may be sent in the middle of an event loop iteration. This is the case if no pending
-    /// reply is for a write that needs the sentinels' write lease.
-    pub fn holds_no_reply(&self) -> bool {
-        self.writers.is_empty() && self.held.is_empty()
-    }
-
     /// Returns true if this master rejects writes because its write lease has expired. The dataset must not change
     /// then.
     pub fn rejects_writes(&self) -> bool {

@@ -348,7 +348,6 @@ fn run_write(
     // As inside EXEC, the command cannot block. As from a master, it sees expired keys, which the source deletes.
     let caller = Caller { origin: Origin::Exec, replayed: true, ..srv.clients[slot].caller(slot) };
     let start = reply.len();
-    fx.bulk_refs.enabled = false;
     srv.call(command_id, args, &caller, reply, fx);
     fx.events.clear();
     srv.finish_unit(command_id, args, &caller, fx);
