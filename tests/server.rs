@@ -81,6 +81,12 @@ mod config_errors;
 #[path = "server/config_atomicity.rs"]
 mod config_atomicity;
 
+#[path = "server/late_readers.rs"]
+mod late_readers;
+
+#[path = "server/pressure.rs"]
+mod pressure;
+
 #[path = "server/json.rs"]
 mod json;
 

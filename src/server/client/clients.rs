@@ -153,13 +153,16 @@ impl Clients {
     pub fn unpark(&mut self, slot: usize) {
         self.slots[slot].flags.remove(Flags::BLOCKED);
         self.blocked -= 1;
+        if self.slots[slot].deferred.is_some() {
+            self.schedule_read(slot);
+        }
     }
 
     /// Queues a client so that its replies are written before the event loop sleeps.
     #[inline]
     pub fn schedule_write(&mut self, slot: usize) {
         let client = &mut self.slots[slot];
-        if !client.flags.intersects(Flags::WRITE_PENDING | Flags::WRITE_BLOCKED | Flags::CLOSE_ASAP) {
+        if !client.flags.intersects(Flags::WRITE_PENDING | Flags::CANNOT_WRITE | Flags::CLOSE_ASAP) {
             client.flags.insert(Flags::WRITE_PENDING);
             self.to_write.push(slot as u32);
         }

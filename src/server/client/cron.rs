@@ -1,8 +1,8 @@
 //! Periodic per-client maintenance, about once per second for each client.
 //!
-//! Shrinks oversized input buffers, reads data that the kernel has accumulated from slow senders, updates memory
-//! accounting, records buffer peaks for INFO, and enforces the soft output limit on clients that get no new output.
-//! Idle clients are closed by `server/runtime/cron.rs`.
+//! Shrinks oversized input buffers, reads data that the kernel has accumulated from slow senders, checks
+//! whether a suspended pipeline must continue, updates memory accounting, records buffer peaks for INFO, and enforces
+//! the soft output limit on clients that get no new output. Idle clients are closed by `server/runtime/cron.rs`.
 //!
 //! Invariants: each call visits a share of the clients that depends on `hz`, and at least five.
 //!
@@ -76,7 +76,7 @@ impl Server {
             let (input, output) = (client.input.capacity(), client.output_memory());
             let peak = &mut self.clients.cron.peaks[second];
             *peak = (peak.0.max(input), peak.1.max(output));
-            if self.clients[slot].stream.is_low_water_raised() {
+            if self.clients[slot].stream.is_low_water_raised() || self.clients[slot].deferred.is_some() {
                 self.clients.schedule_read(slot);
             }
             self.update_client_memory(slot);

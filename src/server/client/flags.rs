@@ -69,6 +69,8 @@ bitflags::bitflags! {
         const NO_TOUCH = 1 << 30;
         const NO_EVICT = 1 << 31;
         const UNIX_SOCKET = 1 << 32;
+        /// The client waits until the data of its synchronous flush has been freed. See `keys::flush_wait`.
+        const AWAITS_FREE = 1 << 33;
         /// The source of an atomic slot migration to this node. See `cluster::slot_migration::import`.
         const IMPORT = 1 << 40;
     }
@@ -89,5 +91,8 @@ impl Flags {
         .union(Flags::CAPA_REDIRECT)
         .union(Flags::ASKING);
     /// Flags that stop the processing of a pipeline.
-    pub const STOPPED: Flags = Flags::BLOCKED.union(Flags::CLOSE_ASAP).union(Flags::CLOSE_AFTER_REPLY);
+    pub const STOPPED: Flags =
+        Flags::BLOCKED.union(Flags::CLOSE_ASAP).union(Flags::CLOSE_AFTER_REPLY).union(Flags::AWAITS_FREE);
+    /// Flags that keep the server from writing the client's output.
+    pub const CANNOT_WRITE: Flags = Flags::WRITE_BLOCKED.union(Flags::AWAITS_FREE);
 }

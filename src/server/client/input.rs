@@ -7,7 +7,7 @@
 //! Counterpart in C Redis: `readQueryFromClient`, `processInputBuffer`.
 
 use super::buffers::READ_SIZE;
-use super::{BatchScratch, Client, Flags};
+use super::{BatchScratch, Client, Flags, suspend};
 use crate::base::copy;
 use crate::base::errors::reason;
 use crate::call::{Args, Effects};
@@ -177,7 +177,8 @@ impl Server {
     /// Performs one read. Returns true if it read part of a big argument and the caller should read again.
     fn read_once(&mut self, slot: usize) -> bool {
         let (flags, closing) = (self.clients[slot].flags, Flags::CLOSE_ASAP | Flags::CLOSE_AFTER_REPLY);
-        if flags.intersects(closing | Flags::IMPORT) && (flags.intersects(closing) || import::defer_read(self)) {
+        let no_read = closing | Flags::AWAITS_FREE;
+        if flags.intersects(no_read | Flags::IMPORT) && (flags.intersects(no_read) || import::defer_read(self)) {
             return false;
         }
         let client = &self.clients[slot];
@@ -187,6 +188,10 @@ impl Server {
             client.flags.contains(Flags::MASTER) && client.input.len() as u64 > self.config.client_query_buffer_limit;
         if client.executing || is_full && self.between_units().is_none() {
             self.clients.schedule_read(slot);
+            return false;
+        }
+        if client.deferred.is_some() {
+            suspend::serve(self, slot);
             return false;
         }
         if client.partial.is_some() && self.clients.wants_big_read(slot) {
@@ -256,7 +261,7 @@ impl Server {
 
     /// Handles EOF. The client stops blocking and receives no more messages, but pending replies are still sent because
     /// the peer may have closed only its write side.
-    fn handle_eof(&mut self, slot: usize) {
+    pub(super) fn handle_eof(&mut self, slot: usize) {
         if self.drain_master_input(slot) {
             return;
         }
@@ -285,7 +290,7 @@ impl Server {
     }
 
     /// Appends newly read bytes to any leftover input and runs the complete commands.
-    fn consume(&mut self, slot: usize, fresh: &mut [u8]) {
+    pub(super) fn consume(&mut self, slot: usize, fresh: &mut [u8]) {
         let now_ms = self.clock.mono_us() / 1000;
         let client = &mut self.clients[slot];
         client.last_seen_ms = now_ms;
@@ -399,8 +404,8 @@ impl Server {
         }
     }
 
-    /// Parses and dispatches commands until the input runs out, or the client blocks or closes. Returns the number of
-    /// bytes consumed.
+    /// Parses and dispatches commands until the input runs out, or the client blocks, closes or is suspended. Returns
+    /// the number of bytes consumed.
     fn process(&mut self, slot: usize, buf: &mut [u8]) -> usize {
         if self.clients[slot].flags.contains(Flags::MASTER) {
             // The master link is read even while a command or script runs, because a master drops a replica that stops
@@ -417,15 +422,14 @@ impl Server {
         let mut partial = self.clients[slot].partial.take();
         let mut reply = self.take_reply(slot);
         self.exec.input_len = buf.len() + partial.as_ref().map_or(0, |partial| partial.big_arg_bytes());
-        let mut at = 0;
+        let (mut at, mut suspend_at) = (0, self.clients[slot].suspend_at(&reply));
         loop {
             let limits = self.clients.request_limits(&self.acl, &self.config, slot);
             let progress = request::parse(buf, at, &mut partial, limits, batch);
             prefetcher.prepare(&self.registry, &self.ks.db(self.clients[slot].db).entries, buf, batch);
             at = progress.consumed;
-            if let Some(end) = self.run_batch(slot, buf, batch, prefetcher, &mut reply, fx) {
-                // The client blocked or closed in the middle of the batch. The commands that were parsed but not run
-                // are parsed again when it resumes.
+            if let Some(end) = self.run_batch(slot, buf, (batch, prefetcher), &mut reply, &mut suspend_at, fx) {
+                // The commands that were parsed but not run are parsed again when the client resumes.
                 partial = None;
                 at = end;
                 break;
@@ -447,15 +451,16 @@ impl Server {
         at
     }
 
-    /// Runs a batch of commands. Returns `Some(end)` if the client blocked or closed before the batch ended, where
-    /// `end` is the offset of the first unprocessed byte.
+    /// Runs a batch of commands. Returns `Some(end)` if the client blocked, closed or was suspended before the batch
+    /// ended, where `end` is the offset of the first byte that the caller must keep. The pipeline is suspended when the
+    /// length of `reply` reaches `suspend_at`.
     fn run_batch(
         &mut self,
         slot: usize,
         buf: &[u8],
-        batch: &mut Batch,
-        prefetcher: &Prefetcher,
+        (batch, prefetcher): (&mut Batch, &Prefetcher),
         reply: &mut ReplyBuf,
+        suspend_at: &mut usize,
         fx: &mut Effects,
     ) -> Option<usize> {
         let (mut requests, mut stopped_at) = (0, None);
@@ -474,6 +479,14 @@ impl Server {
             if client.flags.intersects(Flags::STOPPED) || reply.is_full() {
                 stopped_at = Some(batch.command(i).end as usize);
                 break;
+            }
+            if reply.len() >= *suspend_at {
+                if self.clients.can_suspend(&self.config, slot) {
+                    self.clients[slot].suspend(&buf[batch.command(i).end as usize..]);
+                    stopped_at = Some(buf.len());
+                    break;
+                }
+                *suspend_at = usize::MAX;
             }
         }
         self.clients[slot].requests += requests;

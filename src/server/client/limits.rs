@@ -81,7 +81,7 @@ impl Server {
     #[inline(always)]
     pub(super) fn check_input_limit(&mut self, slot: usize) {
         let client = &self.clients[slot];
-        if !client.input.is_empty() || client.flags.contains(Flags::MULTI) {
+        if !client.input.is_empty() || client.flags.intersects(Flags::MULTI | Flags::BLOCKED) {
             self.enforce_input_limit(slot);
         }
         self.memory_changed(slot);
@@ -92,7 +92,9 @@ impl Server {
         let exempt = Flags::CLOSE_ASAP | Flags::MASTER;
         // Fully parsed arguments do not count as query buffer. Each is limited only by `proto-max-bulk-len`.
         let parsed = client.partial.as_ref().map_or(0, |partial| partial.parsed_len());
-        let unparsed = client.input.len().saturating_sub(parsed) as u64;
+        // The input of a suspended pipeline counts only if the client is blocked, because Redis would have run it.
+        let deferred = if client.flags.contains(Flags::BLOCKED) { client.deferred_len() } else { 0 };
+        let unparsed = (client.input.len().saturating_sub(parsed) + deferred) as u64;
         let to_queue =
             client.partial.as_ref().filter(|_| client.flags.contains(Flags::MULTI)).map_or(0, |it| it.argument_bytes());
         let queued =

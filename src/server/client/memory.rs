@@ -51,7 +51,7 @@ impl Memory {
         let (parsed, arguments) = client.partial.as_ref().map_or((0, 0), |p| (p.parsed_len(), p.argument_bytes()));
         let input = client.input.len().saturating_sub(parsed);
         Memory {
-            input,
+            input: input + client.deferred_len(),
             input_free: client.input.capacity() - client.input.len(),
             argv: waits + postponed + arguments,
             queued: client.transaction.as_ref().map_or(0, |t| t.memory),
@@ -149,7 +149,7 @@ impl Server {
             // The client is freed only at the end of the event loop iteration. Release its buffers now, or the next
             // command would evict keys because of the memory that they still use.
             let client = &mut self.clients[slot];
-            (client.input, client.partial) = (Vec::new(), None);
+            (client.input, client.partial, client.deferred) = (Vec::new(), None, None);
             client.reply.swap_buffer(Vec::new());
         }
     }

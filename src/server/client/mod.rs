@@ -15,7 +15,9 @@ mod flags;
 mod input;
 mod limits;
 mod memory;
+mod suspend;
 pub mod tracking;
+pub mod unread;
 
 use std::io::IoSlice;
 use std::net::SocketAddr;
@@ -36,6 +38,7 @@ use crate::pubsub::Subscriptions;
 use crate::resp::{Argv, Partial, Proto, ReplyBuf};
 use crate::server::Server;
 use crate::server::client::clients::Clients;
+use crate::server::client::suspend::DeferredInput;
 use crate::server::client::tracking::ClientTracking;
 use crate::server::exec::blocking::Blocked;
 use crate::server::exec::registry::CommandId;
@@ -89,6 +92,8 @@ pub struct Client {
     /// Query buffer that holds an incomplete command.
     pub input: Vec<u8>,
     pub partial: Option<Box<Partial>>,
+    /// Present while the pipeline is suspended because of unsent replies.
+    pub deferred: Option<Box<DeferredInput>>,
     pub reply: ReplyBuf,
     /// True while one of this client's requests is running and its reply buffer has been moved out by `take_reply`. The
     /// client must not be read from, written to or freed during that time.
@@ -116,6 +121,8 @@ pub struct Client {
     pub last_seen_ms: u64,
     /// When the soft output limit was first exceeded, in monotonic milliseconds, or 0 if it is not exceeded.
     pub soft_limit_since_ms: u64,
+    /// When a write found the socket full, in monotonic milliseconds, or 0 if the socket has accepted data since.
+    pub stalled_since_ms: u64,
 }
 
 impl Client {
@@ -131,6 +138,7 @@ impl Client {
             user: None,
             input: Vec::new(),
             partial: None,
+            deferred: None,
             reply,
             executing: false,
             cached_addrs: None,
@@ -150,6 +158,7 @@ impl Client {
             created_ms: now_ms,
             last_seen_ms: now_ms,
             soft_limit_since_ms: 0,
+            stalled_since_ms: 0,
         }
     }
 
@@ -174,6 +183,11 @@ impl Client {
     /// Returns the number of bytes waiting to be written.
     pub fn output_len(&self) -> usize {
         self.reply.len() - self.reply.sent
+    }
+
+    /// Returns how long the client has not read any output, or `None` if its socket is not known to be full.
+    fn stalled_ms(&self, now_ms: u64) -> Option<u64> {
+        (self.stalled_since_ms != 0).then(|| now_ms.saturating_sub(self.stalled_since_ms))
     }
 
     /// Returns true if the client's output is to be written at the end of this event loop iteration.
@@ -330,16 +344,26 @@ impl Server {
         let now_ms = self.clock.mono_us() / 1000;
         let upto = end.min(client.reply.len());
         let mut left = upto.saturating_sub(client.reply.sent).min(at_most);
-        while left > 0 && !client.flags.contains(Flags::WRITE_BLOCKED) {
+        if client.discards_replies() {
+            client.reply.advance(upto.saturating_sub(client.reply.sent));
+            left = 0;
+        }
+        while left > 0 && !client.flags.intersects(Flags::CANNOT_WRITE) {
             match client.write_replies(left) {
                 Ok(IoStatus::Bytes(n)) => {
                     client.reply.advance(n);
                     left -= n;
-                    client.last_seen_ms = now_ms;
+                    (client.last_seen_ms, client.stalled_since_ms) = (now_ms, 0);
                     client.sent += n as u64;
                     self.stats.net_output_bytes += n as u64;
                 }
-                Ok(_) => client.flags.insert(Flags::WRITE_BLOCKED),
+                Ok(_) => {
+                    client.flags.insert(Flags::WRITE_BLOCKED);
+                    if client.stalled_since_ms == 0 {
+                        client.stalled_since_ms = now_ms.max(1);
+                    }
+                }
+                Err(_) if client.deferred.is_some() => return self.clients.disconnect_suspended(slot),
                 Err(error) => {
                     log::debug!("Error writing to client: {} {}", reason(&error), self.describe(slot));
                     self.clients.close_asap(slot);
@@ -355,6 +379,9 @@ impl Server {
             }
         } else if client.reply.sent == upto {
             client.flags.insert(Flags::WRITE_PENDING);
+        }
+        if self.clients[slot].deferred.is_some() {
+            self.clients.resume_if_read(slot);
         }
         if self.clients[slot].flags.contains(Flags::REPLICA) {
             self.write_replica(slot);

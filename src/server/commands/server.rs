@@ -47,7 +47,7 @@ pub const FLUSHDB: ServerCommand = command(
 fn flushdb(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let lazy = is_lazy(srv, call)?;
     let db = call.db().0 as usize;
-    call.fx.dirty += srv.empty_databases(db..db + 1, lazy, call.fx);
+    call.fx.dirty += flush(srv, call, db..db + 1, lazy);
     // Propagate the flush even if the database was already empty on this server.
     call.replicate_argv(call.args.to_argv());
     call.reply.ok();
@@ -68,14 +68,25 @@ fn flushall(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let lazy = is_lazy(srv, call)?;
     let all = 0..srv.ks.dbs().len();
     // Update the dirty counter now, not at the end of the execution unit, because `on_flushall` may save and reset it.
-    srv.exec.dirty += srv.empty_databases(all, lazy, call.fx);
+    srv.exec.dirty += flush(srv, call, all, lazy);
     srv.on_flushall();
     call.replicate_argv(call.args.to_argv());
     call.reply.ok();
     Ok(())
 }
 
-/// Returns true if the flushed data is to be freed in the background. The ASYNC or SYNC argument decides; without one,
+/// Empties databases and returns the number of keys removed. Unless `lazy` is set, the caller gets its reply only when
+/// the memory has been freed.
+fn flush(srv: &mut Server, call: &mut Call<'_>, which: Range<usize>, lazy: bool) -> u64 {
+    let queued = call.fx.garbage.len();
+    let removed = srv.empty_databases(which, lazy, call.fx);
+    if !lazy && call.fx.garbage.len() > queued {
+        srv.exec.flush_waits.add(&mut srv.clients, call.caller);
+    }
+    removed
+}
+
+/// Returns true if the reply need not wait until the data is freed. The ASYNC or SYNC argument decides; without one,
 /// `lazyfree-lazy-user-flush` does.
 fn is_lazy(srv: &Server, call: &Call<'_>) -> Result<bool, CmdError> {
     match call.args.len() {

@@ -100,7 +100,7 @@ fn dispatch_slow_path(
     }
     begin_reply_mode(srv, slot);
     if !srv.exec.units.is_open() {
-        srv.prepare_for_command();
+        srv.prepare_for_command(reply);
         if srv.clients[slot].flags.contains(Flags::CLOSE_ASAP) {
             return;
         }
@@ -315,7 +315,7 @@ impl Aof {
 impl Server {
     /// Does the work required before a command may run: deferred actions, eviction, and trimming of the CLIENT TRACKING
     /// table.
-    fn prepare_for_command(&mut self) {
+    fn prepare_for_command(&mut self, reply: &ReplyBuf) {
         if self.exec.has_flag(SlowPathFlags::DEFERRED) {
             self.run_deferred();
         }
@@ -323,7 +323,7 @@ impl Server {
             self.evict_clients();
         }
         // Evict keys only after evicting clients, because disconnecting clients may already free enough memory.
-        self.perform_evictions();
+        self.perform_evictions(Some(reply));
         if self.exec.has_flag(SlowPathFlags::TRACKING) {
             self.trim_tracking();
         }

@@ -30,6 +30,7 @@ use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::execution_unit::ExecutionUnits;
 use crate::server::exec::propagate::Wrap;
 use crate::server::exec::registry::{CommandId, Handler};
+use crate::server::keys::flush_wait::FlushWaits;
 use crate::sys::bio::Job;
 use crate::sys::clock::{Clock, ns_since, ticks};
 
@@ -39,6 +40,7 @@ pub struct Exec {
     pub buffers: Buffers,
     /// The nesting of open execution units (commands, transactions, scripts), and the work deferred until they end.
     pub units: ExecutionUnits,
+    pub flush_waits: FlushWaits,
     /// Which side effects of commands need recording because something consumes them, such as watching clients or
     /// subscribers. See `Server::refresh_effect_mask`.
     pub effect_mask: EffectMask,

@@ -11,7 +11,7 @@
 //! # What counts as used memory
 //!
 //! Used memory is the sum of all live allocations (`alloc::used_memory`, two counters that are always exact), minus
-//! three things:
+//! four things:
 //!
 //! * **Free space in the databases' arenas** (`Keyspace::spare_bytes`). An arena allocates 16 KiB pages and releases
 //!   them only when they are empty. If pages were counted, most evictions would free nothing and too many keys would be
@@ -24,6 +24,7 @@
 //!   `used_memory_vm_total`.
 //! * **Replication and AOF buffers.** They grow with the DELs that eviction itself generates
 //!   (`Server::mem_not_counted_for_evict`).
+//! * **Unsent replies beyond an allowance.** The server closes clients instead (`client::unread`).
 //!
 //! Hash tables count in full. A table grows in 64 KiB segments, so memory can exceed the limit by that much until the
 //! next command.
@@ -42,7 +43,9 @@ use crate::config::{Config, MaxmemoryPolicy};
 use crate::keyspace::db::KeyScope;
 use crate::keyspace::evict::{Eviction, Policy, Rank};
 use crate::keyspace::{Keyspace, Removal, discard};
+use crate::resp::ReplyBuf;
 use crate::server::Server;
+use crate::server::client::unread::{self, UnreadOutput};
 use crate::server::diagnostics::latency;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::sys::alloc;
@@ -57,6 +60,7 @@ const LAZYFREE_POLL_INTERVAL: Duration = Duration::from_micros(50);
 #[derive(Default)]
 pub struct Evict {
     eviction: Eviction,
+    pub unread: UnreadOutput,
     /// True if eviction ran out of time while memory was above `maxmemory`. It continues in the next event loop
     /// iterations.
     pub running: bool,
@@ -114,6 +118,21 @@ pub(in crate::server) fn policy(configured: MaxmemoryPolicy) -> Option<Policy> {
     Some(Policy { scope, rank })
 }
 
+/// Returns true if the policy evicts keys and the dataset has some that it may evict.
+pub(in crate::server) fn has_evictable_keys(ks: &Keyspace, config: &Config) -> bool {
+    policy(config.maxmemory_policy).is_some_and(|policy| {
+        ks.dbs().iter().any(|db| if policy.scope == KeyScope::All { !db.is_empty() } else { db.volatile() > 0 })
+    })
+}
+
+/// Returns false while the server must not evict. During a load, the best keys to evict may not be loaded yet. During a
+/// client pause, the dataset must not change.
+pub(in crate::server) fn is_active(srv: &Server) -> bool {
+    let left_to_master = srv.replication.is_replica() && srv.config.replica_ignore_maxmemory;
+    let writes_paused = srv.pause.is_on() || srv.exec.has_flag(SlowPathFlags::LEASE);
+    !(srv.exec.has_flag(SlowPathFlags::LOADING) || writes_paused || left_to_master)
+}
+
 /// Frees the record of evicted keys if the configuration no longer needs it, or if it is too large for the remaining
 /// keys.
 pub fn trim_eviction_history(ks: &mut Keyspace, config: &Config) {
@@ -146,7 +165,7 @@ impl Server {
         if limit == 0 || alloc::used_memory() <= limit {
             return None;
         }
-        let used = self.used_memory().saturating_sub(self.mem_not_counted_for_evict());
+        let used = self.used_memory().saturating_sub(self.mem_not_counted_for_evict() + self.evict.unread.not_counted);
         used.checked_sub(limit).filter(|excess| *excess > 0)
     }
 
@@ -161,29 +180,27 @@ impl Server {
             && alloc::used_memory() as u64 <= self.config.maxmemory
     }
 
-    /// Evicts keys before a command if needed, and records whether the server is still out of memory.
-    pub fn perform_evictions(&mut self) {
+    /// Evicts keys before a command if needed, and records whether the server is still out of memory. `reply` is
+    /// the reply buffer of the command's client, if that client gets replies.
+    pub fn perform_evictions(&mut self, reply: Option<&ReplyBuf>) {
         // Never evict during a transaction or script: the DELs would be propagated ahead of its earlier writes.
         if self.config.maxmemory > 0 && !self.exec.units.is_open() {
-            self.evict.out_of_memory = self.evict_within_time() == EvictResult::OutOfMemory;
+            self.evict.out_of_memory = self.evict_within_time(reply) == EvictResult::OutOfMemory;
         }
     }
 
     /// Continues an eviction cycle that ran out of time. Called in every event loop iteration.
     pub fn continue_eviction(&mut self) {
         if self.evict.running {
-            self.evict.running = self.evict_within_time() == EvictResult::Shrinking;
+            self.evict.running = self.evict_within_time(None) == EvictResult::Shrinking;
         }
     }
 
-    fn evict_within_time(&mut self) -> EvictResult {
-        // Do not evict while loading, because the best keys to evict may not be loaded yet. Do not evict during a
-        // client pause either, because the dataset must not change.
-        let left_to_master = self.replication.is_replica() && self.config.replica_ignore_maxmemory;
-        let writes_paused = self.pause.is_on() || self.exec.has_flag(SlowPathFlags::LEASE);
-        if self.exec.has_flag(SlowPathFlags::LOADING) || writes_paused || left_to_master {
+    fn evict_within_time(&mut self, reply: Option<&ReplyBuf>) -> EvictResult {
+        if !is_active(self) {
             return EvictResult::Fits;
         }
+        unread::check(self, reply);
         let memory = match self.excess_memory() {
             None => EvictResult::Fits,
             Some(excess) => {
@@ -266,6 +283,7 @@ impl Server {
         // result.
         let gain = before as isize - self.used_memory() as isize + lazy_bytes as isize;
         self.stats.evicted_keys += 1;
+        self.evict.unread.evicted_since += gain.max(0) as usize;
         fx.also_propagate(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, key]);
         fx.notify(db, EVICTED, key);
         fx.touch(db, key);

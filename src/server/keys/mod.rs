@@ -5,6 +5,7 @@ pub mod db_replaced;
 pub mod defrag;
 pub mod evict;
 pub mod expire;
+pub mod flush_wait;
 pub mod memory;
 pub mod notify;
 pub mod search;

@@ -9,11 +9,11 @@
 
 use crate::config::Config;
 use crate::server::Server;
-use crate::server::client::Flags;
 use crate::server::client::clients::Clients;
+use crate::server::client::{Flags, unread};
 use crate::server::diagnostics::{hotkeys, latency, metrics};
 use crate::server::exec::checks::SlowPathFlags;
-use crate::server::keys::evict::trim_eviction_history;
+use crate::server::keys::evict::{self, trim_eviction_history};
 use crate::sys::clock::{ns_since, ticks};
 use crate::sys::{crash, notify};
 
@@ -76,6 +76,9 @@ impl Server {
         notify::retry_ready();
         self.close_idle_clients();
         self.clients_cron();
+        if evict::is_active(self) {
+            unread::check(self, None);
+        }
         if self.exec.has_flag(SlowPathFlags::TRACKING) {
             self.trim_tracking();
         }
@@ -121,13 +124,15 @@ impl Server {
             return;
         }
         self.event_loop.next_idle_check_ms = now_ms + 1000;
-        let waits = Flags::BLOCKED | Flags::SUBSCRIBED | Flags::MONITOR | Flags::TRACKING;
+        let waits = Flags::BLOCKED | Flags::AWAITS_FREE | Flags::SUBSCRIBED | Flags::MONITOR | Flags::TRACKING;
         let exempt = waits | Flags::REPLICA | Flags::MASTER | Flags::IMPORT | Flags::READ_PENDING | Flags::CLOSE_ASAP;
         let idle = |ms: u64| now_ms.saturating_sub(ms) > timeout_ms;
         let idle_slots: Vec<usize> = self
             .clients
             .iter()
             .filter(|(_, c)| !c.flags.intersects(exempt) && !c.stream.is_low_water_raised() && idle(c.last_seen_ms))
+            // A suspended pipeline must run to its end first.
+            .filter(|(_, c)| c.deferred_len() == 0)
             .map(|(slot, _)| slot)
             .collect();
         for slot in idle_slots {

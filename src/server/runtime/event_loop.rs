@@ -22,6 +22,7 @@ use crate::server::client::{Client, Flags};
 use crate::server::cluster::slot_migration;
 use crate::server::diagnostics::metrics;
 use crate::server::exec::execution_unit::may_deliver;
+use crate::server::keys::flush_wait;
 use crate::sys::clock::{monotonic_ns, ns_since, ticks};
 
 /// The source of an I/O event. A number in a variant is the index of the client, listener or link in its own table.
@@ -273,6 +274,9 @@ impl Server {
         if let Some(at) = self.blocking.next_deadline() {
             sleep = sleep.min(until(at));
         }
+        if !self.exec.flush_waits.is_empty() {
+            sleep = sleep.min(flush_wait::POLL_US);
+        }
         if let Some(at) = self.pause.end() {
             sleep = sleep.min(until(at));
         }
@@ -296,6 +300,9 @@ impl Server {
         self.flush_cluster_config();
         // Expire keys before writing replies, so that replies and keyspace events are consistent.
         self.expire_when_due();
+        if !self.exec.flush_waits.is_empty() {
+            self.exec.flush_waits.release(&mut self.clients, &mut self.blocking, &self.bio);
+        }
         // Run the commands that unblocked clients had pipelined after the blocking one.
         while let Some(client_ref) = self.blocking.next_resumed() {
             let slot = client_ref.slot as usize;

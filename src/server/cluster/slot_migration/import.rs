@@ -292,7 +292,7 @@ fn check_may_write(srv: &mut Server, slot: usize, needs_memory: bool) -> Result<
     if !of_client(srv, slot).is_some_and(|incoming| incoming.accepts_writes) || srv.replication.is_replica() {
         return Err(CmdError::Fixed("ERR this node accepts no keys at this stage of the import"));
     }
-    srv.perform_evictions();
+    srv.perform_evictions(None);
     if needs_memory && srv.exec.has_flag(SlowPathFlags::MEMORY) && srv.evict.out_of_memory {
         return Err(CmdError::Oom);
     }

@@ -290,7 +290,7 @@ impl Server {
         if self.exec.has_flag(SlowPathFlags::DISK_ERROR) {
             self.warn_replica_disk_error();
         }
-        self.perform_evictions();
+        self.perform_evictions(None);
         let caller = self.clients[slot].caller(slot);
         self.call(command_id, args, &caller, reply, fx);
         self.finish_unit(command_id, args, &caller, fx);

@@ -1,0 +1,122 @@
+//! Keeps the output that clients have not read from evicting the dataset (`maxmemory-close-unread-clients`).
+//!
+//! Unsent output counts toward `maxmemory` only up to an allowance, so it can evict only that much of the dataset. If
+//! the rest of it keeps the server above `maxmemory`, the server closes the largest of the clients that do not read.
+//!
+//! Invariants: a client is closed only after a write has found its socket full. Replication links, slot imports and
+//! clients with CLIENT NO-EVICT are never closed, and their output is accounted as on Redis.
+//!
+//! Counterpart in C Redis: none.
+
+use std::cmp::Reverse;
+
+use super::{Client, Flags};
+use crate::resp::ReplyBuf;
+use crate::server::Server;
+use crate::server::keys::evict;
+use crate::sys::alloc;
+
+/// The allowance is `1 / ALLOWANCE_SHARE` of `maxmemory`, but at least `ALLOWANCE_MIN` bytes.
+const ALLOWANCE_SHARE: usize = 20;
+const ALLOWANCE_MIN: usize = 6 << 20;
+/// A client that has read nothing for this many milliseconds may be closed.
+const MAX_STALL_MS: u64 = 2000;
+/// The shorter time that applies when memory exceeds `maxmemory` by more than `1 / URGENT_SHARE` of it.
+const URGENT_STALL_MS: u64 = 250;
+const URGENT_SHARE: usize = 4;
+/// The maximum age of a measurement of the unsent output, in milliseconds.
+const MEASUREMENT_MS: u64 = 100;
+const EXEMPT: Flags = Flags::MASTER.union(Flags::REPLICA).union(Flags::IMPORT).union(Flags::NO_EVICT);
+/// Clients whose output grows without any request, so that slow reading does not bound it.
+const RECEIVES_PUSHES: Flags = Flags::SUBSCRIBED.union(Flags::MONITOR).union(Flags::TRACKING);
+
+/// The last measurement of the unsent output. Measuring visits every client, so it is repeated only when memory usage
+/// has changed by a part of the allowance, or after `MEASUREMENT_MS`.
+#[derive(Debug, Default)]
+pub struct UnreadOutput {
+    /// The bytes of output beyond the allowance, which do not count toward `maxmemory`.
+    pub not_counted: usize,
+    /// The bytes that evictions have freed since the measurement. They hide growth of the output.
+    pub evicted_since: usize,
+    allocated: usize,
+    measured_ms: u64,
+}
+
+/// Measures the unsent output if necessary, and closes clients if it keeps the server above `maxmemory`. `running` is
+/// the reply buffer that the current client's command has taken.
+#[inline]
+pub fn check(srv: &mut Server, running: Option<&ReplyBuf>) {
+    let (limit, allocated) = (usize::try_from(srv.config.maxmemory).unwrap_or(usize::MAX), alloc::used_memory());
+    if limit == 0 || allocated <= limit {
+        srv.evict.unread = UnreadOutput::default();
+        return;
+    }
+    let (allowance, now_ms) = ((limit / ALLOWANCE_SHARE).max(ALLOWANCE_MIN), srv.clock.mono_us() / 1000);
+    let last = &srv.evict.unread;
+    let change = (allocated + last.evicted_since).abs_diff(last.allocated);
+    if change >= allowance / 4 || now_ms.saturating_sub(last.measured_ms) >= MEASUREMENT_MS {
+        srv.evict.unread = UnreadOutput { allocated, measured_ms: now_ms, ..UnreadOutput::default() };
+        // Without evictable keys there is nothing to protect. Writes are then rejected, as on Redis.
+        if srv.config.maxmemory_close_unread_clients && evict::has_evictable_keys(&srv.ks, &srv.config) {
+            measure_and_close(srv, running.map_or(0, ReplyBuf::retained_bytes), limit, allowance);
+        }
+    }
+}
+
+fn unsent_memory(client: &Client) -> usize {
+    client.reply.retained_bytes() + client.deferred_len()
+}
+
+#[cold]
+fn measure_and_close(srv: &mut Server, running_bytes: usize, limit: usize, allowance: usize) {
+    let (mut total, mut closing, mut stalled) = (running_bytes, 0, Vec::new());
+    for (slot, client) in srv.clients.iter().filter(|(_, client)| !client.flags.intersects(EXEMPT)) {
+        let bytes = unsent_memory(client);
+        total += bytes;
+        if client.flags.contains(Flags::CLOSE_ASAP) || client.discards_replies() {
+            closing += bytes;
+        } else if client.stalled_since_ms != 0 && !client.executing {
+            stalled.push((bytes, slot));
+        }
+    }
+    let not_counted = total.saturating_sub(allowance);
+    srv.evict.unread.not_counted = not_counted;
+    if not_counted == 0 {
+        return;
+    }
+    let excess = srv.used_memory().saturating_sub(srv.mem_not_counted_for_evict()).saturating_sub(limit);
+    let mut to_free = excess.min(not_counted).saturating_sub(closing);
+    let (is_urgent, now_ms) = (to_free > limit / URGENT_SHARE, srv.clock.mono_us() / 1000);
+    stalled.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
+    for (bytes, slot) in stalled {
+        let client = &mut srv.clients[slot];
+        let max_stall_ms = match is_urgent {
+            true if client.flags.intersects(RECEIVES_PUSHES) => 0,
+            true => URGENT_STALL_MS,
+            false => MAX_STALL_MS,
+        };
+        if to_free > 0 && client.stalled_ms(now_ms).is_some_and(|ms| ms >= max_stall_ms) {
+            to_free = to_free.saturating_sub(bytes);
+            close(srv, slot, bytes);
+        } else {
+            // The kernel reports a socket as writable only when a third of its buffer is free. Try a write anyway, so
+            // that a slow reader does not count as stalled.
+            client.flags.remove(Flags::WRITE_BLOCKED);
+            srv.clients.schedule_write(slot);
+        }
+    }
+}
+
+fn close(srv: &mut Server, slot: usize, bytes: usize) {
+    log::warn!(
+        "Closing a client that does not read its {bytes} bytes of output, which would otherwise evict keys. \
+         'maxmemory-close-unread-clients no' disables this. Client: {}",
+        srv.describe(slot)
+    );
+    srv.stats.unread_output_disconnections += 1;
+    if srv.clients[slot].deferred.is_some() {
+        srv.clients.disconnect_suspended(slot);
+    } else {
+        srv.kill_client(slot);
+    }
+}

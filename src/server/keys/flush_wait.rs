@@ -1,0 +1,58 @@
+//! Delays the reply to a synchronous FLUSHDB or FLUSHALL until the flushed data has been freed.
+//!
+//! The background thread frees the data, so that other clients are served meanwhile. The calling client waits, so that
+//! the memory is available to its next command.
+//!
+//! Invariants: a waiting client has `Flags::AWAITS_FREE`. The server neither reads from it, writes to it nor runs its
+//! commands. The wait ends when the background thread has freed the values that were queued before the wait began.
+//!
+//! Counterpart in C Redis: `flushCommandCommon` and `flushallSyncBgDone` of Redis 8.
+
+use crate::call::{Caller, ClientId, ClientRef};
+use crate::server::client::Flags;
+use crate::server::client::clients::Clients;
+use crate::server::exec::blocking::Blocking;
+use crate::sys::bio::{Bio, FreePosition};
+
+/// How often the event loop checks the background thread while a client waits, in microseconds.
+pub const POLL_US: u64 = 250;
+
+#[derive(Debug, Default)]
+pub struct FlushWaits {
+    /// The waiting clients. A position is `None` until the first check, because the flushed data is queued only after
+    /// the command.
+    waits: Vec<(ClientRef, Option<FreePosition>)>,
+}
+
+impl FlushWaits {
+    pub fn is_empty(&self) -> bool {
+        self.waits.is_empty()
+    }
+
+    /// Makes the caller wait once its command, transaction or script has ended. A master and the AOF never wait.
+    pub fn add(&mut self, clients: &mut Clients, caller: &Caller) {
+        let can_wait = !caller.must_obey() && caller.client.id != ClientId(0);
+        let Some(client) = clients.find(caller.client).filter(|_| can_wait) else { return };
+        if !client.flags.intersects(Flags::AWAITS_FREE | Flags::MASTER) {
+            client.flags.insert(Flags::AWAITS_FREE);
+            self.waits.push((caller.client, None));
+        }
+    }
+
+    /// Resumes the clients whose data has been freed.
+    #[cold]
+    pub fn release(&mut self, clients: &mut Clients, blocking: &mut Blocking, bio: &Bio) {
+        self.waits.retain_mut(|(client_ref, position)| {
+            if !bio.has_freed(*position.get_or_insert_with(|| bio.free_position())) {
+                return true;
+            }
+            if let Some(client) = clients.find(*client_ref) {
+                client.flags.remove(Flags::AWAITS_FREE);
+                clients.schedule_write(client_ref.slot as usize);
+                clients.schedule_read(client_ref.slot as usize);
+                blocking.resume(*client_ref);
+            }
+            false
+        });
+    }
+}

@@ -1,0 +1,185 @@
+//! Clients that read their replies late or never: their commands still run, and their output does not empty a cache.
+
+use crate::harness::{Client, Reply, Server, bulk, encode_request, status, wait_until};
+
+const CACHE_KEYS: i64 = 60_000;
+const PAGE_BYTES: usize = 8000;
+
+/// Starts a server with the key `page`, which is too short for a zero-copy reply.
+fn server_with_page(config: &str) -> (Server, Client) {
+    let server = Server::with_config(&format!("save \"\"\nenable-debug-command yes\n{config}"));
+    let mut admin = server.client();
+    assert_eq!(admin.call(&["SET", "page", &page()]), status("OK"));
+    (server, admin)
+}
+
+fn page() -> String {
+    "p".repeat(PAGE_BYTES)
+}
+
+/// Starts an LRU cache whose keys take two thirds of its limit.
+fn cache(config: &str) -> (Server, Client) {
+    let (server, mut admin) = server_with_page(&format!("maxmemory 100mb\nmaxmemory-policy allkeys-lru\n{config}"));
+    assert_eq!(admin.call(&["DEBUG", "POPULATE", &CACHE_KEYS.to_string(), "key", "1000"]), status("OK"));
+    (server, admin)
+}
+
+fn number(admin: &mut Client, field: &str) -> i64 {
+    admin.info(field).parse().unwrap()
+}
+
+fn repeated(command: &[&str], count: usize) -> Vec<u8> {
+    encode_request(command).repeat(count)
+}
+
+/// Returns `count` clients that have sent `requests`, which the server has read.
+fn clients_after_sending(server: &Server, count: usize, requests: &[u8]) -> Vec<Client> {
+    let send = |_| {
+        let mut client = server.client();
+        client.send_raw(requests);
+        client.wait_until_read();
+        client
+    };
+    (0..count).map(send).collect()
+}
+
+/// Returns a transaction whose reply has 24 MB.
+fn large_transaction() -> Vec<u8> {
+    [encode_request(&["MULTI"]), repeated(&["GET", "page"], 3000), encode_request(&["EXEC"])].concat()
+}
+
+fn assert_cache_survives_by_closing_clients(server: &Server, admin: &mut Client) {
+    wait_until("clients to be closed", || number(admin, "client_unread_output_disconnections") > 0);
+    wait_until("memory to be within the limit", || number(admin, "used_memory") <= 100 << 20);
+    assert_eq!(admin.call(&["SET", "one-more", "v"]), status("OK"));
+    assert_eq!(number(admin, "evicted_keys"), 0);
+    assert!(server.log().contains("Closing a client that does not read its"));
+}
+
+#[test]
+fn late_readers_of_a_pipeline_evict_no_keys_and_get_every_reply() {
+    for (value, count) in [(page(), 3000), ("l".repeat(1 << 20), 30)] {
+        let (server, mut admin) = cache("");
+        admin.call(&["SET", "value", &value]);
+        let mut readers = clients_after_sending(&server, 10, &repeated(&["GET", "value"], count));
+        assert_eq!(admin.call(&["SET", "one-more", "v"]), status("OK"));
+        assert!(number(&mut admin, "used_memory") < 80 << 20);
+        for _ in 0..count {
+            readers.iter_mut().for_each(|reader| assert!(reader.reply() == bulk(&value)));
+        }
+        assert_eq!(number(&mut admin, "evicted_keys"), 0);
+    }
+}
+
+#[test]
+fn client_that_never_reads_has_all_its_commands_executed() {
+    let requests = [repeated(&["GET", "page"], 20_000), encode_request(&["INCR", "done"])].concat();
+    // The 160 MB of replies do not fit into the cache, so that server closes the client before the INCR.
+    for (server, mut admin) in [server_with_page("timeout 1\n"), cache("")] {
+        let _client = clients_after_sending(&server, 1, &requests);
+        wait_until("the last command", || server.client().call(&["GET", "done"]) == bulk("1"));
+        assert_eq!(admin.try_call(&[&["PING"]]).map_or(0, |_| number(&mut admin, "evicted_keys")), 0);
+    }
+}
+
+#[test]
+fn client_that_closes_after_sending_has_all_its_commands_executed() {
+    let (server, mut admin) = cache("");
+    let requests = [encode_request(&["GET", "page"]), encode_request(&["INCR", "count"])].concat().repeat(5000);
+    drop(clients_after_sending(&server, 1, &requests));
+    wait_until("the last command", || admin.call(&["GET", "count"]) == bulk("5000"));
+    wait_until("the client to be freed", || number(&mut admin, "connected_clients") == 1);
+}
+
+#[test]
+fn client_that_half_closes_after_sending_gets_every_reply() {
+    let (server, _) = server_with_page("");
+    let mut client = clients_after_sending(&server, 1, &repeated(&["GET", "page"], 5000)).remove(0);
+    client.half_close();
+    (0..5000).for_each(|_| assert!(client.reply() == bulk(&page())));
+    assert_eq!(client.read_until_closed(), b"");
+}
+
+#[test]
+fn client_may_send_a_whole_pipeline_before_it_reads() {
+    // The input that waits for a suspended pipeline does not count against the query buffer limit.
+    let (server, _) = server_with_page("client-query-buffer-limit 1mb\n");
+    let value =
+        |round: usize| format!("{round:0width$}", width = if round.is_multiple_of(1000) { 100_000 } else { 800 });
+    let round = |round| [encode_request(&["SET", "k", &value(round)]), encode_request(&["GET", "k"])].concat();
+    let mut client = server.client();
+    client.send_raw(&(0..30_000).flat_map(round).collect::<Vec<_>>());
+    (0..30_000).for_each(|round| assert!(client.reply() == status("OK") && client.reply() == bulk(&value(round))));
+}
+
+#[test]
+fn blocking_command_in_a_suspended_pipeline_keeps_the_order() {
+    let (server, mut admin) = server_with_page("");
+    let gets = repeated(&["GET", "page"], 3000);
+    let requests = [&gets[..], &encode_request(&["BLPOP", "list", "0"]), &gets, &encode_request(&["PING"])].concat();
+    let mut client = clients_after_sending(&server, 1, &requests).remove(0);
+    (0..3000).for_each(|_| assert!(client.reply() == bulk(&page())));
+    wait_until("the client to block", || number(&mut admin, "blocked_clients") == 1);
+    admin.call(&["RPUSH", "list", "item"]);
+    assert_eq!(client.reply().list(), [bulk("list"), bulk("item")]);
+    (0..3000).for_each(|_| assert!(client.reply() == bulk(&page())));
+    assert_eq!(client.reply(), status("PONG"));
+
+    drop(clients_after_sending(&server, 1, &requests));
+    wait_until("the closed client to be freed", || number(&mut admin, "connected_clients") == 2);
+    assert_eq!(number(&mut admin, "blocked_clients"), 0);
+}
+
+#[test]
+fn output_buffer_limit_closes_a_late_reader_of_a_pipeline() {
+    let (server, mut admin) = server_with_page("client-output-buffer-limit normal 2mb 0 0\n");
+    let mut client = server.client();
+    client.send_raw(&repeated(&["GET", "page"], 2000));
+    assert!(client.read_until_closed().len() < 2000 * PAGE_BYTES);
+    assert_eq!(number(&mut admin, "client_output_buffer_limit_disconnections"), 1);
+}
+
+#[test]
+fn unread_transaction_replies_close_clients_instead_of_evicting_keys() {
+    let (server, mut admin) = cache("");
+    let _clients = clients_after_sending(&server, 6, &large_transaction());
+    assert_cache_survives_by_closing_clients(&server, &mut admin);
+}
+
+#[test]
+fn unread_messages_close_subscribers_instead_of_evicting_keys() {
+    let (server, mut admin) = cache("");
+    let _subscribers = clients_after_sending(&server, 10, &encode_request(&["SUBSCRIBE", "news"]));
+    (0..2500).for_each(|_| _ = admin.call(&["PUBLISH", "news", &page()]));
+    assert_cache_survives_by_closing_clients(&server, &mut admin);
+}
+
+#[test]
+fn unread_replies_with_overwritten_values_close_clients_instead_of_evicting_keys() {
+    let (server, mut admin) = cache("");
+    let (value, mut clients) = ("v".repeat(12 << 20), Vec::new());
+    for _ in 0..5 {
+        assert_eq!(admin.call(&["SET", "large", &value]), status("OK"));
+        clients.extend(clients_after_sending(&server, 1, &encode_request(&["GETDEL", "large"])));
+    }
+    assert_cache_survives_by_closing_clients(&server, &mut admin);
+}
+
+#[test]
+fn unread_output_evicts_keys_as_on_redis_for_no_evict_clients_and_without_the_directive() {
+    let no_evict = encode_request(&["CLIENT", "NO-EVICT", "on"]);
+    for (config, first) in [("", &no_evict[..]), ("maxmemory-close-unread-clients no\n", &[][..])] {
+        let (server, mut admin) = cache(config);
+        let _clients = clients_after_sending(&server, 3, &[first, &large_transaction()].concat());
+        wait_until("keys to be evicted", || number(&mut admin, "evicted_keys") > CACHE_KEYS / 10);
+        assert_eq!(number(&mut admin, "client_unread_output_disconnections"), 0);
+    }
+}
+
+#[test]
+fn unread_output_closes_no_client_without_an_eviction_policy() {
+    let (server, mut admin) = cache("maxmemory-policy noeviction\n");
+    let _clients = clients_after_sending(&server, 4, &large_transaction());
+    wait_until("an OOM error", || matches!(admin.call(&["SET", "k", "v"]), Reply::Error(_)));
+    assert_eq!(number(&mut admin, "client_unread_output_disconnections"), 0);
+}
