@@ -24,7 +24,6 @@ use crate::sys::path_slot::PathSlot;
 use crate::sys::stack_text::StackText;
 
 mod dump;
-pub(crate) mod memory;
 mod symbols;
 pub(crate) mod watchdog;
 
@@ -210,9 +209,6 @@ fn sections() {
             raw("\n");
         }
     }
-    // The essential parts of the crash report are written. Restart its timeout to leave time for the memory test.
-    start_report_timeout();
-    memory::test();
 }
 
 fn start() {

@@ -38,9 +38,6 @@ pub(crate) fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
             file_lock::close_in_child();
             // A crashing child must not remove the pid file of the running server.
             crash::set_pidfile(None);
-            // Disable the crash report's memory test: it writes to every page, which would copy all pages shared with
-            // the parent.
-            crash::memory::set_enabled(false);
             let status = work();
             std::mem::forget(never_unwind);
             exit_now(status)

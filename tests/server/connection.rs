@@ -404,7 +404,7 @@ fn debug_segfault_and_panic_crash_with_a_report() {
         assert_eq!(client.read_until_closed(), b"");
         assert_eq!(server.wait(), None, "the server must be killed by a signal");
         assert!(server.log().contains(word), "{subcommand}");
-        assert!(server.log().contains("\nFast memory test PASSED"), "{}", server.log());
+        assert!(server.log().contains("=== REDIS BUG REPORT END."), "{}", server.log());
     }
 }
 

@@ -63,12 +63,11 @@ fn server_needs_no_system_call_that_its_systemd_unit_forbids() {
     assert_eq!(client.call(&["FLUSHALL", "ASYNC"]), status("OK"));
     assert_eq!(replica.stop(), Some(0));
 
-    // Crash the server, because the crash report makes further system calls to read the memory of the process and its
-    // threads.
+    // Crash the server, because the crash report makes further system calls.
     client.send(&["DEBUG", "SEGFAULT"]);
     assert_eq!(master.wait(), None, "the server must be killed by a signal");
     let log = master.log();
-    for part in ["STACK TRACE", "REGISTERS", "Fast memory test PASSED"] {
+    for part in ["STACK TRACE", "REGISTERS", "INFO OUTPUT", "BUG REPORT END"] {
         assert!(log.contains(part), "{part} is missing:\n{log}");
     }
 }

@@ -93,9 +93,6 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     on_change(&["crash-log-enabled"], |srv| {
         crash::set_enabled(srv.config.crash_log_enabled);
     }),
-    rule(&["crash-memcheck-enabled"], |srv| {
-        crash::memory::set_enabled(srv.config.crash_memcheck_enabled);
-    }),
     on_change(&["use-exit-on-panic"], |srv| {
         crash::set_exit_on_panic(srv.config.use_exit_on_panic);
     }),

@@ -153,32 +153,3 @@ fn crash_removes_pid_file() {
     });
     assert!(!path.exists());
 }
-
-#[test]
-fn crash_runs_memory_test_unless_disabled() {
-    let tested = |name, enabled| {
-        report_of(name, true, || {
-            memory::set_enabled(enabled);
-            let _bio = crate::sys::bio::Bio::start("", |_| {});
-            // Give the crash report's memory test a block to invert, and a thread that it must stop because it reads
-            // the block.
-            let block = vec![7u8; 8 << 20];
-            std::thread::spawn(move || while block.iter().all(|byte| *byte == 7) {});
-            write_to_a_bad_address();
-        })
-    };
-    let (code, report) = tested("memory", true);
-    assert_eq!(code, 1000 + libc::SIGSEGV, "{report}");
-    assert_in_order(
-        &report,
-        &[
-            "------ INFO OUTPUT ------",
-            "------ FAST MEMORY TEST ------\n",
-            " MB of this process' memory were tested.\n",
-        ],
-    );
-    assert_in_order(&report, &["Fast memory test PASSED", "=== REDIS BUG REPORT END."]);
-    let megabytes = report.lines().find_map(|line| line.strip_suffix(" MB of this process' memory were tested."));
-    assert!(megabytes.unwrap().parse::<u32>().unwrap() >= 8, "{report}");
-    assert!(!tested("no-memory", false).1.contains("MEMORY TEST"));
-}
