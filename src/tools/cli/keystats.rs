@@ -19,11 +19,11 @@ use crate::base::units;
 use crate::tools::benchmark::latency::Latencies;
 
 const HEADER: &str = "
-# Scanning the entire keyspace to find the biggest keys and distribution information.
-# Use -i 0.1 to sleep 0.1 sec per 100 SCAN commands (not usually needed).
-# Use --cursor <n> to start the scan at the cursor <n> (usually after a Ctrl-C).
-# Use --top <n> to display <n> top key sizes (default is 10).
-# Ctrl-C to stop the scan.
+# Measuring the size and length of every key, to report the largest keys and the distributions.
+# -i 0.1        pauses for 0.1 seconds after every 100 SCAN calls, to reduce the load on the server.
+# --cursor <n>  resumes an interrupted scan at cursor <n>.
+# --top <n>     lists the <n> largest keys instead of 10.
+# Ctrl-C ends the scan early and prints the results so far.
 ";
 
 /// The reply timeout, which is needed because Ctrl-C does not interrupt a read.
