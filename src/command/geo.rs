@@ -90,7 +90,7 @@ pub(crate) const GEOPOS: DataCommand = Command::new(
         name: "geopos",
         arity: -2,
         complexity: "O(1) per requested member.",
-        summary: "Returns the longitude and latitude of each given member.",
+        summary: "Returns the coordinates (longitude, latitude) of each given member.",
         syntax: "key [member [member ...]]",
         ..BASE
     },

@@ -13,7 +13,7 @@ use crate::command::string::{bytes_of, make_room};
 use crate::keyspace::{Expire, Keyspace, NewValue};
 use crate::resp::ReplyBuf;
 
-const FIELD_SPEC: Spec = Spec { arity: -2, complexity: "O(1) for each subcommand specified", ..BITMAP_SPEC };
+const FIELD_SPEC: Spec = Spec { arity: -2, complexity: "O(N) for N operations.", ..BITMAP_SPEC };
 
 pub(crate) const BITFIELD: DataCommand = Command::new(
     |ks, call| bitfield(ks, call, false),

@@ -14,7 +14,7 @@ use crate::command::spec::*;
 use crate::command::string::bytes_of;
 use crate::keyspace::Keyspace;
 
-const UNIT_HISTORY: &[(&str, &str)] = &[("7.0.0", "Added the `BYTE|BIT` option.")];
+const UNIT_HISTORY: &[(&str, &str)] = &[("7.0.0", "The range may be given in bytes or bits, with `BYTE` or `BIT`.")];
 
 pub(crate) const BITCOUNT: DataCommand = Command::new(
     bitcount,

@@ -66,9 +66,9 @@ pub(crate) const RESTORE: DataCommand = Command::new(
         group: Group::Generic,
         since: "2.6.0",
         history: &[
-            ("3.0.0", "Added the `REPLACE` modifier."),
-            ("5.0.0", "Added the `ABSTTL` modifier."),
-            ("5.0.0", "Added the `IDLETIME` and `FREQ` options."),
+            ("3.0.0", "New option: `REPLACE`."),
+            ("5.0.0", "New option: `ABSTTL`."),
+            ("5.0.0", "New options: `IDLETIME` and `FREQ`."),
         ],
         ..RESTORE_SPEC
     },
@@ -83,9 +83,9 @@ pub(crate) const RESTORE_ASKING: DataCommand = Command::new(
         since: "3.0.0",
         summary: "Like RESTORE, but also accepted for a cluster slot that is being imported.",
         history: &[
-            ("3.0.0", "Added the `REPLACE` modifier."),
-            ("5.0.0", "Added the `ABSTTL` modifier."),
-            ("5.0.0", "Added the `IDLETIME` and `FREQ` options."),
+            ("3.0.0", "New option: `REPLACE`."),
+            ("5.0.0", "New option: `ABSTTL`."),
+            ("5.0.0", "New options: `IDLETIME` and `FREQ`."),
         ],
         ..RESTORE_SPEC
     },

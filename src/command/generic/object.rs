@@ -136,7 +136,7 @@ pub(crate) const HELP: DataCommand = Command::new(
                 "IDLETIME <key>",
                 "    Return the approximate number of seconds since <key> was last accessed.",
                 "REFCOUNT <key>",
-                "    Return the number of references to the value of <key>.",
+                "    Return the reference count of the value at <key>.",
             ],
         );
         Ok(())

@@ -31,7 +31,7 @@ const SORT_SPEC: Spec = Spec {
     arity: -2,
     acl: Categories::DANGEROUS.or(Categories::LIST).or(Categories::SET).or(Categories::SORTEDSET),
     group: Group::Generic,
-    complexity: "O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of returned elements. When the elements are not sorted, complexity is O(N).",
+    complexity: "O(N*log(N)) for N elements in the source, or O(N) if BY disables sorting.",
     ..Spec::BASE
 };
 
@@ -44,7 +44,7 @@ pub(crate) const SORT: DataCommand = Command::new(
         name: "sort",
         flags: WRITE.or(DENYOOM).or(MOVABLEKEYS),
         keys: &[SOURCE, PATTERN_KEYS, KeySpec::unknown(KeyFlags::OW.or(KeyFlags::UPDATE))],
-        summary: "Sorts a list, set or sorted set, and returns or stores the result.",
+        summary: "Orders the elements of a list or of a plain or sorted set, and returns or stores them.",
         syntax: "key [BY pattern#1] [LIMIT offset count] [GET pattern#1 [GET pattern#1 ...]] [<ASC|DESC>:order] [ALPHA:sorting] [STORE destination:key#2]",
         ..SORT_SPEC
     },
@@ -57,7 +57,7 @@ pub(crate) const SORT_RO: DataCommand = Command::new(
         flags: READONLY.or(MOVABLEKEYS),
         keys: &[SOURCE, PATTERN_KEYS],
         since: "7.0.0",
-        summary: "Sorts a list, set or sorted set and returns the result, without modifying any key.",
+        summary: "Orders the elements of a list or of a plain or sorted set, without modifying any key.",
         syntax: "key [BY pattern#1] [LIMIT offset count] [GET pattern#1 [GET pattern#1 ...]] [<ASC|DESC>:order] [ALPHA:sorting]",
         ..SORT_SPEC
     },

@@ -44,7 +44,7 @@ pub(crate) const GEORADIUS: DataCommand = Command::new(
         summary: "Returns or stores the members within a given distance of a point.",
         syntax: "key longitude latitude radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count [ANY@6.2.0]):count] [<ASC|DESC>] [STORE key:key#1] [STOREDIST key:key#2]",
         history: &[("6.2.0", "New option: `ANY`."), ("7.0.0", "Unit names may be uppercase.")],
-        deprecated: Some(("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument")),
+        deprecated: Some(("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE`, using `BYRADIUS`")),
         ..BASE
     },
 );
@@ -59,7 +59,7 @@ pub(crate) const GEORADIUS_RO: DataCommand = Command::new(
         summary: "Returns the members within a given distance of a point.",
         syntax: "key longitude latitude radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count [ANY@6.2.0]):count] [<ASC|DESC>]",
         history: &[("6.2.0", "New option: `ANY`.")],
-        deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")),
+        deprecated: Some(("6.2.0", "`GEOSEARCH`, using `BYRADIUS`")),
         ..BASE
     },
 );
@@ -75,7 +75,7 @@ pub(crate) const GEORADIUSBYMEMBER: DataCommand = Command::new(
         summary: "Returns or stores the members within a given distance of another member.",
         syntax: "key member radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count [ANY]):count] [<ASC|DESC>] [STORE key:key#1] [STOREDIST key:key#2]",
         history: &[("7.0.0", "Unit names may be uppercase.")],
-        deprecated: Some(("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments")),
+        deprecated: Some(("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE`, using `BYRADIUS` and `FROMMEMBER`")),
         ..BASE
     },
 );
@@ -89,7 +89,7 @@ pub(crate) const GEORADIUSBYMEMBER_RO: DataCommand = Command::new(
         complexity: COMPLEXITY,
         summary: "Returns the members within a given distance of another member.",
         syntax: "key member radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count [ANY]):count] [<ASC|DESC>]",
-        deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments")),
+        deprecated: Some(("6.2.0", "`GEOSEARCH`, using `BYRADIUS` and `FROMMEMBER`")),
         ..BASE
     },
 );

@@ -24,7 +24,7 @@ pub(crate) const HSET: DataCommand = Command::new(
     Spec {
         name: "hset",
         summary: "Sets the values of hash fields and returns the number of new fields.",
-        history: &[("4.0.0", "Accepts multiple `field` and `value` arguments.")],
+        history: &[("4.0.0", "Several fields may be set at once.")],
         ..SET_SPEC
     },
 );
@@ -107,7 +107,7 @@ pub(crate) const HDEL: DataCommand = Command::new(
         complexity: "O(N) for N fields to be removed.",
         summary: "Removes fields from a hash. The key is deleted when the hash becomes empty.",
         syntax: "key field [field ...]",
-        history: &[("2.4.0", "Accepts multiple `field` arguments.")],
+        history: &[("2.4.0", "Several fields may be given at once.")],
         ..HASH_SPEC
     },
 );

@@ -18,7 +18,7 @@ pub(crate) const PFADD: DataCommand = Command::new(
         arity: -2,
         flags: WRITE.or(DENYOOM).or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::INSERT))],
-        complexity: "O(1) to add every element.",
+        complexity: "O(N) for N given elements.",
         summary: "Records elements in a HyperLogLog, creating the key if needed.",
         syntax: "key [element [element ...]]",
         ..HLL_SPEC
@@ -68,7 +68,7 @@ pub(crate) const PFCOUNT: DataCommand = Command::new(
         arity: -2,
         flags: READONLY.or(MAY_REPLICATE),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RW.or(KeyFlags::ACCESS))],
-        complexity: "O(1) with a very small average constant time when called with a single key. O(N) with N being the number of keys, and much bigger constant times, when called with multiple keys.",
+        complexity: "O(1) for one key, whose estimate is cached. O(N) for N keys, whose registers are all read.",
         summary: "Estimates the number of distinct elements in the union of one or more HyperLogLogs.",
         syntax: "key [key ...]",
         ..HLL_SPEC
@@ -129,7 +129,7 @@ pub(crate) const PFMERGE: DataCommand = Command::new(
             KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::INSERT)),
             KeySpec::range(2, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS)),
         ],
-        complexity: "O(N) to merge N HyperLogLogs, but with high constant times.",
+        complexity: "O(N) for N keys. All 16,384 registers of each key are read.",
         summary: "Merges HyperLogLogs into a destination key, including the destination's current contents.",
         syntax: "destkey sourcekey [sourcekey ...]",
         ..HLL_SPEC

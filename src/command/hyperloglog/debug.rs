@@ -18,7 +18,7 @@ pub(crate) const PFDEBUG: DataCommand = Command::new(
         arity: 3,
         flags: WRITE.or(DENYOOM).or(ADMIN),
         keys: &[KeySpec::one(2, KeyFlags::RW.or(KeyFlags::ACCESS))],
-        complexity: "N/A",
+        complexity: "O(1), because the number of registers is fixed.",
         summary: "Inspects or converts the internal encoding of a HyperLogLog.",
         syntax: "subcommand key",
         ..HLL_SPEC
@@ -71,7 +71,7 @@ pub(crate) const PFSELFTEST: DataCommand = Command::new(
         name: "pfselftest",
         arity: 1,
         flags: ADMIN,
-        complexity: "N/A",
+        complexity: "O(1), but takes several seconds.",
         summary: "Runs a self-test of the HyperLogLog registers and estimator. Takes several seconds.",
         ..HLL_SPEC
     },

@@ -23,7 +23,7 @@ const BPOP_SPEC: Spec = Spec {
     since: "2.0.0",
     complexity: "O(N) for N keys.",
     syntax: "key [key ...] timeout",
-    history: &[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")],
+    history: &[("6.0.0", "The timeout may be fractional.")],
     ..Spec::BASE
 };
 

@@ -18,7 +18,7 @@ const PUSH_SPEC: Spec = Spec {
     group: Group::List,
     complexity: "O(1) per element regardless of the list's length, so O(N) for N elements.",
     syntax: "key element [element ...]",
-    history: &[("2.4.0", "Accepts multiple `element` arguments.")],
+    history: &[("2.4.0", "Several elements may be given at once.")],
     ..Spec::BASE
 };
 
@@ -46,13 +46,13 @@ fn push(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
 }
 
 const PUSHX_SPEC: Spec =
-    Spec { since: "2.2.0", history: &[("4.0.0", "Accepts multiple `element` arguments.")], ..PUSH_SPEC };
+    Spec { since: "2.2.0", history: &[("4.0.0", "Several elements may be given at once.")], ..PUSH_SPEC };
 
 pub(crate) const LPUSHX: DataCommand = Command::new(
     |ks, call| push_if_exists(ks, call, End::Left),
     Spec {
         name: "lpushx",
-        summary: "Adds elements to the head of a list only if the list already exists.",
+        summary: "Pushes elements onto the head of an existing list. Does nothing if the key is missing.",
         ..PUSHX_SPEC
     },
 );
@@ -61,7 +61,7 @@ pub(crate) const RPUSHX: DataCommand = Command::new(
     |ks, call| push_if_exists(ks, call, End::Right),
     Spec {
         name: "rpushx",
-        summary: "Adds elements to the tail of a list only if the list already exists.",
+        summary: "Pushes elements onto the tail of an existing list. Does nothing if the key is missing.",
         ..PUSHX_SPEC
     },
 );
@@ -89,7 +89,7 @@ const POP_SPEC: Spec = Spec {
     group: Group::List,
     complexity: "O(N) for N popped elements.",
     syntax: "key [count@6.2.0]",
-    history: &[("6.2.0", "Added the `count` argument.")],
+    history: &[("6.2.0", "New argument: `count`.")],
     ..Spec::BASE
 };
 

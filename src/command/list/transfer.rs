@@ -56,7 +56,7 @@ pub(crate) const RPOPLPUSH: DataCommand = Command::new(
         since: "1.2.0",
         summary: "Moves the last element of a list to the head of another.",
         syntax: "source destination",
-        deprecated: Some(("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")),
+        deprecated: Some(("6.2.0", "`LMOVE`, using `RIGHT` and `LEFT`")),
         ..TRANSFER
     },
 );
@@ -100,8 +100,8 @@ pub(crate) const BRPOPLPUSH: DataCommand = Command::new(
         since: "2.2.0",
         summary: "Moves the last element of a list to the head of another, blocking until an element is available.",
         syntax: "source destination timeout",
-        history: &[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")],
-        deprecated: Some(("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")),
+        history: &[("6.0.0", "The timeout may be fractional.")],
+        deprecated: Some(("6.2.0", "`BLMOVE`, using `RIGHT` and `LEFT`")),
         ..BLOCKING_TRANSFER
     },
 );

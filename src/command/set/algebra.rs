@@ -24,7 +24,7 @@ const READ_SPEC: Spec = Spec {
     keys: &[SOURCES],
     syntax: "key [key ...]",
     tips: &["nondeterministic_output_order"],
-    complexity: "O(N) where N is the total number of elements in all given sets.",
+    complexity: "O(N) for N members in all input sets together.",
     ..SET_SPEC
 };
 
@@ -33,12 +33,11 @@ const STORE_SPEC: Spec = Spec {
     flags: WRITE.or(DENYOOM),
     keys: &[TARGET, STORE_SOURCES],
     syntax: "destination key [key ...]",
-    complexity: "O(N) where N is the total number of elements in all given sets.",
+    complexity: "O(N) for N members in all input sets together.",
     ..SET_SPEC
 };
 
-const INTERSECTION: &str =
-    "O(N*M) worst case where N is the cardinality of the smallest set and M is the number of sets.";
+const INTERSECTION: &str = "O(N*K) at most, with N members in the smallest of K sets.";
 
 pub(crate) const SINTER: DataCommand = Command::new(
     sinter,

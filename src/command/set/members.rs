@@ -9,7 +9,7 @@ use crate::keyspace::{Keyspace, event};
 use crate::value::set::Lookup;
 use crate::value::{Set, SetRef};
 
-const MEMBER_HISTORY: &[(&str, &str)] = &[("2.4.0", "Accepts multiple `member` arguments.")];
+const MEMBER_HISTORY: &[(&str, &str)] = &[("2.4.0", "Several members may be given at once.")];
 
 pub(crate) const SADD: DataCommand = Command::new(
     sadd,
@@ -18,7 +18,7 @@ pub(crate) const SADD: DataCommand = Command::new(
         arity: -3,
         flags: WRITE.or(DENYOOM).or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::INSERT))],
-        complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
+        complexity: "O(N) for N given members.",
         summary: "Adds members to a set, creating the key if needed.",
         syntax: "key member [member ...]",
         history: MEMBER_HISTORY,
@@ -46,7 +46,7 @@ pub(crate) const SREM: DataCommand = Command::new(
         arity: -3,
         flags: WRITE.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::DELETE))],
-        complexity: "O(N) where N is the number of members to be removed.",
+        complexity: "O(N) for N given members.",
         summary: "Removes the given members from a set.",
         syntax: "key member [member ...]",
         history: MEMBER_HISTORY,
@@ -84,7 +84,7 @@ pub(crate) const SMOVE: DataCommand = Command::new(
             KeySpec::one(2, KeyFlags::RW.or(KeyFlags::INSERT)),
         ],
         complexity: "O(1)",
-        summary: "Moves a member from one set to another.",
+        summary: "Removes a member from the source set and adds it to the destination set.",
         syntax: "source destination member",
         ..SET_SPEC
     },
@@ -145,7 +145,7 @@ pub(crate) const SMISMEMBER: DataCommand = Command::new(
         flags: READONLY.or(FAST),
         keys: READ_KEY,
         since: "6.2.0",
-        complexity: "O(N) where N is the number of elements being checked for membership",
+        complexity: "O(N) for N given members.",
         summary: "Returns, for each given member, whether a set contains it.",
         syntax: "key member [member ...]",
         ..SET_SPEC
@@ -187,8 +187,8 @@ pub(crate) const SMEMBERS: DataCommand = Command::new(
         arity: 2,
         flags: READONLY,
         keys: READ_KEY,
-        complexity: "O(N) where N is the set cardinality.",
-        summary: "Returns all members of a set.",
+        complexity: "O(N) for a set of N members.",
+        summary: "Lists every member of the set at a key.",
         syntax: "key",
         tips: &["nondeterministic_output_order"],
         ..SET_SPEC

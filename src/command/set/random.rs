@@ -21,11 +21,11 @@ pub(crate) const SPOP: DataCommand = Command::new(
         arity: -2,
         flags: WRITE.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
-        complexity: "Without the count argument O(1), otherwise O(N) where N is the value of the passed count.",
+        complexity: "O(N) for N popped members.",
         summary: "Removes and returns randomly chosen members of a set.",
         syntax: "key [count@3.2.0]",
         tips: &["nondeterministic_output"],
-        history: &[("3.2.0", "Added the `count` argument.")],
+        history: &[("3.2.0", "New argument: `count`.")],
         ..SET_SPEC
     },
 );
@@ -115,11 +115,11 @@ pub(crate) const SRANDMEMBER: DataCommand = Command::new(
         arity: -2,
         flags: READONLY,
         keys: READ_KEY,
-        complexity: "Without the count argument O(1), otherwise O(N) where N is the absolute value of the passed count.",
+        complexity: "O(N) for N returned members.",
         summary: "Returns randomly chosen members of a set without removing them.",
         syntax: "key [count@2.6.0]",
         tips: &["nondeterministic_output"],
-        history: &[("2.6.0", "Added the optional `count` argument.")],
+        history: &[("2.6.0", "New argument: `count`.")],
         ..SET_SPEC
     },
 );

@@ -23,7 +23,7 @@ pub(crate) const XPENDING: DataCommand = Command::new(
         summary: "Returns a summary or a list of a consumer group's pending entries.",
         syntax: "key group [[IDLE min-idle-time:integer@6.2.0] start:string end:string count [consumer]]",
         tips: &["nondeterministic_output"],
-        history: &[("6.2.0", "Added the `IDLE` option and exclusive bounds, written as `(` before the ID.")],
+        history: &[("6.2.0", "New option: `IDLE`. A `(` before an ID makes the bound exclusive.")],
         ..Spec::BASE
     },
 );

@@ -84,7 +84,7 @@ pub(crate) const DIGEST: DataCommand = Command::new(
         keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
         since: "8.4.0",
         complexity: "O(N) for a string of N bytes.",
-        summary: "Returns the XXH3 hash of a string, in hexadecimal.",
+        summary: "Hashes a string with XXH3 and returns the digest in hexadecimal.",
         syntax: "key",
         ..STRING_SPEC
     },

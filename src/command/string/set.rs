@@ -276,7 +276,7 @@ pub(crate) const GETSET: DataCommand = Command::new(
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
         summary: "Stores a string at a key and returns the previous value.",
         syntax: "key value",
-        deprecated: Some(("6.2.0", "`SET` with the `!GET` argument")),
+        deprecated: Some(("6.2.0", "`SET`, using `!GET`")),
         ..STRING_SPEC
     },
 );

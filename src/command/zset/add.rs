@@ -17,7 +17,7 @@ pub(crate) const ZADD: DataCommand = Command::new(
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
         since: "1.2.0",
         complexity: "O(log(N)) per member, for a sorted set of N members.",
-        summary: "Adds members to a sorted set or updates their scores, creating the key if needed.",
+        summary: "Sets the scores of sorted set members, adding the members and the key if needed.",
         syntax: "key [<NX|XX>@3.0.2] [<GT|LT>@6.2.0] [CH:change@3.0.2] [INCR:increment@3.0.2] score member [score member ...]",
         history: &[
             ("2.4.0", "Accepts multiple members."),

@@ -41,7 +41,7 @@ pub(crate) const ZREVRANGE: DataCommand = Command::new(
         since: "1.2.0",
         summary: "Returns the members of a sorted set within a rank range, highest score first.",
         syntax: "key start stop [WITHSCORES]",
-        deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` argument")),
+        deprecated: Some(("6.2.0", "`ZRANGE`, using `REV`")),
         ..READ_SPEC
     },
 );
@@ -54,7 +54,7 @@ pub(crate) const ZRANGEBYSCORE: DataCommand = Command::new(
         summary: "Returns the members of a sorted set within a score range.",
         syntax: "key min max [WITHSCORES@2.0.0] [LIMIT offset count]",
         history: &[("2.0.0", "Added the `WITHSCORES` option.")],
-        deprecated: Some(("6.2.0", "`ZRANGE` with the `BYSCORE` argument")),
+        deprecated: Some(("6.2.0", "`ZRANGE`, using `BYSCORE`")),
         ..READ_SPEC
     },
 );
@@ -67,7 +67,7 @@ pub(crate) const ZREVRANGEBYSCORE: DataCommand = Command::new(
         summary: "Returns the members of a sorted set within a score range, highest score first.",
         syntax: "key max min [WITHSCORES] [LIMIT offset count]",
         history: &[("2.1.6", "Added exclusive bounds.")],
-        deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")),
+        deprecated: Some(("6.2.0", "`ZRANGE`, using `REV` and `BYSCORE`")),
         ..READ_SPEC
     },
 );
@@ -79,7 +79,7 @@ pub(crate) const ZRANGEBYLEX: DataCommand = Command::new(
         since: "2.8.9",
         summary: "Returns the sorted set members whose names lie between two bounds in byte order.",
         syntax: "key min:string max:string [LIMIT offset count]",
-        deprecated: Some(("6.2.0", "`ZRANGE` with the `BYLEX` argument")),
+        deprecated: Some(("6.2.0", "`ZRANGE`, using `BYLEX`")),
         ..READ_SPEC
     },
 );
@@ -91,7 +91,7 @@ pub(crate) const ZREVRANGEBYLEX: DataCommand = Command::new(
         since: "2.8.9",
         summary: "Returns the sorted set members whose names lie between two bounds in byte order, highest first.",
         syntax: "key max:string min:string [LIMIT offset count]",
-        deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")),
+        deprecated: Some(("6.2.0", "`ZRANGE`, using `REV` and `BYLEX`")),
         ..READ_SPEC
     },
 );

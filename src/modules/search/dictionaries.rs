@@ -103,7 +103,7 @@ const ADD: Spec = Spec {
     name: "ft.dictadd",
     arity: -3,
     flags: WRITE.or(DENYOOM),
-    complexity: "O(log N) for each word, where N is the size of the dictionary",
+    complexity: "O(log N) per word, for a dictionary of N words.",
     summary: "Adds words to a dictionary.",
     syntax: "dict term [term ...]",
     ..SPEC
@@ -113,7 +113,7 @@ const DUMP: Spec = Spec {
     name: "ft.dictdump",
     arity: 2,
     flags: READONLY,
-    complexity: "O(N) where N is the size of the dictionary",
+    complexity: "O(N) for a dictionary of N words.",
     summary: "Returns all words of a dictionary.",
     syntax: "dict",
     ..SPEC

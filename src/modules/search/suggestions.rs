@@ -204,7 +204,7 @@ const SUGADD: DataCommand = Command::new(
         arity: -4,
         flags: WRITE.or(DENYOOM),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
-        complexity: "O(log N) where N is the number of suggestions",
+        complexity: "O(log N) for N suggestions.",
         summary: "Adds an auto-complete suggestion, or changes its score.",
         syntax: "key string score [INCR] [PAYLOAD payload]",
         ..SPEC
@@ -250,7 +250,7 @@ const SUGDEL: DataCommand = Command::new(
         arity: 3,
         flags: WRITE,
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::DELETE))],
-        complexity: "O(log N) where N is the number of suggestions",
+        complexity: "O(log N) for N suggestions.",
         summary: "Deletes an auto-complete suggestion. Deletes the key if no suggestion remains.",
         syntax: "key string",
         ..SPEC
@@ -298,7 +298,7 @@ const SUGGET: DataCommand = Command::new(
         arity: -3,
         flags: READONLY,
         keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
-        complexity: "O(log N + M) where N is the number of suggestions and M the number that match",
+        complexity: "O(log N + M) for N suggestions of which M match.",
         summary: "Returns the best auto-complete suggestions for a prefix.",
         syntax: "key prefix [FUZZY] [TRIM] [WITHSCORES] [WITHPAYLOADS] [MAX max]",
         ..SPEC

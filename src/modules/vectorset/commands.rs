@@ -29,7 +29,7 @@ pub(super) const WRITE_SPEC: Spec = Spec {
     keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
     ..READ_SPEC
 };
-const LOGARITHMIC: &str = "O(log(N)), where N is the number of elements in the set";
+const LOGARITHMIC: &str = "O(log(N)) for a set of N elements.";
 
 pub(super) fn wrong_arity(name: &'static str) -> CmdError {
     CmdError::Arity(name.into())
@@ -77,7 +77,7 @@ const VREM: DataCommand = Command::new(
         name: "vrem",
         arity: 3,
         complexity: LOGARITHMIC,
-        summary: "Removes an element from a vector set.",
+        summary: "Deletes an element and its vector from a vector set.",
         syntax: "key element",
         ..WRITE_SPEC
     },
@@ -150,7 +150,7 @@ const VCARD: DataCommand = Command::new(
         arity: 2,
         flags: READONLY.or(FAST),
         complexity: "O(1)",
-        summary: "Returns the number of elements in a vector set.",
+        summary: "Counts the elements of a vector set.",
         syntax: "key",
         ..READ_SPEC
     },
@@ -304,7 +304,7 @@ const VRANDMEMBER: DataCommand = Command::new(
         name: "vrandmember",
         arity: -2,
         tips: &["nondeterministic_output"],
-        complexity: "O(N), where N is the number of elements returned",
+        complexity: "O(N) for N returned elements.",
         summary: "Returns random elements of a vector set.",
         syntax: "key [count]",
         ..READ_SPEC
@@ -357,7 +357,7 @@ const VRANGE: DataCommand = Command::new(
         name: "vrange",
         arity: -4,
         since: "8.4.0",
-        complexity: "O(log(N)+M), where N is the number of elements in the set and M the number returned",
+        complexity: "O(log(N)+M) with N elements in the set and M of them returned.",
         summary: "Returns the elements of a vector set within a lexicographical range.",
         syntax: "key start:string end:string [count]",
         ..READ_SPEC

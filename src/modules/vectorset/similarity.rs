@@ -60,7 +60,7 @@ pub(super) const VADD: DataCommand = Command::new(
         name: "vadd",
         arity: -5,
         flags: WRITE.or(DENYOOM),
-        complexity: "O(log(N)), where N is the number of elements in the set",
+        complexity: "O(log(N)) for a set of N elements.",
         summary: "Adds an element to a vector set, or updates its vector.",
         syntax: "key [REDUCE dim:integer] <FP32 vector|VALUES num:integer value [value ...]>:format element [CAS] \
                  [<NOQUANT|BIN|Q8>:quant-type] [EF build-exploration-factor:integer] [SETATTR attributes] \
@@ -160,7 +160,7 @@ pub(super) const VSIM: DataCommand = Command::new(
     Spec {
         name: "vsim",
         arity: -4,
-        complexity: "O(log(N)), where N is the number of elements in the set; O(N) with TRUTH",
+        complexity: "O(log(N)) for a set of N elements, or O(N) with TRUTH.",
         summary: "Returns the elements of a vector set that are most similar to a vector or an element.",
         syntax: "key <ELE element|FP32 vector|VALUES num:integer value [value ...]>:format [WITHSCORES] \
                  [WITHATTRIBS] [COUNT count] [EPSILON max-distance:double] [EF search-exploration-factor:integer] \

@@ -38,8 +38,8 @@ pub const ACL: ServerCommand = command(
         name: "acl",
         arity: -2,
         flags: Flags::NONE,
-        complexity: "Depends on subcommand.",
-        summary: "A container for access control list commands.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that manage users and their permissions.",
         ..USER_SPEC
     },
 );
@@ -49,8 +49,8 @@ pub const CAT: ServerCommand = command(
     Spec {
         name: "acl|cat",
         arity: -2,
-        complexity: "O(1) since the categories and commands are a fixed set.",
-        summary: "Lists the ACL categories, or the commands in a category.",
+        complexity: "O(1), because the command table has a fixed size.",
+        summary: "Lists the names of all ACL categories, or of one category's commands.",
         syntax: "[categoryname]",
         ..USER_SPEC
     },
@@ -81,7 +81,7 @@ pub const DELUSER: ServerCommand = command(
     Spec {
         name: "acl|deluser",
         arity: -3,
-        complexity: "O(1) amortized time considering the typical user.",
+        complexity: "O(N*M) for N deleted users and M connected clients.",
         summary: "Deletes users and closes their connections.",
         syntax: "username [username ...]",
         tips: ON_ALL_NODES,
@@ -182,8 +182,8 @@ pub const GETUSER: ServerCommand = command(
     Spec {
         name: "acl|getuser",
         arity: 3,
-        complexity: "O(N). Where N is the number of password, command and pattern rules that the user has.",
-        summary: "Returns the ACL rules of a user.",
+        complexity: "O(N) for a user with N rules and passwords.",
+        summary: "Returns a user's flags, password hashes and permissions.",
         syntax: "username",
         history: &[
             ("6.2.0", "Added channel patterns."),
@@ -236,7 +236,7 @@ pub const LIST: ServerCommand = command(
     Spec {
         name: "acl|list",
         arity: 2,
-        complexity: "O(N). Where N is the number of configured users.",
+        complexity: "O(N) for N users.",
         summary: "Lists all users in ACL file format.",
         ..ADMIN_SPEC
     },
@@ -258,7 +258,7 @@ pub const LOAD: ServerCommand = command(
     Spec {
         name: "acl|load",
         arity: 2,
-        complexity: "O(N). Where N is the number of configured users.",
+        complexity: "O(N) for N users.",
         summary: "Reloads the ACL file. If the file has an error, no user is changed.",
         ..ADMIN_SPEC
     },
@@ -275,7 +275,7 @@ pub const SAVE: ServerCommand = command(
     Spec {
         name: "acl|save",
         arity: 2,
-        complexity: "O(N). Where N is the number of configured users.",
+        complexity: "O(N) for N users.",
         summary: "Saves all users to the ACL file.",
         tips: ON_ALL_NODES,
         ..ADMIN_SPEC
@@ -293,7 +293,7 @@ pub const SETUSER: ServerCommand = command(
     Spec {
         name: "acl|setuser",
         arity: -3,
-        complexity: "O(N). Where N is the number of rules provided.",
+        complexity: "O(N) for N given rules.",
         summary: "Creates or modifies a user. If any rule is invalid, none is applied.",
         syntax: "username [(rule) [(rule) ...]]",
         tips: ON_ALL_NODES,
@@ -330,7 +330,7 @@ pub const USERS: ServerCommand = command(
     Spec {
         name: "acl|users",
         arity: 2,
-        complexity: "O(N). Where N is the number of configured users.",
+        complexity: "O(N) for N users.",
         summary: "Lists the names of all users.",
         ..ADMIN_SPEC
     },
@@ -370,13 +370,13 @@ fn show_help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "CAT [<category>]",
-            "    List the ACL categories, or the commands in <category>.",
+            "    List all ACL categories, or the commands of <category>.",
             "DELUSER <username> [<username> ...]",
             "    Delete users and close their connections.",
             "DRYRUN <username> <command> [<arg> ...]",
             "    Check whether a user may run a command, without running it.",
             "GETUSER <username>",
-            "    Return the ACL rules of a user.",
+            "    Show a user's flags, password hashes and permissions.",
             "GENPASS [<bits>]",
             "    Generate a secure random password (default: 256 bits).",
             "LIST",

@@ -69,8 +69,8 @@ pub const CLIENT: ServerCommand = Command::new(
         name: "client",
         arity: -2,
         since: "2.4.0",
-        complexity: "Depends on subcommand.",
-        summary: "A container for commands that manage client connections.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that manage client connections.",
         ..Spec::BASE
     }),
 );
@@ -95,7 +95,7 @@ pub const GETNAME: ServerCommand = command(
         name: "client|getname",
         arity: 2,
         since: "2.6.9",
-        summary: "Returns the name of the connection.",
+        summary: "Returns the name that CLIENT SETNAME gave to this connection.",
         ..USER_SPEC
     },
 );
@@ -238,7 +238,7 @@ pub const UNBLOCK: ServerCommand = command(
         name: "client|unblock",
         arity: -3,
         since: "5.0.0",
-        complexity: "O(log N) where N is the number of client connections",
+        complexity: "O(log N) for N connected clients.",
         summary: "Unblocks a client that is blocked by a command.",
         syntax: "client-id [<TIMEOUT|ERROR>]",
         ..ADMIN_SPEC

@@ -140,8 +140,8 @@ pub const CLUSTER: ServerCommand = Command::new(
         name: "cluster",
         arity: -2,
         flags: Flags::NONE,
-        complexity: "Depends on subcommand.",
-        summary: "A container for cluster commands.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that inspect and configure the cluster.",
         ..QUERY_SPEC
     },
 );
@@ -149,7 +149,7 @@ pub const CLUSTER: ServerCommand = Command::new(
 pub const ADDSLOTS: ServerCommand = subcommand(Spec {
     name: "cluster|addslots",
     arity: -3,
-    complexity: "O(N) where N is the total number of hash slot arguments",
+    complexity: "O(N) for N given slots.",
     summary: "Assigns hash slots to this node.",
     syntax: "slot [slot ...]",
     ..CHANGE_SPEC
@@ -158,7 +158,7 @@ pub const ADDSLOTS: ServerCommand = subcommand(Spec {
 pub const ADDSLOTSRANGE: ServerCommand = subcommand(Spec {
     name: "cluster|addslotsrange",
     arity: -4,
-    complexity: "O(N) where N is the total number of the slots between the start slot and end slot arguments.",
+    complexity: "O(N) for N slots in the given ranges.",
     summary: "Assigns ranges of hash slots to this node.",
     syntax: "start-slot end-slot [start-slot end-slot ...]",
     since: "7.0.0",
@@ -177,8 +177,8 @@ pub const BUMPEPOCH: ServerCommand = subcommand(Spec {
 pub const COUNT_FAILURE_REPORTS: ServerCommand = subcommand(Spec {
     name: "cluster|count-failure-reports",
     arity: 3,
-    complexity: "O(N) where N is the number of failure reports",
-    summary: "Returns the number of active failure reports for a node.",
+    complexity: "O(N) for N failure reports.",
+    summary: "Counts the unexpired reports that a node is failing.",
     syntax: "node-id",
     tips: NONDETERMINISTIC,
     ..ADMIN_QUERY_SPEC
@@ -188,7 +188,7 @@ pub const COUNTKEYSINSLOT: ServerCommand = subcommand(Spec {
     name: "cluster|countkeysinslot",
     arity: 3,
     complexity: "O(1)",
-    summary: "Returns the number of keys in a hash slot.",
+    summary: "Counts this node's keys in one hash slot.",
     syntax: "slot",
     ..QUERY_SPEC
 });
@@ -196,7 +196,7 @@ pub const COUNTKEYSINSLOT: ServerCommand = subcommand(Spec {
 pub const DELSLOTS: ServerCommand = subcommand(Spec {
     name: "cluster|delslots",
     arity: -3,
-    complexity: "O(N) where N is the total number of hash slot arguments",
+    complexity: "O(N) for N given slots.",
     summary: "Marks hash slots as unassigned on this node.",
     syntax: "slot [slot ...]",
     ..CHANGE_SPEC
@@ -205,7 +205,7 @@ pub const DELSLOTS: ServerCommand = subcommand(Spec {
 pub const DELSLOTSRANGE: ServerCommand = subcommand(Spec {
     name: "cluster|delslotsrange",
     arity: -4,
-    complexity: "O(N) where N is the total number of the slots between the start slot and end slot arguments.",
+    complexity: "O(N) for N slots in the given ranges.",
     summary: "Marks ranges of hash slots as unassigned on this node.",
     syntax: "start-slot end-slot [start-slot end-slot ...]",
     since: "7.0.0",
@@ -241,8 +241,8 @@ pub const FORGET: ServerCommand = subcommand(Spec {
 pub const GETKEYSINSLOT: ServerCommand = subcommand(Spec {
     name: "cluster|getkeysinslot",
     arity: 4,
-    complexity: "O(log(N)) where N is the number of requested keys",
-    summary: "Returns the names of keys in a hash slot.",
+    complexity: "O(N) for N returned keys.",
+    summary: "Lists up to a given number of this node's keys in one hash slot.",
     syntax: "slot count",
     tips: NONDETERMINISTIC,
     ..QUERY_SPEC
@@ -255,7 +255,7 @@ pub const CLUSTER_INFO: ServerCommand = subcommand(Spec {
     name: "cluster|info",
     arity: 2,
     complexity: "O(1)",
-    summary: "Returns information about the state of the cluster.",
+    summary: "Reports the cluster's state, slot coverage and message counters.",
     tips: NONDETERMINISTIC,
     ..QUERY_SPEC
 });
@@ -263,7 +263,7 @@ pub const CLUSTER_INFO: ServerCommand = subcommand(Spec {
 pub const KEYSLOT: ServerCommand = subcommand(Spec {
     name: "cluster|keyslot",
     arity: 3,
-    complexity: "O(N) where N is the number of bytes in the key",
+    complexity: "O(N) for a key of N bytes.",
     summary: "Returns the hash slot of a key.",
     syntax: "key",
     ..QUERY_SPEC
@@ -272,8 +272,8 @@ pub const KEYSLOT: ServerCommand = subcommand(Spec {
 pub const LINKS: ServerCommand = subcommand(Spec {
     name: "cluster|links",
     arity: 2,
-    complexity: "O(N) where N is the total number of Cluster nodes",
-    summary: "Lists the cluster bus links between this node and its peers.",
+    complexity: "O(N) for N known nodes.",
+    summary: "Lists this node's inbound and outbound cluster bus connections.",
     tips: NONDETERMINISTIC,
     since: "7.0.0",
     ..QUERY_SPEC
@@ -285,7 +285,7 @@ pub const MEET: ServerCommand = subcommand(Spec {
     complexity: "O(1)",
     summary: "Starts a handshake with another node to join it to the cluster.",
     syntax: "ip port [cluster_bus_port:integer@4.0.0]",
-    history: &[("4.0.0", "Added the optional `cluster_bus_port` argument.")],
+    history: &[("4.0.0", "The port of the cluster bus may be given.")],
     ..CHANGE_SPEC
 });
 
@@ -310,7 +310,7 @@ pub const MYSHARDID: ServerCommand = subcommand(Spec {
 pub const NODES: ServerCommand = subcommand(Spec {
     name: "cluster|nodes",
     arity: 2,
-    complexity: "O(N) where N is the total number of Cluster nodes",
+    complexity: "O(N) for N known nodes.",
     summary: "Returns this node's view of the cluster configuration.",
     tips: NONDETERMINISTIC,
     ..QUERY_SPEC
@@ -340,7 +340,7 @@ pub const CLUSTER_RESET: ServerCommand = subcommand(Spec {
     name: "cluster|reset",
     arity: -2,
     flags: STALE.or(ADMIN).or(NOSCRIPT),
-    complexity: "O(N) where N is the number of known nodes. The command may execute a FLUSHALL as a side effect.",
+    complexity: "O(N) for N known nodes. A replica also deletes all its keys.",
     summary: "Resets the node's cluster state.",
     syntax: "[<HARD|SOFT>]",
     ..QUERY_SPEC
@@ -367,7 +367,7 @@ pub const SETSLOT: ServerCommand = subcommand(Spec {
     name: "cluster|setslot",
     arity: -4,
     complexity: "O(1)",
-    summary: "Assigns a hash slot to a node, or sets its migration state.",
+    summary: "Sets the owner or the migration state of a hash slot.",
     syntax: "slot <IMPORTING node-id|MIGRATING node-id|NODE node-id|STABLE>:subcommand [TIMEOUT timeout:integer]",
     ..CHANGE_SPEC
 });
@@ -375,7 +375,7 @@ pub const SETSLOT: ServerCommand = subcommand(Spec {
 pub const SHARDS: ServerCommand = subcommand(Spec {
     name: "cluster|shards",
     arity: 2,
-    complexity: "O(N) where N is the total number of cluster nodes",
+    complexity: "O(N) for N known nodes.",
     summary: "Lists the shards with their slots and nodes.",
     tips: NONDETERMINISTIC,
     since: "7.0.0",
@@ -396,7 +396,7 @@ pub const SLAVES: ServerCommand = subcommand(Spec {
 pub const SLOT_STATS: ServerCommand = subcommand(Spec {
     name: "cluster|slot-stats",
     arity: -4,
-    complexity: "O(N log N) where N is the number of slots of this node, O(N) with SLOTSRANGE",
+    complexity: "O(N log N) for N slots of this node, or O(N) with SLOTSRANGE.",
     summary: "Returns the key count and resource usage of this node's hash slots.",
     syntax: "<SLOTSRANGE start-slot end-slot|ORDERBY metric [LIMIT limit] [<ASC|DESC>]>",
     tips: &["nondeterministic_output", "request_policy:all_shards"],
@@ -408,11 +408,14 @@ pub const SLOT_STATS: ServerCommand = subcommand(Spec {
 pub const SLOTS: ServerCommand = subcommand(Spec {
     name: "cluster|slots",
     arity: 2,
-    complexity: "O(N) where N is the total number of Cluster nodes",
+    complexity: "O(N) for N known nodes.",
     summary: "Returns the mapping of hash slots to nodes.",
     tips: NONDETERMINISTIC,
     deprecated: Some(("7.0.0", "`CLUSTER SHARDS`")),
-    history: &[("4.0.0", "Added node IDs."), ("7.0.0", "Added additional networking metadata field.")],
+    history: &[
+        ("4.0.0", "The reply includes each node's ID."),
+        ("7.0.0", "The reply includes each node's other endpoints, such as its hostname."),
+    ],
     ..QUERY_SPEC
 });
 
@@ -421,7 +424,7 @@ pub const MIGRATESLOTS: ServerCommand = Command::new(
     Spec {
         name: "cluster|migrateslots",
         arity: -4,
-        complexity: "O(N) where N is the number of slots",
+        complexity: "O(N) for N slots.",
         summary: "Starts to move hash slots atomically from this node to other masters.",
         syntax: "SLOTSRANGE (start-slot end-slot [start-slot end-slot ...]):ranges NODE node-id [more-ranges ...]",
         since: "9.0.0",
@@ -434,7 +437,7 @@ pub const GETSLOTMIGRATIONS: ServerCommand = Command::new(
     Spec {
         name: "cluster|getslotmigrations",
         arity: 2,
-        complexity: "O(N) where N is the number of migrations",
+        complexity: "O(N) for N migrations.",
         summary: "Lists the running and recent atomic slot migrations.",
         tips: NONDETERMINISTIC,
         since: "9.0.0",
@@ -447,7 +450,7 @@ pub const CANCELSLOTMIGRATIONS: ServerCommand = Command::new(
     Spec {
         name: "cluster|cancelslotmigrations",
         arity: 2,
-        complexity: "O(N) where N is the number of migrations",
+        complexity: "O(N) for N migrations.",
         summary: "Cancels the atomic slot migrations from this node.",
         since: "9.0.0",
         ..CHANGE_SPEC
@@ -459,7 +462,7 @@ pub const MIGRATION: ServerCommand = Command::new(
     Spec {
         name: "cluster|migration",
         arity: -4,
-        complexity: "O(N) where N is the number of slots or of migrations",
+        complexity: "O(N) for N slots or migrations.",
         summary: "Starts to move hash slots atomically to this node, or lists or cancels such migrations.",
         syntax: "<IMPORT|STATUS|CANCEL>:subcommand argument [argument ...]",
         since: "8.4.0",
@@ -476,7 +479,7 @@ pub const FLUSHSLOT: ServerCommand = Command::new(
         arity: -3,
         flags: WRITE.or(ADMIN).or(NO_ASYNC_LOADING),
         acl: Categories::KEYSPACE,
-        complexity: "O(N) where N is the number of keys in the slot",
+        complexity: "O(N) for N keys in the slot.",
         summary: "Deletes all keys of a slot.",
         syntax: "slot [<ASYNC|SYNC>:flush-type]",
         since: "9.0.0",
@@ -505,7 +508,7 @@ pub const TRIMSLOTS: ServerCommand = Command::new(
         flags: WRITE,
         acl: Categories::KEYSPACE.or(Categories::DANGEROUS),
         group: Group::Server,
-        complexity: "O(N) where N is the number of keys in the slots",
+        complexity: "O(N) for N keys in the slots.",
         summary: "Deletes the keys of slots that this node does not serve.",
         syntax: "RANGES numranges start-slot end-slot [start-slot end-slot ...]",
         since: "8.4.0",
@@ -517,7 +520,7 @@ pub const TRIMSLOTS: ServerCommand = Command::new(
 pub const VOTERS: ServerCommand = subcommand(Spec {
     name: "cluster|voters",
     arity: -2,
-    complexity: "O(N) where N is the number of voters",
+    complexity: "O(N) for N voters.",
     summary: "Lists or changes the voters, the nodes that vote in failovers.",
     syntax: "[node-id [node-id ...] [FORCE]]",
     ..CHANGE_SPEC

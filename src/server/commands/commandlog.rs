@@ -19,12 +19,8 @@ const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
 }
 
 /// Base spec of the COMMANDLOG subcommands.
-const BASE_SPEC: Spec = Spec {
-    flags: ADMIN.or(LOADING).or(STALE),
-    since: "8.1.0",
-    complexity: "O(N) where N is the number of entries",
-    ..Spec::BASE
-};
+const BASE_SPEC: Spec =
+    Spec { flags: ADMIN.or(LOADING).or(STALE), since: "8.1.0", complexity: "O(N) for N entries.", ..Spec::BASE };
 const KIND: &str = "<SLOW|LARGE-REQUEST|LARGE-REPLY>";
 
 const COMMANDLOG: ServerCommand = command(
@@ -33,8 +29,8 @@ const COMMANDLOG: ServerCommand = command(
         name: "commandlog",
         arity: -2,
         flags: Flags::NONE,
-        complexity: "Depends on subcommand.",
-        summary: "A container for commands that inspect the logs of slow and large commands.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that inspect the logs of slow and large commands.",
         ..BASE_SPEC
     },
 );
@@ -64,7 +60,7 @@ const LEN: ServerCommand = command(
         name: "commandlog|len",
         arity: 3,
         complexity: "O(1)",
-        summary: "Returns the number of entries in a command log.",
+        summary: "Counts the entries of a command log.",
         syntax: KIND,
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:agg_sum"],
         ..BASE_SPEC

@@ -35,8 +35,8 @@ pub const CONFIG: ServerCommand = server_command(
         name: "config",
         arity: -2,
         since: "2.0.0",
-        complexity: "Depends on subcommand.",
-        summary: "A container for configuration commands.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that read and change the configuration.",
         ..Spec::BASE
     },
 );
@@ -48,7 +48,7 @@ pub const CONFIG_GET: ServerCommand = server_command(
         arity: -3,
         flags: ADMIN_FLAGS,
         since: "2.0.0",
-        complexity: "O(N) when N is the number of configuration parameters provided",
+        complexity: "O(N) for N given names or patterns.",
         summary: "Returns the values of configuration parameters.",
         syntax: "(parameter) [(parameter) ...]",
         history: &[("7.0.0", "Several patterns may be given at once.")],
@@ -74,7 +74,7 @@ pub const CONFIG_SET: ServerCommand = server_command(
         arity: -4,
         flags: ADMIN_FLAGS,
         since: "2.0.0",
-        complexity: "O(N) when N is the number of configuration parameters provided",
+        complexity: "O(N) for N given directives.",
         summary: "Sets configuration parameters atomically: if one is rejected, none is changed.",
         syntax: "parameter value [parameter value ...]",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],

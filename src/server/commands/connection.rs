@@ -82,10 +82,10 @@ pub const AUTH: ServerCommand = command(
         name: "auth",
         arity: -2,
         flags: PRE_AUTH,
-        complexity: "O(N) where N is the length of the password",
-        summary: "Authenticates the connection.",
+        complexity: "O(N) for a password of N bytes.",
+        summary: "Logs the connection in as a user, with a password.",
         syntax: "[username]@6.0.0 password",
-        history: &[("6.0.0", "Added ACL style (username and password).")],
+        history: &[("6.0.0", "A username may precede the password.")],
         ..Spec::BASE
     },
 );
@@ -248,8 +248,16 @@ fn select(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const QUIT: ServerCommand =
-    command(quit, Spec { name: "quit", arity: -1, flags: PRE_AUTH, summary: "Closes the connection.", ..Spec::BASE });
+pub const QUIT: ServerCommand = command(
+    quit,
+    Spec {
+        name: "quit",
+        arity: -1,
+        flags: PRE_AUTH,
+        summary: "Replies with OK and then disconnects the client.",
+        ..Spec::BASE
+    },
+);
 
 fn quit(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     call.reply.ok();

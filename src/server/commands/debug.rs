@@ -41,7 +41,7 @@ pub const DEBUG: ServerCommand = Command::new(
         arity: -2,
         flags: ADMIN.or(NOSCRIPT).or(LOADING).or(STALE),
         group: Group::Server,
-        complexity: "Depends on subcommand.",
+        complexity: "Varies by subcommand.",
         summary: "Inspects internals or injects faults, for testing.",
         ..Spec::BASE
     },

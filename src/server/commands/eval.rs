@@ -18,7 +18,7 @@ const CHANGED: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE)
 const READ: KeyFlags = KeyFlags::RO.or(KeyFlags::ACCESS);
 
 const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
-    let complexity = "Depends on the script that is executed.";
+    let complexity = "That of the script's code and the commands that it calls.";
     Command::new(run, Spec { arity: -3, group: Group::Scripting, acl: Categories::SCRIPTING, complexity, ..spec })
 }
 

@@ -31,7 +31,7 @@ const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
 
 const CALL: Spec = Spec {
     arity: -3,
-    complexity: "Depends on the function that is executed.",
+    complexity: "That of the function's code and the commands that it calls.",
     syntax: "function numkeys [key [key ...]] [arg [arg ...]]",
     ..Spec::BASE
 };
@@ -70,8 +70,8 @@ pub const FUNCTION: ServerCommand = Command::new(
         arity: -2,
         group: Group::Scripting,
         since: "7.0.0",
-        complexity: "Depends on subcommand.",
-        summary: "A container for commands that manage function libraries.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that manage function libraries.",
         ..Spec::BASE
     },
 );
@@ -88,7 +88,7 @@ pub const LOAD: ServerCommand = command(
         name: "function|load",
         arity: -3,
         flags: WRITE.or(DENYOOM).or(NOSCRIPT),
-        complexity: "O(1) (considering compilation time is redundant)",
+        complexity: "O(N) to compile N bytes of source code, plus the time to run the library's top-level code.",
         summary: "Loads a library.",
         syntax: "[REPLACE] function-code",
         tips: ALL_SHARDS,
@@ -124,7 +124,7 @@ pub const DELETE: ServerCommand = command(
         arity: 3,
         flags: WRITE.or(NOSCRIPT),
         complexity: "O(1)",
-        summary: "Deletes a library and its functions.",
+        summary: "Removes a library, including all functions that it registered.",
         syntax: "library-name",
         tips: ALL_SHARDS,
         ..Spec::BASE
@@ -146,7 +146,7 @@ pub const FLUSH: ServerCommand = command(
         name: "function|flush",
         arity: -2,
         flags: WRITE.or(NOSCRIPT),
-        complexity: "O(N) where N is the number of functions deleted",
+        complexity: "O(N) for N loaded functions.",
         summary: "Deletes all libraries.",
         syntax: "[<ASYNC|SYNC>:async]",
         tips: ALL_SHARDS,
@@ -174,7 +174,7 @@ pub const LIST: ServerCommand = command(
         name: "function|list",
         arity: -2,
         flags: NOSCRIPT,
-        complexity: "O(N) where N is the number of functions",
+        complexity: "O(N) for N loaded functions.",
         summary: "Lists the libraries and their functions.",
         syntax: "[LIBRARYNAME library-name-pattern] [WITHCODE]",
         tips: &["nondeterministic_output_order"],
@@ -302,7 +302,7 @@ pub const DUMP: ServerCommand = command(
         name: "function|dump",
         arity: 2,
         flags: NOSCRIPT,
-        complexity: "O(N) where N is the number of functions",
+        complexity: "O(N) for N bytes of source code in all libraries.",
         summary: "Serializes all libraries into one payload.",
         ..Spec::BASE
     },
@@ -320,7 +320,7 @@ pub const RESTORE: ServerCommand = command(
         name: "function|restore",
         arity: -3,
         flags: WRITE.or(DENYOOM).or(NOSCRIPT),
-        complexity: "O(N) where N is the number of functions on the payload",
+        complexity: "That of FUNCTION LOAD for each library in the payload.",
         summary: "Restores the libraries from a FUNCTION DUMP payload.",
         syntax: "serialized-value [<FLUSH|APPEND|REPLACE>:policy]",
         tips: ALL_SHARDS,

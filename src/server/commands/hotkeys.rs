@@ -35,8 +35,8 @@ const HOTKEYS: ServerCommand = command(
         name: "hotkeys",
         arity: -2,
         flags: Flags::NONE,
-        complexity: "Depends on subcommand.",
-        summary: "A container for commands that find the keys with the highest cost.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that find the keys with the highest cost.",
         tips: &[],
         ..BASE_SPEC
     },
@@ -168,7 +168,7 @@ const GET: ServerCommand = command(
     },
     Spec {
         name: "hotkeys|get",
-        complexity: "O(K) where K is the number of keys returned",
+        complexity: "O(K) for K returned keys.",
         summary: "Returns the keys with the highest cost in the current or last tracking session.",
         tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
         ..BASE_SPEC

@@ -45,8 +45,8 @@ pub const LATENCY: ServerCommand = command(
         name: "latency",
         arity: -2,
         flags: Flags::NONE,
-        complexity: "Depends on subcommand.",
-        summary: "A container for latency monitoring commands.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that report on latency.",
         tips: &[],
         ..BASE_SPEC
     },
@@ -164,7 +164,7 @@ pub const LATENCY_HISTOGRAM: ServerCommand = command(
         name: "latency|histogram",
         arity: -2,
         since: "7.0.0",
-        complexity: "O(N) where N is the number of commands with latency information being retrieved.",
+        complexity: "O(N) for N reported commands.",
         summary: "Returns the latency histograms of the given commands, or of all commands.",
         syntax: "[command [command ...]]",
         ..BASE_SPEC

@@ -27,8 +27,8 @@ pub const MEMORY: ServerCommand = command(
     Spec {
         name: "memory",
         arity: -2,
-        complexity: "Depends on subcommand.",
-        summary: "A container for memory diagnostics commands.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that report on memory use.",
         ..Spec::BASE
     },
 );
@@ -40,7 +40,7 @@ pub const MEMORY_USAGE: ServerCommand = command(
         arity: -3,
         flags: READONLY,
         keys: &[KeySpec::one(2, KeyFlags::RO)],
-        complexity: "O(N) where N is the number of samples.",
+        complexity: "O(1) for the core types, regardless of SAMPLES.",
         summary: "Returns the memory used by a key and its value, in bytes.",
         syntax: "key [SAMPLES count]",
         ..Spec::BASE
@@ -183,7 +183,7 @@ pub const MEMORY_MALLOC_STATS: ServerCommand = command(
     Spec {
         name: "memory|malloc-stats",
         arity: 2,
-        complexity: "Depends on how much memory is allocated, could be slow",
+        complexity: "Grows with the allocator's arenas and size classes.",
         summary: "Returns the allocator's internal statistics.",
         tips: PER_SHARD_TIPS,
         ..Spec::BASE
@@ -202,7 +202,7 @@ pub const MEMORY_PURGE: ServerCommand = command(
     Spec {
         name: "memory|purge",
         arity: 2,
-        complexity: "Depends on how much memory is allocated, could be slow",
+        complexity: "Grows with the unused memory that is returned to the system, and can delay other clients.",
         summary: "Asks the allocator to return unused memory to the operating system.",
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         ..Spec::BASE
@@ -224,7 +224,7 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             "STATS",
             "    Return a breakdown of the server's memory usage.",
             "USAGE <key> [SAMPLES <count>]",
-            "    Return the memory used by <key> and its value, in bytes. The whole value is",
+            "    Return how many bytes of memory <key> and its value use. The whole value is",
             "    always counted, so <count> is ignored.",
         ],
     );

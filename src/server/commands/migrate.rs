@@ -51,10 +51,10 @@ pub const MIGRATE: ServerCommand = Command::new(
                  [<AUTH password|AUTH2 username password>] [KEYS key ...]",
         tips: &["nondeterministic_output"],
         history: &[
-            ("3.0.0", "Added the `COPY` and `REPLACE` options."),
-            ("3.0.6", "Added the `KEYS` option."),
-            ("4.0.7", "Added the `AUTH` option."),
-            ("6.0.0", "Added the `AUTH2` option."),
+            ("3.0.0", "New options: `COPY` and `REPLACE`."),
+            ("3.0.6", "New option: `KEYS`."),
+            ("4.0.7", "New option: `AUTH`."),
+            ("6.0.0", "New option: `AUTH2`."),
         ],
         ..Spec::BASE
     },

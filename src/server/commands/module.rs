@@ -34,8 +34,8 @@ pub const MODULE: ServerCommand = command(
         name: "module",
         arity: -2,
         flags: Flags::NONE,
-        complexity: "Depends on subcommand.",
-        summary: "A container for module commands.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that manage modules.",
         ..CHANGE_SPEC
     },
 );
@@ -49,7 +49,7 @@ pub const LIST: ServerCommand = command(
         name: "module|list",
         arity: 2,
         flags: ADMIN.or(NOSCRIPT),
-        complexity: "O(N) where N is the number of loaded modules.",
+        complexity: "O(N) for N loaded modules.",
         summary: "Lists the loaded modules.",
         tips: &["nondeterministic_output_order"],
         ..CHANGE_SPEC
@@ -72,7 +72,13 @@ pub fn write_list(modules: impl Iterator<Item = &'static modules::Module>, reply
 
 pub const LOAD: ServerCommand = command(
     |srv, call| load(srv, call, call.args.from(2).map(<[u8]>::to_vec).collect(), &[]),
-    Spec { name: "module|load", arity: -3, summary: "Loads a module.", syntax: "path [arg [arg ...]]", ..CHANGE_SPEC },
+    Spec {
+        name: "module|load",
+        arity: -3,
+        summary: "Applies arguments to a built-in module. Other modules cannot be loaded.",
+        syntax: "path [arg [arg ...]]",
+        ..CHANGE_SPEC
+    },
 );
 
 pub const LOADEX: ServerCommand = command(
@@ -134,7 +140,13 @@ pub const UNLOAD: ServerCommand = command(
             false => "ERR Error unloading module: no such module with that name",
         }))
     },
-    Spec { name: "module|unload", arity: 3, summary: "Unloads a module.", syntax: "name", ..CHANGE_SPEC },
+    Spec {
+        name: "module|unload",
+        arity: 3,
+        summary: "Requests that a module be unloaded, which always fails.",
+        syntax: "name",
+        ..CHANGE_SPEC
+    },
 );
 
 /// Returns an error unless `enable-module-command` allows this client to load and unload modules.
@@ -158,7 +170,7 @@ pub const HELP: ServerCommand = command(
                 "LOADEX <path> [[CONFIG NAME VALUE] [CONFIG NAME VALUE]] [ARGS ...]",
                 "    Like LOAD, with values for the module's configuration parameters.",
                 "UNLOAD <name>",
-                "    Unload a module.",
+                "    Request that a module be unloaded, which always fails.",
             ],
         );
         Ok(())

@@ -24,7 +24,7 @@ pub const SAVE: ServerCommand = command(
         arity: 1,
         flags: NO_ASYNC_LOADING.or(ADMIN).or(NOSCRIPT).or(NO_MULTI),
         since: "1.0.0",
-        complexity: "O(N) where N is the total number of keys in all databases",
+        complexity: "O(N) for N keys in the dataset.",
         summary: "Synchronously saves an RDB snapshot of all databases.",
         ..Spec::BASE
     },
@@ -50,7 +50,7 @@ pub const BGSAVE: ServerCommand = command(
         complexity: "O(1)",
         summary: "Saves an RDB snapshot of all databases in the background.",
         syntax: "[<SCHEDULE@3.2.2|CANCEL@8.1.0>]",
-        history: &[("3.2.2", "Added the `SCHEDULE` option."), ("8.1.0", "Added the `CANCEL` option, as in Valkey.")],
+        history: &[("3.2.2", "New option: `SCHEDULE`."), ("8.1.0", "Added the `CANCEL` option, as in Valkey.")],
         ..Spec::BASE
     },
 );

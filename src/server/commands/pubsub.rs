@@ -48,7 +48,7 @@ pub const SUBSCRIBE: ServerCommand = command(
     Spec {
         name: "subscribe",
         arity: -2,
-        complexity: "O(N) where N is the number of channels to subscribe to.",
+        complexity: "O(N) for N given channels.",
         summary: "Subscribes to channels.",
         syntax: "channel [channel ...]",
         ..SUBSCRIBE_SPEC
@@ -60,7 +60,7 @@ pub const PSUBSCRIBE: ServerCommand = command(
     Spec {
         name: "psubscribe",
         arity: -2,
-        complexity: "O(N) where N is the number of patterns to subscribe to.",
+        complexity: "O(N) for N given patterns.",
         summary: "Subscribes to all channels that match the given patterns.",
         syntax: "(pattern) [(pattern) ...]",
         ..SUBSCRIBE_SPEC
@@ -72,7 +72,7 @@ pub const UNSUBSCRIBE: ServerCommand = command(
     Spec {
         name: "unsubscribe",
         arity: -1,
-        complexity: "O(N) where N is the number of channels to unsubscribe.",
+        complexity: "O(N) per channel, for a channel with N subscribers.",
         summary: "Unsubscribes from the given channels, or from all channels.",
         syntax: "[channel [channel ...]]",
         ..SUBSCRIBE_SPEC
@@ -84,7 +84,7 @@ pub const PUNSUBSCRIBE: ServerCommand = command(
     Spec {
         name: "punsubscribe",
         arity: -1,
-        complexity: "O(N) where N is the number of patterns to unsubscribe.",
+        complexity: "O(N) per pattern, for a pattern with N subscribers.",
         summary: "Unsubscribes from the given patterns, or from all patterns.",
         syntax: "[pattern [pattern ...]]",
         ..SUBSCRIBE_SPEC
@@ -101,7 +101,7 @@ pub const SSUBSCRIBE: ServerCommand = command(
     Spec {
         name: "ssubscribe",
         arity: -2,
-        complexity: "O(N) where N is the number of shard channels to subscribe to.",
+        complexity: "O(N) for N given shard channels.",
         summary: "Subscribes to shard channels.",
         syntax: "shardchannel [shardchannel ...]",
         ..SHARD_SUBSCRIBE_SPEC
@@ -113,7 +113,7 @@ pub const SUNSUBSCRIBE: ServerCommand = command(
     Spec {
         name: "sunsubscribe",
         arity: -1,
-        complexity: "O(N) where N is the number of clients already subscribed to a shard channel.",
+        complexity: "O(N) per channel, for a channel with N subscribers.",
         summary: "Unsubscribes from the given shard channels, or from all shard channels.",
         syntax: "[shardchannel [shardchannel ...]]",
         ..SHARD_SUBSCRIBE_SPEC
@@ -210,7 +210,7 @@ pub const PUBLISH: ServerCommand = command(
         arity: 3,
         flags: PUBSUB_FLAG.or(LOADING).or(STALE).or(FAST).or(MAY_REPLICATE),
         since: "2.0.0",
-        complexity: "O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number of subscribed patterns (by any client).",
+        complexity: "O(N+M) for N receiving clients and M subscribed patterns on the server.",
         summary: "Publishes a message to a channel.",
         syntax: "channel message",
         ..Spec::BASE
@@ -252,8 +252,8 @@ pub const SPUBLISH: ServerCommand = command(
         flags: PUBSUB_FLAG.or(LOADING).or(STALE).or(FAST).or(MAY_REPLICATE),
         keys: &[KeySpec::one(1, KeyFlags::NOT_KEY)],
         since: "7.0.0",
-        complexity: "O(N) where N is the number of clients subscribed to the receiving shard channel.",
-        summary: "Publishes a message to a shard channel.",
+        complexity: "O(N) for N receiving clients.",
+        summary: "Sends a message to the subscribers of a shard channel.",
         syntax: "shardchannel message",
         ..Spec::BASE
     },

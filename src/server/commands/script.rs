@@ -25,8 +25,8 @@ pub const SCRIPT: ServerCommand = Command::new(
         arity: -2,
         group: Group::Scripting,
         since: "2.6.0",
-        complexity: "Depends on subcommand.",
-        summary: "A container for commands that manage Lua scripts.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that manage Lua scripts.",
         ..Spec::BASE
     },
 );
@@ -38,7 +38,7 @@ pub const LOAD: ServerCommand = command(
         arity: 3,
         flags: NOSCRIPT.or(STALE),
         since: "2.6.0",
-        complexity: "O(N) with N being the length in bytes of the script body.",
+        complexity: "O(N) for a script of N bytes.",
         summary: "Compiles a script and adds it to the script cache without running it.",
         syntax: "script",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
@@ -60,7 +60,7 @@ pub const EXISTS: ServerCommand = command(
         arity: -3,
         flags: NOSCRIPT,
         since: "2.6.0",
-        complexity: "O(N) with N being the number of scripts to check (so checking a single script is an O(1) operation).",
+        complexity: "O(N) for N given digests.",
         summary: "Checks which of the given scripts are in the script cache.",
         syntax: "sha1 [sha1 ...]",
         tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
@@ -84,11 +84,11 @@ pub const FLUSH: ServerCommand = command(
         arity: -2,
         flags: NOSCRIPT,
         since: "2.6.0",
-        complexity: "O(N) with N being the number of scripts in cache",
+        complexity: "O(N) for N cached scripts.",
         summary: "Empties the script cache and resets the Lua state.",
         syntax: "[<ASYNC|SYNC>:async@6.2.0]",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        history: &[("6.2.0", "Added the `ASYNC` and `SYNC` flushing mode modifiers.")],
+        history: &[("6.2.0", "New options: `ASYNC` and `SYNC`.")],
         ..Spec::BASE
     },
 );

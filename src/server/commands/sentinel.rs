@@ -54,8 +54,8 @@ pub const SENTINEL: ServerCommand = sentinel_command(
     Spec {
         name: "sentinel",
         arity: -2,
-        complexity: "Depends on subcommand.",
-        summary: "A container for Sentinel commands.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that inspect and configure a sentinel.",
         ..GLOBAL_SPEC
     },
 );
@@ -88,7 +88,7 @@ pub const DEBUG: ServerCommand = sentinel_command(
         name: "sentinel|debug",
         arity: -2,
         since: "7.0.0",
-        complexity: "O(N) where N is the number of configurable parameters",
+        complexity: "O(N) for N parameters.",
         summary: "Gets or sets the sentinel's internal timing parameters, in milliseconds.",
         syntax: "[parameter value [parameter value ...]]",
         ..GLOBAL_SPEC
@@ -99,7 +99,7 @@ pub const DOCTOR: ServerCommand = sentinel_command(
     node::doctor,
     Spec {
         name: "sentinel|doctor",
-        complexity: "O(N) where N is the number of instances",
+        complexity: "O(N) for N instances.",
         summary: "Reports whether a failover would succeed now, and if not, why.",
         ..PER_MASTER_SPEC
     },
@@ -147,7 +147,7 @@ pub const INFO_CACHE: ServerCommand = sentinel_command(
         name: "sentinel|info-cache",
         arity: -3,
         since: "3.2.0",
-        complexity: "O(N) where N is the number of instances",
+        complexity: "O(N) for N instances.",
         summary: "Returns the cached INFO output of masters and their replicas.",
         syntax: "nodename [nodename ...]",
         ..GLOBAL_SPEC
@@ -168,14 +168,19 @@ pub const IS_MASTER_DOWN_BY_ADDR: ServerCommand = sentinel_command(
 
 pub const MASTER: ServerCommand = sentinel_command(
     node::master,
-    Spec { name: "sentinel|master", complexity: "O(1)", summary: "Returns the state of a master.", ..PER_MASTER_SPEC },
+    Spec {
+        name: "sentinel|master",
+        complexity: "O(1)",
+        summary: "Reports what this sentinel knows about one master.",
+        ..PER_MASTER_SPEC
+    },
 );
 
 pub const MASTERS: ServerCommand = sentinel_command(
     node::masters,
     Spec {
         name: "sentinel|masters",
-        complexity: "O(N) where N is the number of masters",
+        complexity: "O(N) for N masters.",
         summary: "Returns the state of all monitored masters.",
         ..GLOBAL_SPEC
     },
@@ -219,7 +224,7 @@ pub const REPLICAS: ServerCommand = sentinel_command(
     Spec {
         name: "sentinel|replicas",
         since: "5.0.0",
-        complexity: "O(N) where N is the number of replicas",
+        complexity: "O(N) for N replicas.",
         summary: "Returns the state of a master's replicas.",
         ..PER_MASTER_SPEC
     },
@@ -229,7 +234,7 @@ pub const RESET: ServerCommand = sentinel_command(
     node::reset,
     Spec {
         name: "sentinel|reset",
-        complexity: "O(N) where N is the number of monitored masters",
+        complexity: "O(N) for N monitored masters.",
         summary: "Resets the matching masters, so that their replicas and sentinels are rediscovered.",
         syntax: "pattern",
         ..PER_MASTER_SPEC
@@ -240,7 +245,7 @@ pub const SENTINELS: ServerCommand = sentinel_command(
     node::peers,
     Spec {
         name: "sentinel|sentinels",
-        complexity: "O(N) where N is the number of Sentinels",
+        complexity: "O(N) for N sentinels.",
         summary: "Returns the other sentinels that monitor a master.",
         ..PER_MASTER_SPEC
     },
@@ -275,7 +280,7 @@ pub const SLAVES: ServerCommand = sentinel_command(
     Spec {
         name: "sentinel|slaves",
         since: "2.8.0",
-        complexity: "O(N) where N is the number of slaves",
+        complexity: "O(N) for N replicas.",
         summary: "A deprecated alias of SENTINEL REPLICAS.",
         deprecated: Some(("5.0.0", "`SENTINEL REPLICAS`")),
         ..PER_MASTER_SPEC

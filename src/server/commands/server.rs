@@ -27,10 +27,7 @@ const FLUSH: Spec = Spec {
     acl: Categories::DANGEROUS.or(Categories::KEYSPACE),
     syntax: "[<ASYNC@4.0.0|SYNC@6.2.0>:async]",
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    history: &[
-        ("4.0.0", "Added the `ASYNC` flushing mode modifier."),
-        ("6.2.0", "Added the `SYNC` flushing mode modifier."),
-    ],
+    history: &[("4.0.0", "New option: `ASYNC`."), ("6.2.0", "New option: `SYNC`.")],
     ..Spec::BASE
 };
 
@@ -38,7 +35,7 @@ pub const FLUSHDB: ServerCommand = command(
     flushdb,
     Spec {
         name: "flushdb",
-        complexity: "O(N) where N is the number of keys in the selected database",
+        complexity: "O(N) for N removed keys.",
         summary: "Removes all keys of the selected database.",
         ..FLUSH
     },
@@ -58,7 +55,7 @@ pub const FLUSHALL: ServerCommand = command(
     flushall,
     Spec {
         name: "flushall",
-        complexity: "O(N) where N is the total number of keys in all databases",
+        complexity: "O(N) for N removed keys.",
         summary: "Removes all keys of all databases.",
         ..FLUSH
     },

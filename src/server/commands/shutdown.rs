@@ -21,12 +21,12 @@ pub const SHUTDOWN: ServerCommand = Command::new(
         flags: ADMIN.or(NOSCRIPT).or(LOADING).or(STALE).or(NO_MULTI).or(ALLOW_BUSY),
         group: Group::Server,
         since: "1.0.0",
-        complexity: "O(N) when saving, where N is the total number of keys in all databases when saving data, otherwise O(1)",
+        complexity: "O(1), or O(N) for N keys if the dataset is saved.",
         summary: "Saves the dataset if requested or configured, then shuts the server down.",
         syntax: "[<NOSAVE|SAVE>] [NOW]@7.0.0 [FORCE]@7.0.0 [ABORT]@7.0.0 [SAFE]@9.0.0 [FAILOVER]@9.0.0",
         history: &[
-            ("7.0.0", "Added the `NOW`, `FORCE` and `ABORT` modifiers."),
-            ("9.0.0", "Added the `SAFE` and `FAILOVER` modifiers."),
+            ("7.0.0", "New options: `NOW`, `FORCE` and `ABORT`."),
+            ("9.0.0", "New options: `SAFE` and `FAILOVER`."),
         ],
         ..Spec::BASE
     },

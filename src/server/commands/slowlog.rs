@@ -31,8 +31,8 @@ pub const SLOWLOG: ServerCommand = command(
         name: "slowlog",
         arity: -2,
         flags: Flags::NONE,
-        complexity: "Depends on subcommand.",
-        summary: "A container for commands that inspect the slow log.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that inspect the slow log.",
         ..BASE_SPEC
     },
 );
@@ -42,7 +42,7 @@ pub const SLOWLOG_GET: ServerCommand = command(
     Spec {
         name: "slowlog|get",
         arity: -2,
-        complexity: "O(N) where N is the number of entries returned",
+        complexity: "O(N) for N returned entries.",
         summary: "Returns slow log entries, newest first.",
         syntax: "[count]",
         tips: &["nondeterministic_output", "request_policy:all_nodes"],
@@ -111,7 +111,7 @@ pub const SLOWLOG_RESET: ServerCommand = command(
     Spec {
         name: "slowlog|reset",
         arity: 2,
-        complexity: "O(N) where N is the number of entries in the slowlog",
+        complexity: "O(N) for N removed entries.",
         summary: "Clears the slow log.",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..BASE_SPEC

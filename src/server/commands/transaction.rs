@@ -50,7 +50,7 @@ pub const DISCARD: ServerCommand = command(
         arity: 1,
         flags: COMMON_FLAGS,
         since: "2.0.0",
-        complexity: "O(N), when N is the number of queued commands",
+        complexity: "O(N) for N queued commands.",
         summary: "Discards a transaction without running it.",
         ..Spec::BASE
     },
@@ -74,7 +74,7 @@ pub const WATCH: ServerCommand = command(
         flags: COMMON_FLAGS,
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
         since: "2.2.0",
-        complexity: "O(1) for every key.",
+        complexity: "O(N) for N given keys.",
         summary: "Watches keys, so that the next transaction aborts if they change.",
         syntax: "key [key ...]",
         ..Spec::BASE
@@ -122,7 +122,7 @@ pub const EXEC: ServerCommand = command(
         arity: 1,
         flags: NOSCRIPT.or(LOADING).or(STALE).or(SKIP_SLOWLOG),
         since: "1.2.0",
-        complexity: "Depends on commands in the transaction",
+        complexity: "The sum of the costs of the queued commands.",
         summary: "Runs the commands of a transaction.",
         ..Spec::BASE
     },

@@ -25,8 +25,8 @@ pub(super) const ALL: &[DataCommand] =
 const BF_READ: Spec = Spec { flags: READONLY.or(FAST), acl: Categories::BLOOM, ..READ_SPEC };
 const BF_WRITE: Spec = Spec { acl: Categories::BLOOM, ..WRITE_SPEC };
 const ACL_FAST: Categories = Categories::BLOOM.or(Categories::FAST);
-const ONE_ITEM: &str = "O(K), where K is the number of hash functions";
-const MANY_ITEMS: &str = "O(K*N), where K is the number of hash functions and N is the number of items";
+const ONE_ITEM: &str = "O(K) for K hash functions.";
+const MANY_ITEMS: &str = "O(K*N) for K hash functions and N items.";
 
 const MAX_EXPANSION: u64 = 32_768;
 /// A higher error rate is lowered to this one, as in Redis.
@@ -410,7 +410,7 @@ const SCANDUMP: DataCommand = Command::new(
     Spec {
         name: "bf.scandump",
         arity: 3,
-        complexity: "O(N), where N is the size of the chunk",
+        complexity: "O(N) for a chunk of N bytes.",
         summary: "Returns the next chunk of a Bloom filter, for BF.LOADCHUNK.",
         syntax: "key iterator:integer",
         ..BF_READ
@@ -435,7 +435,7 @@ const LOADCHUNK: DataCommand = Command::new(
         name: "bf.loadchunk",
         arity: 4,
         keys: UPDATED_KEY,
-        complexity: "O(N), where N is the size of the chunk",
+        complexity: "O(N) for a chunk of N bytes.",
         summary: "Restores a chunk of a Bloom filter that BF.SCANDUMP returned.",
         syntax: "key iterator:integer data",
         ..BF_WRITE

@@ -19,7 +19,7 @@ const ACL_FAST: Categories = Categories::CMS.or(Categories::FAST);
 const CMS_READ: Spec = Spec { acl: Categories::CMS, since: "2.0.0", ..READ_SPEC };
 const CMS_WRITE: Spec = Spec { acl: Categories::CMS, since: "2.0.0", ..WRITE_SPEC };
 const INIT_SPEC: Spec = Spec { arity: 4, keys: CREATED_KEY, acl: ACL_FAST, ..CMS_WRITE };
-const PER_ITEM: &str = "O(N*D), where N is the number of items and D is the depth";
+const PER_ITEM: &str = "O(N*D) for N items and a sketch of depth D.";
 
 const NO_KEY: CmdError = CmdError::Fixed("CMS: key does not exist");
 
@@ -128,7 +128,7 @@ const MERGE: DataCommand = Command::new(
         arity: -4,
         flags: WRITE.or(DENYOOM).or(MOVABLEKEYS),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE)), KeySpec::numkeys(2, READ_KEY)],
-        complexity: "O(N*W*D), where N is the number of sources, W is the width and D is the depth",
+        complexity: "O(N*W*D) for N sources of width W and depth D.",
         summary: "Replaces the counts of a Count-min sketch with the weighted sum of other sketches.",
         syntax: "destination numkeys source [source ...] [WEIGHTS weight ...]",
         ..CMS_WRITE

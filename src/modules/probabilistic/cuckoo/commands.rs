@@ -32,7 +32,7 @@ const ADD_SPEC: Spec = Spec {
 };
 const INSERT_SPEC: Spec = Spec {
     arity: -4,
-    complexity: "O(N*(F+I)), where N is the number of items, F is the number of sub-filters and I is MAXITERATIONS",
+    complexity: "O(N*(F+I)) for N items and F sub-filters, where I is MAXITERATIONS.",
     syntax: "key [CAPACITY capacity:integer] [NOCREATE] ITEMS item ...",
     ..CF_WRITE
 };
@@ -281,7 +281,7 @@ const COMPACT: DataCommand = Command::new(
         arity: -1,
         flags: WRITE.or(FAST),
         keys: UPDATED_KEY,
-        complexity: "O(N*F), where N is the number of items and F is the number of sub-filters",
+        complexity: "O(N*F) for N items and F sub-filters.",
         summary: "Moves the items of a Cuckoo filter into earlier sub-filters, and frees the emptied ones.",
         syntax: "key",
         ..CF_WRITE
@@ -324,7 +324,7 @@ const MEXISTS: DataCommand = Command::new(
     Spec {
         name: "cf.mexists",
         arity: -3,
-        complexity: "O(N*F), where N is the number of items and F is the number of sub-filters",
+        complexity: "O(N*F) for N items and F sub-filters.",
         summary: "Checks for each item whether it is probably in a Cuckoo filter.",
         syntax: "key item [item ...]",
         ..CF_READ
@@ -409,7 +409,7 @@ const SCANDUMP: DataCommand = Command::new(
     Spec {
         name: "cf.scandump",
         arity: 3,
-        complexity: "O(N), where N is the size of the chunk",
+        complexity: "O(N) for a chunk of N bytes.",
         summary: "Returns the next chunk of a Cuckoo filter, for CF.LOADCHUNK.",
         syntax: "key iterator:integer",
         ..CF_READ
@@ -435,7 +435,7 @@ const LOADCHUNK: DataCommand = Command::new(
         name: "cf.loadchunk",
         arity: 4,
         keys: UPDATED_KEY,
-        complexity: "O(N), where N is the size of the chunk",
+        complexity: "O(N) for a chunk of N bytes.",
         summary: "Restores a chunk of a Cuckoo filter that CF.SCANDUMP returned.",
         syntax: "key iterator:integer data",
         ..CF_WRITE

@@ -22,7 +22,7 @@ const TDIGEST_READ: Spec = Spec { arity: 2, acl: ACL_FAST, since: "2.4.0", synta
 const TDIGEST_WRITE: Spec = Spec { acl: Categories::TDIGEST, since: "2.4.0", keys: UPDATED_KEY, ..WRITE_SPEC };
 const QUERY_SPEC: Spec = Spec {
     arity: -3,
-    complexity: "O(N*log(C)), where N is the number of arguments and C is the compression, plus O(C*log(C)) after a write",
+    complexity: "O(N*log(C)) for N arguments and compression C, plus O(C*log(C)) after a write.",
     syntax: "key value:double ...",
     ..TDIGEST_READ
 };
@@ -109,7 +109,7 @@ const ADD: DataCommand = Command::new(
     Spec {
         name: "tdigest.add",
         arity: -3,
-        complexity: "O(N*log(C)) amortised, where N is the number of values and C is the compression",
+        complexity: "O(N*log(C)) amortized, for N values and compression C.",
         summary: "Adds values to a t-digest.",
         syntax: "key value:double ...",
         ..TDIGEST_WRITE
@@ -135,7 +135,7 @@ const MERGE: DataCommand = Command::new(
         arity: -4,
         flags: WRITE.or(DENYOOM).or(MOVABLEKEYS),
         keys: &[KeySpec::one(1, UPDATE_KEY), KeySpec::numkeys(2, READ_KEY)],
-        complexity: "O(N*C*log(C)), where N is the number of sources and C is the compression",
+        complexity: "O(N*C*log(C)) for N sources and compression C.",
         summary: "Adds the values of t-digests to another t-digest. Creates the destination if it does not exist.",
         syntax: "destination numkeys source [source ...] [COMPRESSION compression:integer] [OVERRIDE]",
         ..TDIGEST_WRITE

@@ -15,7 +15,7 @@ use crate::resp::ReplyBuf;
 pub(super) const ALL: &[DataCommand] = &[ADD, COUNT, INCRBY, INFO, LIST, QUERY, RESERVE];
 
 const ACL_FAST: Categories = Categories::TOPK.or(Categories::FAST);
-const PER_ITEM: &str = "O(N*(K+D)), where N is the number of items, K is the number of top items and D is the depth";
+const PER_ITEM: &str = "O(N*(K+D)) for N items, K top items and depth D.";
 const TOPK_READ: Spec = Spec { acl: Categories::TOPK, since: "2.0.0", complexity: PER_ITEM, ..READ_SPEC };
 const TOPK_WRITE: Spec = Spec { acl: Categories::TOPK, since: "2.0.0", complexity: PER_ITEM, ..WRITE_SPEC };
 
@@ -36,7 +36,7 @@ const RESERVE: DataCommand = Command::new(
         arity: -3,
         keys: CREATED_KEY,
         acl: ACL_FAST,
-        complexity: "O(K), where K is the number of top items",
+        complexity: "O(K) for K top items.",
         summary: "Creates a Top-K sketch, which tracks the most frequent items.",
         syntax: "key topk:integer [width:integer depth:integer decay:double]",
         ..TOPK_WRITE
@@ -172,7 +172,7 @@ const LIST: DataCommand = Command::new(
     Spec {
         name: "topk.list",
         arity: -2,
-        complexity: "O(K*log(K)), where K is the number of top items",
+        complexity: "O(K*log(K)) for K top items.",
         summary: "Returns the top list of a Top-K sketch, the most frequent item first.",
         syntax: "key [WITHCOUNT]",
         ..TOPK_READ

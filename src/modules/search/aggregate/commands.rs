@@ -30,7 +30,7 @@ pub(crate) const COMMANDS: &[SearchCommand] = &[
             name: "ft.aggregate",
             arity: -3,
             flags: READONLY,
-            complexity: "O(N), where N is the number of matching documents",
+            complexity: "O(N) for N matching documents.",
             summary: "Transforms, groups and sorts the documents of an index that match a query.",
             syntax: "index query [option ...]",
             ..SPEC
@@ -42,7 +42,7 @@ pub(crate) const COMMANDS: &[SearchCommand] = &[
             name: "ft.cursor",
             arity: -4,
             flags: READONLY,
-            complexity: "O(N), where N is the number of rows that are read",
+            complexity: "O(N) for N rows read.",
             summary: "Reads from or deletes a cursor of FT.AGGREGATE.",
             syntax: "<READ|DEL|GC> index cursor_id [COUNT count]",
             ..SPEC

@@ -38,7 +38,7 @@ pub(super) const COMMANDS: &[SearchCommand] = &[
             name: "ft.tagvals",
             arity: 3,
             acl: Categories::SEARCH.or(Categories::SLOW).or(Categories::DANGEROUS),
-            complexity: "O(N), where N is the number of distinct tags",
+            complexity: "O(N) for N distinct tags.",
             summary: "Returns the distinct values of a TAG field.",
             syntax: "index field",
             ..READ

@@ -23,7 +23,7 @@ const MAX_KEYS_INDEXED_AT_ONCE: usize = 128;
 const CREATE: Spec = Spec {
     arity: -5,
     flags: WRITE.or(DENYOOM),
-    complexity: "O(N) in the background, where N is the number of keys",
+    complexity: "O(N) for N keys, in the background.",
     summary: "Creates an index of the hashes or JSON documents whose keys have given prefixes.",
     syntax: "index definition ...",
     ..SPEC
@@ -33,7 +33,7 @@ const DROP_INDEX: Spec = Spec {
     arity: -2,
     flags: WRITE,
     acl: Categories::SEARCH.or(Categories::SLOW).or(Categories::DANGEROUS),
-    complexity: "O(1), or O(N) with DD, where N is the number of documents",
+    complexity: "O(1), or O(N) for N documents with DD.",
     summary: "Drops an index, and optionally deletes its documents.",
     syntax: "index [DD]",
     ..SPEC

@@ -45,7 +45,7 @@ pub(super) const COMMANDS: &[SearchCommand] = &[
         search,
         Spec {
             name: "ft.search",
-            complexity: "O(N), where N is the number of matching documents",
+            complexity: "O(N) for N matching documents.",
             summary: "Returns the documents of an index that match a query.",
             ..EXPLAIN
         },

@@ -46,7 +46,7 @@ pub(super) const ALTER: DataCommand = Command::new(
     Spec {
         name: "ts.alter",
         arity: -2,
-        complexity: "O(N), where N is the number of labels",
+        complexity: "O(N) for N labels.",
         summary: "Changes the options or replaces the labels of a time series.",
         syntax: "key [RETENTION milliseconds] [CHUNK_SIZE size:integer] [DUPLICATE_POLICY policy] \
                  [IGNORE max-time-diff:integer max-value-diff:double] [LABELS [label value [label value ...]]]",

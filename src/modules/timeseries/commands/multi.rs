@@ -20,11 +20,8 @@ use crate::resp::{Proto, ReplyBuf};
 
 pub(crate) const SPECS: &[Spec] = &[MGET, MRANGE, MREVRANGE, QUERYINDEX];
 
-const SPEC: Spec = Spec {
-    keys: &[],
-    complexity: "O(N), where N is the number of series that match the most selective expression",
-    ..READ_SPEC
-};
+const SPEC: Spec =
+    Spec { keys: &[], complexity: "O(N) for N series that match the most selective expression.", ..READ_SPEC };
 
 /// The most names after SELECTED_LABELS. Each is repeated in the reply for every series.
 const MAX_SELECTED_LABELS: usize = 50;

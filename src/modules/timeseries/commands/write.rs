@@ -217,7 +217,7 @@ pub(super) const DEL: DataCommand = Command::new(
         flags: WRITE,
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::DELETE))],
         since: "1.6.0",
-        complexity: "O(N), where N is the number of chunks in the range",
+        complexity: "O(N) for N chunks in the range.",
         summary: "Deletes the samples between two timestamps.",
         syntax: "key from-timestamp:string to-timestamp:string",
         ..WRITE_SPEC

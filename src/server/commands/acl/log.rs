@@ -22,7 +22,7 @@ pub const LOG: ServerCommand = command(
     Spec {
         name: "acl|log",
         arity: -2,
-        complexity: "O(N) with N being the number of entries shown.",
+        complexity: "O(N) for N returned entries.",
         summary: "Lists recently denied commands and failed logins, newest first, or clears the log.",
         syntax: "[<(count)|RESET>:operation]",
         history: &[("7.2.0", "Added the entry id and the creation and last update timestamps.")],

@@ -18,16 +18,16 @@ pub const KILL: ServerCommand = command(
         name: "client|kill",
         arity: -3,
         since: "2.4.0",
-        complexity: "O(N) where N is the number of client connections",
+        complexity: "O(N) for N connected clients.",
         summary: "Closes client connections.",
         syntax: "<ip:port|<[ID client-id ...]|[TYPE <NORMAL|MASTER|SLAVE|REPLICA|PUBSUB>]|[USER username]|[ADDR ip:port]|[LADDR ip:port]|[SKIPME <YES|NO>]|[MAXAGE maxage]|[NAME name]|[IDLE idle]|[FLAGS flags]|[LIB-NAME lib-name]|[LIB-VER lib-ver]|[DB db]|[CAPA capa]|[IP ip]|[NOT-TYPE <NORMAL|MASTER|SLAVE|REPLICA|PUBSUB>]|[NOT-ID not-client-id ...]|[NOT-USER not-username]|[NOT-ADDR ip:port]|[NOT-LADDR ip:port]|[NOT-NAME not-name]|[NOT-FLAGS not-flags]|[NOT-LIB-NAME not-lib-name]|[NOT-LIB-VER not-lib-ver]|[NOT-DB not-db]|[NOT-CAPA not-capa]|[NOT-IP not-ip]> [<[ID client-id ...]|[TYPE <NORMAL|MASTER|SLAVE|REPLICA|PUBSUB>]|[USER username]|[ADDR ip:port]|[LADDR ip:port]|[SKIPME <YES|NO>]|[MAXAGE maxage]|[NAME name]|[IDLE idle]|[FLAGS flags]|[LIB-NAME lib-name]|[LIB-VER lib-ver]|[DB db]|[CAPA capa]|[IP ip]|[NOT-TYPE <NORMAL|MASTER|SLAVE|REPLICA|PUBSUB>]|[NOT-ID not-client-id ...]|[NOT-USER not-username]|[NOT-ADDR ip:port]|[NOT-LADDR ip:port]|[NOT-NAME not-name]|[NOT-FLAGS not-flags]|[NOT-LIB-NAME not-lib-name]|[NOT-LIB-VER not-lib-ver]|[NOT-DB not-db]|[NOT-CAPA not-capa]|[NOT-IP not-ip]> ...]>",
         history: &[
-            ("2.8.12", "Added new filter format."),
-            ("2.8.12", "`ID` option."),
-            ("3.2.0", "Added `master` type in for `TYPE` option."),
-            ("5.0.0", "Replaced `slave` `TYPE` with `replica`. `slave` still supported for backward compatibility."),
-            ("6.2.0", "`LADDR` option."),
-            ("7.4.0", "`MAXAGE` option."),
+            ("2.8.12", "Clients may be selected with filters."),
+            ("2.8.12", "New filter: `ID`."),
+            ("3.2.0", "`TYPE` accepts `master`."),
+            ("5.0.0", "`TYPE` accepts `replica` as the new name of `slave`."),
+            ("6.2.0", "New filter: `LADDR`."),
+            ("7.4.0", "New filter: `MAXAGE`."),
             (
                 "8.1.0",
                 "Added the Valkey filters: multiple ids, `NAME`, `IDLE`, `FLAGS`, `DB`, `CAPA`, `IP`, \

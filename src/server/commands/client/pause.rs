@@ -22,7 +22,7 @@ pub const PAUSE: ServerCommand = command(
         since: "2.9.50",
         summary: "Suspends all commands, or only writes, for a given time.",
         syntax: "timeout:integer [<WRITE|ALL>:mode@6.2.0]",
-        history: &[("6.2.0", "`CLIENT PAUSE WRITE` mode added along with the `mode` option.")],
+        history: &[("6.2.0", "New options: `WRITE` and `ALL`.")],
         ..ADMIN_SPEC
     },
 );
@@ -56,7 +56,7 @@ pub const UNPAUSE: ServerCommand = command(
         name: "client|unpause",
         arity: 2,
         since: "6.2.0",
-        complexity: "O(N) Where N is the number of paused clients",
+        complexity: "O(N) for N paused clients.",
         summary: "Ends a pause and resumes the postponed commands.",
         ..ADMIN_SPEC
     },

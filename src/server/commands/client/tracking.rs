@@ -17,7 +17,7 @@ pub const TRACKING: ServerCommand = command(
         name: "client|tracking",
         arity: -3,
         since: "6.0.0",
-        complexity: "O(1). Some options may introduce additional complexity.",
+        complexity: "O(1) without prefixes. Each PREFIX is checked for overlap with the client's other prefixes.",
         summary: "Enables or disables invalidation messages for client-side caching.",
         syntax: "<ON|OFF>:status [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
         ..USER_SPEC

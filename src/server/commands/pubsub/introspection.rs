@@ -16,8 +16,8 @@ pub const PUBSUB: ServerCommand = command(
         name: "pubsub",
         arity: -2,
         since: "2.8.0",
-        complexity: "Depends on subcommand.",
-        summary: "A container for pub/sub introspection commands.",
+        complexity: "Varies by subcommand.",
+        summary: "Groups the subcommands that inspect pub/sub channels and subscriptions.",
         ..Spec::BASE
     },
 );
@@ -36,7 +36,7 @@ pub const CHANNELS: ServerCommand = command(
         arity: -2,
         flags: QUERY_FLAGS,
         since: "2.8.0",
-        complexity: "O(N) where N is the number of active channels, and assuming constant time pattern matching (relatively short channels and patterns)",
+        complexity: "O(N) pattern matches for N channels that have subscribers.",
         summary: "Lists the channels that have subscribers.",
         syntax: "[pattern]",
         ..Spec::BASE
@@ -50,7 +50,7 @@ pub const SHARDCHANNELS: ServerCommand = command(
         arity: -2,
         flags: QUERY_FLAGS,
         since: "7.0.0",
-        complexity: "O(N) where N is the number of active shard channels, and assuming constant time pattern matching (relatively short shard channels).",
+        complexity: "O(N) pattern matches for N shard channels that have subscribers.",
         summary: "Lists the shard channels that have subscribers.",
         syntax: "[pattern]",
         ..Spec::BASE
@@ -78,7 +78,7 @@ pub const NUMSUB: ServerCommand = command(
         arity: -2,
         flags: QUERY_FLAGS,
         since: "2.8.0",
-        complexity: "O(N) for the NUMSUB subcommand, where N is the number of requested channels",
+        complexity: "O(N) for N given channels.",
         summary: "Returns the number of subscribers of each given channel.",
         syntax: "[channel [channel ...]]",
         ..Spec::BASE
@@ -92,7 +92,7 @@ pub const SHARDNUMSUB: ServerCommand = command(
         arity: -2,
         flags: QUERY_FLAGS,
         since: "7.0.0",
-        complexity: "O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels",
+        complexity: "O(N) for N given shard channels.",
         summary: "Returns the number of subscribers of each given shard channel.",
         syntax: "[shardchannel [shardchannel ...]]",
         ..Spec::BASE
