@@ -55,7 +55,10 @@ fn instance(text: &mut Text<'_>) {
             "redis_mode" => info.text(name).or_else(|| info.text("server_mode")),
             name => info.text(name),
         };
-        samples.put(&LABELS.map(|name| (name, of(name).unwrap_or(""))), Some(1.0));
+        let mut labels = LABELS.map(|name| (name, of(name).unwrap_or(""))).to_vec();
+        let zone = info.text("availability_zone").filter(|zone| !zone.is_empty());
+        labels.extend(zone.map(|zone| ("availability_zone", zone)));
+        samples.put(&labels, Some(1.0));
     });
     text.single(
         "redis_start_time_seconds",
@@ -67,6 +70,15 @@ fn instance(text: &mut Text<'_>) {
     );
     text.single("redis_config_io_threads", Gauge, "value of the io-threads directive", |source| {
         source.details.io_threads.map(f64::from)
+    });
+    let help = "1 while a script or function has exceeded busy-reply-threshold";
+    text.single("redis_script_busy", Gauge, help, |source| source.details.script_busy.map(flag));
+    text.family("redis_tls_certificate_info", Gauge, "serial number of a TLS certificate", |source, samples| {
+        for (field, serial) in source.info.with_prefix("tls_") {
+            if let Some(kind) = field.strip_suffix("_cert_serial") {
+                samples.put(&[("certificate", kind), ("serial", serial)], Some(1.0));
+            }
+        }
     });
 }
 
@@ -108,6 +120,18 @@ fn databases(text: &mut Text<'_>) {
             samples.put(&[("db", &format!("db{number}"))], part_number(parts, "avg_ttl").map(|ms| ms / 1e3));
         }
     });
+    text.family(
+        "redis_db_keys_with_expiring_items",
+        Gauge,
+        "hashes that have a field with a TTL",
+        |source, samples| {
+            for (number, parts) in source.info.databases() {
+                // The second name is Valkey's.
+                let hashes = part_number(parts, "subexpiry").or_else(|| part_number(parts, "keys_with_volatile_items"));
+                samples.put(&[("db", &format!("db{number}"))], hashes);
+            }
+        },
+    );
 }
 
 /// Writes a replica's metrics about its master.
@@ -317,7 +341,8 @@ mod tests {
         let infos = [
             "maxclients:10 master_repl_offset:100 slave0:ip=::1,port=7,state=online,offset=90,lag=1 \
              errorstat_OOM:count=4 cmdstat_get:calls=4,usec=100,rejected_calls=1,failed_calls=2 \
-             latency_percentiles_usec_get:p50=1.003,p99.9=3.007 db1:keys=5,expires=1,avg_ttl=1500",
+             latency_percentiles_usec_get:p50=1.003,p99.9=3.007 db1:keys=5,expires=1,avg_ttl=1500,subexpiry=2 \
+             tls_ca_cert_serial:0A tls_ca_cert_expires_in_seconds:60",
             "master_host:h master_port:7 master_link_status:up slave_read_only:1 slave_repl_offset:80",
             "sentinel_masters:1 master0:name=m,status=odown,address=h:7,slaves=2,sentinels=3",
             "cluster_state:ok cluster_stats_messages_auth-req_sent:2 cluster_stats_messages_{_sent:1",
@@ -347,6 +372,9 @@ mod tests {
             r#"redis_db_keys{server="a",db="db0"} 0"#,
             r#"redis_db_keys{server="a",db="db1"} 5"#,
             r#"redis_db_avg_ttl_seconds{server="a",db="db1"} 1.5"#,
+            r#"redis_db_keys_with_expiring_items{server="a",db="db1"} 2"#,
+            r#"redis_tls_certificate_info{server="a",certificate="ca",serial="0A"} 1"#,
+            r#"redis_tls_ca_cert_expires_in_seconds{server="a"} 60"#,
             r#"redis_master_link_up{server="b",master_host="h",master_port="7"} 1"#,
             r#"redis_slave_info{server="b",master_host="h",master_port="7",read_only="1"} 1"#,
             r#"redis_slave_repl_offset{server="b",master_host="h",master_port="7"} 80"#,

@@ -45,12 +45,15 @@ pub struct CommandHistogram<'a> {
     pub calls: u64,
 }
 
-/// The state that commands other than INFO report.
+/// The state that INFO does not report.
 #[derive(Clone, Debug, Default)]
 pub struct Details {
     /// The values of the directives `io-threads` and `databases`.
     pub io_threads: Option<u32>,
     pub databases: Option<u32>,
+    /// True while a script or function has exceeded `busy-reply-threshold`. Only `metrics-port` can report this,
+    /// because a busy server rejects INFO.
+    pub script_busy: Option<bool>,
     pub slowlog: Option<SlowlogSummary>,
     pub spikes: Vec<LatencySpike>,
     pub masters: Vec<MonitoredMaster>,

@@ -42,7 +42,7 @@ pub struct Samples<'a> {
 }
 
 /// Estimates of the text's size per server and per command, which save reallocations.
-const SERVER_BYTES: usize = 28_000;
+const SERVER_BYTES: usize = 35_000;
 const COMMAND_BYTES: usize = 2_400;
 
 impl<'a> Text<'a> {

@@ -200,6 +200,78 @@ fn metrics_port_answers_during_a_script_before_and_after_the_busy_threshold() {
 }
 
 #[test]
+fn metrics_show_a_busy_script_or_function_while_the_server_stays_ready() {
+    let (server, http) = start("busy-reply-threshold 1\n");
+    let (mut runner, mut admin) = (server.client(), server.client());
+    let library = "#!lua name=lib\nredis.register_function('spin', function() while true do end end)";
+    assert_eq!(admin.call(&["FUNCTION", "LOAD", library]).text(), "lib");
+    let busy = || http.metric("redis_script_busy ");
+    assert_eq!(busy(), Some(0.0));
+    for (request, kill) in
+        [(["EVAL", "while true do end", "0"], "SCRIPT KILL"), (["FCALL", "spin", "0"], "FUNCTION KILL")]
+    {
+        runner.send(&request);
+        wait_until("the busy script", || busy() == Some(1.0));
+        // A request is answered either together with the clients or by the periodic poll. Both must report the script.
+        (0..50).for_each(|_| assert_eq!(busy(), Some(1.0)));
+        assert!(http.is_ready());
+        call_ok(&mut admin, kill);
+        assert!(matches!(runner.reply(), Reply::Error(_)));
+        wait_until("the end of the script", || busy() == Some(0.0));
+    }
+}
+
+#[test]
+fn metrics_do_not_show_a_script_as_busy_before_the_threshold() {
+    for threshold_ms in ["0", "600000"] {
+        let (server, http) = start(&format!("busy-reply-threshold {threshold_ms}\n"));
+        let mut client = server.client();
+        client.send(&["EVAL", "redis.call('ping') while true do end", "0"]);
+        wait_until("the script", || http.metric("redis_commands_total{cmd=\"ping\"}").is_some());
+        assert_eq!(http.metric("redis_script_busy "), Some(0.0));
+    }
+}
+
+#[test]
+fn metrics_have_the_names_and_types_of_redis_exporter() {
+    let (server, http) = start("availability-zone east\n");
+    let mut client = server.client();
+    for command in ["HSET h f v", "HEXPIRE h 1000 FIELDS 1 f", "WATCH a b", "FT.CREATE index SCHEMA f TAG"] {
+        assert!(!matches!(client.call(&command.split(' ').collect::<Vec<_>>()), Reply::Error(_)), "{command}");
+    }
+    let (_, metrics) = http.get("/metrics");
+    let gauges = "hz configured_hz total_blocking_keys total_blocking_keys_on_nokey memory_used_scripts_eval_bytes \
+                  memory_used_functions_bytes memory_used_vm_eval_bytes memory_used_vm_functions_bytes \
+                  memory_used_vm_total number_of_libraries lazyfreed_objects current_eviction_exceeded_time_ms \
+                  instantaneous_eventloop_cycles_per_sec instantaneous_eventloop_duration_usec \
+                  rdb_last_load_loaded_keys rdb_last_load_expired_keys search_used_memory_indexes_bytes \
+                  search_global_total_user";
+    let counters = "eventloop_duration_cmd_sum_usec_total reply_buffer_shrinks_total reply_buffer_expands_total \
+                    expired_fields_total expire_cycle_cpu_time_ms_total evicted_scripts_total \
+                    eviction_exceeded_time_ms_total";
+    for (kind, names) in [("gauge", gauges), ("counter", counters)] {
+        for name in names.split(' ') {
+            assert!(metrics.contains(&format!("# TYPE redis_{name} {kind}\n")), "{name}: {metrics}");
+        }
+    }
+    for (series, expected) in [
+        ("redis_total_watched_keys ", 2.0),
+        ("redis_search_number_of_indexes ", 1.0),
+        ("redis_db_keys_with_expiring_items{db=\"db0\"}", 1.0),
+    ] {
+        assert_eq!(value(&metrics, series), Some(expected), "{series}");
+    }
+    assert!(metrics.contains(",availability_zone=\"east\"} 1\n"), "{metrics}");
+}
+
+#[test]
+fn metrics_count_disconnections_for_unread_output() {
+    let (_server, http) = start("");
+    let (name, (_, metrics)) = ("redis_client_unread_output_disconnections_total", http.get("/metrics"));
+    assert!(metrics.contains(&format!("# TYPE {name} counter\n{name} 0\n")), "{metrics}");
+}
+
+#[test]
 fn metrics_port_reports_a_loading_server_as_alive_but_not_ready() {
     let (server, http) = start("");
     ["DEBUG POPULATE 20000", "SAVE"].iter().for_each(|command| call_ok(&mut server.client(), command));

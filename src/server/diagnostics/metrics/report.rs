@@ -15,7 +15,7 @@ use crate::server::replication::{ReplicaState, Replication};
 use crate::sys::clock::ticks_to_ns;
 
 /// The INFO sections that have metrics. `error_counts` replaces the section `errorstats`.
-const SECTIONS: [&str; 13] = [
+const SECTIONS: [&str; 14] = [
     "server",
     "clients",
     "memory",
@@ -27,11 +27,14 @@ const SECTIONS: [&str; 13] = [
     "latencystats",
     "cluster",
     "keyspace",
+    "search",
     "sentinel",
     "tls",
 ];
 
 /// Returns the reason why clients should not be sent to this server, or `None` if the server is ready.
+///
+/// A busy script is not a reason: an unready pod is removed from its Service, through which SCRIPT KILL must arrive.
 pub fn unready_reason(srv: &Server) -> Option<&'static str> {
     if srv.persistence.loading.is_some() && !srv.persistence.async_loading {
         return Some("the dataset is loading");
@@ -103,6 +106,13 @@ fn histograms(srv: &Server) -> Vec<CommandHistogram<'static>> {
     of_commands.collect()
 }
 
+/// Returns true if the running script or function has exceeded `busy-reply-threshold`, which is when its name is
+/// recorded. `Server::busy_with_script` would miss the requests that `poll` answers, because it holds only while
+/// clients are being served.
+fn is_script_busy(srv: &Server) -> bool {
+    srv.script_run.running.as_ref().is_some_and(|running| !running.name.is_empty())
+}
+
 fn details(srv: &Server) -> Details {
     if let Some(node) = &srv.sentinel {
         let (core, facts) = (&node.core, srv.sentinel_facts());
@@ -124,6 +134,7 @@ fn details(srv: &Server) -> Details {
     Details {
         io_threads: Some(srv.config.io_threads),
         databases: Some(srv.config.databases),
+        script_busy: Some(is_script_busy(srv)),
         slowlog: Some(SlowlogSummary { len: slowlog.len() as u64, last_id, last_us }),
         spikes: spikes.collect(),
         masters: Vec::new(),

@@ -22,6 +22,7 @@ pub fn query(conn: &mut Connection, info: &Info) -> Result<Details, String> {
         return Ok(Details { masters, ..Details::default() });
     }
     Ok(Details {
+        script_busy: None,
         io_threads: directive(conn, "io-threads")?,
         databases: directive(conn, "databases")?,
         slowlog: slowlog(conn)?,
