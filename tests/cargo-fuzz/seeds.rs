@@ -3,9 +3,7 @@
 #[allow(dead_code)]
 #[path = "../fuzz/corpus.rs"]
 pub mod rdb_corpus;
-#[path = "sketches.rs"]
 pub mod sketches;
-#[path = "vector_sets.rs"]
 pub mod vector_sets;
 
 use std::path::Path;

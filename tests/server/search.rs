@@ -1,7 +1,6 @@
 //! Search indexes on a running server: consistency with the keyspace, persistence, replication, permissions and
 //! background work. `model` compares the results of queries with a brute-force scan.
 
-#[path = "search/model.rs"]
 mod model;
 
 use std::process::Command;

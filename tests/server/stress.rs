@@ -6,23 +6,14 @@
 //!
 //! Invariants: Redis 7.0.15 passes all of these tests, except for the cases guarded by `is_redis`.
 
-#[path = "stress/actors.rs"]
 mod actors;
-#[path = "stress/atomicity.rs"]
 mod atomicity;
-#[path = "stress/commands.rs"]
 mod commands;
-#[path = "stress/comparison.rs"]
 mod comparison;
-#[path = "stress/consistency.rs"]
 mod consistency;
-#[path = "stress/context.rs"]
 mod context;
-#[path = "stress/delivery.rs"]
 mod delivery;
-#[path = "stress/jobs.rs"]
 mod jobs;
-#[path = "stress/random_workload.rs"]
 mod random_workload;
 
 use std::io::{self, ErrorKind};

@@ -1,13 +1,9 @@
 //! Guarantees of a Sentinel group with a master and its replicas: one scenario per test, and randomized fault
 //! injection.
 
-#[path = "sentinel/administration.rs"]
 mod administration;
-#[path = "sentinel/checks.rs"]
 mod checks;
-#[path = "sentinel/server.rs"]
 mod server;
-#[path = "sentinel/world.rs"]
 mod world;
 
 use redstart::base::ids::RunId;

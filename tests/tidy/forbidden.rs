@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn stubs_and_markers_are_found_even_in_tests() {
         let code = format!("fn f() {{ {}!() }}\n// a {}: later\n/* x\n {} */\n", STUBS[0], MARKERS[0], MARKERS[2]);
-        assert_eq!(lines(unfinished, "tests/server.rs", &code), [1, 2, 4]);
+        assert_eq!(lines(unfinished, "tests/server/main.rs", &code), [1, 2, 4]);
         let code = format!("let {} = 1; call(\"{}\"); // {}S", STUBS[0], MARKERS[1], MARKERS[2]);
         assert_eq!(lines(unfinished, "src/base/num.rs", &code), NONE);
     }

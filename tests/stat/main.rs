@@ -2,29 +2,18 @@
 //!
 //! They check each output format, the exit codes, and servers that stop and restart, but not speed.
 
-#[path = "server/harness.rs"]
+#[path = "../common/harness.rs"]
 mod harness;
-#[path = "server/running.rs"]
+#[path = "../common/running.rs"]
 mod running;
 
-#[path = "stat/browser.rs"]
 mod browser;
-#[path = "stat/checks.rs"]
 mod checks;
-#[path = "stat/dashboard.rs"]
 mod dashboard;
-#[path = "stat/man_pages.rs"]
 mod man_pages;
-#[path = "stat/modes.rs"]
 mod modes;
-#[path = "stat/page.rs"]
 mod page;
-#[path = "stat/program.rs"]
 mod program;
-#[path = "stat/scrape.rs"]
 mod scrape;
-
-#[path = "stat/table.rs"]
 mod table;
-#[path = "stat/web.rs"]
 mod web;

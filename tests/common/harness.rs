@@ -10,7 +10,6 @@
 
 #![allow(dead_code, reason = "each test module uses only part of the harness")]
 
-#[path = "prerequisites.rs"]
 pub mod prerequisites;
 
 pub use prerequisites::skip_missing;

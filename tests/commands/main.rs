@@ -7,17 +7,11 @@
 //! Suggested reading order: `transcript` (parsing), `executor` (running a request), `reply` (rendering replies),
 //! `table`.
 
-#[path = "commands/executor.rs"]
 mod executor;
-#[path = "commands/keys.rs"]
 mod keys;
-#[path = "commands/replay.rs"]
 mod replay;
-#[path = "commands/reply.rs"]
 mod reply;
-#[path = "commands/table.rs"]
 mod table;
-#[path = "commands/transcript.rs"]
 mod transcript;
 
 use std::collections::BTreeMap;

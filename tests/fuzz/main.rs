@@ -10,10 +10,7 @@
 //! `FUZZ_SECONDS` (default 2) sets the time per target, `FUZZ_SEED` (default 1) the seed, and `FUZZ_FROM` (default 0)
 //! the first iteration. `cargo test --release --test fuzz -- --nocapture` shows how many inputs were tried.
 
-#[path = "fuzz/corpus.rs"]
 mod corpus;
-
-#[path = "fuzz/invariants.rs"]
 mod invariants;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -3,23 +3,14 @@
 //! Runs every rule over `src/`, `tests/` and the manual, and prints all findings as `file:line: message`. Each rule is
 //! a function in `tests/tidy/`, with a test that feeds it bad code so that a rule which can no longer fail is noticed.
 
-#[path = "tidy/boundaries.rs"]
 mod boundaries;
-#[path = "tidy/docs.rs"]
 mod docs;
-#[path = "tidy/forbidden.rs"]
 mod forbidden;
-#[path = "tidy/layers.rs"]
 mod layers;
-#[path = "tidy/lengths.rs"]
 mod lengths;
-#[path = "tidy/manifest.rs"]
 mod manifest;
-#[path = "tidy/server_size.rs"]
 mod server_size;
-#[path = "tidy/source.rs"]
 mod source;
-#[path = "tidy/words.rs"]
 mod words;
 
 use source::{Finding, Source, read_all, read_matching};
