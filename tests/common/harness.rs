@@ -10,20 +10,20 @@
 
 #![allow(dead_code, reason = "each test module uses only part of the harness")]
 
+mod ports;
 pub mod prerequisites;
 
+pub use ports::{cluster_ports, free_port};
 pub use prerequisites::skip_missing;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use redstart::resp::reader::{self, Element};
-use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -80,41 +80,6 @@ fn has_read_all(sender: u16, reader: u16) -> bool {
 pub fn binary() -> PathBuf {
     let other = std::env::var_os("REDSTART_TEST_SERVER");
     other.map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_redis-server")), PathBuf::from)
-}
-
-/// Returns a port that was free a moment ago. `Server::start` retries with another port if this one has been taken
-/// since.
-///
-/// Never returns the same port twice in one process, because the kernel may reassign a port before its server has bound
-/// it.
-pub fn free_port() -> u16 {
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let mut given = GIVEN.lock().unwrap();
-    loop {
-        // Servers bind the wildcard address, which also conflicts with sockets on other loopback addresses.
-        let port = TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap().port();
-        if given.insert(port) {
-            return port;
-        }
-    }
-}
-
-/// Returns the first of `count` consecutive free ports for cluster nodes. The bus ports (port + 10000) are free too.
-///
-/// All ports are below the ephemeral range, so a restarted node finds its port still free.
-pub fn cluster_ports(count: u16) -> u16 {
-    static TAKEN: Mutex<u16> = Mutex::new(0);
-    const PORTS: std::ops::Range<u16> = 12_000..22_000;
-    let mut taken = TAKEN.lock().unwrap();
-    let own = (std::process::id() % 97) as u16 * 100;
-    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    loop {
-        let first = PORTS.start + (own + *taken) % (PORTS.end - PORTS.start - count);
-        *taken += count;
-        if (first..first + count).all(|port| is_free(port) && is_free(port + 10_000)) {
-            return first;
-        }
-    }
 }
 
 /// A temporary directory for one test. It is removed on drop unless the test fails.

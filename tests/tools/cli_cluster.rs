@@ -5,7 +5,7 @@
 //! installed.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use crate::cli::CLI;
 use crate::cli_cluster_faults::KEY_BY_KEY;
 use crate::harness::{ProcessOutput, SERVER, TempDir, redis7_binary};
+use crate::ports::free_port;
 
 pub struct Node {
     program: PathBuf,
@@ -23,14 +24,11 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node on free ports. The bus port is explicit because the default (port + 10000) may be taken or out of
-    /// range. Retries with new ports if another test takes one first.
+    /// Starts a node on free ports. Retries with new ports if another program takes one first.
     fn new(program: &Path) -> Node {
         loop {
-            let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-            let [port, bus] = free.each_ref().map(|listener| listener.local_addr().unwrap().port().to_string());
+            let [port, bus] = [(); 2].map(|()| free_port().to_string());
             let mut node = Node { program: program.to_owned(), port, bus, process: None, dir: TempDir::new() };
-            drop(free);
             if node.try_start() {
                 return node;
             }

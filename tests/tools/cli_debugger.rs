@@ -3,19 +3,19 @@
 //! Compares the output with that of redis-cli 7.0.15 if it is installed, and checks that a session can end, restart and
 //! fall back to ordinary commands. `tests/server/debugger.rs` tests the debugger's own commands.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use crate::cli::CLI;
 use crate::cli_modes::Server;
 use crate::cli_prompt::start;
 use crate::harness::{ProcessOutput, SERVER, redis7_binary};
+use crate::ports::free_port;
 
 const SCRIPT: &[u8] = b"local a = KEYS[1]\nredis.call('set', a, ARGV[1])\nredis.debug('seen', a)\nreturn {1, a}\n";
 
 /// Starts a server on a TCP port. Over a Unix socket, redis-cli 7.0.15 crashes when a session ends.
 fn listening(program: &Path) -> (Server, String) {
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
+    let port = free_port().to_string();
     (Server::with_program(program, &["--port", &port]), port)
 }
 

@@ -3,6 +3,8 @@
 //! They check the output, the exit codes and the effect on files. If the tools of Redis 7.0.15 are installed, they are
 //! run on copies of the same files, and everything that they print must be printed by these tools too.
 
+#[path = "../common/ports.rs"]
+mod ports;
 #[path = "../common/prerequisites.rs"]
 mod prerequisites;
 
