@@ -7,7 +7,7 @@ use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{
     Client, Reply, Server, TempDir, binary, bulk, cluster_ports, error, free_port, status, wait_until,
 };
-use crate::nodes::{Cluster, NODE_TIMEOUT, Node};
+use crate::nodes::{Cluster, DEFAULT_NODE_TIMEOUT, NODE_TIMEOUT, Node};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -58,7 +58,7 @@ impl ClusterClient {
     fn call_at(&mut self, port: u16, asking: bool, args: &[&str]) -> Option<Reply> {
         let link = match self.links.entry(port) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(free) => free.insert(Client::try_connect(port, NODE_TIMEOUT / 2)?),
+            Entry::Vacant(free) => free.insert(Client::try_connect(port, DEFAULT_NODE_TIMEOUT)?),
         };
         let requests: &[&[&str]] = if asking { &[&["ASKING"], args] } else { &[args] };
         link.try_call(requests)
@@ -172,7 +172,7 @@ fn assert_fails_over_in_time(cluster: &mut Cluster, mut master: usize, mut repli
 
 #[test]
 fn failover_promotes_the_replica_of_a_killed_master() {
-    let mut cluster = Cluster::form(vec![binary(); 6], 3);
+    let mut cluster = Cluster::with_timeout(vec![binary(); 6], 3, NODE_TIMEOUT);
     assert_fails_over_in_time(&mut cluster, 0, 3);
 }
 
@@ -180,7 +180,7 @@ fn failover_promotes_the_replica_of_a_killed_master() {
 fn failover_works_in_a_mixed_cluster_with_redis() {
     let Some(redis) = redis7_binary("redis-server") else { return };
     let pair = [binary(), redis];
-    let mut cluster = Cluster::form([&pair[..]; 3].concat(), 3);
+    let mut cluster = Cluster::with_timeout([&pair[..]; 3].concat(), 3, NODE_TIMEOUT);
     assert_fails_over_in_time(&mut cluster, 1, 4);
 }
 
@@ -189,7 +189,7 @@ fn failover_works_in_a_mixed_cluster_with_redis() {
 fn mixed_cluster_with_redis_works_over_tls() {
     let Some(redis) = redis7_binary("redis-server") else { return };
     let pair = [binary(), redis];
-    let mut cluster = Cluster::over_tls([&pair[..]; 3].concat(), 3);
+    let mut cluster = Cluster::over_tls([&pair[..]; 3].concat(), 3, NODE_TIMEOUT);
     let tag = cluster.tag_of(0);
     let load = Load::start(&cluster, &tag);
     for (from, to) in [(0, 1), (1, 0)] {
@@ -207,7 +207,7 @@ fn mixed_cluster_with_redis_works_over_tls() {
 fn cluster_forget_propagates_to_all_nodes() {
     let older = redis7_binary("redis-server");
     let programs = vec![binary(), binary(), older.clone().unwrap_or_else(binary), binary()];
-    let cluster = Cluster::form(programs, 3);
+    let cluster = Cluster::with_timeout(programs, 3, NODE_TIMEOUT);
     let gone = cluster.0[3].id();
     let knows = |node: &Node| node.call(&["CLUSTER", "NODES"]).text().contains(&gone);
     if older.is_some() {
@@ -272,7 +272,7 @@ fn cluster_failover_never_promotes_the_data_of_a_previous_shard() {
 /// Three of the four nodes vote in failover elections, regardless of which nodes are masters.
 #[test]
 fn failover_replaces_both_masters_of_a_two_master_cluster_in_sequence() {
-    let mut cluster = Cluster::form(vec![binary(); 4], 2);
+    let mut cluster = Cluster::with_timeout(vec![binary(); 4], 2, NODE_TIMEOUT);
     let can_fail_over = |node: &Node| node.call(&["CLUSTER", "INFO"]).text().contains("cluster_failover_possible:1");
     wait_until("a voter configuration", || cluster.0.iter().all(can_fail_over));
     for (master, replica) in [(0, 2), (1, 3)] {
@@ -321,7 +321,7 @@ fn two_master_cluster_switches_from_redis_and_back_node_by_node() {
 
 #[test]
 fn two_master_cluster_with_only_masters_voting_needs_failover_takeover() {
-    let mut cluster = Cluster::form(vec![binary(); 4], 2);
+    let mut cluster = Cluster::with_timeout(vec![binary(); 4], 2, NODE_TIMEOUT);
     cluster.0.iter().for_each(|node| node.call_ok(&["CONFIG", "SET", "cluster-voters", "masters"]));
     let masters_vote = |node: &Node| node.call(&["CLUSTER", "VOTERS"]).list()[1] == bulk("masters");
     wait_until("the masters to be the voters", || cluster.0.iter().all(masters_vote));
@@ -342,7 +342,7 @@ fn two_master_cluster_with_only_masters_voting_needs_failover_takeover() {
 
 #[test]
 fn master_suspended_during_a_failover_rejects_writes() {
-    let cluster = Cluster::form(vec![binary(); 4], 3);
+    let cluster = Cluster::with_timeout(vec![binary(); 4], 3, NODE_TIMEOUT);
     let (sleeper, replica) = (&cluster.0[0], &cluster.0[3]);
     let key = format!("{{{}}}", cluster.tag_of(0));
     let mut client = Client::connect(sleeper.port);
@@ -363,7 +363,7 @@ fn master_suspended_during_a_failover_rejects_writes() {
 /// The script writes and then runs so long that the replica, which never received the write, is promoted.
 #[test]
 fn master_replaced_during_a_script_does_not_acknowledge_it() {
-    let cluster = Cluster::form(vec![binary(); 4], 3);
+    let cluster = Cluster::with_timeout(vec![binary(); 4], 3, NODE_TIMEOUT);
     let (worker, replica) = (&cluster.0[0], &cluster.0[3]);
     let key = format!("{{{}}}", cluster.tag_of(0));
     worker.call_ok(&["CONFIG", "SET", "busy-reply-threshold", "0"]);
@@ -378,7 +378,7 @@ fn master_replaced_during_a_script_does_not_acknowledge_it() {
 
 #[test]
 fn failover_force_promotes_a_restarted_replica_with_the_data_of_its_files() {
-    let mut cluster = Cluster::form(vec![binary(); 4], 3);
+    let mut cluster = Cluster::with_timeout(vec![binary(); 4], 3, NODE_TIMEOUT);
     let key = format!("{{{}}}", cluster.tag_of(0));
     cluster.0[0].call_ok(&["SET", &key, "kept"]);
     wait_until("the key to be replicated", || cluster.0[3].call(&["DBSIZE"]) == Reply::Int(1));
@@ -392,7 +392,7 @@ fn failover_force_promotes_a_restarted_replica_with_the_data_of_its_files() {
 /// The master is unresponsive for less than the node timeout, so no failover happens.
 #[test]
 fn busy_master_keeps_its_role_and_its_clients() {
-    let cluster = Cluster::form(vec![binary(); 4], 3);
+    let cluster = Cluster::with_timeout(vec![binary(); 4], 3, NODE_TIMEOUT);
     let master = &cluster.0[0];
     let (tag, port) = (cluster.tag_of(0), master.port);
     let key = format!("{{{tag}}}");
@@ -421,7 +421,7 @@ fn busy_master_keeps_its_role_and_its_clients() {
 /// Each of these commands runs longer than the node timeout.
 #[test]
 fn slow_migrate_and_restore_cause_no_failover() {
-    let cluster = Cluster::form(vec![binary(); 4], 3);
+    let cluster = Cluster::with_timeout(vec![binary(); 4], 3, NODE_TIMEOUT);
     let (master, helper, replica) = (&cluster.0[0], &cluster.0[1], &cluster.0[3]);
     let key = format!("{{{}}}", cluster.tag_of(0));
     master.call_ok(&["SET", &key, "1"]);
@@ -484,8 +484,6 @@ fn move_slot(tag: &str, from: &Node, to: &Node, load: &Load) -> String {
 fn slot_migration_under_load_loses_no_writes() {
     let cluster = Cluster::form(vec![binary(); 2], 2);
     let (from, to) = (&cluster.0[0], &cluster.0[1]);
-    // Use a long node timeout, so that a busy disk cannot get a node flagged as failed.
-    cluster.0.iter().for_each(|node| node.call_ok(&["CONFIG", "SET", "cluster-node-timeout", "15000"]));
     let tag = cluster.tag_of(0);
     let load = Load::start(&cluster, &tag);
     let slot = move_slot(&tag, from, to, &load);

@@ -80,7 +80,7 @@ struct Fixture {
 impl Fixture {
     #[track_caller]
     fn new() -> Fixture {
-        let cluster = Cluster::on_hosts(&MACHINES, vec![binary(); 4], 2);
+        let cluster = Cluster::on_hosts(&MACHINES, vec![binary(); 4], 2, NODE_TIMEOUT);
         let keys = [0, 1].map(|master| format!("{{{}}}", cluster.tag_of(master)));
         Fixture { cluster, roles: [M1, M2, S1, S2], keys, cuts: Vec::new() }
     }

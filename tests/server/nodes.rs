@@ -11,7 +11,10 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+/// The node timeout of tests that wait for failure detection, or for the timeout itself.
 pub const NODE_TIMEOUT: Duration = Duration::from_millis(1000);
+/// The node timeout of all other tests. It is long enough that a busy machine does not get a node flagged as failed.
+pub const DEFAULT_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Node {
     pub program: PathBuf,
@@ -19,6 +22,7 @@ pub struct Node {
     /// The client port. Other nodes use `announced_port`, which differs from `port` only if the cluster uses TLS.
     pub port: u16,
     pub announced_port: u16,
+    timeout: Duration,
     /// Command line options that override the defaults.
     options: Vec<String>,
     /// The running server. While the node is down, `dir` holds its directory for the next start.
@@ -34,7 +38,8 @@ impl Node {
 
     fn on_port(program: PathBuf, port: u16) -> Node {
         let dir = Some(TempDir::new());
-        Node { program, host: "127.0.0.1", port, announced_port: port, options: Vec::new(), server: None, dir }
+        let timeout = DEFAULT_NODE_TIMEOUT;
+        Node { program, host: "127.0.0.1", port, announced_port: port, timeout, options: Vec::new(), server: None, dir }
     }
 
     /// Adds command line options, separated by spaces, for every later start.
@@ -48,7 +53,7 @@ impl Node {
     }
 
     fn command(&self) -> Command {
-        let timeout = NODE_TIMEOUT.as_millis().to_string();
+        let timeout = self.timeout.as_millis().to_string();
         let mut command = Command::new(&self.program);
         command.args(["--cluster-enabled", "yes", "--cluster-node-timeout", &timeout, "--save", ""]);
         command.args(["--repl-diskless-sync-delay", "0", "--appendonly", "yes", "--enable-debug-command", "yes"]);
@@ -192,23 +197,34 @@ impl Cluster {
     /// as replicas, round-robin.
     #[track_caller]
     pub fn form(programs: Vec<PathBuf>, masters: usize) -> Cluster {
-        let hosts = vec!["127.0.0.1"; programs.len()];
-        Cluster::on_hosts(&hosts, programs, masters)
+        let replicas = programs.len() - masters;
+        let cluster = Cluster::with_timeout(programs, masters, DEFAULT_NODE_TIMEOUT);
+        // Role changes spread slowly with a long node timeout, and a node votes only for a replica that it knows.
+        let knows_roles = |node: &Node| node.call(&["CLUSTER", "NODES"]).text().matches("slave").count() == replicas;
+        wait_until("all nodes to know the replicas", || cluster.0.iter().all(knows_roles));
+        cluster
     }
 
-    /// Like `form`, but the nodes communicate only over TLS.
+    /// Like `form`, with the given node timeout.
     #[track_caller]
-    pub fn over_tls(programs: Vec<PathBuf>, masters: usize) -> Cluster {
+    pub fn with_timeout(programs: Vec<PathBuf>, masters: usize, timeout: Duration) -> Cluster {
+        let hosts = vec!["127.0.0.1"; programs.len()];
+        Cluster::on_hosts(&hosts, programs, masters, timeout)
+    }
+
+    /// Like `with_timeout`, but the nodes communicate only over TLS.
+    #[track_caller]
+    pub fn over_tls(programs: Vec<PathBuf>, masters: usize, timeout: Duration) -> Cluster {
         let count = programs.len() as u16;
         let first = cluster_ports(2 * count);
-        Cluster::on_ports(first, first + count, &vec!["127.0.0.1"; programs.len()], programs, masters)
+        Cluster::on_ports(first, first + count, &vec!["127.0.0.1"; programs.len()], programs, masters, timeout)
     }
 
-    /// Like `form`, but with a separate address for each node.
+    /// Like `with_timeout`, but with a separate address for each node.
     #[track_caller]
-    pub fn on_hosts(hosts: &[&'static str], programs: Vec<PathBuf>, masters: usize) -> Cluster {
+    pub fn on_hosts(hosts: &[&'static str], programs: Vec<PathBuf>, masters: usize, timeout: Duration) -> Cluster {
         let first = cluster_ports(programs.len() as u16);
-        Cluster::on_ports(first, first, hosts, programs, masters)
+        Cluster::on_ports(first, first, hosts, programs, masters, timeout)
     }
 
     #[track_caller]
@@ -218,10 +234,12 @@ impl Cluster {
         hosts: &[&'static str],
         programs: Vec<PathBuf>,
         masters: usize,
+        timeout: Duration,
     ) -> Cluster {
         let node = |((program, port), host): ((PathBuf, u16), &&'static str)| Node {
             host,
             announced_port: first_announced + port - first,
+            timeout,
             ..Node::on_port(program, port)
         };
         Cluster::from_nodes(programs.into_iter().zip(first..).zip(hosts).map(node).collect(), masters)

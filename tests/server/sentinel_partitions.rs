@@ -14,6 +14,8 @@ use crate::netns::{cut_link, restore_link, with_netns};
 const MACHINES: [&str; 3] = ["10.9.0.1", "10.9.0.2", "10.9.0.3"];
 const SERVER_PORT: u16 = 6379;
 const SENTINEL_PORT: u16 = 26379;
+/// Long enough that a busy machine causes no failover before the partition.
+const DOWN_AFTER_MS: u64 = 3_000;
 
 struct Machine {
     address: &'static str,
@@ -49,7 +51,7 @@ impl Machine {
         let dir = TempDir::new();
         let text = format!(
             "bind {address}\nbind-source-addr {address}\nsentinel monitor main {} {SERVER_PORT} 2\n\
-             sentinel down-after-milliseconds main 1000\nsentinel failover-timeout main 20000\n\
+             sentinel down-after-milliseconds main {DOWN_AFTER_MS}\nsentinel failover-timeout main 20000\n\
              sentinel lease main yes\n",
             MACHINES[0]
         );
@@ -208,10 +210,10 @@ fn partitioned_master_stops_writes_before_new_master_accepts_them() {
             let (plain, safe) = (plain.join().unwrap(), safe.join().unwrap());
             let last = plain.iter().chain(&safe).map(|(_, sent, _)| *sent).max().unwrap();
             assert!(last < first, "the old master accepted a write {:?} after the new master did", last - first);
-            // The old master must stop accepting writes within a second, because the write lease from its sentinels is
-            // shorter than `down-after-milliseconds`.
+            // The old master must stop accepting writes within `down-after-milliseconds`, because the write lease from
+            // its sentinels is shorter than that.
             assert!(
-                last < partitioned + Duration::from_secs(1),
+                last < partitioned + Duration::from_millis(DOWN_AFTER_MS),
                 "the old master accepted writes for {:?}",
                 last - partitioned
             );

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use super::fixture::{LONG_TIMEOUT, SHORT_TIMEOUT, field, form, form_from, form_with, is_error, node};
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Client, Reply, binary, bulk, status};
-use crate::nodes::{Cluster, Node};
+use crate::nodes::{Cluster, DEFAULT_NODE_TIMEOUT, Node};
 
 const DEBUG: &str = "--enable-debug-command yes";
 
@@ -541,7 +541,7 @@ fn redis_syntax_imports_between_nodes_with_a_password() {
 
 #[test]
 fn slots_move_over_tls() {
-    let cluster = Cluster::over_tls(vec![binary(); 2], 2);
+    let cluster = Cluster::over_tls(vec![binary(); 2], 2, DEFAULT_NODE_TIMEOUT);
     cluster[0].ok("SET {b} v");
     start(&cluster[0], &cluster[1]);
     wait_for_state(&cluster, 1, "success");
