@@ -328,19 +328,26 @@ mod tests {
 
     #[test]
     fn wall_clock_matches_system_time() {
-        let system = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
+        let system_ms = || std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+        let before = system_ms();
         let clock = Clock::new();
-        assert!((clock.now().0 - system.as_millis() as i64).abs() < 1000);
-        assert!(clock.steady().since(clock.now()).abs() <= 2);
+        let after = system_ms();
+        assert!((before - 2..=after + 2).contains(&clock.now().0));
+        // The thread may be preempted between its readings of the two clocks.
+        assert!(clock.steady().since(clock.now()).abs() <= after - before + 2);
     }
 
     #[test]
     fn ticks_agree_with_monotonic_clock() {
         let mut clock = Clock::new();
-        let (ns, t) = (monotonic_ns(), ticks());
+        // The clock is read before and after each tick count, so the bounds hold wherever the thread is preempted.
+        let sample = || (monotonic_ns(), ticks(), monotonic_ns());
+        let start = sample();
         std::thread::sleep(std::time::Duration::from_millis(20));
-        let (by_ticks, by_clock) = (ticks_to_ns(ticks() - t), monotonic_ns() - ns);
-        assert!(by_ticks.abs_diff(by_clock) < by_clock / 20, "{by_ticks} by ticks, {by_clock} by clock");
+        let end = sample();
+        let (by_ticks, least, most) = (ticks_to_ns(end.1 - start.1), end.0 - start.2, end.2 - start.0);
+        let expected = least - least / 20..most + most / 20;
+        assert!(expected.contains(&by_ticks), "{by_ticks} by ticks, {least} to {most} by clock");
         clock.refresh();
         let t = ticks();
         std::thread::sleep(std::time::Duration::from_millis(5));
@@ -351,10 +358,11 @@ mod tests {
 
     #[test]
     fn calibration_is_cheap() {
-        let start = std::time::Instant::now();
+        let cpu_ns = || nanoseconds(libc::CLOCK_THREAD_CPUTIME_ID);
+        let start = cpu_ns();
         let text = Clock::new().description();
-        // Calibration takes one millisecond. The limit is much higher to tolerate a busy machine.
-        assert!(start.elapsed().as_millis() < 100);
+        // Calibration spins for one millisecond.
+        assert!(cpu_ns() - start < 100_000_000);
         assert!(text.starts_with("X86 TSC @ ") || text == "POSIX clock_gettime", "{text}");
     }
 }

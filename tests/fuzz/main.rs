@@ -16,6 +16,7 @@ mod invariants;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
 
+use nix::time::{ClockId, clock_gettime};
 use redstart::base::rng::Rng;
 use redstart::rdb::{Item, ReadOptions, Reader, Trailing, Unsupported, parse_payload};
 use redstart::sys::alloc::{control_action, control_number};
@@ -24,8 +25,15 @@ use redstart::sys::alloc::{control_action, control_number};
 /// member or a hash field TTL.
 const MEMORY_PER_INPUT_BYTE: usize = 4096;
 const BASE_MEMORY_LIMIT: usize = 1 << 20;
-/// Time limit per input. It is generous because tests share the machine, and the stalls of interest take seconds.
+/// CPU time limit per input. It is generous because the stalls of interest take seconds.
 const TIME_LIMIT: Duration = Duration::from_millis(500);
+/// Each target gets at least this many inputs, even if its time is up.
+const MIN_INPUTS: u64 = 100;
+
+/// Returns the CPU time of the calling thread, which does not grow while other programs use the CPU.
+fn cpu_time() -> Duration {
+    Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("Linux has a CPU clock for each thread"))
+}
 
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name)
@@ -37,17 +45,17 @@ fn fuzz(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -
     let (seed, first) = (setting("FUZZ_SEED", 1), setting("FUZZ_FROM", 0));
     let end = Instant::now() + Duration::from_secs(setting("FUZZ_SECONDS", 2));
     let (mut number, mut accepted, mut max_peak) = (first, 0, (0, 0));
-    while Instant::now() < end {
+    while Instant::now() < end || number - first < MIN_INPUTS {
         let mut rng = Rng::new(seed ^ number << 20);
         let mut input = seeds[rng.index(seeds.len())].clone();
         for _ in 0..1 + rng.below(3) {
             mutate(&mut input, seeds, &mut rng);
         }
         control_action(c"thread.peak.reset").expect("jemalloc tracks per-thread peak memory");
-        let began = Instant::now();
+        let began = cpu_time();
         let result = catch_unwind(AssertUnwindSafe(|| target(&input, &mut rng)));
         let (took, peak) = (
-            began.elapsed(),
+            cpu_time() - began,
             control_number(c"thread.peak.read", None).expect("jemalloc tracks per-thread peak memory") as usize,
         );
         let shown = || format!("{name}: FUZZ_SEED={seed} FUZZ_FROM={number}: \"{}\"", input.escape_ascii());
@@ -67,7 +75,6 @@ fn fuzz(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -
     let tried = number - first;
     let (peak, len) = (max_peak.0 >> 10, max_peak.1);
     eprintln!("{name}: {tried} inputs tried, {accepted} accepted, at most {peak} KiB of memory (for {len} bytes)");
-    assert!(tried >= 100, "too few inputs were tried: {tried}");
     assert!(
         accepted > 0 && accepted < tried,
         "{accepted} of {tried} inputs were accepted, but the mutations should produce both valid and invalid \
@@ -185,11 +192,11 @@ fn small_payloads_with_huge_lengths_are_rejected_quickly() {
         for length in huge {
             let body = [&[code], length].concat();
             control_action(c"thread.peak.reset").expect("jemalloc tracks per-thread peak memory");
-            // Use the best of five runs, because the machine may be busy.
+            // Use the best of five runs, because page faults and interrupts also count as CPU time.
             let times = (0..5).map(|_| {
-                let began = Instant::now();
+                let began = cpu_time();
                 assert!(parse_payload(&payload(&body), limits, false).is_err(), "type {code}");
-                began.elapsed()
+                cpu_time() - began
             });
             let took = times.min().expect("there is at least one run");
             let peak = control_number(c"thread.peak.read", None).expect("jemalloc tracks per-thread peak memory");

@@ -2,7 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
@@ -50,11 +49,12 @@ fn endless_pipeline_does_not_starve_other_clients() {
         {
             sent += n;
         }
-        let asked = Instant::now();
         assert_eq!(patient.call(&["PING"]), status("PONG"));
-        assert!(asked.elapsed() < Duration::from_secs(1), "a ping took {:?}", asked.elapsed());
     }
     assert!(sent > 10 * pipeline.len(), "only {sent} bytes of pipeline");
+    // Other clients are served in every event loop iteration, so the input per iteration determines their delay.
+    let (read, iterations) = (info(&mut patient, "total_net_input_bytes"), info(&mut patient, "eventloop_cycles"));
+    assert!(read / iterations <= 256 * 1024, "{read} bytes were read in {iterations} event loop iterations");
 }
 
 #[test]
@@ -122,13 +122,14 @@ fn key_expires_on_time_among_many_keys_with_long_ttls() {
     }
     let mut listener = server.client();
     listener.call(&["SUBSCRIBE", "__keyevent@0__:expired"]);
-    let set = Instant::now();
     assert_eq!(client.call(&["SET", "short", "x", "PX", "500"]), status("OK"));
-    let event = listener.reply();
-    let late = set.elapsed().saturating_sub(Duration::from_millis(500));
-    assert_eq!(event.list()[2].text(), "short");
-    // The target for an expiry event's delay is 100 ms on a dedicated machine. Test machines are shared, so allow more.
-    assert!(late < Duration::from_millis(400), "the event came {late:?} after the expire time");
+    // The target for an expiry event's delay is 100 ms. Allow four such periods, each timed by the server, so that the
+    // server gets to run in each of them even on a busy machine.
+    for seconds in ["0.5", "0.1", "0.1", "0.1", "0.1"] {
+        assert_eq!(client.call(&["BLPOP", "missing", seconds]), Reply::Nil);
+    }
+    assert_eq!(info(&mut client, "expired_keys"), 1);
+    assert_eq!(listener.reply().list()[2].text(), "short");
     assert_eq!(client.call(&["EXISTS", "short", "long:0:0"]), Reply::Int(1));
 }
 

@@ -6,7 +6,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
@@ -100,14 +100,20 @@ fn log_lines_carry_role_letter() {
     assert_eq!(letter_of(&first.log(), "Running mode=standalone"), 'M');
 }
 
+/// Creates the file `resolving` when `localhost` is looked up, and blocks until the file `resume` exists.
 const SLOW_RESOLVER: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <fcntl.h>
 #include <netdb.h>
+#include <string.h>
 #include <unistd.h>
 int getaddrinfo(const char *node, const char *service, const struct addrinfo *hints, struct addrinfo **result) {
     int (*real)(const char *, const char *, const struct addrinfo *, struct addrinfo **) = dlsym(RTLD_NEXT, "getaddrinfo");
-    sleep(3);
+    if (node && strcmp(node, "localhost") == 0) {
+        close(creat("resolving", 0600));
+        while (access("resume", F_OK) != 0) usleep(10000);
+    }
     return real(node, service, hints, result);
 }
 "#;
@@ -121,14 +127,11 @@ fn slow_dns_lookup_of_master_does_not_block_clients() {
     let Ok(second) = Server::try_start(dir, BASE_CONFIG, &env) else { panic!("it did not start") };
     let mut client = second.client();
     assert_eq!(client.call(&["REPLICAOF", "localhost", &first.port.to_string()]), status("OK"));
-    let began = Instant::now();
-    wait_until("the link to come up", || {
-        let sent_at = Instant::now();
-        assert_eq!(client.call(&["PING"]), status("PONG"));
-        assert!(sent_at.elapsed() < Duration::from_millis(2_500), "PING waited {:?}", sent_at.elapsed());
-        client.info("master_link_status") == "up"
-    });
-    assert!(began.elapsed() > Duration::from_millis(2_900), "the resolver was not slow");
+    wait_until("the lookup to start", || second.dir.join("resolving").exists());
+    assert_eq!(client.call(&["PING"]), status("PONG"));
+    assert_eq!(client.info("master_link_status"), "down");
+    second.dir.write("resume", "");
+    wait_until("the link to come up", || client.info("master_link_status") == "up");
 }
 
 #[test]
