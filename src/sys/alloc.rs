@@ -432,7 +432,10 @@ mod tests {
 
     #[test]
     fn used_memory_tracks_alloc_realloc_and_free() {
-        // Other tests allocate concurrently, so use a block large enough to dominate the change in `used_memory`.
+        // The counters are process-wide, so other tests must not allocate meanwhile.
+        if crate::sys::fork::tests::passed_in_own_process() {
+            return;
+        }
         const SIZE: usize = 256 << 20;
         let before = used_memory();
         let mut block: Vec<u8> = Vec::with_capacity(SIZE);
