@@ -109,6 +109,16 @@ impl TempDir {
         self.join(name).to_str().unwrap().to_string()
     }
 
+    /// Writes an executable file and returns its full path.
+    ///
+    /// Another process creates the file. If this one did, a child that another thread starts meanwhile would inherit
+    /// the open descriptor, and executing the file would fail with ETXTBSY.
+    pub fn write_executable(&self, name: &str, text: &str) -> String {
+        let (source, path) = (self.write(&format!("{name}.source"), text), self.join(name));
+        assert!(Command::new("install").args(["-m", "755"]).arg(source).arg(&path).status().unwrap().success());
+        path.to_str().unwrap().to_string()
+    }
+
     /// Returns the contents of a file, or an empty string if the file does not exist.
     pub fn read(&self, name: &str) -> String {
         String::from_utf8_lossy(&fs::read(self.join(name)).unwrap_or_default()).into_owned()

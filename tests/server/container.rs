@@ -3,7 +3,6 @@
 //! Covers argument handling, the user that the server runs as, and a read-only root file system. The last two need root
 //! and `unshare`. The Dockerfile itself is not tested.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -16,8 +15,7 @@ fn entrypoint() -> PathBuf {
 /// Writes an executable script to the `bin` subdirectory, and returns a `PATH` that starts with that directory.
 fn on_path(dir: &TempDir, name: &str, script: &str) -> String {
     std::fs::create_dir_all(dir.join("bin")).unwrap();
-    dir.write(&format!("bin/{name}"), script);
-    std::fs::set_permissions(dir.join(&format!("bin/{name}")), PermissionsExt::from_mode(0o755)).unwrap();
+    dir.write_executable(&format!("bin/{name}"), script);
     format!("{}:{}", dir.join("bin").display(), std::env::var("PATH").unwrap())
 }
 

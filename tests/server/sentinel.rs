@@ -13,7 +13,6 @@ use crate::tls;
 use nix::sys::signal::Signal;
 use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::thread::JoinHandle;
@@ -275,9 +274,7 @@ fn script(dir: &TempDir, name: &str, code: i32) -> String {
     let leaked_fds =
         "$(for fd in /proc/$$/fd/*; do readlink $fd; done | grep -c 'socket:\\|anon_inode:\\|sentinel.conf')";
     let text = format!("#!/bin/sh\necho \"{leaked_fds} $*\" >> {}\nexit {code}\n", log_path.display());
-    let path = dir.write(name, &text);
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
-    path
+    dir.write_executable(name, &text)
 }
 
 #[test]
