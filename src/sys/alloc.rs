@@ -452,6 +452,9 @@ mod tests {
 
     #[test]
     fn used_memory_is_exact_in_single_threaded_process() {
+        if crate::sys::fork::tests::passed_in_own_process() {
+            return;
+        }
         // A forked child has only one thread, so no other test affects `used_memory`.
         let status = crate::sys::fork::tests::in_child(|| {
             claim_main_thread();
@@ -482,6 +485,9 @@ mod tests {
 
     #[test]
     fn background_purge_thread_can_be_toggled() {
+        if crate::sys::fork::tests::passed_in_own_process() {
+            return;
+        }
         // Run in a child, so that the background thread does not affect other tests.
         let status = crate::sys::fork::tests::in_child(|| {
             let is_on = || control_number(c"background_thread", None) == Ok(1);

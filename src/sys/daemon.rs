@@ -220,7 +220,7 @@ fn duplicate(from: &File, to: libc::c_int) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::sys::fork::exit_now;
-    use crate::sys::fork::tests::in_child;
+    use crate::sys::fork::tests::{in_child, passed_in_own_process};
 
     /// Runs `start` as a daemon. Returns the waiting parent's exit code and output.
     fn started(name: &str, log: Option<&Path>, start: impl FnOnce(Daemon)) -> (i32, String) {
@@ -242,6 +242,9 @@ mod tests {
 
     #[test]
     fn the_parent_waits_until_the_child_is_ready() {
+        if passed_in_own_process() {
+            return;
+        }
         let before = std::time::Instant::now();
         let result = started("ready", None, |daemon| {
             say("this is not shown\n");
@@ -254,6 +257,9 @@ mod tests {
 
     #[test]
     fn child_is_session_leader_with_redirected_output() {
+        if passed_in_own_process() {
+            return;
+        }
         let path = std::env::temp_dir().join(format!("redstart-daemon-facts-{}", std::process::id()));
         let (code, _) = started("session", None, |daemon| {
             // SAFETY: neither call has preconditions.
@@ -271,6 +277,9 @@ mod tests {
 
     #[test]
     fn the_parent_does_not_wait_for_a_long_load() {
+        if passed_in_own_process() {
+            return;
+        }
         let (mut reader, writer) = std::io::pipe().unwrap();
         let mut daemon = Daemon { parent: OwnedFd::from(writer).into() };
         daemon.loading();
@@ -290,12 +299,18 @@ mod tests {
 
     #[test]
     fn parent_prints_failure_reason() {
+        if passed_in_own_process() {
+            return;
+        }
         let result = started("failed", None, |daemon| daemon.failed("Could not bind to port 6379"));
         assert_eq!(result, (1, "Could not bind to port 6379\n".to_string()));
     }
 
     #[test]
     fn parent_prints_last_output_of_dead_child() {
+        if passed_in_own_process() {
+            return;
+        }
         let log = std::env::temp_dir().join(format!("redstart-daemon-log-{}", std::process::id()));
         std::fs::write(&log, "from an earlier run\n").unwrap();
         let (code, text) = started("died", Some(&log), |_daemon| {

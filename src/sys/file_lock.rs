@@ -289,7 +289,7 @@ fn read_info(path: &Path) -> Option<LockInfo> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sys::fork::tests::in_child;
+    use crate::sys::fork::tests::{in_child, passed_in_own_process};
     use crate::sys::fork::{fork_child, kill_child, report_pipe, wait};
 
     fn temp_dir(name: &str) -> PathBuf {
@@ -350,6 +350,9 @@ mod tests {
 
     #[test]
     fn lock_ends_with_killed_holder_even_if_its_child_lives() {
+        if passed_in_own_process() {
+            return;
+        }
         let dir = temp_dir("killed");
         let data = dir.join("dump.rdb");
         let (mut grandchild, mut writer) = report_pipe().unwrap();
@@ -382,6 +385,9 @@ mod tests {
 
     #[test]
     fn child_exit_does_not_release_parent_lock() {
+        if passed_in_own_process() {
+            return;
+        }
         let dir = temp_dir("child");
         let data = dir.join("dump.rdb");
         let lock = FileLock::acquire(&data, LockMode::Exclusive, &info(6379, "")).unwrap();
@@ -393,6 +399,9 @@ mod tests {
 
     #[test]
     fn concurrent_lockers_are_mutually_exclusive() {
+        if passed_in_own_process() {
+            return;
+        }
         let dir = temp_dir("race");
         let (data, inside) = (dir.join("dump.rdb"), dir.join("inside"));
         let racers: Vec<_> = (0..4)

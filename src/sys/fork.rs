@@ -265,68 +265,37 @@ pub(crate) fn set_oom_score_adj(value: i32) -> io::Result<()> {
 pub mod tests {
     use super::*;
 
-    /// Set in a test binary that was executed again for one test. The value is the number of the `in_child` call whose
-    /// result is wanted, or 0 if the whole test runs.
+    /// Set in a test binary that was executed again for one test.
     const RERUN_VARIABLE: &str = "REDSTART_TEST_RERUN";
-    const RESULT_PREFIX: &str = "result of in_child: ";
 
-    /// Executes the test binary again for the current test only, and returns its output. Returns `None` if the test
-    /// already has the process to itself.
-    fn rerun_test(call: u32) -> Option<String> {
-        if std::env::var_os(RERUN_VARIABLE).is_some() {
-            return None;
-        }
+    fn has_own_process() -> bool {
         // The test harness names each thread after its test. It uses the main thread only if tests run one at a time.
-        let thread = std::thread::current();
-        let name = thread.name().filter(|name| *name != "main")?;
-        let output = std::process::Command::new(std::env::current_exe().unwrap())
-            .args([name, "--exact", "--include-ignored", "--nocapture", "--test-threads=1"])
-            .env(RERUN_VARIABLE, call.to_string())
-            .output()
-            .unwrap();
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(output.status.success(), "{text}");
-        // The test harness shows this only if the test fails.
-        println!("{text}");
-        Some(text)
+        std::env::var_os(RERUN_VARIABLE).is_some() || std::thread::current().name() == Some("main")
     }
 
     /// Runs the current test in a new process without other tests, and returns true once it has passed there. Returns
     /// false in that process, where the caller must go on with the test.
     pub(crate) fn passed_in_own_process() -> bool {
-        let Some(output) = rerun_test(0) else { return false };
-        assert!(output.contains(" 1 passed;"), "the test did not run");
+        if has_own_process() {
+            return false;
+        }
+        let output = std::process::Command::new(std::env::current_exe().unwrap())
+            .args([std::thread::current().name().unwrap(), "--exact", "--include-ignored", "--test-threads=1"])
+            .env(RERUN_VARIABLE, "1")
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(output.status.success() && text.contains(" 1 passed;"), "{text}");
         true
     }
 
-    /// Runs `work` in a child process, so that it can change process-wide state such as the logger, signal handlers or
-    /// title. Returns the exit code, or 1000 plus the signal number.
+    /// Runs `work` in a forked child, so that it can change process-wide state such as the logger, signal handlers or
+    /// title. Returns the exit code, or 1000 plus the signal number. The child is killed after 60 seconds.
     ///
-    /// A forked child can deadlock on a lock that another test thread held at the fork. If `work` captures nothing, the
-    /// test therefore runs again in a new process up to this call, and forks there. Captured variables exist only in
-    /// this process, so a test that shares any with `work` should begin with `passed_in_own_process`.
+    /// The test must begin with `passed_in_own_process`, because a forked child can deadlock on a lock that another
+    /// test's thread held at the fork.
     pub(crate) fn in_child(work: impl FnOnce() -> i32) -> i32 {
-        thread_local! {
-            static CALLS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
-        }
-        let call = CALLS.get() + 1;
-        CALLS.set(call);
-        if size_of_val(&work) == 0
-            && let Some(output) = rerun_test(call)
-        {
-            let (_, rest) = output.split_once(RESULT_PREFIX).expect("the test reaches this call again");
-            return rest.lines().next().unwrap().parse().unwrap();
-        }
-        let code = fork_and_wait(work);
-        if std::env::var(RERUN_VARIABLE) == Ok(call.to_string()) {
-            println!("{RESULT_PREFIX}{code}");
-            exit_now(0);
-        }
-        code
-    }
-
-    /// Runs `work` in a forked child, which is killed after 60 seconds. Returns the same codes as `in_child`.
-    fn fork_and_wait(work: impl FnOnce() -> i32) -> i32 {
+        assert!(has_own_process(), "a test that forks must begin with `passed_in_own_process`");
         let pid = fork_child(work).unwrap();
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
         loop {
@@ -342,6 +311,9 @@ pub mod tests {
 
     #[test]
     fn child_exit_code_is_returned() {
+        if passed_in_own_process() {
+            return;
+        }
         assert_eq!(in_child(|| 0), 0);
         assert_eq!(in_child(|| 77), 77);
     }
@@ -361,6 +333,9 @@ pub mod tests {
 
     #[test]
     fn panic_in_child_exits_without_unwinding_further() {
+        if passed_in_own_process() {
+            return;
+        }
         let code = in_child(|| {
             std::panic::set_hook(Box::new(|_| ()));
             panic!("not to be seen by the harness")
@@ -446,6 +421,9 @@ pub mod tests {
 
     #[test]
     fn oom_score_adj_can_be_raised() {
+        if passed_in_own_process() {
+            return;
+        }
         let code = in_child(|| {
             let raised = oom_score_adj() + 10;
             i32::from(set_oom_score_adj(raised).is_err() || oom_score_adj() != raised)

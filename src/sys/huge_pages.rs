@@ -223,6 +223,9 @@ mod tests {
 
     #[test]
     fn resident_ranges_are_collapsed_and_keep_contents() {
+        if crate::sys::fork::tests::passed_in_own_process() {
+            return;
+        }
         let code = crate::sys::fork::tests::in_child(|| {
             crate::sys::kernel::disable_transparent_hugepages().unwrap();
             let data: Vec<u8> = (0..8 * HUGE).map(|at| (at / PAGE) as u8).collect();

@@ -202,6 +202,9 @@ mod tests {
 
     #[test]
     fn huge_pages_can_be_switched_off() {
+        if crate::sys::fork::tests::passed_in_own_process() {
+            return;
+        }
         let code = crate::sys::fork::tests::in_child(|| {
             disable_transparent_hugepages().unwrap();
             let status = read_to_string("/proc/self/status").unwrap();

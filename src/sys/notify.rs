@@ -105,7 +105,7 @@ pub(crate) fn upstart_ready() -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sys::fork::tests::in_child;
+    use crate::sys::fork::tests::{in_child, passed_in_own_process};
 
     #[allow(unsafe_code)]
     fn set_notify_socket(name: &str) {
@@ -133,6 +133,9 @@ mod tests {
 
     #[test]
     fn states_are_sent_to_path_and_abstract_sockets() {
+        if passed_in_own_process() {
+            return;
+        }
         let path = std::env::temp_dir().join(format!("redstart-notify-{}", std::process::id()));
         let socket = UnixDatagram::bind(&path).unwrap();
         supervised(path.to_str().unwrap(), || send_state("STATUS=Ready\nREADY=1\n").unwrap());
@@ -147,6 +150,9 @@ mod tests {
 
     #[test]
     fn ready_is_retried_and_nothing_is_sent_after_stopping() {
+        if passed_in_own_process() {
+            return;
+        }
         let path = std::env::temp_dir().join(format!("redstart-notify-late-{}", std::process::id()));
         supervised(path.to_str().unwrap(), || {
             assert!(send_state("READY=1\n").is_err(), "the socket does not exist yet");
@@ -166,6 +172,9 @@ mod tests {
 
     #[test]
     fn timeout_extensions_are_rate_limited() {
+        if passed_in_own_process() {
+            return;
+        }
         let path = std::env::temp_dir().join(format!("redstart-notify-extend-{}", std::process::id()));
         let socket = UnixDatagram::bind(&path).unwrap();
         supervised(path.to_str().unwrap(), || {
@@ -182,6 +191,9 @@ mod tests {
 
     #[test]
     fn nothing_is_sent_unless_supervised() {
+        if passed_in_own_process() {
+            return;
+        }
         let code = in_child(|| {
             set_notify_socket("/nonexistent/socket");
             assert!(is_supervised_systemd());

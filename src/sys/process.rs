@@ -179,10 +179,13 @@ pub(crate) fn read_pid_file(path: &Path) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sys::fork::tests::in_child;
+    use crate::sys::fork::tests::{in_child, passed_in_own_process};
 
     #[test]
     fn the_limit_is_raised_but_never_lowered() {
+        if passed_in_own_process() {
+            return;
+        }
         let code = in_child(|| {
             setrlimit(Resource::RLIMIT_NOFILE, 500, 1000).unwrap();
             assert_eq!(adjust_nofile_limit(100).unwrap(), NofileLimit { was: 500, got: 500, refused: None });
@@ -196,6 +199,9 @@ mod tests {
 
     #[test]
     fn excessive_nofile_limit_is_capped() {
+        if passed_in_own_process() {
+            return;
+        }
         let code = in_child(|| {
             // The kernel caps root at `fs.nr_open`, and other users at their hard limit.
             let (_, hard) = nix::sys::resource::getrlimit(Resource::RLIMIT_NOFILE).unwrap();
@@ -224,6 +230,9 @@ mod tests {
 
     #[test]
     fn cpu_time_of_children_is_counted_separately() {
+        if passed_in_own_process() {
+            return;
+        }
         let before = cpu_time(CpuScope::Children);
         in_child(|| {
             let start = std::time::Instant::now();

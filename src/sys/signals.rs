@@ -139,7 +139,7 @@ extern "C" fn on_signal(signal: libc::c_int) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sys::fork::tests::in_child;
+    use crate::sys::fork::tests::{in_child, passed_in_own_process};
     use crate::sys::fork::{ExitStatus, fork_child, wait, wait_nohang};
     use nix::sys::signal::{kill, raise};
 
@@ -162,6 +162,9 @@ mod tests {
 
     #[test]
     fn signal_is_reported_once_and_wakes_event_loop() {
+        if passed_in_own_process() {
+            return;
+        }
         in_own_process(|| {
             assert!(!readable());
             assert_eq!(take_pending(), Pending::default());
@@ -175,6 +178,9 @@ mod tests {
 
     #[test]
     fn hangup_broken_pipes_and_full_files_are_ignored() {
+        if passed_in_own_process() {
+            return;
+        }
         in_own_process(|| {
             raise(Signal::SIGHUP).unwrap();
             raise(Signal::SIGPIPE).unwrap();
@@ -185,6 +191,9 @@ mod tests {
 
     #[test]
     fn a_signal_that_was_blocked_by_the_parent_arrives() {
+        if passed_in_own_process() {
+            return;
+        }
         let code = in_child(|| {
             SigSet::all().thread_set_mask().unwrap();
             raise(Signal::SIGTERM).unwrap();
@@ -196,6 +205,9 @@ mod tests {
 
     #[test]
     fn child_exit_is_reported() {
+        if passed_in_own_process() {
+            return;
+        }
         in_own_process(|| {
             let pid = fork_child(|| 3).unwrap();
             while !readable() {
@@ -208,6 +220,9 @@ mod tests {
 
     #[test]
     fn a_second_interrupt_ends_at_once_and_removes_the_temp_file() {
+        if passed_in_own_process() {
+            return;
+        }
         let path = std::env::temp_dir().join(format!("redstart-temp-{}.rdb", std::process::id()));
         std::fs::write(&path, "half").unwrap();
         let code = in_child(|| {
@@ -224,6 +239,9 @@ mod tests {
 
     #[test]
     fn shutdown_can_be_requested_again_after_abort() {
+        if passed_in_own_process() {
+            return;
+        }
         in_own_process(|| {
             raise(Signal::SIGINT).unwrap();
             assert!(take_pending().terminate.is_some());
@@ -235,6 +253,9 @@ mod tests {
 
     #[test]
     fn child_dies_on_sigterm_and_sigusr1_but_ignores_sigint() {
+        if passed_in_own_process() {
+            return;
+        }
         in_own_process(|| {
             for (signal, dies) in [(Signal::SIGTERM, true), (Signal::SIGUSR1, true), (Signal::SIGINT, false)] {
                 let (mut reports, mut started) = crate::sys::fork::report_pipe().unwrap();

@@ -229,6 +229,9 @@ mod tests {
 
     #[test]
     fn clear_removes_only_leftovers_of_dead_servers() {
+        if crate::sys::fork::tests::passed_in_own_process() {
+            return;
+        }
         let dir = temp_dir("stale");
         let dead = fork_child(|| 0).unwrap();
         wait(dead);
@@ -258,6 +261,9 @@ mod tests {
 
     #[test]
     fn locked_temp_file_is_removed_after_its_writer_exits() {
+        if crate::sys::fork::tests::passed_in_own_process() {
+            return;
+        }
         let dir = temp_dir("held");
         let path = dir.join("temp-1.rdb");
         let (mut made, mut notify) = report_pipe().unwrap();

@@ -90,7 +90,7 @@ fn move_environment() {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sys::fork::tests::in_child;
+    use crate::sys::fork::tests::{in_child, passed_in_own_process};
 
     fn cmdline() -> String {
         let bytes = std::fs::read("/proc/self/cmdline").unwrap();
@@ -99,6 +99,9 @@ mod tests {
 
     #[test]
     fn the_title_is_shown_and_the_environment_survives() {
+        if passed_in_own_process() {
+            return;
+        }
         let code = in_child(|| {
             let environment: Vec<_> = std::env::vars_os().collect();
             assert!(!set("too early"));
@@ -116,6 +119,9 @@ mod tests {
 
     #[test]
     fn a_title_that_is_too_long_is_cut() {
+        if passed_in_own_process() {
+            return;
+        }
         let code = in_child(|| {
             init();
             set(&"x".repeat(1 << 20));

@@ -1,7 +1,7 @@
 //! Tests for the crash report, using child processes that crash.
 
 use super::*;
-use crate::sys::fork::tests::in_child;
+use crate::sys::fork::tests::{in_child, passed_in_own_process};
 use crate::sys::log::LogOptions;
 
 /// Runs `crash` in a child. Returns the child's exit status and its log.
@@ -37,6 +37,9 @@ fn write_to_a_bad_address() {
 
 #[test]
 fn segfault_is_reported_and_then_reraised() {
+    if passed_in_own_process() {
+        return;
+    }
     let (code, report) = report_of("segv", true, write_to_a_bad_address);
     assert_eq!(code, 1000 + libc::SIGSEGV, "{report}");
     assert_in_order(
@@ -64,6 +67,9 @@ fn segfault_is_reported_and_then_reraised() {
 
 #[test]
 fn report_names_the_sender_of_a_signal() {
+    if passed_in_own_process() {
+        return;
+    }
     let (code, report) = report_of("kill", true, || {
         // SAFETY: a plain system call.
         unsafe { libc::kill(libc::getpid(), libc::SIGABRT) };
@@ -80,6 +86,9 @@ fn fails_an_assertion(value: u32) {
 
 #[test]
 fn panic_is_reported_as_failed_assertion() {
+    if passed_in_own_process() {
+        return;
+    }
     let (code, report) = report_of("panic", true, || fails_an_assertion(2));
     assert_eq!(code, 1000 + libc::SIGABRT, "{report}");
     assert_in_order(
@@ -100,6 +109,9 @@ fn panic_is_reported_as_failed_assertion() {
 
 #[test]
 fn disabled_crash_log_omits_fault_report_and_shortens_panic_report() {
+    if passed_in_own_process() {
+        return;
+    }
     assert_eq!(report_of("off", false, write_to_a_bad_address), (1000 + libc::SIGSEGV, String::new()));
     let (code, report) = report_of("off", false, || fails_an_assertion(3));
     assert_eq!(code, 1000 + libc::SIGABRT);
@@ -108,6 +120,9 @@ fn disabled_crash_log_omits_fault_report_and_shortens_panic_report() {
 
 #[test]
 fn a_section_that_faults_ends_the_report() {
+    if passed_in_own_process() {
+        return;
+    }
     let (code, report) = report_of("again", true, || {
         register_section("CLIENT LIST OUTPUT", &(), |()| {
             write_to_a_bad_address();
@@ -126,6 +141,9 @@ fn a_section_that_faults_ends_the_report() {
 
 #[test]
 fn running_out_of_stack_is_reported() {
+    if passed_in_own_process() {
+        return;
+    }
     #[allow(unconditional_recursion)]
     fn endless(depth: u64) -> u64 {
         let block = std::hint::black_box([depth; 8]);
@@ -145,6 +163,9 @@ fn running_out_of_stack_is_reported() {
 
 #[test]
 fn crash_removes_pid_file() {
+    if passed_in_own_process() {
+        return;
+    }
     let path = std::env::temp_dir().join(format!("redstart-crash-{}.pid", std::process::id()));
     std::fs::write(&path, "1\n").unwrap();
     report_of("pidfile", true, || {

@@ -1,7 +1,7 @@
 //! Tests for the log format, files, rotation and levels.
 
 use super::*;
-use crate::sys::fork::tests::in_child;
+use crate::sys::fork::tests::{in_child, passed_in_own_process};
 use std::path::Path;
 
 fn temp_dir(name: &str) -> PathBuf {
@@ -49,12 +49,18 @@ fn every_level() {
 
 #[test]
 fn lines_use_redis_log_format() {
+    if passed_in_own_process() {
+        return;
+    }
     let lines = logged("form", |o| LogOptions { level: Level::Debug, ..o }, |_| every_level());
     assert_eq!(lines.iter().map(|l| parts(l)).collect::<Vec<_>>(), ["M . a 1", "M - b", "M * c", "M # d", "M # e"]);
 }
 
 #[test]
 fn level_filters_lines_and_can_change_at_runtime() {
+    if passed_in_own_process() {
+        return;
+    }
     let lines = logged(
         "level",
         |o| o,
@@ -74,6 +80,9 @@ fn level_filters_lines_and_can_change_at_runtime() {
 
 #[test]
 fn roles_and_raw_lines() {
+    if passed_in_own_process() {
+        return;
+    }
     let lines = logged(
         "roles",
         |o| o,
@@ -93,6 +102,9 @@ fn roles_and_raw_lines() {
 
 #[test]
 fn other_crates_log_only_warnings() {
+    if passed_in_own_process() {
+        return;
+    }
     let lines = logged(
         "crates",
         |o| LogOptions { level: Level::Debug, ..o },
@@ -106,6 +118,9 @@ fn other_crates_log_only_warnings() {
 
 #[test]
 fn the_file_may_be_renamed_at_any_time() {
+    if passed_in_own_process() {
+        return;
+    }
     let lines = logged(
         "rename",
         |o| o,
@@ -120,6 +135,9 @@ fn the_file_may_be_renamed_at_any_time() {
 
 #[test]
 fn a_full_file_is_rotated_but_not_by_a_child() {
+    if passed_in_own_process() {
+        return;
+    }
     let lines = logged(
         "rotate",
         |o| LogOptions { max_size: 200, ..o },
@@ -144,6 +162,9 @@ fn a_full_file_is_rotated_but_not_by_a_child() {
 
 #[test]
 fn log_file_has_mode_0644() {
+    if passed_in_own_process() {
+        return;
+    }
     use std::os::unix::fs::PermissionsExt;
     logged(
         "mode",
@@ -180,6 +201,9 @@ fn dates_match_strftime() {
 
 #[test]
 fn local_offset_follows_time_zone() {
+    if passed_in_own_process() {
+        return;
+    }
     let code = in_child(|| {
         // SAFETY: this forked child has only one thread, so nothing else reads the environment.
         unsafe { std::env::set_var("TZ", "XST-5:30") };
