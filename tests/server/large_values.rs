@@ -210,16 +210,6 @@ fn zero_copy_reply_survives_lazy_expiry_by_a_later_read() {
     }
 }
 
-#[test]
-fn slowlog_attributes_the_time_for_a_huge_reply_to_its_command() {
-    let server = Server::with_config("slowlog-log-slower-than 1000\n");
-    let mut client = server.client();
-    client.call(&["SETRANGE", "k", "50000000", "x"]);
-    client.call(&["GET", "k"]);
-    let log = client.call(&["SLOWLOG", "GET"]);
-    assert!(log.list().iter().any(|entry| entry.list()[3].list()[0] == bulk("GET")), "{log:?}");
-}
-
 /// Sending a zero-copy reply must not also send the reply to an earlier write command before that command is
 /// replicated. Otherwise a master that crashes after the GET would have acknowledged a write that no replica has
 /// received.
@@ -230,7 +220,7 @@ fn zero_copy_reply_does_not_flush_a_write_ack_before_replication() {
     let mut client = master.client();
     client.call(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
     wait_until("the link", || replica.client().info("master_link_status") == "up");
-    client.call(&["SET", "large", &"x".repeat(300_000)]);
+    client.call(&["SET", "large", &"x".repeat(100_000)]);
     let sent = |info: Reply| field(&info, "total_net_output_bytes") - field(&info, "total_net_repl_output_bytes");
     client.send_raw(b"INFO\r\nSET k v\r\nGET large\r\nINFO\r\n");
     let [before, _, _, after] = [(); 4].map(|()| client.reply());

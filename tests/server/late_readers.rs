@@ -104,8 +104,7 @@ fn client_that_half_closes_after_sending_gets_every_reply() {
 fn client_may_send_a_whole_pipeline_before_it_reads() {
     // The input that waits for a suspended pipeline does not count against the query buffer limit.
     let (server, _) = server_with_page("client-query-buffer-limit 1mb\n");
-    let value =
-        |round: usize| format!("{round:0width$}", width = if round.is_multiple_of(1000) { 100_000 } else { 800 });
+    let value = |round: usize| format!("{round:08}").repeat(if round.is_multiple_of(1000) { 12_500 } else { 100 });
     let round = |round| [encode_request(&["SET", "k", &value(round)]), encode_request(&["GET", "k"])].concat();
     let mut client = server.client();
     client.send_raw(&(0..30_000).flat_map(round).collect::<Vec<_>>());
