@@ -39,6 +39,7 @@ use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::base::num;
 use crate::base::rng::Rng;
+use crate::base::shared_bytes::SHARED_MIN;
 use crate::call::{Args, Call, Class, CmdError, DbId, Effects, Event, Garbage};
 use crate::value::{Limits, Typed};
 
@@ -614,12 +615,17 @@ pub fn string(bytes: &[u8]) -> NewValue<'_> {
 }
 
 /// Like [`string`], for argument `i` of a request. A very large argument is stored in the buffer that it arrived in.
-#[inline]
-pub(crate) fn string_arg(args: Args<'_>, i: usize) -> NewValue<'_> {
-    match args.shared(i) {
-        Some(shared) if !shared.is_stored() => NewValue::Shared(shared.clone()),
-        _ => string(args.get(i)),
+#[inline(always)]
+pub(crate) fn string_arg<'a>(args: &Args<'a>, i: usize) -> NewValue<'a> {
+    #[cold]
+    fn large<'a>(args: &Args<'a>, i: usize) -> NewValue<'a> {
+        match args.shared(i) {
+            Some(shared) if !shared.is_stored() => NewValue::Shared(shared.clone()),
+            _ => NewValue::Bytes(args.get(i)),
+        }
     }
+    let bytes = args.get(i);
+    if bytes.len() >= SHARED_MIN { large(args, i) } else { string(bytes) }
 }
 
 /// Returns the hash of a key, reusing the hash precomputed for the request if there is one.

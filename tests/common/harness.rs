@@ -611,6 +611,11 @@ impl Client {
         Ok(Reply::parse(&mut bytes.as_slice()))
     }
 
+    /// Reads and discards `count` bytes.
+    pub fn skip_bytes(&mut self, count: usize) -> io::Result<()> {
+        self.stream.read_exact(&mut vec![0; count])
+    }
+
     /// Returns the local port, which identifies this connection on the server.
     pub fn port(&self) -> u16 {
         self.stream.get_ref().local_addr().unwrap().port()

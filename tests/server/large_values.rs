@@ -220,7 +220,7 @@ fn zero_copy_reply_does_not_flush_a_write_ack_before_replication() {
     let mut client = master.client();
     client.call(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
     wait_until("the link", || replica.client().info("master_link_status") == "up");
-    client.call(&["SET", "large", &"x".repeat(100_000)]);
+    client.call(&["SET", "large", &"x".repeat(300_000)]);
     let sent = |info: Reply| field(&info, "total_net_output_bytes") - field(&info, "total_net_repl_output_bytes");
     client.send_raw(b"INFO\r\nSET k v\r\nGET large\r\nINFO\r\n");
     let [before, _, _, after] = [(); 4].map(|()| client.reply());

@@ -58,8 +58,9 @@ fn assert_cache_survives_by_closing_clients(server: &Server, admin: &mut Client)
 
 #[test]
 fn late_readers_of_a_pipeline_evict_no_keys_and_get_every_reply() {
-    for (value, count) in [(page(), 3000), ("l".repeat(1 << 20), 30)] {
-        let (server, mut admin) = cache("");
+    let high_limits = "maxmemory-clients 1gb\nclient-output-buffer-limit normal 1gb 0 0\n";
+    for (value, count, config) in [(page(), 3000, ""), (page(), 3000, high_limits), ("l".repeat(1 << 20), 30, "")] {
+        let (server, mut admin) = cache(config);
         admin.call(&["SET", "value", &value]);
         let mut readers = clients_after_sending(&server, 10, &repeated(&["GET", "value"], count));
         assert_eq!(admin.call(&["SET", "one-more", "v"]), status("OK"));
@@ -75,10 +76,10 @@ fn late_readers_of_a_pipeline_evict_no_keys_and_get_every_reply() {
 fn client_that_never_reads_has_all_its_commands_executed() {
     let requests = [repeated(&["GET", "page"], 20_000), encode_request(&["INCR", "done"])].concat();
     // The 160 MB of replies do not fit into the cache, so that server closes the client before the INCR.
-    for (server, mut admin) in [server_with_page("timeout 1\n"), cache("")] {
+    for (server, _) in [server_with_page("timeout 1\n"), cache("")] {
         let _client = clients_after_sending(&server, 1, &requests);
         wait_until("the last command", || server.client().call(&["GET", "done"]) == bulk("1"));
-        assert_eq!(admin.try_call(&[&["PING"]]).map_or(0, |_| number(&mut admin, "evicted_keys")), 0);
+        assert_eq!(number(&mut server.client(), "evicted_keys"), 0);
     }
 }
 
@@ -181,4 +182,67 @@ fn unread_output_closes_no_client_without_an_eviction_policy() {
     let _clients = clients_after_sending(&server, 4, &large_transaction());
     wait_until("an OOM error", || matches!(admin.call(&["SET", "k", "v"]), Reply::Error(_)));
     assert_eq!(number(&mut admin, "client_unread_output_disconnections"), 0);
+}
+
+#[test]
+fn input_of_a_suspended_pipeline_does_not_fill_the_cache() {
+    let (server, mut admin) = cache("maxmemory-policy noeviction\n");
+    let value = "v".repeat(1 << 20);
+    admin.call(&["SET", "large", &value]);
+    let requests = [repeated(&["GET", "large"], 200), repeated(&["SET", "other", &value], 60)].concat();
+    let mut client = clients_after_sending(&server, 1, &requests).remove(0);
+    assert!(number(&mut admin, "used_memory") < 80 << 20);
+    (0..200).for_each(|_| assert!(client.reply() == bulk(&value)));
+    (0..60).for_each(|_| assert_eq!(client.reply(), status("OK")));
+}
+
+#[test]
+fn suspended_pipeline_waits_for_a_slow_script_instead_of_getting_busy_errors() {
+    let (server, mut admin) = cache("busy-reply-threshold 10\n");
+    let mut client = clients_after_sending(&server, 1, &repeated(&["GET", "page"], 3000)).remove(0);
+    let _runner = clients_after_sending(&server, 1, &encode_request(&["EVAL", "while true do end", "0"]));
+    wait_until("the script to be busy", || admin.call(&["PING"]) != status("PONG"));
+    std::thread::scope(|scope| {
+        scope.spawn(|| (0..3000).for_each(|_| assert!(client.reply() == bulk(&page()))));
+        // Each of these replies takes an event loop iteration, in which the server also serves the reader.
+        (0..500).for_each(|_| _ = admin.call(&["PING"]));
+        assert_eq!(admin.call(&["SCRIPT", "KILL"]), status("OK"));
+    });
+}
+
+#[test]
+fn idle_timeout_closes_a_suspended_client_after_its_quit() {
+    let (server, _) = server_with_page("timeout 1\n");
+    let requests = [repeated(&["GET", "page"], 3000), encode_request(&["QUIT"]), repeated(&["PING"], 10_000)].concat();
+    let _client = clients_after_sending(&server, 1, &requests);
+    let is_listed = || server.client().call(&["CLIENT", "LIST"]).text().contains("tot-cmds=3001");
+    wait_until("QUIT to run", || server.client().call(&["INFO", "commandstats"]).text().contains("cmdstat_quit"));
+    wait_until("the client to be closed", || !is_listed());
+}
+
+#[test]
+fn eviction_of_values_that_unread_replies_refer_to_stops_at_the_allowance() {
+    let (server, mut admin) = server_with_page("maxmemory-policy allkeys-random\n");
+    admin.call(&["DEBUG", "POPULATE", "100", "key", "1000000"]);
+    let keys: Vec<String> = (0..100).map(|n| format!("key:{n}")).collect();
+    let mget: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    let _reader = clients_after_sending(&server, 1, &encode_request(&mget));
+    let used = admin.info("used_memory");
+    admin.call(&["CONFIG", "SET", "maxmemory", &used]);
+    (0..200).for_each(|n| assert_eq!(admin.call(&["SET", &format!("new:{n}"), &page()]), status("OK")));
+    let exists: Vec<&str> = ["EXISTS"].into_iter().chain(mget[1..].iter().copied()).collect();
+    let left = admin.call(&exists);
+    assert!(matches!(left, Reply::Int(88..)), "{left:?}");
+}
+
+#[test]
+fn slow_readers_do_not_keep_the_server_far_above_maxmemory() {
+    let (server, mut admin) = cache("");
+    let mut clients = clients_after_sending(&server, 10, &large_transaction());
+    wait_until("clients to be closed", || {
+        // A read of a closed client fails, which is expected.
+        clients.iter_mut().for_each(|client| _ = client.skip_bytes(20_000));
+        number(&mut admin, "client_unread_output_disconnections") >= 3
+    });
+    assert_eq!(number(&mut admin, "evicted_keys"), 0);
 }

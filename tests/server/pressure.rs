@@ -121,6 +121,15 @@ fn full_sync_and_debug_reload_free_the_old_dataset_before_they_load() {
 }
 
 #[test]
+fn promotion_frees_the_expiry_records_of_a_writable_replica_in_the_background() {
+    let (_server, mut client) = start("replicaof 127.0.0.1 1\nreplica-read-only no\n");
+    assert_eq!(client.call(&["SET", "local", "v", "EX", "1000"]), status("OK"));
+    assert_eq!(client.call(&["REPLICAOF", "NO", "ONE"]), status("OK"));
+    wait_until("the records to be freed", || number(&mut client, "lazyfreed_objects") == 1);
+    assert!(matches!(client.call(&["TTL", "local"]), Reply::Int(1..)));
+}
+
+#[test]
 fn lowering_maxmemory_during_a_save_keeps_keys() {
     for (policy, ttl) in [("allkeys-lru", ""), ("volatile-lru", ", 'EX', 10000")] {
         let (_server, mut client) = start(&format!("maxmemory-policy {policy}\nrdb-key-save-delay 1000000\n"));

@@ -138,7 +138,7 @@ fn msetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     for i in pairs {
         let (key, value) = (call.arg(i), call.arg(i + 1));
-        ks.set(key, string_arg(call.args, i + 1), expire, call);
+        ks.set(key, string_arg(&call.args, i + 1), expire, call);
         call.modified(key, SET_EVENT, 1);
         let mut digits = [0; num::MAX_DECIMAL_LEN];
         match expire_at {
@@ -161,7 +161,7 @@ fn check_pairs(call: &Call<'_>, command: &'static str) -> CmdResult {
 fn set_pairs(ks: &mut Keyspace, call: &mut Call<'_>) {
     for i in (1..call.args.len()).step_by(2) {
         let key = call.arg(i);
-        ks.set(key, string_arg(call.args, i + 1), Expire::Clear, call);
+        ks.set(key, string_arg(&call.args, i + 1), Expire::Clear, call);
         call.modified(key, SET_EVENT, 1);
     }
 }

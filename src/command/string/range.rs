@@ -47,7 +47,7 @@ fn append(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             len + tail.len()
         }
         None => {
-            ks.set(key, string_arg(call.args, 2), Expire::Clear, call);
+            ks.set(key, string_arg(&call.args, 2), Expire::Clear, call);
             tail.len()
         }
     };

@@ -38,7 +38,7 @@ pub(crate) const SET: DataCommand = Command::new(
 fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
     if call.args.len() == 3 {
-        ks.set(key, string_arg(call.args, 2), Expire::Clear, call);
+        ks.set(key, string_arg(&call.args, 2), Expire::Clear, call);
         call.modified(key, SET_EVENT, 1);
         call.reply.ok();
         return Ok(());
@@ -52,7 +52,7 @@ fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         Some(expire_at) => set_with_expire(ks, call, 2, expire_at),
         None => {
             let expire = if options.expiry == ExpireOption::KeepTtlOrPersist { Expire::Keep } else { Expire::Clear };
-            ks.set(key, string_arg(call.args, 2), expire, call);
+            ks.set(key, string_arg(&call.args, 2), expire, call);
             call.modified(key, SET_EVENT, 1);
             if options.get || matches!(options.condition, Some(Condition::Value(_))) {
                 call.replicate_argv(propagated_args(call.args));
@@ -197,7 +197,7 @@ fn propagated_args(args: Args<'_>) -> Argv {
 /// PXAT.
 fn set_with_expire(ks: &mut Keyspace, call: &mut Call<'_>, i: usize, expire_at: Millis) {
     let key = call.arg(1);
-    ks.set(key, string_arg(call.args, i), Expire::At(expire_at), call);
+    ks.set(key, string_arg(&call.args, i), Expire::At(expire_at), call);
     call.modified(key, SET_EVENT, 1);
     call.notify(key, event::EXPIRE);
     if call.needs_propagation() {
@@ -261,7 +261,7 @@ fn setnx(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.int(0);
         return Ok(());
     }
-    ks.set(key, string_arg(call.args, 2), Expire::Clear, call);
+    ks.set(key, string_arg(&call.args, 2), Expire::Clear, call);
     call.modified(key, SET_EVENT, 1);
     call.reply.int(1);
     Ok(())
@@ -287,7 +287,7 @@ fn getset(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         Some(entry) => reply_string(call.reply, entry)?,
         None => call.reply.null(),
     }
-    ks.set(key, string_arg(call.args, 2), Expire::Clear, call);
+    ks.set(key, string_arg(&call.args, 2), Expire::Clear, call);
     call.modified(key, SET_EVENT, 1);
     call.replicate_as(&[b"SET", key, value]);
     Ok(())

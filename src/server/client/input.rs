@@ -422,7 +422,7 @@ impl Server {
         let mut partial = self.clients[slot].partial.take();
         let mut reply = self.take_reply(slot);
         self.exec.input_len = buf.len() + partial.as_ref().map_or(0, |partial| partial.big_arg_bytes());
-        let (mut at, mut suspend_at) = (0, self.clients[slot].suspend_at(&reply));
+        let (mut at, mut suspend_at) = (0, self.clients[slot].suspend_at(&self.config, &reply));
         loop {
             let limits = self.clients.request_limits(&self.acl, &self.config, slot);
             let progress = request::parse(buf, at, &mut partial, limits, batch);

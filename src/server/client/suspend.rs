@@ -1,11 +1,12 @@
 //! Suspends the pipeline of a client that has many unsent replies.
 //!
-//! Replies can be far larger than their requests, so a pipeline stops after `SUSPEND_OUTPUT` bytes of unsent replies
+//! Replies can be far larger than their requests, so a pipeline stops at a certain amount of unsent replies
 //! and continues when the client has read them. The server keeps reading the socket meanwhile and stores the input in
 //! a `DeferredInput`, because many clients send a whole pipeline before they read.
 //!
-//! Invariants: every command that has been received is executed. The pipeline also continues if the client has read
-//! nothing for a bounded time, if the deferred input takes more memory than the replies, or if the connection breaks.
+//! Invariants: every command that has been received is executed, unless an administrator kills the client or stops the
+//! server first. The pipeline also continues if the client has read nothing for a bounded time, if the deferred input
+//! takes more memory than the replies, or if the connection breaks.
 //! Deferred input comes after the bytes in `Client::input`.
 //!
 //! Counterpart in C Redis: none.
@@ -21,13 +22,19 @@ use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::sys::alloc;
 
-/// A pipeline is suspended at this many bytes of unsent replies, and continues below `RESUME_OUTPUT`.
-const SUSPEND_OUTPUT: usize = 256 * 1024;
+/// A pipeline is suspended when its unsent replies reach `1 / SUSPEND_SHARE` of `maxmemory`, within these bounds. Many
+/// suspended clients then fit into a small cache. The upper bound is faster, because it needs fewer writes.
+const SUSPEND_SHARE: u64 = 400;
+const SUSPEND_MIN: u64 = 256 << 10;
+const SUSPEND_MAX: u64 = 2 << 20;
+/// A suspended pipeline continues when fewer bytes than this are unsent.
 const RESUME_OUTPUT: usize = 64 * 1024;
 /// How long a client may read nothing before its pipeline continues anyway, in milliseconds. The longer time applies
 /// when at least half of `maxmemory` is used, because further replies could then evict keys.
 const MAX_STALL_MS: u64 = 1000;
 const MAX_STALL_NEAR_LIMIT_MS: u64 = 8000;
+/// An output limit of up to `1 / LOW_LIMIT_SHARE` of `maxmemory` takes the place of suspension.
+const LOW_LIMIT_SHARE: u64 = 4;
 
 /// The unparsed input of a client whose pipeline is suspended.
 #[derive(Debug, Default)]
@@ -68,8 +75,9 @@ impl Client {
 
     /// Returns the length of `reply`, the client's reply buffer, at which the pipeline that is about to run stops.
     #[inline]
-    pub(super) fn suspend_at(&self, reply: &ReplyBuf) -> usize {
-        SUSPEND_OUTPUT + if self.deferred.is_some() { reply.len() } else { reply.sent }
+    pub(super) fn suspend_at(&self, config: &Config, reply: &ReplyBuf) -> usize {
+        let share = if config.maxmemory == 0 { SUSPEND_MAX } else { config.maxmemory / SUSPEND_SHARE };
+        share.clamp(SUSPEND_MIN, SUSPEND_MAX) as usize + if self.deferred.is_some() { reply.len() } else { reply.sent }
     }
 
     /// Suspends the pipeline. `rest` is the input that follows the last command that has run.
@@ -85,13 +93,16 @@ impl Client {
 
 impl Clients {
     /// Returns true if the client's pipeline may be suspended. A client with a configured limit on its output is exempt,
-    /// because the limit must close it at the same point as on Redis.
+    /// so that the limit closes it at the same point as on Redis, unless that limit is too high to protect the dataset.
     #[cold]
     pub(super) fn can_suspend(&self, config: &Config, slot: usize) -> bool {
         let client = &self[slot];
-        let limit = config.output_limit(client.class());
-        let has_limit = limit.hard != 0 || limit.soft != 0 || config.maxmemory_clients_bytes() != 0;
-        !has_limit && !client.flags.intersects(Flags::REPLICA | Flags::IMPORT)
+        let own = config.output_limit(client.class());
+        let limit =
+            [own.hard, own.soft, config.maxmemory_clients_bytes()].into_iter().filter(|bytes| *bytes != 0).min();
+        let has_low_limit =
+            limit.is_some_and(|bytes| config.maxmemory == 0 || bytes <= config.maxmemory / LOW_LIMIT_SHARE);
+        !has_low_limit && !client.flags.intersects(Flags::REPLICA | Flags::IMPORT)
     }
 
     /// Shuts down the connection of a suspended client. The client is freed once its remaining commands have run.
@@ -123,7 +134,9 @@ fn may_continue(srv: &Server, slot: usize) -> bool {
     let client = &srv.clients[slot];
     let is_near_limit = srv.config.maxmemory > 0 && alloc::used_memory() as u64 >= srv.config.maxmemory / 2;
     let max_stall_ms = if is_near_limit { MAX_STALL_NEAR_LIMIT_MS } else { MAX_STALL_MS };
-    let is_ready = client.output_len() < RESUME_OUTPUT.max(client.deferred_len())
+    let is_ready = client.output_len() < RESUME_OUTPUT
+        // The capacity excludes the strings of zero-copy replies, which usually take no memory of their own.
+        || client.deferred_len() > client.reply.capacity().max(RESUME_OUTPUT)
         || client.stalled_ms(srv.clock.mono_us() / 1000).is_some_and(|ms| ms >= max_stall_ms)
         || !srv.clients.can_suspend(&srv.config, slot);
     is_ready && !client.flags.intersects(Flags::STOPPED)
@@ -134,6 +147,10 @@ fn may_continue(srv: &Server, slot: usize) -> bool {
 #[cold]
 pub(super) fn serve(srv: &mut Server, slot: usize) {
     let may_continue = may_continue(srv, slot);
+    if may_continue && srv.clients[slot].deferred_len() > 0 && srv.between_units().is_none() {
+        // These commands may have arrived before the slow script or the load began, so they must not get its error.
+        return srv.clients.schedule_read(slot);
+    }
     let client = &mut srv.clients[slot];
     let Some(deferred) = &mut client.deferred else { return };
     if may_continue && let Some(mut chunk) = deferred.pop_front() {

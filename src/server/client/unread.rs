@@ -10,7 +10,8 @@
 
 use std::cmp::Reverse;
 
-use super::{Client, Flags};
+use super::Flags;
+use super::clients::Clients;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::keys::evict;
@@ -24,11 +25,13 @@ const MAX_STALL_MS: u64 = 2000;
 /// The shorter time that applies when memory exceeds `maxmemory` by more than `1 / URGENT_SHARE` of it.
 const URGENT_STALL_MS: u64 = 250;
 const URGENT_SHARE: usize = 4;
+/// Once memory has been that high for this many milliseconds, clients are closed even if they read.
+const MAX_URGENT_MS: u64 = 1000;
 /// The maximum age of a measurement of the unsent output, in milliseconds.
 const MEASUREMENT_MS: u64 = 100;
 const EXEMPT: Flags = Flags::MASTER.union(Flags::REPLICA).union(Flags::IMPORT).union(Flags::NO_EVICT);
 /// Clients whose output grows without any request, so that slow reading does not bound it.
-const RECEIVES_PUSHES: Flags = Flags::SUBSCRIBED.union(Flags::MONITOR).union(Flags::TRACKING);
+const RECEIVES_PUSHES: Flags = Flags::SUBSCRIBED.union(Flags::MONITOR);
 
 /// The last measurement of the unsent output. Measuring visits every client, so it is repeated only when memory usage
 /// has changed by a part of the allowance, or after `MEASUREMENT_MS`.
@@ -40,6 +43,8 @@ pub struct UnreadOutput {
     pub evicted_since: usize,
     allocated: usize,
     measured_ms: u64,
+    /// Since when unsent output has kept memory far above `maxmemory` (see `URGENT_SHARE`).
+    urgent_since_ms: Option<u64>,
 }
 
 /// Measures the unsent output if necessary, and closes clients if it keeps the server above `maxmemory`. `running` is
@@ -55,43 +60,60 @@ pub fn check(srv: &mut Server, running: Option<&ReplyBuf>) {
     let last = &srv.evict.unread;
     let change = (allocated + last.evicted_since).abs_diff(last.allocated);
     if change >= allowance / 4 || now_ms.saturating_sub(last.measured_ms) >= MEASUREMENT_MS {
+        let urgent_since_ms = last.urgent_since_ms;
         srv.evict.unread = UnreadOutput { allocated, measured_ms: now_ms, ..UnreadOutput::default() };
         // Without evictable keys there is nothing to protect. Writes are then rejected, as on Redis.
         if srv.config.maxmemory_close_unread_clients && evict::has_evictable_keys(&srv.ks, &srv.config) {
-            measure_and_close(srv, running.map_or(0, ReplyBuf::retained_bytes), limit, allowance);
+            let output = measure(&srv.clients, running);
+            srv.evict.unread.not_counted = output.total.saturating_sub(allowance);
+            if srv.evict.unread.not_counted > 0 {
+                close_clients(srv, output, limit, urgent_since_ms);
+            }
         }
     }
 }
 
-fn unsent_memory(client: &Client) -> usize {
-    client.reply.retained_bytes() + client.deferred_len()
+/// The memory of the unsent output of all clients that are not exempt, in bytes.
+#[derive(Default)]
+struct Measurement {
+    total: usize,
+    /// The part of `total` that belongs to clients that are already being closed.
+    closing: usize,
+    /// The memory and the index of each other client whose socket is full.
+    stalled: Vec<(usize, usize)>,
 }
 
 #[cold]
-fn measure_and_close(srv: &mut Server, running_bytes: usize, limit: usize, allowance: usize) {
-    let (mut total, mut closing, mut stalled) = (running_bytes, 0, Vec::new());
-    for (slot, client) in srv.clients.iter().filter(|(_, client)| !client.flags.intersects(EXEMPT)) {
-        let bytes = unsent_memory(client);
-        total += bytes;
+fn measure(clients: &Clients, running: Option<&ReplyBuf>) -> Measurement {
+    let mut output = Measurement { total: running.map_or(0, ReplyBuf::retained_bytes), ..Measurement::default() };
+    for (slot, client) in clients.iter().filter(|(_, client)| !client.flags.intersects(EXEMPT)) {
+        let bytes = client.reply.retained_bytes() + client.deferred_len();
+        output.total += bytes;
         if client.flags.contains(Flags::CLOSE_ASAP) || client.discards_replies() {
-            closing += bytes;
+            output.closing += bytes;
         } else if client.stalled_since_ms != 0 && !client.executing {
-            stalled.push((bytes, slot));
+            output.stalled.push((bytes, slot));
         }
     }
-    let not_counted = total.saturating_sub(allowance);
-    srv.evict.unread.not_counted = not_counted;
-    if not_counted == 0 {
-        return;
-    }
+    output
+}
+
+/// Closes the largest of the stalled clients, as far as their output keeps memory above `limit`.
+#[cold]
+fn close_clients(srv: &mut Server, mut output: Measurement, limit: usize, urgent_since_ms: Option<u64>) {
     let excess = srv.used_memory().saturating_sub(srv.mem_not_counted_for_evict()).saturating_sub(limit);
-    let mut to_free = excess.min(not_counted).saturating_sub(closing);
+    let mut to_free = excess.min(srv.evict.unread.not_counted).saturating_sub(output.closing);
     let (is_urgent, now_ms) = (to_free > limit / URGENT_SHARE, srv.clock.mono_us() / 1000);
-    stalled.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
-    for (bytes, slot) in stalled {
+    srv.evict.unread.urgent_since_ms = is_urgent.then(|| urgent_since_ms.unwrap_or(now_ms));
+    let is_overdue = srv.evict.unread.urgent_since_ms.is_some_and(|since| now_ms - since >= MAX_URGENT_MS);
+    output.stalled.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
+    // One client may always finish reading a reply, however large that reply is.
+    let tolerated = limit / URGENT_SHARE + output.stalled.first().map_or(0, |(bytes, _)| *bytes);
+    for (rank, (bytes, slot)) in output.stalled.into_iter().enumerate() {
         let client = &mut srv.clients[slot];
         let max_stall_ms = match is_urgent {
             true if client.flags.intersects(RECEIVES_PUSHES) => 0,
+            true if is_overdue && rank > 0 && to_free > tolerated => 0,
             true => URGENT_STALL_MS,
             false => MAX_STALL_MS,
         };
@@ -109,8 +131,8 @@ fn measure_and_close(srv: &mut Server, running_bytes: usize, limit: usize, allow
 
 fn close(srv: &mut Server, slot: usize, bytes: usize) {
     log::warn!(
-        "Closing a client that does not read its {bytes} bytes of output, which would otherwise evict keys. \
-         'maxmemory-close-unread-clients no' disables this. Client: {}",
+        "Closing a client that does not read its {bytes} bytes of output fast enough. They would otherwise evict \
+         keys. 'maxmemory-close-unread-clients no' disables this. Client: {}",
         srv.describe(slot)
     );
     srv.stats.unread_output_disconnections += 1;

@@ -42,7 +42,7 @@ use crate::call::{Class, Effects, Event};
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::keyspace::db::KeyScope;
 use crate::keyspace::evict::{Eviction, Policy, Rank};
-use crate::keyspace::{Keyspace, Removal, discard};
+use crate::keyspace::{Keyspace, Removal, RemovedValue, discard};
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::unread::{self, UnreadOutput};
@@ -264,7 +264,7 @@ impl Server {
         memory
     }
 
-    /// Evicts one key. Returns the bytes freed, immediately or by the background thread, or `None` if there is no
+    /// Evicts one key. Returns the bytes freed, immediately or later, or `None` if there is no
     /// candidate. `key` is a reusable buffer for the key's name.
     fn evict_one(&mut self, policy: Policy, key: &mut Vec<u8>, fx: &mut Effects) -> Option<isize> {
         let (samples, lazy) = (self.config.maxmemory_samples as usize, self.config.lazyfree_lazy_eviction);
@@ -272,6 +272,11 @@ impl Server {
         let (before, garbage) = (self.used_memory(), fx.garbage.len());
         let began = ticks();
         let taken = self.ks.remove(db, key, Removal::Evicted).expect("the eviction victim exists");
+        // A string that unsent replies refer to is freed only later. It counts as their memory from now on.
+        let left_to_replies = match &taken {
+            RemovedValue::Shared(string) if !string.is_unique() => string.capacity(),
+            _ => 0,
+        };
         discard(taken, lazy, fx);
         // What search indexes held for the key is part of the gain, and can be much more than the key itself.
         self.subscribers.deliver(&mut self.ks);
@@ -281,7 +286,7 @@ impl Server {
         let lazy_bytes: usize = fx.garbage[garbage..].iter().map(|g| g.bytes).sum();
         // Measure the freed memory before recording the DEL and the notifications, whose allocations would distort the
         // result.
-        let gain = before as isize - self.used_memory() as isize + lazy_bytes as isize;
+        let gain = before as isize - self.used_memory() as isize + (lazy_bytes + left_to_replies) as isize;
         self.stats.evicted_keys += 1;
         self.evict.unread.evicted_since += gain.max(0) as usize;
         fx.also_propagate(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, key]);

@@ -132,7 +132,7 @@ impl Server {
             .iter()
             .filter(|(_, c)| !c.flags.intersects(exempt) && !c.stream.is_low_water_raised() && idle(c.last_seen_ms))
             // A suspended pipeline must run to its end first.
-            .filter(|(_, c)| c.deferred_len() == 0)
+            .filter(|(_, c)| c.deferred_len() == 0 || c.flags.contains(Flags::CLOSE_AFTER_REPLY))
             .map(|(slot, _)| slot)
             .collect();
         for slot in idle_slots {

@@ -38,7 +38,7 @@ impl LocalExpires {
     /// Stops tracking all keys. The records are freed on the background thread, because each has its own allocations.
     pub fn clear(&mut self, bio: &Bio) {
         if !self.is_empty() {
-            bio.submit(Job::Drop { value: Box::new(std::mem::take(self)), objects: 0, bytes: 0 });
+            bio.submit(Job::Drop { value: Box::new(std::mem::take(self)), objects: 1, bytes: 0 });
         }
     }
 
