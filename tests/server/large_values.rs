@@ -273,6 +273,9 @@ fn unsent_zero_copy_reply_keeps_its_value_when_the_key_changes() {
         let mut reader = server.client();
         reader.send(&["GET", "k"]);
         reader.wait_until_read();
+        let list = writer.call(&["CLIENT", "LIST"]).text();
+        let mut totals = list.split(' ').filter_map(|field| field.strip_prefix("tot-mem=")?.parse::<usize>().ok());
+        assert!(totals.any(|bytes| bytes >= value.len()), "{list}");
         assert!(!matches!(writer.call(change), Reply::Error(_)));
         assert!(reader.reply() == bulk(&value), "{change:?}");
     }

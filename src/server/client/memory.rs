@@ -32,13 +32,15 @@ pub struct Memory {
     pub reply: usize,
     pub reply_used: usize,
     pub unsent: usize,
+    /// Length of the strings of zero-copy replies, which are usually part of the dataset too.
+    pub shared: usize,
     /// Memory of the connection itself, and of its names, subscriptions, watched keys and tracking prefixes.
     pub other: usize,
 }
 
 impl Memory {
     pub fn total(&self) -> usize {
-        self.input + self.input_free + self.argv + self.queued + self.reply + self.other
+        self.input + self.input_free + self.argv + self.queued + self.reply + self.shared + self.other
     }
 
     fn of(client: &Client) -> Memory {
@@ -58,6 +60,7 @@ impl Memory {
             reply: client.reply.capacity(),
             reply_used: client.reply.len().min(client.reply.capacity()),
             unsent: client.output_len(),
+            shared: client.reply.shared_len(),
             other: size_of::<Client>()
                 + (client.input.len() - input + partial).saturating_sub(arguments)
                 + names
@@ -86,11 +89,6 @@ impl Server {
     pub fn client_memory(&self, slot: usize) -> Memory {
         let client = &self.clients[slot];
         let mut memory = Memory::of(client);
-        if self.clients.memory_limit != 0 {
-            // The limit covers the strings of zero-copy replies, because a client keeps them alive after their keys
-            // have changed.
-            memory.reply += client.reply.shared_len();
-        }
         if client.flags.contains(Flags::WATCHING) {
             memory.other += self.watch.memory_of(client.reference(slot));
         }
@@ -108,7 +106,10 @@ impl Server {
     pub fn update_client_memory(&mut self, slot: usize) {
         // A replica's output is the replication stream, which is accounted separately.
         let is_replica = self.clients[slot].flags.contains(Flags::REPLICA);
-        let bytes = if is_replica { 0 } else { self.client_memory(slot).total() };
+        let memory = if is_replica { Memory::default() } else { self.client_memory(slot) };
+        // `maxmemory-clients` covers the strings of zero-copy replies, because a client keeps them alive after their
+        // keys have changed. Without that limit, leave them out, so that INFO does not count them twice.
+        let bytes = memory.total() - if self.clients.memory_limit == 0 { memory.shared } else { 0 };
         self.clients.set_accounted_memory(slot, bytes);
         if self.clients.over_memory_limit() {
             self.exec.set_flag(SlowPathFlags::CLIENT_MEMORY, true);
