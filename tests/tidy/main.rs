@@ -51,7 +51,7 @@ fn files_and_functions_are_short() {
 
 #[test]
 fn server_methods_and_entries_are_limited() {
-    report(server_size::check(&tree(&["src"]), server_size::MAX_METHODS, server_size::MAX_ENTRIES));
+    report(server_size::check(&tree(&["src"]), server_size::MAX_FUNCTIONS, server_size::MAX_ENTRIES));
 }
 
 #[test]
