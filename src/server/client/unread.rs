@@ -105,7 +105,7 @@ fn close_clients(srv: &mut Server, mut output: Measurement, limit: usize, urgent
     let mut to_free = excess.min(srv.evict.unread.not_counted).saturating_sub(output.closing);
     let (is_urgent, now_ms) = (to_free > limit / URGENT_SHARE, srv.clock.mono_us() / 1000);
     srv.evict.unread.urgent_since_ms = is_urgent.then(|| urgent_since_ms.unwrap_or(now_ms));
-    let is_overdue = srv.evict.unread.urgent_since_ms.is_some_and(|since| now_ms - since >= MAX_URGENT_MS);
+    let closes_slow_readers = srv.evict.unread.urgent_since_ms.is_some_and(|since| now_ms - since >= MAX_URGENT_MS);
     output.stalled.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
     // One client may always finish reading a reply, however large that reply is.
     let tolerated = limit / URGENT_SHARE + output.stalled.first().map_or(0, |(bytes, _)| *bytes);
@@ -113,7 +113,7 @@ fn close_clients(srv: &mut Server, mut output: Measurement, limit: usize, urgent
         let client = &mut srv.clients[slot];
         let max_stall_ms = match is_urgent {
             true if client.flags.intersects(RECEIVES_PUSHES) => 0,
-            true if is_overdue && rank > 0 && to_free > tolerated => 0,
+            true if closes_slow_readers && rank > 0 && to_free > tolerated => 0,
             true => URGENT_STALL_MS,
             false => MAX_STALL_MS,
         };
