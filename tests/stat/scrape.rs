@@ -26,9 +26,11 @@ fn scrape_has_the_same_metrics_as_metrics_port() {
     });
     assert!(scraped.contains("\nredis_up 1\n") && !scraped.contains("server=\""), "{scraped}");
     let direct = get(own, "/metrics", "");
-    // A server with a busy script rejects INFO, so only the server itself can report that script.
+    // A server with a busy script rejects INFO, so only the server itself can report that script. The default
+    // INFO sections, which redis-stat reads, also lack search.
     let (of_stat, of_server) = (families(&scraped), families(&direct));
-    let differing: Vec<_> = of_stat.symmetric_difference(&of_server).collect();
+    let differing: Vec<_> =
+        of_stat.symmetric_difference(&of_server).filter(|line| !line.contains(" redis_search_")).collect();
     assert_eq!(differing, [&"# TYPE redis_script_busy gauge"]);
     for series in ["redis_commands_latencies_usec_bucket{cmd=\"debug\"", "redis_db_keys{", "redis_config_"] {
         let lines = |text: &str| text.lines().filter(|line| line.starts_with(series)).collect::<Vec<_>>().join("\n");
