@@ -26,8 +26,8 @@ fn scrape_has_the_same_metrics_as_metrics_port() {
     });
     assert!(scraped.contains("\nredis_up 1\n") && !scraped.contains("server=\""), "{scraped}");
     let direct = get(own, "/metrics", "");
-    // A server with a busy script rejects INFO, so only the server itself can report that script. The default
-    // INFO sections, which redis-stat reads, also lack search.
+    // A server with a busy script rejects INFO, so only the server itself can report that script. `INFO all`,
+    // which redis-stat reads, also lacks the search section.
     let (of_stat, of_server) = (families(&scraped), families(&direct));
     let differing: Vec<_> =
         of_stat.symmetric_difference(&of_server).filter(|line| !line.contains(" redis_search_")).collect();
