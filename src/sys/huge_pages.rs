@@ -57,11 +57,11 @@ impl HugeRanges {
     }
 }
 
-/// How a pass ended. An error means that the kernel cannot collapse memory into huge pages.
+/// How a pass ended.
 pub(crate) struct PassResult {
     pub ranges: HugeRanges,
-    /// `Ok(false)` if the pass was stopped before its end.
-    pub is_complete: io::Result<bool>,
+    /// An error usually means that the kernel cannot collapse memory into huge pages.
+    pub status: io::Result<()>,
 }
 
 /// Asks the running pass to stop after its current address range.
@@ -75,13 +75,13 @@ pub(crate) fn start_pass(mut ranges: HugeRanges, collapses: bool) -> io::Result<
     let _blocked = SignalsBlocked::now();
     std::thread::Builder::new().name("huge-pages".to_owned()).stack_size(256 << 10).spawn(move || {
         crash::use_alternate_stack();
-        let is_complete = pass(&mut ranges, collapses);
-        PassResult { ranges, is_complete }
+        let status = pass(&mut ranges, collapses);
+        PassResult { ranges, status }
     })
 }
 
-/// Scans all anonymous memory once, and updates `ranges`. Returns false if the scan was stopped.
-fn pass(ranges: &mut HugeRanges, collapses: bool) -> io::Result<bool> {
+/// Scans all anonymous memory once, or until it is stopped, and updates `ranges`.
+fn pass(ranges: &mut HugeRanges, collapses: bool) -> io::Result<()> {
     if collapses && read_to_string("/sys/kernel/mm/transparent_hugepage/enabled")?.contains("[never]") {
         return Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP));
     }
@@ -97,7 +97,7 @@ fn pass(ranges: &mut HugeRanges, collapses: bool) -> io::Result<bool> {
     let mut last_errno = 0;
     for range in areas.into_iter().flat_map(|area| area.step_by(huge)) {
         if STOP.load(Relaxed) {
-            return Ok(false);
+            return Ok(());
         }
         if collapses && is_mostly_resident(&pagemap, range, page, &mut entries)? {
             match paced(|| collapse(range, huge)) {
@@ -116,7 +116,7 @@ fn pass(ranges: &mut HugeRanges, collapses: bool) -> io::Result<bool> {
     // A kernel that is too old or lacks huge page support fails every range with one of these errors.
     match last_errno {
         libc::EINVAL | libc::ENOSYS if ranges.starts.is_empty() => Err(io::Error::from_raw_os_error(last_errno)),
-        _ => Ok(true),
+        _ => Ok(()),
     }
 }
 
@@ -233,9 +233,9 @@ mod tests {
             let result = start_pass(HugeRanges::default(), true).unwrap().join().unwrap();
             assert!(data.iter().enumerate().all(|(at, byte)| *byte == (at / PAGE) as u8));
             if !kernel_can_collapse() {
-                return i32::from(result.is_complete.is_ok() || result.ranges.bytes() != 0);
+                return i32::from(result.status.is_ok() || result.ranges.bytes() != 0);
             }
-            assert!(result.is_complete.unwrap());
+            result.status.unwrap();
             // Check only a lower bound, because the process may also hold memory from other tests.
             assert!(result.ranges.bytes() >= 7 * HUGE, "{}", result.ranges.bytes());
             let rollup = read_to_string("/proc/self/smaps_rollup").unwrap();

@@ -47,25 +47,35 @@ pub struct UnreadOutput {
     urgent_since_ms: Option<u64>,
 }
 
+impl UnreadOutput {
+    fn needs_measurement(&mut self, limit: usize, allocated: usize, now_ms: u64) -> bool {
+        if limit == 0 || allocated <= limit {
+            // Keep the measurement. A full cache crosses its limit at nearly every write.
+            self.urgent_since_ms = None;
+            return false;
+        }
+        let change = (allocated + self.evicted_since).abs_diff(self.allocated);
+        change >= allowance(limit) / 4 || now_ms.saturating_sub(self.measured_ms) >= MEASUREMENT_MS
+    }
+}
+
+fn allowance(limit: usize) -> usize {
+    (limit / ALLOWANCE_SHARE).max(ALLOWANCE_MIN)
+}
+
 /// Measures the unsent output if necessary, and closes clients if it keeps the server above `maxmemory`. `running` is
 /// the reply buffer that the current client's command has taken.
 #[inline]
 pub fn check(srv: &mut Server, running: Option<&ReplyBuf>) {
     let (limit, allocated) = (usize::try_from(srv.config.maxmemory).unwrap_or(usize::MAX), alloc::used_memory());
-    if limit == 0 || allocated <= limit {
-        srv.evict.unread = UnreadOutput::default();
-        return;
-    }
-    let (allowance, now_ms) = ((limit / ALLOWANCE_SHARE).max(ALLOWANCE_MIN), srv.clock.mono_us() / 1000);
-    let last = &srv.evict.unread;
-    let change = (allocated + last.evicted_since).abs_diff(last.allocated);
-    if change >= allowance / 4 || now_ms.saturating_sub(last.measured_ms) >= MEASUREMENT_MS {
-        let urgent_since_ms = last.urgent_since_ms;
+    let now_ms = srv.clock.mono_us() / 1000;
+    if srv.evict.unread.needs_measurement(limit, allocated, now_ms) {
+        let urgent_since_ms = srv.evict.unread.urgent_since_ms;
         srv.evict.unread = UnreadOutput { allocated, measured_ms: now_ms, ..UnreadOutput::default() };
         // Without evictable keys there is nothing to protect. Writes are then rejected, as on Redis.
         if srv.config.maxmemory_close_unread_clients && evict::has_evictable_keys(&srv.ks, &srv.config) {
             let output = measure(&srv.clients, running);
-            srv.evict.unread.not_counted = output.total.saturating_sub(allowance);
+            srv.evict.unread.not_counted = output.total.saturating_sub(allowance(limit));
             if srv.evict.unread.not_counted > 0 {
                 close_clients(srv, output, limit, urgent_since_ms);
             }
@@ -140,5 +150,22 @@ fn close(srv: &mut Server, slot: usize, bytes: usize) {
         srv.clients.disconnect_suspended(slot);
     } else {
         srv.kill_client(slot);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unread_output_is_not_measured_each_time_memory_crosses_the_limit() {
+        const LIMIT: usize = 100 << 20;
+        let mut unread = UnreadOutput { allocated: LIMIT + 1000, measured_ms: 5000, ..UnreadOutput::default() };
+        assert!(!unread.needs_measurement(LIMIT, LIMIT - 1000, 5001));
+        assert!(!unread.needs_measurement(LIMIT, LIMIT + 1000, 5002));
+        assert!(unread.needs_measurement(LIMIT, LIMIT + (2 << 20), 5002), "memory has grown");
+        assert!(unread.needs_measurement(LIMIT, LIMIT + 1000, 5000 + MEASUREMENT_MS), "the measurement is old");
+        unread.evicted_since = 2 << 20;
+        assert!(unread.needs_measurement(LIMIT, LIMIT + 1000, 5002), "evictions may hide growth");
     }
 }

@@ -83,7 +83,7 @@ impl HugePageState {
         self.ranges = result.ranges;
         // With huge pages in use, an error is temporary, such as a lack of file descriptors. Later passes must still
         // split those pages.
-        if let Err(error) = result.is_complete
+        if let Err(error) = result.status
             && self.bytes() == 0
         {
             log::info!("Cannot collapse memory into huge pages, so regular pages are used: {}", reason(&error));
