@@ -35,32 +35,39 @@ impl<H: Copy> Command<H> {
         count
     }
 
-    /// Returns the specifications of all families, concatenated. `N` must be their [`count`](Command::count).
-    pub const fn specs<const N: usize>(families: &[&[Command<H>]]) -> [Spec; N] {
-        let mut specs = [Spec::BASE; N];
+    /// Returns the commands of all families, concatenated. `N` must be their [`count`](Command::count).
+    pub(crate) const fn concat<const N: usize>(families: &[&[Command<H>]]) -> [Command<H>; N] {
+        let mut commands = [families[0][0]; N];
         let (mut at, mut family) = (0, 0);
         while family < families.len() {
             let mut i = 0;
             while i < families[family].len() {
-                specs[at] = families[family][i].spec;
+                commands[at] = families[family][i];
                 (at, i) = (at + 1, i + 1);
             }
             family += 1;
+        }
+        commands
+    }
+
+    /// Returns the specifications of the commands that `concat` returns.
+    pub const fn specs<const N: usize>(families: &[&[Command<H>]]) -> [Spec; N] {
+        let commands = Self::concat::<N>(families);
+        let (mut specs, mut i) = ([Spec::BASE; N], 0);
+        while i < N {
+            specs[i] = commands[i].spec;
+            i += 1;
         }
         specs
     }
 
     /// Returns the handlers in the same order as `specs`.
     pub(crate) const fn handlers<const N: usize>(families: &[&[Command<H>]]) -> [H; N] {
-        let mut handlers = [families[0][0].run; N];
-        let (mut at, mut family) = (0, 0);
-        while family < families.len() {
-            let mut i = 0;
-            while i < families[family].len() {
-                handlers[at] = families[family][i].run;
-                (at, i) = (at + 1, i + 1);
-            }
-            family += 1;
+        let commands = Self::concat::<N>(families);
+        let (mut handlers, mut i) = ([commands[0].run; N], 0);
+        while i < N {
+            handlers[i] = commands[i].run;
+            i += 1;
         }
         handlers
     }

@@ -156,7 +156,7 @@ impl ChangeLog {
 
 impl Keyspace {
     /// Enables or disables the stream. Disabling it discards the changes that have not been delivered.
-    pub(crate) fn set_changes_enabled(&mut self, enabled: bool) {
+    pub fn set_changes_enabled(&mut self, enabled: bool) {
         self.changes.enabled = enabled;
         if !enabled {
             self.changes.clear();
@@ -185,13 +185,13 @@ impl Keyspace {
 
     /// Returns true if there are changes to deliver.
     #[inline(always)]
-    pub(crate) fn has_changes(&self) -> bool {
+    pub fn has_changes(&self) -> bool {
         self.changes.pending
     }
 
     /// Passes the recorded changes to `subscriber`: first those of whole databases, then the keys in the order in which
     /// they were first changed. The subscriber can read the keyspace, which already reflects all of them.
-    pub(crate) fn deliver_changes(&mut self, mut subscriber: impl FnMut(&Keyspace, Change<'_>)) {
+    pub fn deliver_changes(&mut self, mut subscriber: impl FnMut(&Keyspace, Change<'_>)) {
         self.changes.merge_duplicates();
         for change in &self.changes.databases {
             subscriber(self, Change::Database(*change));

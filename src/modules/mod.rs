@@ -8,13 +8,16 @@
 //! Counterpart in C Redis: `module.c`, and the `RedisModule_OnLoad` function of each module.
 
 pub(crate) mod builtin;
+pub mod context;
 pub mod json;
 pub(crate) mod loading;
 mod probabilistic;
 pub mod search;
+pub mod state;
 pub mod timeseries;
 pub mod vectorset;
 
+use self::context::ContextCommand;
 use crate::command::spec::DataCommand;
 use crate::config::Directive;
 use crate::keyspace::Keyspace;
@@ -68,8 +71,12 @@ macro_rules! of_each_family {
     }};
 }
 
-/// The commands of each family.
+/// The data commands of each family.
 pub const COMMANDS: [&[DataCommand]; FAMILIES.len()] = of_each_family!(commands, [].as_slice());
+/// The commands that need the [`state::State`], for each of the modules that have a part in it.
+pub const CONTEXT_COMMANDS: [&[ContextCommand]; 2] = [search::commands::ALL, timeseries::multi::COMMANDS];
+/// The module of each list in [`CONTEXT_COMMANDS`].
+const CONTEXT_MODULES: [&Module; CONTEXT_COMMANDS.len()] = [search::FAMILY.module, timeseries::FAMILY.module];
 /// The value types of each family.
 pub(crate) static TYPES: [&[ModuleType]; FAMILIES.len()] = of_each_family!(types, [].as_slice());
 /// The records of RDB files that belong to no key.
@@ -84,11 +91,8 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Module> {
 
 /// Returns the module that provides the command with this full name, or `None` for a core command.
 pub(crate) fn of_command(name: &str) -> Option<&'static Module> {
-    if search::commands::FAMILIES.iter().copied().flatten().any(|command| command.spec.name == name) {
-        return Some(search::FAMILY.module);
-    }
-    if timeseries::multi::SPECS.iter().any(|spec| spec.name == name) {
-        return Some(timeseries::FAMILY.module);
+    if let Some(list) = CONTEXT_COMMANDS.iter().position(|list| list.iter().any(|command| command.spec.name == name)) {
+        return Some(CONTEXT_MODULES[list]);
     }
     let family = COMMANDS.iter().position(|commands| commands.iter().any(|command| command.spec.name == name))?;
     Some(MODULES[family])

@@ -16,6 +16,7 @@ pub mod config;
 pub(crate) mod diagnostics;
 pub(crate) mod exec;
 pub(crate) mod keys;
+mod modules;
 pub(crate) mod persistence;
 pub(crate) mod replication;
 pub mod runtime;

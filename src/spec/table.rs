@@ -30,10 +30,10 @@ pub enum LookupError {
 
 impl Table {
     /// Builds the table from the data commands, which need only the keyspace, and all other commands.
-    pub fn new(data: &'static [Spec], others: &'static [Spec]) -> Table {
+    pub fn new(data: &'static [Spec], others: impl Iterator<Item = &'static Spec>) -> Table {
         let entry = |spec, is_data| Entry { spec, is_data, subcommands: Vec::new() };
         let data = data.iter().map(|spec| entry(spec, true));
-        let mut entries: Vec<Entry> = data.chain(others.iter().map(|spec| entry(spec, false))).collect();
+        let mut entries: Vec<Entry> = data.chain(others.map(|spec| entry(spec, false))).collect();
         for i in 0..entries.len() {
             if let Some((container, _)) = entries[i].spec.name.split_once('|') {
                 let container = entries.iter_mut().find(|entry| entry.spec.name == container);

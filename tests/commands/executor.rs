@@ -1,7 +1,8 @@
 //! `Executor`: runs transcript requests against a keyspace, a simulated clock and the state of one connection.
 //!
-//! For data commands, it does what the server does: check the arity, call the handler and propagate the command. It
-//! also implements the few server commands that transcripts need (SELECT, and CONFIG SET for keyspace settings).
+//! For data commands and the commands of modules, it does what the server does: check the arity, call the handler,
+//! propagate the command and update the modules' state. It also implements the few server commands that transcripts
+//! need (SELECT, and CONFIG SET for keyspace settings).
 //!
 //! Invariants: a command that returns an error has written no reply and changed no data. A read-only command changes no
 //! data.
@@ -13,8 +14,11 @@ use redstart::base::{quote, units};
 use redstart::call::effects::{Replicate, Targets};
 use redstart::call::{Args, Call, Caller, Class, CmdError, DbId, EffectMask, Effects};
 use redstart::command::FAMILIES;
-use redstart::command::spec::{DataCommand, MAY_REPLICATE, READONLY};
+use redstart::command::spec::{DataHandler, MAY_REPLICATE, READONLY, Spec};
 use redstart::keyspace::Keyspace;
+use redstart::modules::context::{Clock, Context, ContextHandler, Environment, KeyAccess, Permissions};
+use redstart::modules::state::State;
+use redstart::modules::{COMMANDS, CONTEXT_COMMANDS};
 use redstart::resp::{Argv, Proto, ReplyBuf};
 
 use crate::reply;
@@ -22,13 +26,34 @@ use crate::reply;
 /// The time at which the simulated clock starts in each block of a transcript file.
 const START: Millis = Millis(1000);
 const EXPIRE_BUDGET: usize = 100;
+/// The clock for time limits stands still, so that no query times out on a busy machine.
+const CLOCK: Clock = || 0;
+
+#[derive(Clone, Copy)]
+enum Handler {
+    Data(DataHandler),
+    Context(ContextHandler),
+}
+
+struct Unrestricted;
+
+impl Permissions for Unrestricted {
+    fn may_read(&self, _: DbId, _: &[u8]) -> bool {
+        true
+    }
+
+    fn allows_prefix(&self, _: DbId, _: &[u8], _: KeyAccess) -> bool {
+        true
+    }
+}
 
 pub struct Executor {
     ks: Keyspace,
+    modules: State,
     now: Millis,
     db: DbId,
     proto: Proto,
-    commands: BTreeMap<&'static str, &'static DataCommand>,
+    commands: BTreeMap<&'static str, (&'static Spec, Handler)>,
 }
 
 /// The reply and side effects of one transcript step, formatted as transcript lines.
@@ -40,13 +65,17 @@ pub struct Outcome {
 
 impl Executor {
     pub fn new(resp3: bool) -> Executor {
-        let entries = FAMILIES.iter().chain(&redstart::modules::COMMANDS).copied().flatten();
+        let data = FAMILIES.iter().chain(&COMMANDS).copied().flatten();
+        let data = data.map(|command| (&command.spec, Handler::Data(command.run)));
+        let others = CONTEXT_COMMANDS.into_iter().flatten();
+        let others = others.map(|command| (&command.spec, Handler::Context(command.run)));
         let mut executor = Executor {
             ks: Keyspace::new(16, 1),
+            modules: State::default(),
             now: START,
             db: DbId(0),
             proto: if resp3 { Proto::Resp3 } else { Proto::Resp2 },
-            commands: entries.map(|command| (command.spec.name, command)).collect(),
+            commands: data.chain(others).map(|(spec, handler)| (spec.name, (spec, handler))).collect(),
         };
         executor.ks.access.tick(START);
         executor
@@ -55,12 +84,14 @@ impl Executor {
     pub fn advance(&mut self, ms: i64) -> Outcome {
         self.now = self.now.plus(ms);
         self.ks.access.tick(self.now);
+        self.modules.cron(self.now);
         Outcome::default()
     }
 
     pub fn expire(&mut self) -> Outcome {
         let mut fx = all_effects();
         while self.ks.expire_slice(self.now, EXPIRE_BUDGET, &mut fx) {}
+        self.update_modules();
         Outcome { reply: Vec::new(), effects: effect_lines(&fx) }
     }
 
@@ -95,21 +126,39 @@ impl Executor {
         let name = String::from_utf8_lossy(args.get(0)).to_ascii_lowercase();
         let sub = args.opt(1).map(|sub| String::from_utf8_lossy(sub).to_ascii_lowercase());
         let sub = sub.and_then(|sub| self.commands.get(format!("{name}|{sub}").as_str()));
-        let command =
-            *sub.or_else(|| self.commands.get(name.as_str())).unwrap_or_else(|| panic!("{name} is not a data command"));
-        if !command.spec.arity_fits(args.len()) {
-            return Err(CmdError::Arity(command.spec.name.into()));
+        let (spec, handler) =
+            *sub.or_else(|| self.commands.get(name.as_str())).unwrap_or_else(|| panic!("{name} needs a server"));
+        if !spec.arity_fits(args.len()) {
+            return Err(CmdError::Arity(spec.name.into()));
         }
         let caller = Caller { db: self.db, ..Caller::default() };
         let mut call = Call { args, caller: &caller, now: self.now, woken_by: None, reply, fx };
-        let result = (command.run)(&mut self.ks, &mut call);
+        let result = match handler {
+            Handler::Data(run) => run(&mut self.ks, &mut call),
+            Handler::Context(run) => {
+                let env = Environment { clock: CLOCK, permissions: &Unrestricted, is_sharded: false };
+                run(&mut Context::new(&mut self.ks, &mut self.modules, env), &mut call)
+            }
+        };
+        self.update_modules();
         let unchanged = fx.dirty == 0 && fx.replicate == Replicate::Verbatim;
-        let flags = command.spec.flags;
+        let flags = spec.flags;
         assert!(
             unchanged || !flags.has(READONLY) || flags.has(MAY_REPLICATE),
             "{name} is read-only and changes the data"
         );
         result
+    }
+
+    /// Passes the changes of keys to the modules, and completes their background work.
+    fn update_modules(&mut self) {
+        if self.ks.has_changes() {
+            self.ks.deliver_changes(|ks, change| self.modules.apply(ks, change));
+        }
+        self.ks.set_changes_enabled(self.modules.needs_changes());
+        while self.modules.has_work() {
+            self.modules.work(&self.ks, CLOCK);
+        }
     }
 
     fn server_command(&mut self, words: &[&[u8]]) -> Option<&'static str> {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use redstart::base::quote;
 use redstart::command::FAMILIES;
 use redstart::command::spec::{Begin, DataCommand, Find, READONLY, Spec, WRITE};
+use redstart::modules::{COMMANDS, CONTEXT_COMMANDS};
 
 fn specs() -> impl Iterator<Item = &'static Spec> {
     FAMILIES.iter().copied().flatten().map(|command: &DataCommand| &command.spec)
@@ -23,7 +24,9 @@ pub fn assert_all_commands_covered(requests: &[String]) {
         requested.insert(words[0].clone());
         requested.extend(words.get(1).map(|sub| format!("{}|{sub}", words[0])));
     }
-    let missing: Vec<&str> = specs().map(|spec| spec.name).filter(|&name| !requested.contains(name)).collect();
+    let data = COMMANDS.into_iter().flatten().map(|command| &command.spec);
+    let all = specs().chain(data).chain(CONTEXT_COMMANDS.into_iter().flatten().map(|command| &command.spec));
+    let missing: Vec<&str> = all.map(|spec| spec.name).filter(|&name| !requested.contains(name)).collect();
     assert!(missing.is_empty(), "these commands appear in no transcript: {}", missing.join(" "));
 }
 

@@ -1,9 +1,10 @@
 //! Rules for work that must happen in exactly one place.
 //!
 //! The server opens connections only in `server/links`, and exactly one file of the server executes the actions of each
-//! protocol core. A core is any pure module that has a `take_action` function.
+//! protocol core. A core is any pure module that has a `take_action` function. The server names no individual built-in
+//! module.
 //!
-//! Invariants: test code is exempt from both rules.
+//! Invariants: test code is exempt from these rules.
 
 use crate::layers::IO_LAYERS;
 use crate::source::{Finding, Source, Token, follows, paths_at, test_lines};
@@ -22,6 +23,21 @@ pub fn connections(source: &Source) -> Vec<Finding> {
     };
     let named = named_paths(source).into_iter().filter(|(path, _)| opens(path));
     let why = "open connections through server/links, which supports TLS";
+    named.map(|(path, line)| source.finding(line, format!("`{}`: {why}", path.join("::")))).collect()
+}
+
+/// The directories of `src/modules/` that the server may not name, because they have state.
+const MODULES_WITH_STATE: &[&str] = &["search", "timeseries"];
+
+/// Finds paths in the server that bypass the interface of the modules with state.
+pub fn module_interface(source: &Source) -> Vec<Finding> {
+    if source.layer() != Some("server") {
+        return Vec::new();
+    }
+    let bypasses =
+        |path: &[&str]| path.windows(2).any(|pair| pair[0] == "modules" && MODULES_WITH_STATE.contains(&pair[1]));
+    let named = named_paths(source).into_iter().filter(|(path, _)| bypasses(path));
+    let why = "the server uses a module only through modules::state and modules::context";
     named.map(|(path, line)| source.finding(line, format!("`{}`: {why}", path.join("::")))).collect()
 }
 
@@ -107,6 +123,19 @@ mod tests {
             ),
             [0; 0]
         );
+    }
+
+    #[test]
+    fn a_module_that_the_server_names_is_found() {
+        let count = |path: &str, code: &str| module_interface(&Source::new(path, code)).len();
+        for code in [
+            "use crate::modules::search::Search;",
+            "use crate::modules::{state::State, timeseries};",
+            "use crate::modules;\nfn f() { modules::search::run() }",
+        ] {
+            assert_eq!((count("src/server/a.rs", code), count("src/modules/state.rs", code)), (1, 0), "{code}");
+        }
+        assert_eq!(count("src/server/a.rs", "use crate::modules::{context::Context, state::State};"), 0);
     }
 
     #[test]

@@ -75,6 +75,11 @@ fn each_core_has_exactly_one_driver() {
 }
 
 #[test]
+fn server_uses_modules_only_through_their_interface() {
+    for_each(&["src"], boundaries::module_interface);
+}
+
+#[test]
 fn every_dependency_is_explained() {
     let read = |name: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap();
     report(manifest::unexplained(&read("Cargo.toml"), &read("BUILD.md")));

@@ -6,8 +6,8 @@
 use crate::source::{Finding, Source, closing, follows};
 use std::collections::BTreeSet;
 
-pub const MAX_FUNCTIONS: usize = 996;
-pub const MAX_ENTRIES: usize = 14;
+pub const MAX_FUNCTIONS: usize = 995;
+pub const MAX_ENTRIES: usize = 15;
 
 const DIR: &str = "src/server/";
 

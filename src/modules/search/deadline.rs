@@ -4,8 +4,7 @@
 //!
 //! Counterpart in C Redis: `TimedOut_WithCounter` of RediSearch.
 
-/// A function that returns monotonic nanoseconds.
-pub(crate) type Clock = fn() -> u64;
+use crate::modules::context::Clock;
 
 /// The length of one slice of background work. A slice ends with the document that exceeds this time, so the value
 /// leaves room below 2 ms.

@@ -8,9 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::commands::{Context, SPEC, SearchCommand};
+use super::commands::SPEC;
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
+use crate::modules::context::{Context, ContextCommand};
 use crate::value::module::{ItemReader, ItemWriter, LoadError};
 
 /// The name and the version of the auxiliary record, which follows the keys.
@@ -123,7 +124,7 @@ const DUMP: Spec = Spec {
     ..SPEC
 };
 
-pub(super) const COMMANDS: &[SearchCommand] = &[
+pub(super) const COMMANDS: &[ContextCommand] = &[
     Command::new(dictadd, ADD),
     Command::new(dictdel, DELETE),
     Command::new(dictdump, DUMP),

@@ -73,6 +73,4 @@ pub const SERVER_FAMILIES: &[&[ServerCommand]] = &[
     slowlog::COMMANDS,
     commandlog::COMMANDS,
     transaction::COMMANDS,
-    crate::server::keys::search::COMMANDS,
-    crate::server::keys::timeseries::COMMANDS,
 ];

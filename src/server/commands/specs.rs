@@ -9,6 +9,7 @@
 use crate::command::FAMILIES;
 use crate::command::spec::{DataCommand, Spec, Table};
 use crate::modules;
+use crate::modules::context::ContextCommand;
 use crate::server::commands::{SERVER_FAMILIES, ServerCommand};
 
 /// The families of data commands: those of the core types, then those of the built-in modules.
@@ -21,16 +22,23 @@ pub const DATA_FAMILIES: &[&[DataCommand]] = &{
     all
 };
 
-/// The number of data commands, which need only the keyspace, and the number of server commands.
+/// The numbers of data commands, of server commands, and of the module commands that take a context.
 pub const DATA_COUNT: usize = DataCommand::count(DATA_FAMILIES);
 pub const SERVER_COUNT: usize = ServerCommand::count(SERVER_FAMILIES);
+pub const CONTEXT_COUNT: usize = ContextCommand::count(&modules::CONTEXT_COMMANDS);
 
 pub static DATA: [Spec; DATA_COUNT] = DataCommand::specs(DATA_FAMILIES);
 pub static SERVER: [Spec; SERVER_COUNT] = ServerCommand::specs(SERVER_FAMILIES);
+pub static CONTEXT: [Spec; CONTEXT_COUNT] = ContextCommand::specs(&modules::CONTEXT_COMMANDS);
+
+/// Iterates over all specifications.
+pub fn all() -> impl Iterator<Item = &'static Spec> {
+    DATA.iter().chain(&SERVER).chain(&CONTEXT)
+}
 
 /// Returns a table of all specifications, indexed by name.
 pub fn table() -> Table {
-    Table::new(&DATA, &SERVER)
+    Table::new(&DATA, SERVER.iter().chain(&CONTEXT))
 }
 
 #[cfg(test)]
@@ -126,11 +134,11 @@ mod tests {
 
     #[test]
     fn command_syntax_matches_arity_and_key_specs() {
-        for spec in DATA.iter().chain(&SERVER) {
+        for spec in all() {
             let arguments = syntax::parse(spec);
             assert!(spec.syntax.is_empty() || !arguments.is_empty(), "{}: {:?} cannot be read", spec.name, spec.syntax);
             let is_container = |other: &Spec| other.name.split_once('|').is_some_and(|(name, _)| name == spec.name);
-            if DATA.iter().chain(&SERVER).any(is_container) {
+            if all().any(is_container) {
                 continue;
             }
             let arity = (1 + spec.name.matches('|').count() + min_words(&arguments)) as i16;

@@ -3,7 +3,7 @@
 //! `call` runs a handler, times and counts it, and turns its error into a reply. `finish_unit` applies the effects:
 //! propagation, watchers, notifications, blocked clients and lazy freeing.
 //!
-//! Invariants: no other module runs a handler.
+//! Invariants: every call of a handler starts here.
 //!
 //! Counterpart in C Redis: `call`, `afterCommand`, `postExecutionUnitOperations`.
 
@@ -192,8 +192,8 @@ impl Server {
         let mut call = Call { args, caller, now: self.clock.now(), woken_by, reply, fx };
         let result: CmdResult = match self.registry.entry(command_id).run {
             Handler::Data(run) => run(&mut self.ks, &mut call),
-            Handler::Server(run) => {
-                let result = run(self, &mut call);
+            other => {
+                let result = other.run(self, &mut call);
                 self.clients.configure_reply(&self.config, caller, reply);
                 result
             }
@@ -259,7 +259,7 @@ impl Server {
         let mut call = Call { args, caller, now: self.clock.now(), woken_by: None, reply, fx };
         let result: CmdResult = match self.registry.entry(command_id).run {
             Handler::Data(run) => run(&mut self.ks, &mut call),
-            Handler::Server(run) => run(self, &mut call),
+            other => other.run(self, &mut call),
         };
         self.subscribers.deliver(&mut self.ks);
         if let Err(error) = result {

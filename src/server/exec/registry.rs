@@ -1,4 +1,4 @@
-//! The command table: all data and server commands, looked up by name.
+//! The command table: all commands, looked up by name.
 //!
 //! `Registry` handles lookup, renaming, subcommands and per-command statistics. It joins each specification with its
 //! handler; `specs` explains why they are stored separately.
@@ -8,14 +8,17 @@
 use std::cell::OnceCell;
 
 use crate::base::histogram::Histogram;
-use crate::call::Args;
 use crate::call::args::word_of;
+use crate::call::{Args, Call, CmdResult};
 use crate::command::spec::names::{NameIndex, lower_case, lowercase_word, tails_match};
 use crate::command::spec::{DataCommand, DataHandler, Spec};
 use crate::config::Mode;
+use crate::modules::CONTEXT_COMMANDS;
+use crate::modules::context::{ContextCommand, ContextHandler};
 use crate::resp::{Proto, ReplyBuf};
 use crate::server::commands::specs;
 use crate::server::commands::{SERVER_FAMILIES, ServerCommand, ServerHandler};
+use crate::server::{Server, modules};
 use crate::sys::clock::ticks_to_ns;
 
 /// Index of an entry in the command table.
@@ -26,6 +29,20 @@ pub struct CommandId(pub u16);
 pub enum Handler {
     Data(DataHandler),
     Server(ServerHandler),
+    Context(ContextHandler),
+}
+
+impl Handler {
+    /// Runs a handler of any type. Callers run a data handler themselves. This function is not inlined, so that they
+    /// need only one comparison to recognise one.
+    #[inline(never)]
+    pub(super) fn run(self, srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+        match self {
+            Handler::Data(run) => run(&mut srv.ks, call),
+            Handler::Server(run) => run(srv, call),
+            Handler::Context(run) => modules::run(srv, run, call),
+        }
+    }
 }
 
 /// A registered command or subcommand.
@@ -96,6 +113,7 @@ pub enum Description {
 
 static DATA_HANDLERS: [DataHandler; specs::DATA_COUNT] = DataCommand::handlers(specs::DATA_FAMILIES);
 static SERVER_HANDLERS: [ServerHandler; specs::SERVER_COUNT] = ServerCommand::handlers(SERVER_FAMILIES);
+static CONTEXT_HANDLERS: [ContextHandler; specs::CONTEXT_COUNT] = ContextCommand::handlers(&CONTEXT_COMMANDS);
 
 /// The reason a command lookup failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,11 +157,11 @@ impl Registry {
             callable: 0,
             descriptions: Vec::new(),
         };
-        for (spec, run) in specs::DATA.iter().zip(DATA_HANDLERS).filter(|(spec, _)| is_available_in(mode, spec)) {
-            registry.register(spec, Handler::Data(run));
-        }
-        for (spec, run) in specs::SERVER.iter().zip(SERVER_HANDLERS).filter(|(spec, _)| is_available_in(mode, spec)) {
-            registry.register(spec, Handler::Server(run));
+        let data = specs::DATA.iter().zip(DATA_HANDLERS.map(Handler::Data));
+        let server = specs::SERVER.iter().zip(SERVER_HANDLERS.map(Handler::Server));
+        let context = specs::CONTEXT.iter().zip(CONTEXT_HANDLERS.map(Handler::Context));
+        for (spec, run) in data.chain(server).chain(context).filter(|(spec, _)| is_available_in(mode, spec)) {
+            registry.register(spec, run);
         }
         registry.link_subcommands();
         registry.index_names();

@@ -9,25 +9,22 @@
 //! Counterpart in C Redis: `moduleNotifyKeyspaceEvent`, `moduleFireServerEvent`.
 
 use crate::keyspace::Keyspace;
-use crate::modules::search::Search;
-use crate::modules::timeseries::LabelIndex;
+use crate::modules::state::State;
 use crate::server::commands::debug::mirror::Mirror;
 
 #[derive(Default)]
 pub struct ChangeSubscribers {
     /// The state of DEBUG KEY-MIRROR.
     pub mirror: Option<Box<Mirror>>,
-    pub search: Search,
-    /// The labels of all time series.
-    pub labels: LabelIndex,
+    pub modules: State,
 }
 
 impl ChangeSubscribers {
     /// Enables the stream if there is a subscriber, and disables it otherwise. Must be called after a subscriber is
     /// added or removed. A new subscriber scans the existing keys itself.
     pub fn refresh(&self, ks: &mut Keyspace) {
-        let ChangeSubscribers { mirror, search, labels } = self;
-        ks.set_changes_enabled(mirror.is_some() || !search.is_empty() || !labels.is_empty());
+        let ChangeSubscribers { mirror, modules } = self;
+        ks.set_changes_enabled(mirror.is_some() || modules.needs_changes());
     }
 
     /// Delivers the recorded changes, if there are any.
@@ -41,15 +38,14 @@ impl ChangeSubscribers {
     #[cold]
     #[inline(never)]
     fn deliver_pending(&mut self, ks: &mut Keyspace) {
-        let ChangeSubscribers { mirror, search, labels } = self;
+        let ChangeSubscribers { mirror, modules } = self;
         ks.deliver_changes(|ks, change| {
             if let Some(mirror) = mirror {
                 mirror.apply(ks, change);
             }
-            search.apply(change);
-            labels.apply(ks, change);
+            modules.apply(ks, change);
         });
-        // A flush drops all search indexes.
+        // A flush can drop all state of the modules.
         self.refresh(ks);
     }
 }

@@ -8,6 +8,4 @@ pub mod expire;
 pub mod flush_wait;
 pub mod memory;
 pub mod notify;
-pub mod search;
-pub mod timeseries;
 pub mod watch;

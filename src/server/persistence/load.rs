@@ -25,9 +25,7 @@ use crate::call::DbId;
 use crate::call::effects::{PropagationBuffer, Targets};
 use crate::config::Config;
 use crate::keyspace::{Db, Keyspace};
-use crate::modules::search::INDEXED_DB;
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::persistence::LoadedSearch;
+use crate::modules::state::LoadedState;
 use crate::rdb::{
     Checksum, Entry, Item, KeyCounts, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, VALKEY_SEARCH, type_name,
 };
@@ -36,7 +34,7 @@ use crate::server::Server;
 use crate::server::cluster::slot_records::{self, SlotRecords};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::propagate::Wrap;
-use crate::server::keys::search;
+use crate::server::modules;
 use crate::server::persistence::Persistence;
 use crate::server::scripting::functions::Functions;
 use crate::sys::log::{REDACTED, hides_user_data, user_data};
@@ -150,8 +148,8 @@ pub(super) struct Loader {
     pub temp_dbs: Option<Vec<Db>>,
     /// Temporary function libraries, used together with `temp_dbs`.
     pub temp_functions: Option<Functions>,
-    /// The search indexes of the file. With `temp_dbs`, the caller installs them together with the databases.
-    pub search: LoadedSearch,
+    /// The modules' state in the file. With `temp_dbs`, the caller installs it together with the databases.
+    pub modules: LoadedState,
     repl_aux: ReplAuxFields,
     /// The time against which expire times are checked: a loaded key with an earlier expire time counts as expired.
     now: Millis,
@@ -356,7 +354,7 @@ impl Server {
             mode,
             temp_dbs: None,
             temp_functions: None,
-            search: LoadedSearch::default(),
+            modules: LoadedState::default(),
             repl_aux: ReplAuxFields::default(),
             now: self.clock.now(),
             db: 0,
@@ -473,7 +471,7 @@ impl Loader {
         srv.ks.set_loading(false);
         srv.subscribers.deliver(&mut srv.ks);
         if result.is_ok() && self.temp_dbs.is_none() {
-            search::install(srv, std::mem::take(&mut self.search));
+            modules::install(srv, std::mem::take(&mut self.modules));
         }
         result
     }
@@ -503,12 +501,12 @@ impl Loader {
         let now_ms = || clock::monotonic_ns() / 1_000_000;
         let (mut current_task, mut progress_log) = ("", ProgressLog::new(now_ms()));
         loop {
-            let db = self.temp_dbs.as_ref().map_or(srv.ks.db(INDEXED_DB), |dbs| &dbs[INDEXED_DB.0 as usize]);
-            if self.search.build(db, &mut Deadline::slice(clock::monotonic_ns)) {
-                self.search.take_warnings().iter().for_each(|warning| log::warn!("{warning}"));
+            let dbs = self.temp_dbs.as_deref().unwrap_or(srv.ks.dbs());
+            if self.modules.build(dbs, clock::monotonic_ns) {
+                self.modules.take_warnings().iter().for_each(|warning| log::warn!("{warning}"));
                 return Ok(());
             }
-            let (task, amount) = self.search.progress(db);
+            let (task, amount) = self.modules.progress(dbs);
             if task != current_task {
                 (current_task, progress_log) = (task, ProgressLog::new(now_ms()));
             }
@@ -545,8 +543,8 @@ impl Loader {
                     batch.set_last_offset(reader.offset());
                     self.delay.pause();
                 }
-                Item::ModuleRecord { record, .. } => self.search.add_record(record),
-                Item::Aux { name, value } if self.search.add_aux_field(name, value) => {}
+                Item::ModuleRecord { record, .. } => self.modules.add_record(record),
+                Item::Aux { name, value } if self.modules.add_aux_field(name, value) => {}
                 Item::Aux { name, value } => {
                     migrations.read_aux_field(name, value);
                     self.aux(srv, name, value);

@@ -21,7 +21,7 @@ use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 use crate::config::Config;
 use crate::keyspace::{EntryRef, Keyspace};
-use crate::modules::search::Search;
+use crate::modules::state::State;
 use crate::rdb::{
     ARRAY_VERSION, Access, AuxFields, EXPIRING_VERSION, PRODUCERS_VERSION, ReplicationAux, VALKEY_VERSION, VERSION,
     WriteOptions, Writer,
@@ -56,7 +56,7 @@ enum SavedAccess {
 pub(super) struct Snapshot<'a> {
     pub ks: &'a Keyspace,
     pub libraries: &'a Libraries,
-    pub search: &'a Search,
+    pub modules: &'a State,
     /// The unfinished slot migrations, as values of the aux field `slot-import`.
     pub slot_records: Vec<String>,
     /// In cluster mode, the id and the slots of this node's shard.
@@ -102,7 +102,7 @@ impl<'a> Snapshot<'a> {
         Snapshot {
             ks: &srv.ks,
             libraries: srv.functions.libraries(),
-            search: &srv.subscribers.search,
+            modules: &srv.subscribers.modules,
             slot_records: if config.cluster_enabled { srv.replication.slot_records.aux_values() } else { Vec::new() },
             origin: origin_value(srv),
             dir: srv.config.data_dir(),
@@ -249,8 +249,8 @@ impl<'a> Snapshot<'a> {
             self.libraries.iter().try_for_each(|library| writer.function(&library.code))?;
         }
         // Valkey's search module has a format of its own, so Valkey would reject the whole file.
-        let search = (!filter.exclude_data && !filter.for_valkey).then_some(self.search);
-        search.iter().try_for_each(|search| search.save(AuxPosition::BeforeKeys, &mut writer))?;
+        let modules = (!filter.exclude_data && !filter.for_valkey).then_some(self.modules);
+        modules.iter().try_for_each(|state| state.save(AuxPosition::BeforeKeys, &mut writer))?;
         let mut delay = KeyDelay::new(self.key_delay);
         let dbs = if filter.exclude_data { &[] } else { self.ks.dbs() };
         for (id, db) in dbs.iter().enumerate() {
@@ -264,7 +264,7 @@ impl<'a> Snapshot<'a> {
                 }
             }
         }
-        search.iter().try_for_each(|search| search.save(AuxPosition::AfterKeys, &mut writer))?;
+        modules.iter().try_for_each(|state| state.save(AuxPosition::AfterKeys, &mut writer))?;
         progress(writer.progress().keys);
         Ok(writer.finish()?.0)
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::load::{LoadAbort, LoadMode, unloadable_reason};
 use crate::base::errors::reason;
 use crate::keyspace::Db;
-use crate::modules::search::persistence::LoadedSearch;
+use crate::modules::state::LoadedState;
 use crate::rdb::{Item, KeyCounts, RdbErrorKind, ReadOptions, Reader};
 use crate::repl::replica::LoadFailure;
 use crate::server::Server;
@@ -41,7 +41,7 @@ pub struct LoadedDataset {
     /// The loaded databases, unless the load was in place.
     pub temp_dbs: Option<Vec<Db>>,
     pub temp_functions: Option<Functions>,
-    pub search: LoadedSearch,
+    pub modules: LoadedState,
 }
 
 /// The category and message of a failure to load the dataset of a full sync.
@@ -146,7 +146,7 @@ impl Server {
                 }
                 let (temp_dbs, temp_functions) = (loader.temp_dbs.take(), loader.temp_functions.take());
                 let (len, stream_db) = (reader.file_offset(), loader.stream_db());
-                Ok(LoadedDataset { len, stream_db, temp_dbs, temp_functions, search: loader.search })
+                Ok(LoadedDataset { len, stream_db, temp_dbs, temp_functions, modules: loader.modules })
             }
             Err(stop) => {
                 if !matches!(stop, LoadAbort::Exit) {

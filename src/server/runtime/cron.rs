@@ -83,8 +83,7 @@ impl Server {
             self.trim_tracking();
         }
         self.migrations.close_idle(now_us);
-        self.subscribers.search.expire_cursors(self.clock.now());
-        crate::server::keys::timeseries::free_flushed_labels(self);
+        crate::server::modules::cron(self);
         hotkeys::stop_if_due(self);
         self.retry_accepts();
         metrics::poll(self);

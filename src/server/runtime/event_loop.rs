@@ -227,8 +227,8 @@ impl Server {
             self.defrag_slice();
         }
         self.continue_eviction();
-        if self.subscribers.search.has_work() {
-            crate::server::keys::search::run_slice(self);
+        if self.subscribers.modules.has_work() {
+            crate::server::modules::work(self);
         }
         self.handle_stop_signal();
     }
@@ -252,7 +252,7 @@ impl Server {
 
     /// Returns how long the process may sleep: until the next timer, or 0 if work is pending.
     fn sleep_us(&self) -> u64 {
-        if self.exec.units.has_events() || self.subscribers.search.has_work() {
+        if self.exec.units.has_events() || self.subscribers.modules.has_work() {
             return 0;
         }
         let waits = self.blocking.has_resumed() || self.pause.has_released() || self.tracking.keys.has_unregistered();

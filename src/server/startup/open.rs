@@ -185,8 +185,7 @@ impl Server {
     pub(super) fn release_for_exit(mut self: Box<Server>) {
         let (pidfile, clients) = (self.identity.pidfile.take(), std::mem::take(&mut self.clients));
         self.ks.leak();
-        self.subscribers.search.leak();
-        std::mem::forget(std::mem::take(&mut self.subscribers.labels));
+        self.subscribers.modules.leak();
         drop(self);
         if let Some(pidfile) = pidfile {
             pidfile.remove();

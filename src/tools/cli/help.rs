@@ -57,7 +57,7 @@ pub fn print_help(words: &[Vec<u8>], version: &str, out: &mut impl Write) -> io:
 
 /// Returns the specifications of all commands and subcommands.
 pub fn commands() -> impl Iterator<Item = &'static Spec> {
-    specs::DATA.iter().chain(&specs::SERVER)
+    specs::all()
 }
 
 /// Returns true for the variants of the search commands that only masters and the AOF use.

@@ -22,7 +22,7 @@ fn text(reply: &Reply) -> Option<String> {
 }
 
 pub fn fetch(client: &mut Client) -> Vec<ServerCommand> {
-    let is_known = |name: &String| specs::DATA.iter().chain(&specs::SERVER).any(|spec| spec.name == name);
+    let is_known = |name: &String| specs::all().any(|spec| spec.name == name);
     let Ok(list) = client.call(&[b"COMMAND", b"LIST"]) else { return Vec::new() };
     let names = list.elements().iter().filter_map(text).map(|name| name.to_ascii_lowercase());
     let names: Vec<String> = names.filter(|name| !is_known(name)).collect();

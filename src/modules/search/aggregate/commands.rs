@@ -13,8 +13,9 @@ use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
+use crate::modules::context::{Context, ContextCommand};
 use crate::modules::search::args::{self, ArgCursor, shown};
-use crate::modules::search::commands::{Context, SPEC, SearchCommand, no_such_index};
+use crate::modules::search::commands::{SPEC, no_such_index};
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::query::{self, QueryOptions};
 use crate::modules::search::{INDEXED_DB, settings};
@@ -23,7 +24,7 @@ use crate::modules::{self};
 /// The rows per reply of a cursor without COUNT.
 const DEFAULT_CURSOR_COUNT: usize = 1000;
 
-pub(crate) const COMMANDS: &[SearchCommand] = &[
+pub(crate) const COMMANDS: &[ContextCommand] = &[
     Command::new(
         aggregate,
         Spec {
@@ -88,7 +89,7 @@ fn aggregate(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let words = args::collect(call.args, 3);
     let (request, options) = parse(context.ks, &words)?;
     let mut rng = Rng::new(context.ks.rng.next_u64());
-    let clock = context.clock;
+    let clock = context.env.clock;
     let mut deadline = Deadline::after_ms(clock, options.timeout_ms);
     let (index, ks) = context.open(call.arg(1), call.now, &mut deadline)?;
     let matches = query::run(index, call.arg(2), &options, request.adds_scores, call.now, &mut deadline)?;
@@ -178,7 +179,7 @@ fn read_cursor(context: &mut Context<'_>, index: &[u8], id: u64, call: &mut Call
 
     let (loads, width) = (state.pipeline.plan.loads.clone(), state.pipeline.plan.width);
     let loader = Loader::new((&loads, width), definition, context.ks.db(INDEXED_DB), state.dialect, call.now);
-    let meter = &mut Meter::new(Deadline::after_ms(context.clock, state.timeout_ms));
+    let meter = &mut Meter::new(Deadline::after_ms(context.env.clock, state.timeout_ms));
     let batch = state.pipeline.read(state.count, &mut (&mut state.matches, loader), meter);
     if let Ok(batch) = &batch {
         reply_with_cursor(&state.pipeline, batch, id, call);

@@ -2,11 +2,12 @@
 //!
 //! Counterpart in C Redis: `info_command.c` of RediSearch.
 
-use super::{Context, SPEC, SearchCommand};
+use super::SPEC;
 use crate::base::millis::Millis;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::Db;
+use crate::modules::context::{Context, ContextCommand};
 use crate::modules::search::INDEXED_DB;
 use crate::modules::search::args::shown;
 use crate::modules::search::deadline::Deadline;
@@ -18,7 +19,7 @@ use crate::resp::{Proto, ReplyBuf};
 
 const READ: Spec = Spec { arity: 2, flags: READONLY, syntax: "index:string", ..SPEC };
 
-pub(super) const COMMANDS: &[SearchCommand] = &[
+pub(super) const COMMANDS: &[ContextCommand] = &[
     Command::new(info, Spec { name: "ft.info", summary: "Returns the definition and statistics of an index.", ..READ }),
     Command::new(synonyms, Spec { name: "ft.syndump", summary: "Returns the synonyms of an index.", ..READ }),
     Command::new(
@@ -145,7 +146,7 @@ fn info(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let unknown = || CmdError::text(format!("Unknown index name {}: no such index", shown(name)));
     let name = context.find(name)?.ok_or_else(unknown)?.definition.name.clone();
     let (index, db) = (context.search.indexes.get_mut(&name).ok_or_else(unknown)?, context.ks.db(INDEXED_DB));
-    index.expire_fields(db, call.now, &mut Deadline::slice(context.clock));
+    index.expire_fields(db, call.now, &mut Deadline::slice(context.env.clock));
     let definition = &index.definition;
     let mut pairs = vec![
         ("index_name", Item::Word(&definition.name)),

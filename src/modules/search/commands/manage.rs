@@ -4,11 +4,12 @@
 //!
 //! Counterpart in C Redis: `CreateIndexCommand`, `DropIndexCommand` and their neighbours in `module.c` of RediSearch.
 
-use super::{Context, KeyAccess, SHARDED, SPEC, SearchCommand, SearchHandler, no_such_index};
+use super::{SHARDED, SPEC, no_such_index};
 use crate::call::effects::Replicate;
 use crate::call::{BlockOn, Call, CmdError, CmdResult, Origin, WaitFor};
 use crate::command::spec::*;
 use crate::keyspace::event;
+use crate::modules::context::{Context, ContextCommand, ContextHandler, KeyAccess};
 use crate::modules::search::INDEXED_DB;
 use crate::modules::search::args::{self, ArgCursor, unsupported};
 use crate::modules::search::deadline::Deadline;
@@ -82,7 +83,7 @@ const SYNONYM_UPDATE: Spec = Spec {
     ..SPEC
 };
 
-const fn named(name: &'static str, run: SearchHandler, spec: Spec) -> SearchCommand {
+const fn named(name: &'static str, run: ContextHandler, spec: Spec) -> ContextCommand {
     Command::new(run, Spec { name, ..spec })
 }
 
@@ -96,7 +97,7 @@ const DELETE: Spec = Spec {
     ..SPEC
 };
 
-pub(super) const COMMANDS: &[SearchCommand] = &[
+pub(super) const COMMANDS: &[ContextCommand] = &[
     named("ft.del", delete, DELETE),
     named("ft.create", create::<false>, CREATE),
     named("ft._createifnx", create::<true>, CREATE),
@@ -148,7 +149,7 @@ fn scan(context: &mut Context<'_>, name: &[u8], call: &Call<'_>) {
     // An index must be complete when the AOF has been loaded.
     let is_unlimited = db.len() <= MAX_KEYS_INDEXED_AT_ONCE || call.caller.origin == Origin::Aof;
     index.start_scan();
-    index.continue_scan(db, &mut if is_unlimited { Deadline::NEVER } else { Deadline::slice(context.clock) });
+    index.continue_scan(db, &mut if is_unlimited { Deadline::NEVER } else { Deadline::slice(context.env.clock) });
     context.search.has_work |= index.is_scanning();
 }
 
@@ -156,7 +157,7 @@ fn create<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>
     let (name, must_obey) = (call.arg(1), call.caller.must_obey());
     if call.db() != INDEXED_DB {
         return Err(CmdError::Fixed("Cannot create index on db != 0"));
-    } else if context.is_sharded && !must_obey {
+    } else if context.env.is_sharded && !must_obey {
         return Err(SHARDED);
     } else if context.search.indexes.contains_key(name) {
         return already_done::<IDEMPOTENT>("Index already exists", call);
@@ -260,7 +261,7 @@ fn delete_documents(context: &mut Context<'_>, name: &[u8], call: &mut Call<'_>)
     let Some(index) = context.search.indexes.get_mut(name) else { return true };
     index.is_being_dropped = true;
     let may_block = call.caller.origin == Origin::Client && context.ks.db(INDEXED_DB).len() > MAX_KEYS_INDEXED_AT_ONCE;
-    let mut deadline = if may_block { Deadline::slice(context.clock) } else { Deadline::NEVER };
+    let mut deadline = if may_block { Deadline::slice(context.env.clock) } else { Deadline::NEVER };
     index.continue_scan(context.ks.db(INDEXED_DB), &mut deadline);
     for doc in index.docs().clone() {
         let key = index.key(doc).to_vec();

@@ -1,6 +1,6 @@
-//! The FT.* commands that need the indexes, and the context in which they run.
+//! The FT.* commands that need the indexes, and how they look one up.
 //!
-//! To add a command, add it to a list in [`FAMILIES`]. The server registers every command listed there.
+//! To add a command, add it to one of the [`LISTS`].
 //!
 //! Invariants: a handler reaches an index only through [`Context`], which checks the caller's key permissions.
 //!
@@ -11,40 +11,22 @@ mod manage;
 mod search;
 
 use super::args::{shown, unsupported};
-use super::deadline::{Clock, Deadline};
+use super::deadline::Deadline;
 use super::index::Index;
-use super::{INDEXED_DB, Search, aggregate, dictionaries};
+use super::{INDEXED_DB, aggregate, dictionaries};
 use crate::base::millis::Millis;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
+use crate::modules::context::{Context, ContextCommand, KeyAccess};
 
-pub(crate) type SearchHandler = fn(&mut Context<'_>, &mut Call<'_>) -> CmdResult;
-pub(crate) type SearchCommand = Command<SearchHandler>;
+pub(crate) const ALL: &[ContextCommand] = &ContextCommand::concat::<{ ContextCommand::count(LISTS) }>(LISTS);
 
-pub(crate) const FAMILIES: &[&[SearchCommand]] =
+const LISTS: &[&[ContextCommand]] =
     &[manage::COMMANDS, info::COMMANDS, search::COMMANDS, aggregate::COMMANDS, dictionaries::COMMANDS, MISSING];
 
 /// The defaults of a search command's specification.
 pub(super) const SPEC: Spec = Spec { group: Group::Module, acl: Categories::SEARCH, complexity: "O(1)", ..Spec::BASE };
-
-/// What a command does with the keys of an index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KeyAccess {
-    Read,
-    Delete,
-}
-
-/// What a search command can use besides its `Call`.
-pub(crate) struct Context<'a> {
-    pub ks: &'a mut Keyspace,
-    pub search: &'a mut Search,
-    pub clock: Clock,
-    /// Returns true if the caller has this access to every key with a prefix.
-    pub allows_prefix: &'a dyn Fn(&[u8], KeyAccess) -> bool,
-    /// True in a cluster that has more than one master.
-    pub is_sharded: bool,
-}
 
 pub(super) fn no_such_index(name: &[u8]) -> CmdError {
     CmdError::text(format!("{}: no such index", shown(name)))
@@ -53,7 +35,8 @@ pub(super) fn no_such_index(name: &[u8]) -> CmdError {
 impl Context<'_> {
     fn check_access(&self, prefixes: &[Vec<u8>], access: KeyAccess) -> CmdResult {
         let error = CmdError::Fixed("NOPERM User does not have the required permissions to query the index");
-        if prefixes.iter().all(|prefix| (self.allows_prefix)(prefix, access)) { Ok(()) } else { Err(error) }
+        let is_allowed = |prefix: &Vec<u8>| self.env.permissions.allows_prefix(INDEXED_DB, prefix, access);
+        if prefixes.iter().all(is_allowed) { Ok(()) } else { Err(error) }
     }
 
     /// Returns the index with this name or alias, if there is one. Fails if the caller may not read its keys.
@@ -76,7 +59,7 @@ impl Context<'_> {
         deadline: &mut Deadline,
     ) -> Result<(&Index, &Keyspace), CmdError> {
         let name = self.index(name)?.definition.name.clone();
-        if self.is_sharded {
+        if self.env.is_sharded {
             return Err(SHARDED);
         }
         let index = self.search.indexes.get_mut(&name).ok_or_else(|| no_such_index(&name))?;
@@ -97,10 +80,10 @@ fn reject(_: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     Err(unsupported(format!("unknown command '{0}': {0}", shown(&name))))
 }
 
-const fn missing(name: &'static str) -> SearchCommand {
+const fn missing(name: &'static str) -> ContextCommand {
     let spec = Spec { name, arity: -1, flags: READONLY, summary: "Is not supported, and returns an error.", ..SPEC };
     Command::new(reject, spec)
 }
 
-const MISSING: &[SearchCommand] =
+const MISSING: &[ContextCommand] =
     &[missing("ft.config"), missing("ft.hybrid"), missing("ft.profile"), missing("ft.spellcheck")];

@@ -15,7 +15,7 @@ use crate::call::{Call, Class, CmdError, Event};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, ValueGuard};
 
-/// The commands that need only the keyspace. The server registers those of [`multi`].
+/// The commands that need only the keyspace. Those of [`multi`] also need the label index.
 pub(super) const ALL: &[DataCommand] = &[
     write::ADD,
     create::ALTER,

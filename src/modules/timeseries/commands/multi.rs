@@ -1,4 +1,4 @@
-//! The commands that select series by label. The server registers them, because they need its label index.
+//! The commands that select series by label. They take a context, because they need the label index.
 //!
 //! Invariants: a handler reaches series only through [`Context`], which checks the caller's key permissions.
 //!
@@ -10,31 +10,26 @@ use super::options::Options;
 use super::{READ_SPEC, reply};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::Keyspace;
+use crate::modules::context::{Context, ContextCommand};
 use crate::modules::timeseries::aggregator::Aggregator;
 use crate::modules::timeseries::labels::{Filter, Labels};
 use crate::modules::timeseries::query::{Query, ReducedRows, SeriesRows};
 use crate::modules::timeseries::series::Series;
-use crate::modules::timeseries::{Direction, LabelIndex, Sample, find_by_name};
+use crate::modules::timeseries::{Direction, Sample, find_by_name};
 use crate::resp::{Proto, ReplyBuf};
 
-pub(crate) const SPECS: &[Spec] = &[MGET, MRANGE, MREVRANGE, QUERYINDEX];
+pub(crate) const COMMANDS: &[ContextCommand] = &[
+    Command::new(mget, MGET),
+    Command::new(mrange, MRANGE),
+    Command::new(mrevrange, MREVRANGE),
+    Command::new(queryindex, QUERYINDEX),
+];
 
 const SPEC: Spec =
     Spec { keys: &[], complexity: "O(N) for N series that match the most selective expression.", ..READ_SPEC };
 
 /// The most names after SELECTED_LABELS. Each is repeated in the reply for every series.
 const MAX_SELECTED_LABELS: usize = 50;
-
-/// Returns true if the caller may read a key.
-type KeyCheck<'a> = Box<dyn Fn(&[u8]) -> bool + 'a>;
-
-/// What these commands can use besides their `Call`.
-pub(crate) struct Context<'a> {
-    pub ks: &'a mut Keyspace,
-    pub index: &'a LabelIndex,
-    pub may_read: KeyCheck<'a>,
-}
 
 /// A series that matches a filter.
 struct Match<'a> {
@@ -46,7 +41,7 @@ struct Match<'a> {
 
 impl<'a> Context<'a> {
     fn matching_keys(&self, filter: &Filter<'_>, call: &Call<'_>) -> Vec<&'a [u8]> {
-        let (db, mut keys) = (self.ks.db(call.db()), self.index.candidates(call.db(), filter));
+        let (db, mut keys) = (self.ks.db(call.db()), self.labels.candidates(call.db(), filter));
         // Another node serves the hidden keys of a slot migration, and a client merges the replies of both nodes.
         keys.retain(|key| !db.entries.is_hidden(key));
         keys.retain(|key| Series::peek(db, key, call.now).is_some_and(|series| filter.matches(&series.labels)));
@@ -56,7 +51,7 @@ impl<'a> Context<'a> {
     /// Returns the matching series, sorted by key. Fails if the caller may not read one of them.
     fn select(&mut self, filter: &Filter<'_>, latest: bool, call: &mut Call<'_>) -> Result<Vec<Match<'_>>, CmdError> {
         let keys = self.matching_keys(filter, call);
-        if !keys.iter().all(|key| (self.may_read)(key)) {
+        if !keys.iter().all(|key| self.env.permissions.may_read(call.db(), key)) {
             return Err(CmdError::Fixed("NOPERM TSDB: the user may not read all keys that match the filter"));
         }
         // Eviction and the statistics must see these reads.
@@ -113,7 +108,7 @@ impl<'a> Shown<'a> {
     }
 }
 
-pub(crate) const QUERYINDEX: Spec = Spec {
+const QUERYINDEX: Spec = Spec {
     name: "ts.queryindex",
     arity: -2,
     summary: "Returns the keys of the time series whose labels match a filter.",
@@ -121,15 +116,15 @@ pub(crate) const QUERYINDEX: Spec = Spec {
     ..SPEC
 };
 
-pub(crate) fn queryindex(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+fn queryindex(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let mut keys = context.matching_keys(&Filter::parse(call.args.from(1))?, call);
-    keys.retain(|key| (context.may_read)(key));
+    keys.retain(|key| context.env.permissions.may_read(call.db(), key));
     call.reply.set(keys.len());
     keys.iter().for_each(|key| call.reply.bulk(key));
     Ok(())
 }
 
-pub(crate) const MGET: Spec = Spec {
+const MGET: Spec = Spec {
     name: "ts.mget",
     arity: -3,
     summary: "Returns the newest sample of each time series whose labels match a filter.",
@@ -137,7 +132,7 @@ pub(crate) const MGET: Spec = Spec {
     ..SPEC
 };
 
-pub(crate) fn mget(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+fn mget(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let options = Options { args: call.args, start: 1 };
     let at = options.find("FILTER").ok_or(CmdError::Arity("ts.mget".into()))?;
     let (shown, filter) = (Shown::parse(options)?, Filter::parse(call.args.from(at + 1))?);
@@ -151,7 +146,7 @@ pub(crate) fn mget(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult 
     Ok(())
 }
 
-pub(crate) const MRANGE: Spec = Spec {
+const MRANGE: Spec = Spec {
     name: "ts.mrange",
     arity: -4,
     complexity: "That of TS.QUERYINDEX, plus that of TS.RANGE for each series",
@@ -163,18 +158,18 @@ pub(crate) const MRANGE: Spec = Spec {
     ..SPEC
 };
 
-pub(crate) const MREVRANGE: Spec = Spec {
+const MREVRANGE: Spec = Spec {
     name: "ts.mrevrange",
     since: "1.4.0",
     summary: "Returns a range of each time series whose labels match a filter, newest first.",
     ..MRANGE
 };
 
-pub(crate) fn mrange(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+fn mrange(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     range(context, call, Direction::Forward)
 }
 
-pub(crate) fn mrevrange(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+fn mrevrange(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     range(context, call, Direction::Reverse)
 }
 

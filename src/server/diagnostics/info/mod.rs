@@ -21,6 +21,7 @@ mod writer;
 pub use writer::InfoWriter;
 
 use crate::modules::Module;
+use crate::modules::state::State;
 use crate::server::Server;
 
 struct Section {
@@ -83,10 +84,10 @@ pub fn generate<'a>(srv: &Server, requested: impl Iterator<Item = &'a [u8]> + Cl
             (section.write)(srv, &mut out);
         }
     }
-    // Only its name selects this section, so that `all` and `everything` have the sections of Redis 7.0.
-    if srv.sentinel.is_none() && names("search") {
-        out.section("Search");
-        for (name, value) in srv.subscribers.search.statistics() {
+    // Only its name selects a module's section, so that `all` and `everything` have the sections of Redis 7.0.
+    for section in State::INFO.iter().filter(|section| srv.sentinel.is_none() && names(section.title)) {
+        out.section(section.title);
+        for (name, value) in (section.fields)(&srv.subscribers.modules) {
             out.line(name, format_args!("{value}"));
         }
     }

@@ -42,7 +42,7 @@ impl Snapshot<'_> {
             writer.timestamp(self.created.secs())?;
         }
         self.libraries.iter().try_for_each(|library| writer.function(&library.code))?;
-        for command in self.search.to_commands() {
+        for command in self.modules.to_commands() {
             writer.command(&command.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
         }
         for record in &self.slot_records {

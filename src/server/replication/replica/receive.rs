@@ -377,7 +377,7 @@ impl Server {
         self.empty_databases(0..self.ks.dbs().len(), true, &mut fx);
         self.ks.install_loaded(spare);
         self.functions = arrived.temp_functions.unwrap_or_default();
-        crate::server::keys::search::install(self, arrived.search);
+        crate::server::modules::install(self, arrived.modules);
         fx.ops.clear();
         self.drain_server_side(&mut fx);
         self.signal_dataset_replaced();

@@ -1,0 +1,61 @@
+//! [`Context`]: what a module's command may use if the keyspace is not enough.
+//!
+//! The caller, which is the server or a test, describes its side in an [`Environment`]. A handler therefore runs the
+//! same way with and without a server.
+//!
+//! Invariants: a context lasts for one call of a handler. Whatever must outlast the call, such as a cursor, is kept in
+//! the [`State`].
+//!
+//! Counterpart in C Redis: `RedisModuleCtx`.
+
+use super::search::Search;
+use super::state::State;
+use super::timeseries::LabelIndex;
+use crate::call::{Call, CmdResult, DbId};
+use crate::command::spec::Command;
+use crate::keyspace::Keyspace;
+
+/// The handler of a command that needs the state of the modules.
+pub type ContextHandler = fn(&mut Context<'_>, &mut Call<'_>) -> CmdResult;
+pub type ContextCommand = Command<ContextHandler>;
+
+/// A function that returns monotonic nanoseconds.
+pub type Clock = fn() -> u64;
+
+/// What a command does with keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyAccess {
+    Read,
+    Delete,
+}
+
+/// The caller's access to keys that the request does not name, and that the server therefore has not checked.
+pub trait Permissions {
+    /// Returns true if the caller may read `key`.
+    fn may_read(&self, db: DbId, key: &[u8]) -> bool;
+    /// Returns true if the caller has this access to every key that begins with `prefix`.
+    fn allows_prefix(&self, db: DbId, prefix: &[u8], access: KeyAccess) -> bool;
+}
+
+/// What only the server knows about a call.
+pub struct Environment<'a> {
+    /// The clock for time limits. Unlike `Call::now`, it advances during the call.
+    pub clock: Clock,
+    pub permissions: &'a dyn Permissions,
+    /// True if other nodes of a cluster serve some of the keys.
+    pub is_sharded: bool,
+}
+
+/// What a [`ContextHandler`] can use besides its `Call`.
+pub struct Context<'a> {
+    pub(super) ks: &'a mut Keyspace,
+    pub(super) search: &'a mut Search,
+    pub(super) labels: &'a LabelIndex,
+    pub(super) env: Environment<'a>,
+}
+
+impl<'a> Context<'a> {
+    pub fn new(ks: &'a mut Keyspace, state: &'a mut State, env: Environment<'a>) -> Context<'a> {
+        Context { ks, search: &mut state.search, labels: &state.labels, env }
+    }
+}

@@ -1,0 +1,127 @@
+//! The reply of FT.SEARCH, in RESP2 and RESP3.
+//!
+//! Counterpart in C Redis: `aggregate_exec.c` of RediSearch.
+
+use std::borrow::Cow;
+
+use super::options::Request;
+use super::ranking::{Hit, SortValue};
+use super::{Results, Source};
+use crate::modules::search::document::{FieldPath, format_number};
+use crate::modules::search::schema::{FieldOptions, KeyType};
+use crate::resp::{Proto, ReplyBuf};
+
+type Fields<'a> = Vec<(Cow<'a, [u8]>, Option<Cow<'a, [u8]>>)>;
+
+/// Formats a distance with 12 significant digits.
+fn format_distance(distance: f64) -> Vec<u8> {
+    format_number(format!("{distance:.11e}").parse().unwrap_or(distance))
+}
+
+impl<'a> Results<'a> {
+    fn fields(&self, hit: &Hit<'_>) -> Fields<'_> {
+        let (document, dialect) = (self.document(hit.key), self.request.options.dialect);
+        let value = |source: &Source<'_>| match source {
+            Source::Distance(number) => {
+                Some(Some(Cow::Owned(format_distance(self.matches.distance(*number, hit.doc)?))))
+            }
+            Source::Document(path, _) => Some(document?.get_in_dialect(path, dialect)?.into_bytes()),
+        };
+        let mut fields: Fields<'_> =
+            self.columns.iter().filter_map(|(name, source)| Some((Cow::Borrowed(&name[..]), value(source)?))).collect();
+        if let (None, Some(document)) = (&self.request.returned, document) {
+            let listed = fields.len();
+            for (name, value) in document.contents(dialect) {
+                if fields[..listed].iter().all(|(known, _)| *known != name) {
+                    fields.push((name, Some(value)));
+                }
+            }
+        }
+        fields
+    }
+
+    fn payload(&self, hit: &Hit<'_>) -> Option<Cow<'a, [u8]>> {
+        let definition = &self.index.definition;
+        self.document(hit.key)?
+            .get(&FieldPath::new(definition.key_type, definition.payload_field.as_ref()?))?
+            .into_bytes()
+    }
+
+    fn sort_key(&self, hit: &Hit<'_>) -> Option<Cow<'a, [u8]>> {
+        // RediSearch reports the number as a string if it has loaded it together with all other fields of a hash.
+        let loads_hash = self.index.definition.key_type == KeyType::Hash && self.request.returned.is_none();
+        let is_string = matches!(self.sort_source.as_ref()?, Source::Document(_, Some((_, field)))
+            if loads_hash && self.request.has_content && !field.has(FieldOptions::SORTABLE));
+        Some(Cow::Owned(match &hit.value {
+            SortValue::Number(number) => [if is_string { b"$" } else { b"#" }, &format_number(*number)[..]].concat(),
+            SortValue::Bytes(bytes) => [b"$", &bytes[..]].concat(),
+            SortValue::Absent => return None,
+        }))
+    }
+
+    pub(super) fn write(&self, total: u64, hits: &[Hit<'_>], warning: Option<&str>, reply: &mut ReplyBuf) {
+        let Request { has_content, with_scores, with_payloads, with_sort_keys, .. } = *self.request;
+        let parts =
+            1 + [has_content, with_scores, with_payloads, with_sort_keys].into_iter().filter(|is_on| *is_on).count();
+        if reply.proto == Proto::Resp2 {
+            reply.array(1 + hits.len() * parts);
+            reply.int(total as i64);
+            hits.iter().for_each(|hit| self.write_hit(hit, reply));
+            return;
+        }
+        reply.map(5);
+        reply.status("attributes");
+        reply.array(0);
+        reply.status("format");
+        reply.status("STRING");
+        reply.status("results");
+        reply.array(hits.len());
+        for hit in hits {
+            reply.map(parts + 1);
+            self.write_hit(hit, reply);
+            reply.status("values");
+            reply.array(0);
+        }
+        reply.status("total_results");
+        reply.int(total as i64);
+        reply.status("warning");
+        reply.array(warning.iter().len());
+        warning.into_iter().for_each(|warning| reply.status(warning));
+    }
+
+    /// Writes the parts of one result. In RESP3, each is preceded by its name.
+    fn write_hit(&self, hit: &Hit<'_>, reply: &mut ReplyBuf) {
+        if reply.is_full() {
+            return;
+        }
+        let begin = |is_on: bool, name: &str, reply: &mut ReplyBuf| {
+            if is_on && reply.proto == Proto::Resp3 {
+                reply.status(name);
+            }
+            is_on
+        };
+        let write_optional = |value: Option<Cow<'_, [u8]>>, reply: &mut ReplyBuf| match value {
+            Some(bytes) => reply.bulk(&bytes),
+            None => reply.null(),
+        };
+        begin(true, "id", reply);
+        reply.bulk(hit.key);
+        if begin(self.request.with_scores, "score", reply) {
+            reply.double_text(&format_number(hit.score));
+        }
+        if begin(self.request.with_payloads, "payload", reply) {
+            write_optional(self.payload(hit), reply);
+        }
+        if begin(self.request.with_sort_keys, "sortkey", reply) {
+            write_optional(self.sort_key(hit), reply);
+        }
+        if begin(self.request.has_content, "extra_attributes", reply) {
+            let fields = self.fields(hit);
+            reply.map(fields.len());
+            for (name, value) in fields {
+                reply.bulk(&name);
+                write_optional(value, reply);
+            }
+        }
+    }
+}

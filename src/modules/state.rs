@@ -1,0 +1,122 @@
+//! [`State`]: what the modules keep outside the keys. These are the search indexes and the labels of time series.
+//!
+//! The server uses this state only through the methods here, and through the commands that take a `Context`.
+//!
+//! Invariants: while [`State::needs_changes`] is true, the owner passes every change of a key to [`State::apply`]
+//! before the next command runs.
+//!
+//! Counterpart in C Redis: the event, timer, aux data and INFO callbacks that a module registers.
+
+use std::io::{self, Write};
+
+use super::context::Clock;
+use super::search::deadline::Deadline;
+use super::search::persistence::LoadedSearch;
+use super::search::{INDEXED_DB, Search};
+use super::timeseries::LabelIndex;
+use crate::base::millis::Millis;
+use crate::base::progress::Amount;
+use crate::call::Garbage;
+use crate::keyspace::{Change, Db, Keyspace};
+use crate::rdb::Writer;
+use crate::value::module::{AuxPosition, AuxRecord};
+
+#[derive(Default)]
+pub struct State {
+    pub(super) search: Search,
+    pub(super) labels: LabelIndex,
+}
+
+/// A section of INFO.
+pub(crate) struct InfoSection {
+    /// The title. A request names the section by it, in any case.
+    pub title: &'static str,
+    pub fields: fn(&State) -> Vec<(&'static str, usize)>,
+}
+
+impl State {
+    pub(crate) const INFO: &[InfoSection] =
+        &[InfoSection { title: "Search", fields: |state| state.search.statistics().to_vec() }];
+
+    /// Returns true if the state depends on the keys. A command, a change or a load can alter the answer.
+    pub fn needs_changes(&self) -> bool {
+        !self.search.is_empty() || !self.labels.is_empty()
+    }
+
+    /// Updates the state for one change of the dataset.
+    pub fn apply(&mut self, ks: &Keyspace, change: Change<'_>) {
+        self.search.apply(change);
+        self.labels.apply(ks, change);
+    }
+
+    /// Returns true if [`State::work`] has something to do.
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        self.search.has_work()
+    }
+
+    /// Runs one slice of background work. Returns what the caller must free.
+    pub fn work(&mut self, ks: &Keyspace, clock: Clock) -> Vec<Garbage> {
+        self.search.work(ks.db(INDEXED_DB), &mut Deadline::slice(clock))
+    }
+
+    /// Runs the periodic tasks. Returns what the caller must free.
+    pub fn cron(&mut self, now: Millis) -> Vec<Garbage> {
+        self.search.expire_cursors(now);
+        self.labels.take_garbage()
+    }
+
+    /// Writes the records that belong at `position` of an RDB file. Labels are saved with their keys.
+    pub(crate) fn save<W: Write>(&self, position: AuxPosition, writer: &mut Writer<W>) -> io::Result<()> {
+        self.search.save(position, writer)
+    }
+
+    /// Returns the commands that recreate the state. They must run in database 0, before the keys are created.
+    pub(crate) fn to_commands(&self) -> impl Iterator<Item = Vec<Vec<u8>>> {
+        self.search.to_commands()
+    }
+
+    /// Adds what a completed load has built.
+    pub(crate) fn install(&mut self, loaded: LoadedState) {
+        self.search.install(loaded.search);
+    }
+
+    /// Leaves the state to the kernel at exit, which reclaims its memory much faster.
+    pub(crate) fn leak(&mut self) {
+        self.search.leak();
+        std::mem::forget(std::mem::take(&mut self.labels));
+    }
+}
+
+/// The state in an RDB file that is being loaded. It has no effect until it is passed to [`State::install`].
+#[derive(Debug, Default)]
+pub(crate) struct LoadedState {
+    search: LoadedSearch,
+}
+
+impl LoadedState {
+    /// Accepts a module's record that belongs to no key.
+    pub(crate) fn add_record(&mut self, record: AuxRecord) {
+        self.search.add_record(record);
+    }
+
+    /// Accepts an aux field. Returns false if it belongs to no module.
+    pub(crate) fn add_aux_field(&mut self, name: &[u8], value: &[u8]) -> bool {
+        self.search.add_aux_field(name, value)
+    }
+
+    /// Runs one slice of deriving the state from `dbs`, which are completely loaded. Returns true when all is done.
+    pub(crate) fn build(&mut self, dbs: &[Db], clock: Clock) -> bool {
+        self.search.build(&dbs[INDEXED_DB.0 as usize], &mut Deadline::slice(clock))
+    }
+
+    /// Returns what [`LoadedState::build`] is doing, as text for the log, and how far it has come.
+    pub(crate) fn progress(&self, dbs: &[Db]) -> (&'static str, Amount) {
+        self.search.progress(&dbs[INDEXED_DB.0 as usize])
+    }
+
+    /// Returns the messages for the log that have accumulated.
+    pub(crate) fn take_warnings(&mut self) -> Vec<String> {
+        self.search.take_warnings()
+    }
+}
