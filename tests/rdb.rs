@@ -41,6 +41,7 @@ struct File {
 }
 
 fn data(name: &str) -> Vec<u8> {
+    redstart::modules::register();
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data/rdb").join(name);
     fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }

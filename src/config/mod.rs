@@ -19,6 +19,7 @@ pub(crate) mod directive;
 pub(crate) mod fields;
 pub mod finding;
 pub mod fix;
+pub(crate) mod loadmodule;
 pub(crate) mod module;
 pub mod newer;
 pub(crate) mod number;

@@ -1,18 +1,56 @@
-//! The directives of built-in modules, such as `bf-initial-size`.
+//! The built-in modules and their directives, such as `bf-initial-size`.
 //!
-//! A module declares its directives in `src/modules/`, so they have no fields in `Config`. Their values are stored by
-//! name in `Config::module_values` and `Config::module_texts`.
+//! A module declares its directives in `src/modules/` and is registered at startup, so the directives have no fields
+//! in `Config`. Their values are stored by name in `Config::module_values` and `Config::module_texts`.
 //!
 //! Invariants: only values that differ from the default are stored.
 //!
 //! Counterpart in C Redis: `RedisModule_RegisterNumericConfig`.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 use super::directive::{ConfigResult, Directive, Kind, yes_or_no};
 use super::fields::Config;
+use super::loadmodule::parse_load_request;
 use super::number::NumberFormat;
-use crate::modules::loading::parse_load_request;
+
+/// A Redis module as clients and configuration files know it.
+#[derive(Debug)]
+pub(crate) struct Module {
+    /// The name in MODULE LIST, HELLO and INFO.
+    pub name: &'static str,
+    /// The reported version: major * 10000 + minor * 100 + patch.
+    pub version: u32,
+    /// The file names that `loadmodule` accepts for this module.
+    pub files: &'static [&'static str],
+    pub directives: &'static [Directive],
+    /// The `loadmodule` arguments that take a value, each with the directive that it sets.
+    pub arguments: &'static [(&'static str, Directive)],
+}
+
+static MODULES: OnceLock<&[&Module]> = OnceLock::new();
+
+/// Sets the built-in modules. The list may repeat a module. Only the first call has an effect.
+pub(crate) fn register(modules: &'static [&'static Module]) {
+    MODULES.get_or_init(|| modules);
+}
+
+/// Iterates over the registered modules, each once.
+pub(crate) fn all() -> impl Iterator<Item = &'static Module> {
+    // Unit tests share a process, and have no `main` that could do this before the first of them starts.
+    #[cfg(test)]
+    crate::modules::register();
+    let modules = MODULES.get().copied().unwrap_or_default();
+    let is_first =
+        move |(i, module): &(usize, &Module)| modules[..*i].iter().all(|earlier| earlier.name != module.name);
+    modules.iter().copied().enumerate().filter(is_first).map(|(_, module)| module)
+}
+
+/// Iterates over the directives of all modules.
+pub(super) fn directives() -> impl Iterator<Item = &'static Directive> {
+    all().flat_map(|module| module.directives)
+}
 
 /// The values of module directives that differ from their defaults, by directive name.
 pub type ModuleValues = BTreeMap<&'static str, f64>;

@@ -10,7 +10,6 @@
 pub(crate) mod builtin;
 pub mod context;
 pub mod json;
-pub(crate) mod loading;
 mod probabilistic;
 pub mod search;
 pub mod state;
@@ -19,8 +18,10 @@ pub mod vectorset;
 
 use self::context::ContextCommand;
 use crate::command::spec::DataCommand;
-use crate::config::Directive;
+use crate::config::module::Module;
+use crate::config::{self, Directive};
 use crate::keyspace::Keyspace;
+use crate::value;
 use crate::value::module::{AuxType, ModuleType};
 
 /// All families, in the order in which their modules and commands are listed.
@@ -45,20 +46,6 @@ pub(crate) struct Family {
     pub commands: &'static [DataCommand],
 }
 
-/// A Redis module as clients and configuration files know it.
-#[derive(Debug)]
-pub(crate) struct Module {
-    /// The name in MODULE LIST, HELLO and INFO.
-    pub name: &'static str,
-    /// The reported version: major * 10000 + minor * 100 + patch.
-    pub version: u32,
-    /// The file names that `loadmodule` accepts for this module.
-    pub files: &'static [&'static str],
-    pub directives: &'static [Directive],
-    /// The `loadmodule` arguments that take a value, each with the directive that it sets.
-    pub arguments: &'static [(&'static str, Directive)],
-}
-
 /// Builds an array of one field of every family. `$empty` is any value of the field's type.
 macro_rules! of_each_family {
     ($field:ident, $empty:expr) => {{
@@ -78,15 +65,16 @@ pub const CONTEXT_COMMANDS: [&[ContextCommand]; 2] = [search::commands::ALL, tim
 /// The module of each list in [`CONTEXT_COMMANDS`].
 const CONTEXT_MODULES: [&Module; CONTEXT_COMMANDS.len()] = [search::FAMILY.module, timeseries::FAMILY.module];
 /// The value types of each family.
-pub(crate) static TYPES: [&[ModuleType]; FAMILIES.len()] = of_each_family!(types, [].as_slice());
+static TYPES: [&[ModuleType]; FAMILIES.len()] = of_each_family!(types, [].as_slice());
 /// The records of RDB files that belong to no key.
-pub(crate) static AUX_TYPES: &[AuxType] = search::persistence::AUX_TYPES;
+static AUX_TYPES: &[AuxType] = search::persistence::AUX_TYPES;
 static MODULES: [&Module; FAMILIES.len()] = of_each_family!(module, &builtin::JSON);
 
-/// Iterates over the built-in modules, each once.
-pub(crate) fn all() -> impl Iterator<Item = &'static Module> {
-    let is_first = |(i, module): &(usize, &Module)| MODULES[..*i].iter().all(|earlier| earlier.name != module.name);
-    MODULES.iter().copied().enumerate().filter(is_first).map(|(_, module)| module)
+/// Makes the types and the directives known to the lower layers, which read files and configurations. A program that
+/// does either must call this first. Further calls have no effect.
+pub fn register() {
+    value::module::register(&TYPES, AUX_TYPES);
+    config::module::register(&MODULES);
 }
 
 /// Returns the module that provides the command with this full name, or `None` for a core command.
@@ -96,11 +84,6 @@ pub(crate) fn of_command(name: &str) -> Option<&'static Module> {
     }
     let family = COMMANDS.iter().position(|commands| commands.iter().any(|command| command.spec.name == name))?;
     Some(MODULES[family])
-}
-
-/// Iterates over the directives of all modules.
-pub(crate) fn directives() -> impl Iterator<Item = &'static Directive> {
-    all().flat_map(|module| module.directives)
 }
 
 /// Returns the current value of a directive that was declared with `Directive::module_integer`.

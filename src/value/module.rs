@@ -11,6 +11,7 @@ mod items;
 
 use std::any::Any;
 use std::fmt::Debug;
+use std::sync::OnceLock;
 
 pub use items::{Item, ItemBuffer, ItemReader, ItemWriter, LoadError};
 
@@ -127,6 +128,26 @@ pub trait CommandWriter {
     fn restore(&mut self);
 }
 
+#[derive(Clone, Copy, Default)]
+struct Registered {
+    types: &'static [&'static [ModuleType]],
+    aux_types: &'static [AuxType],
+}
+
+static REGISTERED: OnceLock<Registered> = OnceLock::new();
+
+/// Sets the known value types and kinds of records. Only the first call has an effect.
+pub(crate) fn register(types: &'static [&'static [ModuleType]], aux_types: &'static [AuxType]) {
+    REGISTERED.get_or_init(|| Registered { types, aux_types });
+}
+
+fn registered() -> Registered {
+    // Unit tests share a process, and have no `main` that could do this before the first of them starts.
+    #[cfg(test)]
+    crate::modules::register();
+    REGISTERED.get().copied().unwrap_or_default()
+}
+
 /// The functions that create a value of one type, for callers that know only the type's name or inline tag.
 #[derive(Clone, Copy, Debug)]
 pub struct ModuleType {
@@ -149,7 +170,7 @@ impl ModuleType {
 
     /// Iterates over the registered types.
     pub fn all() -> impl Iterator<Item = &'static ModuleType> {
-        crate::modules::TYPES.iter().copied().flatten()
+        registered().types.iter().copied().flatten()
     }
 
     /// Returns the registered type with this name.
@@ -186,7 +207,7 @@ pub struct AuxType {
 impl AuxType {
     /// Returns the registered kind of record with this name.
     pub fn find(name: &[u8]) -> Option<&'static AuxType> {
-        crate::modules::AUX_TYPES.iter().find(|known| known.name.as_bytes() == name)
+        registered().aux_types.iter().find(|known| known.name.as_bytes() == name)
     }
 }
 

@@ -65,6 +65,7 @@ pub struct Outcome {
 
 impl Executor {
     pub fn new(resp3: bool) -> Executor {
+        redstart::modules::register();
         let data = FAMILIES.iter().chain(&COMMANDS).copied().flatten();
         let data = data.map(|command| (&command.spec, Handler::Data(command.run)));
         let others = CONTEXT_COMMANDS.into_iter().flatten();

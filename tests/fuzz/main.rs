@@ -42,6 +42,7 @@ fn setting(name: &str, default: u64) -> u64 {
 
 /// Feeds mutated copies of `seeds` to `target` until the time is up. `target` returns true if it accepted the input.
 fn fuzz(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -> bool) {
+    redstart::modules::register();
     let (seed, first) = (setting("FUZZ_SEED", 1), setting("FUZZ_FROM", 0));
     let end = Instant::now() + Duration::from_secs(setting("FUZZ_SECONDS", 2));
     let (mut number, mut accepted, mut max_peak) = (first, 0, (0, 0));
@@ -124,6 +125,7 @@ fn payload(body: &[u8]) -> Vec<u8> {
 
 #[test]
 fn corrupted_dump_payload_is_parsed_or_rejected() {
+    redstart::modules::register();
     let bodies = corpus::bodies();
     let limits = corpus::limits();
     for body in &bodies {
@@ -179,6 +181,7 @@ fn corrupted_rdb_file_is_parsed_or_rejected() {
 /// Payloads of at most 21 bytes that declare lengths in the billions would stall or bloat a reader that trusts them.
 #[test]
 fn small_payloads_with_huge_lengths_are_rejected_quickly() {
+    redstart::modules::register();
     let limits = &corpus::limits()[0];
     let huge: [&[u8]; 6] = [
         b"\x81\x7f\xff\xff\xff\xff\xff\xff\xff",

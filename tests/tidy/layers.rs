@@ -5,21 +5,20 @@
 //! crates.
 //!
 //! Invariants: a new directory under `src/` fails until it has an entry here. The rule also applies to test modules, so
-//! that any directory could become its own crate.
+//! that any directory could become its own crate. The one exception is that test code may call `modules::register`.
 
-use crate::source::{Finding, Source, Token, closing, follows, paths_at};
+use crate::source::{Finding, Source, Token, closing, follows, paths_at, test_lines};
 
-/// Each top-level module and the modules that it may use. `a::b` allows only that submodule of `a`.
+/// Each top-level module and the modules that it may use, which must precede it. `a::b` allows only that item of `a`.
 pub const LAYERS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("ds", &["base"]),
     ("vector", &["base"]),
-    // `config` and `value` read the registration tables of `modules`. They are the only uses of a higher layer.
-    ("config", &["base", "modules::directives", "modules::loading"]),
+    ("config", &["base"]),
     ("resp", &["base"]),
     ("call", &["base", "resp"]),
     ("spec", &["base", "resp", "call"]),
-    ("value", &["base", "ds", "modules::TYPES", "modules::AUX_TYPES"]),
+    ("value", &["base", "ds"]),
     ("rdb", &["base", "ds", "value"]),
     ("aof", &["base", "resp", "value", "rdb"]),
     ("keyspace", &["base", "ds", "value", "call"]),
@@ -61,7 +60,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
             "server::commands::specs",
         ],
     ),
-    ("bin", &["server", "tools"]),
+    ("bin", &["modules::register", "server", "tools"]),
 ];
 
 /// The top-level modules that may use clocks, sockets, files and threads. All others are pure.
@@ -79,7 +78,7 @@ pub fn check(source: &Source) -> Vec<Finding> {
         ];
     };
     let tokens = source.tokens();
-    let inline = inline_modules(&tokens);
+    let (inline, tests) = (inline_modules(&tokens), test_lines(&tokens));
     let mut findings = Vec::new();
     let mut i = 0;
     while i < tokens.len() {
@@ -97,6 +96,9 @@ pub fn check(source: &Source) -> Vec<Finding> {
             let Some(named) = from_root(&path.segments, depth, layer) else {
                 continue;
             };
+            if named == ["modules", "register"] && tests.iter().any(|range| range.contains(&path.line)) {
+                continue;
+            }
             if let Some(what) = violation(layer, allowed, named) {
                 findings.push(source.finding(path.line, what));
             }
@@ -188,6 +190,22 @@ mod tests {
     fn layer_entry_may_allow_a_single_submodule() {
         assert_eq!(lines("src/tools/mod.rs", "use crate::server::commands::specs::table;"), [0; 0]);
         assert_eq!(lines("src/tools/mod.rs", "use crate::server::commands::registry;"), [1]);
+    }
+
+    #[test]
+    fn no_layer_may_use_a_later_one() {
+        for (position, (layer, allowed)) in LAYERS.iter().enumerate() {
+            for used in *allowed {
+                let is_earlier = LAYERS[..position].iter().any(|(name, _)| used.split("::").next() == Some(name));
+                assert!(is_earlier, "{layer} may use {used}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_test_code_of_a_lower_layer_may_register_the_modules() {
+        let code = "fn f() {\n#[cfg(test)]\ncrate::modules::register();\ncrate::modules::register();\n}";
+        assert_eq!(lines("src/value/module.rs", code), [4]);
     }
 
     #[test]

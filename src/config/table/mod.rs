@@ -89,7 +89,7 @@ const GROUPS: [&[Directive]; 8] = [
 /// Returns an iterator over all directives, including those of the built-in modules.
 pub fn table() -> impl Iterator<Item = &'static Directive> {
     static TABLE: [&[Directive]; 8] = GROUPS;
-    TABLE.iter().copied().flatten().chain(crate::modules::directives())
+    TABLE.iter().copied().flatten().chain(crate::config::module::directives())
 }
 
 /// Looks up a directive by its name, its alias or its name in a newer Redis or Valkey release, ignoring case.

@@ -82,7 +82,7 @@ fn set_text(directive: &Directive, config: &mut Config, text: &str) -> Result<Ch
 
 #[test]
 fn names_match_redis_7_0_15_plus_extensions() {
-    let of_modules = || crate::modules::directives().map(|directive| directive.name);
+    let of_modules = || crate::config::module::directives().map(|directive| directive.name);
     let known: BTreeSet<&str> = table().flat_map(Directive::names).collect();
     let expected: BTreeSet<&str> = redis_directives()
         .iter()

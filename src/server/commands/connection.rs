@@ -217,7 +217,7 @@ fn write_hello_reply(srv: &Server, call: &mut Call<'_>) {
         reply.bulk(value.as_bytes());
     }
     reply.bulk(b"modules");
-    super::module::write_list(crate::modules::all().filter(|_| !is_sentinel), reply);
+    super::module::write_list(crate::config::module::all().filter(|_| !is_sentinel), reply);
 }
 
 pub const SELECT: ServerCommand = command(

@@ -10,7 +10,8 @@ use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::help;
 use crate::command::spec::*;
-use crate::modules::{self, loading};
+use crate::config::loadmodule;
+use crate::config::module::{self, Module};
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 
@@ -42,7 +43,7 @@ pub const MODULE: ServerCommand = command(
 
 pub const LIST: ServerCommand = command(
     |_, call| {
-        write_list(modules::all(), call.reply);
+        write_list(module::all(), call.reply);
         Ok(())
     },
     Spec {
@@ -57,7 +58,7 @@ pub const LIST: ServerCommand = command(
 );
 
 /// Writes the module list of MODULE LIST and HELLO. A built-in module has no path and no arguments.
-pub fn write_list(modules: impl Iterator<Item = &'static modules::Module>, reply: &mut ReplyBuf) {
+pub fn write_list(modules: impl Iterator<Item = &'static Module>, reply: &mut ReplyBuf) {
     let (mark, mut count) = (reply.defer(), 0);
     for module in modules {
         reply.map(4);
@@ -112,7 +113,7 @@ fn load(srv: &mut Server, call: &mut Call<'_>, words: Vec<Vec<u8>>, configs: &[(
     allowed(srv, call.caller.client.slot as usize)?;
     let failure = |reason: &str| CmdError::text(format!("ERR Error loading the extension. {reason}."));
     let mut request =
-        loading::parse_load_request(&words).ok_or_else(|| failure("Only the built-in modules are supported"))?;
+        loadmodule::parse_load_request(&words).ok_or_else(|| failure("Only the built-in modules are supported"))?;
     for (name, value) in configs {
         let directive = request.module.directives.iter().find(|directive| directive.matches_name(name));
         let unknown = || failure(&format!("The module has no directive '{}'", name.escape_ascii()));
@@ -135,7 +136,7 @@ fn load(srv: &mut Server, call: &mut Call<'_>, words: Vec<Vec<u8>>, configs: &[(
 pub const UNLOAD: ServerCommand = command(
     |srv, call| {
         allowed(srv, call.caller.client.slot as usize)?;
-        Err(CmdError::Fixed(match modules::all().any(|module| module.name.as_bytes() == call.arg(2)) {
+        Err(CmdError::Fixed(match module::all().any(|module| module.name.as_bytes() == call.arg(2)) {
             true => "ERR Error unloading module: the module is built in",
             false => "ERR Error unloading module: no such module with that name",
         }))

@@ -8,9 +8,9 @@
 use std::slice;
 
 use super::{StartupConfig, files};
+use crate::config::loadmodule::parse_load_request;
 use crate::config::parse::LoadedConfig;
 use crate::config::{AppendFsync, Config, Finding, Mode, Severity};
-use crate::modules::loading::parse_load_request;
 use crate::server::Server;
 use crate::server::runtime::version::{REDIS_VERSION, REDSTART_VERSION};
 use crate::sys::clock::Clock;

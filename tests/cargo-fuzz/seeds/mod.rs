@@ -16,8 +16,10 @@ const IDS: [&str; 3] = [
     "ffffffffffffffffffffffffffffffffffffffff",
 ];
 
-/// Writes the seeds to the directory that `FUZZ_SEED_DIR` names. Does nothing if the variable is not set.
+/// Prepares a target: registers the modules, and writes the seeds to the directory that `FUZZ_SEED_DIR` names, if it is
+/// set.
 pub fn write(seeds: fn() -> Vec<Vec<u8>>) {
+    redstart::modules::register();
     let Some(dir) = std::env::var_os("FUZZ_SEED_DIR") else { return };
     for (index, seed) in seeds().iter().enumerate() {
         std::fs::write(Path::new(&dir).join(format!("seed-{index}")), seed).expect("cannot write a seed");

@@ -20,7 +20,7 @@ mod writer;
 
 pub use writer::InfoWriter;
 
-use crate::modules::Module;
+use crate::config::module::Module;
 use crate::modules::state::State;
 use crate::server::Server;
 
@@ -65,7 +65,7 @@ const SENTINEL_SECTIONS: [Section; 5] = [
 ];
 
 fn modules(_: &Server, out: &mut InfoWriter) {
-    for Module { name, version, .. } in crate::modules::all() {
+    for Module { name, version, .. } in crate::config::module::all() {
         out.line("module", format_args!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]"));
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! Counterpart in C Redis: `moduleLoadFromQueue`, and the argument parsing of each module.
 
-use super::Module;
-use crate::config::Directive;
+use super::Directive;
+use super::module::{self, Module};
 
 /// A request to load a built-in module.
 pub(crate) struct LoadRequest<'a> {
@@ -19,7 +19,7 @@ pub(crate) struct LoadRequest<'a> {
 pub(crate) fn parse_load_request(words: &[Vec<u8>]) -> Option<LoadRequest<'_>> {
     let (path, mut rest) = words.split_first()?;
     let file = path.rsplit(|byte| *byte == b'/').next()?;
-    let module = super::all().find(|module| module.files.iter().any(|known| known.as_bytes() == file))?;
+    let module = module::all().find(|module| module.files.iter().any(|known| known.as_bytes() == file))?;
     let mut request = LoadRequest { module, settings: Vec::new(), ignored: Vec::new() };
     while let [name, after_name @ ..] = rest {
         let known = module.arguments.iter().find(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name));
