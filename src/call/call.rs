@@ -20,11 +20,14 @@ pub struct DbId(pub u32);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u64);
 
-/// A weak reference to a client. The slot is its index in the client table, and the id detects that another client has
-/// reused the slot.
+/// The position of a client in the server's client table. A later client can reuse it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClientIndex(pub u32);
+
+/// A weak reference to a client. The id detects that another client has reused the index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientRef {
-    pub slot: u32,
+    pub index: ClientIndex,
     pub id: ClientId,
 }
 

@@ -12,6 +12,6 @@ pub(crate) mod error;
 pub(crate) mod options;
 
 pub use args::Args;
-pub use call::{Call, Caller, ClientId, ClientRef, CmdResult, DbId, Origin};
+pub use call::{Call, Caller, ClientId, ClientIndex, ClientRef, CmdResult, DbId, Origin};
 pub use effects::{BlockOn, Class, EffectMask, Effects, Event, Garbage, KeyspaceEvent, Touched, WaitFor};
 pub use error::{CmdError, MissingPermission};

@@ -267,7 +267,7 @@ mod tests {
     use crate::call::ClientId;
 
     fn client(id: u64) -> ClientRef {
-        ClientRef { slot: id as u32, id: ClientId(id) }
+        ClientRef { index: crate::call::ClientIndex(id as u32), id: ClientId(id) }
     }
 
     #[test]

@@ -42,7 +42,7 @@ impl Permissions for CallerPermissions<'_> {
 
 /// Runs a command that needs the state.
 pub fn run(srv: &mut Server, handler: ContextHandler, call: &mut Call<'_>) -> CmdResult {
-    let client = srv.clients.get(call.caller.client.slot as usize).filter(|_| !call.caller.must_obey());
+    let client = srv.clients.get(call.caller.client.index).filter(|_| !call.caller.must_obey());
     let user = client.filter(|client| client.flags.contains(Flags::RESTRICTED)).and_then(|client| client.user);
     let permissions = user.map_or(CallerPermissions::Unrestricted, |id| CallerPermissions::Of(srv.acl.users.get(id)));
     // The state also covers the hidden keys of a slot import, so the node counts as one of several shards meanwhile.

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     fn client(n: u64) -> ClientRef {
-        ClientRef { slot: n as u32, id: ClientId(n) }
+        ClientRef { index: crate::call::ClientIndex(n as u32), id: ClientId(n) }
     }
 
     #[test]

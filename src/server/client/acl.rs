@@ -17,7 +17,7 @@ use crate::acl::{
     AccessLog, ChannelArg, CmdId, Commands, Databases, DbContext, Denied, KeyArg, Request, RuleContext, User, UserId,
     Users,
 };
-use crate::call::{Args, CmdError, DbId, MissingPermission};
+use crate::call::{Args, ClientIndex, CmdError, DbId, MissingPermission};
 use crate::command::spec::{Spec, extract_keys};
 use crate::config::{AclPubsubDefault, Config};
 use crate::keyspace::Keyspace;
@@ -114,24 +114,24 @@ fn channels<'a>(command: &str, args: Args<'a>) -> Vec<ChannelArg<'a>> {
 }
 
 impl Clients {
-    fn slots_where(&self, predicate: impl Fn(&Client) -> bool) -> Vec<usize> {
-        self.open().filter(|(_, client)| predicate(client)).map(|(slot, _)| slot).collect()
+    fn indexes_where(&self, predicate: impl Fn(&Client) -> bool) -> Vec<ClientIndex> {
+        self.open().filter(|(_, client)| predicate(client)).map(|(client_index, _)| client_index).collect()
     }
 
     /// Authenticates the client as user `id`.
-    pub fn set_user(&mut self, acl: &AclState, slot: usize, id: UserId) {
+    pub fn set_user(&mut self, acl: &AclState, client_index: ClientIndex, id: UserId) {
         let restricted = !acl.users.get(id).is_some_and(User::is_unrestricted);
-        let client = &mut self[slot];
+        let client = &mut self[client_index];
         client.user = Some(id);
         client.flags.insert(Flags::AUTHENTICATED);
         set_restricted(client, restricted);
     }
 
     /// Resets the client to the default user and the authentication state of a new connection.
-    pub fn set_default_user(&mut self, acl: &AclState, slot: usize) {
-        self.set_user(acl, slot, UserId::DEFAULT);
+    pub fn set_default_user(&mut self, acl: &AclState, client_index: ClientIndex) {
+        self.set_user(acl, client_index, UserId::DEFAULT);
         if !acl.allows_anonymous() {
-            self[slot].flags.remove(Flags::AUTHENTICATED);
+            self[client_index].flags.remove(Flags::AUTHENTICATED);
         }
     }
 
@@ -175,16 +175,21 @@ impl Registry {
 impl Server {
     /// Rechecks permissions just before a command runs. Fails if the user lost permission after MULTI queued the
     /// command, or if the command is a SORT that would read keys the user cannot access.
-    pub fn recheck_permissions(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
-        let client = &self.clients[slot];
+    pub fn recheck_permissions(
+        &mut self,
+        client_index: ClientIndex,
+        command_id: CommandId,
+        args: Args<'_>,
+    ) -> Result<(), CmdError> {
+        let client = &self.clients[client_index];
         if !client.flags.contains(Flags::RESTRICTED) {
             return Ok(());
         }
         let db = client.db;
         let Err(denied) = self.acl.check(&self.registry, client.user, self.ks.db_context(db), command_id, args) else {
-            return self.sort_acl_error(slot, db, command_id, args).map_or(Ok(()), Err);
+            return self.sort_acl_error(client_index, db, command_id, args).map_or(Ok(()), Err);
         };
-        self.log_denied(slot, db, command_id, args, Context::Multi);
+        self.log_denied(client_index, db, command_id, args, Context::Multi);
         let reason = match denied {
             Denied::Database(_) => "no permission to access the database",
             Denied::Command => "no permission to execute the command or subcommand",
@@ -199,8 +204,14 @@ impl Server {
 
     /// Returns an error if SORT uses BY or GET and the user cannot read all keys, because these options read keys that
     /// are not among the arguments. A syntax error earlier in the request is left for SORT to report.
-    pub fn sort_acl_error(&self, slot: usize, db: DbId, command_id: CommandId, args: Args<'_>) -> Option<CmdError> {
-        let client = &self.clients[slot];
+    pub fn sort_acl_error(
+        &self,
+        client_index: ClientIndex,
+        db: DbId,
+        command_id: CommandId,
+        args: Args<'_>,
+    ) -> Option<CmdError> {
+        let client = &self.clients[client_index];
         let is_sort = || matches!(self.registry.entry(command_id).spec.name, "sort" | "sort_ro");
         if !client.flags.contains(Flags::RESTRICTED) || !is_sort() {
             return None;
@@ -237,8 +248,15 @@ impl Server {
 
     /// Records a denied request in the ACL log and in the stats.
     #[cold]
-    pub fn log_denied(&mut self, slot: usize, db: DbId, command_id: CommandId, args: Args<'_>, context: Context) {
-        let user = self.clients[slot].user;
+    pub fn log_denied(
+        &mut self,
+        client_index: ClientIndex,
+        db: DbId,
+        command_id: CommandId,
+        args: Args<'_>,
+        context: Context,
+    ) {
+        let user = self.clients[client_index].user;
         let Err(denied) = self.acl.check(&self.registry, user, self.ks.db_context(db), command_id, args) else {
             return;
         };
@@ -252,35 +270,35 @@ impl Server {
         };
         *count += 1;
         let username = self.acl.name_of(user).unwrap_or_default().to_vec();
-        self.add_acl_log_entry(slot, reason, context, (object.to_vec(), username), args);
+        self.add_acl_log_entry(client_index, reason, context, (object.to_vec(), username), args);
     }
 
-    pub fn log_failed_login(&mut self, slot: usize, args: Args<'_>, username: &[u8]) {
+    pub fn log_failed_login(&mut self, client_index: ClientIndex, args: Args<'_>, username: &[u8]) {
         self.stats.auth_failures += 1;
-        let context = context_of(self.clients[slot].flags);
-        self.add_acl_log_entry(slot, Reason::Auth, context, (args.get(0).to_vec(), username.to_vec()), args);
+        let context = context_of(self.clients[client_index].flags);
+        self.add_acl_log_entry(client_index, Reason::Auth, context, (args.get(0).to_vec(), username.to_vec()), args);
     }
 
     fn add_acl_log_entry(
         &mut self,
-        slot: usize,
+        client_index: ClientIndex,
         reason: Reason,
         context: Context,
         (object, username): (Vec<u8>, Vec<u8>),
         args: Args<'_>,
     ) {
-        let client = denied_client_info(self, slot, args.total_len()).into_bytes();
+        let client = denied_client_info(self, client_index, args.total_len()).into_bytes();
         let denial = Denial { reason, context, object, username, client };
         self.acl.log.add(denial, self.clock.now(), self.config.acllog_max_len);
     }
 
     /// Adds or replaces a user, and closes its clients that are subscribed to a channel it can no longer access.
-    pub fn put_user(&mut self, user: User, current_slot: usize) {
+    pub fn put_user(&mut self, user: User, current_index: ClientIndex) {
         let before = self.acl.users.by_name(&user.name).cloned();
         let id = self.acl.users.put(user);
         // A new user has no clients yet.
         let Some(before) = before else { return };
-        self.close_denied_subscribers(id, &before, current_slot);
+        self.close_denied_subscribers(id, &before, current_index);
         if self.acl.users.get(id).is_none_or(|now| now.is_unrestricted() != before.is_unrestricted()) {
             self.clients.refresh_restricted_flags(&self.acl);
         }
@@ -288,7 +306,7 @@ impl Server {
 
     /// Closes the clients of user `id` that are subscribed to a channel the user has lost access to. `before` is the
     /// user's previous definition.
-    fn close_denied_subscribers(&mut self, id: UserId, before: &User, current_slot: usize) {
+    fn close_denied_subscribers(&mut self, id: UserId, before: &User, current_index: ClientIndex) {
         let now = self.acl.users.get(id);
         let Some(allowed) = now.and_then(|now| User::channels_after_revocation(before, now)) else { return };
         let stays = |client: &Client| {
@@ -296,33 +314,33 @@ impl Server {
             let names = subscriptions.channels.iter().chain(&subscriptions.shard_channels).map(|name| (&**name, false));
             allows_subscriptions(&allowed, names.chain(subscriptions.patterns().map(|name| (name, true))))
         };
-        let gone = self.clients.slots_where(|client| client.user == Some(id) && !stays(client));
-        gone.into_iter().for_each(|slot| self.close_for_acl_change(slot, current_slot));
+        let gone = self.clients.indexes_where(|client| client.user == Some(id) && !stays(client));
+        gone.into_iter().for_each(|client_index| self.close_for_acl_change(client_index, current_index));
     }
 
     /// Deletes users and closes their clients. Returns the number of users deleted.
-    pub fn remove_users<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, current_slot: usize) -> usize {
+    pub fn remove_users<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, current_index: ClientIndex) -> usize {
         let removed: Vec<UserId> = names.filter_map(|name| self.acl.users.remove(name)).collect();
-        self.close_clients_of(|id| removed.contains(&id), current_slot);
+        self.close_clients_of(|id| removed.contains(&id), current_index);
         removed.len()
     }
 
     /// Closes the clients of deleted users. It also logs them out, because they are freed only later.
-    fn close_clients_of(&mut self, is_gone: impl Fn(UserId) -> bool, current_slot: usize) {
-        for slot in self.clients.slots_where(|client| client.user.is_some_and(&is_gone)) {
-            self.clients.set_default_user(&self.acl, slot);
-            self.clients[slot].flags.remove(Flags::AUTHENTICATED);
-            self.close_for_acl_change(slot, current_slot);
+    fn close_clients_of(&mut self, is_gone: impl Fn(UserId) -> bool, current_index: ClientIndex) {
+        for client_index in self.clients.indexes_where(|client| client.user.is_some_and(&is_gone)) {
+            self.clients.set_default_user(&self.acl, client_index);
+            self.clients[client_index].flags.remove(Flags::AUTHENTICATED);
+            self.close_for_acl_change(client_index, current_index);
         }
     }
 
     /// Closes a client because of an ACL change. The client that is running the current command receives its reply
     /// first.
-    fn close_for_acl_change(&mut self, slot: usize, current_slot: usize) {
-        if slot == current_slot {
-            self.clients[slot].flags.insert(Flags::CLOSE_AFTER_REPLY);
+    fn close_for_acl_change(&mut self, client_index: ClientIndex, current_index: ClientIndex) {
+        if client_index == current_index {
+            self.clients[client_index].flags.insert(Flags::CLOSE_AFTER_REPLY);
         } else {
-            self.kill_client(slot);
+            self.kill_client(client_index);
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The client table and its work queues.
 //!
-//! `Clients` allocates slots and ids, looks up clients, and queues the clients that have pending writes or reads or
+//! `Clients` allocates indexes and ids, looks up clients, and queues the clients that have pending writes or reads or
 //! must be closed.
 //!
-//! Invariants: ids are never reused. A queued slot may have been freed in the meantime, so code that drains a queue
+//! Invariants: ids are never reused. A queued client may have been freed in the meantime, so code that drains a queue
 //! must check it. Clients are freed only in `before_sleep`.
 //!
 //! Counterpart in C Redis: `server.clients`, `clients_pending_write`, `clients_to_close`.
@@ -14,18 +14,18 @@ use std::ops::{Index, IndexMut};
 use slab::Slab;
 
 use super::{Client, ClientsCron, Flags};
-use crate::call::{ClientId, ClientRef};
+use crate::call::{ClientId, ClientIndex, ClientRef};
 use crate::net::Stream;
 
 #[derive(Default)]
 pub struct Clients {
-    slots: Slab<Box<Client>>,
+    table: Slab<Box<Client>>,
     /// Maps client ids to indexes in the client table. Fake clients are not included.
-    slot_of: BTreeMap<ClientId, u32>,
+    index_of: BTreeMap<ClientId, ClientIndex>,
     last_id: u64,
-    to_write: Vec<u32>,
-    to_read: VecDeque<u32>,
-    to_close: Vec<u32>,
+    to_write: Vec<ClientIndex>,
+    to_read: VecDeque<ClientIndex>,
+    to_close: Vec<ClientIndex>,
     /// Number of clients blocked on keys, replicas, the disk, a pause or a shutdown.
     blocked: usize,
     /// Sum of `Client::accounted_memory` over all clients, in bytes.
@@ -41,12 +41,12 @@ impl Clients {
         ClientId(self.last_id)
     }
 
-    pub fn insert(&mut self, client: Client) -> usize {
+    pub fn insert(&mut self, client: Client) -> ClientIndex {
         self.memory += client.accounted_memory;
         if client.id != ClientId(0) {
-            self.slot_of.insert(client.id, self.vacant_slot() as u32);
+            self.index_of.insert(client.id, self.vacant_index());
         }
-        self.slots.insert(Box::new(client))
+        ClientIndex(self.table.insert(Box::new(client)) as u32)
     }
 
     /// Inserts a temporary fake client for commands that come from no connection. It has id 0, which denotes the server
@@ -55,24 +55,24 @@ impl Clients {
         let mut client = Client::new(ClientId(0), Stream::null(), mio::Token(usize::MAX), 0);
         client.flags.insert(Flags::AUTHENTICATED);
         client.executing = true;
-        let slot = self.insert(client);
-        self[slot].reference(slot)
+        let client_index = self.insert(client);
+        self[client_index].reference(client_index)
     }
 
     /// Returns the index in the client table that the next inserted client will get.
-    pub fn vacant_slot(&self) -> usize {
-        self.slots.vacant_key()
+    pub fn vacant_index(&self) -> ClientIndex {
+        ClientIndex(self.table.vacant_key() as u32)
     }
 
-    pub fn remove(&mut self, slot: usize) -> Box<Client> {
-        self.set_accounted_memory(slot, 0);
-        self.slot_of.remove(&self.slots[slot].id);
-        self.slots.remove(slot)
+    pub fn remove(&mut self, client_index: ClientIndex) -> Box<Client> {
+        self.set_accounted_memory(client_index, 0);
+        self.index_of.remove(&self.table[client_index.0 as usize].id);
+        self.table.remove(client_index.0 as usize)
     }
 
     /// Returns the number of entries in the client table, including vacant ones.
-    pub fn slot_count(&self) -> usize {
-        self.slots.capacity()
+    pub fn capacity(&self) -> usize {
+        self.table.capacity()
     }
 
     pub fn memory(&self) -> usize {
@@ -80,8 +80,8 @@ impl Clients {
     }
 
     /// Records a client's memory usage. A closing client counts as 0.
-    pub fn set_accounted_memory(&mut self, slot: usize, bytes: usize) {
-        let client = &mut self.slots[slot];
+    pub fn set_accounted_memory(&mut self, client_index: ClientIndex, bytes: usize) {
+        let client = &mut self.table[client_index.0 as usize];
         let bytes = if client.flags.contains(Flags::CLOSE_ASAP) { 0 } else { bytes };
         self.memory = self.memory - client.accounted_memory + bytes;
         client.accounted_memory = bytes;
@@ -93,15 +93,15 @@ impl Clients {
     }
 
     pub fn len(&self) -> usize {
-        self.slots.len()
+        self.table.len()
     }
 
-    pub fn get(&self, slot: usize) -> Option<&Client> {
-        self.slots.get(slot).map(|c| &**c)
+    pub fn get(&self, client_index: ClientIndex) -> Option<&Client> {
+        self.table.get(client_index.0 as usize).map(|c| &**c)
     }
 
-    pub fn get_mut(&mut self, slot: usize) -> Option<&mut Client> {
-        self.slots.get_mut(slot).map(|c| &mut **c)
+    pub fn get_mut(&mut self, client_index: ClientIndex) -> Option<&mut Client> {
+        self.table.get_mut(client_index.0 as usize).map(|c| &mut **c)
     }
 
     /// Returns the referenced client if it still exists and is not closing. Callers skip a closing client as if it were
@@ -112,36 +112,36 @@ impl Clients {
 
     /// Like `find`, but also returns a closing client. Used to clean up per-client state.
     pub fn find_any(&mut self, reference: ClientRef) -> Option<&mut Client> {
-        self.get_mut(reference.slot as usize).filter(|c| c.id == reference.id)
+        self.get_mut(reference.index).filter(|c| c.id == reference.id)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (usize, &Client)> {
-        self.slots.iter().map(|(slot, client)| (slot, &**client))
+    pub fn iter(&self) -> impl Iterator<Item = (ClientIndex, &Client)> {
+        self.table.iter().map(|(key, client)| (ClientIndex(key as u32), &**client))
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Client> {
-        self.slots.iter_mut().map(|(_, client)| &mut **client)
+        self.table.iter_mut().map(|(_, client)| &mut **client)
     }
 
     /// Iterates over the clients that are neither closing nor fake.
-    pub fn open(&self) -> impl Iterator<Item = (usize, &Client)> {
+    pub fn open(&self) -> impl Iterator<Item = (ClientIndex, &Client)> {
         self.iter().filter(|(_, client)| !client.flags.contains(Flags::CLOSE_ASAP) && client.id != ClientId(0))
     }
 
     pub fn open_count(&self) -> usize {
-        self.slots.len() - self.to_close.len()
+        self.table.len() - self.to_close.len()
     }
 
-    pub fn by_id(&self, id: ClientId) -> Option<usize> {
-        self.slot_of
+    pub fn by_id(&self, id: ClientId) -> Option<ClientIndex> {
+        self.index_of
             .get(&id)
-            .map(|slot| *slot as usize)
-            .filter(|slot| !self.slots[*slot].flags.contains(Flags::CLOSE_ASAP))
+            .copied()
+            .filter(|client_index| !self.table[client_index.0 as usize].flags.contains(Flags::CLOSE_ASAP))
     }
 
     /// Marks a client as blocked. Its input is not processed until `Clients::unpark`.
-    pub fn park(&mut self, slot: usize) {
-        self.slots[slot].flags.insert(Flags::BLOCKED);
+    pub fn park(&mut self, client_index: ClientIndex) {
+        self.table[client_index.0 as usize].flags.insert(Flags::BLOCKED);
         self.blocked += 1;
     }
 
@@ -150,47 +150,47 @@ impl Clients {
         self.blocked
     }
 
-    pub fn unpark(&mut self, slot: usize) {
-        self.slots[slot].flags.remove(Flags::BLOCKED);
+    pub fn unpark(&mut self, client_index: ClientIndex) {
+        self.table[client_index.0 as usize].flags.remove(Flags::BLOCKED);
         self.blocked -= 1;
-        if self.slots[slot].deferred.is_some() {
-            self.schedule_read(slot);
+        if self.table[client_index.0 as usize].deferred.is_some() {
+            self.schedule_read(client_index);
         }
     }
 
     /// Queues a client so that its replies are written before the event loop sleeps.
     #[inline]
-    pub fn schedule_write(&mut self, slot: usize) {
-        let client = &mut self.slots[slot];
+    pub fn schedule_write(&mut self, client_index: ClientIndex) {
+        let client = &mut self.table[client_index.0 as usize];
         if !client.flags.intersects(Flags::WRITE_PENDING | Flags::CANNOT_WRITE | Flags::CLOSE_ASAP) {
             client.flags.insert(Flags::WRITE_PENDING);
-            self.to_write.push(slot as u32);
+            self.to_write.push(client_index);
         }
     }
 
     /// Queues a client for another read, because its socket may have more data.
-    pub fn schedule_read(&mut self, slot: usize) {
-        let client = &mut self.slots[slot];
+    pub fn schedule_read(&mut self, client_index: ClientIndex) {
+        let client = &mut self.table[client_index.0 as usize];
         if !client.flags.intersects(Flags::READ_PENDING | Flags::CLOSE_ASAP) {
             client.flags.insert(Flags::READ_PENDING);
-            self.to_read.push_back(slot as u32);
+            self.to_read.push_back(client_index);
         }
     }
 
     /// Schedules a client to be freed before the event loop sleeps.
-    pub fn close_asap(&mut self, slot: usize) {
-        let client = &mut self.slots[slot];
+    pub fn close_asap(&mut self, client_index: ClientIndex) {
+        let client = &mut self.table[client_index.0 as usize];
         if !client.flags.contains(Flags::CLOSE_ASAP) {
             client.flags.insert(Flags::CLOSE_ASAP);
-            self.to_close.push(slot as u32);
-            self.set_accounted_memory(slot, 0);
+            self.to_close.push(client_index);
+            self.set_accounted_memory(client_index, 0);
         }
     }
 
     /// Adds a client to the queue of pending writes again. Unlike `Clients::schedule_write`, this works when
     /// `WRITE_PENDING` is already set.
-    pub fn requeue_write(&mut self, slot: usize) {
-        self.to_write.push(slot as u32);
+    pub fn requeue_write(&mut self, client_index: ClientIndex) {
+        self.to_write.push(client_index);
     }
 
     /// Returns the length of the queue of clients with pending writes.
@@ -198,7 +198,7 @@ impl Clients {
         self.to_write.len()
     }
 
-    pub fn take_writers(&mut self) -> Vec<u32> {
+    pub fn take_writers(&mut self) -> Vec<ClientIndex> {
         std::mem::take(&mut self.to_write)
     }
 
@@ -207,10 +207,11 @@ impl Clients {
     /// A client is queued twice if its output was written early and it then got more output. The duplicate would give
     /// it an extra write in every event loop iteration. Replicas come first in case the master dies while draining the
     /// queue: it has then already tried to send them every write that it acknowledged.
-    pub fn take_writers_in_order(&mut self) -> Vec<u32> {
+    pub fn take_writers_in_order(&mut self) -> Vec<ClientIndex> {
         let (mut writers, mut has_replica) = (self.take_writers(), false);
-        writers.retain(|slot| {
-            let Some(client) = self.slots.get_mut(*slot as usize).filter(|client| client.is_write_pending()) else {
+        writers.retain(|client_index| {
+            let Some(client) = self.table.get_mut(client_index.0 as usize).filter(|client| client.is_write_pending())
+            else {
                 return false;
             };
             client.flags.remove(Flags::WRITE_PENDING);
@@ -218,39 +219,39 @@ impl Clients {
             true
         });
         if has_replica {
-            writers.sort_by_key(|slot| !self.slots[*slot as usize].flags.contains(Flags::REPLICA));
+            writers.sort_by_key(|client_index| !self.table[client_index.0 as usize].flags.contains(Flags::REPLICA));
         }
         writers
     }
 
     /// Gives the drained write queue back, so that its allocation is reused.
-    pub fn return_writers(&mut self, mut list: Vec<u32>) {
+    pub fn return_writers(&mut self, mut list: Vec<ClientIndex>) {
         list.clear();
         if self.to_write.is_empty() {
             self.to_write = list;
         }
     }
 
-    pub fn take_closing(&mut self) -> Vec<u32> {
+    pub fn take_closing(&mut self) -> Vec<ClientIndex> {
         std::mem::take(&mut self.to_close)
     }
 
-    pub fn closing(&self) -> &[u32] {
+    pub fn closing(&self) -> &[ClientIndex] {
         &self.to_close
     }
 
     /// Puts a client that cannot be freed yet back into the queue of clients to close.
-    pub fn close_later(&mut self, slot: u32) {
-        self.to_close.push(slot);
+    pub fn close_later(&mut self, client_index: ClientIndex) {
+        self.to_close.push(client_index);
     }
 
     /// Pops the next client from the queue of clients whose sockets may have more data.
-    pub fn next_reader(&mut self) -> Option<usize> {
-        let slot = self.to_read.pop_front()? as usize;
-        if let Some(client) = self.get_mut(slot) {
+    pub fn next_reader(&mut self) -> Option<ClientIndex> {
+        let client_index = self.to_read.pop_front()?;
+        if let Some(client) = self.get_mut(client_index) {
             client.flags.remove(Flags::READ_PENDING);
         }
-        Some(slot)
+        Some(client_index)
     }
 
     pub fn readers(&self) -> usize {
@@ -263,18 +264,18 @@ impl Clients {
     }
 }
 
-impl Index<usize> for Clients {
+impl Index<ClientIndex> for Clients {
     type Output = Client;
     #[inline]
-    fn index(&self, slot: usize) -> &Client {
-        &self.slots[slot]
+    fn index(&self, client_index: ClientIndex) -> &Client {
+        &self.table[client_index.0 as usize]
     }
 }
 
-impl IndexMut<usize> for Clients {
+impl IndexMut<ClientIndex> for Clients {
     #[inline]
-    fn index_mut(&mut self, slot: usize) -> &mut Client {
-        &mut self.slots[slot]
+    fn index_mut(&mut self, client_index: ClientIndex) -> &mut Client {
+        &mut self.table[client_index.0 as usize]
     }
 }
 
@@ -286,16 +287,19 @@ mod tests {
     #[test]
     fn write_queue_is_deduplicated_and_puts_replicas_first() {
         let mut clients = Clients::default();
-        for slot in 0..4 {
+        for client_index in (0..4).map(ClientIndex) {
             let id = clients.next_id();
-            assert_eq!(clients.insert(Client::new(id, Stream::null(), mio::Token(slot), 0)), slot);
-            clients.schedule_write(slot);
+            assert_eq!(clients.insert(Client::new(id, Stream::null(), mio::Token(0), 0)), client_index);
+            clients.schedule_write(client_index);
         }
-        clients[2].flags.insert(Flags::REPLICA);
+        clients[ClientIndex(2)].flags.insert(Flags::REPLICA);
         // The output of clients 1 and 2 is written before the queue is drained. Client 2, the replica, then gets more
         // output.
-        [1, 2].into_iter().for_each(|slot| clients[slot].flags.remove(Flags::WRITE_PENDING));
-        clients.schedule_write(2);
-        assert_eq!(clients.take_writers_in_order(), [2, 0, 3]);
+        [1, 2]
+            .map(ClientIndex)
+            .into_iter()
+            .for_each(|client_index| clients[client_index].flags.remove(Flags::WRITE_PENDING));
+        clients.schedule_write(ClientIndex(2));
+        assert_eq!(clients.take_writers_in_order(), [2, 0, 3].map(ClientIndex));
     }
 }

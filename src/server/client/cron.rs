@@ -10,6 +10,7 @@
 
 use super::input::KEPT_INPUT_MIN;
 use super::{Client, Flags};
+use crate::call::ClientIndex;
 use crate::server::Server;
 use crate::server::client::clients::Clients;
 
@@ -43,13 +44,13 @@ impl ClientsCron {
 }
 
 impl Clients {
-    fn next_for_cron(&mut self) -> Option<usize> {
-        let slots = self.slot_count();
-        for _ in 0..=slots {
-            let slot = self.cron.cursor;
-            self.cron.cursor = if slot + 1 < slots { slot + 1 } else { 0 };
-            if self.get(slot).is_some_and(|c| !c.flags.contains(Flags::CLOSE_ASAP)) {
-                return Some(slot);
+    fn next_for_cron(&mut self) -> Option<ClientIndex> {
+        let capacity = self.capacity();
+        for _ in 0..=capacity {
+            let (position, client_index) = (self.cron.cursor, ClientIndex(self.cron.cursor as u32));
+            self.cron.cursor = if position + 1 < capacity { position + 1 } else { 0 };
+            if self.get(client_index).is_some_and(|c| !c.flags.contains(Flags::CLOSE_ASAP)) {
+                return Some(client_index);
             }
         }
         None
@@ -64,23 +65,24 @@ impl Server {
         let all = self.clients.len();
         let share = (all / self.clients.effective_hz(&self.config) as usize).max(MIN_CLIENTS_PER_CALL).min(all);
         for _ in 0..share {
-            let Some(slot) = self.clients.next_for_cron() else { return };
-            let client = &mut self.clients[slot];
+            let Some(client_index) = self.clients.next_for_cron() else { return };
+            let client = &mut self.clients[client_index];
             if client.flags.contains(Flags::CLOSE_AFTER_REPLY) && now_ms.saturating_sub(client.last_seen_ms) > LINGER_MS
             {
-                log::debug!("Closing client that is not reading its final replies: {}", self.describe(slot));
-                self.kill_client(slot);
+                log::debug!("Closing client that is not reading its final replies: {}", self.describe(client_index));
+                self.kill_client(client_index);
                 continue;
             }
             client.shrink_input(now_ms);
             let (input, output) = (client.input.capacity(), client.output_memory());
             let peak = &mut self.clients.cron.peaks[second];
             *peak = (peak.0.max(input), peak.1.max(output));
-            if self.clients[slot].stream.is_low_water_raised() || self.clients[slot].deferred.is_some() {
-                self.clients.schedule_read(slot);
+            if self.clients[client_index].stream.is_low_water_raised() || self.clients[client_index].deferred.is_some()
+            {
+                self.clients.schedule_read(client_index);
             }
-            self.update_client_memory(slot);
-            self.check_output_limit(slot);
+            self.update_client_memory(client_index);
+            self.check_output_limit(client_index);
         }
     }
 }

@@ -10,7 +10,7 @@ use super::buffers::READ_SIZE;
 use super::{BatchScratch, Client, Flags, suspend};
 use crate::base::copy;
 use crate::base::errors::reason;
-use crate::call::{Args, Effects};
+use crate::call::{Args, ClientIndex, Effects};
 use crate::net::stream::IoStatus;
 use crate::repl::replica::CloseReason;
 use crate::resp::request::{self, End, TRAILING_CAPACITY};
@@ -122,16 +122,16 @@ impl Client {
 
 impl Clients {
     /// Returns true if part of a big argument is still missing and the client may continue reading.
-    fn wants_big_read(&self, slot: usize) -> bool {
-        let client = &self[slot];
+    fn wants_big_read(&self, client_index: ClientIndex) -> bool {
+        let client = &self[client_index];
         let is_large = client.partial.as_ref().is_some_and(|partial| partial.bulk_len() >= BIG_BULK);
         is_large && client.bytes_needed() > 0 && !client.flags.intersects(Flags::STOPPED)
     }
 
     /// Moves a big argument to the start of the input buffer, so that the buffer holds only that argument. The link to
     /// the master is exempt, because the replication stream is forwarded verbatim.
-    fn isolate_big_arg(&mut self, slot: usize) {
-        let client = &mut self[slot];
+    fn isolate_big_arg(&mut self, client_index: ClientIndex) {
+        let client = &mut self[client_index];
         if let Some(partial) = &mut client.partial
             && !client.flags.contains(Flags::MASTER)
         {
@@ -142,73 +142,76 @@ impl Clients {
 
 impl Server {
     /// Handles a readiness event on a client's socket.
-    pub fn client_ready(&mut self, slot: usize, ready: Ready) {
-        let Some(client) = self.clients.get_mut(slot) else {
+    pub fn client_ready(&mut self, client_index: ClientIndex, ready: Ready) {
+        let Some(client) = self.clients.get_mut(client_index) else {
             return;
         };
         if ready.writable && client.flags.contains(Flags::WRITE_BLOCKED) {
             client.flags.remove(Flags::WRITE_BLOCKED);
-            self.clients.schedule_write(slot);
+            self.clients.schedule_write(client_index);
         }
         if ready.drain {
-            self.clients[slot].stream.drain();
+            self.clients[client_index].stream.drain();
         }
         // Treat a writable socket as readable during a TLS handshake, because the read path flushes handshake output.
-        let resume_handshake = ready.writable && self.clients[slot].stream.is_handshaking();
+        let resume_handshake = ready.writable && self.clients[client_index].stream.is_handshaking();
         if ready.readable || ready.drain || resume_handshake {
-            self.read_client(slot);
+            self.read_client(client_index);
         }
     }
 
     /// Reads from a client and runs its complete commands. A client that may have more input goes to the back of the
     /// read queue.
-    pub fn read_client(&mut self, slot: usize) {
-        let Some(before) = self.clients.get(slot).map(|client| client.received) else {
+    pub fn read_client(&mut self, client_index: ClientIndex) {
+        let Some(before) = self.clients.get(client_index).map(|client| client.received) else {
             return;
         };
-        while self.read_once(slot) {
-            let client = &self.clients[slot];
+        while self.read_once(client_index) {
+            let client = &self.clients[client_index];
             if client.received - before >= BIG_BATCH_INPUT_MAX || client.output_len() > BIG_BATCH_OUTPUT_MAX {
-                return self.clients.schedule_read(slot);
+                return self.clients.schedule_read(client_index);
             }
         }
     }
 
     /// Performs one read. Returns true if it read part of a big argument and the caller should read again.
-    fn read_once(&mut self, slot: usize) -> bool {
-        let (flags, closing) = (self.clients[slot].flags, Flags::CLOSE_ASAP | Flags::CLOSE_AFTER_REPLY);
+    fn read_once(&mut self, client_index: ClientIndex) -> bool {
+        let (flags, closing) = (self.clients[client_index].flags, Flags::CLOSE_ASAP | Flags::CLOSE_AFTER_REPLY);
         let no_read = closing | Flags::AWAITS_FREE;
         if flags.intersects(no_read | Flags::IMPORT) && (flags.intersects(no_read) || import::defer_read(self)) {
             return false;
         }
-        let client = &self.clients[slot];
+        let client = &self.clients[client_index];
         // Defer the read while an earlier request of this client is running. Also defer it if this is the master link,
         // its query buffer is over the limit, and a running command or script keeps that input from being applied.
         let is_full =
             client.flags.contains(Flags::MASTER) && client.input.len() as u64 > self.config.client_query_buffer_limit;
         if client.executing || is_full && self.between_units().is_none() {
-            self.clients.schedule_read(slot);
+            self.clients.schedule_read(client_index);
             return false;
         }
         if client.deferred.is_some() {
-            suspend::serve(self, slot);
+            suspend::serve(self, client_index);
             return false;
         }
-        if client.partial.is_some() && self.clients.wants_big_read(slot) {
-            return self.read_big_arg(slot);
+        if client.partial.is_some() && self.clients.wants_big_read(client_index) {
+            return self.read_big_arg(client_index);
         }
-        let client = &mut self.clients[slot];
+        let client = &mut self.clients[client_index];
         let mut buffer = std::mem::take(&mut self.exec.buffers.read);
         let in_handshake = client.requests == 0 && client.stream.is_handshaking();
         let room = buffer.len().min(client.next_read_limit());
         let leftover = client.leftover_to_prepend(room);
         let mut got = client.stream.read(&mut buffer[leftover..room]);
         self.stats.reads_processed += 1;
-        if in_handshake && !self.clients[slot].stream.is_handshaking() && !self.on_tls_handshake_complete(slot) {
+        if in_handshake
+            && !self.clients[client_index].stream.is_handshaking()
+            && !self.on_tls_handshake_complete(client_index)
+        {
             // The client was rejected after the TLS handshake, so discard what it sent.
             got = Ok(IoStatus::WouldBlock);
         }
-        let client = &mut self.clients[slot];
+        let client = &mut self.clients[client_index];
         let mut read_more = false;
         match got {
             Ok(IoStatus::Bytes(n)) => {
@@ -218,26 +221,26 @@ impl Server {
                 if leftover > 0 {
                     buffer[..leftover].copy_from_slice(&std::mem::take(&mut client.input));
                 }
-                self.consume(slot, &mut buffer[..leftover + n]);
-                if n == BIG_HEAD_READ && self.clients[slot].input.is_empty() {
+                self.consume(client_index, &mut buffer[..leftover + n]);
+                if n == BIG_HEAD_READ && self.clients[client_index].input.is_empty() {
                     // The read ended exactly between two small commands, so free the input buffer kept for big
                     // arguments.
-                    self.clients[slot].input = Vec::new();
+                    self.clients[client_index].input = Vec::new();
                 }
                 // Even after a short read, the rest of a big argument may be available immediately, because the read
                 // reopened the TCP window. Continue only if much data has arrived or more is pending, so that a
                 // declared length alone does not reserve memory.
-                if (more || n >= BIG_BULK) && self.clients.wants_big_read(slot) {
-                    read_more = self.read_big_arg(slot);
+                if (more || n >= BIG_BULK) && self.clients.wants_big_read(client_index) {
+                    read_more = self.read_big_arg(client_index);
                 } else if more {
-                    self.clients.schedule_read(slot);
+                    self.clients.schedule_read(client_index);
                 }
             }
             // The TLS handshake was deferred to a later event loop iteration, so queue the client for another read.
-            Ok(IoStatus::WouldBlock) if client.stream.may_have_more() => self.clients.schedule_read(slot),
+            Ok(IoStatus::WouldBlock) if client.stream.may_have_more() => self.clients.schedule_read(client_index),
             Ok(IoStatus::WouldBlock) => {}
-            Ok(IoStatus::Closed) => self.handle_eof(slot),
-            Err(error) => self.handle_read_error(slot, &error),
+            Ok(IoStatus::Closed) => self.handle_eof(client_index),
+            Err(error) => self.handle_read_error(client_index, &error),
         }
         self.exec.buffers.read = buffer;
         read_more
@@ -246,82 +249,84 @@ impl Server {
     /// Runs the master's buffered commands before its disconnect is handled, because no other node may have them.
     /// Returns true if another command or script is still running; the buffered commands and the disconnect are then
     /// deferred to a later read.
-    fn drain_master_input(&mut self, slot: usize) -> bool {
-        let client = &self.clients[slot];
+    fn drain_master_input(&mut self, client_index: ClientIndex) -> bool {
+        let client = &self.clients[client_index];
         if !client.flags.contains(Flags::MASTER) || client.input.is_empty() || client.flags.intersects(Flags::STOPPED) {
             return false;
         }
         if self.between_units().is_none() {
-            self.clients.schedule_read(slot);
+            self.clients.schedule_read(client_index);
             return true;
         }
-        self.process_input(slot);
+        self.process_input(client_index);
         false
     }
 
     /// Handles EOF. The client stops blocking and receives no more messages, but pending replies are still sent because
     /// the peer may have closed only its write side.
-    pub(super) fn handle_eof(&mut self, slot: usize) {
-        if self.drain_master_input(slot) {
+    pub(super) fn handle_eof(&mut self, client_index: ClientIndex) {
+        if self.drain_master_input(client_index) {
             return;
         }
-        log::debug!("Client closed connection {}", self.describe(slot));
-        self.replication.record_master_close_reason(&self.clients, slot, CloseReason::Eof);
-        self.unlink_client(slot);
-        let client = &mut self.clients[slot];
+        log::debug!("Client closed connection {}", self.describe(client_index));
+        self.replication.record_master_close_reason(&self.clients, client_index, CloseReason::Eof);
+        self.unlink_client(client_index);
+        let client = &mut self.clients[client_index];
         if client.output_len() > 0 && !client.flags.intersects(Flags::MASTER | Flags::REPLICA) {
             client.flags.insert(Flags::CLOSE_AFTER_REPLY);
         } else {
-            self.clients.close_asap(slot);
+            self.clients.close_asap(client_index);
         }
     }
 
-    fn handle_read_error(&mut self, slot: usize, error: &std::io::Error) {
-        if self.drain_master_input(slot) {
+    fn handle_read_error(&mut self, client_index: ClientIndex, error: &std::io::Error) {
+        if self.drain_master_input(client_index) {
             return;
         }
-        match self.clients[slot].stream.is_handshaking() {
-            true => log::warn!("Error accepting a client connection: {} {}", reason(error), self.describe(slot)),
-            false => log::debug!("Reading from client: {} {}", reason(error), self.describe(slot)),
+        match self.clients[client_index].stream.is_handshaking() {
+            true => {
+                log::warn!("Error accepting a client connection: {} {}", reason(error), self.describe(client_index))
+            }
+            false => log::debug!("Reading from client: {} {}", reason(error), self.describe(client_index)),
         }
-        self.replication.record_master_close_reason(&self.clients, slot, CloseReason::Io(error.to_string()));
-        self.unlink_client(slot);
-        self.clients.close_asap(slot);
+        self.replication.record_master_close_reason(&self.clients, client_index, CloseReason::Io(error.to_string()));
+        self.unlink_client(client_index);
+        self.clients.close_asap(client_index);
     }
 
     /// Appends newly read bytes to any leftover input and runs the complete commands.
-    pub(super) fn consume(&mut self, slot: usize, fresh: &mut [u8]) {
+    pub(super) fn consume(&mut self, client_index: ClientIndex, fresh: &mut [u8]) {
         let now_ms = self.clock.mono_us() / 1000;
-        let client = &mut self.clients[slot];
+        let client = &mut self.clients[client_index];
         client.last_seen_ms = now_ms;
         if client.flags.contains(Flags::MASTER) {
             self.on_master_input(fresh.len());
         }
-        let client = &mut self.clients[slot];
+        let client = &mut self.clients[client_index];
         if client.flags.contains(Flags::BLOCKED) {
             client.input.extend_from_slice(fresh);
         } else if client.input.is_empty() {
-            let consumed = self.process(slot, fresh);
+            let consumed = self.process(client_index, fresh);
             if consumed < fresh.len() {
-                self.clients[slot].keep_input(&fresh[consumed..]);
+                self.clients[client_index].keep_input(&fresh[consumed..]);
             }
         } else {
             client.keep_input(fresh);
-            self.process_input(slot);
+            self.process_input(client_index);
         }
-        self.check_input_limit(slot);
+        self.check_input_limit(client_index);
     }
 
     /// Reads the available part of a big argument into the client's own buffer, up to the per-event limit. The buffer
     /// grows with the data received now or recently, not with the declared length. Returns true if more data may be
     /// available.
-    fn read_big_arg(&mut self, slot: usize) -> bool {
-        self.clients.isolate_big_arg(slot);
-        let received = self.clients[slot].received;
+    fn read_big_arg(&mut self, client_index: ClientIndex) -> bool {
+        self.clients.isolate_big_arg(client_index);
+        let received = self.clients[client_index].received;
         let mut left = if self.clients.memory_limit == 0 { BIG_READ } else { BIG_READ_WITH_LIMIT };
         let mut ended = Ok(IoStatus::Bytes(0));
         while left > 0 && matches!(ended, Ok(IoStatus::Bytes(_))) {
-            let client = &mut self.clients[slot];
+            let client = &mut self.clients[client_index];
             let (before, missing) = (client.input.len(), client.bytes_needed());
             if missing == 0 {
                 break;
@@ -334,13 +339,13 @@ impl Server {
             client.received += got as u64;
             left = left.saturating_sub(got.max(1));
             self.stats.net_input_bytes += got as u64;
-            if self.clients[slot].flags.contains(Flags::MASTER) {
+            if self.clients[client_index].flags.contains(Flags::MASTER) {
                 self.on_master_input(got);
             }
         }
         self.stats.reads_processed += 1;
         let has_memory_limit = self.clients.memory_limit != 0;
-        let client = &mut self.clients[slot];
+        let client = &mut self.clients[client_index];
         let (has_sent, missing) = (client.received > received, client.bytes_needed());
         if has_sent {
             client.last_seen_ms = self.clock.mono_us() / 1000;
@@ -351,23 +356,23 @@ impl Server {
         let may_gather = has_sent && is_open && !has_memory_limit && !client.flags.contains(Flags::MASTER);
         client.stream.expect_bytes(if may_gather { missing } else { 0 });
         if missing == 0 {
-            self.process_input(slot);
+            self.process_input(client_index);
         }
         match &ended {
-            Ok(IoStatus::Closed) => self.handle_eof(slot),
-            Err(error) => self.handle_read_error(slot, error),
+            Ok(IoStatus::Closed) => self.handle_eof(client_index),
+            Err(error) => self.handle_read_error(client_index, error),
             Ok(IoStatus::Bytes(_) | IoStatus::WouldBlock) => {}
         }
-        self.check_input_limit(slot);
+        self.check_input_limit(client_index);
         matches!(ended, Ok(IoStatus::Bytes(_)))
     }
 
     /// Runs the complete commands in a client's buffered input.
-    pub fn process_input(&mut self, slot: usize) {
+    pub fn process_input(&mut self, client_index: ClientIndex) {
         // Update the client's memory accounting before taking its input buffer out, so that a client over the memory
         // limit is evicted before its command runs.
-        self.memory_changed(slot);
-        let client = &mut self.clients[slot];
+        self.memory_changed(client_index);
+        let client = &mut self.clients[client_index];
         let mut input = std::mem::take(&mut client.input);
         if let Some(partial) = &mut client.partial {
             if partial.is_reading_big_arg(&input) {
@@ -376,8 +381,8 @@ impl Server {
             }
             partial.detach_big_arg(&mut input);
         }
-        let consumed = self.process(slot, &mut input);
-        let client = &mut self.clients[slot];
+        let consumed = self.process(client_index, &mut input);
+        let client = &mut self.clients[client_index];
         // If `reuse_buffer` gave the client a new input buffer meanwhile, copy the unprocessed input into it.
         if client.input.capacity() > 0 {
             return client.keep_input(&input[consumed..]);
@@ -390,45 +395,45 @@ impl Server {
     }
 
     /// Dispatches a command that was postponed by a client pause, then any input that the client sent after it.
-    pub(in crate::server) fn run_parked(&mut self, slot: usize, argv: &Argv) {
+    pub(in crate::server) fn run_parked(&mut self, client_index: ClientIndex, argv: &Argv) {
         let mut scratch = self.exec.buffers.scratch.take().unwrap_or_default();
-        let mut reply = self.take_reply(slot);
+        let mut reply = self.take_reply(client_index);
         self.exec.start_timing();
-        dispatch::dispatch(self, slot, Prefetched::default(), Args::of(argv), &mut reply, &mut scratch.fx);
+        dispatch::dispatch(self, client_index, Prefetched::default(), Args::of(argv), &mut reply, &mut scratch.fx);
         self.stats.flush_counts(&mut scratch.fx);
         self.exec.buffers.scratch = Some(scratch);
-        self.restore_reply(slot, reply);
-        let client = &self.clients[slot];
+        self.restore_reply(client_index, reply);
+        let client = &self.clients[client_index];
         if !client.flags.intersects(Flags::STOPPED) && !client.input.is_empty() {
-            self.process_input(slot);
+            self.process_input(client_index);
         }
     }
 
     /// Parses and dispatches commands until the input runs out, or the client blocks, closes or is suspended. Returns
     /// the number of bytes consumed.
-    fn process(&mut self, slot: usize, buf: &mut [u8]) -> usize {
-        if self.clients[slot].flags.contains(Flags::MASTER) {
+    fn process(&mut self, client_index: ClientIndex, buf: &mut [u8]) -> usize {
+        if self.clients[client_index].flags.contains(Flags::MASTER) {
             // The master link is read even while a command or script runs, because a master drops a replica that stops
             // reading. The master's commands wait until that command or script has ended.
             if self.between_units().is_none() {
-                let client_ref = self.clients[slot].reference(slot);
+                let client_ref = self.clients[client_index].reference(client_index);
                 self.blocking.resume(client_ref);
                 return 0;
             }
-            return self.process_stream(slot, buf);
+            return self.process_stream(client_index, buf);
         }
         let mut scratch = self.exec.buffers.scratch.take().unwrap_or_default();
         let BatchScratch { batch, prefetcher, fx } = &mut *scratch;
-        let mut partial = self.clients[slot].partial.take();
-        let mut reply = self.take_reply(slot);
+        let mut partial = self.clients[client_index].partial.take();
+        let mut reply = self.take_reply(client_index);
         self.exec.input_len = buf.len() + partial.as_ref().map_or(0, |partial| partial.big_arg_bytes());
-        let (mut at, mut suspend_at) = (0, self.clients[slot].suspend_at(&self.config, &reply));
+        let (mut at, mut suspend_at) = (0, self.clients[client_index].suspend_at(&self.config, &reply));
         loop {
-            let limits = self.clients.request_limits(&self.acl, &self.config, slot);
+            let limits = self.clients.request_limits(&self.acl, &self.config, client_index);
             let progress = request::parse(buf, at, &mut partial, limits, batch);
-            prefetcher.prepare(&self.registry, &self.ks.db(self.clients[slot].db).entries, buf, batch);
+            prefetcher.prepare(&self.registry, &self.ks.db(self.clients[client_index].db).entries, buf, batch);
             at = progress.consumed;
-            if let Some(end) = self.run_batch(slot, buf, (batch, prefetcher), &mut reply, &mut suspend_at, fx) {
+            if let Some(end) = self.run_batch(client_index, buf, (batch, prefetcher), &mut reply, &mut suspend_at, fx) {
                 // The commands that were parsed but not run are parsed again when the client resumes.
                 partial = None;
                 at = end;
@@ -438,7 +443,7 @@ impl Server {
                 End::BatchFull => {}
                 End::NeedMore => break,
                 End::Error(error) => {
-                    self.reply_protocol_error(slot, error, &mut reply);
+                    self.reply_protocol_error(client_index, error, &mut reply);
                     at = buf.len();
                     break;
                 }
@@ -446,8 +451,8 @@ impl Server {
         }
         self.stats.flush_counts(fx);
         self.exec.buffers.scratch = Some(scratch);
-        self.clients[slot].partial = partial;
-        self.restore_reply(slot, reply);
+        self.clients[client_index].partial = partial;
+        self.restore_reply(client_index, reply);
         at
     }
 
@@ -456,7 +461,7 @@ impl Server {
     /// length of `reply` reaches `suspend_at`.
     fn run_batch(
         &mut self,
-        slot: usize,
+        client_index: ClientIndex,
         buf: &[u8],
         (batch, prefetcher): (&mut Batch, &Prefetcher),
         reply: &mut ReplyBuf,
@@ -469,35 +474,35 @@ impl Server {
         for i in 0..batch.len() {
             let args = Args::in_batch(buf, batch, i);
             requests += 1;
-            dispatch::dispatch(self, slot, prefetcher.get(i), args, reply, fx);
+            dispatch::dispatch(self, client_index, prefetcher.get(i), args, reply, fx);
             if !batch.big_args.is_empty() {
-                self.clients[slot].reuse_buffer(std::mem::take(&mut batch.big_args));
+                self.clients[client_index].reuse_buffer(std::mem::take(&mut batch.big_args));
             }
             // Push messages that the command sent to its own client go after its reply.
-            self.clients.append_pending_pushes(slot, reply);
-            let client = &self.clients[slot];
+            self.clients.append_pending_pushes(client_index, reply);
+            let client = &self.clients[client_index];
             if client.flags.intersects(Flags::STOPPED) || reply.is_full() {
                 stopped_at = Some(batch.command(i).end as usize);
                 break;
             }
             if reply.len() >= *suspend_at {
-                if self.clients.can_suspend(&self.config, slot) {
-                    self.clients[slot].suspend(&buf[batch.command(i).end as usize..]);
+                if self.clients.can_suspend(&self.config, client_index) {
+                    self.clients[client_index].suspend(&buf[batch.command(i).end as usize..]);
                     stopped_at = Some(buf.len());
                     break;
                 }
                 *suspend_at = usize::MAX;
             }
         }
-        self.clients[slot].requests += requests;
+        self.clients[client_index].requests += requests;
         stopped_at
     }
 
-    fn reply_protocol_error(&mut self, slot: usize, error: ProtocolError, reply: &mut ReplyBuf) {
+    fn reply_protocol_error(&mut self, client_index: ClientIndex, error: ProtocolError, reply: &mut ReplyBuf) {
         let message = error.message();
         reply.error(&message);
         self.stats.count_error(&message);
-        log::debug!("Protocol error ({error:?}) from client: {}", self.describe(slot));
-        self.clients[slot].flags.insert(Flags::CLOSE_AFTER_REPLY);
+        log::debug!("Protocol error ({error:?}) from client: {}", self.describe(client_index));
+        self.clients[client_index].flags.insert(Flags::CLOSE_AFTER_REPLY);
     }
 }

@@ -10,6 +10,7 @@
 //! Counterpart in C Redis: `checkClientOutputBufferLimits`, `closeClientOnOutputBufferLimitReached`.
 
 use super::{Client, Flags};
+use crate::call::ClientIndex;
 use crate::config::{ClientClass, Config};
 use crate::resp::Limits;
 use crate::server::Server;
@@ -50,8 +51,8 @@ impl Clients {
     /// Returns the amount of unsent output at which the client exceeds its hard output limit or `maxmemory-clients`. At
     /// that point its pipeline stops and the running command abandons its reply. The truncated output is never sent,
     /// because `Server::close_for_output_limit` closes the client.
-    pub(in crate::server) fn reply_limit(&self, config: &Config, slot: usize) -> usize {
-        let client = &self[slot];
+    pub(in crate::server) fn reply_limit(&self, config: &Config, client_index: ClientIndex) -> usize {
+        let client = &self[client_index];
         let hard = config.client_output_buffer_limit[client.class().index()].hard;
         let total = self.memory_limit;
         if hard == 0 && total == 0 {
@@ -67,30 +68,31 @@ impl Clients {
 
     /// Returns true if the client is authenticated or no authentication is required.
     #[inline]
-    pub(in crate::server) fn is_authenticated(&self, acl: &AclState, slot: usize) -> bool {
-        self[slot].flags.contains(Flags::AUTHENTICATED) || acl.allows_anonymous()
+    pub(in crate::server) fn is_authenticated(&self, acl: &AclState, client_index: ClientIndex) -> bool {
+        self[client_index].flags.contains(Flags::AUTHENTICATED) || acl.allows_anonymous()
     }
 
-    pub(super) fn request_limits(&self, acl: &AclState, config: &Config, slot: usize) -> Limits {
+    pub(super) fn request_limits(&self, acl: &AclState, config: &Config, client_index: ClientIndex) -> Limits {
         // The source of a slot migration sends some values as one argument, however clients have built them.
-        let max_bulk = if self[slot].flags.contains(Flags::IMPORT) { u64::MAX } else { config.proto_max_bulk_len };
-        Limits { max_bulk, authenticated: self.is_authenticated(acl, slot) }
+        let max_bulk =
+            if self[client_index].flags.contains(Flags::IMPORT) { u64::MAX } else { config.proto_max_bulk_len };
+        Limits { max_bulk, authenticated: self.is_authenticated(acl, client_index) }
     }
 }
 
 impl Server {
     /// Closes a client whose unparsed input and queued MULTI commands exceed `client-query-buffer-limit`.
     #[inline(always)]
-    pub(super) fn check_input_limit(&mut self, slot: usize) {
-        let client = &self.clients[slot];
+    pub(super) fn check_input_limit(&mut self, client_index: ClientIndex) {
+        let client = &self.clients[client_index];
         if !client.input.is_empty() || client.flags.intersects(Flags::MULTI | Flags::BLOCKED) {
-            self.enforce_input_limit(slot);
+            self.enforce_input_limit(client_index);
         }
-        self.memory_changed(slot);
+        self.memory_changed(client_index);
     }
 
-    fn enforce_input_limit(&mut self, slot: usize) {
-        let client = &self.clients[slot];
+    fn enforce_input_limit(&mut self, client_index: ClientIndex) {
+        let client = &self.clients[client_index];
         let exempt = Flags::CLOSE_ASAP | Flags::MASTER | Flags::IMPORT;
         // Fully parsed arguments do not count as query buffer. Each is limited only by `proto-max-bulk-len`.
         let parsed = client.partial.as_ref().map_or(0, |partial| partial.parsed_len());
@@ -103,28 +105,28 @@ impl Server {
             (client.transaction.as_ref().map_or(0, |transaction| transaction.argument_bytes) + to_queue) as u64;
         if unparsed + queued > self.config.client_query_buffer_limit && !client.flags.intersects(exempt) {
             self.stats.query_buffer_limit_disconnections += 1;
-            log::warn!("Closing client that reached max query buffer length: {}", self.describe(slot));
-            self.clients.close_asap(slot);
+            log::warn!("Closing client that reached max query buffer length: {}", self.describe(client_index));
+            self.clients.close_asap(client_index);
         }
     }
 
     /// Closes a client whose pending output exceeds its limits. The check is skipped while the output fits in
     /// `FIXED_OUTPUT`.
     #[inline(always)]
-    pub(in crate::server) fn check_output_limit(&mut self, slot: usize) {
-        let client = &self.clients[slot];
+    pub(in crate::server) fn check_output_limit(&mut self, client_index: ClientIndex) {
+        let client = &self.clients[client_index];
         let counts = client.output_len() > FIXED_OUTPUT || client.soft_limit_since_ms != 0;
         if counts || client.flags.contains(Flags::REPLICA) {
-            self.enforce_output_limit(slot);
+            self.enforce_output_limit(client_index);
         }
     }
 
-    fn enforce_output_limit(&mut self, slot: usize) {
-        let kept = self.replication.replica_output_memory(&self.clients, slot);
+    fn enforce_output_limit(&mut self, client_index: ClientIndex) {
+        let kept = self.replication.replica_output_memory(&self.clients, client_index);
         // An unauthenticated client has no legitimate reason to accumulate this much output.
         let unauthenticated_over =
-            self.clients[slot].output_blocks() > 0 && !self.clients.is_authenticated(&self.acl, slot);
-        let client = &mut self.clients[slot];
+            self.clients[client_index].output_blocks() > 0 && !self.clients.is_authenticated(&self.acl, client_index);
+        let client = &mut self.clients[client_index];
         let mut limit = self.config.client_output_buffer_limit[client.class().index()];
         if kept.is_some() {
             limit.hard = self.replication.backlog.output_limit(limit.hard);
@@ -143,18 +145,18 @@ impl Server {
             over = true;
         }
         if over {
-            self.close_for_output_limit(slot);
+            self.close_for_output_limit(client_index);
         }
     }
 
     /// Closes a client that exceeded its output limit. No more output is sent, because it may be truncated anywhere.
     #[cold]
-    pub(super) fn close_for_output_limit(&mut self, slot: usize) {
-        if !self.clients[slot].flags.contains(Flags::CLOSE_ASAP) {
+    pub(super) fn close_for_output_limit(&mut self, client_index: ClientIndex) {
+        if !self.clients[client_index].flags.contains(Flags::CLOSE_ASAP) {
             self.stats.output_buffer_limit_disconnections += 1;
-            let client_info = self.describe(slot);
+            let client_info = self.describe(client_index);
             log::warn!("Client {client_info} scheduled to be closed ASAP for overcoming of output buffer limits.");
-            self.clients.close_asap(slot);
+            self.clients.close_asap(client_index);
         }
     }
 }

@@ -13,6 +13,7 @@ use std::collections::BinaryHeap;
 use std::mem::{size_of, size_of_val};
 
 use super::{Client, Flags};
+use crate::call::ClientIndex;
 use crate::server::Server;
 use crate::server::client::clients::Clients;
 use crate::server::exec::checks::SlowPathFlags;
@@ -87,31 +88,31 @@ impl Clients {
 }
 
 impl Server {
-    pub fn client_memory(&self, slot: usize) -> Memory {
-        let client = &self.clients[slot];
+    pub fn client_memory(&self, client_index: ClientIndex) -> Memory {
+        let client = &self.clients[client_index];
         let mut memory = Memory::of(client);
         if client.flags.contains(Flags::WATCHING) {
-            memory.other += self.watch.memory_of(client.reference(slot));
+            memory.other += self.watch.memory_of(client.reference(client_index));
         }
         memory
     }
 
     /// Updates a client's memory accounting after its buffers changed, if `maxmemory-clients` is set.
     #[inline]
-    pub fn memory_changed(&mut self, slot: usize) {
+    pub fn memory_changed(&mut self, client_index: ClientIndex) {
         if self.clients.memory_limit != 0 {
-            self.update_client_memory(slot);
+            self.update_client_memory(client_index);
         }
     }
 
-    pub fn update_client_memory(&mut self, slot: usize) {
+    pub fn update_client_memory(&mut self, client_index: ClientIndex) {
         // A replica's output is the replication stream, which is accounted separately.
-        let is_replica = self.clients[slot].flags.contains(Flags::REPLICA);
-        let memory = if is_replica { Memory::default() } else { self.client_memory(slot) };
+        let is_replica = self.clients[client_index].flags.contains(Flags::REPLICA);
+        let memory = if is_replica { Memory::default() } else { self.client_memory(client_index) };
         // `maxmemory-clients` covers the strings of zero-copy replies, because a client keeps them alive after their
         // keys have changed. Without that limit, leave them out, so that INFO does not count them twice.
         let bytes = memory.total() - if self.clients.memory_limit == 0 { memory.shared } else { 0 };
-        self.clients.set_accounted_memory(slot, bytes);
+        self.clients.set_accounted_memory(client_index, bytes);
         if self.clients.over_memory_limit() {
             self.exec.set_flag(SlowPathFlags::CLIENT_MEMORY, true);
         }
@@ -128,8 +129,8 @@ impl Server {
         };
         self.clients.memory_limit = limit;
         if limit != 0 {
-            let slots: Vec<usize> = self.clients.iter().map(|(slot, _)| slot).collect();
-            slots.into_iter().for_each(|slot| self.update_client_memory(slot));
+            let indexes: Vec<ClientIndex> = self.clients.iter().map(|(client_index, _)| client_index).collect();
+            indexes.into_iter().for_each(|client_index| self.update_client_memory(client_index));
         }
     }
 
@@ -139,18 +140,18 @@ impl Server {
         let candidates = self.clients.iter().filter(|(_, c)| {
             !c.flags.intersects(Flags::NO_EVICT | Flags::REPLICA | Flags::MASTER) && c.accounted_memory > 0
         });
-        let mut candidates: BinaryHeap<(usize, usize)> =
-            candidates.map(|(slot, c)| (c.accounted_memory, slot)).collect();
+        let mut candidates: BinaryHeap<(usize, ClientIndex)> =
+            candidates.map(|(client_index, c)| (c.accounted_memory, client_index)).collect();
         while self.clients.over_memory_limit() {
-            let Some((_, slot)) = candidates.pop() else {
+            let Some((_, client_index)) = candidates.pop() else {
                 return self.clients.warn_none_evictable(&self.clock);
             };
-            log::info!("Evicting client: {}", self.describe(slot));
+            log::info!("Evicting client: {}", self.describe(client_index));
             self.stats.evicted_clients += 1;
-            self.kill_client(slot);
+            self.kill_client(client_index);
             // The client is freed only at the end of the event loop iteration. Release its buffers now, or the next
             // command would evict keys because of the memory that they still use.
-            let client = &mut self.clients[slot];
+            let client = &mut self.clients[client_index];
             (client.input, client.partial, client.deferred) = (Vec::new(), None, None);
             client.reply.swap_buffer(Vec::new());
         }

@@ -31,7 +31,7 @@ pub use memory::Memory;
 use crate::acl::UserId;
 use crate::base::errors::reason;
 use crate::base::shared_bytes::SHARED_MIN;
-use crate::call::{Caller, ClientId, ClientRef, CmdError, CmdResult, DbId, Origin};
+use crate::call::{Caller, ClientId, ClientIndex, ClientRef, CmdError, CmdResult, DbId, Origin};
 use crate::command::hash::Fieldsets;
 use crate::net::Stream;
 use crate::net::stream::IoStatus;
@@ -168,9 +168,9 @@ impl Client {
         }
     }
 
-    pub fn caller(&self, slot: usize) -> Caller {
+    pub fn caller(&self, client_index: ClientIndex) -> Caller {
         Caller {
-            client: self.reference(slot),
+            client: self.reference(client_index),
             db: self.db,
             origin: if self.flags.contains(Flags::MASTER) { Origin::Master } else { Origin::Client },
             no_touch: self.flags.contains(Flags::NO_TOUCH),
@@ -179,8 +179,8 @@ impl Client {
         }
     }
 
-    pub fn reference(&self, slot: usize) -> ClientRef {
-        ClientRef { slot: slot as u32, id: self.id }
+    pub fn reference(&self, client_index: ClientIndex) -> ClientRef {
+        ClientRef { index: client_index, id: self.id }
     }
 
     pub fn proto(&self) -> Proto {
@@ -260,14 +260,14 @@ impl Clients {
     /// Appends to `reply`, the buffer obtained from `take_reply`, any messages that were pushed to the client since
     /// that call.
     #[inline]
-    pub fn append_pending_pushes(&mut self, slot: usize, reply: &mut ReplyBuf) {
+    pub fn append_pending_pushes(&mut self, client_index: ClientIndex, reply: &mut ReplyBuf) {
         // Out of line, so that the check below is small enough to be inlined after every command.
         #[cold]
         fn append(pushed: &mut ReplyBuf, reply: &mut ReplyBuf) {
             reply.raw(&pushed.since(0));
             pushed.truncate(0);
         }
-        let pushed = &mut self[slot].reply;
+        let pushed = &mut self[client_index].reply;
         if !pushed.is_empty() {
             append(pushed, reply);
         }
@@ -277,9 +277,9 @@ impl Clients {
 impl Server {
     /// Moves a client's reply buffer out so that commands can write to it, leaving an empty placeholder.
     /// `Server::restore_reply` puts it back.
-    pub fn take_reply(&mut self, slot: usize) -> ReplyBuf {
-        let limit = self.clients.reply_limit(&self.config, slot);
-        let client = &mut self.clients[slot];
+    pub fn take_reply(&mut self, client_index: ClientIndex) -> ReplyBuf {
+        let limit = self.clients.reply_limit(&self.config, client_index);
+        let client = &mut self.clients[client_index];
         debug_assert!(!client.executing, "the reply buffer is already checked out");
         client.executing = true;
         let placeholder = ReplyBuf::new(client.reply.proto);
@@ -292,8 +292,8 @@ impl Server {
         reply
     }
 
-    pub fn restore_reply(&mut self, slot: usize, mut reply: ReplyBuf) {
-        let client = &mut self.clients[slot];
+    pub fn restore_reply(&mut self, client_index: ClientIndex, mut reply: ReplyBuf) {
+        let client = &mut self.clients[client_index];
         if !client.reply.is_empty() {
             reply.raw(client.reply.bytes());
         }
@@ -302,45 +302,45 @@ impl Server {
         client.executing = false;
         if full {
             // A command may have stopped partway through its reply at the output limit, so close the client.
-            self.close_for_output_limit(slot);
+            self.close_for_output_limit(client_index);
         }
-        self.after_output(slot);
+        self.after_output(client_index);
     }
 
     /// Call after appending to a client's output. Schedules a write for the end of the event loop iteration and
     /// enforces the output buffer limits.
-    pub fn after_output(&mut self, slot: usize) {
-        let client = &self.clients[slot];
+    pub fn after_output(&mut self, client_index: ClientIndex) {
+        let client = &self.clients[client_index];
         if client.output_len() == 0 {
             // There is no reply to wait for, as with CLIENT REPLY OFF, so a `CLOSE_AFTER_REPLY` client is closed now.
             if client.flags.contains(Flags::CLOSE_AFTER_REPLY) {
-                self.clients.close_asap(slot);
+                self.clients.close_asap(client_index);
             }
-            return self.memory_changed(slot);
+            return self.memory_changed(client_index);
         }
-        self.clients.schedule_write(slot);
-        self.check_output_limit(slot);
-        self.memory_changed(slot);
+        self.clients.schedule_write(client_index);
+        self.check_output_limit(client_index);
+        self.memory_changed(client_index);
     }
 
     /// Writes a client's pending output, up to `WRITE_MAX` bytes. Without that cap, a fast reader of a large reply
     /// would starve other clients.
-    pub fn write_client(&mut self, slot: usize) {
-        self.write_some(slot, usize::MAX, WRITE_MAX);
-        let client = &self.clients[slot];
+    pub fn write_client(&mut self, client_index: ClientIndex) {
+        self.write_some(client_index, usize::MAX, WRITE_MAX);
+        let client = &self.clients[client_index];
         if client.output_len() > 0 && !client.executing {
-            self.clients.schedule_write(slot);
+            self.clients.schedule_write(client_index);
         }
     }
 
     /// Writes a client's pending output only up to offset `end` of its reply buffer. Later replies are held back and
     /// stay at the same offsets in the buffer.
-    pub fn write_client_upto(&mut self, slot: usize, end: usize) {
-        self.write_some(slot, end, usize::MAX);
+    pub fn write_client_upto(&mut self, client_index: ClientIndex, end: usize) {
+        self.write_some(client_index, end, usize::MAX);
     }
 
-    fn write_some(&mut self, slot: usize, end: usize, at_most: usize) {
-        let client = &mut self.clients[slot];
+    fn write_some(&mut self, client_index: ClientIndex, end: usize, at_most: usize) {
+        let client = &mut self.clients[client_index];
         client.flags.remove(Flags::WRITE_PENDING);
         if client.executing {
             // A running command has taken the client's reply buffer, and output added since must be sent after the
@@ -370,10 +370,10 @@ impl Server {
                         client.stalled_since_ms = now_ms.max(1);
                     }
                 }
-                Err(_) if client.deferred.is_some() => return self.clients.disconnect_suspended(slot),
+                Err(_) if client.deferred.is_some() => return self.clients.disconnect_suspended(client_index),
                 Err(error) => {
-                    log::debug!("Error writing to client: {} {}", reason(&error), self.describe(slot));
-                    self.clients.close_asap(slot);
+                    log::debug!("Error writing to client: {} {}", reason(&error), self.describe(client_index));
+                    self.clients.close_asap(client_index);
                     return;
                 }
             }
@@ -382,17 +382,17 @@ impl Server {
             client.soft_limit_since_ms = 0;
             self.exec.buffers.recycle(&mut client.reply);
             if client.flags.contains(Flags::CLOSE_AFTER_REPLY) {
-                self.clients.close_asap(slot);
+                self.clients.close_asap(client_index);
             }
         } else if client.reply.sent == upto {
             client.flags.insert(Flags::WRITE_PENDING);
         }
-        if self.clients[slot].deferred.is_some() {
-            self.clients.resume_if_read(slot);
+        if self.clients[client_index].deferred.is_some() {
+            self.clients.resume_if_read(client_index);
         }
-        if self.clients[slot].flags.contains(Flags::REPLICA) {
-            self.write_replica(slot);
+        if self.clients[client_index].flags.contains(Flags::REPLICA) {
+            self.write_replica(client_index);
         }
-        self.memory_changed(slot);
+        self.memory_changed(client_index);
     }
 }

@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 use super::buffers::READ_SIZE;
 use super::clients::Clients;
 use super::{Client, Flags};
+use crate::call::ClientIndex;
 use crate::config::Config;
 use crate::net::stream::IoStatus;
 use crate::resp::ReplyBuf;
@@ -95,8 +96,8 @@ impl Clients {
     /// Returns true if the client's pipeline may be suspended. A client with a configured limit on its output is exempt,
     /// so that the limit closes it at the same point as on Redis, unless that limit is too high to protect the dataset.
     #[cold]
-    pub(super) fn can_suspend(&self, config: &Config, slot: usize) -> bool {
-        let client = &self[slot];
+    pub(super) fn can_suspend(&self, config: &Config, client_index: ClientIndex) -> bool {
+        let client = &self[client_index];
         let own = config.output_limit(client.class());
         let limit =
             [own.hard, own.soft, config.maxmemory_clients_bytes()].into_iter().filter(|bytes| *bytes != 0).min();
@@ -106,67 +107,67 @@ impl Clients {
     }
 
     /// Shuts down the connection of a suspended client. The client is freed once its remaining commands have run.
-    pub(super) fn disconnect_suspended(&mut self, slot: usize) {
-        let client = &mut self[slot];
+    pub(super) fn disconnect_suspended(&mut self, client_index: ClientIndex) {
+        let client = &mut self[client_index];
         client.deferred.get_or_insert_default().discards_replies = true;
         client.stream.shutdown();
         client.flags.remove(Flags::WRITE_BLOCKED);
         client.stalled_since_ms = 0;
-        self.schedule_write(slot);
-        self.schedule_read(slot);
+        self.schedule_write(client_index);
+        self.schedule_read(client_index);
     }
 
     /// Resumes a suspended pipeline if the client has read enough of its replies. Called after each write.
     #[cold]
-    pub(super) fn resume_if_read(&mut self, slot: usize) {
-        let client = &mut self[slot];
+    pub(super) fn resume_if_read(&mut self, client_index: ClientIndex) {
+        let client = &mut self[client_index];
         let Some(deferred) = client.deferred.as_ref().filter(|_| client.output_len() < RESUME_OUTPUT) else { return };
         if deferred.len == 0 && !deferred.has_ended && !deferred.discards_replies {
             client.deferred = None;
         } else {
-            self.schedule_read(slot);
+            self.schedule_read(client_index);
         }
     }
 }
 
 /// Returns true if a suspended client may run more commands now.
-fn may_continue(srv: &Server, slot: usize) -> bool {
-    let client = &srv.clients[slot];
+fn may_continue(srv: &Server, client_index: ClientIndex) -> bool {
+    let client = &srv.clients[client_index];
     let is_near_limit = srv.config.maxmemory > 0 && alloc::used_memory() as u64 >= srv.config.maxmemory / 2;
     let max_stall_ms = if is_near_limit { MAX_STALL_NEAR_LIMIT_MS } else { MAX_STALL_MS };
     let is_ready = client.output_len() < RESUME_OUTPUT
         // The capacity excludes the strings of zero-copy replies, which usually take no memory of their own.
         || client.deferred_len() > client.reply.capacity().max(RESUME_OUTPUT)
         || client.stalled_ms(srv.clock.mono_us() / 1000).is_some_and(|ms| ms >= max_stall_ms)
-        || !srv.clients.can_suspend(&srv.config, slot);
+        || !srv.clients.can_suspend(&srv.config, client_index);
     is_ready && !client.flags.intersects(Flags::STOPPED)
 }
 
 /// Takes the place of a socket read for a suspended client. Runs the next piece of its deferred input if the pipeline
 /// may continue, and otherwise adds the socket's input to it.
 #[cold]
-pub(super) fn serve(srv: &mut Server, slot: usize) {
-    let may_continue = may_continue(srv, slot);
-    if may_continue && srv.clients[slot].deferred_len() > 0 && srv.between_units().is_none() {
+pub(super) fn serve(srv: &mut Server, client_index: ClientIndex) {
+    let may_continue = may_continue(srv, client_index);
+    if may_continue && srv.clients[client_index].deferred_len() > 0 && srv.between_units().is_none() {
         // These commands may have arrived before the slow script or the load began, so they must not get its error.
-        return srv.clients.schedule_read(slot);
+        return srv.clients.schedule_read(client_index);
     }
-    let client = &mut srv.clients[slot];
+    let client = &mut srv.clients[client_index];
     let Some(deferred) = &mut client.deferred else { return };
     if may_continue && let Some(mut chunk) = deferred.pop_front() {
-        srv.consume(slot, &mut chunk);
-        srv.clients.schedule_read(slot);
+        srv.consume(client_index, &mut chunk);
+        srv.clients.schedule_read(client_index);
     } else if !deferred.has_ended {
-        read_socket(srv, slot);
+        read_socket(srv, client_index);
     } else if deferred.len == 0 || client.flags.contains(Flags::BLOCKED) {
         // As on any connection, the end of the input cancels a blocked command and the commands after it.
         client.deferred = None;
-        srv.handle_eof(slot);
+        srv.handle_eof(client_index);
     }
 }
 
-fn read_socket(srv: &mut Server, slot: usize) {
-    let (client, buffer) = (&mut srv.clients[slot], &mut srv.exec.buffers.read);
+fn read_socket(srv: &mut Server, client_index: ClientIndex) {
+    let (client, buffer) = (&mut srv.clients[client_index], &mut srv.exec.buffers.read);
     let Some(deferred) = &mut client.deferred else { return };
     srv.stats.reads_processed += 1;
     match client.stream.read(buffer) {
@@ -175,17 +176,17 @@ fn read_socket(srv: &mut Server, slot: usize) {
             client.received += count as u64;
             client.last_seen_ms = srv.clock.mono_us() / 1000;
             srv.stats.net_input_bytes += count as u64;
-            srv.check_input_limit(slot);
+            srv.check_input_limit(client_index);
         }
         Ok(IoStatus::WouldBlock) if !client.stream.may_have_more() => return,
         Ok(IoStatus::WouldBlock) => {}
         Ok(IoStatus::Closed) => deferred.has_ended = true,
         Err(_) => {
             deferred.has_ended = true;
-            srv.clients.disconnect_suspended(slot);
+            srv.clients.disconnect_suspended(client_index);
         }
     }
-    srv.clients.schedule_read(slot);
+    srv.clients.schedule_read(client_index);
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use super::Flags;
-use crate::call::{Args, ClientId, ClientRef, Effects, Touched};
+use crate::call::{Args, ClientId, ClientIndex, ClientRef, Effects, Touched};
 use crate::cluster::Slot;
 use crate::command::spec::{READONLY, extract_keys};
 use crate::resp::{Proto, ReplyBuf};
@@ -78,12 +78,18 @@ const CLEANUP_STEPS: usize = 500;
 
 impl Server {
     /// Implements CLIENT TRACKING ON. The caller has validated the options.
-    pub fn enable_tracking(&mut self, slot: usize, options: Flags, redirect: Option<ClientRef>, prefixes: &[&[u8]]) {
-        let client = &mut self.clients[slot];
+    pub fn enable_tracking(
+        &mut self,
+        client_index: ClientIndex,
+        options: Flags,
+        redirect: Option<ClientRef>,
+        prefixes: &[&[u8]],
+    ) {
+        let client = &mut self.clients[client_index];
         if !client.flags.contains(Flags::TRACKING) {
             self.tracking.clients += 1;
         }
-        let client_ref = client.reference(slot);
+        let client_ref = client.reference(client_index);
         client.flags.remove(OPTIONS);
         client.flags.insert(options | Flags::TRACKING);
         let caching = client.tracking.get_or_insert_default();
@@ -100,9 +106,9 @@ impl Server {
 
     /// Implements CLIENT TRACKING OFF. The keys that the client has read stay in the table and apply again if tracking
     /// is re-enabled.
-    pub fn disable_tracking(&mut self, slot: usize) {
-        let client = &mut self.clients[slot];
-        let client_ref = client.reference(slot);
+    pub fn disable_tracking(&mut self, client_index: ClientIndex) {
+        let client = &mut self.clients[client_index];
+        let client_ref = client.reference(client_index);
         if let Some(caching) = &mut client.tracking {
             for prefix in std::mem::take(&mut caching.prefixes) {
                 self.tracking.prefixes.remove(&prefix, client_ref);
@@ -116,12 +122,12 @@ impl Server {
     }
 
     /// Removes a closing client from the tracking tables.
-    pub fn drop_tracking(&mut self, slot: usize) {
-        if self.clients[slot].tracking.is_none() {
+    pub fn drop_tracking(&mut self, client_index: ClientIndex) {
+        if self.clients[client_index].tracking.is_none() {
             return;
         }
-        self.disable_tracking(slot);
-        let tracker = self.clients[slot].tracking.take().and_then(|caching| caching.tracker);
+        self.disable_tracking(client_index);
+        let tracker = self.clients[client_index].tracking.take().and_then(|caching| caching.tracker);
         if let Some(tracker) = tracker {
             self.tracking.keys.unregister(tracker);
             self.purge_closed_trackers();
@@ -139,28 +145,28 @@ impl Server {
 
     /// Records the keys of a read-only command for a tracking client. A script is skipped here, because the keys are
     /// recorded for each command that it calls.
-    pub fn remember_keys(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) {
+    pub fn remember_keys(&mut self, client_index: ClientIndex, command_id: CommandId, args: Args<'_>) {
         let spec = self.registry.entry(command_id).spec;
         let script = matches!(spec.name, "eval_ro" | "evalsha_ro" | "fcall_ro");
-        if spec.flags.has(READONLY) && !script && self.clients[slot].flags.contains(Flags::TRACKING) {
-            self.track_keys(slot, extract_keys(spec, args).into_iter().map(|(at, _)| args.get(at)));
+        if spec.flags.has(READONLY) && !script && self.clients[client_index].flags.contains(Flags::TRACKING) {
+            self.track_keys(client_index, extract_keys(spec, args).into_iter().map(|(at, _)| args.get(at)));
         }
     }
 
     /// Records the keys of a read-only command called by a script. Both the command's keys (as in Redis 7.2) and the
     /// script's declared keys (as in Redis 7.0) are tracked, because a client may cache the result under either.
-    pub fn remember_keys_of_script(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) {
+    pub fn remember_keys_of_script(&mut self, client_index: ClientIndex, command_id: CommandId, args: Args<'_>) {
         let reads = self.registry.entry(command_id).spec.flags.has(READONLY);
-        if reads && self.clients[slot].flags.contains(Flags::TRACKING) {
+        if reads && self.clients[client_index].flags.contains(Flags::TRACKING) {
             let keys = std::mem::take(&mut self.script_run.declared_keys);
-            self.track_keys(slot, keys.iter().map(Vec::as_slice));
+            self.track_keys(client_index, keys.iter().map(Vec::as_slice));
             self.script_run.declared_keys = keys;
-            self.remember_keys(slot, command_id, args);
+            self.remember_keys(client_index, command_id, args);
         }
     }
 
-    fn track_keys<'a>(&mut self, slot: usize, keys: impl Iterator<Item = &'a [u8]>) {
-        let client = &mut self.clients[slot];
+    fn track_keys<'a>(&mut self, client_index: ClientIndex, keys: impl Iterator<Item = &'a [u8]>) {
+        let client = &mut self.clients[client_index];
         let flags = client.flags;
         let caching_called = flags.contains(Flags::TRACKING_CACHING);
         let opted_out = flags.contains(Flags::TRACKING_OPTIN) && !caching_called
@@ -168,7 +174,7 @@ impl Server {
         if opted_out || flags.contains(Flags::TRACKING_BCAST) {
             return;
         }
-        let client_ref = client.reference(slot);
+        let client_ref = client.reference(client_index);
         let caching = client.tracking.get_or_insert_default();
         for key in keys {
             let tracker = *caching.tracker.get_or_insert_with(|| self.tracking.keys.register(client_ref));
@@ -231,7 +237,8 @@ impl Server {
     pub fn invalidate_everything(&mut self) {
         if self.tracking.clients > 0 {
             let all = self.clients.iter().filter(|(_, c)| c.flags.contains(Flags::TRACKING));
-            let all: Vec<(ClientRef, Proto)> = all.map(|(slot, c)| (c.reference(slot), c.proto())).collect();
+            let all: Vec<(ClientRef, Proto)> =
+                all.map(|(client_index, c)| (c.reference(client_index), c.proto())).collect();
             for (client_ref, proto) in all {
                 // Encode the null that means "all keys" in the tracking client's protocol, even if it is redirected.
                 let mut payload = ReplyBuf::new(proto);
@@ -295,7 +302,7 @@ impl Server {
             Proto::Resp2 => return,
         }
         out.raw(payload);
-        self.after_output(to.slot as usize);
+        self.after_output(to.index);
     }
 
     fn notify_broken_redirect(&mut self, client_ref: ClientRef, gone: ClientId) {
@@ -305,7 +312,7 @@ impl Server {
         out.push(2);
         out.bulk(b"tracking-redir-broken");
         out.int(gone.0 as i64);
-        self.after_output(client_ref.slot as usize);
+        self.after_output(client_ref.index);
     }
 
     /// Sets `SlowPathFlags::TRACKING` while the table exceeds `tracking-table-max-keys`, so that it is trimmed before

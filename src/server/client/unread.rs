@@ -12,6 +12,7 @@ use std::cmp::Reverse;
 
 use super::Flags;
 use super::clients::Clients;
+use crate::call::ClientIndex;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::keys::evict;
@@ -90,19 +91,19 @@ struct Measurement {
     /// The part of `total` that belongs to clients that are already being closed.
     closing: usize,
     /// The memory and the index of each other client whose socket is full.
-    stalled: Vec<(usize, usize)>,
+    stalled: Vec<(usize, ClientIndex)>,
 }
 
 #[cold]
 fn measure(clients: &Clients, running: Option<&ReplyBuf>) -> Measurement {
     let mut output = Measurement { total: running.map_or(0, ReplyBuf::retained_bytes), ..Measurement::default() };
-    for (slot, client) in clients.iter().filter(|(_, client)| !client.flags.intersects(EXEMPT)) {
+    for (client_index, client) in clients.iter().filter(|(_, client)| !client.flags.intersects(EXEMPT)) {
         let bytes = client.reply.retained_bytes() + client.deferred_len();
         output.total += bytes;
         if client.flags.contains(Flags::CLOSE_ASAP) || client.discards_replies() {
             output.closing += bytes;
         } else if client.stalled_since_ms != 0 && !client.executing {
-            output.stalled.push((bytes, slot));
+            output.stalled.push((bytes, client_index));
         }
     }
     output
@@ -119,8 +120,8 @@ fn close_clients(srv: &mut Server, mut output: Measurement, limit: usize, urgent
     output.stalled.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
     // One client may always finish reading a reply, however large that reply is.
     let tolerated = limit / URGENT_SHARE + output.stalled.first().map_or(0, |(bytes, _)| *bytes);
-    for (rank, (bytes, slot)) in output.stalled.into_iter().enumerate() {
-        let client = &mut srv.clients[slot];
+    for (rank, (bytes, client_index)) in output.stalled.into_iter().enumerate() {
+        let client = &mut srv.clients[client_index];
         let max_stall_ms = match is_urgent {
             true if client.flags.intersects(RECEIVES_PUSHES) => 0,
             true if closes_slow_readers && rank > 0 && to_free > tolerated => 0,
@@ -129,27 +130,27 @@ fn close_clients(srv: &mut Server, mut output: Measurement, limit: usize, urgent
         };
         if to_free > 0 && client.stalled_ms(now_ms).is_some_and(|ms| ms >= max_stall_ms) {
             to_free = to_free.saturating_sub(bytes);
-            close(srv, slot, bytes);
+            close(srv, client_index, bytes);
         } else {
             // The kernel reports a socket as writable only when a third of its buffer is free. Try a write anyway, so
             // that a slow reader does not count as stalled.
             client.flags.remove(Flags::WRITE_BLOCKED);
-            srv.clients.schedule_write(slot);
+            srv.clients.schedule_write(client_index);
         }
     }
 }
 
-fn close(srv: &mut Server, slot: usize, bytes: usize) {
+fn close(srv: &mut Server, client_index: ClientIndex, bytes: usize) {
     log::warn!(
         "Closing a client that does not read its {bytes} bytes of output fast enough. They would otherwise evict \
          keys. 'maxmemory-close-unread-clients no' disables this. Client: {}",
-        srv.describe(slot)
+        srv.describe(client_index)
     );
     srv.stats.unread_output_disconnections += 1;
-    if srv.clients[slot].deferred.is_some() {
-        srv.clients.disconnect_suspended(slot);
+    if srv.clients[client_index].deferred.is_some() {
+        srv.clients.disconnect_suspended(client_index);
     } else {
-        srv.kill_client(slot);
+        srv.kill_client(client_index);
     }
 }
 

@@ -344,7 +344,7 @@ impl Server {
             for client in
                 admin_clients.iter().filter(|client| self.clients.find(**client).is_some()).collect::<Vec<_>>()
             {
-                self.clients.close_asap(client.slot as usize);
+                self.clients.close_asap(client.index);
             }
         }
     }

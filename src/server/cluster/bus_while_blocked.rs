@@ -77,11 +77,11 @@ fn restore(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let options = dump::check_restore_args(&mut srv.ks, call)?;
     let value = srv.read_payload(call);
     // Check for a redirect again: bus messages handled during parsing may have moved the key's slot.
-    let client = call.caller.client.slot as usize;
+    let client_index = call.caller.client.index;
     if call.caller.origin == Origin::Client
-        && let Some(command_id) = srv.clients[client].last_command
+        && let Some(command_id) = srv.clients[client_index].last_command
     {
-        srv.check_cluster_redirect(client, command_id, call.args)?;
+        srv.check_cluster_redirect(client_index, command_id, call.args)?;
     }
     dump::store(&mut srv.ks, call, &options, value)
 }

@@ -102,7 +102,7 @@ fn set_client_flag(srv: &mut Server, call: &mut Call<'_>, flag: Flags, on: bool)
     if srv.cluster.is_none() {
         return Err(DISABLED);
     }
-    let flags = &mut srv.clients[call.caller.client.slot as usize].flags;
+    let flags = &mut srv.clients[call.caller.client.index].flags;
     flags.set(flag, on);
     call.reply.ok();
     Ok(())

@@ -88,7 +88,7 @@ pub(super) fn failure_reports(srv: &mut Server, call: &mut Call<'_>) -> CmdResul
 }
 
 fn caller_transport(srv: &Server, call: &Call<'_>) -> ClientTransport {
-    srv.transport_of(&srv.clients[call.caller.client.slot as usize])
+    srv.transport_of(&srv.clients[call.caller.client.index])
 }
 
 pub(super) fn nodes(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
@@ -133,7 +133,7 @@ pub(super) fn slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let facts = srv.cluster_facts();
     let core = core(srv)?;
     let offset = core.advertised_offset(&facts);
-    let client = &srv.clients[call.caller.client.slot as usize];
+    let client = &srv.clients[call.caller.client.index];
     let transport = srv.transport_of(client);
     let ranges: Vec<_> = core.owners().ranges().collect();
     call.reply.array(ranges.len());
@@ -184,7 +184,7 @@ fn write_network_metadata(reply: &mut ReplyBuf, node: &Node, host: &str, preferr
 pub(super) fn shards(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let facts = srv.cluster_facts();
     let core = core(srv)?;
-    let client = &srv.clients[call.caller.client.slot as usize];
+    let client = &srv.clients[call.caller.client.index];
     let (nodes, slots) = (core.nodes(), core.slots_by_owner());
     let transport = srv.transport_of(client);
     let masters = nodes.iter().filter(|(_, node)| !node.flags.has(Flags::REPLICA));

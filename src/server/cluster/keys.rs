@@ -198,7 +198,7 @@ impl Server {
     /// Returns the error for a blocked client whose keys are no longer served by this node.
     fn blocked_client_redirect(&self, client_ref: ClientRef) -> Option<CmdError> {
         let core = &self.cluster.as_ref()?.core;
-        let client = self.clients.get(client_ref.slot as usize)?;
+        let client = self.clients.get(client_ref.index)?;
         let blocked = client.blocked.as_ref()?;
         let reads =
             client.flags.contains(Flags::READONLY) && !self.registry.entry(blocked.command_id()).spec.flags.has(WRITE);

@@ -430,7 +430,7 @@ impl Server {
         let writers = std::mem::take(&mut node.writers);
         for writer in &writers {
             if self.clients.find(*writer).is_some() {
-                self.clients.close_asap(writer.slot as usize);
+                self.clients.close_asap(writer.index);
             }
         }
         log::warn!(

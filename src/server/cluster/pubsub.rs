@@ -42,7 +42,7 @@ impl Server {
                 } else {
                     client.subscriptions = Some(subscriptions);
                 }
-                self.after_output(subscriber.slot as usize);
+                self.after_output(subscriber.index);
             }
         }
     }

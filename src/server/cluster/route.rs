@@ -10,7 +10,7 @@
 
 use crate::base::millis::Millis;
 use crate::base::num;
-use crate::call::{Args, CmdError, DbId};
+use crate::call::{Args, ClientIndex, CmdError, DbId};
 use crate::cluster::{ClientTransport, MYSELF, Node, Peer, Slot};
 use crate::command::spec::{MOVABLEKEYS, WRITE};
 use crate::config::{ClusterEndpointType, Config};
@@ -160,8 +160,13 @@ impl Server {
     }
 
     /// Returns a redirection error if this cluster node does not serve the request. Called before a command runs.
-    pub fn check_cluster_redirect(&self, client: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
-        let client = &self.clients[client];
+    pub fn check_cluster_redirect(
+        &self,
+        client_index: ClientIndex,
+        command_id: CommandId,
+        args: Args<'_>,
+    ) -> Result<(), CmdError> {
+        let client = &self.clients[client_index];
         if self.cluster.is_none() || client.flags.contains(Flags::MASTER) {
             return Ok(());
         }

@@ -93,7 +93,7 @@ fn deluser(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.args.from(2).any(|name| name == DEFAULT) {
         return Err(CmdError::Fixed("ERR The 'default' user cannot be removed"));
     }
-    let removed = srv.remove_users(call.args.from(2), call.caller.client.slot as usize);
+    let removed = srv.remove_users(call.args.from(2), call.caller.client.index);
     call.reply.len_of(removed);
     Ok(())
 }
@@ -285,7 +285,7 @@ pub const LOAD: ServerCommand = command(
 );
 
 fn load(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    srv.load_acl_file(call.caller.client.slot as usize)?;
+    srv.load_acl_file(call.caller.client.index)?;
     call.reply.ok();
     Ok(())
 }
@@ -340,7 +340,7 @@ fn setuser(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             CmdError::text([head, &rules[index], b"': ", error.message().as_bytes()].concat())
         })?;
     rules.iter().for_each(|rule| srv.acl.warn_of_first_args(rule));
-    srv.put_user(changed, call.caller.client.slot as usize);
+    srv.put_user(changed, call.caller.client.index);
     call.reply.ok();
     Ok(())
 }

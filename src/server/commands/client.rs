@@ -60,7 +60,7 @@ const fn container(spec: Spec) -> Spec {
 }
 
 fn caller<'s>(srv: &'s mut Server, call: &Call<'_>) -> &'s mut Client {
-    &mut srv.clients[call.caller.client.slot as usize]
+    &mut srv.clients[call.caller.client.index]
 }
 
 pub const CLIENT: ServerCommand = Command::new(
@@ -270,8 +270,9 @@ fn unblock(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         _ => return Err(unknown_or_misused(call)),
     };
     let id = call.args.int(2)?;
-    let slot = u64::try_from(id).ok().and_then(|id| srv.clients.by_id(ClientId(id)));
-    let ended = slot.is_some_and(|slot| srv.unblock(srv.clients[slot].reference(slot), why));
+    let client_index = u64::try_from(id).ok().and_then(|id| srv.clients.by_id(ClientId(id)));
+    let ended =
+        client_index.is_some_and(|client_index| srv.unblock(srv.clients[client_index].reference(client_index), why));
     call.reply.int(ended as i64);
     Ok(())
 }

@@ -67,7 +67,7 @@ const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
 }
 
 fn set_readonly(srv: &mut Server, call: &mut Call<'_>, readonly: bool) -> CmdResult {
-    let client = &mut srv.clients[call.caller.client.slot as usize];
+    let client = &mut srv.clients[call.caller.client.index];
     if srv.cluster.is_some() || !client.flags.contains(ClientFlags::CAPA_REDIRECT) {
         return node::set_readonly(srv, call, readonly);
     }

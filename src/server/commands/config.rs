@@ -10,7 +10,7 @@ use std::path::Path;
 
 use super::{ServerCommand, ServerHandler};
 use crate::base::errors::reason;
-use crate::call::{Call, CmdError, CmdResult};
+use crate::call::{Call, ClientIndex, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::config::{Change, ErrorReplyText, SetContext, command, get_many, lookup, newer, rewrite, set_many, set_one};
 use crate::net::stream::is_loopback;
@@ -91,10 +91,7 @@ fn set(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
     let context = SetContext {
         loading: srv.exec.has_flag(SlowPathFlags::LOADING) || srv.exec.has_flag(SlowPathFlags::ASYNC_LOADING),
-        protected: srv
-            .config
-            .enable_protected_configs
-            .allows(|| srv.clients.is_local(call.caller.client.slot as usize)),
+        protected: srv.config.enable_protected_configs.allows(|| srv.clients.is_local(call.caller.client.index)),
     };
     srv.publish_events(call.fx);
     if pairs.iter().any(|(_, value)| value.ends_with(b"%")) {
@@ -196,8 +193,8 @@ const NEW_FILE_MODE: u32 = 0o644;
 
 impl Clients {
     /// Returns true if the client is connected over a Unix socket or the loopback interface.
-    pub fn is_local(&self, slot: usize) -> bool {
-        let client = &self[slot];
+    pub fn is_local(&self, client_index: ClientIndex) -> bool {
+        let client = &self[client_index];
         client.flags.contains(ClientFlags::UNIX_SOCKET) || is_loopback(client.stream.peer())
     }
 }

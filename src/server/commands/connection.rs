@@ -44,7 +44,7 @@ fn ping(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Arity("ping".into()));
     }
     let message = call.args.opt(1);
-    let is_subscribed = srv.clients[call.caller.client.slot as usize].flags.contains(ClientFlags::SUBSCRIBED);
+    let is_subscribed = srv.clients[call.caller.client.index].flags.contains(ClientFlags::SUBSCRIBED);
     if is_subscribed && call.reply.proto == Proto::Resp2 {
         // A subscribed RESP2 client parses everything as a pub/sub message, so reply in that format.
         call.reply.array(2);
@@ -108,12 +108,12 @@ impl Server {
     /// Authenticates the client as `user` if the password is correct. As in Redis 7.0, a failure is logged under the
     /// username that was given.
     pub fn authenticate(&mut self, call: &Call<'_>, user: &[u8], password: &[u8]) -> CmdResult {
-        let slot = call.caller.client.slot as usize;
+        let client_index = call.caller.client.index;
         let Some(id) = self.acl.users.authenticate(user, password) else {
-            self.log_failed_login(slot, call.args, user);
+            self.log_failed_login(client_index, call.args, user);
             return Err(CmdError::WrongPass);
         };
-        self.clients.set_user(&self.acl, slot, id);
+        self.clients.set_user(&self.acl, client_index, id);
         Ok(())
     }
 }
@@ -137,7 +137,7 @@ const HELLO_NOAUTH: &str = "NOAUTH HELLO must be called with the client already 
                         version at the same time";
 
 fn hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let slot = call.caller.client.slot as usize;
+    let client_index = call.caller.client.index;
     let proto = match call.args.opt(1) {
         None => None,
         Some(version) => Some(protocol(version)?),
@@ -155,7 +155,7 @@ fn hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             if !Names::is_valid(given) {
                 // The name is invalid, so `set_name` changes nothing. It is called only to get the error of CLIENT
                 // SETNAME.
-                return srv.clients[slot].set_name(given);
+                return srv.clients[client_index].set_name(given);
             }
             name = Some(given);
             at += 2;
@@ -165,11 +165,11 @@ fn hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     }
     if let Some((user, password)) = login {
         srv.authenticate(call, user, password)?;
-    } else if !srv.clients.is_authenticated(&srv.acl, slot) {
+    } else if !srv.clients.is_authenticated(&srv.acl, client_index) {
         return Err(CmdError::Fixed(HELLO_NOAUTH));
     }
     if let Some(name) = name {
-        srv.clients[slot].set_name(name)?;
+        srv.clients[client_index].set_name(name)?;
     }
     if let Some(proto) = proto {
         set_protocol(srv, call, proto);
@@ -190,11 +190,11 @@ fn protocol(version: &[u8]) -> Result<Proto, CmdError> {
 /// Switches the client to `proto`, starting with the current reply.
 fn set_protocol(srv: &mut Server, call: &mut Call<'_>, proto: Proto) {
     call.reply.proto = proto;
-    srv.clients[call.caller.client.slot as usize].reply.proto = proto;
+    srv.clients[call.caller.client.index].reply.proto = proto;
 }
 
 fn write_hello_reply(srv: &Server, call: &mut Call<'_>) {
-    let id = srv.clients[call.caller.client.slot as usize].id;
+    let id = srv.clients[call.caller.client.index].id;
     let version = match call.reply.proto {
         Proto::Resp2 => 2,
         Proto::Resp3 => 3,
@@ -243,7 +243,7 @@ fn select(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         .ok()
         .and_then(|index| srv.ks.selectable_database(index))
         .ok_or(CmdError::DbIndexOutOfRange)?;
-    srv.clients[call.caller.client.slot as usize].db = db;
+    srv.clients[call.caller.client.index].db = db;
     call.reply.ok();
     Ok(())
 }
@@ -261,7 +261,7 @@ pub const QUIT: ServerCommand = command(
 
 fn quit(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     call.reply.ok();
-    srv.clients[call.caller.client.slot as usize].flags.insert(ClientFlags::CLOSE_AFTER_REPLY);
+    srv.clients[call.caller.client.index].flags.insert(ClientFlags::CLOSE_AFTER_REPLY);
     Ok(())
 }
 
@@ -278,13 +278,13 @@ pub const RESET: ServerCommand = command(
 );
 
 fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let slot = call.caller.client.slot as usize;
-    srv.discard_transaction(slot);
-    srv.drop_subscriptions(slot);
-    srv.stop_monitor(slot);
-    srv.disable_tracking(slot);
+    let client_index = call.caller.client.index;
+    srv.discard_transaction(client_index);
+    srv.drop_subscriptions(client_index);
+    srv.stop_monitor(client_index);
+    srv.disable_tracking(client_index);
     set_protocol(srv, call, Proto::Resp2);
-    let client = &mut srv.clients[slot];
+    let client = &mut srv.clients[client_index];
     client.db = DbId(0);
     client.fieldsets = None;
     // RESET clears only the client name. The `lib-name` and `lib-ver` attributes stay, because the client library is
@@ -303,7 +303,7 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             | ClientFlags::ASKING
             | ClientFlags::READONLY,
     );
-    srv.clients.set_default_user(&srv.acl, slot);
+    srv.clients.set_default_user(&srv.acl, client_index);
     call.reply.status("RESET");
     Ok(())
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use super::{ServerCommand, ServerHandler};
 use crate::base::glob::{self, Case};
 use crate::base::{float, num, units};
-use crate::call::{Call, CmdError, CmdResult};
+use crate::call::{Call, ClientIndex, CmdError, CmdResult};
 use crate::command::help::unknown_or_misused;
 use crate::command::spec::*;
 use crate::ds::quicklist::NodeLimits;
@@ -251,8 +251,8 @@ const NOT_ALLOWED: &str = "ERR DEBUG command not allowed. If the enable-debug-co
                        and then restart the server.";
 
 /// Returns an error unless `enable-debug-command` allows this client to run DEBUG.
-pub fn allowed(srv: &Server, slot: usize) -> CmdResult {
-    if srv.config.enable_debug_command.allows(|| srv.clients.is_local(slot)) {
+pub fn allowed(srv: &Server, client_index: ClientIndex) -> CmdResult {
+    if srv.config.enable_debug_command.allows(|| srv.clients.is_local(client_index)) {
         Ok(())
     } else {
         Err(CmdError::Fixed(NOT_ALLOWED))
@@ -262,7 +262,7 @@ pub fn allowed(srv: &Server, slot: usize) -> CmdResult {
 /// Implements DEBUG. The function has the same name as in Redis, because searches in stack traces expect that name.
 #[allow(non_snake_case)]
 fn debugCommand(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    allowed(srv, call.caller.client.slot as usize)?;
+    allowed(srv, call.caller.client.index)?;
     if call.args.len() == 2 && call.args.is(1, "HELP") {
         let lines: Vec<&str> = SUBCOMMANDS.iter().flat_map(|s| s.help).copied().collect();
         crate::command::help::reply(call, &lines);

@@ -24,7 +24,7 @@ const ON_ALL_SHARDS: Spec = Spec { tips: &["request_policy:all_shards"], ..BASE 
 fn fieldsets<'a>(clients: &'a mut Clients, scripts: &'a mut ScriptRunState, call: &Call<'_>) -> &'a mut Fieldsets {
     match &mut scripts.running {
         Some(script) if call.caller.origin == Origin::Script => script.fieldsets.get_or_insert_default(),
-        _ => clients[call.caller.client.slot as usize].fieldsets.get_or_insert_default(),
+        _ => clients[call.caller.client.index].fieldsets.get_or_insert_default(),
     }
 }
 

@@ -7,7 +7,7 @@
 //! Counterpart in C Redis: `moduleCommand`.
 
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdError, CmdResult};
+use crate::call::{Call, ClientIndex, CmdError, CmdResult};
 use crate::command::help;
 use crate::command::spec::*;
 use crate::config::loadmodule;
@@ -110,7 +110,7 @@ fn loadex(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 /// Sets the directives of a built-in module: all of them, or none if one is invalid. `words` holds the module's path and
 /// its arguments, and `configs` holds directive names and values.
 fn load(srv: &mut Server, call: &mut Call<'_>, words: Vec<Vec<u8>>, configs: &[(&[u8], Vec<u8>)]) -> CmdResult {
-    allowed(srv, call.caller.client.slot as usize)?;
+    allowed(srv, call.caller.client.index)?;
     let failure = |reason: &str| CmdError::text(format!("ERR Error loading the extension. {reason}."));
     let mut request =
         loadmodule::parse_load_request(&words).ok_or_else(|| failure("Only the built-in modules are supported"))?;
@@ -135,7 +135,7 @@ fn load(srv: &mut Server, call: &mut Call<'_>, words: Vec<Vec<u8>>, configs: &[(
 
 pub const UNLOAD: ServerCommand = command(
     |srv, call| {
-        allowed(srv, call.caller.client.slot as usize)?;
+        allowed(srv, call.caller.client.index)?;
         Err(CmdError::Fixed(match module::all().any(|module| module.name.as_bytes() == call.arg(2)) {
             true => "ERR Error unloading module: the module is built in",
             false => "ERR Error unloading module: no such module with that name",
@@ -151,8 +151,8 @@ pub const UNLOAD: ServerCommand = command(
 );
 
 /// Returns an error unless `enable-module-command` allows this client to load and unload modules.
-pub fn allowed(srv: &Server, slot: usize) -> CmdResult {
-    if srv.config.enable_module_command.allows(|| srv.clients.is_local(slot)) {
+pub fn allowed(srv: &Server, client_index: ClientIndex) -> CmdResult {
+    if srv.config.enable_module_command.allows(|| srv.clients.is_local(client_index)) {
         Ok(())
     } else {
         Err(CmdError::Fixed(NOT_ALLOWED))

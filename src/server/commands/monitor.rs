@@ -33,7 +33,7 @@ fn monitor(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     // As in Redis 7.0, MONITOR from a monitor or a replica gets no reply, because that connection already carries a
     // stream of commands.
     let streaming = ClientFlags::MONITOR | ClientFlags::REPLICA;
-    if !srv.clients[client_ref.slot as usize].flags.intersects(streaming) {
+    if !srv.clients[client_ref.index].flags.intersects(streaming) {
         srv.start_monitor(client_ref);
         call.reply.ok();
     }

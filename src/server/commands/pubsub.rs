@@ -8,7 +8,7 @@
 mod introspection;
 
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdError, CmdResult, Origin};
+use crate::call::{Call, ClientIndex, CmdError, CmdResult, Origin};
 use crate::command::spec::*;
 use crate::pubsub::Kind;
 use crate::resp::ReplyBuf;
@@ -132,9 +132,9 @@ fn confirm(reply: &mut ReplyBuf, word: &[u8], name: Option<&[u8]>, left: usize) 
 
 /// Returns the buffer for subscribe and unsubscribe confirmations. They are push messages, which CLIENT REPLY must not
 /// suppress. With OFF or SKIP they therefore bypass the command's reply and go directly to the client's output.
-fn confirmations<'a>(srv: &'a mut Server, call: &'a mut Call<'_>, slot: usize) -> &'a mut ReplyBuf {
+fn confirmations<'a>(srv: &'a mut Server, call: &'a mut Call<'_>, client_index: ClientIndex) -> &'a mut ReplyBuf {
     let silenced = ClientFlags::REPLY_OFF | ClientFlags::REPLY_SKIP;
-    if srv.clients[slot].flags.intersects(silenced) { &mut srv.clients[slot].reply } else { call.reply }
+    if srv.clients[client_index].flags.intersects(silenced) { &mut srv.clients[client_index].reply } else { call.reply }
 }
 
 fn confirmation_names(kind: Kind) -> (&'static [u8], &'static [u8]) {
@@ -146,7 +146,7 @@ fn confirmation_names(kind: Kind) -> (&'static [u8], &'static [u8]) {
 }
 
 fn subscribe(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
-    let slot = call.caller.client.slot as usize;
+    let client_index = call.caller.client.index;
     // Subscribing sends one reply per channel, but scripts and EXEC expect one per command. Clients have long relied on
     // SUBSCRIBE inside a transaction, so EXEC rejects only the newer shard variant.
     let is_top_level = call.caller.origin == Origin::Client;
@@ -157,35 +157,40 @@ fn subscribe(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
         )));
     }
     srv.publish_events(call.fx);
-    let mut subscriptions = srv.clients[slot].subscriptions.take().unwrap_or_default();
+    let mut subscriptions = srv.clients[client_index].subscriptions.take().unwrap_or_default();
     for name in call.args.from(1) {
         srv.pubsub.subscribe(kind, call.caller.client, &mut subscriptions, name);
-        confirm(confirmations(srv, call, slot), confirmation_names(kind).0, Some(name), subscriptions.count(kind));
+        confirm(
+            confirmations(srv, call, client_index),
+            confirmation_names(kind).0,
+            Some(name),
+            subscriptions.count(kind),
+        );
     }
-    srv.clients[slot].subscriptions = Some(subscriptions);
-    srv.clients[slot].flags.insert(ClientFlags::SUBSCRIBED);
+    srv.clients[client_index].subscriptions = Some(subscriptions);
+    srv.clients[client_index].flags.insert(ClientFlags::SUBSCRIBED);
     srv.refresh_effect_mask();
     Ok(())
 }
 
 fn unsubscribe(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
-    let slot = call.caller.client.slot as usize;
+    let client_index = call.caller.client.index;
     let word = confirmation_names(kind).1;
     srv.publish_events(call.fx);
-    let mut subscriptions = srv.clients[slot].subscriptions.take().unwrap_or_default();
+    let mut subscriptions = srv.clients[client_index].subscriptions.take().unwrap_or_default();
     let named = call.args.from(1);
     let names = if named.len() > 0 { named.map(Box::from).collect() } else { subscriptions.names(kind) };
     for name in &names {
         srv.pubsub.unsubscribe(kind, call.caller.client, &mut subscriptions, name);
-        confirm(confirmations(srv, call, slot), word, Some(name), subscriptions.count(kind));
+        confirm(confirmations(srv, call, client_index), word, Some(name), subscriptions.count(kind));
     }
     if names.is_empty() {
-        confirm(confirmations(srv, call, slot), word, None, subscriptions.count(kind));
+        confirm(confirmations(srv, call, client_index), word, None, subscriptions.count(kind));
     }
     if subscriptions.is_empty() {
-        srv.clients[slot].flags.remove(ClientFlags::SUBSCRIBED);
+        srv.clients[client_index].flags.remove(ClientFlags::SUBSCRIBED);
     } else {
-        srv.clients[slot].subscriptions = Some(subscriptions);
+        srv.clients[client_index].subscriptions = Some(subscriptions);
     }
     srv.refresh_effect_mask();
     Ok(())
@@ -193,11 +198,11 @@ fn unsubscribe(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
 
 impl Server {
     /// Removes all subscriptions of a client that is being closed or reset.
-    pub fn drop_subscriptions(&mut self, slot: usize) {
-        let client = &mut self.clients[slot];
+    pub fn drop_subscriptions(&mut self, client_index: ClientIndex) {
+        let client = &mut self.clients[client_index];
         let Some(subscriptions) = client.subscriptions.take() else { return };
         client.flags.remove(ClientFlags::SUBSCRIBED);
-        let client_ref = client.reference(slot);
+        let client_ref = client.reference(client_index);
         self.pubsub.drop_client(client_ref, &subscriptions);
         self.refresh_effect_mask();
     }

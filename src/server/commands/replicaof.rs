@@ -50,8 +50,8 @@ fn replicaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.replication.failover.is_active() {
         return Err(CmdError::Fixed("ERR REPLICAOF not allowed while failing over."));
     }
-    let slot = call.caller.client.slot as usize;
-    let client_info = srv.describe(slot);
+    let client_index = call.caller.client.index;
+    let client_info = srv.describe(client_index);
     if call.args.is(1, "NO") && call.args.is(2, "ONE") {
         if srv.stop_following() {
             log::info!("MASTER MODE enabled (user request from '{client_info}')");
@@ -59,7 +59,7 @@ fn replicaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call.reply.ok();
         return Ok(());
     }
-    if srv.clients[slot].flags.contains(ClientFlags::REPLICA) {
+    if srv.clients[client_index].flags.contains(ClientFlags::REPLICA) {
         return Err(CmdError::Fixed("ERR Command is not valid when client is a replica."));
     }
     let port = call.args.int(2).ok().or_else(|| parse_lenient(call.arg(2))).and_then(|port| u16::try_from(port).ok());

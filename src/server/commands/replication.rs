@@ -94,13 +94,15 @@ pub const REPLCONF: ServerCommand = command(
 );
 
 fn replconf(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let slot = call.caller.client.slot as usize;
+    let client_index = call.caller.client.index;
     let args: Vec<&[u8]> = call.args.from(1).collect();
-    let client = &mut srv.clients[slot];
+    let client = &mut srv.clients[client_index];
     let link = client.link.get_or_insert_default();
     match link.options.apply(&args).map_err(|text| CmdError::text(format!("ERR {text}")))? {
         Replconf::Ok => call.reply.ok(),
-        Replconf::Ack(Some(acked)) if client.flags.contains(ClientFlags::REPLICA) => srv.replica_acked(slot, acked),
+        Replconf::Ack(Some(acked)) if client.flags.contains(ClientFlags::REPLICA) => {
+            srv.replica_acked(client_index, acked)
+        }
         // A GETACK from the master is handled by the code that applies the replication stream. An ACK or GETACK from
         // any other client is ignored and gets no reply.
         Replconf::Ack(_) | Replconf::GetAck => {}

@@ -8,7 +8,7 @@
 use super::{ServerCommand, ServerHandler};
 use crate::base::num;
 use crate::call::effects::Replicate;
-use crate::call::{Args, Call, Caller, CmdError, CmdResult, Origin};
+use crate::call::{Args, Call, Caller, ClientIndex, CmdError, CmdResult, Origin};
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, Keyspace, View};
 use crate::server::Server;
@@ -37,7 +37,7 @@ pub const MULTI: ServerCommand = command(
 );
 
 fn multi(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let flags = &mut srv.clients[call.caller.client.slot as usize].flags;
+    let flags = &mut srv.clients[call.caller.client.index].flags;
     if flags.contains(ClientFlags::MULTI) {
         return Err(CmdError::NestedMulti);
     }
@@ -60,11 +60,11 @@ pub const DISCARD: ServerCommand = command(
 );
 
 fn discard(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let slot = call.caller.client.slot as usize;
-    if !srv.clients[slot].flags.contains(ClientFlags::MULTI) {
+    let client_index = call.caller.client.index;
+    if !srv.clients[client_index].flags.contains(ClientFlags::MULTI) {
         return Err(CmdError::Fixed("ERR DISCARD without MULTI"));
     }
-    srv.discard_transaction(slot);
+    srv.discard_transaction(client_index);
     call.reply.ok();
     Ok(())
 }
@@ -85,13 +85,13 @@ pub const WATCH: ServerCommand = command(
 );
 
 fn watch(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let slot = call.caller.client.slot as usize;
-    if srv.clients[slot].flags.contains(ClientFlags::MULTI) {
+    let client_index = call.caller.client.index;
+    if srv.clients[client_index].flags.contains(ClientFlags::MULTI) {
         return Err(CmdError::Fixed("ERR WATCH inside MULTI is not allowed"));
     }
     // Once a watched key has changed, EXEC is certain to fail, so there is no need to watch more keys.
-    if !srv.clients[slot].flags.contains(ClientFlags::DIRTY_CAS) {
-        call.args.from(1).for_each(|key| srv.watch_key(slot, key));
+    if !srv.clients[client_index].flags.contains(ClientFlags::DIRTY_CAS) {
+        call.args.from(1).for_each(|key| srv.watch_key(client_index, key));
     }
     call.reply.ok();
     Ok(())
@@ -111,9 +111,9 @@ pub const UNWATCH: ServerCommand = command(
 );
 
 fn unwatch(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let slot = call.caller.client.slot as usize;
-    srv.unwatch(slot);
-    srv.clients[slot].flags.remove(ClientFlags::DIRTY_CAS);
+    let client_index = call.caller.client.index;
+    srv.unwatch(client_index);
+    srv.clients[client_index].flags.remove(ClientFlags::DIRTY_CAS);
     call.reply.ok();
     Ok(())
 }
@@ -135,11 +135,11 @@ pub const EXEC: ServerCommand = command(
 );
 
 fn exec(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let slot = call.caller.client.slot as usize;
-    let flags = srv.clients[slot].flags;
+    let client_index = call.caller.client.index;
+    let flags = srv.clients[client_index].flags;
     let Some(conditions) = conditions::parse(call.args) else {
         // Redis, whose EXEC has no arguments, replies with this error.
-        return Err(srv.abort_transaction(slot, &CmdError::Arity("exec".into())));
+        return Err(srv.abort_transaction(client_index, &CmdError::Arity("exec".into())));
     };
     if !flags.contains(ClientFlags::MULTI) {
         return Err(CmdError::Fixed("ERR EXEC without MULTI"));
@@ -169,14 +169,16 @@ fn all_hold(conditions: &[Condition<'_>], ks: &mut Keyspace, call: &mut Call<'_>
 }
 
 fn exec_queue(srv: &mut Server, call: &mut Call<'_>, flags: ClientFlags, conditions: &[Condition<'_>]) -> CmdResult {
-    let slot = call.caller.client.slot as usize;
-    let changed = flags.contains(ClientFlags::DIRTY_CAS) || srv.watched_key_expired(slot);
-    let queue = srv.clients[slot].transaction.take().map(|t| t.queue).unwrap_or_default();
-    srv.discard_transaction(slot);
+    let client_index = call.caller.client.index;
+    let changed = flags.contains(ClientFlags::DIRTY_CAS) || srv.watched_key_expired(client_index);
+    let queue = srv.clients[client_index].transaction.take().map(|t| t.queue).unwrap_or_default();
+    srv.discard_transaction(client_index);
     if flags.contains(ClientFlags::DIRTY_EXEC) {
         return Err(CmdError::ExecAbort);
     }
-    if changed || !all_hold(conditions, &mut srv.ks, call).map_err(|error| srv.abort_transaction(slot, &error))? {
+    if changed
+        || !all_hold(conditions, &mut srv.ks, call).map_err(|error| srv.abort_transaction(client_index, &error))?
+    {
         call.reply.null_array();
         return Ok(());
     }
@@ -185,10 +187,10 @@ fn exec_queue(srv: &mut Server, call: &mut Call<'_>, flags: ClientFlags, conditi
     srv.script_run.outer_slot = srv.slot_of_queue(&queue);
     for (command_id, argv) in queue {
         // Rebuild `caller` each time: an earlier queued command may have changed the selected database or the protocol.
-        let caller = srv.clients[slot].caller(slot);
+        let caller = srv.clients[client_index].caller(client_index);
         let origin = if caller.origin == Origin::Master { Origin::Master } else { Origin::Exec };
         let caller = Caller { origin, ..caller };
-        if let Err(error) = srv.recheck_permissions(slot, command_id, Args::of(&argv)) {
+        if let Err(error) = srv.recheck_permissions(client_index, command_id, Args::of(&argv)) {
             let message = error.message();
             call.reply.error(&message);
             srv.stats.count_error(&message);
@@ -196,7 +198,7 @@ fn exec_queue(srv: &mut Server, call: &mut Call<'_>, flags: ClientFlags, conditi
         }
         srv.call(command_id, Args::of(&argv), &caller, call.reply, call.fx);
         srv.flush_invalidations(call.fx, caller.client);
-        srv.remember_keys(slot, command_id, Args::of(&argv));
+        srv.remember_keys(client_index, command_id, Args::of(&argv));
     }
     srv.script_run.outer_slot = None;
     // Propagate the effects of the queued commands, not EXEC itself.
@@ -207,16 +209,16 @@ fn exec_queue(srv: &mut Server, call: &mut Call<'_>, flags: ClientFlags, conditi
 
 impl Server {
     /// Ends a client's transaction, dropping its queued commands and watched keys.
-    pub fn discard_transaction(&mut self, slot: usize) {
-        let client = &mut self.clients[slot];
+    pub fn discard_transaction(&mut self, client_index: ClientIndex) {
+        let client = &mut self.clients[client_index];
         client.transaction = None;
         client.flags.remove(ClientFlags::MULTI | ClientFlags::DIRTY_CAS | ClientFlags::DIRTY_EXEC);
-        self.unwatch(slot);
+        self.unwatch(client_index);
     }
 
     /// Discards the transaction because EXEC itself was rejected. Returns the EXECABORT error.
-    pub fn abort_transaction(&mut self, slot: usize, why: &CmdError) -> CmdError {
-        self.discard_transaction(slot);
+    pub fn abort_transaction(&mut self, client_index: ClientIndex, why: &CmdError) -> CmdError {
+        self.discard_transaction(client_index);
         let mut text = b"EXECABORT Transaction discarded because of: ".to_vec();
         let message = why.message();
         text.extend_from_slice(message.strip_prefix(b"ERR ").unwrap_or(&message));

@@ -5,21 +5,24 @@
 //!
 //! Counterpart in C Redis: `logServerInfo`, `logCurrentClient`.
 
+use crate::call::ClientIndex;
 use crate::server::Server;
 use crate::server::diagnostics::info;
 use crate::sys::crash;
 
 /// Registers the crash report sections for `srv`, which must not move afterwards.
 pub fn register_crash_sections(srv: &Server) {
-    crash::register_section("CURRENT CLIENT INFO", srv, |srv| clients(srv, |slot| srv.clients[slot].executing));
+    crash::register_section("CURRENT CLIENT INFO", srv, |srv| {
+        clients(srv, |client_index| srv.clients[client_index].executing)
+    });
     crash::register_section("INFO OUTPUT", srv, |srv| {
         String::from_utf8_lossy(&info::generate(srv, [b"everything".as_slice()].into_iter())).replace('\r', "")
     });
     crash::register_section("CLIENT LIST OUTPUT", srv, |srv| clients(srv, |_| true));
 }
 
-/// Returns a CLIENT LIST line for each client whose slot passes `filter`.
-fn clients(srv: &Server, filter: impl Fn(usize) -> bool) -> String {
-    let chosen = srv.clients.iter().map(|(slot, _)| slot).filter(|slot| filter(*slot));
-    chosen.map(|slot| srv.describe(slot) + "\n").collect()
+/// Returns a CLIENT LIST line for each client whose index passes `filter`.
+fn clients(srv: &Server, filter: impl Fn(ClientIndex) -> bool) -> String {
+    let chosen = srv.clients.iter().map(|(client_index, _)| client_index).filter(|client_index| filter(*client_index));
+    chosen.map(|client_index| srv.describe(client_index) + "\n").collect()
 }

@@ -27,7 +27,7 @@ pub use report::{doctor, graph};
 use super::Server;
 use super::commands::client;
 use super::exec::registry::CommandId;
-use crate::call::{Args, Caller, ClientRef};
+use crate::call::{Args, Caller, ClientIndex, ClientRef};
 use crate::command::spec::{FAST, SKIP_SLOWLOG};
 use crate::config::Config;
 use crate::resp::encode;
@@ -188,15 +188,15 @@ impl Server {
                 self.registry.entry(call.command_id).spec.name,
                 call.args,
             )),
-            peer: self.peer_name(call.caller.client.slot as usize),
+            peer: self.peer_name(call.caller.client.index),
             name,
         };
         self.diagnostics.log(log).push(entry, max_len);
     }
 
     /// Returns a client's peer address for display, such as `127.0.0.1:6000` or `/path/of/socket:0`.
-    pub fn peer_name(&mut self, slot: usize) -> String {
-        self.clients[slot].cache_addrs();
-        client::peer(self, &self.clients[slot])
+    pub fn peer_name(&mut self, client_index: ClientIndex) -> String {
+        self.clients[client_index].cache_addrs();
+        client::peer(self, &self.clients[client_index])
     }
 }

@@ -9,7 +9,7 @@ use std::io::Write;
 
 use super::{CompletedCall, redact};
 use crate::base::quote::repr;
-use crate::call::{Args, Call, Caller, ClientRef, Origin};
+use crate::call::{Args, Call, Caller, ClientIndex, ClientRef, Origin};
 use crate::command::spec::{ADMIN, SKIP_MONITOR};
 use crate::server::Server;
 use crate::server::client::Flags;
@@ -19,19 +19,19 @@ use crate::sys::clock::wall_us;
 impl Server {
     /// Puts a client into MONITOR mode.
     pub fn start_monitor(&mut self, client_ref: ClientRef) {
-        self.clients[client_ref.slot as usize].flags.insert(Flags::MONITOR);
+        self.clients[client_ref.index].flags.insert(Flags::MONITOR);
         self.diagnostics.monitors.push(client_ref);
         self.refresh_diagnostics();
     }
 
     /// Takes a client out of MONITOR mode, on RESET or disconnect.
-    pub fn stop_monitor(&mut self, slot: usize) {
-        let client = &mut self.clients[slot];
+    pub fn stop_monitor(&mut self, client_index: ClientIndex) {
+        let client = &mut self.clients[client_index];
         if !client.flags.contains(Flags::MONITOR) {
             return;
         }
         client.flags.remove(Flags::MONITOR);
-        let client_ref = client.reference(slot);
+        let client_ref = client.reference(client_index);
         self.diagnostics.monitors.retain(|monitor| *monitor != client_ref);
         self.refresh_diagnostics();
     }
@@ -62,7 +62,7 @@ impl Server {
                 continue;
             };
             client.reply.raw(&line);
-            self.after_output(client_ref.slot as usize);
+            self.after_output(client_ref.index);
         }
     }
 
@@ -71,14 +71,14 @@ impl Server {
         let mut line = Vec::with_capacity(64 + args.total_len());
         write!(line, "+{}.{:06} ", now.div_euclid(1_000_000), now.rem_euclid(1_000_000))
             .expect("writing to a Vec cannot fail");
-        let slot = caller.client.slot as usize;
+        let client_index = caller.client.index;
         // SELECT is shown with the newly selected database.
         let db = self.clients.find(caller.client).map_or(caller.db, |client| client.db).0;
         let written = match caller.origin {
             Origin::Script => write!(line, "[{} lua]", caller.db.0),
-            _ if self.clients.get(slot).is_none() => write!(line, "[{db} ?:0]"),
-            _ if self.clients[slot].stream.is_unix() => write!(line, "[{db} unix:{}]", self.config.unixsocket),
-            _ => write!(line, "[{db} {}]", self.peer_name(slot)),
+            _ if self.clients.get(client_index).is_none() => write!(line, "[{db} ?:0]"),
+            _ if self.clients[client_index].stream.is_unix() => write!(line, "[{db} unix:{}]", self.config.unixsocket),
+            _ => write!(line, "[{db} {}]", self.peer_name(client_index)),
         };
         written.expect("writing to a Vec cannot fail");
         for arg in redact::redacted_args(command, args) {

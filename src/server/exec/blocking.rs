@@ -20,7 +20,7 @@ use super::propagate::Wrap;
 use super::registry::CommandId;
 use crate::acl::log::Context;
 use crate::base::millis::Millis;
-use crate::call::{Args, BlockOn, Caller, ClientRef, CmdError, DbId, Effects, WaitFor};
+use crate::call::{Args, BlockOn, Caller, ClientIndex, ClientRef, CmdError, DbId, Effects, WaitFor};
 use crate::keyspace::Keyspace;
 use crate::resp::{Argv, ReplyBuf};
 use crate::server::Server;
@@ -212,8 +212,8 @@ impl Server {
                 keys.push(key);
             }
         }
-        self.clients.park(client_ref.slot as usize);
-        let client = &mut self.clients[client_ref.slot as usize];
+        self.clients.park(client_ref.index);
+        let client = &mut self.clients[client_ref.index];
         let argv = on.rerun.unwrap_or_else(|| args.to_argv());
         let to_monotonic = |at| self.clock.to_steady(at);
         let (wait_for, deadline, retry_at) =
@@ -228,7 +228,7 @@ impl Server {
     fn release_blocked(&mut self, client_ref: ClientRef) -> Option<Box<Blocked>> {
         let client = self.clients.find_any(client_ref)?;
         let blocked = client.blocked.take()?;
-        self.clients.unpark(client_ref.slot as usize);
+        self.clients.unpark(client_ref.index);
         self.blocking.forget(client_ref, &blocked);
         self.blocking.resumed.push_back(client_ref);
         self.refresh_effect_mask();
@@ -236,8 +236,8 @@ impl Server {
     }
 
     /// Removes the blocking state of a client that is being closed.
-    pub fn drop_blocked(&mut self, slot: usize) {
-        let client_ref = self.clients[slot].reference(slot);
+    pub fn drop_blocked(&mut self, client_index: ClientIndex) {
+        let client_ref = self.clients[client_index].reference(client_index);
         self.release_blocked(client_ref);
     }
 
@@ -295,14 +295,14 @@ impl Server {
     /// Reruns a blocked command. If it still finds no data, the client stays blocked and keeps its position in each
     /// key's queue.
     fn rerun_blocked(&mut self, client_ref: ClientRef, key: &[u8]) {
-        let slot = client_ref.slot as usize;
+        let client_index = client_ref.index;
         if self.unblock_if_denied(client_ref) {
             return;
         }
         let Some(client) = self.clients.find(client_ref) else { return };
-        let caller = client.caller(slot);
+        let caller = client.caller(client_index);
         let Some(mut blocked) = client.blocked.take() else { return };
-        let mut reply = self.take_reply(slot);
+        let mut reply = self.take_reply(client_index);
         let mut fx = Effects::default();
         self.exec.start_timing();
         let start = reply.len();
@@ -311,15 +311,15 @@ impl Server {
         let still_waits = wait.is_some();
         let retry_at = wait.and_then(|wait| wait.retry_at).map(|at| self.clock.to_steady(at));
         self.blocking.set_retry_time(client_ref, &mut blocked, retry_at);
-        self.clients[slot].blocked = Some(blocked);
+        self.clients[client_index].blocked = Some(blocked);
         if !still_waits {
             self.release_blocked(client_ref);
         }
-        apply_reply_mode(self, slot, start, &mut reply);
+        apply_reply_mode(self, client_index, start, &mut reply);
         if self.exec.tracks_write_acks && !fx.ops.is_empty() {
             self.register_write_ack(PendingAck { client: client_ref, start, end: reply.len() });
         }
-        self.restore_reply(slot, reply);
+        self.restore_reply(client_index, reply);
         self.stats.flush_counts(&mut fx);
         // Attribute the changes to the unblocked client, not to the client whose write woke it.
         let outer = self.exec.current.replace(client_ref);
@@ -330,8 +330,9 @@ impl Server {
     /// Unblocks the client with a NOPERM error if its user may no longer run the blocked command. Returns true in that
     /// case.
     fn unblock_if_denied(&mut self, client_ref: ClientRef) -> bool {
-        let slot = client_ref.slot as usize;
-        let Some(client) = self.clients.get(slot).filter(|client| client.flags.contains(Flags::RESTRICTED)) else {
+        let client_index = client_ref.index;
+        let Some(client) = self.clients.get(client_index).filter(|client| client.flags.contains(Flags::RESTRICTED))
+        else {
             return false;
         };
         let Some(blocked) = &client.blocked else { return false };
@@ -342,7 +343,7 @@ impl Server {
         };
         let error = no_permission(denied, self.registry.entry(blocked.command_id).spec.name);
         let Some(blocked) = self.reject_blocked(client_ref, &error) else { return false };
-        self.log_denied(slot, blocked.db, blocked.command_id, Args::of(&blocked.argv), Context::TopLevel);
+        self.log_denied(client_index, blocked.db, blocked.command_id, Args::of(&blocked.argv), Context::TopLevel);
         true
     }
 
@@ -350,7 +351,7 @@ impl Server {
     pub fn reject_blocked(&mut self, client_ref: ClientRef, error: &CmdError) -> Option<Box<Blocked>> {
         let blocked = self.release_blocked(client_ref)?;
         let message = error.message();
-        self.reply_to_blocked(client_ref.slot as usize, |_, reply| reply.error(&message));
+        self.reply_to_blocked(client_ref.index, |_, reply| reply.error(&message));
         self.stats.count_error(&message);
         self.registry.entry_mut(blocked.command_id).stats.rejected += 1;
         Some(blocked)
@@ -394,7 +395,7 @@ impl Server {
     /// Unblocks a client with the reply that matches `why`. Returns false if the client was not blocked.
     pub fn unblock(&mut self, client_ref: ClientRef, why: UnblockReason) -> bool {
         let Some(blocked) = self.release_blocked(client_ref) else { return self.end_ack_wait(client_ref, why) };
-        self.reply_to_blocked(client_ref.slot as usize, |_, reply| match why {
+        self.reply_to_blocked(client_ref.index, |_, reply| match why {
             UnblockReason::Timeout => reply.null_array(),
             UnblockReason::Error => reply.error(UNBLOCKED),
             UnblockReason::RoleChanged => reply.error(ROLE_CHANGED),
@@ -409,22 +410,24 @@ impl Server {
     /// Unblocks a client that has set `CLIENT CAPA redirect`, with a REDIRECT error that names the master. A client
     /// that may read from a replica stays blocked.
     pub fn redirect_blocked_to_master(&mut self, client_ref: ClientRef) {
-        let slot = client_ref.slot as usize;
-        let Some(command_id) = self.clients[slot].blocked.as_ref().map(|blocked| blocked.command_id) else { return };
+        let client_index = client_ref.index;
+        let Some(command_id) = self.clients[client_index].blocked.as_ref().map(|blocked| blocked.command_id) else {
+            return;
+        };
         let flags = self.registry.entry(command_id).spec.flags;
-        let Some(redirect) = self.redirect_to_master(slot, |wanted| flags.has(wanted)) else { return };
+        let Some(redirect) = self.redirect_to_master(client_index, |wanted| flags.has(wanted)) else { return };
         self.release_blocked(client_ref);
-        self.reply_to_blocked(slot, |_, reply| reply.error(&redirect.message()));
+        self.reply_to_blocked(client_index, |_, reply| reply.error(&redirect.message()));
         self.stats.count_error(&redirect.message());
         self.registry.entry_mut(command_id).stats.failed += 1;
     }
 
     /// Writes the final reply of a blocked command that is not rerun, honoring CLIENT REPLY.
-    pub fn reply_to_blocked(&mut self, slot: usize, write: impl FnOnce(&mut Server, &mut ReplyBuf)) {
-        let mut reply = self.take_reply(slot);
+    pub fn reply_to_blocked(&mut self, client_index: ClientIndex, write: impl FnOnce(&mut Server, &mut ReplyBuf)) {
+        let mut reply = self.take_reply(client_index);
         let before = reply.len();
         write(self, &mut reply);
-        apply_reply_mode(self, slot, before, &mut reply);
-        self.restore_reply(slot, reply);
+        apply_reply_mode(self, client_index, before, &mut reply);
+        self.restore_reply(client_index, reply);
     }
 }

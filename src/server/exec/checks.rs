@@ -8,7 +8,7 @@
 //! Counterpart in C Redis: the body of `processCommand`.
 
 use crate::base::errors::reason;
-use crate::call::{Args, CmdError};
+use crate::call::{Args, ClientIndex, CmdError};
 use crate::command::spec::{
     ALLOW_BUSY, DENYOOM, Flags as CommandFlags, LOADING, MAY_REPLICATE, NO_ASYNC_LOADING, NO_AUTH, NO_MULTI, READONLY,
     STALE, Spec, WRITE,
@@ -25,7 +25,7 @@ use crate::server::sentinel::lease::NO_LEASE;
 /// The input of the checks that decide whether a command may run.
 struct CheckContext<'a> {
     srv: &'a Server,
-    slot: usize,
+    client_index: ClientIndex,
     command_id: CommandId,
     spec: &'static Spec,
     /// The command's flags, or those of the script that it runs.
@@ -37,14 +37,14 @@ impl CheckContext<'_> {
     /// Returns true if the command has any of `flags`. For EXEC, the queued commands count too.
     fn has_any(&self, flags: CommandFlags) -> bool {
         self.flags.has(flags)
-            || self.spec.name == "exec" && self.srv.queued_flags(self.slot).has(flags)
+            || self.spec.name == "exec" && self.srv.queued_flags(self.client_index).has(flags)
             || self.has_conditions() && flags.has(READONLY)
     }
 
     /// Returns true if the command has `flag`. For EXEC, every queued command must have it too.
     fn all_have(&self, flag: CommandFlags) -> bool {
         self.flags.has(flag)
-            && (self.spec.name != "exec" || self.srv.all_queued_have(self.slot, flag))
+            && (self.spec.name != "exec" || self.srv.all_queued_have(self.client_index, flag))
             && !self.has_conditions()
     }
 
@@ -114,10 +114,15 @@ bitflags::bitflags! {
 }
 
 /// Runs all pre-execution checks and returns the first error.
-pub fn run_checks(srv: &Server, slot: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
+pub fn run_checks(
+    srv: &Server,
+    client_index: ClientIndex,
+    command_id: CommandId,
+    args: Args<'_>,
+) -> Result<(), CmdError> {
     let context = CheckContext {
         srv,
-        slot,
+        client_index,
         command_id,
         spec: srv.registry.entry(command_id).spec,
         flags: srv.effective_flags(command_id, args),
@@ -131,9 +136,10 @@ pub fn run_checks(srv: &Server, slot: usize, command_id: CommandId, args: Args<'
 
 /// Panics if a command that takes the fast path would fail a pre-execution check. Changes no state.
 #[cfg(debug_assertions)]
-pub fn assert_fast_path_passes(srv: &Server, slot: usize, command_id: CommandId, args: Args<'_>) {
+pub fn assert_fast_path_passes(srv: &Server, client_index: ClientIndex, command_id: CommandId, args: Args<'_>) {
     let spec = srv.registry.entry(command_id).spec;
-    let context = CheckContext { srv, slot, command_id, spec, flags: srv.effective_flags(command_id, args), args };
+    let context =
+        CheckContext { srv, client_index, command_id, spec, flags: srv.effective_flags(command_id, args), args };
     // A disabled DEBUG or MODULE command may take the fast path, because its handler rejects it.
     if protected_command(&context).is_err() {
         return;
@@ -159,14 +165,14 @@ fn arity(v: &CheckContext<'_>) -> Result<(), CmdError> {
 /// skips it. Checking here as well rejects the command when MULTI queues it, so that EXEC runs nothing.
 fn protected_command(v: &CheckContext<'_>) -> Result<(), CmdError> {
     match v.spec.name {
-        "debug" => debug::allowed(v.srv, v.slot),
-        "module|load" | "module|loadex" | "module|unload" => module::allowed(v.srv, v.slot),
+        "debug" => debug::allowed(v.srv, v.client_index),
+        "module|load" | "module|loadex" | "module|unload" => module::allowed(v.srv, v.client_index),
         _ => Ok(()),
     }
 }
 
 fn authenticated(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    if v.flags.has(NO_AUTH) || v.srv.clients.is_authenticated(&v.srv.acl, v.slot) {
+    if v.flags.has(NO_AUTH) || v.srv.clients.is_authenticated(&v.srv.acl, v.client_index) {
         Ok(())
     } else {
         Err(CmdError::NoAuth)
@@ -174,7 +180,7 @@ fn authenticated(v: &CheckContext<'_>) -> Result<(), CmdError> {
 }
 
 fn allowed_in_multi(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    let inside = v.srv.clients[v.slot].flags.contains(Flags::MULTI);
+    let inside = v.srv.clients[v.client_index].flags.contains(Flags::MULTI);
     if inside && v.flags.has(NO_MULTI) {
         return Err(CmdError::Fixed("ERR Command not allowed inside a transaction"));
     }
@@ -183,7 +189,7 @@ fn allowed_in_multi(v: &CheckContext<'_>) -> Result<(), CmdError> {
 
 /// Checks ACL permissions. The caller logs a denial with `Server::log_denied`.
 fn permitted(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    let client = &v.srv.clients[v.slot];
+    let client = &v.srv.clients[v.client_index];
     if !client.flags.contains(Flags::RESTRICTED) {
         return Ok(());
     }
@@ -195,12 +201,12 @@ fn permitted(v: &CheckContext<'_>) -> Result<(), CmdError> {
 /// On a replica, redirects clients with `CLIENT CAPA redirect` to the master, as Valkey does. Other clients get
 /// READONLY from a later check, or MOVED in a cluster.
 fn master_redirect(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    v.srv.redirect_to_master(v.slot, |flags| v.has_any(flags)).map_or(Ok(()), Err)
+    v.srv.redirect_to_master(v.client_index, |flags| v.has_any(flags)).map_or(Ok(()), Err)
 }
 
 /// Redirects the command if this cluster node does not serve its slot.
 fn cluster_redirect(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    v.srv.check_cluster_redirect(v.slot, v.command_id, v.args)
+    v.srv.check_cluster_redirect(v.client_index, v.command_id, v.args)
 }
 
 fn memory(v: &CheckContext<'_>) -> Result<(), CmdError> {
@@ -208,8 +214,8 @@ fn memory(v: &CheckContext<'_>) -> Result<(), CmdError> {
         return Ok(());
     }
     // Inside MULTI, any command that would be queued counts as using memory, even if it only reads.
-    let takes_memory = match (v.srv.clients[v.slot].flags.contains(Flags::MULTI), v.spec.name) {
-        (true, "exec") => v.srv.queued_flags(v.slot).has(DENYOOM),
+    let takes_memory = match (v.srv.clients[v.client_index].flags.contains(Flags::MULTI), v.spec.name) {
+        (true, "exec") => v.srv.queued_flags(v.client_index).has(DENYOOM),
         (true, "discard" | "quit" | "reset") => false,
         (inside, _) => inside || v.flags.has(DENYOOM),
     };
@@ -233,7 +239,7 @@ pub fn check_disk_error(srv: &Server) -> Result<(), CmdError> {
 }
 
 fn pubsub_context(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    let client = &v.srv.clients[v.slot];
+    let client = &v.srv.clients[v.client_index];
     if !client.flags.contains(Flags::SUBSCRIBED) || client.proto() == Proto::Resp3 {
         return Ok(());
     }
@@ -318,7 +324,7 @@ fn stale(v: &CheckContext<'_>) -> Result<(), CmdError> {
 /// stream. Redis 7.0 uses the same error for both.
 fn replica_or_monitor(v: &CheckContext<'_>) -> Result<(), CmdError> {
     let about_keys = WRITE.or(READONLY).or(MAY_REPLICATE);
-    if v.srv.clients[v.slot].flags.intersects(Flags::MONITOR | Flags::REPLICA) && v.has_any(about_keys) {
+    if v.srv.clients[v.client_index].flags.intersects(Flags::MONITOR | Flags::REPLICA) && v.has_any(about_keys) {
         return Err(CmdError::Fixed("ERR Replica can't interact with the keyspace"));
     }
     Ok(())
@@ -327,8 +333,12 @@ fn replica_or_monitor(v: &CheckContext<'_>) -> Result<(), CmdError> {
 impl Server {
     /// Returns the REDIRECT error if this is a standalone replica, the client has `CLIENT CAPA redirect`, and its command
     /// belongs on the master. `has_any` returns true if the command has one of the given flags.
-    pub fn redirect_to_master(&self, slot: usize, has_any: impl Fn(CommandFlags) -> bool) -> Option<CmdError> {
-        let client = &self.clients[slot];
+    pub fn redirect_to_master(
+        &self,
+        client_index: ClientIndex,
+        has_any: impl Fn(CommandFlags) -> bool,
+    ) -> Option<CmdError> {
+        let client = &self.clients[client_index];
         if !client.flags.contains(Flags::CAPA_REDIRECT) || self.cluster.is_some() {
             return None;
         }
@@ -339,16 +349,16 @@ impl Server {
     }
 
     /// Returns the union of the flags of a client's queued commands.
-    pub fn queued_flags(&self, slot: usize) -> CommandFlags {
-        let queue = self.clients[slot].transaction.iter().flat_map(|t| &t.queue);
+    pub fn queued_flags(&self, client_index: ClientIndex) -> CommandFlags {
+        let queue = self.clients[client_index].transaction.iter().flat_map(|t| &t.queue);
         queue.fold(CommandFlags::NONE, |all, (command_id, argv)| {
             all.or(self.effective_flags(*command_id, Args::of(argv)))
         })
     }
 
     /// Returns true if every command that a client has queued has `flag`.
-    fn all_queued_have(&self, slot: usize, flag: CommandFlags) -> bool {
-        let mut queue = self.clients[slot].transaction.iter().flat_map(|t| &t.queue);
+    fn all_queued_have(&self, client_index: ClientIndex, flag: CommandFlags) -> bool {
+        let mut queue = self.clients[client_index].transaction.iter().flat_map(|t| &t.queue);
         queue.all(|(command_id, argv)| self.effective_flags(*command_id, Args::of(argv)).has(flag))
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Counterpart in C Redis: `processCommand`.
 
-use crate::call::{Args, CmdError, Effects};
+use crate::call::{Args, ClientIndex, CmdError, Effects};
 use crate::command::spec::{Flags as CommandFlags, MAY_REPLICATE, NO_MANDATORY_KEYS, WRITE};
 use crate::config::{AppendFsync, Config};
 use crate::resp::ReplyBuf;
@@ -19,12 +19,12 @@ use crate::server::exec::prefetch::Prefetched;
 use crate::server::exec::registry::{CommandId, Unknown};
 use crate::server::persistence::aof::{Aof, PendingAck};
 
-/// Runs, queues or rejects one request of the client in `slot`.
+/// Runs, queues or rejects one request of the client at `client_index`.
 // The whole path from the batch to the handler is inlined, so that arguments stay in registers.
 #[inline(always)]
 pub fn dispatch(
     srv: &mut Server,
-    slot: usize,
+    client_index: ClientIndex,
     prefetched: Prefetched,
     args: Args<'_>,
     reply: &mut ReplyBuf,
@@ -32,49 +32,49 @@ pub fn dispatch(
 ) {
     let (command_id, args) = match prefetched.command_id(&srv.registry, args) {
         Ok(found) => found,
-        Err(unknown) => return reject_unknown(srv, slot, unknown, args, reply),
+        Err(unknown) => return reject_unknown(srv, client_index, unknown, args, reply),
     };
     let server_allows_fast_path = srv.exec.slow_path_flags.is_empty()
         || srv.memory_fast_path_ok()
         || srv.replica_fast_path_ok(command_id)
         || srv.is_cluster_fast_path(command_id, args);
-    let client = &mut srv.clients[slot];
+    let client = &mut srv.clients[client_index];
     client.last_command = Some(command_id);
     let use_fast_path = server_allows_fast_path
         && client.flags.contains(Flags::AUTHENTICATED)
         && !client.flags.intersects(Flags::SLOW_PATH)
         && srv.registry.entry(command_id).spec.arity_fits(args.len());
     if use_fast_path {
-        let caller = client.caller(slot);
+        let caller = client.caller(client_index);
         #[cfg(debug_assertions)]
-        checks::assert_fast_path_passes(srv, slot, command_id, args);
+        checks::assert_fast_path_passes(srv, client_index, command_id, args);
         return srv.run_unit(command_id, args, &caller, reply, fx);
     }
-    dispatch_slow_path(srv, slot, command_id, args, reply, fx);
+    dispatch_slow_path(srv, client_index, command_id, args, reply, fx);
 }
 
 #[cold]
-fn reject_unknown(srv: &mut Server, slot: usize, unknown: Unknown, args: Args<'_>, reply: &mut ReplyBuf) {
+fn reject_unknown(srv: &mut Server, client_index: ClientIndex, unknown: Unknown, args: Args<'_>, reply: &mut ReplyBuf) {
     if unknown == Unknown::Command && is_http(args.get(0)) {
-        return srv.close_http_client(slot);
+        return srv.close_http_client(client_index);
     }
     let error = unknown_command(srv, unknown, args);
-    if srv.clients[slot].flags.contains(Flags::IMPORT) {
-        return import::reject(srv, slot, args, &error);
+    if srv.clients[client_index].flags.contains(Flags::IMPORT) {
+        return import::reject(srv, client_index, args, &error);
     }
     let before = reply.len();
-    begin_reply_mode(srv, slot);
-    let is_replica = srv.clients[slot].flags.contains(Flags::REPLICA);
-    reject(srv, slot, None, &error, reply);
+    begin_reply_mode(srv, client_index);
+    let is_replica = srv.clients[client_index].flags.contains(Flags::REPLICA);
+    reject(srv, client_index, None, &error, reply);
     if is_replica {
-        srv.refuse_reply_to_replica(slot, None, before, reply);
+        srv.refuse_reply_to_replica(client_index, None, before, reply);
     }
-    clear_asking_flag(srv, slot, None);
-    let flags = &mut srv.clients[slot].flags;
+    clear_asking_flag(srv, client_index, None);
+    let flags = &mut srv.clients[client_index].flags;
     if !flags.contains(Flags::MULTI) {
         flags.remove(Flags::TRACKING_CACHING);
     }
-    apply_reply_mode(srv, slot, before, reply);
+    apply_reply_mode(srv, client_index, before, reply);
 }
 
 /// Returns true if the command name is the start of an HTTP POST request line or of a Host header.
@@ -85,7 +85,7 @@ fn is_http(name: &[u8]) -> bool {
 #[cold]
 fn dispatch_slow_path(
     srv: &mut Server,
-    slot: usize,
+    client_index: ClientIndex,
     command_id: CommandId,
     args: Args<'_>,
     reply: &mut ReplyBuf,
@@ -95,81 +95,81 @@ fn dispatch_slow_path(
         // The server is exiting. Drop the command without a reply; the connection closes with the process.
         return;
     }
-    if srv.clients[slot].flags.contains(Flags::IMPORT) {
-        return import::dispatch(srv, slot, command_id, args, reply, fx);
+    if srv.clients[client_index].flags.contains(Flags::IMPORT) {
+        return import::dispatch(srv, client_index, command_id, args, reply, fx);
     }
-    begin_reply_mode(srv, slot);
+    begin_reply_mode(srv, client_index);
     if !srv.exec.units.is_open() {
         srv.prepare_for_command(reply);
-        if srv.clients[slot].flags.contains(Flags::CLOSE_ASAP) {
+        if srv.clients[client_index].flags.contains(Flags::CLOSE_ASAP) {
             return;
         }
     }
     if srv.exec.has_flag(SlowPathFlags::CLUSTER) {
         srv.revalidate_leadership();
     }
-    let is_replica = srv.clients[slot].flags.contains(Flags::REPLICA);
-    let passed = checks::run_checks(srv, slot, command_id, args);
+    let is_replica = srv.clients[client_index].flags.contains(Flags::REPLICA);
+    let passed = checks::run_checks(srv, client_index, command_id, args);
     // Push messages generated before the command runs must precede its reply.
-    srv.clients.append_pending_pushes(slot, reply);
+    srv.clients.append_pending_pushes(client_index, reply);
     let before = reply.len();
     if let Err(error) = passed {
         if matches!(error, CmdError::NoPermission(_)) {
-            let client = &srv.clients[slot];
+            let client = &srv.clients[client_index];
             let db = client.db_for(srv.registry.entry(command_id).spec);
-            srv.log_denied(slot, db, command_id, args, context_of(client.flags));
+            srv.log_denied(client_index, db, command_id, args, context_of(client.flags));
         }
         let is_exec = srv.registry.entry(command_id).spec.name == "exec";
-        let error = if is_exec { abort_rejected_exec(srv, slot, error) } else { error };
-        reject(srv, slot, Some(command_id), &error, reply);
-    } else if srv.must_postpone(slot, command_id, args) {
-        return postpone(srv, slot, args);
-    } else if srv.clients[slot].flags.contains(Flags::MULTI)
+        let error = if is_exec { abort_rejected_exec(srv, client_index, error) } else { error };
+        reject(srv, client_index, Some(command_id), &error, reply);
+    } else if srv.must_postpone(client_index, command_id, args) {
+        return postpone(srv, client_index, args);
+    } else if srv.clients[client_index].flags.contains(Flags::MULTI)
         && !runs_inside_multi(srv.registry.entry(command_id).spec.name)
     {
-        queue(srv, slot, command_id, args);
+        queue(srv, client_index, command_id, args);
         reply.raw(b"+QUEUED\r\n");
-    } else if let Some(error) = srv.sort_acl_error(slot, srv.clients[slot].db, command_id, args) {
-        reject(srv, slot, Some(command_id), &error, reply);
+    } else if let Some(error) = srv.sort_acl_error(client_index, srv.clients[client_index].db, command_id, args) {
+        reject(srv, client_index, Some(command_id), &error, reply);
     } else {
-        let caller = srv.clients[slot].caller(slot);
+        let caller = srv.clients[client_index].caller(client_index);
         // Restart the timer, so that the command's duration excludes the pre-execution checks.
         srv.exec.start_timing();
         srv.run_unit(command_id, args, &caller, reply, fx);
-        srv.remember_keys(slot, command_id, args);
+        srv.remember_keys(client_index, command_id, args);
     }
     if is_replica {
-        srv.refuse_reply_to_replica(slot, Some(command_id), before, reply);
+        srv.refuse_reply_to_replica(client_index, Some(command_id), before, reply);
     }
-    clear_caching_flag(srv, slot, command_id);
-    clear_asking_flag(srv, slot, Some(command_id));
-    apply_reply_mode(srv, slot, before, reply);
+    clear_caching_flag(srv, client_index, command_id);
+    clear_asking_flag(srv, client_index, Some(command_id));
+    apply_reply_mode(srv, client_index, before, reply);
 }
 
 /// Ends the transaction of a rejected EXEC and returns the error to reply with. A redirection is returned unchanged.
 /// Any other error becomes EXECABORT, even without a preceding MULTI, because clients look for that code.
-fn abort_rejected_exec(srv: &mut Server, slot: usize, error: CmdError) -> CmdError {
+fn abort_rejected_exec(srv: &mut Server, client_index: ClientIndex, error: CmdError) -> CmdError {
     if is_redirect_error(&error) || error.message().starts_with(b"REDIRECT ") {
-        srv.discard_transaction(slot);
+        srv.discard_transaction(client_index);
         return error;
     }
-    srv.abort_transaction(slot, &error)
+    srv.abort_transaction(client_index, &error)
 }
 
 /// Postpones the command until the client pause ends. A pending CLIENT REPLY SKIP is kept so that it applies when the
 /// command runs.
-fn postpone(srv: &mut Server, slot: usize, args: Args<'_>) {
-    let flags = &mut srv.clients[slot].flags;
+fn postpone(srv: &mut Server, client_index: ClientIndex, args: Args<'_>) {
+    let flags = &mut srv.clients[client_index].flags;
     if flags.contains(Flags::REPLY_SKIP) {
         flags.remove(Flags::REPLY_SKIP);
         flags.insert(Flags::REPLY_SKIP_NEXT);
     }
-    srv.pause.postpone(&mut srv.clients, slot, args);
+    srv.pause.postpone(&mut srv.clients, client_index, args);
 }
 
 /// Clears the CLIENT CACHING flag, which lasts for one command or one whole transaction.
-fn clear_caching_flag(srv: &mut Server, slot: usize, command_id: CommandId) {
-    let flags = &mut srv.clients[slot].flags;
+fn clear_caching_flag(srv: &mut Server, client_index: ClientIndex, command_id: CommandId) {
+    let flags = &mut srv.clients[client_index].flags;
     if flags.contains(Flags::TRACKING_CACHING) && !flags.contains(Flags::MULTI) {
         let command = srv.registry.entry(command_id);
         let is_client = command.container.is_some_and(|container| srv.registry.entry(container).spec.name == "client");
@@ -180,8 +180,8 @@ fn clear_caching_flag(srv: &mut Server, slot: usize, command_id: CommandId) {
 }
 
 /// Clears the ASKING flag, which lasts for one command or one whole transaction.
-fn clear_asking_flag(srv: &mut Server, slot: usize, command_id: Option<CommandId>) {
-    let flags = &mut srv.clients[slot].flags;
+fn clear_asking_flag(srv: &mut Server, client_index: ClientIndex, command_id: Option<CommandId>) {
+    let flags = &mut srv.clients[client_index].flags;
     if flags.contains(Flags::ASKING) && !flags.contains(Flags::MULTI) {
         let is_asking = command_id.is_some_and(|command_id| srv.registry.entry(command_id).spec.name == "asking");
         if !is_asking {
@@ -191,8 +191,8 @@ fn clear_asking_flag(srv: &mut Server, slot: usize, command_id: Option<CommandId
 }
 
 /// Applies a preceding CLIENT REPLY SKIP to the command that is starting.
-fn begin_reply_mode(srv: &mut Server, slot: usize) {
-    let flags = &mut srv.clients[slot].flags;
+fn begin_reply_mode(srv: &mut Server, client_index: ClientIndex) {
+    let flags = &mut srv.clients[client_index].flags;
     if flags.contains(Flags::REPLY_SKIP_NEXT) {
         flags.remove(Flags::REPLY_SKIP_NEXT);
         flags.insert(Flags::REPLY_SKIP);
@@ -200,28 +200,34 @@ fn begin_reply_mode(srv: &mut Server, slot: usize) {
 }
 
 /// Discards the reply that was just written if CLIENT REPLY is OFF or SKIP.
-pub fn apply_reply_mode(srv: &mut Server, slot: usize, before: usize, reply: &mut ReplyBuf) {
-    let flags = &mut srv.clients[slot].flags;
+pub fn apply_reply_mode(srv: &mut Server, client_index: ClientIndex, before: usize, reply: &mut ReplyBuf) {
+    let flags = &mut srv.clients[client_index].flags;
     if flags.intersects(Flags::REPLY_OFF | Flags::REPLY_SKIP) {
         reply.truncate(before);
-        let client_ref = srv.clients[slot].reference(slot);
+        let client_ref = srv.clients[client_index].reference(client_index);
         srv.persistence.aof.discard_pending_acks(client_ref, before);
     }
     // A blocked command has not replied yet, so SKIP must stay set for its eventual reply.
-    let flags = &mut srv.clients[slot].flags;
+    let flags = &mut srv.clients[client_index].flags;
     if !flags.contains(Flags::BLOCKED) {
         flags.remove(Flags::REPLY_SKIP);
     }
 }
 
-fn reject(srv: &mut Server, slot: usize, command_id: Option<CommandId>, error: &CmdError, reply: &mut ReplyBuf) {
+fn reject(
+    srv: &mut Server,
+    client_index: ClientIndex,
+    command_id: Option<CommandId>,
+    error: &CmdError,
+    reply: &mut ReplyBuf,
+) {
     let message = error.message();
     reply.error(&message);
     srv.stats.count_error(&message);
     if let Some(command_id) = command_id {
         srv.registry.entry_mut(command_id).stats.rejected += 1;
     }
-    let flags = &mut srv.clients[slot].flags;
+    let flags = &mut srv.clients[client_index].flags;
     if flags.contains(Flags::MULTI) {
         flags.insert(Flags::DIRTY_EXEC);
     }
@@ -232,8 +238,8 @@ pub fn runs_inside_multi(name: &str) -> bool {
     matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
 }
 
-pub fn queue(srv: &mut Server, slot: usize, command_id: CommandId, args: Args<'_>) {
-    let client = &mut srv.clients[slot];
+pub fn queue(srv: &mut Server, client_index: ClientIndex, command_id: CommandId, args: Args<'_>) {
+    let client = &mut srv.clients[client_index];
     if srv.registry.entry(command_id).spec.name == "select"
         && let Some(db) = args.opt(1).and_then(|word| srv.ks.db_context(client.db).named(word))
     {
@@ -298,15 +304,15 @@ impl Server {
     /// Closes a client that speaks HTTP, before the request body is processed. This blocks cross-protocol attacks, in
     /// which a web page makes a browser send commands to the server. The warning starts with the same text as in Redis,
     /// which log filters match.
-    fn close_http_client(&mut self, slot: usize) {
-        self.clients.close_asap(slot);
+    fn close_http_client(&mut self, client_index: ClientIndex) {
+        self.clients.close_asap(client_index);
         let now_us = self.clock.mono_us();
         if now_us >= self.stats.next_http_warning_us {
             self.stats.next_http_warning_us = now_us + HTTP_WARNING_US;
             log::warn!(
                 "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands to Redis: a \
                  browser or a scraper speaks HTTP to this port. Connection aborted ({}).",
-                self.describe(slot)
+                self.describe(client_index)
             );
         }
     }

@@ -129,7 +129,7 @@ impl Clients {
     fn configure_reply(&self, config: &Config, caller: &Caller, reply: &mut ReplyBuf) {
         // Do not raise the limit of a full buffer, because a command has already truncated its reply.
         if matches!(caller.origin, Origin::Client | Origin::Exec) && !reply.is_full() {
-            reply.limit = self.reply_limit(config, caller.client.slot as usize).saturating_add(reply.sent);
+            reply.limit = self.reply_limit(config, caller.client.index).saturating_add(reply.sent);
             reply.doubles = config.compat_version.doubles();
         }
     }

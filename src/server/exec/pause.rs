@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use super::checks::SlowPathFlags;
 use super::registry::CommandId;
 use crate::base::millis::Millis;
-use crate::call::{Args, ClientRef};
+use crate::call::{Args, ClientIndex, ClientRef};
 use crate::command::spec::{MAY_REPLICATE, WRITE};
 use crate::server::Server;
 use crate::server::client::Flags;
@@ -118,46 +118,47 @@ impl Pause {
     }
 
     /// Postpones a request until the pause ends.
-    pub fn postpone(&mut self, clients: &mut Clients, slot: usize, args: Args<'_>) {
-        let client = &mut clients[slot];
+    pub fn postpone(&mut self, clients: &mut Clients, client_index: ClientIndex, args: Args<'_>) {
+        let client = &mut clients[client_index];
         client.postponed = Some(Box::new(args.to_argv()));
         client.flags.insert(Flags::POSTPONED);
-        let client_ref = client.reference(slot);
-        clients.park(slot);
+        let client_ref = client.reference(client_index);
+        clients.park(client_index);
         self.parked.push_back(client_ref);
     }
 
     /// Stops processing the master's replication stream until the pause ends. Received data stays in the input buffer.
-    pub fn park_stream(&mut self, clients: &mut Clients, slot: usize) {
-        let client = &mut clients[slot];
+    pub fn park_stream(&mut self, clients: &mut Clients, client_index: ClientIndex) {
+        let client = &mut clients[client_index];
         client.flags.insert(Flags::POSTPONED);
-        let client_ref = client.reference(slot);
-        clients.park(slot);
+        let client_ref = client.reference(client_index);
+        clients.park(client_index);
         self.parked.push_back(client_ref);
     }
 
     /// Discards the postponed command of a client that is being closed.
-    pub fn drop_postponed(&mut self, clients: &mut Clients, slot: usize) {
-        let stream = clients[slot].flags.contains(Flags::POSTPONED) && clients[slot].postponed.is_none();
+    pub fn drop_postponed(&mut self, clients: &mut Clients, client_index: ClientIndex) {
+        let stream =
+            clients[client_index].flags.contains(Flags::POSTPONED) && clients[client_index].postponed.is_none();
         if stream {
-            clients.end_postponement(slot);
+            clients.end_postponement(client_index);
         }
-        if clients.take_postponed(slot).is_some() || stream {
-            let client_ref = clients[slot].reference(slot);
+        if clients.take_postponed(client_index).is_some() || stream {
+            let client_ref = clients[client_index].reference(client_index);
             self.parked.retain(|parked| *parked != client_ref);
         }
     }
 }
 
 impl Clients {
-    fn end_postponement(&mut self, slot: usize) {
-        self[slot].flags.remove(Flags::POSTPONED);
-        self.unpark(slot);
+    fn end_postponement(&mut self, client_index: ClientIndex) {
+        self[client_index].flags.remove(Flags::POSTPONED);
+        self.unpark(client_index);
     }
 
-    fn take_postponed(&mut self, slot: usize) -> Option<Box<crate::resp::Argv>> {
-        let argv = self[slot].postponed.take()?;
-        self.end_postponement(slot);
+    fn take_postponed(&mut self, client_index: ClientIndex) -> Option<Box<crate::resp::Argv>> {
+        let argv = self[client_index].postponed.take()?;
+        self.end_postponement(client_index);
         Some(argv)
     }
 }
@@ -207,11 +208,11 @@ impl Server {
     }
 
     /// Returns true if the command must be postponed until the pause ends.
-    pub fn must_postpone(&self, slot: usize, command_id: CommandId, args: Args<'_>) -> bool {
+    pub fn must_postpone(&self, client_index: ClientIndex, command_id: CommandId, args: Args<'_>) -> bool {
         let Some(scope) = self.pause.scope() else { return false };
         // Replicas and MONITOR clients are never paused, as in Redis 7.0. A monitor cannot change data, but may end the
         // pause.
-        if self.clients[slot].flags.intersects(Flags::REPLICA | Flags::MONITOR) {
+        if self.clients[client_index].flags.intersects(Flags::REPLICA | Flags::MONITOR) {
             return false;
         }
         let spec = self.registry.entry(command_id).spec;
@@ -228,7 +229,7 @@ impl Server {
             PauseScope::Writes if !self.pause.freezes_dataset() && !may_change_paused_slot(self, command_id, args) => {
                 false
             }
-            PauseScope::Writes if spec.name == "exec" => self.queued_flags(slot).has(changes),
+            PauseScope::Writes if spec.name == "exec" => self.queued_flags(client_index).has(changes),
             PauseScope::Writes => self.effective_flags(command_id, args).has(changes),
         }
     }
@@ -236,17 +237,17 @@ impl Server {
     /// Dispatches the commands released by the end of a pause. Another pause may postpone them again.
     pub fn run_released(&mut self) {
         while let Some(client_ref) = self.pause.released.pop_front() {
-            let slot = client_ref.slot as usize;
+            let client_index = client_ref.index;
             let Some(client) = self.clients.find(client_ref).filter(|c| c.flags.contains(Flags::POSTPONED)) else {
                 continue;
             };
             if client.flags.contains(Flags::MASTER) {
-                self.clients.end_postponement(slot);
-                self.process_input(slot);
+                self.clients.end_postponement(client_index);
+                self.process_input(client_index);
                 continue;
             }
-            if let Some(argv) = self.clients.take_postponed(slot) {
-                self.run_parked(slot, &argv);
+            if let Some(argv) = self.clients.take_postponed(client_index) {
+                self.run_parked(client_index, &argv);
             }
         }
     }

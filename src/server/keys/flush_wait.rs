@@ -48,8 +48,8 @@ impl FlushWaits {
             }
             if let Some(client) = clients.find(*client_ref) {
                 client.flags.remove(Flags::AWAITS_FREE);
-                clients.schedule_write(client_ref.slot as usize);
-                clients.schedule_read(client_ref.slot as usize);
+                clients.schedule_write(client_ref.index);
+                clients.schedule_read(client_ref.index);
                 blocking.resume(*client_ref);
             }
             false

@@ -54,7 +54,7 @@ impl Server {
             }
             out.bulk(channel);
             out.bulk(message);
-            self.after_output(client_ref.slot as usize);
+            self.after_output(client_ref.index);
         }
         count
     }
@@ -68,7 +68,7 @@ impl Server {
             out.bulk(b"smessage");
             out.bulk(channel);
             out.bulk(message);
-            self.after_output(client_ref.slot as usize);
+            self.after_output(client_ref.index);
         }
         self.charge_message(channel, message, receivers.len());
         receivers.len()

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use crate::base::millis::Millis;
-use crate::call::{ClientRef, DbId};
+use crate::call::{ClientIndex, ClientRef, DbId};
 use crate::keyspace::Keyspace;
 use crate::server::Server;
 use crate::server::client::Flags;
@@ -98,28 +98,28 @@ impl Keyspace {
 }
 
 impl Server {
-    pub fn watch_key(&mut self, slot: usize, key: &[u8]) {
-        let (client_ref, db) = (self.clients[slot].reference(slot), self.clients[slot].db);
+    pub fn watch_key(&mut self, client_index: ClientIndex, key: &[u8]) {
+        let (client_ref, db) = (self.clients[client_index].reference(client_index), self.clients[client_index].db);
         let expired = self.ks.is_key_expired(db, key, self.clock.now());
         self.watch.add(client_ref, db, key, expired);
-        self.clients[slot].flags.insert(Flags::WATCHING);
+        self.clients[client_index].flags.insert(Flags::WATCHING);
         self.refresh_effect_mask();
     }
 
-    pub fn unwatch(&mut self, slot: usize) {
-        let client = &mut self.clients[slot];
+    pub fn unwatch(&mut self, client_index: ClientIndex) {
+        let client = &mut self.clients[client_index];
         if !client.flags.contains(Flags::WATCHING) {
             return;
         }
         client.flags.remove(Flags::WATCHING);
-        let client_ref = self.clients[slot].reference(slot);
+        let client_ref = self.clients[client_index].reference(client_index);
         self.watch.remove(client_ref);
         self.refresh_effect_mask();
     }
 
     /// Returns true if one of the client's watched keys expired after WATCH and has not been deleted yet.
-    pub fn watched_key_expired(&self, slot: usize) -> bool {
-        let client_ref = self.clients[slot].reference(slot);
+    pub fn watched_key_expired(&self, client_index: ClientIndex) -> bool {
+        let client_ref = self.clients[client_index].reference(client_index);
         let own = self.watch.clients.get(&client_ref).map(Vec::as_slice).unwrap_or_default();
         let was_expired =
             |db: DbId, key: &[u8]| self.watch.watchers(db, key).and_then(|all| all.get(&client_ref)) == Some(&true);

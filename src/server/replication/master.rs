@@ -21,7 +21,7 @@ use std::fs::File;
 use std::io::IoSlice;
 
 use crate::base::errors::reason;
-use crate::call::ClientRef;
+use crate::call::{ClientIndex, ClientRef};
 use crate::net::stream::{IoStatus, Stream};
 use crate::repl::Backlog;
 use crate::repl::master::{Options, Peer, PeerId, PeerState};
@@ -114,8 +114,8 @@ impl Client {
 impl Replication {
     /// If the client is a replica, returns the backlog memory that is retained for it. That memory counts toward its
     /// `client-output-buffer-limit`.
-    pub fn replica_output_memory(&self, clients: &Clients, slot: usize) -> Option<u64> {
-        let client = &clients[slot];
+    pub fn replica_output_memory(&self, clients: &Clients, client_index: ClientIndex) -> Option<u64> {
+        let client = &clients[client_index];
         if !client.flags.contains(Flags::REPLICA) {
             return None;
         }
@@ -127,7 +127,7 @@ impl Replication {
     /// linger, because no client is freed during a slow script.
     pub fn connected_replicas(&self, clients: &Clients) -> impl Iterator<Item = (&Peer, String, i64)> {
         self.replicas.iter().filter_map(|peer| {
-            let client = clients.get(self.master.peer(peer.id)?.slot as usize)?;
+            let client = clients.get(self.master.peer(peer.id)?.index)?;
             if client.flags.contains(Flags::CLOSE_ASAP) {
                 return None;
             }
@@ -147,7 +147,7 @@ impl Replication {
         for at in 0..self.master.peers.len() {
             let peer = self.master.peers[at];
             if self.replicas.get(peer.id.0).is_some_and(|peer| peer.streams_from().is_some()) {
-                clients.schedule_write(peer.slot as usize);
+                clients.schedule_write(peer.index);
             }
         }
     }
@@ -164,32 +164,32 @@ impl Server {
     /// Writes pending data to the replicas now, before the replies to ordinary clients are written.
     pub(in crate::server) fn write_to_replicas(&mut self) {
         for at in 0..self.replication.master.peers.len() {
-            let slot = self.replication.master.peers[at].slot as usize;
-            if self.clients.get(slot).is_some_and(Client::is_write_pending) {
-                self.write_client(slot);
+            let client_index = self.replication.master.peers[at].index;
+            if self.clients.get(client_index).is_some_and(Client::is_write_pending) {
+                self.write_client(client_index);
             }
         }
     }
 
     /// Writes the RDB or the stream to a replica once its reply buffer is empty.
-    pub fn write_replica(&mut self, slot: usize) {
-        let client = &self.clients[slot];
+    pub fn write_replica(&mut self, client_index: ClientIndex) {
+        let client = &self.clients[client_index];
         if client.output_len() > 0 || client.flags.intersects(Flags::WRITE_BLOCKED | Flags::CLOSE_ASAP) {
             return;
         }
         let id = client.id.0;
-        if client.link.as_ref().is_some_and(|link| link.file.is_some()) && !self.send_file(slot) {
+        if client.link.as_ref().is_some_and(|link| link.file.is_some()) && !self.send_file(client_index) {
             return;
         }
         match self.replication.replicas.get(id).map(|peer| peer.state) {
-            Some(PeerState::WaitBgsaveEnd) => self.resume_pipe_transfer(slot),
-            Some(PeerState::Online) => self.send_stream(slot),
+            Some(PeerState::WaitBgsaveEnd) => self.resume_pipe_transfer(client_index),
+            Some(PeerState::Online) => self.send_stream(client_index),
             _ => {}
         }
     }
 
-    fn send_stream(&mut self, slot: usize) {
-        let client = &mut self.clients[slot];
+    fn send_stream(&mut self, client_index: ClientIndex) {
+        let client = &mut self.clients[client_index];
         let replication = &mut self.replication;
         let id = client.id.0;
         let Some(cursor) = replication.replicas.get(id).and_then(|peer| peer.streams_from()) else { return };
@@ -205,27 +205,27 @@ impl Server {
                     replication.replicas.wrote(id, n as u64, &mut replication.backlog);
                 }
                 Ok(_) => return client.flags.insert(Flags::WRITE_BLOCKED),
-                Err(error) => return self.replica_write_failed(slot, &error),
+                Err(error) => return self.replica_write_failed(client_index, &error),
             }
         }
-        self.clients.schedule_write(slot);
+        self.clients.schedule_write(client_index);
     }
 
-    fn replica_write_failed(&mut self, slot: usize, error: &std::io::Error) {
-        log::debug!("Error writing to client: {} {}", reason(error), self.describe(slot));
-        self.clients.close_asap(slot);
+    fn replica_write_failed(&mut self, client_index: ClientIndex, error: &std::io::Error) {
+        log::debug!("Error writing to client: {} {}", reason(error), self.describe(client_index));
+        self.clients.close_asap(client_index);
     }
 
     /// Disconnects the replicas that exceed their output buffer limit. Called when the stream has grown.
     pub(super) fn check_replicas_output(&mut self) {
         for at in 0..self.replication.master.peers.len() {
-            self.check_output_limit(self.replication.master.peers[at].slot as usize);
+            self.check_output_limit(self.replication.master.peers[at].index);
         }
     }
 
     /// Removes the replica state of a client that is about to be freed.
-    pub fn drop_replica(&mut self, slot: usize) {
-        let client = &mut self.clients[slot];
+    pub fn drop_replica(&mut self, client_index: ClientIndex) {
+        let client = &mut self.clients[client_index];
         if !client.flags.contains(Flags::REPLICA) {
             return;
         }
@@ -245,7 +245,7 @@ impl Server {
     /// would mistake the reply for part of the replication stream.
     pub fn refuse_reply_to_replica(
         &mut self,
-        slot: usize,
+        client_index: ClientIndex,
         command_id: Option<CommandId>,
         before: usize,
         reply: &mut ReplyBuf,
@@ -263,9 +263,9 @@ impl Server {
             );
         }
         reply.truncate(before);
-        let client_info = self.describe(slot);
+        let client_info = self.describe(client_index);
         log::warn!("Replica generated a reply to command '{name}', disconnecting it: {client_info}");
-        self.clients.close_asap(slot);
+        self.clients.close_asap(client_index);
     }
 }
 

@@ -20,7 +20,7 @@ mod validate;
 
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
-use crate::call::ClientRef;
+use crate::call::{ClientIndex, ClientRef};
 use crate::cluster::nodes::Flags as NodeFlags;
 use crate::config::{Config, MasterAddr};
 use crate::repl::ids::ReplRole;
@@ -252,15 +252,19 @@ impl Server {
             // shard's slots keep waiting, and the others are redirected.
             return self.owners_changed();
         }
-        let waiting: Vec<ClientRef> =
-            self.clients.open().filter(|(_, c)| c.blocked.is_some()).map(|(slot, c)| c.reference(slot)).collect();
+        let waiting: Vec<ClientRef> = self
+            .clients
+            .open()
+            .filter(|(_, c)| c.blocked.is_some())
+            .map(|(client_index, c)| c.reference(client_index))
+            .collect();
         for client_ref in waiting {
-            if self.clients[client_ref.slot as usize].flags.contains(Flags::CAPA_REDIRECT) {
+            if self.clients[client_ref.index].flags.contains(Flags::CAPA_REDIRECT) {
                 self.redirect_blocked_to_master(client_ref);
                 continue;
             }
             self.unblock(client_ref, UnblockReason::RoleChanged);
-            self.clients[client_ref.slot as usize].flags.insert(Flags::CLOSE_AFTER_REPLY);
+            self.clients[client_ref.index].flags.insert(Flags::CLOSE_AFTER_REPLY);
         }
     }
 
@@ -389,9 +393,13 @@ impl Server {
 
     /// Disconnects all replicas of this server.
     pub(super) fn drop_replicas(&mut self) {
-        let all: Vec<usize> =
-            self.clients.open().filter(|(_, c)| c.flags.contains(Flags::REPLICA)).map(|(slot, _)| slot).collect();
-        all.into_iter().for_each(|slot| self.kill_client(slot));
+        let all: Vec<ClientIndex> = self
+            .clients
+            .open()
+            .filter(|(_, c)| c.flags.contains(Flags::REPLICA))
+            .map(|(client_index, _)| client_index)
+            .collect();
+        all.into_iter().for_each(|client_index| self.kill_client(client_index));
     }
 }
 

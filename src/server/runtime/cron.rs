@@ -7,6 +7,7 @@
 //!
 //! Counterpart in C Redis: `serverCron`, `clientsCron`, `databasesCron`.
 
+use crate::call::ClientIndex;
 use crate::config::Config;
 use crate::server::Server;
 use crate::server::client::clients::Clients;
@@ -126,17 +127,17 @@ impl Server {
         let waits = Flags::BLOCKED | Flags::AWAITS_FREE | Flags::SUBSCRIBED | Flags::MONITOR | Flags::TRACKING;
         let exempt = waits | Flags::REPLICA | Flags::MASTER | Flags::IMPORT | Flags::READ_PENDING | Flags::CLOSE_ASAP;
         let idle = |ms: u64| now_ms.saturating_sub(ms) > timeout_ms;
-        let idle_slots: Vec<usize> = self
+        let idle_indexes: Vec<ClientIndex> = self
             .clients
             .iter()
             .filter(|(_, c)| !c.flags.intersects(exempt) && !c.stream.is_low_water_raised() && idle(c.last_seen_ms))
             // A suspended pipeline must run to its end first.
             .filter(|(_, c)| c.deferred_len() == 0 || c.flags.contains(Flags::CLOSE_AFTER_REPLY))
-            .map(|(slot, _)| slot)
+            .map(|(client_index, _)| client_index)
             .collect();
-        for slot in idle_slots {
-            log::debug!("Closing idle client {}", self.describe(slot));
-            self.kill_client(slot);
+        for client_index in idle_indexes {
+            log::debug!("Closing idle client {}", self.describe(client_index));
+            self.kill_client(client_index);
         }
     }
 }

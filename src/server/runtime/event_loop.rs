@@ -13,6 +13,7 @@ use std::time::Duration;
 use super::links::Owner;
 use crate::acl::UserId;
 use crate::base::errors::reason;
+use crate::call::ClientIndex;
 use crate::config::Config;
 use crate::net::stream::is_loopback;
 use crate::net::{self, Listener, Stream};
@@ -29,7 +30,7 @@ use crate::sys::clock::{monotonic_ns, ns_since, ticks};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     Listener(u32),
-    Client(u32),
+    Client(ClientIndex),
     /// A listener for cluster bus connections.
     BusListener(u32),
     /// A connection to another server, managed by `links`.
@@ -169,8 +170,8 @@ impl Server {
             self.handle_or_defer_event(event);
         }
         for _ in 0..self.clients.readers() {
-            let Some(slot) = self.clients.next_reader() else { break };
-            self.read_client(slot);
+            let Some(client_index) = self.clients.next_reader() else { break };
+            self.read_client(client_index);
         }
         if saw_all {
             self.event_loop.last_poll_ms = poll_ms;
@@ -194,7 +195,7 @@ impl Server {
 
     pub fn on_ready(&mut self, event: Ready) {
         match event.route {
-            Route::Client(slot) => self.client_ready(slot as usize, event),
+            Route::Client(client_index) => self.client_ready(client_index, event),
             Route::Listener(index) => self.accept_clients(index as usize),
             Route::BusListener(index) => self.accept_nodes(index as usize),
             Route::MetricsListener => metrics::accept(self),
@@ -305,10 +306,10 @@ impl Server {
         }
         // Run the commands that unblocked clients had pipelined after the blocking one.
         while let Some(client_ref) = self.blocking.next_resumed() {
-            let slot = client_ref.slot as usize;
+            let client_index = client_ref.index;
             if self.clients.find(client_ref).is_some_and(|c| !c.flags.intersects(Flags::STOPPED) && !c.input.is_empty())
             {
-                self.process_input(slot);
+                self.process_input(client_index);
             }
         }
         self.run_released();
@@ -336,7 +337,7 @@ impl Server {
         self.flush_cluster_config();
         self.persistence.aof.release_replies(&mut self.clients);
         let writers = self.clients.take_writers_in_order();
-        writers.iter().for_each(|slot| self.write_client(*slot as usize));
+        writers.iter().for_each(|client_index| self.write_client(*client_index));
         self.clients.return_writers(writers);
     }
 
@@ -414,9 +415,9 @@ impl Server {
 
     /// Registers a connection with the event loop and creates its client. Returns the client's index in the client
     /// table.
-    pub fn register_client(&mut self, mut stream: Stream) -> Option<usize> {
-        let slot = self.clients.vacant_slot();
-        match self.net.add(&mut stream, Route::Client(slot as u32)) {
+    pub fn register_client(&mut self, mut stream: Stream) -> Option<ClientIndex> {
+        let client_index = self.clients.vacant_index();
+        match self.net.add(&mut stream, Route::Client(client_index)) {
             Ok(token) => Some(self.insert_client(stream, token)),
             Err(error) => {
                 log::warn!("Error registering a new connection: {}", reason(&error));
@@ -425,7 +426,7 @@ impl Server {
         }
     }
 
-    fn insert_client(&mut self, stream: Stream, token: mio::Token) -> usize {
+    fn insert_client(&mut self, stream: Stream, token: mio::Token) -> ClientIndex {
         let now_ms = self.clock.mono_us() / 1000;
         let mut flags = Flags::default();
         if self.acl.allows_anonymous() {
@@ -439,10 +440,10 @@ impl Server {
         }
         let id = self.clients.next_id();
         let user = Some(UserId::DEFAULT);
-        let slot = self.clients.insert(Client { flags, user, ..Client::new(id, stream, token, now_ms) });
+        let client_index = self.clients.insert(Client { flags, user, ..Client::new(id, stream, token, now_ms) });
         // New clients usually send a command immediately, so their first bytes may already be here.
-        self.clients.schedule_read(slot);
-        slot
+        self.clients.schedule_read(client_index);
+        client_index
     }
 }
 

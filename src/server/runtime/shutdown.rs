@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use crate::base::errors::reason;
 use crate::base::millis::Millis;
-use crate::call::ClientRef;
+use crate::call::{ClientIndex, ClientRef};
 use crate::config::ShutdownFlags;
 use crate::server::Server;
 use crate::server::cluster::shutdown_failover::{self, ShutdownFailover};
@@ -158,7 +158,7 @@ impl Server {
         pending.by_signal |= requester.is_none();
         if let Some(client_ref) = requester {
             pending.requesters.push(client_ref);
-            self.clients.park(client_ref.slot as usize);
+            self.clients.park(client_ref.index);
         }
         Ok(())
     }
@@ -190,8 +190,8 @@ impl Server {
         let Some(pending) = self.event_loop.pending_shutdown.take() else { return };
         for client_ref in pending.requesters {
             if self.clients.find(client_ref).is_some() {
-                self.clients.unpark(client_ref.slot as usize);
-                self.reply_to_blocked(client_ref.slot as usize, |_, reply| reply.error(FAILED));
+                self.clients.unpark(client_ref.index);
+                self.reply_to_blocked(client_ref.index, |_, reply| reply.error(FAILED));
                 self.stats.count_error(FAILED);
                 self.blocking.resume(client_ref);
             }
@@ -200,12 +200,12 @@ impl Server {
     }
 
     /// Removes a closing client from the clients waiting on SHUTDOWN.
-    pub fn drop_shutdown_requester(&mut self, slot: usize) {
-        let client_ref = self.clients[slot].reference(slot);
+    pub fn drop_shutdown_requester(&mut self, client_index: ClientIndex) {
+        let client_ref = self.clients[client_index].reference(client_index);
         let Some(pending) = &mut self.event_loop.pending_shutdown else { return };
         if let Some(at) = pending.requesters.iter().position(|requester| *requester == client_ref) {
             pending.requesters.remove(at);
-            self.clients.unpark(slot);
+            self.clients.unpark(client_index);
         }
     }
 

@@ -12,6 +12,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use super::event_loop::PROTECTED;
+use crate::call::ClientIndex;
 use crate::config::{Config, TlsAuthClients, TlsAuthClientsUser};
 use crate::net::tls::{Acceptor, Certificate, Chain, ClientAuth, Connector, Identity, Settings};
 use crate::server::Server;
@@ -252,31 +253,31 @@ impl Server {
     /// Checks a client whose TLS handshake has completed, before any of its commands run. Returns false if the client
     /// is rejected.
     #[cold]
-    pub(crate) fn on_tls_handshake_complete(&mut self, slot: usize) -> bool {
-        let stream = &mut self.clients[slot].stream;
+    pub(crate) fn on_tls_handshake_complete(&mut self, client_index: ClientIndex) -> bool {
+        let stream = &mut self.clients[client_index].stream;
         let certificate = stream.peer_certificate();
         // Check the dates here, because a resumed TLS session reuses the client's original certificate, which may have
         // expired since.
         let outdated = certificate.as_ref().and_then(|certificate| certificate.check_dates().err());
         if let Some(reason) = outdated {
-            log::warn!("Error accepting a client connection: {reason} {}", self.describe(slot));
-            self.clients.close_asap(slot);
+            log::warn!("Error accepting a client connection: {reason} {}", self.describe(client_index));
+            self.clients.close_asap(client_index);
             return false;
         }
-        if !self.acl.protected_mode_allows(&self.config, &self.clients[slot].stream) {
-            self.clients[slot].stream.write_best_effort(PROTECTED);
+        if !self.acl.protected_mode_allows(&self.config, &self.clients[client_index].stream) {
+            self.clients[client_index].stream.write_best_effort(PROTECTED);
             self.stats.rejected_connections += 1;
-            self.clients.close_asap(slot);
+            self.clients.close_asap(client_index);
             return false;
         }
         if let Some(certificate) = certificate {
-            self.authenticate_by_certificate(slot, certificate);
+            self.authenticate_by_certificate(client_index, certificate);
         }
         true
     }
 
     /// Authenticates the client, without a password, as the ACL user named in its certificate.
-    fn authenticate_by_certificate(&mut self, slot: usize, certificate: Certificate) {
+    fn authenticate_by_certificate(&mut self, client_index: ClientIndex, certificate: Certificate) {
         let names = match self.config.tls_auth_clients_user {
             TlsAuthClientsUser::Off => return,
             TlsAuthClientsUser::CommonName => certificate.common_name.into_iter().collect(),
@@ -287,7 +288,7 @@ impl Server {
         match known {
             Some((name, id)) => {
                 log::debug!("TLS: client authenticated by certificate as user '{}'", name.escape_debug());
-                self.clients.set_user(&self.acl, slot, id);
+                self.clients.set_user(&self.acl, client_index, id);
             }
             None => log::debug!(
                 "TLS: no user matches the names in the client certificate: {}",

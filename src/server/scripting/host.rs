@@ -201,9 +201,9 @@ impl Server {
         self.exec.close_unit(&mut self.clock);
         self.script_run.running = None;
         if let Some(fake_client) = fake_client {
-            let slot = fake_client.slot as usize;
-            self.unlink_client(slot);
-            self.clients.remove(slot);
+            let client_index = fake_client.index;
+            self.unlink_client(client_index);
+            self.clients.remove(client_index);
         }
         result
     }
@@ -355,19 +355,19 @@ impl ScriptHost<'_> {
     /// Returns the calling client if its user has ACL restrictions.
     fn restricted(&self) -> Option<&Client> {
         let client_ref = self.caller.client;
-        let client = self.srv.clients.get(client_ref.slot as usize).filter(|client| client.id == client_ref.id);
+        let client = self.srv.clients.get(client_ref.index).filter(|client| client.id == client_ref.id);
         client.filter(|client| client.flags.contains(ClientFlags::RESTRICTED))
     }
 
     /// Checks a command against the ACL permissions of the script's caller.
     fn permitted(&mut self, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let Some(client) = self.restricted() else { return Ok(()) };
-        let (user, slot) = (client.user, self.caller.client.slot as usize);
+        let (user, client_index) = (client.user, self.caller.client.index);
         let dbs = self.srv.ks.db_context(self.caller.db);
         let Err(denied) = self.srv.acl.check(&self.srv.registry, user, dbs, command_id, args) else {
-            return self.srv.sort_acl_error(slot, dbs.selected, command_id, args).map_or(Ok(()), Err);
+            return self.srv.sort_acl_error(client_index, dbs.selected, command_id, args).map_or(Ok(()), Err);
         };
-        self.srv.log_denied(slot, dbs.selected, command_id, args, Context::Lua);
+        self.srv.log_denied(client_index, dbs.selected, command_id, args, Context::Lua);
         Err(CmdError::Fixed(match denied {
             Denied::Database(_) => "ERR ACL failure in script: No permissions to access database",
             Denied::Command => "ERR The user executing the script can't run this command or subcommand",
@@ -388,7 +388,7 @@ impl ScriptHost<'_> {
             return Ok(());
         }
         let client_ref = self.caller.client;
-        let client = self.srv.clients.get(client_ref.slot as usize).filter(|client| client.id == client_ref.id);
+        let client = self.srv.clients.get(client_ref.index).filter(|client| client.id == client_ref.id);
         let flags = client.map_or(ClientFlags::default(), |client| client.flags);
         let slot =
             self.srv.slot_for_script(flags, self.caller.db, self.written, command_id, args).map_err(
@@ -429,7 +429,7 @@ impl ScriptHost<'_> {
         if let (Some(selected), Some(client)) = (selected, self.srv.clients.find_any(client_ref)) {
             self.caller.db = std::mem::replace(&mut client.db, selected);
             self.srv.flush_invalidations(self.fx, client_ref);
-            self.srv.remember_keys_of_script(client_ref.slot as usize, command_id, args);
+            self.srv.remember_keys_of_script(client_ref.index, command_id, args);
         }
         if self.repl_targets != Some(Targets::ALL) {
             self.fx.ops.restrict(ops_before, self.repl_targets);

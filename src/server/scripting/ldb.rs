@@ -142,7 +142,7 @@ impl Server {
     /// Implements SCRIPT DEBUG: sets or clears the debug mode for the client's next EVAL.
     pub fn set_debug_mode(&mut self, client_ref: ClientRef, debug_mode: Option<DebugMode>) {
         let clients = &self.clients;
-        let is_there = |other: &ClientRef| clients.get(other.slot as usize).is_some_and(|client| client.id == other.id);
+        let is_there = |other: &ClientRef| clients.get(other.index).is_some_and(|client| client.id == other.id);
         self.ldb.requested.retain(|(other, _)| *other != client_ref && is_there(other));
         self.ldb.requested.extend(debug_mode.map(|debug_mode| (client_ref, debug_mode)));
     }
@@ -151,12 +151,12 @@ impl Server {
     pub fn debug_script(&mut self, call: &mut Call<'_>, debug_mode: DebugMode, mode: ScriptMode) -> CmdResult {
         let client_ref = call.caller.client;
         self.set_debug_mode(client_ref, None);
-        let slot = client_ref.slot as usize;
+        let client_index = client_ref.index;
         let timeout_ms = match self.config.busy_reply_threshold {
             0 => DEFAULT_TIMEOUT_MS,
             ms => ms,
         };
-        let stream = std::mem::replace(&mut self.clients[slot].stream, Stream::null());
+        let stream = std::mem::replace(&mut self.clients[client_index].stream, Stream::null());
         let terminal = Terminal::of(stream, timeout_ms);
         if debug_mode == DebugMode::Forked {
             return self.debug_in_child(call, terminal, mode);
@@ -165,14 +165,14 @@ impl Server {
         let (result, terminal) = self.run_session(call, terminal, mode);
         log::warn!("Redis synchronous debugging eval session ended");
         if let Some(terminal) = terminal {
-            self.clients[slot].stream = terminal.stream;
+            self.clients[client_index].stream = terminal.stream;
         }
-        self.clients[slot].flags.insert(ClientFlags::CLOSE_AFTER_REPLY);
+        self.clients[client_index].flags.insert(ClientFlags::CLOSE_AFTER_REPLY);
         result
     }
 
     fn debug_in_child(&mut self, call: &mut Call<'_>, terminal: Terminal, mode: ScriptMode) -> CmdResult {
-        let slot = call.caller.client.slot as usize;
+        let client_index = call.caller.client.index;
         let (server, began) = (unistd::getpid(), clock::monotonic_ns());
         let mut terminal = Some(terminal);
         let forked = fork::fork_child(|| {
@@ -201,7 +201,7 @@ impl Server {
             i32::from(!is_there)
         });
         if let Some(terminal) = terminal {
-            self.clients[slot].stream = terminal.stream;
+            self.clients[client_index].stream = terminal.stream;
         }
         let pid = forked.map_err(|error| {
             CmdError::text(format!("ERR Fork() failed: can't run EVAL in debugging mode: {}", reason(&error)))
@@ -211,8 +211,8 @@ impl Server {
         self.stats.total_forks += 1;
         self.ldb.children.push(pid);
         // From here on, only the forked debugging child uses the client's connection.
-        self.clients[slot].stream.hand_off();
-        self.clients.close_asap(slot);
+        self.clients[client_index].stream.hand_off();
+        self.clients.close_asap(client_index);
         Ok(())
     }
 

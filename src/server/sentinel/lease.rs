@@ -151,7 +151,7 @@ impl LeaseState {
     fn release_held_writers(&mut self, clients: &mut Clients) {
         for client_ref in std::mem::take(&mut self.held) {
             if clients.find(client_ref).is_some_and(|client| client.flags.contains(Flags::WRITE_PENDING)) {
-                clients.requeue_write(client_ref.slot as usize);
+                clients.requeue_write(client_ref.index);
             }
         }
     }
@@ -168,7 +168,7 @@ impl LeaseState {
                 connected.len()
             );
         }
-        connected.iter().for_each(|client_ref| clients.close_asap(client_ref.slot as usize));
+        connected.iter().for_each(|client_ref| clients.close_asap(client_ref.index));
     }
 }
 
@@ -200,7 +200,7 @@ impl Replication {
         // Match a replica by both its announced address and its IP address. Sentinels use the announced address, but
         // Redstart 0.1.0 sentinels use the IP address if a hostname is announced.
         let names = |(peer, host, port): (&Peer, String, i64)| {
-            let client = self.master.peer(peer.id).and_then(|peer| clients.get(peer.slot as usize));
+            let client = self.master.peer(peer.id).and_then(|peer| clients.get(peer.index));
             let ip = client.and_then(|client| client.stream.peer()).filter(|_| host.parse::<IpAddr>().is_err());
             let by_ip = ip.map(|address| format!("{}:{port}", address.ip().to_canonical()));
             by_ip.into_iter().chain([format!("{host}:{port}")])
@@ -430,10 +430,10 @@ impl Server {
     fn exclude_held_writers(&mut self) {
         self.persistence.aof.release_replies(&mut self.clients);
         let all = self.clients.take_writers();
-        for slot in all {
-            let client_ref = self.clients.get(slot as usize).map(|client| client.reference(slot as usize));
+        for client_index in all {
+            let client_ref = self.clients.get(client_index).map(|client| client.reference(client_index));
             if client_ref.is_some_and(|client_ref| !self.replication.lease.held.contains(&client_ref)) {
-                self.clients.requeue_write(slot as usize);
+                self.clients.requeue_write(client_index);
             }
         }
     }

@@ -8,7 +8,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::base::errors::reason;
-use crate::call::ClientRef;
+use crate::call::{ClientIndex, ClientRef};
 use crate::sentinel::{Address, Refusal};
 use crate::server::Server;
 use crate::sys::lookup::Lookup;
@@ -101,22 +101,22 @@ impl Server {
 
     /// Starts the lookup for a SENTINEL MONITOR with a hostname, and blocks the client until the lookup finishes.
     pub(super) fn resolve_for_sentinel_monitor(&mut self, host: &str, monitor: PendingMonitor) -> Result<(), Refusal> {
-        let slot = monitor.client.slot as usize;
+        let client_index = monitor.client.index;
         let Some(node) = &mut self.sentinel else { return Ok(()) };
         node.resolver.start_lookup(host, Purpose::Monitor(monitor)).map_err(|_| Refusal(NO_HOST.to_owned()))?;
-        self.clients.park(slot);
+        self.clients.park(client_index);
         Ok(())
     }
 
     /// Cancels the pending SENTINEL MONITOR of a client that is disconnecting.
-    pub fn cancel_sentinel_monitor(&mut self, slot: usize) {
+    pub fn cancel_sentinel_monitor(&mut self, client_index: ClientIndex) {
         let Some(node) = &mut self.sentinel else { return };
-        let client = self.clients[slot].reference(slot);
+        let client = self.clients[client_index].reference(client_index);
         let is_for_client =
             |query: &Query| matches!(&query.purpose, Purpose::Monitor(monitor) if monitor.client == client);
         if let Some(at) = node.resolver.0.iter().position(is_for_client) {
             node.resolver.0.remove(at);
-            self.clients.unpark(slot);
+            self.clients.unpark(client_index);
         }
     }
 
@@ -150,12 +150,12 @@ impl Server {
                 core.monitor(facts, &monitor.name, address, monitor.quorum)
             })
         });
-        let slot = client.slot as usize;
-        self.clients.unpark(slot);
+        let client_index = client.index;
+        self.clients.unpark(client_index);
         if self.clients.find(client).is_none() {
             return;
         }
-        self.reply_to_blocked(slot, |srv, reply| match result {
+        self.reply_to_blocked(client_index, |srv, reply| match result {
             Ok(()) => reply.ok(),
             Err(Refusal(text)) => {
                 srv.stats.count_error(text.as_bytes());

@@ -15,7 +15,7 @@ use crate::acl::user::merge_selectors;
 use crate::acl::users::{DEFAULT, read_file};
 use crate::acl::{User, UserId, has_spaces};
 use crate::base::errors::reason;
-use crate::call::CmdError;
+use crate::call::{ClientIndex, CmdError};
 use crate::config::Config;
 use crate::server::Server;
 use crate::server::client::acl::AclState;
@@ -139,7 +139,7 @@ impl AclState {
 impl Server {
     /// Implements ACL LOAD. As with ACL SETUSER and DELUSER, a client is closed only if its user was deleted or it is
     /// subscribed to a channel that the user can no longer access.
-    pub fn load_acl_file(&mut self, current_slot: usize) -> Result<(), CmdError> {
+    pub fn load_acl_file(&mut self, current_index: ClientIndex) -> Result<(), CmdError> {
         if self.config.aclfile.is_empty() {
             return Err(CmdError::Fixed(NO_FILE));
         }
@@ -148,9 +148,9 @@ impl Server {
             .read_users(&self.config)
             .map_err(|errors| CmdError::text([b"ERR ", errors.as_slice()].concat()))?;
         let gone: BTreeSet<UserId> = before.keys().copied().filter(|id| self.acl.users.get(*id).is_none()).collect();
-        self.close_clients_of(|id| gone.contains(&id), current_slot);
+        self.close_clients_of(|id| gone.contains(&id), current_index);
         for (id, user) in &before {
-            self.close_denied_subscribers(*id, user, current_slot);
+            self.close_denied_subscribers(*id, user, current_index);
         }
         self.clients.refresh_restricted_flags(&self.acl);
         Ok(())

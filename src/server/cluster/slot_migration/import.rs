@@ -12,7 +12,7 @@ use super::{fail, update};
 use crate::acl::selector::Access;
 use crate::aof::rewrite;
 use crate::base::millis::Millis;
-use crate::call::{Args, Caller, ClientRef, CmdError, Effects, Origin};
+use crate::call::{Args, Caller, ClientIndex, ClientRef, CmdError, Effects, Origin};
 use crate::cluster::slot_migration::{JobName, Progress, Signal, State};
 use crate::cluster::{Slot, SlotSet};
 use crate::command::spec::{DENYOOM, MOVABLEKEYS, WRITE};
@@ -65,15 +65,15 @@ fn find(srv: &mut Server, name: JobName) -> Option<&mut Incoming> {
     srv.cluster.as_mut()?.transfers.incoming.iter_mut().find(|incoming| incoming.name == name)
 }
 
-fn of_client(srv: &Server, slot: usize) -> Option<&Incoming> {
-    all(srv).find(|incoming| incoming.client.slot as usize == slot)
+fn of_client(srv: &Server, client_index: ClientIndex) -> Option<&Incoming> {
+    all(srv).find(|incoming| incoming.client.index == client_index)
 }
 
 /// Makes the client that sent ESTABLISH the job's connection.
 pub(super) fn attach(srv: &mut Server, name: JobName, client: ClientRef, slots: SlotSet) {
     // The snapshot's commands would add to any keys that are left from earlier.
     srv.drop_keys_of(&slots);
-    srv.clients[client.slot as usize].flags.insert(Flags::IMPORT | Flags::NO_EVICT);
+    srv.clients[client.index].flags.insert(Flags::IMPORT | Flags::NO_EVICT);
     if let Some(node) = &mut srv.cluster {
         let incoming = Incoming {
             name,
@@ -111,7 +111,7 @@ pub(super) fn send(srv: &mut Server, name: JobName, bytes: &[u8]) {
     let Some(client) = find(srv, name).map(|incoming| incoming.client) else { return };
     if let Some(out) = srv.clients.find(client).and_then(|client| client.push_buffer()) {
         out.raw(bytes);
-        srv.clients.schedule_write(client.slot as usize);
+        srv.clients.schedule_write(client.index);
     }
 }
 
@@ -121,13 +121,13 @@ pub(super) fn close(srv: &mut Server, name: JobName) {
     let client = transfers.incoming.remove(at).client;
     transfers.has_deferred_read &= !transfers.incoming.is_empty();
     if srv.clients.find(client).is_some() {
-        srv.clients.close_asap(client.slot as usize);
+        srv.clients.close_asap(client.index);
     }
 }
 
 /// Handles the end of a connection that has `Flags::IMPORT`.
-pub(in crate::server) fn on_disconnect(srv: &mut Server, slot: usize) {
-    if let Some(name) = of_client(srv, slot).map(|incoming| incoming.name) {
+pub(in crate::server) fn on_disconnect(srv: &mut Server, client_index: ClientIndex) {
+    if let Some(name) = of_client(srv, client_index).map(|incoming| incoming.name) {
         let message =
             "Connection lost to source. Check CLUSTER GETSLOTMIGRATIONS on the source node for more information.";
         fail(srv, name, message);
@@ -165,7 +165,7 @@ pub(super) fn report(srv: &mut Server, name: JobName, progress: &mut Progress) {
         srv.poll_background_fsyncs();
     }
     let Some(incoming) = all(srv).find(|incoming| incoming.name == name) else { return };
-    progress.received = srv.clients.get(incoming.client.slot as usize).map_or(0, |client| client.received);
+    progress.received = srv.clients.get(incoming.client.index).map_or(0, |client| client.received);
     progress.is_frozen = srv.pause.freezes_dataset() || srv.cluster.iter().any(|node| node.waits_for_disk);
     let is_dropping =
         srv.cluster.iter().flat_map(|node| &node.dropping).any(|lost| lost.slots.intersects(&incoming.slots));
@@ -180,10 +180,7 @@ pub(super) fn report(srv: &mut Server, name: JobName, progress: &mut Progress) {
 
 /// Returns the size of the input buffers of all imports.
 pub(in crate::server) fn buffer_memory(srv: &Server) -> usize {
-    all(srv)
-        .filter_map(|incoming| srv.clients.get(incoming.client.slot as usize))
-        .map(|client| client.input.capacity())
-        .sum()
+    all(srv).filter_map(|incoming| srv.clients.get(incoming.client.index)).map(|client| client.input.capacity()).sum()
 }
 
 fn must_wait(srv: &Server) -> bool {
@@ -219,14 +216,14 @@ pub(super) fn resume_reading(srv: &mut Server) {
         && let Some(node) = &mut srv.cluster
     {
         node.transfers.has_deferred_read = false;
-        node.transfers.incoming.iter().for_each(|incoming| srv.clients.schedule_read(incoming.client.slot as usize));
+        node.transfers.incoming.iter().for_each(|incoming| srv.clients.schedule_read(incoming.client.index));
     }
 }
 
 /// Runs a command from the source.
 pub(in crate::server) fn dispatch(
     srv: &mut Server,
-    slot: usize,
+    client_index: ClientIndex,
     command_id: CommandId,
     args: Args<'_>,
     reply: &mut ReplyBuf,
@@ -235,28 +232,28 @@ pub(in crate::server) fn dispatch(
     let spec = srv.registry.entry(command_id).spec;
     let result = match spec.name {
         _ if !spec.arity_fits(args.len()) => Err(CmdError::Arity(spec.name.into())),
-        "cluster|syncslots" => sync_slots(srv, slot, args, fx),
+        "cluster|syncslots" => sync_slots(srv, client_index, args, fx),
         // No client can see the slots yet, so a transaction need not be atomic.
         "multi" | "exec" | "ping" | "publish" | "spublish" => Ok(()),
         // The keys are usable without a library, so its failure does not stop them.
-        "function|load" if of_client(srv, slot).is_some_and(|incoming| incoming.takes_functions) => {
-            if let Err(error) = run_write(srv, slot, command_id, args, reply, fx) {
+        "function|load" if of_client(srv, client_index).is_some_and(|incoming| incoming.takes_functions) => {
+            if let Err(error) = run_write(srv, client_index, command_id, args, reply, fx) {
                 let why = error.message();
                 log::warn!("A slot import could not copy a function library: {}", String::from_utf8_lossy(&why));
             }
             Ok(())
         }
         "function|load" => Err(FOREIGN_KEY),
-        _ => run_write(srv, slot, command_id, args, reply, fx),
+        _ => run_write(srv, client_index, command_id, args, reply, fx),
     };
     if let Err(error) = result {
-        reject(srv, slot, args, &error);
+        reject(srv, client_index, args, &error);
     }
 }
 
 /// Fails the import because a command from the source cannot be run.
-pub(in crate::server) fn reject(srv: &mut Server, slot: usize, args: Args<'_>, error: &CmdError) {
-    let Some(name) = of_client(srv, slot).map(|incoming| incoming.name) else { return };
+pub(in crate::server) fn reject(srv: &mut Server, client_index: ClientIndex, args: Args<'_>, error: &CmdError) {
+    let Some(name) = of_client(srv, client_index).map(|incoming| incoming.name) else { return };
     if matches!(error, CmdError::Oom) {
         return fail(srv, name, "Ran out of memory (OOM) during slot import");
     }
@@ -265,8 +262,8 @@ pub(in crate::server) fn reject(srv: &mut Server, slot: usize, args: Args<'_>, e
     fail(srv, name, &format!("Failed to process command '{command}' during slot import: {why}"));
 }
 
-fn sync_slots(srv: &mut Server, slot: usize, args: Args<'_>, fx: &mut Effects) -> Result<(), CmdError> {
-    let Some(name) = of_client(srv, slot).map(|incoming| incoming.name) else { return Ok(()) };
+fn sync_slots(srv: &mut Server, client_index: ClientIndex, args: Args<'_>, fx: &mut Effects) -> Result<(), CmdError> {
+    let Some(name) = of_client(srv, client_index).map(|incoming| incoming.name) else { return Ok(()) };
     let signal = Signal::parse(args.get(2));
     if signal == Some(Signal::Paused) {
         find(srv, name).into_iter().for_each(|incoming| incoming.accepts_writes = false);
@@ -274,10 +271,10 @@ fn sync_slots(srv: &mut Server, slot: usize, args: Args<'_>, fx: &mut Effects) -
     match signal {
         Some(signal) => _ = update(srv, |core, facts| core.on_migration_signal(facts, name, signal)),
         None if args.is(2, "KEYS") && args.len() == 4 => {
-            check_batch_permission(srv, slot)?;
-            check_may_write(srv, slot, true)?;
+            check_batch_permission(srv, client_index)?;
+            check_may_write(srv, client_index, true)?;
             fx.mask = srv.exec.effect_mask;
-            let loaded = load_batch(srv, slot, args.get(3), fx);
+            let loaded = load_batch(srv, client_index, args.get(3), fx);
             srv.drain_server_side(fx);
             loaded?;
         }
@@ -287,8 +284,8 @@ fn sync_slots(srv: &mut Server, slot: usize, args: Args<'_>, fx: &mut Effects) -
     Ok(())
 }
 
-fn check_may_write(srv: &mut Server, slot: usize, needs_memory: bool) -> Result<(), CmdError> {
-    if !of_client(srv, slot).is_some_and(|incoming| incoming.accepts_writes) || srv.replication.is_replica() {
+fn check_may_write(srv: &mut Server, client_index: ClientIndex, needs_memory: bool) -> Result<(), CmdError> {
+    if !of_client(srv, client_index).is_some_and(|incoming| incoming.accepts_writes) || srv.replication.is_replica() {
         return Err(CmdError::Fixed("ERR this node accepts no keys at this stage of the import"));
     }
     srv.perform_evictions(None);
@@ -299,8 +296,8 @@ fn check_may_write(srv: &mut Server, slot: usize, needs_memory: bool) -> Result<
 }
 
 /// Returns true if the source's user may overwrite any key with SET or RESTORE. No other write can do more than that.
-fn may_overwrite_any_key(srv: &Server, slot: usize) -> bool {
-    let client = &srv.clients[slot];
+fn may_overwrite_any_key(srv: &Server, client_index: ClientIndex) -> bool {
+    let client = &srv.clients[client_index];
     let Some(id) = client.user.filter(|_| client.flags.contains(Flags::RESTRICTED)) else { return true };
     let may_run = |name| {
         sample_write(&srv.registry, name).is_some_and(|(command_id, argv)| {
@@ -319,13 +316,13 @@ fn sample_write(registry: &Registry, name: &str) -> Option<(CommandId, Argv)> {
 }
 
 /// A batch does not name its keys as arguments, so its user must be allowed to overwrite any key.
-fn check_batch_permission(srv: &mut Server, slot: usize) -> Result<(), CmdError> {
-    if may_overwrite_any_key(srv, slot) {
+fn check_batch_permission(srv: &mut Server, client_index: ClientIndex) -> Result<(), CmdError> {
+    if may_overwrite_any_key(srv, client_index) {
         return Ok(());
     }
     // Show the missing permission in ACL LOG.
     if let Some((set, argv)) = sample_write(&srv.registry, "set") {
-        _ = srv.recheck_permissions(slot, set, Args::of(&argv));
+        _ = srv.recheck_permissions(client_index, set, Args::of(&argv));
     }
     Err(NO_PERMISSION)
 }
@@ -336,7 +333,7 @@ const NO_PERMISSION: CmdError =
 
 fn run_write(
     srv: &mut Server,
-    slot: usize,
+    client_index: ClientIndex,
     command_id: CommandId,
     args: Args<'_>,
     reply: &mut ReplyBuf,
@@ -346,7 +343,8 @@ fn run_write(
     let (spec, (first, last, _)) = (command.spec, command.key_range);
     let (is_function, writes_keys) = (spec.name == "function|load", !matches!(spec.name, "select" | "function|load"));
     if writes_keys {
-        let is_imported = |key: &&[u8]| of_client(srv, slot).is_some_and(|incoming| incoming.slots.has(Slot::of(key)));
+        let is_imported =
+            |key: &&[u8]| of_client(srv, client_index).is_some_and(|incoming| incoming.slots.has(Slot::of(key)));
         let has_valid_keys = if first == 1 && last == 1 && !spec.flags.has(MOVABLEKEYS) {
             is_imported(&args.get(1))
         } else {
@@ -360,18 +358,19 @@ fn run_write(
         }
     }
     if writes_keys || is_function {
-        check_may_write(srv, slot, spec.flags.has(DENYOOM))?;
+        check_may_write(srv, client_index, spec.flags.has(DENYOOM))?;
     }
     // The source also sends commands that a replication user usually lacks, such as RESTORE, SORT and PFCOUNT.
-    let client = &srv.clients[slot];
+    let client = &srv.clients[client_index];
     let is_denied = client.flags.contains(Flags::RESTRICTED)
         && srv.acl.check(&srv.registry, client.user, srv.ks.db_context(client.db), command_id, args).is_err();
-    if !(is_denied && writes_keys && may_overwrite_any_key(srv, slot)) {
-        srv.recheck_permissions(slot, command_id, args).map_err(|_| NO_PERMISSION)?;
+    if !(is_denied && writes_keys && may_overwrite_any_key(srv, client_index)) {
+        srv.recheck_permissions(client_index, command_id, args).map_err(|_| NO_PERMISSION)?;
     }
     // As inside EXEC, the command cannot block. As from a master, it sees expired keys, which the source deletes.
     // A library keeps the time limit that applies to clients.
-    let caller = Caller { origin: Origin::Exec, replayed: !is_function, ..srv.clients[slot].caller(slot) };
+    let caller =
+        Caller { origin: Origin::Exec, replayed: !is_function, ..srv.clients[client_index].caller(client_index) };
     let start = reply.len();
     srv.call(command_id, args, &caller, reply, fx);
     fx.events.clear();
@@ -382,9 +381,9 @@ fn run_write(
 }
 
 /// Stores the keys of an RDB batch in the client's database, and records them for propagation as ordinary commands.
-fn load_batch(srv: &mut Server, slot: usize, payload: &[u8], fx: &mut Effects) -> Result<(), CmdError> {
-    let slots = of_client(srv, slot).map(|incoming| incoming.slots.clone()).unwrap_or_default();
-    let (db, now, ks) = (srv.clients[slot].db, srv.clock.now(), &mut srv.ks);
+fn load_batch(srv: &mut Server, client_index: ClientIndex, payload: &[u8], fx: &mut Effects) -> Result<(), CmdError> {
+    let slots = of_client(srv, client_index).map(|incoming| incoming.slots.clone()).unwrap_or_default();
+    let (db, now, ks) = (srv.clients[client_index].db, srv.clock.now(), &mut srv.ks);
     let mut reader = Reader::new(payload, ks.read_options(&srv.config, Some(payload.len() as u64)));
     let mut commands = fx.mask.ops.then(|| rewrite::Writer::new(Vec::new()));
     let mut batch = Batch::default();

@@ -10,7 +10,7 @@ use std::mem::discriminant;
 use super::{ClientType, list, parse_int};
 use crate::acl::UserId;
 use crate::base::num;
-use crate::call::{Args, ClientId, CmdError};
+use crate::call::{Args, ClientId, ClientIndex, CmdError};
 use crate::server::Server;
 use crate::server::client::{Client, Flags as ClientFlags};
 
@@ -98,25 +98,30 @@ impl<'a> Filter<'a> {
         }
     }
 
-    /// Returns the client table indexes of the matching clients in ascending order. `caller_slot` is the index of the
+    /// Returns the client table indexes of the matching clients in ascending order. `caller_index` is the index of the
     /// calling client.
-    pub fn matching_slots(&self, srv: &mut Server, caller_slot: usize) -> Vec<usize> {
+    pub fn matching_indexes(&self, srv: &mut Server, caller_index: ClientIndex) -> Vec<ClientIndex> {
         if self.conditions.iter().any(|(test, _)| matches!(test, Condition::Addr(..) | Condition::Laddr(_))) {
             srv.clients.iter_mut().for_each(Client::cache_addrs);
         }
         let srv = &*srv;
-        let mut slots: Vec<usize> = match &self.conditions[..] {
+        let mut indexes: Vec<ClientIndex> = match &self.conditions[..] {
             [(Condition::Ids(ids), true), ..] => ids.iter().filter_map(|id| srv.clients.by_id(ClientId(*id))).collect(),
-            [(Condition::Kind(kind), true), ..] => {
-                srv.clients.open().filter(|(_, client)| ClientType::of(client) == *kind).map(|(slot, _)| slot).collect()
-            }
-            _ => srv.clients.open().map(|(slot, _)| slot).collect(),
+            [(Condition::Kind(kind), true), ..] => srv
+                .clients
+                .open()
+                .filter(|(_, client)| ClientType::of(client) == *kind)
+                .map(|(client_index, _)| client_index)
+                .collect(),
+            _ => srv.clients.open().map(|(client_index, _)| client_index).collect(),
         };
-        slots.sort_unstable();
-        slots.dedup();
+        indexes.sort_unstable();
+        indexes.dedup();
         let meets = |client| self.conditions.iter().all(|(test, wanted)| test.matches(srv, client) == *wanted);
-        slots.retain(|slot| !(self.skip_caller && *slot == caller_slot) && meets(&srv.clients[*slot]));
-        slots
+        indexes.retain(|client_index| {
+            !(self.skip_caller && *client_index == caller_index) && meets(&srv.clients[*client_index])
+        });
+        indexes
     }
 }
 

@@ -41,18 +41,18 @@ pub const KILL: ServerCommand = command(
 fn kill(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let old_form = call.args.len() == 3;
     let filter = if old_form { Filter::by_address(call.arg(2)) } else { Filter::parse(srv, call.args, 2, true)? };
-    let caller_slot = call.caller.client.slot as usize;
-    let matched = filter.matching_slots(srv, caller_slot);
+    let caller_index = call.caller.client.index;
+    let matched = filter.matching_indexes(srv, caller_index);
     match (old_form, matched.len()) {
         (true, 0) => return Err(CmdError::Fixed("ERR No such client")),
         (true, _) => call.reply.ok(),
         (false, count) => call.reply.len_of(count),
     }
-    for slot in matched {
-        if slot == caller_slot {
-            srv.clients[slot].flags.insert(ClientFlags::CLOSE_AFTER_REPLY);
+    for client_index in matched {
+        if client_index == caller_index {
+            srv.clients[client_index].flags.insert(ClientFlags::CLOSE_AFTER_REPLY);
         } else {
-            srv.kill_client(slot);
+            srv.kill_client(client_index);
         }
     }
     Ok(())

@@ -12,7 +12,7 @@ use super::filter::{self, Filter};
 use super::tracking::redirect_of;
 use super::{ADMIN_SPEC, USER_SPEC, command, parse_int};
 use crate::base::num;
-use crate::call::{Call, ClientId, CmdResult};
+use crate::call::{Call, ClientId, ClientIndex, CmdResult};
 use crate::command::spec::*;
 use crate::resp::Proto;
 use crate::server::Server;
@@ -42,24 +42,24 @@ pub const LIST: ServerCommand = command(
 );
 
 fn list(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let mut shown: Vec<(ClientId, usize)> = Vec::new();
+    let mut shown: Vec<(ClientId, ClientIndex)> = Vec::new();
     let only_ids = call.args.is(2, "ID") && (3..call.args.len()).all(|i| filter::word(call.args, i).is_none());
     if call.args.len() > 3 && only_ids {
         for arg in call.args.from(3) {
             let id = parse_int(arg, "ERR Invalid client ID")?;
             let id = ClientId(u64::try_from(id).unwrap_or_default());
-            shown.extend(srv.clients.by_id(id).map(|slot| (id, slot)));
+            shown.extend(srv.clients.by_id(id).map(|client_index| (id, client_index)));
         }
     } else {
         let filter = Filter::parse(srv, call.args, 2, false)?;
-        let matched = filter.matching_slots(srv, call.caller.client.slot as usize);
-        shown.extend(matched.into_iter().map(|slot| (srv.clients[slot].id, slot)));
+        let matched = filter.matching_indexes(srv, call.caller.client.index);
+        shown.extend(matched.into_iter().map(|client_index| (srv.clients[client_index].id, client_index)));
         // Client table indexes are reused, so sort by id to list clients in connection order.
         shown.sort();
     }
-    shown.iter().for_each(|(_, slot)| srv.clients[*slot].cache_addrs());
+    shown.iter().for_each(|(_, client_index)| srv.clients[*client_index].cache_addrs());
     let mut text = Vec::with_capacity(LINE_CAPACITY * shown.len());
-    shown.iter().for_each(|(_, slot)| line(srv, *slot, memory(srv, *slot, call), &mut text));
+    shown.iter().for_each(|(_, client_index)| line(srv, *client_index, memory(srv, *client_index, call), &mut text));
     call.reply.verbatim("txt", &text);
     Ok(())
 }
@@ -81,9 +81,9 @@ pub const INFO: ServerCommand = command(
 
 fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let mut text = Vec::new();
-    let slot = call.caller.client.slot as usize;
-    srv.clients[slot].cache_addrs();
-    line(srv, slot, memory(srv, slot, call), &mut text);
+    let client_index = call.caller.client.index;
+    srv.clients[client_index].cache_addrs();
+    line(srv, client_index, memory(srv, client_index, call), &mut text);
     call.reply.verbatim("txt", &text);
     Ok(())
 }
@@ -138,9 +138,9 @@ pub(super) fn flag_letters(client: &Client) -> String {
 
 /// Returns a client's memory usage. The calling client's input and reply buffers are moved out while its command runs,
 /// so their sizes come from `call`.
-fn memory(srv: &Server, slot: usize, call: &Call<'_>) -> Memory {
-    let memory = srv.client_memory(slot);
-    if slot != call.caller.client.slot as usize {
+fn memory(srv: &Server, client_index: ClientIndex, call: &Call<'_>) -> Memory {
+    let memory = srv.client_memory(client_index);
+    if client_index != call.caller.client.index {
         return memory;
     }
     Memory {
@@ -154,14 +154,14 @@ fn memory(srv: &Server, slot: usize, call: &Call<'_>) -> Memory {
 
 /// Returns the CLIENT INFO line of a client whose request was denied, for the ACL log. `argv` is the size of its
 /// arguments.
-pub fn denied_client_info(srv: &Server, slot: usize, argv: usize) -> String {
-    info_string(srv, slot, Memory { input: srv.exec.input_len, argv, ..srv.client_memory(slot) })
+pub fn denied_client_info(srv: &Server, client_index: ClientIndex, argv: usize) -> String {
+    info_string(srv, client_index, Memory { input: srv.exec.input_len, argv, ..srv.client_memory(client_index) })
 }
 
 impl Server {
     /// Returns the CLIENT INFO line of a client, for log messages.
-    pub fn describe(&self, slot: usize) -> String {
-        let line = info_string(self, slot, self.client_memory(slot));
+    pub fn describe(&self, client_index: ClientIndex) -> String {
+        let line = info_string(self, client_index, self.client_memory(client_index));
         let redact = |field: &str| match field.split_once('=') {
             Some((name @ ("name" | "user"), value)) => format!("{name}={}", user_data(value)),
             _ => field.to_owned(),
@@ -170,9 +170,9 @@ impl Server {
     }
 }
 
-fn info_string(srv: &Server, slot: usize, memory: Memory) -> String {
+fn info_string(srv: &Server, client_index: ClientIndex, memory: Memory) -> String {
     let mut text = Vec::new();
-    line(srv, slot, memory, &mut text);
+    line(srv, client_index, memory, &mut text);
     String::from_utf8_lossy(text.trim_ascii_end()).into_owned()
 }
 
@@ -191,8 +191,8 @@ impl Fields<'_> {
     }
 }
 
-fn line(srv: &Server, slot: usize, memory: Memory, text: &mut Vec<u8>) {
-    let client = &srv.clients[slot];
+fn line(srv: &Server, client_index: ClientIndex, memory: Memory, text: &mut Vec<u8>) {
+    let client = &srv.clients[client_index];
     let names = client.names.as_deref();
     let subscriptions = client.subscriptions.as_ref();
     let (sub, psub, ssub) =
@@ -226,7 +226,8 @@ fn line(srv: &Server, slot: usize, memory: Memory, text: &mut Vec<u8>) {
     fields.number("oll", client.output_blocks());
     fields.number(
         "omem",
-        client.output_memory() + srv.replication.replica_output_memory(&srv.clients, slot).unwrap_or(0) as usize,
+        client.output_memory()
+            + srv.replication.replica_output_memory(&srv.clients, client_index).unwrap_or(0) as usize,
     );
     fields.number("tot-mem", memory.total());
     fields.text("events", if client.flags.contains(ClientFlags::WRITE_BLOCKED) { b"rw" } else { b"r" });
@@ -236,7 +237,7 @@ fn line(srv: &Server, slot: usize, memory: Memory, text: &mut Vec<u8>) {
     fields.number("resp", if client.proto() == Proto::Resp3 { 3 } else { 2 });
     fields.text("lib-name", names.map_or(b"", |names| &names.lib_name));
     fields.text("lib-ver", names.map_or(b"", |names| &names.lib_ver));
-    fields.number("watch", srv.watch.keys_of(client.reference(slot)));
+    fields.number("watch", srv.watch.keys_of(client.reference(client_index)));
     fields.number("tot-net-in", client.received);
     fields.number("tot-net-out", client.sent);
     fields.number("tot-cmds", client.requests.saturating_sub(client.flags.contains(ClientFlags::BLOCKED).into()));

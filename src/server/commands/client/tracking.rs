@@ -35,9 +35,9 @@ fn tracking(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let parsed = parse(srv, call.args)?;
     if call.args.is(2, "ON") {
         check(caller(srv, call), &parsed)?;
-        srv.enable_tracking(call.caller.client.slot as usize, parsed.options, parsed.redirect, &parsed.prefixes);
+        srv.enable_tracking(call.caller.client.index, parsed.options, parsed.redirect, &parsed.prefixes);
     } else if call.args.is(2, "OFF") {
-        srv.disable_tracking(call.caller.client.slot as usize);
+        srv.disable_tracking(call.caller.client.index);
     } else {
         return Err(CmdError::Syntax);
     }
@@ -75,9 +75,9 @@ fn parse<'a>(srv: &Server, args: Args<'a>) -> Result<TrackingArgs<'a>, CmdError>
 }
 
 fn redirect(srv: &Server, id: i64) -> Result<Option<ClientRef>, CmdError> {
-    let slot = u64::try_from(id).ok().and_then(|id| srv.clients.by_id(ClientId(id)));
-    match slot {
-        Some(slot) => Ok(Some(srv.clients[slot].reference(slot))),
+    let client_index = u64::try_from(id).ok().and_then(|id| srv.clients.by_id(ClientId(id)));
+    match client_index {
+        Some(client_index) => Ok(Some(srv.clients[client_index].reference(client_index))),
         None => Err(CmdError::Fixed("ERR The client ID you want redirect to does not exist")),
     }
 }

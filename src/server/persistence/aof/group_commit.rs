@@ -133,7 +133,7 @@ impl Aof {
         let completed = group_commit.completed.drain(..).map(|(client_ref, _)| client_ref);
         for client_ref in completed.chain(group_commit.held.drain(..)) {
             if clients.find(client_ref).is_some_and(|c| c.flags.contains(Flags::WRITE_PENDING)) {
-                clients.requeue_write(client_ref.slot as usize);
+                clients.requeue_write(client_ref.index);
             }
         }
     }
@@ -286,10 +286,10 @@ impl Server {
     fn hold_replies(&mut self, batch: Option<WriteBatch>) {
         let writers = self.clients.take_writers();
         let group_commit = &mut self.persistence.aof.group_commit;
-        for &slot in &writers {
+        for &client_index in &writers {
             // Skip clients that have been freed or are about to be.
-            if let Some(client) = self.clients.get(slot as usize).filter(|c| c.flags.contains(Flags::WRITE_PENDING)) {
-                group_commit.held.push(client.reference(slot as usize));
+            if let Some(client) = self.clients.get(client_index).filter(|c| c.flags.contains(Flags::WRITE_PENDING)) {
+                group_commit.held.push(client.reference(client_index));
             }
         }
         self.clients.return_writers(writers);
@@ -299,7 +299,7 @@ impl Server {
             if !self.clients.find(client_ref).is_some_and(pending) {
                 continue;
             }
-            self.write_client_upto(client_ref.slot as usize, upto);
+            self.write_client_upto(client_ref.index, upto);
             // The client may have further replies that belong to later batches.
             if self.clients.find(client_ref).is_some_and(pending) {
                 self.persistence.aof.group_commit.held.push(client_ref);

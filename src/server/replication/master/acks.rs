@@ -10,7 +10,7 @@
 use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::options::timeout_millis;
-use crate::call::{Call, ClientRef, CmdError, CmdResult, Origin};
+use crate::call::{Call, ClientIndex, ClientRef, CmdError, CmdResult, Origin};
 use crate::config::Config;
 use crate::repl::master::{Ack, Acked};
 use crate::server::Server;
@@ -63,14 +63,14 @@ impl super::Master {
         let at = waiters.iter().position(|waiter| waiter.client_ref == client_ref)?;
         let waiter = waiters.remove(at);
         if clients.find_any(client_ref).is_some() {
-            clients.unpark(client_ref.slot as usize);
+            clients.unpark(client_ref.index);
         }
         Some(waiter)
     }
 
     /// Cancels the WAIT or WAITAOF of a client that is disconnecting.
-    pub fn drop_ack_wait(&mut self, clients: &mut Clients, slot: usize) {
-        let client_ref = clients[slot].reference(slot);
+    pub fn drop_ack_wait(&mut self, clients: &mut Clients, client_index: ClientIndex) {
+        let client_ref = clients[client_index].reference(client_index);
         self.take_waiter(clients, client_ref);
     }
 }
@@ -143,8 +143,8 @@ impl Server {
             self.write_wait_reply(&condition, call.reply);
             return Ok(());
         }
-        let slot = client_ref.slot as usize;
-        self.clients.park(slot);
+        let client_index = client_ref.index;
+        self.clients.park(client_index);
         let master = &mut self.replication.master;
         master.waiters.push(Waiter { client_ref, condition, deadline });
         master.wants_acks = true;
@@ -179,16 +179,16 @@ impl Server {
     }
 
     /// Handles REPLCONF ACK from a replica.
-    pub fn replica_acked(&mut self, slot: usize, acked: Acked) {
+    pub fn replica_acked(&mut self, client_index: ClientIndex, acked: Acked) {
         let now = self.clock.steady();
-        let id = self.clients[slot].id.0;
+        let id = self.clients[client_index].id.0;
         let mut ack = self.replication.replicas.ack(id, acked, now);
         if ack == Ack::CheckChild {
             self.reap_child();
             ack = self.replication.replicas.ack(id, acked, now);
         }
         if ack == Ack::StartStream {
-            self.clients.schedule_write(slot);
+            self.clients.schedule_write(client_index);
         }
         self.replication.master.acked = true;
     }
@@ -269,7 +269,7 @@ impl Server {
 
     fn finish_ack_wait(&mut self, client_ref: ClientRef, error: Option<&[u8]>) -> bool {
         let Some(waiter) = self.replication.master.take_waiter(&mut self.clients, client_ref) else { return false };
-        self.reply_to_blocked(client_ref.slot as usize, |srv, reply| match error {
+        self.reply_to_blocked(client_ref.index, |srv, reply| match error {
             Some(error) => {
                 reply.error(error);
                 srv.stats.count_error(error);

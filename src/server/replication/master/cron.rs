@@ -24,7 +24,7 @@ impl Replication {
     fn record_keepalives(&mut self, clients: &mut Clients, now: Millis) {
         let ids: Vec<PeerId> = self.replicas.iter().map(|peer| peer.id).collect();
         for id in ids {
-            let Some(client) = self.master.peer(id).and_then(|peer| clients.get_mut(peer.slot as usize)) else {
+            let Some(client) = self.master.peer(id).and_then(|peer| clients.get_mut(peer.index)) else {
                 continue;
             };
             let (received, requests) = (client.received, client.requests);

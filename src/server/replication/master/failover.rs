@@ -26,7 +26,7 @@ impl Replication {
         let peers = self.replicas.iter();
         peers
             .filter_map(|peer| {
-                let client = clients.get(self.master.peer(peer.id)?.slot as usize)?;
+                let client = clients.get(self.master.peer(peer.id)?.index)?;
                 let (host, port) = client.replica_address();
                 Some(Candidate { host, port, online: peer.state == PeerState::Online, ack_offset: peer.ack_offset })
             })
@@ -124,7 +124,7 @@ impl Server {
             return Err(CmdError::Fixed("ERR PSYNC FAILOVER replid must match my replid."));
         }
         self.stop_following();
-        let client_info = self.describe(call.caller.client.slot as usize);
+        let client_info = self.describe(call.caller.client.index);
         log::info!("MASTER MODE enabled (failover request from '{client_info}')");
         Ok(())
     }

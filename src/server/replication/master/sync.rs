@@ -4,7 +4,7 @@
 
 use crate::base::ids::RunId;
 use crate::base::num;
-use crate::call::{Call, CmdError, CmdResult};
+use crate::call::{Call, ClientIndex, CmdError, CmdResult};
 use crate::repl::ids::{self, Decision, Match, Request};
 use crate::repl::master::{AfterChild, Child, Config, FullSyncPlan, Job, PeerId, SyncFacts, Target, create_backlog};
 use crate::repl::{Level, LogLine};
@@ -44,7 +44,7 @@ impl Master {
         let Some(peer) = self.peer(id) else { return };
         if let Some(client) = clients.find(peer) {
             client.reply.raw(bytes);
-            clients.schedule_write(peer.slot as usize);
+            clients.schedule_write(peer.index);
         }
     }
 
@@ -60,7 +60,7 @@ impl Master {
     /// Schedules a replica's connection to be closed.
     pub(super) fn close_peer(&self, clients: &mut Clients, id: PeerId) {
         if let Some(peer) = self.peer(id) {
-            clients.close_asap(peer.slot as usize);
+            clients.close_asap(peer.index);
         }
     }
 }
@@ -68,8 +68,8 @@ impl Master {
 impl Server {
     /// Handles SYNC, or PSYNC if `psync` is set.
     pub fn sync(&mut self, call: &mut Call<'_>, psync: bool) -> CmdResult {
-        let slot = call.caller.client.slot as usize;
-        if self.clients[slot].flags.intersects(Flags::REPLICA | Flags::MONITOR) {
+        let client_index = call.caller.client.index;
+        if self.clients[client_index].flags.intersects(Flags::REPLICA | Flags::MONITOR) {
             return Ok(());
         }
         // Replicas send PSYNC. SYNC comes from tools such as `redis-cli --rdb`, which must work without a quorum.
@@ -81,37 +81,37 @@ impl Server {
         if psync && call.args.opt(3).is_some_and(|word| word.eq_ignore_ascii_case(b"failover")) {
             self.on_psync_failover(call)?;
         }
-        let options = self.clients[slot].link.get_or_insert_default().options.clone();
+        let options = self.clients[client_index].link.get_or_insert_default().options.clone();
         let facts = SyncFacts {
             failing_over: self.replication.failover.is_active(),
             master_link_down: self.replication.replica_state.as_ref().is_some_and(|replica| !replica.link.is_online()),
-            pending_output: self.clients[slot].output_len() > 0 || call.reply.len() > call.reply.sent,
+            pending_output: self.clients[client_index].output_len() > 0 || call.reply.len() > call.reply.sent,
         };
         if let Some(refusal) = facts.refusal(&options) {
             return Err(CmdError::Fixed(refusal));
         }
-        let name = self.clients[slot].replica_name();
+        let name = self.clients[client_index].replica_name();
         log::info!("Replica {name} asks for synchronization");
         if psync && self.try_partial_resync(call, &name)? {
             return Ok(());
         }
         self.stats.sync_full += 1;
         if self.config.repl_disable_tcp_nodelay {
-            self.clients[slot].stream.allow_delay(true);
+            self.clients[client_index].stream.allow_delay(true);
         }
-        self.register_replica_client(slot);
-        let (id, now) = (self.clients[slot].id.0, self.clock.steady());
+        self.register_replica_client(client_index);
+        let (id, now) = (self.clients[client_index].id.0, self.clock.steady());
         self.replication.replicas.add_waiting(id, name, options, !psync, now);
         self.ensure_backlog();
         self.schedule_full_sync(id, call.reply);
         Ok(())
     }
 
-    fn register_replica_client(&mut self, slot: usize) {
-        let client_ref = self.clients[slot].reference(slot);
-        self.clients[slot].flags.insert(Flags::REPLICA);
+    fn register_replica_client(&mut self, client_index: ClientIndex) {
+        let client_ref = self.clients[client_index].reference(client_index);
+        self.clients[client_index].flags.insert(Flags::REPLICA);
         self.replication.master.peers.push(client_ref);
-        self.update_client_memory(slot);
+        self.update_client_memory(client_index);
     }
 
     /// Attempts a partial resync. Returns true if it was accepted.
@@ -128,13 +128,13 @@ impl Server {
         let Decision::Continue { from, by, .. } = decision else { return Ok(false) };
         debug_assert!(matches!(by, Match::Current | Match::Second));
         self.stats.sync_partial_ok += 1;
-        let slot = call.caller.client.slot as usize;
-        let options = self.clients[slot].link.get_or_insert_default().options.clone();
+        let client_index = call.caller.client.index;
+        let options = self.clients[client_index].link.get_or_insert_default().options.clone();
         call.reply.raw(ids::continue_line(replication.ids.id, options.psync2).as_bytes());
         let (id, now) = (call.caller.client.id.0, self.clock.steady());
         replication.replicas.add_continued(id, name.to_owned(), options, from, &mut replication.backlog, now);
-        self.register_replica_client(slot);
-        self.clients.schedule_write(slot);
+        self.register_replica_client(client_index);
+        self.clients.schedule_write(client_index);
         // Clients in WAIT requested ACKs while this replica was disconnected, so request them again.
         let master = &mut self.replication.master;
         master.wants_acks |= !master.waiters.is_empty();

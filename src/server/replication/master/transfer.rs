@@ -18,6 +18,7 @@ use super::FileTransfer;
 use super::sync::log_line;
 use crate::base::errors::reason;
 use crate::base::ids::RunId;
+use crate::call::ClientIndex;
 use crate::config::Config;
 use crate::net::stream::IoStatus;
 use crate::repl::master::{Job, PeerId};
@@ -77,28 +78,28 @@ impl Master {
 impl Server {
     /// Sends a replica as much of the RDB file as its socket accepts. Returns true if the whole file has been sent, so
     /// that the replication stream may follow.
-    pub(super) fn send_file(&mut self, slot: usize) -> bool {
+    pub(super) fn send_file(&mut self, client_index: ClientIndex) -> bool {
         let mut chunk = std::mem::take(&mut self.replication.master.chunk);
         chunk.resize(CHUNK_SIZE, 0);
-        let done = self.send_rdb_chunks(slot, &mut chunk);
+        let done = self.send_rdb_chunks(client_index, &mut chunk);
         self.replication.master.chunk = if done { Vec::new() } else { chunk };
         if !done {
             return false;
         }
-        let client = &mut self.clients[slot];
+        let client = &mut self.clients[client_index];
         let id = client.id.0;
         client.link.get_or_insert_default().file = None;
         let Some((stays, line)) = self.replication.replicas.bulk_sent(id, self.clock.steady()) else { return false };
         log_line(line);
         if !stays {
-            self.clients.close_asap(slot);
+            self.clients.close_asap(client_index);
         }
         stays
     }
 
-    fn send_rdb_chunks(&mut self, slot: usize, chunk: &mut [u8]) -> bool {
+    fn send_rdb_chunks(&mut self, client_index: ClientIndex, chunk: &mut [u8]) -> bool {
         for _ in 0..CHUNKS_PER_ITERATION {
-            let client = &mut self.clients[slot];
+            let client = &mut self.clients[client_index];
             let Some(sending) = client.link.as_mut().and_then(|link| link.file.as_mut()) else { return false };
             if sending.at == sending.size {
                 return true;
@@ -112,7 +113,7 @@ impl Server {
                 Ok(got) => got,
                 Err(error) => {
                     log::warn!("Read error sending DB to replica: {}", reason(&error));
-                    self.clients.close_asap(slot);
+                    self.clients.close_asap(client_index);
                     return false;
                 }
             };
@@ -128,12 +129,12 @@ impl Server {
                 }
                 Err(error) => {
                     log::warn!("Write error sending DB to replica: {}", reason(&error));
-                    self.clients.close_asap(slot);
+                    self.clients.close_asap(client_index);
                     return false;
                 }
             }
         }
-        self.clients.schedule_write(slot);
+        self.clients.schedule_write(client_index);
         false
     }
 
@@ -182,7 +183,7 @@ impl Server {
         // Yield to other clients. Schedule a write to the first replica, which resumes reading from the pipe.
         let first = self.replication.master.pipe.as_ref().and_then(|pipe| pipe.peers.first().copied());
         if let Some(peer) = first.and_then(|(id, _)| self.replication.master.peer(id)) {
-            self.clients.schedule_write(peer.slot as usize);
+            self.clients.schedule_write(peer.index);
         }
     }
 
@@ -193,20 +194,20 @@ impl Server {
         };
         for id in peers {
             if let Some(peer) = self.replication.master.peer(id) {
-                self.send_pipe_chunk(peer.slot as usize);
+                self.send_pipe_chunk(peer.index);
             }
         }
     }
 
     /// Resumes a diskless transfer when a replica's socket is writable again.
-    pub(super) fn resume_pipe_transfer(&mut self, slot: usize) {
-        self.send_pipe_chunk(slot);
+    pub(super) fn resume_pipe_transfer(&mut self, client_index: ClientIndex) {
+        self.send_pipe_chunk(client_index);
         self.pump_sync_pipe();
     }
 
     /// Sends a replica the rest of the RDB chunk that was last read from the child's pipe.
-    fn send_pipe_chunk(&mut self, slot: usize) {
-        let client = &mut self.clients[slot];
+    fn send_pipe_chunk(&mut self, client_index: ClientIndex) {
+        let client = &mut self.clients[client_index];
         let id = client.id.0;
         let Some(pipe) = &mut self.replication.master.pipe else { return };
         let Some((_, sent)) = pipe.peers.iter_mut().find(|(peer, _)| *peer == id) else { return };
@@ -230,7 +231,7 @@ impl Server {
                 }
                 Err(error) => {
                     log::warn!("Diskless rdb transfer, write error sending DB to replica: {}", reason(&error));
-                    return self.clients.close_asap(slot);
+                    return self.clients.close_asap(client_index);
                 }
             }
         }

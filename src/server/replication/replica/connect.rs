@@ -70,7 +70,7 @@ impl Server {
             LinkState::Link(id) => self.links.close(&mut self.net, id),
             LinkState::Stream(client_ref) => {
                 if self.clients.find(client_ref).is_some() {
-                    self.kill_client(client_ref.slot as usize);
+                    self.kill_client(client_ref.index);
                 }
             }
         }
@@ -84,7 +84,7 @@ impl Server {
             LinkState::Stream(client_ref) => {
                 if let Some(out) = self.clients.find(client_ref).and_then(|client| client.push_buffer()) {
                     out.raw(bytes);
-                    self.clients.schedule_write(client_ref.slot as usize);
+                    self.clients.schedule_write(client_ref.index);
                 }
             }
         }

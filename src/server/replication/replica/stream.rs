@@ -12,7 +12,7 @@
 use super::LinkState;
 use crate::base::num;
 use crate::base::quote::repr;
-use crate::call::{Args, ClientRef, CmdError, Effects};
+use crate::call::{Args, ClientIndex, ClientRef, CmdError, Effects};
 use crate::command::spec::WRITE;
 use crate::config::Config;
 use crate::config::values::PropagationErrorBehavior;
@@ -67,28 +67,38 @@ impl Replication {
     pub(in crate::server) fn record_master_close_reason(
         &mut self,
         clients: &Clients,
-        slot: usize,
+        client_index: ClientIndex,
         reason: CloseReason,
     ) {
-        if clients[slot].flags.contains(Flags::MASTER)
+        if clients[client_index].flags.contains(Flags::MASTER)
             && let Some(replica) = &mut self.replica_state
         {
             replica.close_reason = Some(reason);
         }
     }
 
-    fn on_invalid_stream(&mut self, clients: &mut Clients, slot: usize, what: String) {
+    fn on_invalid_stream(&mut self, clients: &mut Clients, client_index: ClientIndex, what: String) {
         log::warn!("Invalid replication stream from the master. Disconnecting and requesting a full sync: {what}");
-        self.record_master_close_reason(clients, slot, CloseReason::InvalidStream(what));
-        clients.close_asap(slot);
+        self.record_master_close_reason(clients, client_index, CloseReason::InvalidStream(what));
+        clients.close_asap(client_index);
     }
 
     /// Disconnects from the master because its command uses a database that this server does not have. Continuing would
     /// apply writes to the wrong database.
-    fn on_missing_database(&mut self, clients: &mut Clients, config: &Config, slot: usize, args: Args<'_>) {
+    fn on_missing_database(
+        &mut self,
+        clients: &mut Clients,
+        config: &Config,
+        client_index: ClientIndex,
+        args: Args<'_>,
+    ) {
         let directive = if config.cluster_enabled { "cluster-databases" } else { "databases" };
         let words: Vec<String> = args.iter().take(4).map(quote).collect();
-        self.on_invalid_stream(clients, slot, format!("'{}' requires a higher '{directive}' setting", words.join(" ")));
+        self.on_invalid_stream(
+            clients,
+            client_index,
+            format!("'{}' requires a higher '{directive}' setting", words.join(" ")),
+        );
     }
 }
 
@@ -105,12 +115,12 @@ impl Server {
         };
         let Some(Released { stream, unread, unsent }) = released else { return };
         replica.head = unread;
-        let Some(slot) = self.register_client(stream) else {
+        let Some(client_index) = self.register_client(stream) else {
             on_master_registration_failed(self);
             return;
         };
         let selected = self.ks.selectable_database(db.unwrap_or(0).into());
-        let client = &mut self.clients[slot];
+        let client = &mut self.clients[client_index];
         client.flags.insert(Flags::AUTHENTICATED);
         client.flags.insert(Flags::MASTER);
         client.flags.remove(Flags::RESTRICTED);
@@ -119,8 +129,8 @@ impl Server {
         // The socket options do not affect correctness, so errors are ignored.
         let _ = client.stream.set_client_options(self.config.tcp_keepalive);
         client.reply.raw(&unsent);
-        let client_ref = client.reference(slot);
-        self.clients.schedule_write(slot);
+        let client_ref = client.reference(client_index);
+        self.clients.schedule_write(client_index);
         if let Some(replica) = &mut self.replication.replica_state {
             replica.link_state = LinkState::Stream(client_ref);
             replica.lacks_database = selected.is_none();
@@ -133,12 +143,12 @@ impl Server {
         let head = std::mem::take(&mut replica.head);
         let LinkState::Stream(client_ref) = replica.link_state else { return };
         replica.link.on_stream_read(self.clock.steady(), head.len() as u64);
-        let slot = client_ref.slot as usize;
+        let client_index = client_ref.index;
         if let Some(client) = self.clients.find(client_ref)
             && !head.is_empty()
         {
             client.input.extend_from_slice(&head);
-            self.process_input(slot);
+            self.process_input(client_index);
         }
     }
 
@@ -166,19 +176,26 @@ impl Server {
     }
 
     /// Executes the complete commands of the replication stream in `buf`. Returns the number of bytes consumed.
-    pub(in crate::server) fn process_stream(&mut self, slot: usize, buf: &mut [u8]) -> usize {
+    pub(in crate::server) fn process_stream(&mut self, client_index: ClientIndex, buf: &mut [u8]) -> usize {
         let mut scratch = self.exec.buffers.scratch.take().unwrap_or_default();
         let BatchScratch { batch, prefetcher, fx } = &mut *scratch;
         let mut reply = ReplyBuf::new(Proto::Resp2);
-        let mut partial = self.clients[slot].partial.take();
+        let mut partial = self.clients[client_index].partial.take();
         self.exec.start_timing();
         self.exec.input_len = buf.len();
         let mut at = 0;
         loop {
             let begin = at;
             let progress = request::parse(buf, at, &mut partial, LIMITS, batch);
-            prefetcher.prepare(&self.registry, &self.ks.db(self.clients[slot].db).entries, buf, batch);
-            match self.run_stream_batch(slot, &buf[..progress.consumed], begin, (batch, prefetcher), &mut reply, fx) {
+            prefetcher.prepare(&self.registry, &self.ks.db(self.clients[client_index].db).entries, buf, batch);
+            match self.run_stream_batch(
+                client_index,
+                &buf[..progress.consumed],
+                begin,
+                (batch, prefetcher),
+                &mut reply,
+                fx,
+            ) {
                 Ok(()) => at = progress.consumed,
                 Err(end) => {
                     partial = None;
@@ -192,7 +209,7 @@ impl Server {
                 End::Error(error) => {
                     let text = String::from_utf8_lossy(&error.message()).into_owned();
                     let head = quote(&buf[at..buf.len().min(at + 64)]);
-                    self.replication.on_invalid_stream(&mut self.clients, slot, format!("{text}: '{head}'"));
+                    self.replication.on_invalid_stream(&mut self.clients, client_index, format!("{text}: '{head}'"));
                     at = buf.len();
                     break;
                 }
@@ -200,7 +217,7 @@ impl Server {
         }
         self.stats.flush_counts(fx);
         self.exec.buffers.scratch = Some(scratch);
-        self.clients[slot].partial = partial;
+        self.clients[client_index].partial = partial;
         self.record_applied_offset();
         at
     }
@@ -209,7 +226,7 @@ impl Server {
     /// consumed.
     fn run_stream_batch(
         &mut self,
-        slot: usize,
+        client_index: ClientIndex,
         buf: &[u8],
         begin: usize,
         (batch, prefetcher): (&Batch, &Prefetcher),
@@ -223,19 +240,23 @@ impl Server {
             let first = buf[start..end].iter().find(|byte| !matches!(byte, b'\r' | b'\n'));
             if first != Some(&b'*') {
                 let head = quote(&buf[start..end]);
-                self.replication.on_invalid_stream(&mut self.clients, slot, format!("an inline command: '{head}'"));
+                self.replication.on_invalid_stream(
+                    &mut self.clients,
+                    client_index,
+                    format!("an inline command: '{head}'"),
+                );
                 return Err(buf.len());
             }
             let args = Args::new(buf, batch.spans(command));
             let known = prefetcher.get(i).command_id(&self.registry, args);
-            if known.is_ok_and(|(command_id, _)| self.stream_must_wait(slot, command_id, args)) {
+            if known.is_ok_and(|(command_id, _)| self.stream_must_wait(client_index, command_id, args)) {
                 return Err(start);
             }
-            self.run_stream_command(slot, known, args, reply, fx);
+            self.run_stream_command(client_index, known, args, reply, fx);
             reply.truncate(0);
-            self.on_master_command_applied(slot, &buf[start..end]);
+            self.on_master_command_applied(client_index, &buf[start..end]);
             start = end;
-            if self.clients[slot].flags.intersects(Flags::STOPPED) {
+            if self.clients[client_index].flags.intersects(Flags::STOPPED) {
                 return Err(end);
             }
         }
@@ -244,17 +265,17 @@ impl Server {
 
     /// Returns true, and parks the master's client until the pause ends, if a client pause applies to this command. The
     /// dataset must not change during a pause.
-    fn stream_must_wait(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) -> bool {
-        let waits = self.pause.is_on() && self.must_postpone(slot, command_id, args);
+    fn stream_must_wait(&mut self, client_index: ClientIndex, command_id: CommandId, args: Args<'_>) -> bool {
+        let waits = self.pause.is_on() && self.must_postpone(client_index, command_id, args);
         if waits {
-            self.pause.park_stream(&mut self.clients, slot);
+            self.pause.park_stream(&mut self.clients, client_index);
         }
         waits
     }
 
     fn run_stream_command(
         &mut self,
-        slot: usize,
+        client_index: ClientIndex,
         known: Result<(CommandId, Args<'_>), Unknown>,
         args: Args<'_>,
         reply: &mut ReplyBuf,
@@ -267,23 +288,23 @@ impl Server {
             Ok(known) => known,
             Err(unknown) => {
                 let error = dispatch::unknown_command(self, unknown, args);
-                return self.reject_master_command(slot, "<unknown>", &error);
+                return self.reject_master_command(client_index, "<unknown>", &error);
             }
         };
         let spec = &self.registry.entry(command_id).spec;
         let name = spec.name;
         if !spec.arity_fits(args.len()) {
-            return self.reject_master_command(slot, name, &CmdError::Arity(name.into()));
+            return self.reject_master_command(client_index, name, &CmdError::Arity(name.into()));
         }
         if self.targets_missing_database(command_id, args) {
             // Disconnect now, before MULTI can queue the command, or later commands would go to the wrong database.
-            return self.replication.on_missing_database(&mut self.clients, &self.config, slot, args);
+            return self.replication.on_missing_database(&mut self.clients, &self.config, client_index, args);
         }
-        let client = &mut self.clients[slot];
+        let client = &mut self.clients[client_index];
         client.last_command = Some(command_id);
         client.requests += 1;
         if client.flags.contains(Flags::MULTI) && !dispatch::runs_inside_multi(name) {
-            return dispatch::queue(self, slot, command_id, args);
+            return dispatch::queue(self, client_index, command_id, args);
         }
         if name == "exists" && slot_records::is_marker(args) {
             return slot_records::propagate_marker(self, args.get(1));
@@ -292,14 +313,14 @@ impl Server {
             self.warn_replica_disk_error();
         }
         self.perform_evictions(None);
-        let caller = self.clients[slot].caller(slot);
+        let caller = self.clients[client_index].caller(client_index);
         self.call(command_id, args, &caller, reply, fx);
         self.finish_unit(command_id, args, &caller, fx);
         if reply.bytes().first() == Some(&b'-') {
             let text = quote(reply.bytes().trim_ascii_end());
             let lacks_database = text.contains("DB index") || text.contains("not allowed in cluster mode");
             if ["swapdb", "move", "copy"].contains(&name) && lacks_database {
-                return self.replication.on_missing_database(&mut self.clients, &self.config, slot, args);
+                return self.replication.on_missing_database(&mut self.clients, &self.config, client_index, args);
             }
             self.log_master_command_error(name, &text);
         }
@@ -317,8 +338,8 @@ impl Server {
     }
 
     /// Handles a command from the master that is unknown or has the wrong arity, and so cannot be executed.
-    fn reject_master_command(&mut self, slot: usize, name: &str, error: &CmdError) {
-        let flags = &mut self.clients[slot].flags;
+    fn reject_master_command(&mut self, client_index: ClientIndex, name: &str, error: &CmdError) {
+        let flags = &mut self.clients[client_index].flags;
         if flags.contains(Flags::MULTI) {
             flags.insert(Flags::DIRTY_EXEC);
         }
@@ -378,8 +399,8 @@ impl Server {
 
     /// Appends an executed command from the master to the backlog and advances the replication offset. Inside a
     /// transaction, buffers the bytes until EXEC.
-    fn on_master_command_applied(&mut self, slot: usize, bytes: &[u8]) {
-        let client = &self.clients[slot];
+    fn on_master_command_applied(&mut self, client_index: ClientIndex, bytes: &[u8]) {
+        let client = &self.clients[client_index];
         let (open, db) = (client.flags.contains(Flags::MULTI), client.db.0);
         let replication = &mut self.replication;
         let Some(replica) = &mut replication.replica_state else { return };

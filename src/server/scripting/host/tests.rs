@@ -6,7 +6,7 @@ use mio::net::UnixStream;
 
 use super::*;
 use crate::call::effects::Targets;
-use crate::call::{Class, DbId};
+use crate::call::{Class, ClientIndex, DbId};
 use crate::config::{Config, MasterAddr, Mode};
 use crate::resp::Argv;
 use crate::server::client::Flags as ClientFlags;
@@ -15,7 +15,9 @@ use crate::server::exec::propagate::{Feed, Wrap};
 use crate::server::startup;
 use crate::sys::clock::Clock;
 
-/// Returns a server and the peer ends of two connections. The client in slot 0 runs the scripts.
+const FIRST: ClientIndex = ClientIndex(0);
+
+/// Returns a server and the peer ends of two connections. The first client runs the scripts.
 fn server() -> (Box<Server>, [UnixStream; 2]) {
     let mut srv = startup::build(&[], Config::default(), None, Clock::new(), Mode::Server).unwrap();
     let far = [0, 1].map(|_| {
@@ -34,7 +36,7 @@ fn eval() -> (ScriptKind, Args<'static>) {
 /// Runs the requests as one script. Returns their replies and the combined effects.
 fn run(srv: &mut Server, permissions: ScriptPermissions, script: &[&str]) -> (Vec<String>, Effects) {
     let mut fx = Effects::default();
-    let caller = srv.clients[0].caller(0);
+    let caller = srv.clients[FIRST].caller(FIRST);
     let replies = srv.host_script(eval(), caller, &mut fx, permissions, |host| {
         let reply = |line: &&str| {
             let words: Vec<&[u8]> = line.split_whitespace().map(str::as_bytes).collect();
@@ -125,8 +127,8 @@ fn script_never_blocks_and_select_does_not_affect_the_caller() {
     let script = ["SELECT 3", "SET k v", "SELECT 99", "GET k"];
     let (replies, _) = run(&mut srv, ScriptPermissions::default(), &script);
     assert_eq!(replies[3], "$1\r\nv\r\n");
-    assert!(!srv.clients[0].flags.contains(ClientFlags::BLOCKED));
-    assert_eq!((srv.clients[0].db, srv.ks.db(DbId(3)).entries.len()), (DbId(0), 1));
+    assert!(!srv.clients[FIRST].flags.contains(ClientFlags::BLOCKED));
+    assert_eq!((srv.clients[FIRST].db, srv.ks.db(DbId(3)).entries.len()), (DbId(0), 1));
 }
 
 #[test]
@@ -142,10 +144,10 @@ fn slow_script_serves_other_clients() {
     let (mut srv, mut far) = server();
     far[0].write_all(b"PING\r\n").unwrap();
     far[1].write_all(b"GET a\r\nDISCARD\r\n").unwrap();
-    let caller = srv.clients[0].caller(0);
+    let caller = srv.clients[FIRST].caller(FIRST);
     let mut fx = Effects::default();
     srv.config.busy_reply_threshold = 1;
-    let reply = srv.take_reply(0);
+    let reply = srv.take_reply(FIRST);
     srv.exec.open_unit(&mut srv.clock);
     let verdict = srv.host_script(eval(), caller, &mut fx, ScriptPermissions::default(), |host| {
         host.call(Args::of(&Argv::from_args(&[b"SET", b"a", b"1"])), &mut ReplyBuf::default());
@@ -166,7 +168,7 @@ fn slow_script_serves_other_clients() {
     assert!(received.ends_with("\r\n-ERR DISCARD without MULTI\r\n"), "{received}");
     // The client that runs the script has no reply yet, because its pipelined command has not run.
     assert!(far[0].read(&mut [0; 16]).is_err());
-    srv.restore_reply(0, reply);
+    srv.restore_reply(FIRST, reply);
     srv.serve_events(0);
     srv.write_replies();
     let mut received = [0; 16];
@@ -185,8 +187,8 @@ fn slow_script_serves_other_clients() {
 fn slow_script_serves_other_clients_between_its_commands() {
     let (mut srv, mut far) = server();
     srv.config.busy_reply_threshold = 5;
-    let (caller, mut fx) = (srv.clients[0].caller(0), Effects::default());
-    let reply = srv.take_reply(0);
+    let (caller, mut fx) = (srv.clients[FIRST].caller(FIRST), Effects::default());
+    let reply = srv.take_reply(FIRST);
     srv.host_script(eval(), caller, &mut fx, ScriptPermissions::default(), |host| {
         let mut call = |line: &[&[u8]]| host.call(Args::of(&Argv::from_args(line)), &mut ReplyBuf::default());
         for _ in 0..3 {
@@ -201,7 +203,7 @@ fn slow_script_serves_other_clients_between_its_commands() {
         far[1].write_all(b"SCRIPT KILL\r\n").unwrap();
         assert_eq!(call(&[b"GET", b"a"]), Verdict::Stop);
     });
-    srv.restore_reply(0, reply);
+    srv.restore_reply(FIRST, reply);
 }
 
 #[test]
@@ -246,7 +248,7 @@ fn lazy_expiry_is_propagated_despite_set_repl_none() {
     std::thread::sleep(std::time::Duration::from_millis(3));
     srv.clock.refresh();
     srv.exec.effect_mask.ops = true;
-    let (caller, mut fx) = (srv.clients[0].caller(0), Effects::default());
+    let (caller, mut fx) = (srv.clients[FIRST].caller(FIRST), Effects::default());
     srv.host_script(eval(), caller, &mut fx, ScriptPermissions::default(), |host| {
         host.set_propagation(false, false);
         for line in [&[b"SET".as_slice(), b"a", b"1"][..], &[b"INCR", b"over"], &[b"HSET", b"h", b"f", b"2"]] {
@@ -270,7 +272,7 @@ fn aof_script_affects_no_client_and_sees_expired_keys() {
         }
     });
     assert_eq!(replies.bytes(), b":6\r\n+OK\r\n+PONG\r\n+OK\r\n");
-    assert_eq!((srv.clients[0].db, srv.ks.db(DbId(3)).entries.len(), srv.clients.len()), (DbId(0), 1, 2));
+    assert_eq!((srv.clients[FIRST].db, srv.ks.db(DbId(3)).entries.len(), srv.clients.len()), (DbId(0), 1, 2));
 }
 
 #[test]
