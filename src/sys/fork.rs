@@ -23,10 +23,11 @@ use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 pub use nix::unistd::Pid;
 use nix::unistd::{getppid, pipe2};
 
-use crate::sys::{crash, file_lock, log, signals};
+use crate::sys::{crash, file_lock, log, preload, signals};
 
 /// Forks a child that runs `work` and exits with the returned code. Returns the child's pid in the parent.
 pub(crate) fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
+    preload::wait();
     // SAFETY: the caller is the main thread, and the background threads hold no lock that the child uses. The child
     // does not touch their job queues, and the allocator handles its own locks at the fork.
     match unsafe { nix::unistd::fork() }? {

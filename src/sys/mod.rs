@@ -30,6 +30,7 @@ pub(crate) mod memory_test;
 pub(crate) mod notify;
 pub(crate) mod path_slot;
 pub(crate) mod pipe;
+pub mod preload;
 pub mod process;
 pub(crate) mod procfs;
 pub(crate) mod random;

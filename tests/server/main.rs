@@ -77,6 +77,7 @@ mod replication;
 mod runbook_cluster;
 mod scripting;
 mod search;
+mod search_chinese;
 mod search_lifecycle;
 mod seccomp;
 mod sentinel;

@@ -5,7 +5,7 @@
 //! | `schema/`, `filter` | the definition of an index |
 //! | `index/` | the contents of an index |
 //! | `query/` | parsing, planning, evaluating and scoring queries |
-//! | `document`, `text`, `geo` | reading values, and analysing them |
+//! | `document`, `text`, `chinese`, `geo` | reading values, and analysing them |
 //! | `aggregate/` | FT.AGGREGATE, its expressions and its cursors |
 //! | `suggestions`, `dictionaries` | the FT.SUG* and FT.DICT* commands |
 //! | `commands/` | the command handlers |
@@ -18,6 +18,7 @@
 
 pub mod aggregate;
 mod args;
+mod chinese;
 pub(crate) mod commands;
 pub(crate) mod deadline;
 mod dictionaries;
@@ -76,6 +77,11 @@ impl Search {
     #[inline]
     pub(crate) fn has_work(&self) -> bool {
         self.has_work
+    }
+
+    /// Returns a slow function that loads what an index will need. The caller should run it on another thread.
+    pub fn preload(&self) -> Option<fn()> {
+        self.indexes.values().any(|index| index.definition.can_hold_chinese()).then_some(chinese::load_dictionary)
     }
 
     /// Updates the indexes for one change of the dataset.

@@ -109,6 +109,8 @@ const LANGUAGES: [(&str, Option<Algorithm>); 29] = [
 ];
 
 impl Language {
+    pub(super) const CHINESE: Language = Language(4);
+
     pub(super) fn from_name(name: &[u8]) -> Option<Language> {
         LANGUAGES.iter().position(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())).map(|i| Language(i as u8))
     }
@@ -125,8 +127,8 @@ impl Language {
         LANGUAGES[usize::from(self.0)].0
     }
 
-    pub(super) fn has_stemmer(self) -> bool {
-        LANGUAGES[usize::from(self.0)].1.is_some()
+    pub(super) fn is_supported(self) -> bool {
+        self == Language::CHINESE || LANGUAGES[usize::from(self.0)].1.is_some()
     }
 
     /// Returns the stem of a lower-case word, preceded by [`STEM_MARK`], or `None` if the word cannot be stemmed.

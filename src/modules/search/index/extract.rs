@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use super::record::Statistics;
 use crate::base::float;
 use crate::modules::json::{Budget, Json, JsonRef};
+use crate::modules::search::chinese;
 use crate::modules::search::document::{Document, FieldPath, bytes_of};
 use crate::modules::search::geo::Point;
 use crate::modules::search::schema::{Definition, Field, FieldKind, FieldOptions, VectorSpec};
@@ -148,6 +149,10 @@ impl Extractor<'_> {
             if string.is_empty() && field.has(FieldOptions::INDEX_EMPTY) && self.count_value() {
                 add_position(&mut terms, b"", self.position);
             }
+            if self.language == Language::CHINESE {
+                self.add_chinese_words(string, &mut terms);
+                continue;
+            }
             text::for_each_word(string, |word| {
                 if !self.definition.is_stop_word(word) && self.count_value() {
                     self.position = self.position.saturating_add(1);
@@ -165,6 +170,18 @@ impl Extractor<'_> {
             stems.into_iter().for_each(|(stem, positions)| terms.entry(stem).or_default().extend(positions));
         }
         terms
+    }
+
+    fn add_chinese_words(&mut self, string: &[u8], terms: &mut Terms) {
+        let definition = self.definition;
+        for (_, word) in chinese::words(string).filter(|(_, word)| !definition.is_stop_word(word)) {
+            chinese::for_each_term(&word, |range, is_part| {
+                if self.count_value() {
+                    self.position = self.position.saturating_add(is_part.into());
+                    add_position(terms, &word[range], self.position);
+                }
+            });
+        }
     }
 
     fn tags(&mut self, field: &Field, strings: &[&[u8]], separator: Option<u8>, is_case_sensitive: bool) -> Terms {

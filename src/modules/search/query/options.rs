@@ -86,7 +86,7 @@ impl<'a> QueryOptions<'a> {
             b"LANGUAGE" => {
                 let language =
                     Language::from_name(rest.value("LANGUAGE")?).ok_or(CmdError::Fixed("No such language"))?;
-                if !language.has_stemmer() {
+                if !language.is_supported() {
                     return Err(unsupported(format!("LANGUAGE {}", language.name())));
                 }
                 self.language = Some(language);

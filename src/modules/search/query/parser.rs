@@ -7,6 +7,7 @@
 //!
 //! Counterpart in C Redis: `parser.y` of RediSearch's two query parsers.
 
+mod chinese;
 mod clauses;
 
 use super::QueryOptions;
@@ -66,6 +67,12 @@ fn mask_of(definition: &Definition, number: usize) -> FieldMask {
 
 fn combine(mut operands: Vec<Node>, kind: impl FnOnce(Vec<Node>) -> Kind) -> Option<Node> {
     if operands.len() > 1 { Some(kind(operands).into()) } else { operands.pop() }
+}
+
+/// Returns the operand that needs the patterns at consecutive positions.
+fn phrase_of(mask: FieldMask, patterns: impl Iterator<Item = Pattern>) -> Option<Node> {
+    let operands = patterns.map(|pattern| Kind::Text(mask, pattern).into()).collect();
+    combine(operands, |operands| Kind::And(operands, Proximity::PHRASE))
 }
 
 impl<'a> Parser<'a> {
@@ -195,9 +202,14 @@ impl<'a> Parser<'a> {
             }
             Token::Word(word) => self.words(word, mask),
             Token::Quoted(text) => self.phrase(text, mask),
+            Token::Parameter(name) => {
+                let value = self.parameter(name)?;
+                self.word(value, folded(value), mask)
+            }
             token => {
                 let pattern = self.text_pattern(token)?;
-                self.text(mask, pattern).map(Some)
+                let segmented = self.chinese_pattern(&pattern, mask)?;
+                Ok(combine([self.text(mask, pattern)?].into_iter().chain(segmented).collect(), Kind::Or))
             }
         }
     }
@@ -205,9 +217,10 @@ impl<'a> Parser<'a> {
     /// Parses a word. In dialect 1, also parses the words that follow it.
     fn words(&mut self, first: &[u8], mask: FieldMask) -> Parsed {
         let (mut operands, mut next) = (Vec::new(), Some(first));
-        while let Some(word) = next.take().map(|word| folded(&unescape(word))) {
+        while let Some(text) = next.take() {
+            let word = folded(&unescape(text));
             if self.options.keeps_stop_words || !self.definition.is_stop_word(&word) {
-                operands.push(self.text(mask, Pattern::Word(word))?);
+                operands.extend(self.word(text, word, mask)?);
             }
             if let (false, Token::Word(word)) = (self.is_modern(), self.lexer.peek()) {
                 self.lexer.advance();
@@ -216,6 +229,14 @@ impl<'a> Parser<'a> {
             }
         }
         Ok(self.intersection(operands))
+    }
+
+    /// Returns the operand for `word`, which the query spells as `text`.
+    fn word(&mut self, text: &[u8], word: Vec<u8>, mask: FieldMask) -> Parsed {
+        if !text.is_empty() && self.is_chinese(text) {
+            return self.chinese_words(text, word, mask);
+        }
+        self.text(mask, Pattern::Word(word)).map(Some)
     }
 
     fn phrase(&mut self, text: &[u8], mask: FieldMask) -> Parsed {
@@ -228,14 +249,17 @@ impl<'a> Parser<'a> {
             }
             return Ok(Some(Kind::Text(mask, Pattern::Exact(Vec::new())).into()));
         }
-        let mut operands = Vec::new();
+        let mut words = Vec::new();
         text::for_each_word(text, |word| {
             if !self.definition.is_stop_word(word) && self.count_operand().is_ok() {
-                operands.push(Kind::Text(mask, Pattern::Exact(word.to_vec())).into());
+                words.push(word.to_vec());
             }
         });
         self.count_operand()?;
-        Ok(combine(operands, |operands| Kind::And(operands, Proximity::PHRASE)))
+        if self.is_chinese(text) {
+            return self.chinese_phrase(text, words, mask);
+        }
+        Ok(phrase_of(mask, words.into_iter().map(Pattern::Exact)))
     }
 
     fn text_fields(&self, mask: FieldMask) -> impl Iterator<Item = &'a Field> {
@@ -251,10 +275,9 @@ impl<'a> Parser<'a> {
         Ok(Kind::Text(mask, pattern).into())
     }
 
-    /// Parses the pattern that starts with `token` and is not a plain word.
+    /// Parses the pattern that starts with `token` and is not a word or a parameter.
     fn text_pattern(&mut self, token: Token<'a>) -> Result<Pattern, CmdError> {
         match token {
-            Token::Parameter(name) => Ok(Pattern::Word(folded(self.parameter(name)?))),
             Token::Symbol(b'%') => {
                 let distance = 1 + (1..MAX_EDIT_DISTANCE).take_while(|_| self.accept_symbol(b'%')).count();
                 let word = match self.lexer.advance() {

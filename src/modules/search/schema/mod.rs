@@ -368,12 +368,16 @@ impl Definition {
         self.filter.as_ref().map_or(Ok(()), |expression| filter::validate(expression))
     }
 
+    pub(super) fn can_hold_chinese(&self) -> bool {
+        self.language == Language::CHINESE || self.language_field.is_some()
+    }
+
     /// Returns the name of a feature that the definition uses and that is not implemented.
     pub(crate) fn missing_feature(&self) -> Option<String> {
         if self.temporary_ms.is_some() {
             return Some("TEMPORARY".to_owned());
         }
-        if !self.language.has_stemmer() {
+        if !self.language.is_supported() {
             return Some(format!("LANGUAGE {}", self.language.name()));
         }
         self.fields.iter().find_map(Field::missing_feature).map(str::to_owned)

@@ -1,0 +1,201 @@
+//! Search in Chinese text: segmentation of documents and queries, old snapshots, replicas, and the cost of the dictionary.
+
+use crate::harness::{Client, Reply, Server, TempDir, binary, status, wait_until};
+
+const CONFIG: &str = "save \"\"\nrepl-diskless-sync-delay 0\nsearch-timeout 0\n";
+
+/// The texts of `d:1` to `d:9`.
+const TEXTS: [&str; 9] = [
+    "无线蓝牙耳机，降噪效果很好，续航三十小时",
+    "不锈钢保温杯，容量很大，适合户外旅行",
+    "这款iPhone15手机的电池很耐用，屏幕也很清晰。",
+    "儿童运动鞋，鞋底柔软，孩子很喜欢！",
+    "耳机收到了，音质不错，就是快递有点慢",
+    "机械键盘手感舒服，快递第二天就到了",
+    "wireless keyboard",
+    "「蘋果電腦」ＵＳＢ接口\u{3000}２０２４年、重1.5公斤 wi\\-fi",
+    "中华人民共和国成立了",
+];
+
+/// Queries, each with the numbers of the texts that it finds.
+const QUERIES: &[(&str, &str)] = &[
+    ("耳机", "15"),
+    // Text 6 has both characters, but not the word.
+    ("手机", "3"),
+    ("冰箱", ""),
+    ("keyboard", "7"),
+    ("耳机 快递", "5"),
+    ("屏幕|键盘", "36"),
+    ("快递 -耳机", "6"),
+    ("@t:旅行", "2"),
+    // Several words without spaces, or with full-width punctuation.
+    ("快递耳机", "5"),
+    ("无线蓝牙耳机", "1"),
+    ("耳机，快递？", "5"),
+    ("耳机 -音质快递", "1"),
+    // Compounds and the words in them.
+    ("保温杯", "2"),
+    ("保温", "2"),
+    ("华人 共和国", "9"),
+    ("\"蓝牙耳机\"", "1"),
+    ("\"耳机蓝牙\"", ""),
+    ("\"无线耳机\"", ""),
+    ("\"耳机。降噪\"", "1"),
+    ("\"保温杯 容量\"", "2"),
+    ("\"不锈钢保温\"", "2"),
+    ("\"人民共和国成立\"", "9"),
+    ("(保温杯 容量)=>{$slop:0;$inorder:true}", "2"),
+    ("(容量 保温杯)=>{$slop:0;$inorder:true}", ""),
+    ("耳*", "15"),
+    ("无线蓝*", "1"),
+    ("无线耳*", ""),
+    ("*牙耳机", "1"),
+    ("%保暖杯%", "2"),
+    // Latin words and numbers.
+    ("IPHONE15", "3"),
+    ("iphone15手机", "3"),
+    ("iph*", "3"),
+    ("usb 2024", "8"),
+    ("ｕｓｂ接口", "8"),
+    ("\"1.5公斤\"", "8"),
+    ("wi\\-fi", "8"),
+    ("ｕｓｂ接*", "8"),
+    // Traditional and simplified characters are different.
+    ("蘋果 電腦", "8"),
+    ("\"蘋果電腦\"", "8"),
+    ("電*", "8"),
+    ("苹果", ""),
+];
+
+#[track_caller]
+fn create(client: &mut Client, options: &str) {
+    let command = format!("FT.CREATE i {options} SCHEMA t TEXT");
+    assert_eq!(client.call(&command.split_whitespace().collect::<Vec<_>>()), status("OK"));
+}
+
+/// Starts a server with the texts in the index `i`. The field `l` has their language.
+fn start(options: &str) -> (Server, Client) {
+    let server = Server::with_config(CONFIG);
+    let mut client = server.client();
+    create(&mut client, options);
+    for (number, text) in (1..).zip(TEXTS) {
+        let language = if text.is_ascii() { "english" } else { "chinese" };
+        assert_eq!(client.call(&["HSET", &format!("d:{number}"), "t", text, "l", language]), Reply::Int(2));
+    }
+    (server, client)
+}
+
+/// Returns the numbers of the texts that a query finds, in ascending order.
+#[track_caller]
+fn found(client: &mut Client, query: &str, options: &[&str]) -> String {
+    let reply = client.call(&[&["FT.SEARCH", "i", query, "NOCONTENT"], options].concat());
+    let mut numbers: Vec<_> = reply.list()[1..].iter().map(|key| key.text().replace("d:", "")).collect();
+    numbers.sort();
+    numbers.concat()
+}
+
+#[track_caller]
+fn assert_queries(client: &mut Client, options: &[&str]) {
+    let results = QUERIES.iter().map(|(query, expected)| (query, expected, found(client, query, options)));
+    let wrong: Vec<_> = results.filter(|(_, expected, found)| *expected != found).collect();
+    assert!(wrong.is_empty(), "query, expected and found with {options:?}: {wrong:?}");
+}
+
+#[test]
+fn search_chinese_index_finds_words_inside_sentences() {
+    let (_server, client) = &mut start("LANGUAGE chinese");
+    for options in [&[][..], &["DIALECT", "2"], &["LANGUAGE", "chinese"], &["VERBATIM"]] {
+        assert_queries(client, options);
+    }
+    assert_eq!(found(client, "$q", &["PARAMS", "2", "q", "快递 耳机", "DIALECT", "2"]), "5");
+    assert_eq!(found(client, "耳机 ， \"。\" 快递", &[]), "5");
+    assert_eq!(found(client, "快递耳机", &["LANGUAGE", "english"]), "");
+    assert_eq!(client.call(&["FT.SYNUPDATE", "i", "g", "耳机", "耳麦"]), status("OK"));
+    assert_eq!(found(client, "蓝牙耳麦", &[]), "1");
+    let reply = client.call(&["FT.SEARCH", "i", &"耳机".repeat(100_001)]);
+    assert!(matches!(&reply, Reply::Error(text) if text.contains("operands")), "{reply:?}");
+}
+
+#[test]
+fn search_chinese_documents_name_their_language_in_a_field() {
+    let (_server, client) = &mut start("LANGUAGE_FIELD l");
+    assert_queries(client, &[]);
+    assert_queries(client, &["LANGUAGE", "chinese"]);
+    assert_eq!(found(client, "keyboards", &[]), "7");
+    // A document in another language is not segmented, and is still found by its whole text.
+    client.call(&["HSET", "d:1", "l", "english", "t", "无线蓝牙耳机"]);
+    for (query, expected) in [("耳机", "5"), ("无线蓝牙耳机", "1"), ("\"无线蓝牙耳机\"", "1"), ("无线蓝*", "1")]
+    {
+        assert_eq!(found(client, query, &["LANGUAGE", "chinese"]), expected, "{query}");
+    }
+}
+
+#[test]
+fn search_chinese_stop_words_are_whole_words() {
+    let (_server, client) = &mut start("LANGUAGE chinese STOPWORDS 2 的 杯");
+    for (query, expected) in [("的", ""), ("蓝牙的耳机", "1"), ("\"手机电池\"", "3"), ("\"保温容量\"", "")]
+    {
+        assert_eq!(found(client, query, &[]), expected, "{query}");
+    }
+}
+
+#[test]
+fn search_chinese_index_that_was_saved_without_segmentation_finds_words() {
+    // Release b55a9584 saved the texts in an index with `LANGUAGE chinese`, which it had loaded from a snapshot.
+    let dir = TempDir::new();
+    std::fs::write(dir.join("dump.rdb"), include_bytes!("../data/search/chinese.rdb")).unwrap();
+    let server = Server::in_dir(dir, CONFIG);
+    assert_queries(&mut server.client(), &[]);
+    assert!(!server.log().contains("no effect"), "{}", server.log());
+}
+
+#[test]
+fn search_chinese_replica_gives_the_scores_of_its_master() {
+    let (server, master) = &mut start("LANGUAGE chinese");
+    let replica = Server::with_config(&format!("{CONFIG}replicaof 127.0.0.1 {}\n", server.port));
+    let replica = &mut replica.client();
+    wait_until("the full sync", || replica.info("master_link_status") == "up");
+    master.call(&["HSET", "d:0", "t", "保温杯和蓝牙耳机一起寄来了"]);
+    wait_until("the write", || found(replica, "保温杯", &[]) == "02");
+    for (query, _) in QUERIES {
+        let command = ["FT.SEARCH", "i", query, "WITHSCORES", "NOCONTENT"];
+        assert_eq!(replica.call(&command), master.call(&command), "{query}");
+    }
+}
+
+fn has_dictionary(client: &mut Client) -> bool {
+    client.info("used_memory").parse::<u64>().unwrap() > 10_000_000
+}
+
+#[test]
+fn search_chinese_dictionary_is_not_loaded_for_other_indexes() {
+    let (_server, client) = &mut start("");
+    assert_eq!(found(client, "耳机", &["LANGUAGE", "chinese"]), "");
+    assert!(!has_dictionary(client));
+    client.call(&["FT.DROPINDEX", "i"]);
+    create(client, "LANGUAGE chinese");
+    wait_until("the scan", || found(client, "耳机", &[]) == "15");
+    assert!(has_dictionary(client));
+}
+
+#[test]
+fn search_chinese_dictionary_is_only_in_the_server() {
+    // A message of the code that decompresses the dictionary.
+    let has_loader = |path| memchr::memmem::find(&std::fs::read(path).unwrap(), b"buffer was corrupted").is_some();
+    assert!(has_loader(binary()));
+    for tool in ["redis-cli", "redis-benchmark", "redis-stat", "redis-check-aof", "redis-check-dump"] {
+        assert!(!has_loader(binary().with_file_name(tool)), "{tool}");
+    }
+}
+
+#[test]
+fn search_chinese_works_in_a_child_that_is_forked_while_the_dictionary_loads() {
+    let server = Server::with_config(CONFIG);
+    let client = &mut server.client();
+    create(client, "LANGUAGE chinese");
+    assert_eq!(client.call(&["SCRIPT", "DEBUG", "YES"]), status("OK"));
+    let script = "redis.call('HSET', 'd', 't', '蓝牙耳机') return redis.call('FT.SEARCH', 'i', '耳机')[1]";
+    client.call(&["EVAL", script, "0"]);
+    client.call(&["continue"]);
+    assert_eq!(client.reply(), Reply::Int(1));
+}
