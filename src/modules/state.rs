@@ -43,6 +43,11 @@ impl State {
         !self.search.is_empty() || !self.labels.is_empty()
     }
 
+    /// Returns a slow function that loads what the state will need. The caller should run it on another thread.
+    pub fn preload(&self) -> Option<fn()> {
+        self.search.preload()
+    }
+
     /// Updates the state for one change of the dataset.
     pub fn apply(&mut self, ks: &Keyspace, change: Change<'_>) {
         self.search.apply(change);
@@ -98,6 +103,11 @@ impl LoadedState {
     /// Accepts a module's record that belongs to no key.
     pub(crate) fn add_record(&mut self, record: AuxRecord) {
         self.search.add_record(record);
+    }
+
+    /// See [`State::preload`].
+    pub(crate) fn preload(&self) -> Option<fn()> {
+        self.search.preload()
     }
 
     /// Accepts an aux field. Returns false if it belongs to no module.

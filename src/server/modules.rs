@@ -14,6 +14,7 @@ use crate::server::Server;
 use crate::server::client::Flags;
 use crate::sys::bio::{Bio, Job};
 use crate::sys::clock::monotonic_ns;
+use crate::sys::preload;
 
 enum CallerPermissions<'a> {
     Unrestricted,
@@ -50,6 +51,7 @@ pub fn run(srv: &mut Server, handler: ContextHandler, call: &mut Call<'_>) -> Cm
         || srv.ks.db(DbId(0)).entries.hidden_len() > 0;
     let env = Environment { clock: monotonic_ns, permissions: &permissions, is_sharded };
     let result = handler(&mut Context::new(&mut srv.ks, &mut srv.subscribers.modules, env), call);
+    preload::start(srv.subscribers.modules.preload());
     srv.subscribers.refresh(&mut srv.ks);
     result
 }

@@ -179,6 +179,20 @@ fn search_chinese_dictionary_is_not_loaded_for_other_indexes() {
 }
 
 #[test]
+fn search_chinese_dictionary_is_loaded_before_its_first_use() {
+    for options in ["LANGUAGE chinese", "LANGUAGE_FIELD l"] {
+        let server = Server::with_config(CONFIG);
+        let client = &mut server.client();
+        create(client, options);
+        wait_until("the dictionary of a new index", || has_dictionary(client));
+        assert_eq!(client.call(&["SAVE"]), status("OK"));
+        let server = Server::in_dir(server.into_dir(), CONFIG);
+        let client = &mut server.client();
+        wait_until("the dictionary of a saved index", || has_dictionary(client));
+    }
+}
+
+#[test]
 fn search_chinese_dictionary_is_only_in_the_server() {
     // A message of the code that decompresses the dictionary.
     let has_loader = |path| memchr::memmem::find(&std::fs::read(path).unwrap(), b"buffer was corrupted").is_some();

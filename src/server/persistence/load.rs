@@ -38,7 +38,7 @@ use crate::server::modules;
 use crate::server::persistence::Persistence;
 use crate::server::scripting::functions::Functions;
 use crate::sys::log::{REDACTED, hides_user_data, user_data};
-use crate::sys::{clock, notify, temp_files};
+use crate::sys::{clock, notify, preload, temp_files};
 use crate::value::Value;
 
 /// Progress of a load. The public fields hold the values of the INFO fields of the same name.
@@ -543,7 +543,10 @@ impl Loader {
                     batch.set_last_offset(reader.offset());
                     self.delay.pause();
                 }
-                Item::ModuleRecord { record, .. } => self.modules.add_record(record),
+                Item::ModuleRecord { record, .. } => {
+                    self.modules.add_record(record);
+                    preload::start(self.modules.preload());
+                }
                 Item::Aux { name, value } if self.modules.add_aux_field(name, value) => {}
                 Item::Aux { name, value } => {
                     migrations.read_aux_field(name, value);

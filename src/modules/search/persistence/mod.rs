@@ -99,6 +99,11 @@ impl LoadedSearch {
         }
     }
 
+    /// See [`Search::preload`].
+    pub(crate) fn preload(&self) -> Option<fn()> {
+        self.search.preload()
+    }
+
     fn add_index(&mut self, definition: Definition) {
         if let Some(feature) = definition.missing_feature() {
             let name = shown(&definition.name);
