@@ -285,7 +285,7 @@ fn search_errors_have_the_texts_that_clients_expect() {
     for (command, expected) in [
         (CREATE, "Index already exists"),
         ("FT.DROPINDEX x", "Unknown Index name"),
-        ("FT.INFO x", "Unknown index name x: no such index"),
+        ("FT.INFO x", "Unknown index name. Index not found: x: no such index"),
         ("FT.SEARCH x *", "x: no such index"),
         ("FT.SEARCH i @g:{", "Syntax error at offset 3 near g"),
         ("FT.SEARCH i @x:{a} DIALECT 2", "Unknown field at offset 0 near x"),

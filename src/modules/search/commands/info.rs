@@ -142,8 +142,8 @@ impl Item<'_> {
 
 fn info(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let name = call.arg(1);
-    // Clients look for either of the two phrases.
-    let unknown = || CmdError::text(format!("Unknown index name {}: no such index", shown(name)));
+    // Clients look for any of the three phrases, and some only at the start or the end.
+    let unknown = || CmdError::text(format!("Unknown index name. Index not found: {}: no such index", shown(name)));
     let name = context.find(name)?.ok_or_else(unknown)?.definition.name.clone();
     let (index, db) = (context.search.indexes.get_mut(&name).ok_or_else(unknown)?, context.ks.db(INDEXED_DB));
     index.expire_fields(db, call.now, &mut Deadline::slice(context.env.clock));
