@@ -68,7 +68,6 @@ static UNSUPPORTED_DIRECTIVES: &[UnsupportedDirective] = &[
     entry("Redis 8.0", "search-multi-text-slop", "100"),
     entry("Redis 8.0", "search-no-gc", "no"),
     entry("Redis 8.0", "search-no-mem-pools", "no"),
-    entry("Redis 8.0", "search-on-timeout", "return"),
     entry("Redis 8.0", "search-partial-indexed-docs", "no"),
     entry("Redis 8.0", "search-raw-docid-encoding", "no"),
     entry("Redis 8.0", "search-tiered-hnsw-buffer-limit", "1024"),

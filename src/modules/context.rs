@@ -13,6 +13,7 @@ use super::state::State;
 use super::timeseries::LabelIndex;
 use crate::call::{Call, CmdResult, DbId};
 use crate::command::spec::Command;
+use crate::config::Config;
 use crate::keyspace::Keyspace;
 
 /// The handler of a command that needs the state of the modules.
@@ -29,12 +30,14 @@ pub enum KeyAccess {
     Delete,
 }
 
-/// The caller's access to keys that the request does not name, and that the server therefore has not checked.
+/// The caller's access to what the request does not name, and what the server therefore has not checked.
 pub trait Permissions {
     /// Returns true if the caller may read `key`.
     fn may_read(&self, db: DbId, key: &[u8]) -> bool;
     /// Returns true if the caller has this access to every key that begins with `prefix`.
     fn allows_prefix(&self, db: DbId, prefix: &[u8], access: KeyAccess) -> bool;
+    /// Returns true if the caller may run CONFIG SET.
+    fn may_configure(&self) -> bool;
 }
 
 /// What only the server knows about a call.
@@ -42,6 +45,8 @@ pub struct Environment<'a> {
     /// The clock for time limits. Unlike `Call::now`, it advances during the call.
     pub clock: Clock,
     pub permissions: &'a dyn Permissions,
+    /// A command may change only the directives of its module, which the server need not apply.
+    pub config: &'a mut Config,
     /// True if other nodes of a cluster serve some of the keys.
     pub is_sharded: bool,
 }

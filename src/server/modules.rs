@@ -5,8 +5,8 @@
 //!
 //! Counterpart in C Redis: the module API, as far as RediSearch and RedisTimeSeries use it.
 
-use crate::acl::User;
 use crate::acl::selector::Access;
+use crate::acl::{Commands, Request, User};
 use crate::call::{Call, CmdResult, DbId, Garbage};
 use crate::modules::context::{Context, ContextHandler, Environment, KeyAccess, Permissions};
 use crate::modules::state::LoadedState;
@@ -19,14 +19,14 @@ use crate::sys::preload;
 enum CallerPermissions<'a> {
     Unrestricted,
     /// The rules of a user. A user that has been deleted is `None`, and may access nothing.
-    Of(Option<&'a User>),
+    Of(Option<&'a User>, &'a Commands),
 }
 
 impl CallerPermissions<'_> {
     fn allow(&self, check: impl FnOnce(&User) -> bool) -> bool {
         match self {
             CallerPermissions::Unrestricted => true,
-            CallerPermissions::Of(user) => user.is_some_and(check),
+            CallerPermissions::Of(user, _) => user.is_some_and(check),
         }
     }
 }
@@ -39,17 +39,25 @@ impl Permissions for CallerPermissions<'_> {
     fn allows_prefix(&self, db: DbId, prefix: &[u8], access: KeyAccess) -> bool {
         self.allow(|user| user.allows_prefix(db, prefix, Access { read: true, write: access == KeyAccess::Delete }))
     }
+
+    fn may_configure(&self) -> bool {
+        let CallerPermissions::Of(_, commands) = self else { return true };
+        let Some(command) = commands.find(b"config|set") else { return false };
+        let request = Request { command, first_arg: None, databases: vec![], keys: vec![], channels: vec![] };
+        self.allow(|user| user.check(commands, &request).is_ok())
+    }
 }
 
 /// Runs a command that needs the state.
 pub fn run(srv: &mut Server, handler: ContextHandler, call: &mut Call<'_>) -> CmdResult {
     let client = srv.clients.get(call.caller.client.index).filter(|_| !call.caller.must_obey());
     let user = client.filter(|client| client.flags.contains(Flags::RESTRICTED)).and_then(|client| client.user);
-    let permissions = user.map_or(CallerPermissions::Unrestricted, |id| CallerPermissions::Of(srv.acl.users.get(id)));
+    let permissions = user
+        .map_or(CallerPermissions::Unrestricted, |id| CallerPermissions::Of(srv.acl.users.get(id), &srv.acl.commands));
     // The state also covers the hidden keys of a slot import, so the node counts as one of several shards meanwhile.
     let is_sharded = srv.cluster.as_ref().is_some_and(|node| node.core.nodes().slot_owners().nth(1).is_some())
         || srv.ks.db(DbId(0)).entries.hidden_len() > 0;
-    let env = Environment { clock: monotonic_ns, permissions: &permissions, is_sharded };
+    let env = Environment { clock: monotonic_ns, permissions: &permissions, config: &mut srv.config, is_sharded };
     let result = handler(&mut Context::new(&mut srv.ks, &mut srv.subscribers.modules, env), call);
     preload::start(srv.subscribers.modules.preload());
     srv.subscribers.refresh(&mut srv.ks);

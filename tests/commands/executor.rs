@@ -15,6 +15,7 @@ use redstart::call::effects::{Replicate, Targets};
 use redstart::call::{Args, Call, Caller, Class, CmdError, DbId, EffectMask, Effects};
 use redstart::command::FAMILIES;
 use redstart::command::spec::{DataHandler, MAY_REPLICATE, READONLY, Spec};
+use redstart::config::Config;
 use redstart::keyspace::Keyspace;
 use redstart::modules::context::{Clock, Context, ContextHandler, Environment, KeyAccess, Permissions};
 use redstart::modules::state::State;
@@ -45,11 +46,16 @@ impl Permissions for Unrestricted {
     fn allows_prefix(&self, _: DbId, _: &[u8], _: KeyAccess) -> bool {
         true
     }
+
+    fn may_configure(&self) -> bool {
+        true
+    }
 }
 
 pub struct Executor {
     ks: Keyspace,
     modules: State,
+    config: Config,
     now: Millis,
     db: DbId,
     proto: Proto,
@@ -73,6 +79,7 @@ impl Executor {
         let mut executor = Executor {
             ks: Keyspace::new(16, 1),
             modules: State::default(),
+            config: Config::default(),
             now: START,
             db: DbId(0),
             proto: if resp3 { Proto::Resp3 } else { Proto::Resp2 },
@@ -137,7 +144,12 @@ impl Executor {
         let result = match handler {
             Handler::Data(run) => run(&mut self.ks, &mut call),
             Handler::Context(run) => {
-                let env = Environment { clock: CLOCK, permissions: &Unrestricted, is_sharded: false };
+                let env = Environment {
+                    clock: CLOCK,
+                    permissions: &Unrestricted,
+                    config: &mut self.config,
+                    is_sharded: false,
+                };
                 run(&mut Context::new(&mut self.ks, &mut self.modules, env), &mut call)
             }
         };

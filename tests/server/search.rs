@@ -2,6 +2,7 @@
 //! background work. `model` compares the results of queries with a brute-force scan.
 
 mod model;
+mod options;
 
 use std::process::Command;
 
@@ -289,7 +290,7 @@ fn search_errors_have_the_texts_that_clients_expect() {
         ("FT.SEARCH x *", "x: no such index"),
         ("FT.SEARCH i @g:{", "Syntax error at offset 3 near g"),
         ("FT.SEARCH i @x:{a} DIALECT 2", "Unknown field at offset 0 near x"),
-        ("FT.SEARCH i * SUMMARIZE", "ERR SUMMARIZE is not supported by this server"),
+        ("FT.SEARCH i * EXPLAINSCORE", "ERR EXPLAINSCORE is not supported by this server"),
         ("FT.CREATE x SCHEMA s GEOSHAPE", "ERR GEOSHAPE is not supported by this server"),
     ] {
         assert_eq!(try_call(client, command), error(expected));

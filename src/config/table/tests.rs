@@ -167,6 +167,7 @@ fn another_value(directive: &Directive, config: &Config) -> String {
         Kind::Module(ModuleNumber::Limit { .. }) => "12345".to_owned(),
         Kind::Module(ModuleNumber::YesNo { default }) => if default { "no" } else { "yes" }.to_owned(),
         Kind::ModuleText(_) => match directive.name {
+            "search-on-timeout" => "fail",
             "ts-compaction-policy" => "avg:1M:7d",
             "ts-duplicate-policy" => "last",
             "ts-encoding" => "uncompressed",

@@ -20,6 +20,7 @@ pub(crate) const MODULE: Module = Module {
         MAX_EXPANSIONS,
         MAX_SEARCH_RESULTS,
         MIN_PREFIX,
+        ON_TIMEOUT,
         TIMEOUT,
     ],
     arguments: &[
@@ -31,6 +32,7 @@ pub(crate) const MODULE: Module = Module {
         ("MAXPREFIXEXPANSIONS", MAX_EXPANSIONS),
         ("MAXSEARCHRESULTS", MAX_SEARCH_RESULTS),
         ("MINPREFIX", MIN_PREFIX),
+        ("ON_TIMEOUT", ON_TIMEOUT),
         ("TIMEOUT", TIMEOUT),
     ],
 };
@@ -44,4 +46,9 @@ pub(crate) const MAX_EXPANSIONS: Directive =
     Directive::module_integer("search-max-prefix-expansions", 200, 1, u32::MAX);
 pub(crate) const MAX_SEARCH_RESULTS: Directive = Directive::module_limit("search-max-search-results", 1_000_000);
 pub(crate) const MIN_PREFIX: Directive = Directive::module_integer("search-min-prefix", 2, 1, u32::MAX);
+/// `return-strict` differs from `return` only in RediSearch, whose queries can run on threads.
+pub(crate) const ON_TIMEOUT: Directive = Directive::module_text("search-on-timeout", "return", |text| {
+    let policy = ["return", "fail", "return-strict"].into_iter().find(|policy| policy.eq_ignore_ascii_case(text));
+    Ok(policy.ok_or("argument(s) must be one of the following: return, fail, return-strict")?.to_owned())
+});
 pub(crate) const TIMEOUT: Directive = Directive::module_integer("search-timeout", 500, 0, u32::MAX);

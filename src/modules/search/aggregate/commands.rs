@@ -15,7 +15,7 @@ use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::modules::context::{Context, ContextCommand};
 use crate::modules::search::args::{self, ArgCursor, shown};
-use crate::modules::search::commands::{SPEC, no_such_index};
+use crate::modules::search::commands::{Profile, SPEC, no_such_index};
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::query::{self, QueryOptions};
 use crate::modules::search::{INDEXED_DB, settings};
@@ -26,7 +26,7 @@ const DEFAULT_CURSOR_COUNT: usize = 1000;
 
 pub(crate) const COMMANDS: &[ContextCommand] = &[
     Command::new(
-        aggregate,
+        |context, call| aggregate(context, call, &mut Profile::default()),
         Spec {
             name: "ft.aggregate",
             arity: -3,
@@ -85,7 +85,7 @@ fn parse<'a>(ks: &Keyspace, words: &'a [&'a [u8]]) -> Result<(Request<'a>, Query
     Ok((request, options))
 }
 
-fn aggregate(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+pub(crate) fn aggregate(context: &mut Context<'_>, call: &mut Call<'_>, profile: &mut Profile) -> CmdResult {
     let words = args::collect(call.args, 3);
     let (request, options) = parse(context.ks, &words)?;
     let mut rng = Rng::new(context.ks.rng.next_u64());
@@ -103,6 +103,7 @@ fn aggregate(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let matches =
         if needs_terms { query::run(index, call.arg(2), &options, true, call.now, &mut deadline)? } else { matches };
     let warning = matches.is_truncated.then_some("Max prefix expansions limit was reached");
+    profile.end_stage("Index", matches.docs.len());
 
     let (meter, loads) = (&mut Meter::new(deadline), plan.loads.clone());
     let loader = Loader::new((&loads, plan.width), definition, ks.db(INDEXED_DB), options.dialect, call.now);
@@ -114,7 +115,11 @@ fn aggregate(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     pipeline.warning = warning;
     let count = request.cursor.map_or(usize::MAX, |cursor| cursor.count.unwrap_or(DEFAULT_CURSOR_COUNT));
     let batch = pipeline.read(count, &mut documents, meter)?;
+    profile.end_stage("Pipeline", batch.rows.len() as u64);
     let Some(cursor) = request.cursor else {
+        if batch.has_timed_out && options.fails_on_timeout {
+            return Err(TIMEOUT);
+        }
         pipeline.reply(&batch, call.reply);
         return Ok(());
     };

@@ -22,7 +22,7 @@ mod source;
 mod tests;
 mod value;
 
-pub(super) use self::commands::{COMMANDS, OpenCursors};
+pub(super) use self::commands::{COMMANDS, OpenCursors, aggregate};
 pub use self::expr::{Expression, Names};
 pub use self::limits::Meter;
 pub(super) use self::source::FieldReader;

@@ -6,10 +6,13 @@
 //!
 //! Counterpart in C Redis: `module.c` of RediSearch.
 
+mod config;
 mod info;
 mod manage;
+mod profile;
 mod search;
 
+pub(super) use self::profile::Profile;
 use super::args::{shown, unsupported};
 use super::deadline::Deadline;
 use super::index::Index;
@@ -22,8 +25,16 @@ use crate::modules::context::{Context, ContextCommand, KeyAccess};
 
 pub(crate) const ALL: &[ContextCommand] = &ContextCommand::concat::<{ ContextCommand::count(LISTS) }>(LISTS);
 
-const LISTS: &[&[ContextCommand]] =
-    &[manage::COMMANDS, info::COMMANDS, search::COMMANDS, aggregate::COMMANDS, dictionaries::COMMANDS, MISSING];
+const LISTS: &[&[ContextCommand]] = &[
+    manage::COMMANDS,
+    info::COMMANDS,
+    search::COMMANDS,
+    aggregate::COMMANDS,
+    dictionaries::COMMANDS,
+    config::COMMANDS,
+    profile::COMMANDS,
+    MISSING,
+];
 
 /// The defaults of a search command's specification.
 pub(super) const SPEC: Spec = Spec { group: Group::Module, acl: Categories::SEARCH, complexity: "O(1)", ..Spec::BASE };
@@ -85,5 +96,4 @@ const fn missing(name: &'static str) -> ContextCommand {
     Command::new(reject, spec)
 }
 
-const MISSING: &[ContextCommand] =
-    &[missing("ft.config"), missing("ft.hybrid"), missing("ft.profile"), missing("ft.spellcheck")];
+const MISSING: &[ContextCommand] = &[missing("ft.hybrid"), missing("ft.spellcheck")];

@@ -1,19 +1,22 @@
 //! FT.SEARCH and FT.EXPLAIN.
 //!
 //! FT.SEARCH parses its `options`, runs the query and resolves the field names that the options contain. `ranking` then
-//! selects the best matches, and `reply` writes them.
+//! selects the best matches, and `reply` writes them. `highlight` and `passages` rewrite their text on request.
 //!
 //! Counterpart in C Redis: `aggregate_exec.c` of RediSearch.
 
+mod highlight;
 mod options;
+mod passages;
 mod ranking;
 mod reply;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use self::highlight::Highlighter;
 use self::options::Request;
-use super::SPEC;
+use super::{Profile, SPEC};
 use crate::base::millis::Millis;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
@@ -39,7 +42,7 @@ const EXPLAIN: Spec = Spec {
 
 pub(super) const COMMANDS: &[ContextCommand] = &[
     Command::new(
-        search,
+        |context, call| search(context, call, &mut Profile::default()),
         Spec {
             name: "ft.search",
             complexity: "O(N) for N matching documents.",
@@ -47,7 +50,10 @@ pub(super) const COMMANDS: &[ContextCommand] = &[
             syntax: "index:string query [NOCONTENT] [VERBATIM] [NOSTOPWORDS] [WITHSCORES] [WITHPAYLOADS] [WITHSORTKEYS] \
                      [FILTER field min max] [GEOFILTER field longitude latitude radius <M|KM|FT|MI>] \
                      [INKEYS count key [key ...]] [INFIELDS count field [field ...]] \
-                     [RETURN count field [AS name] [field [AS name] ...]] [SLOP slop:integer] [INORDER] \
+                     [RETURN count field [AS name] [field [AS name] ...]] \
+                     [SUMMARIZE [FIELDS count field [field ...]] [FRAGS passages:integer] [LEN words:integer] \
+                     [SEPARATOR separator]] [HIGHLIGHT [FIELDS count field [field ...]] [TAGS open close]] \
+                     [SLOP slop:integer] [INORDER] \
                      [LANGUAGE language] [SCORER scorer] [SORTBY field [<ASC|DESC>]] [LIMIT offset count] \
                      [TIMEOUT milliseconds] [PARAMS count name value [name value ...]] [DIALECT dialect:integer]",
             ..EXPLAIN
@@ -87,25 +93,32 @@ struct Results<'a> {
     sort_source: Option<Source<'a>>,
     /// The values to return before the contents of the document, or instead of them with RETURN.
     columns: Vec<(Cow<'a, [u8]>, Source<'a>)>,
+    highlighter: Option<Highlighter<'a>>,
 }
 
-fn search(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+pub(super) fn search(context: &mut Context<'_>, call: &mut Call<'_>, profile: &mut Profile) -> CmdResult {
     let words = args::collect(call.args, 3);
     let request = Request::parse(context.ks, &words)?;
     let mut deadline = Deadline::after_ms(context.env.clock, request.options.timeout_ms);
     let (index, ks) = context.open(call.arg(1), call.now, &mut deadline)?;
     let needs_scores = request.count > 0 && (request.with_scores || request.sort_by.is_none());
     let matches = query::run(index, call.arg(2), &request.options, needs_scores, call.now, &mut deadline)?;
+    let highlighter = Highlighter::new(index, call.arg(2), &request, &mut deadline)?;
     let (db, now) = (ks.db(INDEXED_DB), call.now);
-    let mut results = Results { request: &request, index, db, now, matches, sort_source: None, columns: Vec::new() };
+    let mut results =
+        Results { request: &request, index, db, now, matches, sort_source: None, columns: Vec::new(), highlighter };
     results.resolve_names()?;
     let total = results.matches.docs.len();
+    profile.end_stage("Index", total);
     let hits = results.rank(&mut deadline);
+    profile.end_stage("Sorter", hits.len() as u64);
     let warning = match deadline.has_passed() {
+        true if request.options.fails_on_timeout => return Err(CmdError::Fixed("Timeout limit was reached")),
         true => Some("Timeout limit was reached"),
         false => results.matches.is_truncated.then_some("Max prefix expansions limit was reached"),
     };
     results.write(total, hits.get(request.offset..).unwrap_or_default(), warning, call.reply);
+    profile.end_stage("Loader", hits.len().saturating_sub(request.offset) as u64);
     Ok(())
 }
 

@@ -16,6 +16,7 @@ mod proximity;
 mod score;
 mod terms;
 mod tree;
+mod words;
 
 use roaring::RoaringBitmap;
 
@@ -24,6 +25,7 @@ use self::plan::{Distances, Operator, Plan, Planner};
 use self::score::{Scorer, Scoring};
 use self::terms::Resolver;
 use self::tree::{Kind, Proximity, Query};
+pub(crate) use self::words::{OperandId, QueryWords, TextField};
 use super::args::shown;
 use super::deadline::Deadline;
 use super::index::{DocId, Index};

@@ -30,6 +30,8 @@ pub(crate) struct QueryOptions<'a> {
     pub scorer: Scorer,
     /// The time limit in milliseconds, or 0 for none.
     pub timeout_ms: u64,
+    /// True if a query that runs out of time is an error, and false if it returns what it has found.
+    pub fails_on_timeout: bool,
     pub filters: Vec<(&'a [u8], FieldFilter)>,
     parameters: BTreeMap<&'a [u8], &'a [u8]>,
     pub(super) is_verbatim: bool,
@@ -50,6 +52,7 @@ impl<'a> QueryOptions<'a> {
             dialect: modules::integer(ks, &settings::DEFAULT_DIALECT),
             scorer: Scorer::Bm25Standard,
             timeout_ms: modules::integer(ks, &settings::TIMEOUT).into(),
+            fails_on_timeout: modules::text(ks, &settings::ON_TIMEOUT) == "fail",
             filters: Vec::new(),
             parameters: BTreeMap::new(),
             is_verbatim: false,
@@ -99,7 +102,7 @@ impl<'a> QueryOptions<'a> {
             b"INFIELDS" => self.in_fields = Some(rest.list("INFIELDS")?).filter(|names| !names.is_empty()),
             b"INKEYS" => self.in_keys = Some(rest.list("INKEYS")?),
             b"FORMAT" if rest.accept("STRING") => {}
-            name @ (b"FORMAT" | b"EXPANDER" | b"PAYLOAD" | b"EXPLAINSCORE" | b"HIGHLIGHT" | b"SUMMARIZE") => {
+            name @ (b"FORMAT" | b"EXPANDER" | b"PAYLOAD" | b"EXPLAINSCORE") => {
                 return Err(unsupported(shown(name)));
             }
             _ => return Ok(false),

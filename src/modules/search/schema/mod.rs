@@ -42,7 +42,7 @@ impl KeyType {
 
 bitflags! {
     /// The options of an index, with the bits that they have in RDB files. They save memory in RediSearch and have no
-    /// effect here, except for `SKIP_INITIAL_SCAN`.
+    /// effect here, except for `SKIP_INITIAL_SCAN`, and `BYTE_OFFSETS`, which allows HIGHLIGHT and SUMMARIZE.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub(crate) struct IndexOptions: u64 {
         const POSITIONS = 1;

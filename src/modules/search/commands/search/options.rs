@@ -4,6 +4,7 @@
 
 use std::ops::Bound;
 
+use super::highlight::HighlightOptions;
 use crate::base::float;
 use crate::call::{CmdError, CmdResult};
 use crate::keyspace::Keyspace;
@@ -23,6 +24,7 @@ pub(super) struct Request<'a> {
     pub with_sort_keys: bool,
     /// The fields after RETURN, each with its name in the reply.
     pub returned: Option<Vec<(&'a [u8], &'a [u8])>>,
+    pub highlight: HighlightOptions<'a>,
     pub sort_by: Option<&'a [u8]>,
     pub is_descending: bool,
     pub offset: usize,
@@ -39,6 +41,7 @@ impl<'a> Request<'a> {
             with_payloads: false,
             with_sort_keys: false,
             returned: None,
+            highlight: HighlightOptions::default(),
             sort_by: None,
             is_descending: false,
             offset: 0,
@@ -79,6 +82,8 @@ impl<'a> Request<'a> {
                 self.is_descending = args.accept_one_of(&[("ASC", false), ("DESC", true)]).unwrap_or(false);
             }
             b"RETURN" => self.parse_returned(args.list("RETURN")?)?,
+            b"HIGHLIGHT" => self.highlight.parse_highlight(args)?,
+            b"SUMMARIZE" => self.highlight.parse_summarize(args)?,
             b"FILTER" => {
                 let field = args.value("FILTER")?;
                 self.options.filters.push((field, FieldFilter::Numeric((parse_bound(args)?, parse_bound(args)?))));

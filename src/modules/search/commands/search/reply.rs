@@ -11,7 +11,7 @@ use crate::modules::search::document::{FieldPath, format_number};
 use crate::modules::search::schema::{FieldOptions, KeyType};
 use crate::resp::{Proto, ReplyBuf};
 
-type Fields<'a> = Vec<(Cow<'a, [u8]>, Option<Cow<'a, [u8]>>)>;
+pub(super) type Fields<'a> = Vec<(Cow<'a, [u8]>, Option<Cow<'a, [u8]>>)>;
 
 /// Formats a distance with 12 significant digits.
 fn format_distance(distance: f64) -> Vec<u8> {
@@ -36,6 +36,9 @@ impl<'a> Results<'a> {
                     fields.push((name, Some(value)));
                 }
             }
+        }
+        if let (Some(highlighter), Some(document)) = (&self.highlighter, document) {
+            highlighter.apply(document, &mut fields);
         }
         fields
     }

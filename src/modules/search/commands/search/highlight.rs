@@ -1,0 +1,167 @@
+//! The options HIGHLIGHT and SUMMARIZE of FT.SEARCH, and the fields that they apply to.
+//!
+//! The index has no byte offsets. `passages` analyses the text of each returned field again instead.
+//!
+//! Invariants: only the values of TEXT fields change. The result depends on the query and the document, but not on the
+//! statistics of the index.
+//!
+//! Counterpart in C Redis: `summarize_spec.c` and `highlight_processor.c` of RediSearch.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use super::options::Request;
+use super::passages::{MarkedText, Output, Summary, Tags};
+use super::reply::Fields;
+use crate::call::{CmdError, CmdResult};
+use crate::modules::search::args::ArgCursor;
+use crate::modules::search::deadline::Deadline;
+use crate::modules::search::document::{Document, FieldPath};
+use crate::modules::search::index::Index;
+use crate::modules::search::query::{QueryWords, TextField};
+use crate::modules::search::schema::{Definition, Field, FieldOptions, IndexOptions, KeyType};
+use crate::modules::search::text::Language;
+
+/// The most bytes of tags and separators in one result. Long tags could otherwise multiply a text without bound.
+const MAX_ADDED_BYTES: usize = 64 << 20;
+
+/// The settings of an option, which can be repeated for different fields.
+#[derive(Default)]
+struct PerField<'a, T> {
+    listed: BTreeMap<&'a [u8], T>,
+    others: Option<T>,
+}
+
+impl<'a, T: Copy> PerField<'a, T> {
+    fn set(&mut self, names: &[&'a [u8]], value: T) {
+        if names.is_empty() {
+            self.others = Some(value);
+        }
+        self.listed.extend(names.iter().map(|name| (*name, value)));
+    }
+
+    /// Returns the settings of a field that has the name `alias` in the reply.
+    fn get(&self, alias: &[u8], field: &Field) -> Option<T> {
+        [alias, &field.name, &field.path].into_iter().find_map(|name| self.listed.get(name).copied()).or(self.others)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.listed.is_empty() && self.others.is_none()
+    }
+}
+
+#[derive(Default)]
+pub(super) struct HighlightOptions<'a> {
+    tags: PerField<'a, Tags<'a>>,
+    summaries: PerField<'a, Summary<'a>>,
+}
+
+fn parse_names<'a>(args: &mut ArgCursor<'a, 'a>, option: &str) -> Result<&'a [&'a [u8]], CmdError> {
+    if args.accept("FIELDS") { args.list(option) } else { Ok(&[]) }
+}
+
+impl<'a> HighlightOptions<'a> {
+    pub(super) fn parse_highlight(&mut self, args: &mut ArgCursor<'a, 'a>) -> CmdResult {
+        let (names, mut tags) = (parse_names(args, "HIGHLIGHT")?, Tags::default());
+        while args.accept("TAGS") {
+            tags = Tags { open: args.value("HIGHLIGHT")?, close: args.value("HIGHLIGHT")? };
+        }
+        self.tags.set(names, tags);
+        Ok(())
+    }
+
+    pub(super) fn parse_summarize(&mut self, args: &mut ArgCursor<'a, 'a>) -> CmdResult {
+        let (names, mut summary) = (parse_names(args, "SUMMARIZE")?, Summary::default());
+        loop {
+            if args.accept("FRAGS") {
+                summary.passages = args.count("SUMMARIZE")?;
+            } else if args.accept("LEN") {
+                summary.context_words = args.count("SUMMARIZE")?;
+            } else if args.accept("SEPARATOR") {
+                summary.separator = args.value("SUMMARIZE")?;
+            } else {
+                self.summaries.set(names, summary);
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// What is done to one value of a result.
+struct Treatment<'a> {
+    /// `None` if the field is not indexed, and therefore has no matches.
+    field: Option<TextField>,
+    tags: Option<Tags<'a>>,
+    summary: Option<Summary<'a>>,
+}
+
+/// Applies both options to the results of one query.
+pub(super) struct Highlighter<'a> {
+    definition: &'a Definition,
+    words: QueryWords,
+    /// By the name that the value has in the reply.
+    treatments: BTreeMap<&'a [u8], Treatment<'a>>,
+}
+
+impl<'a> Highlighter<'a> {
+    /// Returns `None` if the request has neither option.
+    pub(super) fn new(
+        index: &'a Index,
+        query: &[u8],
+        request: &Request<'a>,
+        deadline: &mut Deadline,
+    ) -> Result<Option<Highlighter<'a>>, CmdError> {
+        let (definition, HighlightOptions { tags, summaries }) = (&index.definition, &request.highlight);
+        if tags.is_empty() && summaries.is_empty() {
+            return Ok(None);
+        } else if !definition.options.contains(IndexOptions::BYTE_OFFSETS) {
+            return Err(CmdError::Fixed("Cannot use HIGHLIGHT/SUMMARIZE because the index has NOOFFSETS or NOHL"));
+        }
+        // Without RETURN, a result has the fields of a hash, and the field of SORTBY under its name in the schema.
+        let sort_by = request.sort_by.map(|name| name.strip_prefix(b"@").unwrap_or(name));
+        let mut treatments = BTreeMap::new();
+        for (number, field) in definition.fields.iter().filter(|field| field.is_text()).enumerate() {
+            let is_field = |name: &[u8]| name == field.name || name == field.path;
+            let aliases: Vec<&[u8]> = match &request.returned {
+                Some(returned) => returned.iter().filter(|(name, _)| is_field(name)).map(|(_, alias)| *alias).collect(),
+                None if sort_by == Some(&field.name[..]) => vec![&field.path, &field.name],
+                None => vec![&field.path],
+            };
+            let is_stemmed = !field.has(FieldOptions::NO_STEM);
+            let searched = (!field.has(FieldOptions::NO_INDEX)).then_some(TextField { number, is_stemmed });
+            for alias in aliases {
+                let (tags, summary) = (tags.get(alias, field), summaries.get(alias, field));
+                if tags.is_some() || summary.is_some() {
+                    treatments.entry(alias).or_insert(Treatment { field: searched, tags, summary });
+                }
+            }
+        }
+        let words = QueryWords::of(index, query, &request.options, deadline)?;
+        Ok(Some(Highlighter { definition, words, treatments }))
+    }
+
+    fn language(&self, document: Document<'_>) -> Option<Language> {
+        let path = FieldPath::new(self.definition.key_type, self.definition.language_field.as_ref()?);
+        Language::from_name(&document.get(&path)?.into_bytes()?)
+    }
+
+    /// Rewrites the values that were read from `document`.
+    pub(super) fn apply(&self, document: Document<'_>, fields: &mut Fields<'_>) {
+        let language = self.language(document).unwrap_or(self.definition.language);
+        let mut output = Output::new(MAX_ADDED_BYTES);
+        for (name, value) in fields {
+            let (Some(treatment), Some(value)) = (self.treatments.get(&name[..]), value) else { continue };
+            // Only a JSON string is borrowed from its document. Other values are JSON text, which must stay valid.
+            if self.definition.key_type == KeyType::Json && matches!(value, Cow::Owned(_)) {
+                continue;
+            }
+            let searched = treatment.field.map(|field| (&self.words, field));
+            let text = MarkedText::new(value, language, self.definition, searched);
+            match treatment.summary {
+                Some(summary) => text.summarize(summary, treatment.tags, &mut output),
+                None => text.highlight(treatment.tags, &mut output),
+            }
+            *value = Cow::Owned(output.take());
+        }
+    }
+}
