@@ -65,9 +65,16 @@ impl State {
         self.search.work(ks.db(INDEXED_DB), &mut Deadline::slice(clock))
     }
 
+    /// Takes the place of [`State::work`] while the server is out of memory. The work that needs memory is then not
+    /// reported until the next [`State::cron`]. Returns what the caller must free.
+    pub fn pause(&mut self) -> Vec<Garbage> {
+        self.search.pause()
+    }
+
     /// Runs the periodic tasks. Returns what the caller must free.
     pub fn cron(&mut self, now: Millis) -> Vec<Garbage> {
         self.search.expire_cursors(now);
+        self.search.retry_paused();
         self.labels.take_garbage()
     }
 

@@ -12,6 +12,7 @@ use crate::modules::context::{Context, ContextHandler, Environment, KeyAccess, P
 use crate::modules::state::LoadedState;
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::keys::evict;
 use crate::sys::bio::{Bio, Job};
 use crate::sys::clock::monotonic_ns;
 use crate::sys::preload;
@@ -64,10 +65,16 @@ pub fn run(srv: &mut Server, handler: ContextHandler, call: &mut Call<'_>) -> Cm
     result
 }
 
-/// Runs one slice of background work.
+/// Runs one slice of background work. Like a write, it first evicts keys if necessary, and does not run if the server
+/// stays above `maxmemory`.
 #[cold]
 pub fn work(srv: &mut Server) {
-    free(&srv.bio, srv.subscribers.modules.work(&srv.ks, monotonic_ns));
+    srv.perform_evictions(None);
+    let ignores_limit = srv.replication.is_replica() && srv.config.replica_ignore_maxmemory;
+    let can_make_room = evict::is_active(srv) && !srv.evict.out_of_memory;
+    let must_pause = !ignores_limit && !can_make_room && srv.excess_memory().is_some();
+    let modules = &mut srv.subscribers.modules;
+    free(&srv.bio, if must_pause { modules.pause() } else { modules.work(&srv.ks, monotonic_ns) });
 }
 
 /// Runs the periodic tasks.

@@ -38,6 +38,52 @@ fn search_index_memory_counts_as_freed_when_a_key_is_evicted() {
     assert!(evicted < 60, "{evicted} of 100 keys were evicted");
 }
 
+fn index_info(client: &mut Client, name: &str) -> Reply {
+    call(client, "FT.INFO i").list().chunks(2).find(|pair| pair[0].text() == name).unwrap()[1].clone()
+}
+
+/// Creates an index of 1,000 existing keys that needs about 3 MB, with 0.5 MB left below `maxmemory`. Returns the limit.
+fn create_index_that_does_not_fit(client: &mut Client) -> u64 {
+    fill(client, "d:", 1000, 50);
+    let limit = number(client, "used_memory") + 500_000;
+    call(client, &format!("CONFIG SET maxmemory {limit}"));
+    call(client, "FT.CREATE i SCHEMA t TAG");
+    limit
+}
+
+#[test]
+fn search_scan_pauses_at_maxmemory_without_spinning_and_resumes() {
+    let server = Server::with_config("save \"\"\nenable-debug-command yes\n");
+    let client = &mut server.client();
+    let is_paused = |client: &mut Client| index_info(client, "Index Errors").list()[7] == status("paused at maxmemory");
+    let limit = create_index_that_does_not_fit(client);
+    wait_until("the scan pauses", || is_paused(client));
+    assert!(number(client, "used_memory") < limit + 1_000_000);
+    assert_eq!(index_info(client, "indexing"), Reply::Int(1));
+
+    let (start, cycles) = (std::time::Instant::now(), number(client, "eventloop_cycles"));
+    assert_eq!(client.call(&["WAIT", "1", "300"]), Reply::Int(0));
+    let cycles = number(client, "eventloop_cycles") - cycles;
+    assert!(u128::from(cycles) < start.elapsed().as_millis(), "{cycles} event loop iterations");
+
+    call(client, "CONFIG SET maxmemory 0");
+    wait_until("the scan resumes", || index_info(client, "num_docs") == Reply::Int(1000));
+    assert!(!is_paused(client));
+
+    call(client, &format!("CONFIG SET maxmemory {limit}"));
+    call(client, "DEBUG RELOAD");
+    assert_eq!(index_info(client, "num_docs"), Reply::Int(1000), "a load ignores the limit");
+}
+
+#[test]
+fn search_scan_evicts_keys_if_the_policy_allows_it() {
+    let server = Server::with_config("save \"\"\nmaxmemory-policy allkeys-random\n");
+    let client = &mut server.client();
+    create_index_that_does_not_fit(client);
+    wait_until("the scan ends", || index_info(client, "indexing") == Reply::Int(0));
+    assert!(number(client, "evicted_keys") > 0);
+}
+
 #[test]
 fn search_indexing_in_a_diskless_load_logs_its_progress_and_keeps_the_master_link_alive() {
     let master = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\nrepl-timeout 4\n");

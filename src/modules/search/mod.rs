@@ -65,6 +65,8 @@ pub struct Search {
     garbage: Vec<Garbage>,
     /// True if an index may be scanning or there may be garbage.
     has_work: bool,
+    /// True if the scans wait until the server is below `maxmemory`.
+    is_paused: bool,
 }
 
 impl Search {
@@ -135,8 +137,20 @@ impl Search {
         self.indexes.get(name).or_else(by_alias).map(|index| &index.definition.name)
     }
 
+    /// Stops the scans until [`Search::work`] is called again. Returns the dropped indexes, which the caller must free.
+    pub(crate) fn pause(&mut self) -> Vec<Garbage> {
+        (self.has_work, self.is_paused) = (false, self.indexes.values().any(Index::is_scanning));
+        std::mem::take(&mut self.garbage)
+    }
+
+    /// Makes paused scans count as work again, so that the caller checks whether they can continue.
+    pub(crate) fn retry_paused(&mut self) {
+        self.has_work |= self.is_paused;
+    }
+
     /// Indexes existing keys until the deadline. Returns the dropped indexes, which the caller must free.
     pub(crate) fn work(&mut self, db: &Db, deadline: &mut Deadline) -> Vec<Garbage> {
+        self.is_paused = false;
         for index in self.indexes.values_mut().filter(|index| index.is_scanning()) {
             index.continue_scan(db, deadline);
             if deadline.check() {

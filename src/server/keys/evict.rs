@@ -163,7 +163,7 @@ impl Budget {
 
 impl Server {
     /// Returns the number of bytes by which used memory exceeds `maxmemory`, or `None` if it is within the limit.
-    fn excess_memory(&self) -> Option<usize> {
+    pub(in crate::server) fn excess_memory(&self) -> Option<usize> {
         let limit = usize::try_from(self.config.maxmemory).unwrap_or(usize::MAX);
         // Common case: the allocator's total, an upper bound on used memory, is within the limit. Reading that total
         // takes only two loads.

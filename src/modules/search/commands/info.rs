@@ -159,7 +159,8 @@ fn info(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
         pairs.push(("stopwords_list", Item::List(words.iter().map(|word| Item::Bulk(word)).collect())));
     }
     let mut errors = describe_failures(&index.failures);
-    errors.push(("background indexing status", word("OK")));
+    let is_paused = context.search.is_paused && index.is_scanning();
+    errors.push(("background indexing status", word(if is_paused { "paused at maxmemory" } else { "OK" })));
     let fields = definition.fields.iter().zip(index.fields()).map(|(field, contents)| {
         let errors = ("Index Errors", Item::Map(describe_failures(&contents.failures)));
         Item::Map(vec![("identifier", Item::Word(&field.path)), ("attribute", Item::Word(&field.name)), errors])
