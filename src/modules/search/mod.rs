@@ -40,6 +40,7 @@ use self::aggregate::OpenCursors;
 use self::deadline::Deadline;
 use self::dictionaries::Dictionaries;
 use self::index::Index;
+use self::index::prefixes::Prefixes;
 use super::Family;
 use crate::base::millis::Millis;
 use crate::call::{DbId, Garbage};
@@ -58,7 +59,9 @@ pub(crate) const INDEXED_DB: DbId = DbId(0);
 /// The server-wide state of search.
 #[derive(Debug, Default)]
 pub struct Search {
+    /// Add an index with [`Search::insert`], and pass a removed one to [`Search::discard`]. Both update `prefixes`.
     indexes: BTreeMap<Vec<u8>, Index>,
+    prefixes: Prefixes,
     cursors: OpenCursors,
     dictionaries: Dictionaries,
     /// Dropped indexes that the server has yet to pass to its background thread.
@@ -88,17 +91,25 @@ impl Search {
 
     /// Updates the indexes for one change of the dataset.
     pub(crate) fn apply(&mut self, change: Change<'_>) {
-        let indexes = self.indexes.values_mut();
         match change {
-            Change::Written(INDEXED_DB, entry) => indexes.for_each(|index| index.on_written(entry)),
-            Change::ExpireChanged(INDEXED_DB, entry) => indexes.for_each(|index| index.on_expire_changed(entry)),
-            Change::Removed(INDEXED_DB, key, _) => indexes.for_each(|index| index.on_removed(key)),
+            Change::Written(INDEXED_DB, entry) => self.update(entry.key(), |index| index.on_written(entry)),
+            Change::ExpireChanged(INDEXED_DB, entry) => {
+                self.update(entry.key(), |index| index.on_expire_changed(entry))
+            }
+            Change::Removed(INDEXED_DB, key, _) => self.update(key, |index| index.on_removed(key)),
             Change::Database(DbChange::Flushed(INDEXED_DB)) => self.clear(),
             Change::Database(DbChange::Loaded(INDEXED_DB)) => self.rebuild(),
             Change::Database(DbChange::Swapped(first, second)) if (first == INDEXED_DB) != (second == INDEXED_DB) => {
                 self.rebuild();
             }
             _ => {}
+        }
+    }
+
+    /// Calls `update` with each index that covers `key`.
+    fn update(&mut self, key: &[u8], mut update: impl FnMut(&mut Index)) {
+        for name in self.prefixes.indexes_of(key) {
+            self.indexes.get_mut(name).into_iter().for_each(&mut update);
         }
     }
 
@@ -120,12 +131,15 @@ impl Search {
     /// Adds an index, which replaces any other of the same name.
     fn insert(&mut self, index: Index) {
         self.has_work |= index.is_scanning();
-        if let Some(old) = self.indexes.insert(index.definition.name.clone(), index) {
+        if let Some(old) = self.indexes.remove(&index.definition.name) {
             self.discard(old);
         }
+        self.prefixes.add(&index.definition.name, &index.definition.prefixes);
+        self.indexes.insert(index.definition.name.clone(), index);
     }
 
     fn discard(&mut self, index: Index) {
+        self.prefixes.remove(&index.definition.name, &index.definition.prefixes);
         self.cursors.close_all_of(&index.definition.name);
         self.garbage.push(Garbage { bytes: index.memory(), objects: 1, what: Box::new(index), timed: false });
         self.has_work = true;
@@ -151,8 +165,18 @@ impl Search {
     /// Indexes existing keys until the deadline. Returns the dropped indexes, which the caller must free.
     pub(crate) fn work(&mut self, db: &Db, deadline: &mut Deadline) -> Vec<Garbage> {
         self.is_paused = false;
-        for index in self.indexes.values_mut().filter(|index| index.is_scanning()) {
-            index.continue_scan(db, deadline);
+        // The indexes that are at the same point, as all are after a load, share one pass over the keys.
+        while let Some(start) = self.indexes.values().find_map(|index| index.scan.clone()) {
+            let takes_part = |index: &&mut Index| index.scan.as_ref() == Some(&start);
+            let is_covered = |key: &[u8]| self.prefixes.indexes_of(key).next().is_some();
+            let rest = start.clone().advance(db, deadline, is_covered, |key| {
+                for name in self.prefixes.indexes_of(key) {
+                    if let Some(index) = self.indexes.get_mut(name).filter(takes_part) {
+                        index.on_scanned(db, key);
+                    }
+                }
+            });
+            self.indexes.values_mut().filter(takes_part).for_each(|index| index.scan.clone_from(&rest));
             if deadline.check() {
                 break;
             }

@@ -10,8 +10,10 @@
 
 pub(super) mod dictionary;
 mod extract;
+pub(super) mod prefixes;
 pub(super) mod ranges;
 pub(super) mod record;
+mod scan;
 mod slab;
 mod sorted;
 pub(super) mod vectors;
@@ -22,6 +24,7 @@ use self::dictionary::Dictionary;
 use self::extract::{Rejection, Values};
 use self::ranges::{ExpiryQueue, RangeIndex, number_key};
 use self::record::{Record, Statistics};
+use self::scan::Scan;
 use self::slab::Slab;
 use self::sorted::{Position, SortedList};
 use self::vectors::VectorField;
@@ -64,16 +67,6 @@ pub(crate) struct Failures {
     pub last: Option<(&'static str, Vec<u8>)>,
 }
 
-/// The progress of indexing the keys that already exist.
-#[derive(Debug)]
-struct Scan {
-    /// The SCAN cursor of the next bucket, or `None` after the last one.
-    cursor: Option<u64>,
-    /// The keys of the current bucket that are not indexed yet. A whole bucket of vectors can take too long for a slice.
-    pending: Vec<Vec<u8>>,
-    visited: usize,
-}
-
 #[derive(Debug)]
 pub(crate) struct Index {
     pub definition: Definition,
@@ -87,7 +80,7 @@ pub(crate) struct Index {
     field_expiry: ExpiryQueue,
     total_length: u64,
     record_bytes: usize,
-    scan: Option<Scan>,
+    pub(super) scan: Option<Scan>,
     pub failures: Failures,
     pub uses: u64,
     /// True if FT.DROPINDEX has begun to delete the documents.
@@ -338,7 +331,7 @@ impl Index {
 
     /// Starts indexing the existing keys, from the beginning.
     pub(super) fn start_scan(&mut self) {
-        self.scan = Some(Scan { cursor: Some(0), pending: Vec::new(), visited: 0 });
+        self.scan = Some(Scan::START);
     }
 
     pub(crate) fn is_scanning(&self) -> bool {
@@ -347,32 +340,20 @@ impl Index {
 
     /// Returns the approximate share of the existing keys that has been indexed. It is 1 only when the scan is complete.
     pub(super) fn scan_progress(&self, db: &Db) -> f64 {
-        self.scan.as_ref().map_or(1.0, |scan| (scan.visited as f64 / db.len().max(1) as f64).min(0.99))
+        self.scan.as_ref().map_or(1.0, |scan| scan.progress(db))
     }
 
     /// Indexes existing keys until the scan is complete or the deadline has passed.
     pub(super) fn continue_scan(&mut self, db: &Db, deadline: &mut Deadline) {
-        /// The work of visiting one bucket of the database, in the steps of a deadline.
-        const BUCKET_COST: usize = 8;
-        let Some(mut scan) = self.scan.take() else { return };
-        loop {
-            let has_passed = if let Some(key) = scan.pending.pop() {
-                self.index_key(db, &key, BEFORE_ANY_EXPIRY);
-                deadline.check()
-            } else if let Some(cursor) = scan.cursor {
-                let next = db.entries.scan(cursor, |entry| {
-                    scan.visited += 1;
-                    scan.pending.extend(self.definition.covers(entry.key()).then(|| entry.key().to_vec()));
-                });
-                scan.cursor = (next != 0).then_some(next);
-                deadline.charge(BUCKET_COST)
-            } else {
-                return;
-            };
-            if has_passed {
-                self.scan = Some(scan);
-                return;
-            }
+        let (Some(scan), prefixes) = (self.scan.take(), self.definition.prefixes.clone()) else { return };
+        let is_covered = |key: &[u8]| prefixes.iter().any(|prefix| key.starts_with(prefix));
+        self.scan = scan.advance(db, deadline, is_covered, |key| self.on_scanned(db, key));
+    }
+
+    /// Indexes a key that a scan has found, possibly for another index.
+    pub(super) fn on_scanned(&mut self, db: &Db, key: &[u8]) {
+        if self.definition.covers(key) {
+            self.index_key(db, key, BEFORE_ANY_EXPIRY);
         }
     }
 
