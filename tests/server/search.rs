@@ -3,6 +3,7 @@
 
 mod model;
 mod options;
+mod shortcuts;
 
 use std::process::Command;
 

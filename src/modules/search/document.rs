@@ -1,6 +1,6 @@
 //! Read access to the hash or JSON value of an indexed key.
 //!
-//! An index stores no copy of a document. Replies, sorting and aggregation read the value from the keyspace.
+//! An index stores no copy of a document. Values that its record lacks are read from the keyspace.
 //!
 //! Invariants: a document hides expired hash fields. Reading changes nothing, not even the access time of the key.
 //!

@@ -50,6 +50,14 @@ pub(crate) fn folded(text: &[u8]) -> Vec<u8> {
     text
 }
 
+/// Returns a prefix of what [`folded`] returns: all of it, or at least `len` bytes.
+pub(super) fn folded_start(text: &[u8], len: usize) -> Vec<u8> {
+    match std::str::from_utf8(text) {
+        Ok(valid) => folded(&text[..valid.char_indices().nth(len).map_or(text.len(), |(end, _)| end)]),
+        Err(_) => text[..len.min(text.len())].to_ascii_lowercase(),
+    }
+}
+
 /// Calls `visit` with each word of `text`, in lower case. A backslash makes the next byte part of the word.
 pub(super) fn for_each_word(text: &[u8], mut visit: impl FnMut(&[u8])) {
     let (mut word, mut bytes) = (Vec::new(), text.iter().copied());

@@ -27,6 +27,10 @@ pub(super) trait Documents {
     /// Consumes one document, and returns its row with the values of the plan's loads. Returns `None` if the document
     /// no longer exists. Each loaded value must be reported to [`Meter::hold`].
     fn next(&mut self, meter: &mut Meter) -> Result<Option<Row>, CmdError>;
+
+    /// Accepts a row that is no longer needed, so that `next` can reuse its allocations. Such a row keeps old values
+    /// in the positions of APPLY steps, which are always written before they are read.
+    fn recycle(&mut self, _row: Row) {}
 }
 
 #[derive(Debug)]
@@ -68,14 +72,14 @@ impl Pipeline {
             let rows = match &following[0] {
                 Stage::Group(grouping) => {
                     let mut groups = Groups::new(grouping);
-                    input.drain(stages, documents, meter, |row, meter| groups.add(&row, rng, meter))?;
+                    input.drain(stages, documents, meter, |row, meter| groups.add(row, rng, meter))?;
                     let rows = groups.finish(meter)?;
                     input.total = rows.len();
                     rows
                 }
                 Stage::Sort { keys, capacity } => {
                     let mut top = TopRows::new(keys, *capacity);
-                    input.drain(stages, documents, meter, |row, meter| top.add(row, meter))?;
+                    input.drain(stages, documents, meter, |row, meter| top.add(std::mem::take(row), meter))?;
                     top.finish(meter)?
                 }
                 _ => unreachable!("only SORTBY and GROUPBY are blocking"),
@@ -168,7 +172,7 @@ impl Pipeline {
 impl Input {
     /// Returns true if no further row can pass `stages`.
     fn is_finished(&self, stages: &[Stage], documents: &dyn Documents) -> bool {
-        self.rows.as_ref().map_or(documents.remaining(), VecDeque::len) == 0
+        self.rows.as_ref().map_or_else(|| documents.remaining(), VecDeque::len) == 0
             || stages.iter().any(|stage| matches!(stage, Stage::Limit { take: 0, .. }))
     }
 
@@ -178,14 +182,15 @@ impl Input {
         stages: &mut [Stage],
         documents: &mut dyn Documents,
         meter: &mut Meter,
-        mut consume: impl FnMut(Row, &mut Meter) -> Result<(), CmdError>,
+        mut consume: impl FnMut(&mut Row, &mut Meter) -> Result<(), CmdError>,
     ) -> Result<(), CmdError> {
         while !self.is_finished(stages, documents) {
             if meter.has_timed_out() {
                 return Err(TIMEOUT);
             }
-            if let Some(row) = self.pull(stages, documents, meter)? {
-                consume(row, meter)?;
+            if let Some(mut row) = self.pull(stages, documents, meter)? {
+                consume(&mut row, meter)?;
+                documents.recycle(row);
             }
         }
         Ok(())

@@ -1,12 +1,16 @@
 //! Creates the rows of an aggregation from the matches of a query and the documents in the keyspace.
 //!
 //! A row has two kinds of values. Scores, distances and matched terms come from the query, and exist only during the
-//! command that ran it. The others are read from the document when the row is created.
+//! command that ran it. The others are read when the row is created: from the document's record in the index if that
+//! has the value, and otherwise from the keyspace.
 //!
 //! Invariants: [`SavedMatches`] refers to documents by key, so it stays valid when the index changes.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+
+use roaring::RoaringBitmap;
+use roaring::bitmap::IntoIter;
 
 use super::Row;
 use super::limits::{Meter, TIMEOUT};
@@ -17,12 +21,17 @@ use crate::base::millis::Millis;
 use crate::call::CmdError;
 use crate::keyspace::Db;
 use crate::modules::search::document::{Document, FieldPath, FieldValue};
-use crate::modules::search::index::DocId;
+use crate::modules::search::index::record::Record;
+use crate::modules::search::index::{DocId, DocsByKey, PREFETCH_DISTANCE};
 use crate::modules::search::query::{Matches, QueryOptions};
 use crate::modules::search::schema::{Definition, FieldKind, FieldOptions, KeyType};
 
 /// The work that looking up a key, or scoring one term, counts as.
 const WORK_PER_LOOKUP: usize = 128;
+/// The work that passing a document that does not match counts as.
+const WORK_PER_SKIP: usize = 16;
+/// Passing this many documents of the index takes about as long as putting one match into a heap.
+const SKIPS_PER_HEAP_ENTRY: usize = 8;
 
 pub(super) struct IndexCatalog<'a> {
     pub definition: &'a Definition,
@@ -59,13 +68,29 @@ impl Catalog for IndexCatalog<'_> {
 pub(crate) struct FieldReader<'a> {
     path: FieldPath<'a>,
     is_numeric: bool,
+    /// The position of the field in the schema.
+    number: Option<usize>,
 }
 
 impl<'a> FieldReader<'a> {
     /// `name` is a field of the schema, a field of a hash, or a JSON path.
     pub(crate) fn new(definition: &'a Definition, name: &'a [u8]) -> FieldReader<'a> {
-        let is_numeric = definition.field(name).is_some_and(|(_, field)| field.kind == FieldKind::Numeric);
-        FieldReader { path: FieldPath::resolve(definition, name), is_numeric }
+        let field = definition.field(name);
+        let is_numeric = field.is_some_and(|(_, field)| field.kind == FieldKind::Numeric);
+        FieldReader { path: FieldPath::resolve(definition, name), is_numeric, number: field.map(|(number, _)| number) }
+    }
+
+    /// Sets `out` to the value of the field if the record has it. Returns true if it does.
+    fn read_record(&self, record: &Record, in_lowercase: bool, out: &mut Value) -> bool {
+        let Some(field) = self.number else { return false };
+        if self.is_numeric {
+            // A record does not show whether a JSON number was inside an array.
+            let number = record.numbers(field).next().filter(|_| matches!(self.path, FieldPath::Hash(_)));
+            return number.map(|number| *out = Value::Number(number)).is_some();
+        }
+        let string = record.sort_string(field);
+        let string = string.filter(|string| if in_lowercase { string.is_complete } else { string.is_verbatim });
+        string.map(|string| set_string(out, string.bytes)).is_some()
     }
 
     pub(crate) fn read(&self, document: Document<'_>) -> Value {
@@ -80,6 +105,14 @@ impl<'a> FieldReader<'a> {
             (None, Some(_)) => Value::Null,
             (None, None) => Value::Missing,
         }
+    }
+}
+
+/// Makes `value` a string, and reuses its allocation if it is one already.
+fn set_string(value: &mut Value, bytes: &[u8]) {
+    match value {
+        Value::String(old) => bytes.clone_into(old),
+        _ => *value = Value::String(bytes.to_vec()),
     }
 }
 
@@ -110,40 +143,57 @@ impl<'a> Loader<'a> {
         Loader { loads: loads.collect(), width, db, key_type: definition.key_type, dialect, now }
     }
 
-    /// Returns the row of a key, or `None` if the key no longer holds a document. `from_query` supplies the values that
-    /// are not in the document, in the order of the loads.
+    /// Fills `row` for a key. Returns `None` if the key no longer holds a document, which is impossible if the caller
+    /// has its `record`. `from_query` supplies the values that are not in the document, in the order of the loads.
     fn row(
         &self,
-        key: &[u8],
+        mut row: Row,
+        (key, record): (&[u8], Option<&Record>),
         mut from_query: impl FnMut(&Load) -> Value,
         meter: &mut Meter,
     ) -> Result<Option<Row>, CmdError> {
         meter.work(WORK_PER_LOOKUP)?;
-        let Some(document) = Document::open(self.db, key, self.key_type, self.now) else { return Ok(None) };
-        let mut row = vec![Value::Missing; self.width];
+        let open = || Document::open(self.db, key, self.key_type, self.now);
+        let mut document = if record.is_some() { None } else { open() };
+        if record.is_none() && document.is_none() {
+            return Ok(None);
+        }
+        row.resize_with(self.width, Value::default);
         for (slot, load, reader) in &self.loads {
-            row[*slot] = match (load, reader) {
-                (Load::Key, _) => Value::String(key.to_vec()),
-                (Load::AllFields, _) => {
-                    let strings = document.contents(self.dialect).into_iter().flat_map(<[_; 2]>::from);
-                    Value::Array(strings.map(|string| Value::String(string.into_owned())).collect())
+            let value = &mut row[*slot];
+            match (load, reader, record) {
+                (Load::Key, ..) => set_string(value, key),
+                (Load::Score | Load::Distance(_) | Load::MatchedTerms, ..) => *value = from_query(load),
+                (Load::Field { in_lowercase, .. }, Some(reader), Some(record))
+                    if reader.read_record(record, *in_lowercase, value) => {}
+                _ => {
+                    document = document.or_else(open);
+                    let Some(document) = document else { return Ok(None) };
+                    *value = self.read(document, load, reader.as_ref());
+                    // A JSON path may visit the whole document without returning anything.
+                    if let (Document::Json(root), Some(_)) = (document, reader) {
+                        meter.work(root.size().min(1 << 16))?;
+                    }
                 }
-                (Load::AllMatches(_), Some(reader)) => {
-                    reader.convert(document.get_in_dialect(&reader.path, self.dialect))
-                }
-                (Load::Field { in_lowercase, .. }, Some(reader)) => match reader.read(document) {
-                    Value::String(bytes) if *in_lowercase => Value::String(lowercase(&bytes)),
-                    value => value,
-                },
-                _ => from_query(load),
-            };
-            meter.hold(row[*slot].memory())?;
-            // A JSON path may visit the whole document without returning anything.
-            if let (Document::Json(root), Some(_)) = (document, reader) {
-                meter.work(root.size().min(1 << 16))?;
             }
+            meter.hold(value.memory())?;
         }
         Ok(Some(row))
+    }
+
+    /// Performs a load that reads the document. Only [`Load::AllFields`] has no reader.
+    fn read(&self, document: Document<'_>, load: &Load, reader: Option<&FieldReader<'_>>) -> Value {
+        match (load, reader) {
+            (Load::Field { in_lowercase, .. }, Some(reader)) => match reader.read(document) {
+                Value::String(bytes) if *in_lowercase => Value::String(lowercase(&bytes)),
+                value => value,
+            },
+            (_, Some(reader)) => reader.convert(document.get_in_dialect(&reader.path, self.dialect)),
+            (_, None) => {
+                let strings = document.contents(self.dialect).into_iter().flat_map(<[_; 2]>::from);
+                Value::Array(strings.map(|string| Value::String(string.into_owned())).collect())
+            }
+        }
     }
 }
 
@@ -156,13 +206,25 @@ fn query_value(matches: &mut Matches<'_>, doc: DocId, load: &Load) -> Option<Val
     })
 }
 
+/// The matches that have not been read yet.
+enum Remaining<'a> {
+    /// In the order of their ids. The second iterator is ahead of the first, to prefetch records.
+    Unordered(Box<[IntoIter; 2]>),
+    /// In the order of their keys, if few documents match. A heap sorts only as many keys as are read.
+    Heap(BinaryHeap<Reverse<(&'a [u8], DocId)>>),
+    /// In the order of their keys, if many documents match: those documents of the index that are in the set.
+    Filtered(DocsByKey<'a>, RoaringBitmap),
+}
+
 /// The matches of a query that has run in the current command.
 pub(super) struct LiveMatches<'a> {
     matches: Matches<'a>,
     loader: Loader<'a>,
-    /// The remaining documents are in one of these two. A heap sorts only as many keys as are read.
-    by_key: BinaryHeap<Reverse<(&'a [u8], DocId)>>,
-    unordered: roaring::bitmap::IntoIter,
+    remaining: Remaining<'a>,
+    /// The number of documents in `remaining`.
+    len: usize,
+    /// A row that is no longer needed, whose allocations the next one reuses.
+    spare: Row,
     /// The work of computing the values that come from the query, for one document.
     query_work: usize,
 }
@@ -174,23 +236,51 @@ impl<'a> LiveMatches<'a> {
         plan: &Plan,
         meter: &mut Meter,
     ) -> Result<LiveMatches<'a>, CmdError> {
-        let (mut unordered, mut keys) = (std::mem::take(&mut matches.docs).into_iter(), Vec::new());
-        if plan.depends_on_order() {
-            for doc in unordered.by_ref() {
-                meter.work(WORK_PER_LOOKUP)?;
-                keys.push(Reverse((matches.key(doc), doc)));
-            }
-        }
+        let (docs, index) = (std::mem::take(&mut matches.docs), matches.index());
+        let len = docs.len() as usize;
+        let remaining = if !plan.depends_on_order() {
+            let mut ahead = docs.clone().into_iter();
+            ahead.nth(PREFETCH_DISTANCE - 1);
+            Remaining::Unordered(Box::new([docs.into_iter(), ahead]))
+        } else if len * SKIPS_PER_HEAP_ENTRY >= index.len() {
+            Remaining::Filtered(index.docs_by_key(), docs)
+        } else {
+            let entry = |doc| meter.work(WORK_PER_LOOKUP).map(|()| Reverse((index.key(doc), doc)));
+            Remaining::Heap(docs.into_iter().map(entry).collect::<Result<_, _>>()?)
+        };
         let uses_terms = plan.loads.iter().any(|(_, load)| matches!(load, Load::Score | Load::MatchedTerms));
         let query_work = if uses_terms { matches.score_cost * WORK_PER_LOOKUP } else { 0 };
-        Ok(LiveMatches { matches, loader, by_key: keys.into(), unordered, query_work })
+        Ok(LiveMatches { matches, loader, remaining, len, spare: Row::new(), query_work })
+    }
+
+    fn next_doc(&mut self, meter: &mut Meter) -> Result<Option<DocId>, CmdError> {
+        let Some(len) = self.len.checked_sub(1) else { return Ok(None) };
+        self.len = len;
+        match &mut self.remaining {
+            Remaining::Unordered(iterators) => {
+                iterators[1].next().into_iter().for_each(|doc| self.matches.index().record(doc).prefetch_values());
+                Ok(iterators[0].next())
+            }
+            Remaining::Heap(heap) => Ok(heap.pop().map(|Reverse((_, doc))| doc)),
+            Remaining::Filtered(all, docs) => loop {
+                match all.next() {
+                    Some(doc) if !docs.contains(doc) => meter.work(WORK_PER_SKIP)?,
+                    next => return Ok(next),
+                }
+            },
+        }
     }
 
     /// Copies the remaining matches for a cursor. The plan must depend on the order of the documents.
     pub(super) fn save(mut self, meter: &mut Meter) -> Result<SavedMatches, CmdError> {
         let (mut keys, mut values, held_before) = (Vec::new(), Vec::new(), meter.held());
-        // Both heaps have the same order, so the second needs no rearranging.
-        for Reverse((key, doc)) in self.by_key.into_vec() {
+        // The keys arrive sorted or in the order of a heap, so the new heap needs no rearranging.
+        let docs: Vec<_> = match &mut self.remaining {
+            Remaining::Heap(heap) => heap.iter().map(|Reverse((_, doc))| *doc).collect(),
+            _ => std::iter::from_fn(|| self.next_doc(meter).transpose()).collect::<Result<_, _>>()?,
+        };
+        for doc in docs {
+            let key = self.matches.key(doc);
             let first = values.len();
             values
                 .extend(self.loader.loads.iter().filter_map(|(_, load, _)| query_value(&mut self.matches, doc, load)));
@@ -207,15 +297,19 @@ impl<'a> LiveMatches<'a> {
 
 impl Documents for LiveMatches<'_> {
     fn remaining(&self) -> usize {
-        self.by_key.len() + self.unordered.size_hint().0
+        self.len
     }
 
     fn next(&mut self, meter: &mut Meter) -> Result<Option<Row>, CmdError> {
-        let next = self.by_key.pop().map(|Reverse((_, doc))| doc).or_else(|| self.unordered.next());
-        let Some(doc) = next else { return Ok(None) };
+        let Some(doc) = self.next_doc(meter)? else { return Ok(None) };
         meter.work(self.query_work)?;
-        let key = self.matches.key(doc);
-        self.loader.row(key, |load| query_value(&mut self.matches, doc, load).unwrap_or_default(), meter)
+        let (row, record) = (std::mem::take(&mut self.spare), self.matches.index().record(doc));
+        let from_query = |load: &Load| query_value(&mut self.matches, doc, load).unwrap_or_default();
+        self.loader.row(row, (record.key(), Some(record)), from_query, meter)
+    }
+
+    fn recycle(&mut self, row: Row) {
+        self.spare = row;
     }
 }
 
@@ -240,6 +334,6 @@ impl Documents for (&mut SavedMatches, Loader<'_>) {
         let (saved, loader) = self;
         let Some(Reverse((key, first))) = saved.keys.pop() else { return Ok(None) };
         let mut values = saved.values[first..].iter_mut();
-        loader.row(&key, |_| values.next().map(std::mem::take).unwrap_or_default(), meter)
+        loader.row(Row::new(), (&key, None), |_| values.next().map(std::mem::take).unwrap_or_default(), meter)
     }
 }

@@ -7,6 +7,8 @@
 //!
 //! Counterpart in C Redis: `InvertedIndex` and `TagIndex` of RediSearch.
 
+use std::ops::RangeInclusive;
+
 use roaring::RoaringBitmap;
 
 use super::DocId;
@@ -86,6 +88,17 @@ impl Postings {
         }
     }
 
+    /// Calls `visit` with each document whose id is in `range`.
+    pub(crate) fn for_each_in(&self, range: RangeInclusive<DocId>, visit: impl FnMut(DocId)) {
+        match self.parts() {
+            Ok(docs) => {
+                let rest = &docs[docs.partition_point(|doc| doc < range.start())..];
+                rest.iter().copied().take_while(|doc| doc <= range.end()).for_each(visit);
+            }
+            Err(docs) => docs.range(range).for_each(visit),
+        }
+    }
+
     /// Returns true if all documents are in `docs`.
     pub(crate) fn is_subset(&self, docs: &RoaringBitmap) -> bool {
         self.parts().map_or_else(|bitmap| bitmap.is_subset(docs), |list| list.iter().all(|doc| docs.contains(*doc)))
@@ -94,11 +107,13 @@ impl Postings {
     /// Adds a document. Returns false if it was present.
     fn insert(&mut self, doc: DocId) -> bool {
         let docs = match self {
-            Postings::Bitmap(docs) => return docs.insert(doc),
+            // A new document usually has the highest id, which needs no search.
+            Postings::Bitmap(docs) => return docs.try_push(doc).is_ok() || docs.insert(doc),
             Postings::Inline(len, docs) => &docs[..usize::from(*len)],
             Postings::List(docs) => &docs[..],
         };
-        let Err(at) = docs.binary_search(&doc) else { return false };
+        let found = if docs.last() < Some(&doc) { Err(docs.len()) } else { docs.binary_search(&doc) };
+        let Err(at) = found else { return false };
         if !(INLINE_DOCS + 1..MAX_LISTED_DOCS).contains(&docs.len()) {
             *self = Postings::from_sorted(&[&docs[..at], &[doc], &docs[at..]].concat());
         } else if let Postings::List(docs) = self {
@@ -136,10 +151,22 @@ struct Term {
     postings: Postings,
 }
 
+/// A term in the sorted list. Its first bytes decide most comparisons, which saves reading the term itself.
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    start: [u8; 8],
+    id: TermId,
+}
+
+/// Returns the first bytes of `text`, padded with zeros. If they differ for two texts, they sort like the texts.
+fn start_of(text: &[u8]) -> [u8; 8] {
+    std::array::from_fn(|at| text.get(at).copied().unwrap_or(0))
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Dictionary {
     terms: Slab<Term>,
-    order: SortedList<TermId>,
+    order: SortedList<Entry>,
     /// The number of pairs of a term and a document.
     pairs: usize,
 }
@@ -155,36 +182,50 @@ impl Dictionary {
 
     /// Estimates the heap usage in bytes.
     pub(crate) fn memory(&self) -> usize {
-        self.len() * (size_of::<Term>() + size_of::<TermId>()) + (self.pairs - self.len()) * size_of::<u16>()
+        self.len() * (size_of::<Term>() + size_of::<Entry>()) + (self.pairs - self.len()) * size_of::<u16>()
     }
 
     fn position(&self, text: &[u8]) -> Position {
-        self.order.lower_bound(|id| self.terms[*id].text.bytes() < text)
+        let start = u64::from_be_bytes(start_of(text));
+        self.order.lower_bound(|entry| match u64::from_be_bytes(entry.start) {
+            other if other == start => self.terms[entry.id].text.bytes() < text,
+            other => other < start,
+        })
+    }
+
+    /// Returns the term at `at` if it is `text`.
+    fn term_at(&self, at: Position, text: &[u8]) -> Option<TermId> {
+        let entry = self.order.get(at)?;
+        (entry.start == start_of(text) && self.terms[entry.id].text.bytes() == text).then_some(entry.id)
     }
 
     pub(crate) fn find(&self, text: &[u8]) -> Option<TermId> {
-        self.order.get(self.position(text)).filter(|id| self.terms[*id].text.bytes() == text)
+        self.term_at(self.position(text), text)
     }
 
     pub(crate) fn postings(&self, term: TermId) -> &Postings {
         &self.terms[term].postings
     }
 
+    /// Iterates in byte order over the terms that do not sort before `first`.
+    pub(crate) fn terms_from<'a>(&'a self, first: &[u8]) -> impl Iterator<Item = (&'a [u8], TermId)> + use<'a> {
+        self.order.iter_from(self.position(first)).map(|Entry { id, .. }| (self.terms[id].text.bytes(), id))
+    }
+
     /// Iterates in byte order over the terms that start with `prefix`.
     pub(crate) fn with_prefix<'a>(&'a self, prefix: &[u8]) -> impl Iterator<Item = (&'a [u8], TermId)> {
-        let terms = self.order.iter_from(self.position(prefix)).map(|id| (self.terms[id].text.bytes(), id));
-        terms.take_while(move |(text, _)| text.starts_with(prefix))
+        self.terms_from(prefix).take_while(move |(text, _)| text.starts_with(prefix))
     }
 
     /// Records that `doc` contains `text`, which may be known already. Returns the id of the term.
     pub(super) fn add(&mut self, text: &[u8], doc: DocId) -> TermId {
         let at = self.position(text);
-        if let Some(id) = self.order.get(at).filter(|id| self.terms[*id].text.bytes() == text) {
+        if let Some(id) = self.term_at(at, text) {
             self.pairs += usize::from(self.terms[id].postings.insert(doc));
             return id;
         }
         let id = self.terms.insert(Term { text: TermText::new(text), postings: Postings::from_sorted(&[doc]) });
-        self.order.insert(at, id);
+        self.order.insert(at, Entry { start: start_of(text), id });
         self.pairs += 1;
         id
     }

@@ -8,7 +8,9 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::record::Statistics;
+use twox_hash::XxHash3_64;
+
+use super::record::{Record, SortString, Statistics};
 use crate::base::float;
 use crate::modules::json::{Budget, Json, JsonRef};
 use crate::modules::search::chinese;
@@ -23,6 +25,9 @@ const POSITION_GAP: u32 = 100;
 /// The most words, tags, numbers and points of one document. It keeps the size of a record within 32 bits.
 const MAX_VALUES: usize = 1 << 26;
 const TOO_MANY_VALUES: &str = "The document has too many values to index";
+/// The most bytes of a sort string. A text is mostly sorted, which its start decides. Grouping needs a whole tag.
+const SORTED_TEXT_BYTES: usize = 16;
+const SORTED_TAG_BYTES: usize = 48;
 
 /// Terms, each with its positions.
 type Terms = BTreeMap<Vec<u8>, Vec<u32>>;
@@ -32,10 +37,22 @@ pub(super) enum Values {
     Missing,
     /// The document has the field, but nothing is indexed for it.
     Ignored,
+    /// The field has the terms that the previous record lists.
+    Unchanged,
     Terms(Terms),
     Numbers(Vec<f64>),
     Points(Vec<Point>),
     Vectors(Vec<Vector>),
+}
+
+/// What the index stores for a document.
+#[derive(Default)]
+pub(super) struct Extracted {
+    /// The values of each field of the schema.
+    pub values: Vec<Values>,
+    pub statistics: Statistics,
+    /// The last part of the record.
+    pub summary: Vec<u8>,
 }
 
 /// The reason that a document cannot be indexed.
@@ -57,21 +74,52 @@ struct Extractor<'d> {
     /// The position of the previous word. Positions continue from one TEXT field to the next.
     position: u32,
     values: usize,
+    /// The previous record of the document, if it was built from the same text.
+    same_text: Option<&'d Record>,
+    summary: Vec<u8>,
 }
 
-/// Returns the values of each field of the schema, and the document's statistics.
-pub(super) fn extract(definition: &Definition, document: Document<'_>) -> Result<(Vec<Values>, Statistics), Rejection> {
+/// Extracts the values of a document. Its text is analysed only if it differs from that of the record `old`.
+pub(super) fn extract(
+    definition: &Definition,
+    document: Document<'_>,
+    old: Option<&Record>,
+) -> Result<Extracted, Rejection> {
     let get = |path: &Option<Vec<u8>>| document.get(&FieldPath::new(definition.key_type, path.as_ref()?));
     let language = get(&definition.language_field).and_then(|name| Language::from_name(&name.into_bytes()?));
+    let language = language.unwrap_or(definition.language);
     let score = get(&definition.score_field).and_then(|score| score.as_number()).filter(|score| score.is_finite());
-    let mut extractor =
-        Extractor { definition, language: language.unwrap_or(definition.language), position: 0, values: 0 };
+    let fingerprint = text_fingerprint(definition, document, language);
+    let same_text = old.filter(|old| fingerprint.is_ok_and(|new| old.text_fingerprint() == Some(new)));
+    let summary = fingerprint.unwrap_or(0).to_le_bytes().to_vec();
+    let mut extractor = Extractor { definition, language, position: 0, values: 0, same_text, summary };
+    let values = (0..definition.fields.len())
+        .map(|field| extractor.field(field, document).map_err(|reason| Rejection { field, reason }))
+        .collect::<Result<Vec<_>, _>>();
+    // A record has more terms than its text has words, so only the text can show that there are too many.
+    if same_text.is_some() && extractor.values > MAX_VALUES {
+        return extract(definition, document, None);
+    }
+    let values = values?;
+    let mut statistics = statistics(definition, &values, score.unwrap_or(definition.default_score));
+    if let Some(old) = same_text {
+        statistics = Statistics { score: statistics.score, ..old.statistics() };
+    }
+    Ok(Extracted { values, statistics, summary: extractor.summary })
+}
+
+/// Returns a hash of everything that decides the terms of the TEXT fields and their positions.
+fn text_fingerprint(definition: &Definition, document: Document<'_>, language: Language) -> Result<u64, &'static str> {
+    let mut fingerprint = language.number();
     let fields = definition.fields.iter().enumerate();
-    let values = fields
-        .map(|(number, field)| extractor.field(field, document).map_err(|reason| Rejection { field: number, reason }))
-        .collect::<Result<Vec<_>, _>>()?;
-    let statistics = statistics(definition, &values, score.unwrap_or(definition.default_score));
-    Ok((values, statistics))
+    for (number, field) in fields.filter(|(_, field)| field.is_text() && !field.has(FieldOptions::NO_INDEX)) {
+        let Some(source) = Source::of(definition, field, document)? else { continue };
+        for string in source.strings(false)? {
+            let parts = [fingerprint, number as u64, XxHash3_64::oneshot(string)].map(u64::to_le_bytes);
+            fingerprint = XxHash3_64::oneshot(parts.as_flattened());
+        }
+    }
+    Ok(fingerprint)
 }
 
 fn statistics(definition: &Definition, values: &[Values], score: f64) -> Statistics {
@@ -98,21 +146,18 @@ fn add_position(terms: &mut Terms, term: &[u8], position: u32) {
 }
 
 impl Extractor<'_> {
-    fn field(&mut self, field: &Field, document: Document<'_>) -> Result<Values, &'static str> {
-        let source = match (document, FieldPath::new(self.definition.key_type, &field.path)) {
-            (Document::Hash(hash), _) => hash.get(&field.path).map(bytes_of).map(Source::Bytes),
-            (Document::Json(root), FieldPath::Json(path)) => {
-                let matches = path.select(root, &mut Budget::for_document(root.size()));
-                let matches = matches.map_err(|_| "The JSON path takes too many steps on this document")?;
-                (!matches.is_empty()).then_some(Source::Json(matches))
-            }
-            (Document::Json(_), _) => None,
-        };
-        let Some(source) = source else { return Ok(Values::Missing) };
+    fn field(&mut self, number: usize, document: Document<'_>) -> Result<Values, &'static str> {
+        let definition = self.definition;
+        let field = &definition.fields[number];
+        let Some(source) = Source::of(definition, field, document)? else { return Ok(Values::Missing) };
+        if field.has(FieldOptions::SORTABLE) {
+            self.add_sort_string(number, field, &source);
+        }
         if field.has(FieldOptions::NO_INDEX) {
             return Ok(Values::Ignored);
         }
         let values = match field.kind {
+            FieldKind::Text { .. } if self.same_text.is_some() => Values::Unchanged,
             FieldKind::Text { .. } => Values::Terms(self.words(field, &source.strings(false)?)),
             FieldKind::Tag { separator, is_case_sensitive } => {
                 Values::Terms(self.tags(field, &source.strings(true)?, separator, is_case_sensitive))
@@ -126,12 +171,33 @@ impl Extractor<'_> {
             FieldKind::GeoShape { .. } => Values::Ignored,
         };
         self.values += match &values {
+            Values::Unchanged => self.same_text.map_or(0, |old| old.occurrences(number).len()),
             Values::Numbers(numbers) => numbers.len(),
             Values::Points(points) => points.len(),
             Values::Vectors(vectors) => vectors.len(),
             _ => 0,
         };
         if self.values > MAX_VALUES { Err(TOO_MANY_VALUES) } else { Ok(values) }
+    }
+
+    fn add_sort_string(&mut self, number: usize, field: &Field, source: &Source<'_>) {
+        let limit = match field.kind {
+            FieldKind::Text { .. } => SORTED_TEXT_BYTES,
+            FieldKind::Tag { .. } => SORTED_TAG_BYTES,
+            _ => return,
+        };
+        let value: &[u8] = match source {
+            Source::Bytes(bytes) => bytes,
+            Source::Json(matches) => match matches[0].get() {
+                Json::String(string) => string,
+                _ => return,
+            },
+        };
+        let folded = (!field.has(FieldOptions::UNNORMALIZED)).then(|| text::folded_start(value, limit + 1));
+        let start = folded.as_deref().unwrap_or(value);
+        let bytes = &start[..limit.min(start.len())];
+        let is_complete = start.len() <= limit;
+        SortString { bytes, is_complete, is_verbatim: is_complete && bytes == value }.write(number, &mut self.summary);
     }
 
     /// Counts one value. Returns false if the document has too many.
@@ -211,7 +277,20 @@ fn wrong_type(value: Json<'_>) -> &'static str {
     }
 }
 
-impl Source<'_> {
+impl<'a> Source<'a> {
+    /// Returns the value of a field, or `None` if the document does not have it.
+    fn of(definition: &Definition, field: &Field, document: Document<'a>) -> Result<Option<Source<'a>>, &'static str> {
+        Ok(match (document, FieldPath::new(definition.key_type, &field.path)) {
+            (Document::Hash(hash), _) => hash.get(&field.path).map(bytes_of).map(Source::Bytes),
+            (Document::Json(root), FieldPath::Json(path)) => {
+                let matches = path.select(root, &mut Budget::for_document(root.size()));
+                let matches = matches.map_err(|_| "The JSON path takes too many steps on this document")?;
+                (!matches.is_empty()).then_some(Source::Json(matches))
+            }
+            (Document::Json(_), _) => None,
+        })
+    }
+
     fn strings(&self, allows_booleans: bool) -> Result<Vec<&[u8]>, &'static str> {
         match self {
             Source::Bytes(bytes) => Ok(vec![bytes]),

@@ -21,12 +21,12 @@ pub(super) mod vectors;
 use roaring::RoaringBitmap;
 
 use self::dictionary::Dictionary;
-use self::extract::{Rejection, Values};
+use self::extract::{Extracted, Rejection, Values};
 use self::ranges::{ExpiryQueue, RangeIndex, number_key};
-use self::record::{Record, Statistics};
+use self::record::Record;
 use self::scan::Scan;
 use self::slab::Slab;
-use self::sorted::{Position, SortedList};
+use self::sorted::{Items, Position, SortedList};
 use self::vectors::VectorField;
 use super::deadline::Deadline;
 use super::document::Document;
@@ -36,6 +36,10 @@ use crate::base::millis::Millis;
 use crate::keyspace::{Db, EntryRef};
 
 pub(crate) type DocId = u32;
+pub(crate) type DocsByKey<'a> = Items<'a, DocId>;
+
+/// A loop over documents prefetches the record that it will read this many steps later.
+pub(crate) const PREFETCH_DISTANCE: usize = 8;
 
 /// The time as of which a changed key is indexed. No hash field has expired by then, because a replica must keep
 /// expired fields until its master deletes them. [`Index::expire_fields`] removes them before a query.
@@ -74,6 +78,8 @@ pub(crate) struct Index {
     records: Slab<Record>,
     /// The documents with the hash of their key, ordered by that hash and then by the key.
     by_key: SortedList<(u32, DocId)>,
+    /// The documents in the order of their keys. A search in it reads many records, so lookups use `by_key`.
+    key_order: SortedList<DocId>,
     docs: RoaringBitmap,
     key_expiry: ExpiryQueue,
     /// For each hash, the time at which the next of its fields expires.
@@ -108,6 +114,7 @@ impl FieldIndex {
     fn update(&mut self, number: usize, doc: DocId, old: &Record, values: Values, out: &mut Vec<u8>) {
         let start = out.len();
         match (&mut self.contents, values) {
+            (_, Values::Unchanged) => out.extend_from_slice(old.field_bytes(number)),
             (FieldContents::Terms(dictionary), values) => {
                 let mut occurrences = Vec::new();
                 if let Values::Terms(terms) = values {
@@ -159,6 +166,7 @@ impl Index {
             definition,
             records: Slab::default(),
             by_key: SortedList::default(),
+            key_order: SortedList::default(),
             docs: RoaringBitmap::new(),
             key_expiry: ExpiryQueue::default(),
             field_expiry: ExpiryQueue::default(),
@@ -196,6 +204,18 @@ impl Index {
         self.records[doc].key()
     }
 
+    /// Iterates over all documents in the order of their keys.
+    pub(super) fn docs_by_key(&self) -> DocsByKey<'_> {
+        self.key_order.iter()
+    }
+
+    /// Iterates over `docs`, and calls `prefetch` with each record a few steps earlier. Its cache misses then overlap
+    /// with the work on other documents.
+    pub(super) fn prefetching(&self, docs: &RoaringBitmap, prefetch: impl Fn(&Record)) -> impl Iterator<Item = DocId> {
+        let mut ahead = docs.iter().skip(PREFETCH_DISTANCE);
+        docs.iter().inspect(move |_| ahead.next().into_iter().for_each(|doc| prefetch(self.record(doc))))
+    }
+
     pub(super) fn fields(&self) -> &[FieldIndex] {
         &self.fields
     }
@@ -214,7 +234,7 @@ impl Index {
 
     /// Estimates the bytes that the records and the table of keys take.
     pub(super) fn document_memory(&self) -> usize {
-        self.record_bytes + self.len() * size_of::<(u32, DocId)>()
+        self.record_bytes + self.len() * (size_of::<(u32, DocId)>() + size_of::<DocId>())
     }
 
     /// Estimates the heap usage in bytes.
@@ -227,6 +247,10 @@ impl Index {
         let hash = hash_of(key);
         let at = self.by_key.lower_bound(|&(other, doc)| other < hash || other == hash && self.key(doc) < key);
         (at, self.by_key.get(at).filter(|&(other, doc)| other == hash && self.key(doc) == key).map(|(_, doc)| doc))
+    }
+
+    fn position_in_key_order(&self, key: &[u8]) -> Position {
+        self.key_order.lower_bound(|doc| self.key(*doc) < key)
     }
 
     pub(super) fn find(&self, key: &[u8]) -> Option<DocId> {
@@ -253,10 +277,12 @@ impl Index {
             return;
         }
         let (at, Some(doc)) = self.locate(key) else { return };
-        self.store(doc, self.fields.iter().map(|_| Values::Ignored).collect(), Statistics::default());
+        let values = self.fields.iter().map(|_| Values::Ignored).collect();
+        self.store(doc, Extracted { values, ..Extracted::default() });
         self.key_expiry.set(doc, None);
         self.field_expiry.set(doc, None);
         self.by_key.remove(at);
+        self.key_order.remove(self.position_in_key_order(key));
         self.docs.remove(doc);
         self.record_bytes -= self.records.remove(doc).memory();
     }
@@ -268,7 +294,8 @@ impl Index {
         let Some(document) = document.filter(|document| filter::accepts(definition, key, *document)) else {
             return self.on_removed(key);
         };
-        let (values, statistics) = match extract::extract(definition, document) {
+        let (at, doc) = self.locate(key);
+        let extracted = match extract::extract(definition, document, doc.map(|doc| self.record(doc))) {
             Ok(extracted) => extracted,
             Err(Rejection { field, reason }) => {
                 for failures in [&mut self.failures, &mut self.fields[field].failures] {
@@ -277,21 +304,21 @@ impl Index {
                 return self.on_removed(key);
             }
         };
-        let (at, doc) = self.locate(key);
         let doc = doc.unwrap_or_else(|| {
             let doc = self.records.insert(Record::of_key(key));
             self.record_bytes += self.records[doc].memory();
             self.by_key.insert(at, (hash_of(key), doc));
+            self.key_order.insert(self.position_in_key_order(key), doc);
             self.docs.insert(doc);
             doc
         });
-        self.store(doc, values, statistics);
+        self.store(doc, extracted);
         self.key_expiry.set(doc, entry.expires_at());
         self.field_expiry.set(doc, next_field_expiry(document, now));
     }
 
     /// Replaces the indexed values of a document.
-    fn store(&mut self, doc: DocId, values: Vec<Values>, statistics: Statistics) {
+    fn store(&mut self, doc: DocId, Extracted { values, statistics, summary }: Extracted) {
         let old = &self.records[doc];
         let (mut data, mut ends) = (old.key().to_vec(), vec![old.key().len() as u32]);
         for (number, (field, values)) in self.fields.iter_mut().zip(values).enumerate() {
@@ -303,6 +330,7 @@ impl Index {
             field.update(number, doc, old, values, &mut data);
             ends.push(data.len() as u32);
         }
+        data.extend(summary);
         let new = Record::new(statistics, &ends, &data);
         self.total_length = self.total_length + u64::from(statistics.length) - u64::from(old.statistics().length);
         self.record_bytes = self.record_bytes + new.memory() - old.memory();

@@ -66,6 +66,11 @@ impl RangeIndex {
         pairs.take_while(move |pair| *pair <= last).map(|[.., doc]| doc)
     }
 
+    /// Iterates in order over all keys, each with its document.
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, DocId)> {
+        self.pairs.iter().map(|[high, low, doc]| (u64::from(high) << 32 | u64::from(low), doc))
+    }
+
     /// Estimates the number of pairs with a key in `keys`.
     pub(crate) fn estimate(&self, keys: RangeInclusive<u64>) -> usize {
         let (start, end) = (pair(*keys.start(), 0), pair(*keys.end(), DocId::MAX));

@@ -1,25 +1,28 @@
 //! The record of one indexed document, also known as a forward index.
 //!
 //! A record holds the document's key and what each field has added to the index. It lets the index remove a document
-//! whose value is already gone, and it supplies the frequencies and positions for scores and phrases.
+//! whose value is already gone. It also supplies the frequencies and positions for scores and phrases, and values for
+//! sorting and grouping.
 //!
 //! Invariants: a field that FT.ALTER has added after the record was built has an empty section.
 //!
 //! Counterpart in C Redis: `RSDocumentMetadata` of RediSearch.
 //!
 //! ```text
-//! record       length  max_frequency  score  count  end...  section...      header items take 4 bytes each
+//! record       end...  section...  summary      an end takes 4 bytes
 //! section 0    the key
 //! TEXT, TAG    (term id, position)...     4 + 4 bytes, sorted
 //! NUMERIC      value...                   8 bytes
 //! GEO          (longitude, latitude)...   8 + 8 bytes
 //! VECTOR       (node id, fingerprint)...  4 + 8 bytes
+//! summary      fingerprint of the text (8 bytes), then (field, flags and length, bytes)... for the sort strings
 //! ```
 
 use super::dictionary::TermId;
+use crate::ds::table::prefetch;
 use crate::modules::search::geo::Point;
 
-const HEADER_WORDS: usize = 4;
+const CACHE_LINE: usize = 64;
 
 /// One occurrence of a term. The term id is in the high bits of a big-endian integer, so the bytes sort by term.
 pub(crate) type Occurrence = [u8; 8];
@@ -42,7 +45,10 @@ pub(crate) fn position_of(occurrence: &Occurrence) -> u32 {
 #[inline]
 pub(crate) fn occurrences_of(occurrences: &[Occurrence], term: TermId) -> &[Occurrence] {
     let rest = &occurrences[occurrences.partition_point(|other| term_of(other) < term)..];
-    &rest[..rest.partition_point(|other| term_of(other) == term)]
+    match rest {
+        [_, second, ..] if term_of(second) == term => &rest[..rest.partition_point(|other| term_of(other) == term)],
+        _ => &rest[..usize::from(rest.first().is_some_and(|first| term_of(first) == term))],
+    }
 }
 
 /// One vector of a document: its node in the vector index, and a hash of its bytes that detects changes.
@@ -69,17 +75,44 @@ pub(crate) struct Statistics {
     pub score: f32,
 }
 
+/// The start of the string by which a SORTABLE field sorts. It saves most lookups of the key in SORTBY and GROUPBY.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SortString<'a> {
+    /// At most 63 bytes.
+    pub bytes: &'a [u8],
+    /// False if the string continues after `bytes`.
+    pub is_complete: bool,
+    /// True if `bytes` is also the whole value of the field, which converting to lower case has not changed.
+    pub is_verbatim: bool,
+}
+
+impl SortString<'_> {
+    const COMPLETE: u8 = 0x40;
+    const VERBATIM: u8 = 0x80;
+
+    pub(super) fn write(self, field: usize, summary: &mut Vec<u8>) {
+        let flags = u8::from(self.is_complete) * Self::COMPLETE + u8::from(self.is_verbatim) * Self::VERBATIM;
+        summary.extend((field as u16).to_le_bytes());
+        summary.push(flags | self.bytes.len() as u8);
+        summary.extend_from_slice(self.bytes);
+    }
+}
+
 #[derive(Debug)]
-pub(crate) struct Record(Box<[u8]>);
+pub(crate) struct Record {
+    /// Kept outside `bytes`, so that reading the statistics of many documents touches little memory.
+    statistics: Statistics,
+    sections: u32,
+    bytes: Box<[u8]>,
+}
 
 impl Record {
-    /// Builds a record. `data` holds the sections, and `ends` their end offsets.
+    /// Builds a record. `data` holds the sections and the summary, and `ends` the end offsets of the sections.
     pub(super) fn new(statistics: Statistics, ends: &[u32], data: &[u8]) -> Record {
-        let header = [statistics.length, statistics.max_frequency, statistics.score.to_bits(), ends.len() as u32];
-        let mut bytes = Vec::with_capacity(4 * (HEADER_WORDS + ends.len()) + data.len());
-        header.iter().chain(ends).for_each(|word| bytes.extend(word.to_le_bytes()));
+        let mut bytes = Vec::with_capacity(size_of_val(ends) + data.len());
+        ends.iter().for_each(|end| bytes.extend(end.to_le_bytes()));
         bytes.extend_from_slice(data);
-        Record(bytes.into())
+        Record { statistics, sections: ends.len() as u32, bytes: bytes.into() }
     }
 
     /// Returns the record of a document that has no fields yet.
@@ -88,22 +121,63 @@ impl Record {
     }
 
     pub(super) fn memory(&self) -> usize {
-        size_of::<Record>() + self.0.len()
+        size_of::<Record>() + self.bytes.len()
     }
 
+    /// Asks the CPU to load the key and the terms, or their beginning if they are many.
     #[inline]
-    fn word(&self, index: usize) -> u32 {
-        u32::from_le_bytes(self.0.as_chunks().0[index])
+    pub(crate) fn prefetch_terms(&self) {
+        self.bytes.iter().step_by(CACHE_LINE).take(8).for_each(|byte| prefetch(std::ptr::from_ref(byte) as u64));
+    }
+
+    /// Asks the CPU to load both ends of the record, which hold the key, the sort strings and often the numbers.
+    #[inline]
+    pub(crate) fn prefetch_values(&self) {
+        let (start, last) = (self.bytes.as_ptr() as u64, self.bytes.len() - 1);
+        [0, last.min(CACHE_LINE / 2), last.saturating_sub(CACHE_LINE), last]
+            .into_iter()
+            .for_each(|offset| prefetch(start + offset as u64));
+    }
+
+    /// Returns the position in `bytes` at which a section ends.
+    #[inline]
+    fn end(&self, section: usize) -> usize {
+        4 * self.sections as usize + u32::from_le_bytes(self.bytes.as_chunks().0[section]) as usize
     }
 
     #[inline]
     fn section(&self, index: usize) -> &[u8] {
-        let count = self.word(3) as usize;
-        if index >= count {
+        if index >= self.sections as usize {
             return &[];
         }
-        let start = if index == 0 { 0 } else { self.word(HEADER_WORDS + index - 1) as usize };
-        &self.0[4 * (HEADER_WORDS + count)..][start..self.word(HEADER_WORDS + index) as usize]
+        let start = if index == 0 { 4 * self.sections as usize } else { self.end(index - 1) };
+        &self.bytes[start..self.end(index)]
+    }
+
+    #[inline]
+    fn summary(&self) -> Option<(&[u8; 8], &[u8])> {
+        self.bytes[self.end(self.sections as usize - 1)..].split_first_chunk()
+    }
+
+    /// Returns the hash of everything from which the terms of the TEXT fields were derived.
+    pub(super) fn text_fingerprint(&self) -> Option<u64> {
+        self.summary().map(|(fingerprint, _)| u64::from_le_bytes(*fingerprint))
+    }
+
+    /// Returns the sort string of a SORTABLE field of the type TEXT or TAG, if its value is a string.
+    #[inline]
+    pub(crate) fn sort_string(&self, field: usize) -> Option<SortString<'_>> {
+        let mut rest = self.summary()?.1;
+        loop {
+            let (&[low, high, flags], after) = rest.split_first_chunk()?;
+            let (bytes, after) = after.split_at(usize::from(flags % SortString::COMPLETE));
+            if usize::from(u16::from_le_bytes([low, high])) == field {
+                let has = |flag: u8| flags & flag != 0;
+                let (is_complete, is_verbatim) = (has(SortString::COMPLETE), has(SortString::VERBATIM));
+                return Some(SortString { bytes, is_complete, is_verbatim });
+            }
+            rest = after;
+        }
     }
 
     #[inline]
@@ -113,9 +187,10 @@ impl Record {
 
     #[inline]
     pub(crate) fn statistics(&self) -> Statistics {
-        Statistics { length: self.word(0), max_frequency: self.word(1), score: f32::from_bits(self.word(2)) }
+        self.statistics
     }
 
+    #[inline]
     pub(super) fn field_bytes(&self, field: usize) -> &[u8] {
         self.section(field + 1)
     }
@@ -125,6 +200,7 @@ impl Record {
         self.field_bytes(field).as_chunks().0
     }
 
+    #[inline]
     pub(crate) fn numbers(&self, field: usize) -> impl Iterator<Item = f64> {
         self.field_bytes(field).as_chunks().0.iter().map(|bytes| f64::from_le_bytes(*bytes))
     }

@@ -7,6 +7,8 @@
 //!
 //! Counterpart in C Redis: the tries and the numeric range tree of RediSearch.
 
+use crate::ds::table::prefetch;
+
 const MAX_CHUNK: usize = 512;
 /// The number of items by which the capacity of a large chunk grows.
 const GROWTH: usize = 32;
@@ -14,7 +16,11 @@ const GROWTH: usize = 32;
 #[derive(Debug)]
 pub(super) struct SortedList<T> {
     chunks: Vec<Vec<T>>,
+    /// The last item of each chunk. A search finds its chunk here, without a cache miss for each chunk that it tests.
+    lasts: Vec<T>,
 }
+
+pub(crate) type Items<'a, T> = std::iter::Copied<std::iter::Flatten<std::slice::Iter<'a, Vec<T>>>>;
 
 /// The position of an item, or of the end. Any change of the list invalidates it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,15 +31,22 @@ pub(super) struct Position {
 
 impl<T> Default for SortedList<T> {
     fn default() -> SortedList<T> {
-        SortedList { chunks: Vec::new() }
+        SortedList { chunks: Vec::new(), lasts: Vec::new() }
     }
 }
 
 impl<T: Copy> SortedList<T> {
     /// Returns the position of the first item for which `is_before` is false.
     pub(super) fn lower_bound(&self, is_before: impl Fn(&T) -> bool) -> Position {
-        let chunk = self.chunks.partition_point(|chunk| chunk.last().is_some_and(&is_before));
-        Position { chunk, offset: self.chunks.get(chunk).map_or(0, |chunk| chunk.partition_point(is_before)) }
+        let chunk = self.lasts.partition_point(&is_before);
+        let Some(items) = self.chunks.get(chunk) else { return Position { chunk, offset: 0 } };
+        // Load what the first three steps of the binary search can read, so that their cache misses overlap.
+        (1..8).for_each(|eighth| prefetch(items.as_ptr().wrapping_add(items.len() * eighth / 8) as u64));
+        Position { chunk, offset: items.partition_point(is_before) }
+    }
+
+    pub(super) fn iter(&self) -> Items<'_, T> {
+        self.chunks.iter().flatten().copied()
     }
 
     pub(super) fn get(&self, at: Position) -> Option<T> {
@@ -59,17 +72,24 @@ impl<T: Copy> SortedList<T> {
         if at.chunk == self.chunks.len() {
             match self.chunks.last() {
                 Some(last) if last.len() < MAX_CHUNK => at = Position { chunk: at.chunk - 1, offset: last.len() },
-                _ => self.chunks.push(Vec::new()),
+                _ => {
+                    self.chunks.push(Vec::new());
+                    self.lasts.push(item);
+                }
             }
         }
         let chunk = &mut self.chunks[at.chunk];
         if chunk.len() == chunk.capacity() && chunk.len() >= GROWTH {
             chunk.reserve_exact(GROWTH);
         }
+        if at.offset == chunk.len() {
+            self.lasts[at.chunk] = item;
+        }
         chunk.insert(at.offset, item);
         if chunk.len() > MAX_CHUNK {
             let upper = chunk.split_off(MAX_CHUNK / 2);
             chunk.shrink_to_fit();
+            self.lasts.insert(at.chunk, chunk[chunk.len() - 1]);
             self.chunks.insert(at.chunk + 1, upper);
         }
     }
@@ -81,14 +101,20 @@ impl<T: Copy> SortedList<T> {
         if chunk.capacity() > len + 2 * GROWTH {
             chunk.shrink_to(len + GROWTH);
         }
+        if at.offset == len && len > 0 {
+            self.lasts[at.chunk] = chunk[len - 1];
+        }
         if len == 0 {
             self.chunks.remove(at.chunk);
+            self.lasts.remove(at.chunk);
         } else if self.chunks.get(at.chunk + 1).is_some_and(|next| len + next.len() <= MAX_CHUNK / 2) {
             let next = self.chunks.remove(at.chunk + 1);
             self.chunks[at.chunk].extend(next);
+            self.lasts.remove(at.chunk);
         }
         if self.chunks.capacity() > 4 * self.chunks.len() {
             self.chunks.shrink_to(2 * self.chunks.len());
+            self.lasts.shrink_to(2 * self.lasts.len());
         }
     }
 }
@@ -115,6 +141,7 @@ mod tests {
                 }
             }
             assert!(list.iter_from(list.lower_bound(|_| false)).eq(model.iter().copied()));
+            assert!(list.iter().rev().eq(model.iter().rev().copied()));
         }
     }
 }

@@ -7,7 +7,9 @@
 //!
 //! Counterpart in C Redis: `query.c` of RediSearch.
 
+mod bounds;
 mod explain;
+mod fuzzy;
 mod lexer;
 mod options;
 mod parser;
@@ -20,6 +22,7 @@ mod words;
 
 use roaring::RoaringBitmap;
 
+pub(crate) use self::bounds::ScoreBounds;
 pub(crate) use self::options::{FieldFilter, QueryOptions};
 use self::plan::{Distances, Operator, Plan, Planner};
 use self::score::{Scorer, Scoring};
@@ -29,7 +32,7 @@ pub(crate) use self::words::{OperandId, QueryWords, TextField};
 use super::args::shown;
 use super::deadline::Deadline;
 use super::index::{DocId, Index};
-use super::schema::Definition;
+use super::schema::{Definition, Field};
 use super::text::STEM_MARK;
 use crate::base::millis::Millis;
 use crate::call::CmdError;
@@ -124,6 +127,10 @@ fn check_distance_names(definition: &Definition, distances: &[Distances]) -> Res
 }
 
 impl<'a> Matches<'a> {
+    pub(crate) fn index(&self) -> &'a Index {
+        self.index
+    }
+
     pub(crate) fn key(&self, doc: DocId) -> &'a [u8] {
         self.index.key(doc)
     }
@@ -133,9 +140,31 @@ impl<'a> Matches<'a> {
         if self.scale == 0.0 { 0.0 } else { self.scale * self.scoring.score(&self.plan, doc, self.index.record(doc)) }
     }
 
+    /// Returns upper bounds of the scores of `docs`, which must be among the matches.
+    pub(crate) fn score_bounds<'d>(&self, docs: &'d RoaringBitmap) -> ScoreBounds<'d>
+    where
+        'a: 'd,
+    {
+        ScoreBounds::new(self.index, docs, &self.plan, self.scoring.clone(), self.scale)
+    }
+
+    /// Returns true if all matches have the same score, and no distance.
+    pub(crate) fn rank_equally(&self) -> bool {
+        let Definition { score_field, fields, .. } = &self.index.definition;
+        let has_equal_statistics = score_field.is_none() && !fields.iter().any(Field::is_text);
+        has_equal_statistics && self.distances.is_empty() && self.plan.is_uniform()
+    }
+
     fn normalize_scores(&mut self, deadline: &mut Deadline) {
-        let (docs, cost) = (self.docs.clone(), self.score_cost);
-        let highest = docs.iter().take_while(|_| !deadline.charge(cost)).map(|doc| self.score(doc)).fold(0.0, f64::max);
+        let (docs, mut highest) = (self.docs.clone(), 0.0f64);
+        let mut bounds = self.score_bounds(&docs);
+        for doc in &docs {
+            if deadline.tick() {
+                break;
+            } else if !bounds.is_below(doc, highest, deadline) && !deadline.charge(self.score_cost) {
+                highest = self.score(doc).max(highest);
+            }
+        }
         if highest.is_normal() {
             self.scale = highest.recip();
         }

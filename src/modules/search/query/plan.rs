@@ -184,13 +184,22 @@ fn collect(docs: impl Iterator<Item = DocId>, deadline: &mut Deadline) -> Roarin
         let mut batch: Vec<_> = docs.by_ref().take(BATCH).collect();
         deadline.charge(batch.len());
         batch.sort_unstable();
-        all |= batch.into_iter().collect::<RoaringBitmap>();
+        batch.dedup();
+        all |= RoaringBitmap::from_sorted_iter(batch).expect("the batch is sorted");
     }
     all
 }
 
-fn retain(docs: &RoaringBitmap, cost: usize, deadline: &mut Deadline, keep: impl Fn(DocId) -> bool) -> RoaringBitmap {
-    docs.iter().take_while(|_| !deadline.charge(cost)).filter(|doc| keep(*doc)).collect()
+/// Returns those of `docs` whose records pass a test, which costs `cost` steps of the deadline.
+fn retain(
+    index: &Index,
+    docs: &RoaringBitmap,
+    cost: usize,
+    deadline: &mut Deadline,
+    mut keep: impl FnMut(DocId, &Record) -> bool,
+) -> RoaringBitmap {
+    let docs = index.prefetching(docs, Record::prefetch_terms).take_while(|_| !deadline.charge(cost));
+    docs.filter(|doc| keep(*doc, index.record(*doc))).collect()
 }
 
 impl Plan<'_> {
@@ -210,12 +219,12 @@ impl Plan<'_> {
             Operator::All | Operator::Optional(_) => universe.clone(),
             Operator::Terms(terms) => terms.select(within, deadline),
             Operator::Numeric(..) | Operator::Geo(..) if tests_records => {
-                retain(universe, 1, deadline, |doc| self.matches(doc, index.record(doc)))
+                retain(index, universe, 1, deadline, |doc, record| self.matches(doc, record))
             }
             Operator::Numeric(_, ranges, keys) => collect(ranges.docs(keys.clone()), deadline) & universe,
             Operator::Geo(_, ranges, circle) => {
                 let near = collect(circle.key_ranges().flat_map(|keys| ranges.docs(keys)), deadline) & universe;
-                retain(&near, 1, deadline, |doc| self.matches(doc, index.record(doc)))
+                retain(index, &near, 1, deadline, |doc, record| self.matches(doc, record))
             }
             Operator::Missing(docs) => *docs & universe,
             Operator::Near(docs) => docs & universe,
@@ -275,6 +284,16 @@ impl Plan<'_> {
         }
     }
 
+    /// Returns true if all matching documents match in the same way, so that only their statistics affect their scores.
+    pub(super) fn is_uniform(&self) -> bool {
+        match &self.operator {
+            Operator::Terms(terms) => !terms.is_text() && terms.words.len() <= 1,
+            Operator::And(plans, _) => plans.iter().all(Plan::is_uniform),
+            Operator::Or(_) | Operator::Optional(_) => false,
+            _ => true,
+        }
+    }
+
     /// Returns the number of leaves, which is proportional to the time that testing one document takes.
     pub(super) fn size(&self) -> usize {
         match &self.operator {
@@ -326,8 +345,14 @@ fn select_all(
     if proximity == Proximity::default() {
         return docs;
     }
-    retain(&docs, plans.iter().map(Plan::size).sum(), deadline, |doc| {
-        position_lists(plans, doc, index.record(doc), true)
-            .is_some_and(|lists| proximity::is_satisfied(proximity, &lists))
+    let mut lists = vec![Vec::new(); plans.len()];
+    retain(index, &docs, plans.iter().map(Plan::size).sum(), deadline, |doc, record| {
+        let is_found = plans.iter().zip(&mut lists).all(|(plan, positions)| {
+            positions.clear();
+            let is_found = plan.add_positions(doc, record, positions);
+            positions.sort_unstable();
+            is_found
+        });
+        is_found && proximity::is_satisfied(proximity, &lists)
     })
 }

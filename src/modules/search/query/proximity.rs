@@ -11,18 +11,21 @@ pub(super) fn is_satisfied(proximity: Proximity, lists: &[Vec<u32>]) -> bool {
     if proximity == Proximity::default() {
         return true;
     }
-    let mut lists: Vec<&[u32]> = lists.iter().filter(|list| !list.is_empty()).map(Vec::as_slice).collect();
-    if lists.len() < 2 {
+    let mut lists = lists.iter().filter(|list| !list.is_empty()).map(Vec::as_slice);
+    let count = lists.clone().count();
+    if count < 2 {
         return true;
     }
     // The largest allowed distance between the first and the last position.
-    let span = proximity.slop.unwrap_or(u32::MAX).saturating_add(lists.len() as u32 - 1);
+    let span = proximity.slop.unwrap_or(u32::MAX).saturating_add(count as u32 - 1);
     if proximity.in_order {
-        let after = |previous: u32, list: &&[u32]| list.get(list.partition_point(|at| *at <= previous)).copied();
-        return lists[0]
+        let after = |previous: u32, list: &[u32]| list.get(list.partition_point(|at| *at <= previous)).copied();
+        let firsts = lists.next().unwrap_or_default();
+        return firsts
             .iter()
-            .any(|first| lists[1..].iter().try_fold(*first, after).is_some_and(|last| last - first <= span));
+            .any(|first| lists.clone().try_fold(*first, after).is_some_and(|last| last - first <= span));
     }
+    let mut lists: Vec<_> = lists.collect();
     loop {
         let last = lists.iter().map(|list| list[0]).max().unwrap_or(0);
         let earliest = last.saturating_sub(span);

@@ -1,14 +1,15 @@
 //! The scorers, which rank the documents that match a query.
 //!
-//! Invariants: a score depends only on the indexed documents, and not on their ids or the order of writes.
+//! Invariants: a score depends only on the indexed documents, and not on their ids or the order of writes. A change
+//! of a formula must keep the facts true that `bounds` relies on.
 //!
 //! Counterpart in C Redis: `ext/default.c` of RediSearch.
 
 use super::plan::{Operator, Plan, position_lists};
 use super::proximity::distance_penalty;
-use super::terms::TermSet;
+use super::terms::{TermSet, Word};
 use super::tree::Proximity;
-use crate::modules::search::index::record::Record;
+use crate::modules::search::index::record::{Record, Statistics};
 use crate::modules::search::index::{DocId, Index};
 
 /// RediSearch has this constant in single precision, which shows in the last digits of scores.
@@ -53,7 +54,7 @@ impl Scorer {
 }
 
 /// Computes the scores of one query.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Scoring {
     scorer: Scorer,
     documents: f64,
@@ -69,47 +70,70 @@ impl Scoring {
 
     /// Returns the score of a document that matches `plan`.
     pub(super) fn score(&mut self, plan: &Plan<'_>, doc: DocId, record: &Record) -> f64 {
-        let (statistics, scorer) = (record.statistics(), self.scorer);
-        let document_score = f64::from(statistics.score);
-        let mut sum = || self.sum(plan, doc, record).unwrap_or(0.0);
-        let penalty = || match &plan.operator {
+        let uses_terms = !matches!(self.scorer, Scorer::DocumentScore | Scorer::Hamming);
+        let sum = if uses_terms { self.sum(plan, true, doc, record).unwrap_or(0.0) } else { 0.0 };
+        let score = self.finish(sum, record.statistics(), || match &plan.operator {
             Operator::And(plans, _) | Operator::Or(plans) => {
                 position_lists(plans, doc, record, false).map_or(1.0, |lists| distance_penalty(&lists))
             }
             _ => 1.0,
-        };
-        let score = match scorer {
-            Scorer::Bm25Standard | Scorer::Bm25Normalized => document_score * sum(),
-            Scorer::Bm25Tanh => (document_score * sum() / TANH_FACTOR).tanh(),
-            Scorer::Bm25Legacy => document_score * sum() / penalty(),
-            Scorer::TfIdf => document_score * sum() / f64::from(statistics.max_frequency.max(1)) / penalty(),
-            Scorer::TfIdfByLength => document_score * sum() / f64::from(statistics.length.max(1)) / penalty(),
-            Scorer::DisMax => sum(),
-            Scorer::DocumentScore => document_score,
-            Scorer::Hamming => 0.0,
-        };
+        });
         // Extreme weights can overflow. Adding zero turns a negative zero into a positive one.
         if score.is_nan() { 0.0 } else { score + 0.0 }
     }
 
-    /// Returns what `plan` adds to the score, or `None` if the document does not match it.
-    fn sum(&mut self, plan: &Plan<'_>, doc: DocId, record: &Record) -> Option<f64> {
+    /// Turns the sum over the words of a document into its score. `penalty` returns at least 1.
+    #[inline]
+    fn finish(&self, sum: f64, statistics: Statistics, penalty: impl Fn() -> f64) -> f64 {
+        let document_score = f64::from(statistics.score);
+        match self.scorer {
+            Scorer::Bm25Standard | Scorer::Bm25Normalized => document_score * sum,
+            Scorer::Bm25Tanh => (document_score * sum / TANH_FACTOR).tanh(),
+            Scorer::Bm25Legacy => document_score * sum / penalty(),
+            Scorer::TfIdf => document_score * sum / f64::from(statistics.max_frequency.max(1)) / penalty(),
+            Scorer::TfIdfByLength => document_score * sum / f64::from(statistics.length.max(1)) / penalty(),
+            Scorer::DisMax => sum,
+            Scorer::DocumentScore => document_score,
+            Scorer::Hamming => 0.0,
+        }
+    }
+
+    /// Returns the highest score of a document whose words have at most this sum of factors and this frequency.
+    #[inline]
+    pub(super) fn bound(&self, factors: f64, frequency: u32, statistics: Statistics) -> f64 {
+        self.finish(factors * self.term_score(frequency.into(), 1.0, statistics), statistics, || 1.0).abs()
+    }
+
+    /// Returns the size of the factor by which the rarity of a word multiplies its score.
+    pub(super) fn word_factor(&self, word: &Word) -> f64 {
+        if self.scorer == Scorer::DisMax { 1.0 } else { self.inverse_frequency(word.documents).abs() }
+    }
+
+    /// Returns true if an operand without terms scores like a word with the factor 1 that occurs once.
+    pub(super) fn counts_as_word(&self, operator: &Operator<'_>) -> bool {
+        match operator {
+            Operator::Numeric(..) | Operator::Geo(..) => !self.scorer.is_standard_bm25(),
+            other => matches!(other, Operator::All),
+        }
+    }
+
+    /// Returns what `plan` adds to the score, or `None` if the document does not match it. `is_match` is true if the
+    /// document is known to match.
+    fn sum(&mut self, plan: &Plan<'_>, is_match: bool, doc: DocId, record: &Record) -> Option<f64> {
+        let fails = || !is_match && !plan.matches(doc, record);
         let sum = match &plan.operator {
-            Operator::All => self.term_score(1.0, 1.0, record),
             Operator::Terms(terms) => self.terms(terms, record)?,
-            Operator::And(_, proximity) if *proximity != Proximity::default() && !plan.matches(doc, record) => {
-                return None;
+            Operator::And(_, proximity) if *proximity != Proximity::default() && fails() => return None,
+            Operator::And(plans, _) => {
+                plans.iter().map(|plan| self.sum(plan, is_match, doc, record)).sum::<Option<f64>>()?
             }
-            Operator::And(plans, _) => plans.iter().map(|plan| self.sum(plan, doc, record)).sum::<Option<f64>>()?,
             Operator::Or(plans) => {
                 let combine = if self.scorer == Scorer::DisMax { f64::max } else { |a, b| a + b };
-                plans.iter().filter_map(|plan| self.sum(plan, doc, record)).reduce(combine)?
+                plans.iter().filter_map(|plan| self.sum(plan, false, doc, record)).reduce(combine)?
             }
-            Operator::Optional(plan) => self.sum(plan, doc, record).unwrap_or(0.0),
-            _ if !plan.matches(doc, record) => return None,
-            Operator::Numeric(..) | Operator::Geo(..) if !self.scorer.is_standard_bm25() => {
-                self.term_score(1.0, 1.0, record)
-            }
+            Operator::Optional(plan) => self.sum(plan, false, doc, record).unwrap_or(0.0),
+            _ if fails() => return None,
+            operator if self.counts_as_word(operator) => self.term_score(1.0, 1.0, record.statistics()),
             _ => 0.0,
         };
         Some(plan.weight * sum)
@@ -124,7 +148,7 @@ impl Scoring {
         let words = self.scratch.chunk_by(|a, b| a.0 == b.0).filter(|fields| fields.iter().any(|field| field.2));
         let scores = words.map(|fields| {
             let frequency = fields.iter().map(|(_, frequency, _)| frequency).sum();
-            self.term_score(frequency, self.inverse_frequency(terms.words[fields[0].0].documents), record)
+            self.term_score(frequency, self.inverse_frequency(terms.words[fields[0].0].documents), record.statistics())
         });
         scores.reduce(if terms.are_alternatives || self.scorer == Scorer::DisMax { f64::max } else { |a, b| a + b })
     }
@@ -139,10 +163,11 @@ impl Scoring {
         }
     }
 
-    fn term_score(&self, frequency: f64, inverse_frequency: f64, record: &Record) -> f64 {
+    #[inline]
+    fn term_score(&self, frequency: f64, inverse_frequency: f64, statistics: Statistics) -> f64 {
         match self.scorer {
             scorer if scorer.is_standard_bm25() => {
-                let length = f64::from(record.statistics().length);
+                let length = f64::from(statistics.length);
                 let relative = if self.average_length > 0.0 { length / self.average_length } else { 1.0 };
                 let saturation = K1 * (1.0 - STANDARD_B + STANDARD_B * relative);
                 inverse_frequency * frequency * (K1 + 1.0) / (frequency + saturation)

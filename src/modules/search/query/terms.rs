@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roaring::RoaringBitmap;
 
-use super::QueryOptions;
 use super::tree::{FieldMask, Pattern};
+use super::{QueryOptions, fuzzy};
 use crate::base::glob::{self, Case};
 use crate::modules::search::deadline::Deadline;
-use crate::modules::search::index::dictionary::{Dictionary, TermId};
+use crate::modules::search::index::dictionary::{Dictionary, Postings, TermId};
 use crate::modules::search::index::record::{self, Occurrence, Record};
 use crate::modules::search::index::{FieldContents, Index};
 use crate::modules::search::schema::{Definition, Field, FieldOptions};
@@ -142,7 +142,7 @@ impl<'a> Resolver<'a, '_> {
         let (matcher, limit) = (Matcher::new(pattern), self.options.max_expansions);
         let mut words = BTreeSet::new();
         for field in fields {
-            let terms = field.dictionary.with_prefix(matcher.prefix()).map(|(text, _)| text);
+            let terms = matcher.candidates(field.dictionary);
             let is_stem = |text: &[u8]| field.field.is_text() && text.first() == Some(&STEM_MARK);
             let terms = terms.take_while(|text| !is_stem(text) && !self.deadline.charge(1 + text.len() / 64));
             words.extend(terms.filter(|text| matcher.matches(text)).take(limit + 1));
@@ -195,6 +195,14 @@ impl<'p> Matcher<'p> {
         }
     }
 
+    /// Iterates in byte order over the terms that may match.
+    fn candidates<'a: 's, 's>(&'s self, dictionary: &'a Dictionary) -> Box<dyn Iterator<Item = &'a [u8]> + 's> {
+        match *self {
+            Matcher::Fuzzy(text, distance) => Box::new(fuzzy::candidates(dictionary, text, distance)),
+            _ => Box::new(dictionary.with_prefix(self.prefix()).map(|(text, _)| text)),
+        }
+    }
+
     fn matches(&self, term: &[u8]) -> bool {
         let characters = |text: &[u8]| String::from_utf8_lossy(text).chars().collect::<Vec<_>>();
         match *self {
@@ -211,22 +219,24 @@ impl<'p> Matcher<'p> {
     }
 }
 
-impl TermSet<'_> {
-    fn selected(&self) -> impl Iterator<Item = (&Dictionary, TermId)> {
-        self.fields.iter().flat_map(|field| {
-            field.terms.iter().filter(|term| term.is_selected).map(|term| (field.dictionary, term.id))
+impl<'a> TermSet<'a> {
+    /// Iterates over the terms that make a document match, each as its word and its documents.
+    pub(super) fn selected(&self) -> impl Iterator<Item = (&Word, &'a Postings)> {
+        self.fields.iter().flat_map(move |field| {
+            let (dictionary, terms) = (field.dictionary, field.terms.iter().filter(|term| term.is_selected));
+            terms.map(move |term| (&self.words[term.word], dictionary.postings(term.id)))
         })
     }
 
     /// Returns an upper bound of the number of matching documents.
     pub(super) fn estimate(&self) -> usize {
-        self.selected().map(|(dictionary, id)| dictionary.postings(id).len()).sum()
+        self.selected().map(|(_, postings)| postings.len()).sum()
     }
 
     /// Returns the matching documents. If `within` is given, returns only those that are in it.
     pub(super) fn select(&self, within: Option<&RoaringBitmap>, deadline: &mut Deadline) -> RoaringBitmap {
         let mut docs = RoaringBitmap::new();
-        for postings in self.selected().map(|(dictionary, id)| dictionary.postings(id)) {
+        for (_, postings) in self.selected() {
             postings.add_to(&mut docs, within);
             if deadline.charge(postings.len()) {
                 break;

@@ -1,5 +1,9 @@
 //! The order of the results of FT.SEARCH, and the selection of the best ones.
 //!
+//! Only the documents up to the end of the requested page must be ordered. Three things keep the others cheap: an index
+//! that has the requested order is read only up to the end of the page, a score is computed only if its upper bound can
+//! reach the page, and a long string is looked up only if its start can.
+//!
 //! Invariants: documents that rank equally are ordered by key, so every server with the same data gives the same reply.
 //!
 //! Counterpart in C Redis: the sorter in `result_processor.c` of RediSearch.
@@ -7,16 +11,23 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use roaring::RoaringBitmap;
+
 use super::options::Request;
 use super::{Results, Source};
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::document::FieldValue;
-use crate::modules::search::index::DocId;
-use crate::modules::search::schema::{FieldKind, FieldOptions};
+use crate::modules::search::index::ranges::number_key;
+use crate::modules::search::index::record::{Record, SortString};
+use crate::modules::search::index::{DocId, FieldContents};
+use crate::modules::search::query::ScoreBounds;
+use crate::modules::search::schema::{FieldKind, FieldOptions, KeyType};
 use crate::modules::search::text::folded;
 
 /// A query that has timed out still ranks this many of the documents that it has found.
 const MIN_RANKED: usize = 128;
+/// Bounds of scores are worth preparing if they can save this many scores.
+const MIN_BOUNDED: usize = 48;
 
 /// The value by which a document is sorted.
 #[derive(Clone, Debug)]
@@ -70,6 +81,9 @@ impl<'a> Results<'a> {
         if let Some((number, _)) = field.filter(|(_, field)| is_numeric && !field.has(FieldOptions::NO_INDEX)) {
             return self.index.record(doc).numbers(number).next().map(SortValue::Number);
         }
+        if let Some(string) = self.sort_string(doc).filter(|string| string.is_complete) {
+            return Some(SortValue::Bytes(Cow::Borrowed(string.bytes)));
+        }
         let case_options =
             field.map(|(_, field)| field.options & (FieldOptions::SORTABLE | FieldOptions::UNNORMALIZED));
         match self.document(self.index.key(doc))?.get(path)? {
@@ -81,24 +95,82 @@ impl<'a> Results<'a> {
         }
     }
 
+    fn sort_string(&self, doc: DocId) -> Option<SortString<'a>> {
+        let Some(Source::Document(_, Some((number, _)))) = self.sort_source else { return None };
+        self.index.record(doc).sort_string(number)
+    }
+
+    /// Returns true if the start of the document's sort string shows that it comes after `hit`.
+    fn sorts_after(&self, doc: DocId, hit: &Hit<'_>) -> bool {
+        let SortValue::Bytes(other) = &hit.value else { return false };
+        let after = if self.request.is_descending { Ordering::Less } else { Ordering::Greater };
+        self.sort_string(doc).is_some_and(|SortString { bytes, .. }| {
+            let first_difference = bytes.iter().zip(other.iter()).find(|(left, right)| left != right);
+            first_difference.is_some_and(|(left, right)| left.cmp(right) == after)
+        })
+    }
+
+    /// Returns a part of `docs` that includes the `wanted` best ones, if an index has the documents in the requested order.
+    fn first_in_index(&self, docs: &RoaringBitmap, wanted: usize, deadline: &mut Deadline) -> Option<RoaringBitmap> {
+        let index = self.index;
+        // Reading a longer part of an index would save little over ranking all matches.
+        let steps = docs.len() as usize / 2;
+        if wanted.saturating_mul(index.len()) / (docs.len() as usize).max(1) >= steps {
+            return None;
+        }
+        let Some(source) = &self.sort_source else {
+            let order = self.matches.rank_equally().then(|| (0..).zip(index.docs_by_key()))?;
+            return first_accepted(order.take(steps), wanted, deadline, |_, doc| docs.contains(doc));
+        };
+        let Source::Document(_, Some((number, _))) = *source else { return None };
+        let FieldContents::Numbers(ranges) = &index.fields()[number].contents else { return None };
+        // A JSON document is in the index once for each number of the field, and sorts by the first.
+        let is_hash = index.definition.key_type == KeyType::Hash;
+        let first_key = |doc| index.record(doc).numbers(number).next().map(number_key);
+        let accepts = |key, doc| docs.contains(doc) && (is_hash || first_key(doc) == Some(key));
+        match self.request.is_descending {
+            true => first_accepted(ranges.iter().rev().take(steps), wanted, deadline, accepts),
+            false => first_accepted(ranges.iter().take(steps), wanted, deadline, accepts),
+        }
+    }
+
     /// Returns the best documents in order, up to the end of the requested page.
     pub(super) fn rank(&mut self, deadline: &mut Deadline) -> Vec<Hit<'a>> {
-        let request = self.request;
+        let (request, index) = (self.request, self.index);
         if request.count == 0 {
             return Vec::new();
         }
         let (wanted, by_score) = (request.offset + request.count, request.sort_by.is_none());
-        let (mut hits, mut is_full): (Vec<Hit<'a>>, _) = (Vec::new(), false);
-        for (seen, doc) in std::mem::take(&mut self.matches.docs).into_iter().enumerate() {
-            if deadline.charge(self.matches.score_cost) && seen >= MIN_RANKED {
-                break;
+        let docs = std::mem::take(&mut self.matches.docs);
+        let docs = self.first_in_index(&docs, wanted, deadline).unwrap_or(docs);
+        let uses_bounds = by_score && docs.len() as usize >= 2 * wanted + MIN_BOUNDED;
+        let mut bounds: Option<ScoreBounds<'_>> = uses_bounds.then(|| self.matches.score_bounds(&docs));
+        let prefetch = |record: &Record| {
+            if !uses_bounds {
+                record.prefetch_values();
             }
-            let score = if by_score || request.with_scores { self.matches.score(doc) } else { 0.0 };
-            let hit =
-                Hit { doc, key: self.index.key(doc), score, value: self.sort_value(doc).unwrap_or(SortValue::Absent) };
+        };
+        let (mut hits, mut is_full): (Vec<Hit<'a>>, _) = (Vec::new(), false);
+        for (seen, doc) in index.prefetching(&docs, prefetch).enumerate() {
             // After a selection, the last of the wanted hits is the worst of them.
-            if is_full && request.compare(&hit, &hits[wanted - 1]).is_gt() {
+            let worst = hits.get(wanted - 1).filter(|_| is_full);
+            let is_skipped = worst.is_some_and(|worst| match &mut bounds {
+                Some(bounds) => bounds.is_below(doc, worst.score, deadline),
+                None => self.sorts_after(doc, worst),
+            });
+            if deadline.charge(if is_skipped { 1 } else { self.matches.score_cost }) && seen >= MIN_RANKED {
+                break;
+            } else if is_skipped {
                 continue;
+            }
+            let score = if by_score { self.matches.score(doc) } else { 0.0 };
+            let mut hit =
+                Hit { doc, key: index.key(doc), score, value: self.sort_value(doc).unwrap_or(SortValue::Absent) };
+            if worst.is_some_and(|worst| request.compare(&hit, worst).is_gt()) {
+                continue;
+            }
+            if request.with_scores && !by_score {
+                hit.score = self.matches.score(doc);
             }
             hits.push(hit);
             if hits.len() >= 2 * wanted {
@@ -111,4 +183,26 @@ impl<'a> Results<'a> {
         hits.truncate(wanted);
         hits
     }
+}
+
+/// Returns the first `wanted` accepted documents of `order`, and those that have the same sort key as the last of them.
+/// Returns `None` if `order` or the time ends before that is certain.
+fn first_accepted(
+    order: impl Iterator<Item = (u64, DocId)>,
+    wanted: usize,
+    deadline: &mut Deadline,
+    accepts: impl Fn(u64, DocId) -> bool,
+) -> Option<RoaringBitmap> {
+    let (mut docs, mut last_key) = (Vec::new(), 0);
+    for (key, doc) in order.take_while(|_| !deadline.tick()) {
+        if docs.len() >= wanted && key != last_key {
+            docs.sort_unstable();
+            return Some(docs.into_iter().collect());
+        }
+        if accepts(key, doc) {
+            docs.push(doc);
+            last_key = key;
+        }
+    }
+    None
 }

@@ -1,0 +1,184 @@
+//! Compares the queries that skip work with a plain evaluation of the same query.
+//!
+//! The index `i` follows random writes, and is asked for short pages. The index `plain` is built afterwards and asked
+//! for all matches, so it can skip no document. It sorts and groups by copies of the values that only the keys hold.
+
+use redstart::base::rng::Rng;
+
+use super::{call, start};
+use crate::harness::{Client, Reply, status, wait_until};
+
+const KEYS: usize = 400;
+const WORDS: [&str; 12] = [
+    "run",
+    "running",
+    "sea",
+    "seas",
+    "boat",
+    "Goat",
+    "rung",
+    "seat",
+    "ÄRGER",
+    "İstanbul",
+    "internationalisation",
+    "中文",
+];
+const SCORERS: [&str; 8] =
+    ["BM25STD", "BM25STD.NORM", "BM25STD.TANH", "BM25", "TFIDF", "TFIDF.DOCNORM", "DISMAX", "DOCSCORE"];
+
+/// Returns a word. The first ones are the most frequent.
+fn word(rng: &mut Rng) -> &'static str {
+    WORDS[rng.index(WORDS.len()).min(rng.index(WORDS.len()))]
+}
+
+fn words(rng: &mut Rng, most: u64, separator: &str) -> String {
+    (0..=rng.below(most)).map(|_| word(rng)).collect::<Vec<_>>().join(separator)
+}
+
+/// Sets or deletes one field of a document, and a copy of the value by which the field sorts.
+fn write_field(client: &mut Client, rng: &mut Rng, is_json: bool, key: &str, field: &str) {
+    let value = match field {
+        "t" | "u" => words(rng, 6, "·"),
+        "g" => words(rng, 3, ","),
+        "n" => (rng.below(120) as i64 - 60).to_string(),
+        _ => ["1", "0.5", "0.25", "0", "-1"][rng.index(5)].to_owned(),
+    };
+    // Only the strings of hashes sort without regard to case.
+    let copy: String = if is_json { value.clone() } else { value.chars().flat_map(char::to_lowercase).collect() };
+    let (value, copy) = match (is_json, field) {
+        (false, _) => (value, copy),
+        (true, "n") if rng.below(3) == 0 => (format!("[{value},{}]", rng.below(200) as i64 - 100), copy),
+        (true, "n" | "s") => (value, copy),
+        (true, _) => (format!("\"{value}\""), format!("\"{copy}\"")),
+    };
+    let command = match (is_json, rng.below(10) == 0) {
+        (false, false) => format!("HSET {key} {field} {value} {field}_copy {copy} other 1"),
+        (false, true) => format!("HDEL {key} {field} {field}_copy"),
+        (true, false) => format!("JSON.MERGE {key} $ {{\"{field}\":{value},\"{field}_copy\":{copy}}}"),
+        (true, true) => format!("JSON.MERGE {key} $ {{\"{field}\":null,\"{field}_copy\":null}}"),
+    };
+    call(client, &command);
+}
+
+fn query(rng: &mut Rng, depth: u32, has_text: bool) -> String {
+    let low = rng.below(120) as i64 - 70;
+    let kind = rng.below(if depth == 0 { 7 } else { 14 });
+    let mut operand = || query(rng, depth - 1, has_text);
+    match kind {
+        7 | 8 => format!("({}·{})", operand(), operand()),
+        9 | 10 => format!("({}|{}|{})", operand(), operand(), operand()),
+        11 => format!("({}·~{})", operand(), operand()),
+        12 => format!("(-{})", operand()),
+        13 => format!("(({})=>{{$weight:{}}})", operand(), ["0", "0.1", "3", "1e-200", "1e200"][rng.index(5)]),
+        0 => format!("@n:[{low}·{}]", low + rng.below(100) as i64),
+        1 => format!("@g:{{{}}}", words(rng, 2, "|")),
+        _ if !has_text => format!("@g:{{{}}}", word(rng)),
+        2 => format!("@u:{}", word(rng)),
+        3 => ["se*", "*oat", "%seal%", "%%rug%%"][rng.index(4)].to_owned(),
+        4 => format!("\"{}·{}\"", word(rng), word(rng)),
+        _ => word(rng).to_owned(),
+    }
+}
+
+fn check_search(client: &mut Client, rng: &mut Rng, query: &str, sortable: &[&str]) {
+    let (offset, count) = ([0, 0, 7][rng.index(3)], 1 + rng.index(8));
+    let options = format!("NOCONTENT WITHSCORES WITHSORTKEYS DIALECT 2 SCORER {}", SCORERS[rng.index(SCORERS.len())]);
+    let (field, direction) = (sortable[rng.index(sortable.len())], ["ASC", "DESC"][rng.index(2)]);
+    let is_sorted = rng.below(5) < 2;
+    let order = |suffix: &str| if is_sorted { format!(" SORTBY {field}{suffix} {direction}") } else { String::new() };
+    let command = format!("FT.SEARCH i {query} {options}{} LIMIT {offset} {count}", order(""));
+    let all = call(client, &format!("FT.SEARCH plain {query} {options}{} LIMIT 0 {KEYS}", order("_copy")));
+    let page = all.list()[1..].iter().skip(3 * offset).take(3 * count);
+    let expected: Vec<_> = all.list()[..1].iter().chain(page).cloned().collect();
+    assert_eq!(call(client, &command).list(), expected, "{command}");
+}
+
+fn check_aggregation(client: &mut Client, query: &str) {
+    let reducers = "REDUCE COUNT 0 AS c REDUCE AVG 1 @n AS mean";
+    for (steps, plain_steps) in [
+        (format!("GROUPBY 1 @g {reducers}"), format!("LOAD 6 g_copy AS g n_copy AS n GROUPBY 1 @g {reducers}")),
+        (
+            "LOAD 3 __key g n LIMIT 2 9".to_owned(),
+            "LOAD 7 __key g_raw AS g n_copy AS n SORTBY 1 @__key LIMIT 2 9".to_owned(),
+        ),
+    ] {
+        let expected = call(client, &format!("FT.AGGREGATE plain {query} {plain_steps} DIALECT 2"));
+        assert_eq!(call(client, &format!("FT.AGGREGATE i {query} {steps} DIALECT 2")), expected, "{query} {steps}");
+    }
+}
+
+fn compare_with_plain_evaluation(seed: u64, is_json: bool, has_text: bool) {
+    let ((_server, client), rng) = (&mut start(""), &mut Rng::new(seed));
+    let (key_type, root) = if is_json { ("JSON", "$.") } else { ("HASH", "") };
+    let (score, text) = match has_text {
+        true => (format!(" SCORE_FIELD {root}s"), "$t AS t TEXT WEIGHT 2 SORTABLE $u AS u TEXT "),
+        false => (String::new(), ""),
+    };
+    let schema = format!("{text}$g AS g TAG SEPARATOR , SORTABLE $n AS n NUMERIC").replace('$', root);
+    let definition = format!("ON {key_type} PREFIX 1 d:{score} SCHEMA {schema}");
+    call(client, &format!("DEBUG SET-ACTIVE-EXPIRE 0; FT.CREATE i {definition}"));
+
+    // Temporary documents leave a gap in the ids, so that the others lie in several windows of the score bounds.
+    let create = if is_json { "'JSON.SET','d:x'..n,'$','{}'" } else { "'HSET','d:x'..n,'other',1" };
+    let for_gap = |arguments: &str| format!("EVAL for·n=1,4000·do·redis.call({arguments})·end 0");
+    for number in 0..KEYS {
+        if number == KEYS / 2 {
+            call(client, &for_gap(create));
+        }
+        for field in ["t", "u", "g", "n", "s"] {
+            write_field(client, rng, is_json, &format!("d:{number}"), field);
+        }
+    }
+    call(client, &for_gap("'DEL','d:x'..n"));
+    for _ in 0..KEYS {
+        let key = format!("d:{}", rng.index(KEYS));
+        match rng.index(6) {
+            5 if rng.below(3) == 0 => _ = call(client, &format!("DEL {key}")),
+            field => write_field(client, rng, is_json, &key, ["t", "u", "g", "n", "s", "n"][field]),
+        }
+    }
+    let copies = "$t_copy AS t_copy TAG NOINDEX $g_copy AS g_copy TAG NOINDEX $g AS g_raw TAG NOINDEX \
+                  $n_copy AS n_copy NUMERIC NOINDEX";
+    call(client, &format!("FT.CREATE plain {definition} {}", copies.replace('$', root)));
+    let is_complete = [status("indexing"), Reply::Int(0)];
+    wait_until("the scan ends", || call(client, "FT.INFO plain").list().windows(2).any(|pair| pair == is_complete));
+    // Expired keys stay in both indexes, and every shortcut must hide them.
+    (0..KEYS).step_by(9).for_each(|number| _ = call(client, &format!("PEXPIRE d:{number} 1")));
+    call(client, "DEBUG SLEEP 0.002");
+
+    for round in 0..250 {
+        let query = if round % 6 == 0 { "*".to_owned() } else { query(rng, round % 3, has_text) };
+        check_search(client, rng, &query, if has_text { &["n", "g", "t"] } else { &["n", "g"] });
+        if !is_json && round % 5 == 0 {
+            check_aggregation(client, &query);
+        }
+    }
+}
+
+#[test]
+fn search_shortcuts_equal_a_plain_evaluation_for_hashes() {
+    compare_with_plain_evaluation(1, false, true);
+}
+
+#[test]
+fn search_shortcuts_equal_a_plain_evaluation_for_json() {
+    compare_with_plain_evaluation(2, true, true);
+}
+
+#[test]
+fn search_shortcuts_equal_a_plain_evaluation_without_text() {
+    compare_with_plain_evaluation(3, false, false);
+}
+
+#[test]
+fn search_analyses_unchanged_text_again_if_its_language_or_the_schema_changes() {
+    let (_server, client) = &mut start("");
+    let count =
+        |client: &mut Client, query: &str| call(client, &format!("FT.SEARCH i {query} LIMIT 0 0")).list()[0].clone();
+    call(client, "FT.CREATE i LANGUAGE_FIELD l SCHEMA t TEXT; HSET d t running u boats l german");
+    assert_eq!(count(client, "run"), Reply::Int(0));
+    call(client, "HSET d l english");
+    assert_eq!(count(client, "run"), Reply::Int(1));
+    call(client, "FT.ALTER i SCHEMA ADD u TEXT");
+    assert_eq!(count(client, "run·boat"), Reply::Int(1));
+}
