@@ -15,6 +15,7 @@ use crate::call::{Call, CmdError, CmdResult, DbId};
 use crate::command::spec::*;
 use crate::resp::Proto;
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 use crate::server::client::{Flags as ClientFlags, Names};
 
 pub const COMMANDS: &[ServerCommand] = &[AUTH, ECHO, HELLO, PING, QUIT, RESET, SELECT];
@@ -172,7 +173,7 @@ fn hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         srv.clients[client_index].set_name(name)?;
     }
     if let Some(proto) = proto {
-        set_protocol(srv, call, proto);
+        set_protocol(&mut srv.clients, call, proto);
     }
     write_hello_reply(srv, call);
     Ok(())
@@ -188,9 +189,9 @@ fn protocol(version: &[u8]) -> Result<Proto, CmdError> {
 }
 
 /// Switches the client to `proto`, starting with the current reply.
-fn set_protocol(srv: &mut Server, call: &mut Call<'_>, proto: Proto) {
+fn set_protocol(clients: &mut Clients, call: &mut Call<'_>, proto: Proto) {
     call.reply.proto = proto;
-    srv.clients[call.caller.client.index].reply.proto = proto;
+    clients[call.caller.client.index].reply.proto = proto;
 }
 
 fn write_hello_reply(srv: &Server, call: &mut Call<'_>) {
@@ -283,7 +284,7 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     srv.drop_subscriptions(client_index);
     srv.stop_monitor(client_index);
     srv.disable_tracking(client_index);
-    set_protocol(srv, call, Proto::Resp2);
+    set_protocol(&mut srv.clients, call, Proto::Resp2);
     let client = &mut srv.clients[client_index];
     client.db = DbId(0);
     client.fieldsets = None;

@@ -16,6 +16,7 @@ use std::time::Duration;
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
+use crate::keyspace::Keyspace;
 use crate::keyspace::{EntryRef, event};
 use crate::net::tls::Connector;
 use crate::rdb::{View, dump_for_valkey, dump_payload};
@@ -246,7 +247,7 @@ fn migrate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if !options.copy {
         let moved =
             keys.iter().zip(&attempt.replies).filter(|(_, error)| attempt.setup_error.is_none() && error.is_none());
-        delete_migrated(srv, &moved.map(|(key, _)| *key).collect::<Vec<_>>(), call);
+        delete_migrated(&mut srv.ks, &moved.map(|(key, _)| *key).collect::<Vec<_>>(), call);
     }
     if let Some(text) = attempt.first_error() {
         return Err(CmdError::text([b"ERR Target instance replied with error: ", text.as_slice()].concat()));
@@ -363,14 +364,14 @@ fn exchange(
 }
 
 /// Deletes the migrated keys and propagates their deletion.
-fn delete_migrated(srv: &mut Server, keys: &[&[u8]], call: &mut Call<'_>) {
+fn delete_migrated(ks: &mut Keyspace, keys: &[&[u8]], call: &mut Call<'_>) {
     if keys.is_empty() {
         return;
     }
     let mut argv = Argv::new();
     argv.push(b"DEL");
     for key in keys {
-        srv.ks.delete_migrated(key, call);
+        ks.delete_migrated(key, call);
         call.modified(key, event::DEL, 1);
         argv.push(key);
     }

@@ -12,6 +12,7 @@ use std::ops::Range;
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult, DbId, Effects};
 use crate::command::spec::*;
+use crate::config::Config;
 use crate::server::Server;
 use crate::sys::clock::wall_us;
 
@@ -42,7 +43,7 @@ pub const FLUSHDB: ServerCommand = command(
 );
 
 fn flushdb(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let lazy = is_lazy(srv, call)?;
+    let lazy = is_lazy(&srv.config, call)?;
     let db = call.db().0 as usize;
     call.fx.dirty += flush(srv, call, db..db + 1, lazy);
     // Propagate the flush even if the database was already empty on this server.
@@ -62,7 +63,7 @@ pub const FLUSHALL: ServerCommand = command(
 );
 
 fn flushall(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let lazy = is_lazy(srv, call)?;
+    let lazy = is_lazy(&srv.config, call)?;
     let all = 0..srv.ks.dbs().len();
     // Update the dirty counter now, not at the end of the execution unit, because `on_flushall` may save and reset it.
     srv.exec.dirty += flush(srv, call, all, lazy);
@@ -85,9 +86,9 @@ fn flush(srv: &mut Server, call: &mut Call<'_>, which: Range<usize>, lazy: bool)
 
 /// Returns true if the reply need not wait until the data is freed. The ASYNC or SYNC argument decides; without one,
 /// `lazyfree-lazy-user-flush` does.
-fn is_lazy(srv: &Server, call: &Call<'_>) -> Result<bool, CmdError> {
+fn is_lazy(config: &Config, call: &Call<'_>) -> Result<bool, CmdError> {
     match call.args.len() {
-        1 => Ok(srv.config.lazyfree_lazy_user_flush),
+        1 => Ok(config.lazyfree_lazy_user_flush),
         2 if call.args.is(1, "ASYNC") => Ok(true),
         2 if call.args.is(1, "SYNC") => Ok(false),
         _ => Err(CmdError::Syntax),

@@ -16,6 +16,7 @@ use crate::server::cluster::is_redirect_error;
 use crate::server::cluster::slot_migration::import;
 use crate::server::exec::checks::{self, SlowPathFlags};
 use crate::server::exec::prefetch::Prefetched;
+use crate::server::exec::registry::Registry;
 use crate::server::exec::registry::{CommandId, Unknown};
 use crate::server::persistence::aof::{Aof, PendingAck};
 
@@ -58,7 +59,7 @@ fn reject_unknown(srv: &mut Server, client_index: ClientIndex, unknown: Unknown,
     if unknown == Unknown::Command && is_http(args.get(0)) {
         return srv.close_http_client(client_index);
     }
-    let error = unknown_command(srv, unknown, args);
+    let error = unknown_command(&srv.registry, unknown, args);
     if srv.clients[client_index].flags.contains(Flags::IMPORT) {
         return import::reject(srv, client_index, args, &error);
     }
@@ -257,11 +258,11 @@ pub fn queue(srv: &mut Server, client_index: ClientIndex, command_id: CommandId,
 }
 
 /// Builds the unknown-command error of Redis 7.0: the name and up to 128 bytes of arguments.
-pub fn unknown_command(srv: &Server, unknown: Unknown, args: Args<'_>) -> CmdError {
+pub fn unknown_command(registry: &Registry, unknown: Unknown, args: Args<'_>) -> CmdError {
     if let Unknown::Subcommand(container) = unknown {
         let mut text = b"ERR unknown subcommand '".to_vec();
         text.extend_from_slice(clip(args.get(1), 128));
-        let container = String::from_utf8_lossy(&srv.registry.entry(container).name).to_ascii_uppercase();
+        let container = String::from_utf8_lossy(&registry.entry(container).name).to_ascii_uppercase();
         text.extend_from_slice(format!("'. Try {container} HELP.").as_bytes());
         return CmdError::text(text);
     }

@@ -144,14 +144,14 @@ pub fn warn_about_kernel_settings(srv: &Server) {
     }
 }
 
-pub fn log_ready(srv: &Server) {
-    if srv.config.port != 0 {
+pub fn log_ready(config: &Config) {
+    if config.port != 0 {
         log::info!("Ready to accept connections tcp");
     }
-    if srv.config.tls_port != 0 {
+    if config.tls_port != 0 {
         log::info!("Ready to accept connections tls");
     }
-    if !srv.config.unixsocket.is_empty() {
+    if !config.unixsocket.is_empty() {
         log::info!("Ready to accept connections unix");
     }
 }

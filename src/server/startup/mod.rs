@@ -209,7 +209,7 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
     set_cpu_affinity(&srv.config);
     srv.follow_configured_master();
     srv.resume_lease();
-    banner::log_ready(srv);
+    banner::log_ready(&srv.config);
     notify_supervisor(if srv.replication.is_replica() {
         "STATUS=Ready to accept connections in read-only mode. Waiting for MASTER <-> REPLICA sync\nREADY=1\n"
     } else {
@@ -222,7 +222,7 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
 fn start_sentinel(srv: &mut Server) -> Result<(), StartupError> {
     srv.start_sentinel()?;
     set_cpu_affinity(&srv.config);
-    banner::log_ready(srv);
+    banner::log_ready(&srv.config);
     notify_supervisor("STATUS=Ready to accept connections\nREADY=1\n");
     Ok(())
 }

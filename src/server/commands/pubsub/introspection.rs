@@ -7,6 +7,7 @@ use crate::call::{Call, CmdError, CmdResult};
 use crate::command::help::unknown_or_misused;
 use crate::command::spec::*;
 use crate::pubsub::Kind;
+use crate::pubsub::PubSub;
 use crate::server::Server;
 use crate::server::commands::ServerCommand;
 
@@ -72,7 +73,7 @@ fn channels(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
 }
 
 pub const NUMSUB: ServerCommand = command(
-    |srv, call| numsub(srv, call, Kind::Channel),
+    |srv, call| numsub(&srv.pubsub, call, Kind::Channel),
     Spec {
         name: "pubsub|numsub",
         arity: -2,
@@ -86,7 +87,7 @@ pub const NUMSUB: ServerCommand = command(
 );
 
 pub const SHARDNUMSUB: ServerCommand = command(
-    |srv, call| numsub(srv, call, Kind::Shard),
+    |srv, call| numsub(&srv.pubsub, call, Kind::Shard),
     Spec {
         name: "pubsub|shardnumsub",
         arity: -2,
@@ -99,11 +100,11 @@ pub const SHARDNUMSUB: ServerCommand = command(
     },
 );
 
-fn numsub(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
+fn numsub(pubsub: &PubSub, call: &mut Call<'_>, kind: Kind) -> CmdResult {
     call.reply.array(2 * (call.args.len() - 2));
     for channel in call.args.from(2) {
         call.reply.bulk(channel);
-        call.reply.len_of(srv.pubsub.subscribers(kind, channel));
+        call.reply.len_of(pubsub.subscribers(kind, channel));
     }
     Ok(())
 }

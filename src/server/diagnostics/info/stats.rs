@@ -8,10 +8,11 @@ use super::InfoWriter;
 use super::persistence::persistence_status;
 use crate::pubsub::Kind;
 use crate::server::Server;
+use crate::server::diagnostics::stats::Stats;
 use crate::sys::clock;
 
 pub fn write(srv: &Server, out: &mut InfoWriter) {
-    traffic(srv, out);
+    traffic(&srv.stats, out);
     keys(srv, out);
     let moves = &srv.ks.compaction.moves;
     let (moved, stayed) = (moves.moved, moves.scanned - moves.moved);
@@ -37,8 +38,8 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
     errors_and_event_loop(srv, out);
 }
 
-fn traffic(srv: &Server, out: &mut InfoWriter) {
-    let (stats, rates) = (&srv.stats, &srv.stats.rates);
+fn traffic(stats: &Stats, out: &mut InfoWriter) {
+    let rates = &stats.rates;
     out.numbers(&[
         ("total_connections_received", stats.connections_received),
         ("total_commands_processed", stats.commands_processed),

@@ -10,7 +10,9 @@ use crate::metrics::{self, CommandHistogram, Details, LatencySpike, MonitoredMas
 use crate::repl::master::PeerState;
 use crate::server::Server;
 use crate::server::diagnostics::info::{self, InfoWriter};
+use crate::server::diagnostics::stats::Stats;
 use crate::server::diagnostics::stats::is_builtin;
+use crate::server::exec::registry::Registry;
 use crate::server::replication::{ReplicaState, Replication};
 use crate::sys::clock::ticks_to_ns;
 
@@ -65,7 +67,7 @@ pub fn replication_offsets(replication: &Replication) -> Option<(u64, u64)> {
 /// that is not applied yet.
 pub fn render(srv: &Server, pending_s: f64) -> Vec<u8> {
     let mut text = info::generate(srv, SECTIONS.iter().map(|name| name.as_bytes()));
-    text.extend(error_counts(srv));
+    text.extend(error_counts(&srv.stats));
     let info = Info::parse(&text);
     let cluster = srv.cluster.is_some().then(|| Info::parse(srv.cluster_info().as_bytes()));
     let source = Source {
@@ -74,7 +76,7 @@ pub fn render(srv: &Server, pending_s: f64) -> Vec<u8> {
         cluster: cluster.as_ref(),
         details: &details(srv),
         // A sentinel has no INFO commandstats, which holds the sums of the histograms.
-        histograms: if srv.sentinel.is_some() { Vec::new() } else { histograms(srv) },
+        histograms: if srv.sentinel.is_some() { Vec::new() } else { histograms(&srv.registry) },
         lag_seconds: lag::seconds(&info, pending_s, f64::from(srv.config.repl_ping_replica_period)),
     };
     metrics::render(&[source], &[])
@@ -82,9 +84,9 @@ pub fn render(srv: &Server, pending_s: f64) -> Vec<u8> {
 
 /// Returns the fields of INFO errorstats with all custom error codes combined into one. A script chooses its own error
 /// code, which may be a key name or a value.
-fn error_counts(srv: &Server) -> Vec<u8> {
+fn error_counts(stats: &Stats) -> Vec<u8> {
     let (mut out, mut custom) = (InfoWriter::default(), 0);
-    for (code, count) in &srv.stats.errors {
+    for (code, count) in &stats.errors {
         if is_builtin(code) {
             out.sanitized_line("errorstat_", code, format_args!("count={count}"));
         } else {
@@ -97,9 +99,9 @@ fn error_counts(srv: &Server) -> Vec<u8> {
     out.finish()
 }
 
-fn histograms(srv: &Server) -> Vec<CommandHistogram<'static>> {
+fn histograms(registry: &Registry) -> Vec<CommandHistogram<'static>> {
     let doublings = Doublings::new(ticks_to_ns);
-    let of_commands = srv.registry.entries().filter_map(|(_, entry)| {
+    let of_commands = registry.entries().filter_map(|(_, entry)| {
         let cumulative = entry.durations.as_ref()?.counts_up_to(&doublings);
         Some(CommandHistogram { command: entry.spec.name, cumulative, calls: *cumulative.last()? })
     });

@@ -287,7 +287,7 @@ impl Server {
         let (command_id, args) = match known {
             Ok(known) => known,
             Err(unknown) => {
-                let error = dispatch::unknown_command(self, unknown, args);
+                let error = dispatch::unknown_command(&self.registry, unknown, args);
                 return self.reject_master_command(client_index, "<unknown>", &error);
             }
         };
