@@ -69,6 +69,7 @@ fn reads_and_writes_are_answered_only_after_the_fsync() {
     };
     let (stop, values_read) = (AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
+        let _end = SetOnDrop(&stop);
         let readers: Vec<_> = (0..4)
             .map(|reader| {
                 let (mut client, stop, values_read, on_disk) = (server.client(), &stop, &values_read, &on_disk);
@@ -141,6 +142,7 @@ fn failed_batch_fsync_rejects_only_the_write_commands() {
     let refuse = server.dir().join("refuse");
     let (stop, refused, accepted) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let kept: Vec<BTreeMap<String, String>> = thread::scope(|scope| {
+        let _end = SetOnDrop(&stop);
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 let (mut client, stop, refused, accepted) = (server.client(), &stop, &refused, &accepted);
@@ -220,6 +222,7 @@ fn kill_during_a_slow_everysec_fsync_loses_nothing() {
         let log = server.dir().join("synced");
         let stop = AtomicBool::new(false);
         let done: Vec<u64> = thread::scope(|scope| {
+            let _end = SetOnDrop(&stop);
             let writers: Vec<_> = (0..WRITERS)
                 .map(|writer| {
                     let (mut client, stop) = (server.client(), &stop);
@@ -241,7 +244,7 @@ fn kill_during_a_slow_everysec_fsync_loses_nothing() {
             let before = syncs();
             wait_until("a slow fsync to end", || syncs() > before);
             let mut client = server.client();
-            wait_until("the next fsync to start", || client.info("aof_pending_bio_fsync") == "1");
+            wait_until("the next fsync to start", || client.info("aof_pending_bio_fsync") != "0");
             let key_count = client.info("db0");
             wait_until("writes during the fsync", || client.info("db0") != key_count);
             server.signal(Signal::SIGKILL);
