@@ -159,7 +159,12 @@ impl ReplyScanner {
 pub fn read(stream: &mut impl BufRead, max: usize) -> io::Result<Vec<u8>> {
     let (mut reply, mut scanner) = (Vec::new(), ReplyScanner::default());
     loop {
-        let (before, arrived) = (reply.len(), stream.fill_buf()?);
+        let (before, arrived) = match stream.fill_buf() {
+            Ok(arrived) => (reply.len(), arrived),
+            // The kernel does not restart a read with a timeout after a signal, not even after one that is ignored.
+            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            Err(error) => return Err(error),
+        };
         if arrived.is_empty() {
             return Err(ErrorKind::UnexpectedEof.into());
         }
